@@ -22,7 +22,7 @@ pub(super) const MAX_ENTRIES: usize = u16::MAX as usize;
 pub(super) const TAIL: usize = 256;
 
 const MAGIC: [u8; 8] = *b"EVMINDEX";
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 /// A bucket has about two to the power of this many rows.
 const BUCKET_BITS: u32 = 5;
 /// A table has at most two to the power of this many buckets.
@@ -172,6 +172,9 @@ pub(super) fn encode(content: &BlockContent<'_>, salt: Salt) -> Vec<u8> {
         names.iter().map(|(name, place)| (name & !LOCAL) | u64::from(*place)).collect();
     names.sort_unstable();
     let (question_bits, name_bits) = (bits_for(questions.len()), bits_for(names.len()));
+    let fact = |row: &Row| [row.fact.question.to_le_bytes(), row.fact.answer.to_le_bytes()];
+    let facts: Vec<u8> = rows.iter().flat_map(fact).flatten().collect();
+    let facts_sum = salt.checksum(&facts);
 
     // This capacity is enough for most blocks.
     let mut out = Vec::with_capacity(HEADER + rows.len() * 80 + pages.len() * 32);
@@ -188,20 +191,15 @@ pub(super) fn encode(content: &BlockContent<'_>, salt: Salt) -> Vec<u8> {
     pages.iter().for_each(|page| out.extend_from_slice(page));
     let pages_sum = salt.checksum(&out[HEADER..]);
     let (mut directory, mut tables) = (Vec::new(), Vec::new());
-    put_table(&mut directory, &mut tables, &questions, question_bits, salt);
-    put_table(&mut directory, &mut tables, &names, name_bits, salt);
+    put_table(&mut directory, &mut tables, &questions, question_bits, salt.with(facts_sum));
+    put_table(&mut directory, &mut tables, &names, name_bits, salt.with(facts_sum));
     out.extend_from_slice(&directory);
     out.extend_from_slice(&tables);
     let offsets = out.len();
     rows.iter().for_each(|row| out.extend_from_slice(&packed(row).to_le_bytes()));
     let offsets_sum = salt.checksum(&out[offsets..]);
     out.resize(out.len().next_multiple_of(8), 0);
-    let facts = out.len();
-    for Row { fact, .. } in *rows {
-        out.extend_from_slice(&fact.question.to_le_bytes());
-        out.extend_from_slice(&fact.answer.to_le_bytes());
-    }
-    let facts_sum = salt.checksum(&out[facts..]);
+    out.extend_from_slice(&facts);
     let leaves = out.len();
     rows.iter().for_each(|row| out.extend_from_slice(&row.leaf));
     let tail = leaves + rows.len().saturating_sub(TAIL) * 32;
@@ -458,22 +456,27 @@ impl Header {
         let place = rows.start + before * 8..rows.start + end * 8;
         (before <= end && place.end <= rows.end).then_some((place, sum))
     }
-}
 
-/// The rows of a bucket that belong to a shard: the upper bits of the fingerprint, and the number
-/// of the entry in the run.
-pub(super) fn read_bucket(
-    bytes: &[u8],
-    sum: u32,
-    shard: u8,
-    salt: Salt,
-) -> Option<Vec<(u64, u16)>> {
-    if salt.checksum(bytes) != sum {
-        return None;
+    /// The rows of a bucket that belong to a shard: the upper bits of the fingerprint, and the
+    /// number of the entry in the run.
+    ///
+    /// A block may take the place of a shorter one. If only a part of it reaches the disk, buckets
+    /// of the shorter block may remain. So the checksum `sum` also covers that of this block's facts.
+    pub(super) fn read_bucket(
+        &self,
+        bytes: &[u8],
+        sum: u32,
+        shard: u8,
+        salt: Salt,
+    ) -> Option<Vec<(u64, u16)>> {
+        if salt.with(self.sums.facts).checksum(bytes) != sum {
+            return None;
+        }
+        let rows = bytes.chunks_exact(8).filter_map(|row| u64_at(row, 0));
+        let own = rows.filter(|row| shard_of(*row) == shard);
+        let parts = |row| (row & !LOCAL, u16::try_from(row & LOCAL).expect("sixteen bits"));
+        Some(own.map(parts).collect())
     }
-    let rows = bytes.chunks_exact(8).filter_map(|row| u64_at(row, 0));
-    let own = rows.filter(|row| shard_of(*row) == shard);
-    Some(own.map(|row| (row & !LOCAL, u16::try_from(row & LOCAL).expect("sixteen bits"))).collect())
 }
 
 /// The shard that a fingerprint belongs to, of 256.

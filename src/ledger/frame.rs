@@ -77,6 +77,11 @@ impl Salt {
         crc32c::crc32c_append(self.0, bytes)
     }
 
+    /// The initial value for checksums that are valid only together with another one.
+    pub(super) fn with(self, checksum: u32) -> Self {
+        Self(crc32c::crc32c_append(self.0, &checksum.to_le_bytes()))
+    }
+
     /// The initial value for the checksums of the frame at this offset.
     fn of_frame(self, offset: u64) -> u32 {
         crc32c::crc32c_append(self.0, &offset.to_le_bytes())

@@ -262,7 +262,7 @@ impl Run {
         let entry = read_part(&**file, *at, &header.bucket_entry(table, shard))?;
         if let Some((bucket, sum)) = header.bucket(table, &entry) {
             let bytes = read_part(&**file, *at, &bucket)?;
-            if let Some(rows) = block::read_bucket(&bytes, sum, shard, self.segment.salt) {
+            if let Some(rows) = header.read_bucket(&bytes, sum, shard, self.segment.salt) {
                 for (fingerprint, local) in rows {
                     visit(fingerprint, self.first + u64::from(local));
                 }
