@@ -24,8 +24,8 @@ use evalmesh::reply::Reply;
 use evalmesh::request::Class;
 
 /// That of the `evalmesh` program; whatever is compared with it has it too.
-#[path = "../src/allocator.rs"]
-pub(crate) mod allocator;
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Bytes of a value.
 pub(crate) const VALUE: usize = 1024;

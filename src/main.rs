@@ -1,10 +1,12 @@
 //! The `evalmesh` command; see `evalmesh --help`.
 
-mod allocator;
-
 use std::process::ExitCode;
 
+/// Records are allocated on one thread and freed on another, which is slow with the system's
+/// allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
-    allocator::keep_memory();
     evalmesh::cli::main()
 }

@@ -7,8 +7,8 @@
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 /// The allocator of the `evalmesh` program.
-#[path = "../../src/allocator.rs"]
-mod allocator;
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 mod bare;
 mod card;
 
@@ -37,7 +37,6 @@ const SHADER: &str = "@group(0) @binding(0) var<storage, read> a: array<vec4u>;
 const BOTH: usize = 4096;
 
 fn main() {
-    allocator::keep_memory();
     enter_worker_role();
     // `cargo test --benches` wants to know that it runs, not how fast.
     let quick = std::env::args().any(|arg| arg == "--test");

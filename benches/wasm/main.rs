@@ -19,8 +19,8 @@ use evalmesh::request::{Program, Request};
 use evalmesh::thread_pool::ThreadPool;
 
 /// The allocator of the `evalmesh` program.
-#[path = "../../src/allocator.rs"]
-mod allocator;
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const ROUNDS: usize = 61;
 const CALLS: usize = 400;
@@ -32,7 +32,6 @@ const CRC32C: &[u8] = include_bytes!("../../examples/guests/crc32c.wasm");
 const INPUT: &[u8] = b"Hello, Wasm! 123";
 
 fn main() {
-    allocator::keep_memory();
     let chosen: Vec<String> =
         std::env::args().skip(1).filter(|arg| !arg.starts_with("--")).collect();
     let wanted = |row: &str| {

@@ -7,8 +7,8 @@
 use super::*;
 
 /// The allocator of the `evalmesh` program.
-#[path = "../allocator.rs"]
-mod allocator;
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A scenario of `simulations/`.
 fn built_in(name: &str) -> Scenario {
@@ -41,7 +41,6 @@ fn peak_megabytes() -> u64 {
 #[ignore = "a figure: wants an optimised build"]
 fn a_thousand_seeds_of_the_swarm_take_ten_minutes_of_one_core() {
     let seeds = std::env::var("SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(20);
-    allocator::keep_memory();
     let swarm = built_in("swarm");
     let before = cpu_seconds();
     let mut events = 0;
@@ -62,7 +61,6 @@ fn a_thousand_seeds_of_the_swarm_take_ten_minutes_of_one_core() {
 #[test]
 #[ignore = "a figure: wants an optimised build"]
 fn a_thousand_nodes_for_five_minutes_take_two_minutes_and_two_gigabytes() {
-    allocator::keep_memory();
     let before = cpu_seconds();
     let report = run(&built_in("thousand")).expect("valid");
     let (took, memory) = (cpu_seconds() - before, peak_megabytes());
@@ -79,7 +77,6 @@ fn a_thousand_nodes_for_five_minutes_take_two_minutes_and_two_gigabytes() {
 #[test]
 #[ignore = "a figure: wants an optimised build"]
 fn ten_thousand_nodes_for_five_minutes_take_ten_minutes_and_four_gigabytes() {
-    allocator::keep_memory();
     let overlay = built_in("overlay");
     let nodes = std::env::var("NODES").ok().and_then(|nodes| nodes.parse().ok()).unwrap_or(10_000);
     let mut kinds = std::collections::BTreeMap::<String, u64>::new();

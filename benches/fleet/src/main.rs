@@ -30,8 +30,8 @@ use std::time::{Duration, Instant};
 use halves::Halves;
 
 /// The allocator of the `evalmesh` program.
-#[path = "../../../src/allocator.rs"]
-mod allocator;
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const NODES: usize = 100;
 const ANSWERS: usize = 300;
@@ -156,7 +156,6 @@ fn once(nodes: usize) -> Result<(), String> {
 }
 
 fn main() -> ExitCode {
-    allocator::keep_memory();
     if std::env::args().nth(1).as_deref() == Some("once") {
         let nodes = std::env::args().nth(2).and_then(|nodes| nodes.parse().ok()).unwrap_or(32);
         return once(nodes).map_or_else(

@@ -27,8 +27,8 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 
 /// The allocator of the `evalmesh` program.
-#[path = "../../../src/allocator.rs"]
-mod allocator;
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -270,7 +270,6 @@ async fn run(part: &str) -> Result<(), Failure> {
 }
 
 fn main() -> ExitCode {
-    allocator::keep_memory();
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let args: Vec<String> = std::env::args().skip(1).collect();
