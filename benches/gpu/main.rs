@@ -9,6 +9,7 @@
 /// The allocator of the `evalmesh` program.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 mod bare;
 mod card;
 

@@ -40,7 +40,7 @@ use super::state::{
     Epoch, INDEX, QUARANTINE, REWRITE_TEMP, SEGMENTS, State, index_path, segment_path,
 };
 use super::storage::{Storage, StorageFile, remove_if_exists};
-use super::tail::{Tail, data_end, is_zero, rewrite};
+use super::tail::{Tail, is_zero, rewrite};
 use super::tree::{PAGE, PagedTree};
 
 /// The result of recovery.
@@ -51,6 +51,8 @@ pub(super) struct Recovered {
     pub(super) index: IndexWriter,
     /// Where the next frame goes in the newest segment.
     pub(super) end: u64,
+    /// Whether the newest segment ends within a frame, so that no other frame can follow.
+    pub(super) ends_within_frame: bool,
 }
 
 /// A file that may be a segment.
@@ -141,6 +143,7 @@ pub(super) fn recover(storage: &dyn Storage, node: NodeId) -> Result<Recovered, 
     // The crashed process may also have created names without making them durable.
     storage.sync_dir(SEGMENTS).map_err(error_at(SEGMENTS))?;
     let end = replay.cut_tail()?;
+    let ends_within_frame = replay.tail.as_ref().is_some_and(|tail| tail.ends_within_frame);
     let Replay { mut state, mut report, index, .. } = replay;
     if state.unindexed.rows.is_empty() {
         // All frames are indexed, but the writer must know where the last one ends.
@@ -150,7 +153,7 @@ pub(super) fn recover(storage: &dyn Storage, node: NodeId) -> Result<Recovered, 
     report.segments = state.segments.len() as u64;
     // Entries of kinds that this version does not know.
     report.unknown = state.sums().unknown;
-    Ok(Recovered { state, report, index, end })
+    Ok(Recovered { state, report, index, end, ends_within_frame })
 }
 
 /// The state before the first segment is read.
@@ -263,9 +266,8 @@ impl Replay<'_> {
         let segment = Segment::new(self.node, first, Some(file.clone()));
         self.state.segments.push(segment.clone());
         let indexed = self.add_indexed(&segment, len)?;
-        let data = data_end(&*file, indexed, len)?;
         let rest =
-            file.read_exact(indexed, usize::try_from(data - indexed).map_err(io::Error::other)?)?;
+            file.read_exact(indexed, usize::try_from(len - indexed).map_err(io::Error::other)?)?;
         let rest = Bytes::from(rest);
         let place = scan::Place {
             salt,
@@ -274,9 +276,14 @@ impl Replay<'_> {
             owner: self.node,
             torn: is_newest,
         };
-        let end = scan(&rest, place, &mut |found| self.add_found(found));
+        let mut ends_within_frame = false;
+        let end = scan(&rest, place, &mut |found| {
+            ends_within_frame |= matches!(&found, Found::Payload { place } if place.end > len);
+            self.add_found(found);
+        });
         let only_zeros = is_zero(&rest[end..]);
-        self.tail = Some(Tail { indexed, end: indexed + end as u64, len, only_zeros });
+        self.tail =
+            Some(Tail { indexed, end: indexed + end as u64, len, only_zeros, ends_within_frame });
         Ok(())
     }
 

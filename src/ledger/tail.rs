@@ -4,7 +4,7 @@
 use std::io;
 use std::ops::Range;
 
-use super::limits::{PREALLOCATED_MAX, STREAM_PIECE};
+use super::limits::STREAM_PIECE;
 use super::storage::StorageFile;
 
 /// The end of the last segment that was read.
@@ -17,6 +17,8 @@ pub(super) struct Tail {
     pub(super) len: u64,
     /// Whether there are only zeros after the frames.
     pub(super) only_zeros: bool,
+    /// Whether the file ends within the payloads of a frame whose entry was kept.
+    pub(super) ends_within_frame: bool,
 }
 
 /// Writes a part of a file again, unchanged.
@@ -29,23 +31,6 @@ pub(super) fn rewrite(file: &dyn StorageFile, part: Range<u64>) -> io::Result<()
         at += len as u64;
     }
     Ok(())
-}
-
-/// Where the data in a file end. The zeros after them were written ahead (preallocated) and need
-/// not be read. Some of them may be included.
-pub(super) fn data_end(file: &dyn StorageFile, from: u64, len: u64) -> io::Result<u64> {
-    let mut end = len.max(from);
-    let mut piece = Vec::new();
-    while end - from > PREALLOCATED_MAX as u64 {
-        piece.resize(PREALLOCATED_MAX, 0);
-        let start = end - PREALLOCATED_MAX as u64;
-        file.read_at(&mut piece, start)?;
-        if !is_zero(&piece) {
-            break;
-        }
-        end = start;
-    }
-    Ok(end)
 }
 
 pub(super) fn is_zero(bytes: &[u8]) -> bool {

@@ -30,7 +30,6 @@ use super::blobs;
 use super::encoded::EncodedEntry;
 use super::entry::{Entry, Parent};
 use super::error::{LedgerError, OpenError, ReadError, Recovery};
-use super::frame::ALIGN;
 use super::limits::{MAX_PAYLOADS, RUN_BYTES, RUN_ENTRIES, SEGMENT_BYTES};
 use super::payload::Blob;
 use super::reader::LedgerReader;
@@ -110,7 +109,8 @@ impl Ledger {
         storage: Arc<dyn Storage>,
         opening: &Opening,
     ) -> Result<(Self, Recovery), OpenError> {
-        let Recovered { state, report, index, end } = recover(&*storage, opening.node)?;
+        let Recovered { state, report, index, end, ends_within_frame } =
+            recover(&*storage, opening.node)?;
         if state.epochs.iter().any(|epoch| epoch.id == opening.epoch) {
             return Err(OpenError::EpochReused(opening.epoch));
         }
@@ -118,10 +118,9 @@ impl Ledger {
         let segment_bytes = opening.segment_bytes.min(u64::from(u32::MAX / 2));
         let newest = state.segments.last().cloned();
         let next_place = newest.as_ref().map(|segment| {
-            // Frames begin at multiples of `ALIGN`. If the last one has lost its end, `end` may not
-            // be such a multiple. `u64::MAX` makes the segment count as full, so the next entry
-            // starts a new one.
-            let offset = if end % ALIGN as u64 == 0 { end } else { u64::MAX };
+            // A new frame would be read as the missing part of the last one. `u64::MAX` makes the
+            // segment count as full, so the next entry starts a new one.
+            let offset = if ends_within_frame { u64::MAX } else { end };
             (segment.first, offset)
         });
         let active = newest

@@ -187,6 +187,26 @@ fn a_missing_segment_is_a_named_gap() {
 }
 
 #[test]
+fn nothing_is_appended_behind_a_truncated_frame() {
+    for missing in 1..=16 {
+        // The newest segment is emptied, so the truncated one before it becomes the newest.
+        let (storage, firsts) = build_segments();
+        let [.., previous, newest] = firsts[..] else { panic!("several segments") };
+        storage.open(&segment(newest)).expect("there").set_len(0).expect("cuts");
+        let file = storage.open(&segment(previous)).expect("there");
+        file.set_len(file.len().expect("a length") - missing).expect("cuts");
+
+        let (mut ledger, _) = open(&storage, 2);
+        let seq = append(&mut ledger, 77, 7);
+        ledger.commit().expect("commits");
+        drop(ledger);
+        let (ledger, recovery) = open(&storage, 3);
+        assert_eq!(recovery.lost, 0, "{missing} bytes missing: {recovery:?}");
+        assert!(is_record(&ledger.reader(), seq, 77, 7), "{missing} bytes missing");
+    }
+}
+
+#[test]
 fn the_beginning_may_be_missing_too() {
     let (storage, firsts) = build_segments();
     storage.remove(&segment(0)).expect("there");

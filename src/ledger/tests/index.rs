@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::identity::Ed25519;
-use crate::ledger::limits::RUN_ENTRIES;
+use crate::ledger::limits::{PREALLOCATED_MAX, RUN_ENTRIES};
 use crate::ledger::state::index_path;
 use crate::ledger::storage::{Storage, read_all};
 
@@ -210,6 +210,22 @@ fn preallocated_zeros_are_no_damage_but_garbage_in_them_is() {
     assert!(len() < 60_000, "closing removes the zeros");
     let (_, recovery) = Ledger::open(storage(), &opening(4)).expect("opens");
     assert!(recovery.is_clean() && recovery.entries == closed);
+}
+
+#[test]
+fn zeros_of_the_last_payload_are_not_taken_for_preallocated_ones() {
+    let storage = MemoryStorage::new();
+    let (mut ledger, _) = open(&storage, 1);
+    // The payload of record 0 consists of zeros.
+    let seq = append(&mut ledger, 0, 8000);
+    ledger.commit().expect("commits");
+    drop(ledger);
+    let file = storage.open(&segment(0)).expect("exists");
+    let zeros = vec![0; PREALLOCATED_MAX - 4000];
+    file.write_at(&zeros, file.len().expect("a length")).expect("writes");
+    let (ledger, recovery) = open(&storage, 2);
+    assert!(recovery.is_clean(), "{recovery:?}");
+    assert!(is_record(&ledger.reader(), seq, 0, 8000));
 }
 
 #[test]
