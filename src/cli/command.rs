@@ -14,7 +14,9 @@ use serde_json::json;
 use super::command_node::NodeArgs;
 use super::{Failure, background, exit, print_text, printable, runtime};
 use crate::cassette::Selection;
-use crate::commands::{self, Failed, How, INSIDE, Outcome, Question, Verdict, find_program, saved};
+use crate::commands::{
+    self, NESTED_RUN_VAR, Outcome, Provenance, Question, RunError, Verdict, find_program, saved,
+};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::node::control::Client;
@@ -85,7 +87,7 @@ pub(super) fn run(asked: Asked<'_>) -> Result<u8, Failure> {
     let unobserved = || run_unobserved(line, timeout);
     let question = question_of(line)?;
     // A command that an observed command starts is observed with it.
-    let is_inside = std::env::var_os(INSIDE).is_some();
+    let is_inside = std::env::var_os(NESTED_RUN_VAR).is_some();
     let is_remembered = |question: &Question| {
         !is_inside && (observe::IS_POSSIBLE || question.declared_inputs().is_some())
     };
@@ -129,9 +131,11 @@ pub(super) fn run(asked: Asked<'_>) -> Result<u8, Failure> {
                 }
                 Ok(outcome.status)
             }
-            Err(Failed::Node(_) | Failed::Unobservable) if policy != Policy::Replay => unobserved(),
-            Err(Failed::Node(error)) => Err(no_answer(error)),
-            Err(Failed::Start(error)) => Err(Failure::no_program(Path::new(&line[0]), &error)),
+            Err(RunError::Node(_) | RunError::Unobservable) if policy != Policy::Replay => {
+                unobserved()
+            }
+            Err(RunError::Node(error)) => Err(no_answer(error)),
+            Err(RunError::Start(error)) => Err(Failure::no_program(Path::new(&line[0]), &error)),
             Err(error) => Err(Failure::new(exit::FAILED, error.to_string(), None)),
         }
     })
@@ -207,7 +211,7 @@ fn differences(error: &NoAnswer) -> Vec<String> {
             vec!["it never ran with these arguments and variables".to_owned()]
         }
         NoAnswer::Missing(Miss::RootsDiffer(nearest)) => {
-            let differs = |name: &String| format!("{} differs", state::shown(name));
+            let differs = |name: &String| format!("{} differs", state::display_path(name));
             let more = nearest.differs.len().saturating_sub(SHOWN);
             let more = (more > 0).then(|| format!("and {more} more"));
             nearest.differs.iter().take(SHOWN).map(differs).chain(more).collect()
@@ -241,12 +245,15 @@ fn ago(record: &Record) -> String {
 
 /// One line about what happened.
 fn summary(outcome: &Outcome, record: Option<&Record>) -> String {
-    match &outcome.how {
-        How::Ran(Ok(())) => format!("ran, {}, kept", rounded(outcome.took)),
-        How::Ran(Err(why)) => format!("ran, {}, not kept: {why}", rounded(outcome.took)),
-        How::Remembered { ran } => {
+    match &outcome.provenance {
+        Provenance::Ran(Ok(())) => format!("ran, {}, kept", rounded(outcome.took)),
+        Provenance::Ran(Err(why)) => format!("ran, {}, not kept: {why}", rounded(outcome.took)),
+        Provenance::Replayed { original_duration } => {
             let ago = record.map_or_else(String::new, |record| format!(", {}", ago(record)));
-            format!("same inputs{ago}; saved {}", rounded(ran.saturating_sub(outcome.took)))
+            format!(
+                "same inputs{ago}; saved {}",
+                rounded(original_duration.saturating_sub(outcome.took))
+            )
         }
     }
 }
@@ -326,7 +333,7 @@ pub(super) fn ran(args: &RanArgs) -> Result<u8, Failure> {
                 "output": verdict.output,
                 "producer": record.producer.to_string(),
                 "observed_at_us": record.observed_at,
-                "same_variables": verdict.is_of(&question),
+                "same_variables": verdict.has_same_environment(&question),
             }),
             Err(differs) => json!({ "green": false, "differs": differs }),
         };
@@ -335,7 +342,11 @@ pub(super) fn ran(args: &RanArgs) -> Result<u8, Failure> {
         print_text(&match &found {
             Ok((verdict, record)) => {
                 let colour = if is_green { "green" } else { "red" };
-                let with = if verdict.is_of(&question) { "" } else { ", with other variables" };
+                let with = if verdict.has_same_environment(&question) {
+                    ""
+                } else {
+                    ", with other variables"
+                };
                 format!(
                     "{colour}, {}{with}; its output: evalmesh get {}\n",
                     ago(record),
@@ -379,7 +390,7 @@ pub(super) fn flaky(args: &ListArgs) -> Result<u8, Failure> {
     let row = |record: &Record| {
         let mut roots = record.trace.iter().flat_map(|trace| &trace.roots);
         let asked = roots.find(|root| root.kind == RootKind::Question);
-        let asked = asked.map_or(String::new(), |root| commands::shown(&root.name));
+        let asked = asked.map_or(String::new(), |root| commands::display_command(&root.name));
         format!("{}  {asked}\n    evalmesh get {}\n", ago(record), record.request)
     };
     print_text(&records.iter().map(row).collect::<String>()).map(|()| exit::OK)

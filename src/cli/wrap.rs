@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 
 use super::{DataDir, Failure, command, exit, print_text, run};
-use crate::commands::{INSIDE, WRAPPED, find_program, is_check};
+use crate::commands::{NESTED_RUN_VAR, WRAPPER_DIR_MARKER, find_program, is_check};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -71,10 +71,10 @@ pub(super) fn wrap(args: &Args) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Makes the links. The file [`WRAPPED`] says that there are no real tools in this folder.
+/// Makes the links. The file [`WRAPPER_DIR_MARKER`] says that there are no real tools in this folder.
 fn link(folder: &Path, tools: &[String]) -> io::Result<()> {
     crate::private_files::create_dir_all(folder)?;
-    fs::write(folder.join(WRAPPED), "")?;
+    fs::write(folder.join(WRAPPER_DIR_MARKER), "")?;
     let this_program = std::env::current_exe()?;
     for tool in tools {
         let path = folder.join(tool);
@@ -93,7 +93,7 @@ fn list(folder: &Path) -> io::Result<Vec<String>> {
         entries => entries?,
     };
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let mut names: Vec<String> = names.filter(|name| name != WRAPPED).collect();
+    let mut names: Vec<String> = names.filter(|name| name != WRAPPER_DIR_MARKER).collect();
     names.sort();
     Ok(names)
 }
@@ -115,7 +115,7 @@ pub(super) fn act() -> Option<Result<u8, Failure>> {
         line.iter().map(|arg| arg.to_str().map(str::to_owned)).collect();
     // Within a command that is observed already, nothing is remembered separately.
     let is_remembered =
-        text.is_some_and(|text| is_check(&text)) && std::env::var_os(INSIDE).is_none();
+        text.is_some_and(|text| is_check(&text)) && std::env::var_os(NESTED_RUN_VAR).is_none();
     if !is_remembered {
         return Some(command::become_program(&real, &line));
     }

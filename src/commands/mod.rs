@@ -34,7 +34,9 @@ use tokio::sync::{Notify, OnceCell};
 
 use self::history::History;
 use self::output::Output;
-pub(crate) use self::question::{INSIDE, Question, WRAPPED, find_program, shown};
+pub(crate) use self::question::{
+    NESTED_RUN_VAR, Question, WRAPPER_DIR_MARKER, display_command, find_program,
+};
 use self::replay::About;
 use self::rules::Rules;
 pub(crate) use self::rules::is_check;
@@ -61,7 +63,7 @@ const FOLDER: &str = "workspaces";
 
 /// Why there is no outcome. "It" is the command.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failed {
+pub(crate) enum RunError {
     /// The node has no answer.
     #[error(transparent)]
     Node(#[from] NoAnswer),
@@ -87,17 +89,17 @@ pub(crate) struct Outcome {
     /// Its exit status, as a shell reports it.
     pub(crate) status: u8,
     pub(crate) took: Duration,
-    pub(crate) how: How,
+    pub(crate) provenance: Provenance,
     /// The id under which the answer is recorded, if it is.
     pub(crate) id: Option<ContentId>,
 }
 
 /// Where the command's answer came from.
-pub(crate) enum How {
+pub(crate) enum Provenance {
     /// It ran, and its answer was recorded or not.
     Ran(Result<(), Unkept>),
     /// It ran earlier with the same inputs, and took this long.
-    Remembered { ran: Duration },
+    Replayed { original_duration: Duration },
 }
 
 /// The files that this module keeps in [`FOLDER`].
@@ -159,14 +161,14 @@ pub(crate) async fn run(
     question: Question,
     policy: Policy,
     on_wait: fn(),
-) -> Result<Outcome, Failed> {
+) -> Result<Outcome, RunError> {
     let files = Files::new(data, &question);
     // Without these files the command is answered all the same, more slowly.
     let _ = private_files::create_dir_all(&data.join(FOLDER));
     contents::load(&files.contents);
     let (key, workspace) = (question.key(), question.places.workspace.clone());
     if History::read(&files.history).is_unobserved(key.digest()) {
-        return Err(Failed::Unobservable);
+        return Err(RunError::Unobservable);
     }
     // Other commands than checks may be servers, which never end. Nobody waits for their end.
     let may_wait_for_others = question.is_check();
@@ -191,14 +193,14 @@ pub(crate) async fn run(
         if let Some(outcome) = job.replay(answered?, began)? {
             // The next comparison need not read the same files again.
             let _ = contents::save(&job.files.contents);
-            if let How::Remembered { ran } = outcome.how {
+            if let Provenance::Replayed { original_duration } = outcome.provenance {
                 let line = job.question.line.join(" ");
-                let _ = saved::add(data, line, ran.saturating_sub(outcome.took));
+                let _ = saved::add(data, line, original_duration.saturating_sub(outcome.took));
             }
             return Ok(outcome);
         }
         if policy == Policy::Replay {
-            return Err(Failed::NotHere);
+            return Err(RunError::NotHere);
         }
         may_have_answer = true;
         answered = job.until_recorded(tool.answer(Policy::WriteOnly, &key), on_wait).await;
@@ -206,7 +208,7 @@ pub(crate) async fn run(
     let outcome = job.outcome(answered)?;
     job.record_verdict(host, &outcome).await;
     let _ = contents::save(&job.files.contents);
-    if matches!(outcome.how, How::Ran(Err(Unkept::FirstFailure | Unkept::Flaky))) {
+    if matches!(outcome.provenance, Provenance::Ran(Err(Unkept::FirstFailure | Unkept::Flaky))) {
         // Earlier answers are in doubt. An error must not be returned: it says that nothing ran.
         if may_have_answer {
             let _ = tool.forget(&key).await;
@@ -357,7 +359,7 @@ impl Job {
     }
 
     /// Gives an answer that was remembered. `None` if that is not possible here.
-    fn replay(&self, (reply, id): Answered, began: Instant) -> Result<Option<Outcome>, Failed> {
+    fn replay(&self, (reply, id): Answered, began: Instant) -> Result<Option<Outcome>, RunError> {
         let Some(about) = replay::about(&reply) else { return Ok(None) };
         let places = &self.question.places;
         let history = History::read(&self.files.history);
@@ -365,20 +367,20 @@ impl Job {
         if about.needs_products && !history.has_products(&question) {
             return Ok(None);
         }
-        if !replay::restore(&reply, &about, places, &history).map_err(Failed::Restore)? {
+        if !replay::restore(&reply, &about, places, &history).map_err(RunError::Restore)? {
             return Ok(None);
         }
         match replay::print(&reply, &about, places) {
             // Whoever reads the output has closed the pipe, and wants no more.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
-            printed => printed.map_err(Failed::Print)?,
+            printed => printed.map_err(RunError::Print)?,
         }
-        let how = How::Remembered { ran: reply.facts.duration };
+        let provenance = Provenance::Replayed { original_duration: reply.facts.duration };
         let status = match reply.status {
             Status::Exit(code) => u8::try_from(code).unwrap_or(u8::MAX),
             Status::Trap(_) => u8::MAX,
         };
-        Ok(Some(Outcome { status, took: began.elapsed(), how, id }))
+        Ok(Some(Outcome { status, took: began.elapsed(), provenance, id }))
     }
 
     /// Records how the command ended, for `evalmesh ran`.
@@ -395,11 +397,11 @@ impl Job {
     }
 
     /// The outcome of the command after it ran in this process.
-    fn outcome(&self, answered: Result<Answered, NoAnswer>) -> Result<Outcome, Failed> {
+    fn outcome(&self, answered: Result<Answered, NoAnswer>) -> Result<Outcome, RunError> {
         let ran = match self.ran.get() {
             Some(Ok(ran)) => ran,
             Some(Err(error)) => {
-                return Err(Failed::Start(io::Error::new(error.kind(), error.to_string())));
+                return Err(RunError::Start(io::Error::new(error.kind(), error.to_string())));
             }
             None => return Err(answered.err().unwrap_or(EvalError::Cancelled.into()).into()),
         };
@@ -419,7 +421,7 @@ impl Job {
             (Ok(_), None, Ok(_)) => Err(Unkept::Flaky),
         };
         let status = if ran.is_late { TIMED_OUT } else { code(ran.status) };
-        Ok(Outcome { status, took: ran.took, how: How::Ran(kept), id })
+        Ok(Outcome { status, took: ran.took, provenance: Provenance::Ran(kept), id })
     }
 }
 

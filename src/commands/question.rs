@@ -53,7 +53,7 @@ pub(crate) const LEFT_OUT: [&str; 26] = [
 
 /// Observed commands get this variable. If they use `evalmesh run` themselves, it sees the variable
 /// and only runs its command, which is observed as a part of them.
-pub(crate) const INSIDE: &str = "EVALMESH_INSIDE";
+pub(crate) const NESTED_RUN_VAR: &str = "EVALMESH_INSIDE";
 
 /// Variables with one of these in their name are secret. Their values must not be recorded.
 const SECRET: [&str; 7] =
@@ -92,7 +92,7 @@ pub(crate) struct Key {
 }
 
 /// The command in a question's text, for people. A question about something else stays as it is.
-pub(crate) fn shown(question: &str) -> String {
+pub(crate) fn display_command(question: &str) -> String {
     let key = serde_json::from_str::<Key>(question);
     key.map_or_else(|_| question.to_owned(), |key| key.line.join(" "))
 }
@@ -111,7 +111,7 @@ impl Question {
         let (places, project) = (Places::new(&workspace), Project::read(&workspace)?);
         let mut env: Vec<_> =
             std::env::vars_os().filter(|(name, _)| is_passed_on(name, &project)).collect();
-        env.push((INSIDE.into(), "1".into()));
+        env.push((NESTED_RUN_VAR.into(), "1".into()));
         if let Some((_, value)) = env.iter_mut().find(|(name, _)| name == "PATH") {
             *value = std::env::join_paths(path()).unwrap_or_default();
         }
@@ -273,12 +273,14 @@ fn is_passed_on(name: &OsString, project: &Project) -> bool {
 }
 
 /// The file that marks a folder of `evalmesh wrap`, whose links lead to this program.
-pub(crate) const WRAPPED: &str = ".evalmesh-wrap";
+pub(crate) const WRAPPER_DIR_MARKER: &str = ".evalmesh-wrap";
 
 /// The folders on the `PATH`, without those of wrapped tools.
 fn path() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).filter(|folder| !folder.join(WRAPPED).exists()).collect()
+    std::env::split_paths(&path)
+        .filter(|folder| !folder.join(WRAPPER_DIR_MARKER).exists())
+        .collect()
 }
 
 /// The file of the real tool that is called by this name.

@@ -33,7 +33,7 @@ pub(crate) struct Verdict {
 
 impl Verdict {
     /// Whether it ran with the same variables and the same kind of terminal.
-    pub(crate) fn is_of(&self, question: &Question) -> bool {
+    pub(crate) fn has_same_environment(&self, question: &Question) -> bool {
         self.surroundings == question.key().digest().to_string()
     }
 }

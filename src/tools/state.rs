@@ -94,7 +94,7 @@ pub(crate) fn listing<'a>(folder: &str, without: impl IntoIterator<Item = &'a st
 
 /// The path in the name of a look, as people are shown it.
 #[cfg(feature = "cli")]
-pub(crate) fn shown(name: &str) -> &str {
+pub(crate) fn display_path(name: &str) -> &str {
     let path = name.split(SEPARATOR).next().unwrap_or(name);
     match path {
         "" => ".",

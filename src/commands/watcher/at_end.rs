@@ -146,7 +146,7 @@ impl Watcher<'_> {
         }
         let mut more = Vec::new();
         for (input, youngest) in of_makers.into_values() {
-            let path = self.places.path(state::shown(&input.look.name));
+            let path = self.places.path(state::display_path(&input.look.name));
             if let Some(own) = own.get(&input.look) {
                 // An earlier command wrote this input itself, so its time is taken to be right.
                 let may_be_missed = own.found != input.found && !self.made_earlier.contains(&path);
