@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use evalmesh::error::{EvalError, LimitHit, Refusal};
 use evalmesh::evaluator::Job;
-use evalmesh::evaluator::wasm::worker::{WorkerConfig, enter_worker_role};
+use evalmesh::evaluator::wasm::worker::WorkerConfig;
 use evalmesh::evaluator::wasm::{AotConfig, Compilation, WasmEvaluator, WasmLimits, WasmSetup};
+use evalmesh::evaluator::worker::enter_worker_role;
 use evalmesh::reply::Reply;
 use evalmesh::request::{Program, Request};
 use evalmesh::thread_pool::ThreadPool;

@@ -14,6 +14,8 @@ pub(crate) mod reference;
 pub mod slots;
 #[cfg(any(feature = "gpu", feature = "wasm"))]
 mod stopwatch;
+#[cfg(any(feature = "gpu", feature = "wasm"))]
+mod subprocess;
 #[cfg(feature = "wasm")]
 pub mod wasm;
 #[cfg(any(feature = "gpu", feature = "wasm"))]
@@ -69,7 +71,7 @@ pub struct Job {
     /// The inputs' bytes. The [`Slot`] says where they go, for example to standard input.
     pub inputs: Vec<(Slot, Bytes)>,
     /// Time after which the evaluation ends with an error; `None` means the evaluator's default.
-    pub budget: Option<Duration>,
+    pub timeout: Option<Duration>,
     /// Raised when the reply is not needed any more.
     pub cancel: Cancel,
     /// Evaluates other requests for the program. `None` if the request lacks the capability
@@ -116,13 +118,13 @@ impl Job {
                 Source::Output(..) => return Err(RequestError::Unresolved.into()),
             }
         }
-        let budget = request.options.timeout;
+        let timeout = request.options.timeout;
         Ok(Self {
             id,
             request: Arc::new(request),
             code,
             inputs,
-            budget,
+            timeout,
             cancel: Cancel::default(),
             asker: None,
             output: OutputSink::default(),

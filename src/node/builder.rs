@@ -234,7 +234,7 @@ impl NodeBuilder {
 
     /// Where wasm programs are compiled. By default that is in worker processes if `main` of this
     /// process began with
-    /// [`enter_worker_role`](crate::evaluator::wasm::worker::enter_worker_role), else in this
+    /// [`enter_worker_role`](crate::evaluator::worker::enter_worker_role), else in this
     /// process.
     #[cfg(feature = "wasm")]
     #[must_use]

@@ -233,7 +233,7 @@ impl Effects for NodeEffects {
                 Err(error) => return place.send(if_failed(error)),
             };
             let (request, output) = (Arc::new(resolved.request.clone()), OutputSink::default());
-            let job = Job { id, request, code, inputs, budget: None, cancel, asker, output };
+            let job = Job { id, request, code, inputs, timeout: None, cancel, asker, output };
             let done = move |result| place.send(Input::Computed(flight, result));
             evaluators.start_job(job, Box::new(done));
         });

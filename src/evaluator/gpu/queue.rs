@@ -180,7 +180,7 @@ impl DeviceThread {
     fn evaluate(&mut self, pending: &Pending) -> Result<Reply, EvalError> {
         let job = &pending.job;
         let evaluation = Evaluation::new(job, &self.limits)?;
-        let time = job.budget.unwrap_or(self.limits.time);
+        let time = job.timeout.unwrap_or(self.limits.time);
         let too_late = || {
             let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             EvalError::from(LimitHit::Deadline { ms })

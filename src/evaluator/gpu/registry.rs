@@ -319,7 +319,7 @@ impl DeviceRegistry {
     /// Lists the adapters and tests each in a worker of its own, all at the same time.
     fn find_devices(&self) -> (Devices, Vec<DeviceQueue>) {
         if let Some(folder) = &self.worker.folder
-            && let Err(error) = crate::evaluator::worker::sweep_folder(folder)
+            && let Err(error) = crate::evaluator::subprocess::kill_orphans(folder)
         {
             tracing::warn!(%error, "GPU workers of an earlier process cannot be killed");
         }

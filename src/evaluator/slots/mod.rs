@@ -242,7 +242,7 @@ fn job(version: &Version, input: Bytes) -> Result<Job, EvalError> {
     request.program.code = Code::Bytes(Payload::Stored(blob));
     Ok(Job {
         id: request.id()?,
-        budget: version.limits.time,
+        timeout: version.limits.time,
         request: Arc::new(request),
         code: version.code.clone(),
         inputs: vec![(InputSlot::Stdin, input)],

@@ -330,7 +330,7 @@ impl Shared {
             table_elements: limits.table_elements,
             output: options.output.unwrap_or(limits.output).min(MAX_PAYLOAD),
             files: options.files.unwrap_or(u64::MAX).min(MAX_OUTPUT_FILES as u64),
-            time: job.budget.unwrap_or(limits.time),
+            time: job.timeout.unwrap_or(limits.time),
             cpu: [options.cpu, limits.cpu].into_iter().flatten().min(),
         }
     }

@@ -26,7 +26,7 @@ pub(in crate::evaluator) fn run(mut args: impl Iterator<Item = OsString>) -> ! {
     let Some(memory) = memory else { exit(MISUSED) };
     #[cfg(target_os = "linux")]
     {
-        crate::evaluator::worker::confine::close_inherited_files();
+        crate::evaluator::subprocess::confine::close_inherited_files();
         // A worker that is not confined gets no cache folder, and keeps all its rights.
         if let Some(cache) = args.next() {
             super::files::keep_only_needed(cache);

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::evaluator::gpu::drivers;
-use crate::evaluator::worker::confine::{self, Files};
+use crate::evaluator::subprocess::confine::{self, AllowedPaths};
 use crate::private_files;
 
 /// The devices in `/dev` that drivers need: how their names begin.
@@ -67,8 +67,8 @@ pub(super) fn keep_only_needed(cache: OsString) {
         DEVICES.iter().any(|device| name.starts_with(device))
     };
     let devices = entries(Path::new("/dev")).filter(is_device).collect();
-    confine::keep_files(&Files { read, devices, own });
-    confine::stay_alone();
+    confine::apply_landlock(&AllowedPaths { read, devices, read_write: own });
+    confine::deny_dangerous_syscalls();
 }
 
 /// The file of the driver that a manifest names. `None` if the manifest has only a name, no path.

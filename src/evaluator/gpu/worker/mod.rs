@@ -26,7 +26,7 @@ use super::device::Fault;
 use super::report::{AdapterFacts, DeviceReport};
 use crate::error::EvalError;
 use crate::evaluator::Cancel;
-use crate::evaluator::worker::{Registered, Running, Start, own_exe, unavailable};
+use crate::evaluator::subprocess::{PidFile, Subprocess, WorkerCommand, own_exe, unavailable};
 
 /// The first argument of a worker. It tells the executable that it is to be one.
 pub(in crate::evaluator) const ROLE: &str = "__evalmesh-gpu-worker";
@@ -126,7 +126,7 @@ pub(super) struct Worker {
     stdin: BufWriter<ChildStdin>,
     stdout: BufReader<ChildStdout>,
     watchdog: Watchdog,
-    _registered: Option<Registered>,
+    _pid_file: Option<PidFile>,
 }
 
 impl Worker {
@@ -140,12 +140,13 @@ impl Worker {
             args.push(setup.cache.clone().unwrap_or_default().into());
         }
         let (env, folder) = (setup.environment(), setup.folder.as_deref());
-        let Running { child, stdin, stdout, registered } =
-            Start { exe: &exe, args, env, stderr: Stdio::null(), folder }.spawn()?;
+        let Subprocess { child, stdin, stdout, pid_file } =
+            WorkerCommand { exe: &exe, args, env, stderr: Stdio::null(), pid_dir: folder }
+                .spawn()?;
         let watchdog =
             Watchdog::start(child).map_err(|error| unavailable(&format!("no thread: {error}")))?;
         let (stdin, stdout) = (BufWriter::new(stdin), BufReader::new(stdout));
-        let mut worker = Self { stdin, stdout, watchdog, _registered: registered };
+        let mut worker = Self { stdin, stdout, watchdog, _pid_file: pid_file };
         worker.watchdog.arm(setup.guard());
         match worker.receive(0) {
             Ok((Answer::Hello(build), _)) if build == BUILD => Ok(worker),

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::evaluator::Cancel;
-use crate::evaluator::worker::Killed;
+use crate::evaluator::subprocess::KillOnDrop;
 
 /// How often the watchdog looks whether the caller still waits.
 const TICK: Duration = Duration::from_millis(20);
@@ -66,7 +66,7 @@ pub(super) struct Watchdog(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     /// The worker's process, which is also killed when this is dropped.
-    child: Mutex<Killed>,
+    child: Mutex<KillOnDrop>,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -82,7 +82,7 @@ struct State {
 }
 
 impl Watchdog {
-    pub(super) fn start(child: Killed) -> std::io::Result<Self> {
+    pub(super) fn start(child: KillOnDrop) -> std::io::Result<Self> {
         let (child, state) = (Mutex::new(child), Mutex::default());
         let shared = Arc::new(Shared { child, state, changed: Condvar::new() });
         let watched = Arc::clone(&shared);
@@ -119,7 +119,7 @@ impl Drop for Watchdog {
         lock(&self.0.state).closed = true;
         self.0.changed.notify_one();
         // The thread may hold the child for another moment.
-        drop(lock(&self.0.child).end());
+        drop(lock(&self.0.child).kill());
     }
 }
 
@@ -136,7 +136,7 @@ impl Shared {
                 Some(Err(why)) => {
                     (state.guard, state.killed) = (None, Some(why));
                     // The thread that reads the worker's answer now finds the pipe closed.
-                    drop(lock(&self.child).end());
+                    drop(lock(&self.child).kill());
                     state
                 }
             };

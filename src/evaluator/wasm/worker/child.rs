@@ -13,7 +13,7 @@ use super::super::engine::{self, Flavour};
 use super::super::native_code;
 use super::Bounds;
 #[cfg(target_os = "linux")]
-use crate::evaluator::worker::confine;
+use crate::evaluator::subprocess::confine;
 use crate::id::Digest;
 use crate::limits::MAX_PAYLOAD;
 
@@ -84,10 +84,10 @@ fn work(flavour: Flavour, seconds: u64, memory: u64) -> io::Result<()> {
         engine::compiler(flavour).map_err(|error| io::Error::other(format!("{error:#}")))?;
     let own_engine = engine::compatibility(&engine);
     #[cfg(target_os = "linux")]
-    confine::keep_files(&confine::Files::default());
+    confine::apply_landlock(&confine::AllowedPaths::default());
     set_limits(seconds, memory)?;
     #[cfg(target_os = "linux")]
-    confine::only_compute();
+    confine::allow_only_compute_syscalls();
     let mut stdin = io::stdin();
     // The digest of the node's engine, and the length of the program in eight bytes.
     let mut head = [0; 40];

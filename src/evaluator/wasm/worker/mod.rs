@@ -21,8 +21,7 @@ use super::limits::{
     ARTIFACT_BYTES, COMPILE_PATIENCE, COMPILE_SECONDS, NATIVE_BYTES, WORKER_START,
 };
 use crate::error::{EvalError, LimitHit, Refusal};
-pub use crate::evaluator::worker::enter_worker_role;
-use crate::evaluator::worker::{self, Running, Start, unavailable};
+use crate::evaluator::subprocess::{self, Subprocess, WorkerCommand, unavailable};
 use crate::id::Digest;
 
 /// The first argument of a worker.
@@ -31,7 +30,7 @@ pub(in crate::evaluator) const ROLE: &str = "__evalmesh-wasm-compiler";
 /// How workers are started, and their limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerConfig {
-    /// An executable whose `main` calls [`enter_worker_role`] first: usually this one.
+    /// An executable whose `main` calls `enter_worker_role` first: usually this one.
     pub exe: PathBuf,
     /// Processor time of one compilation.
     pub time: Duration,
@@ -54,9 +53,9 @@ impl WorkerConfig {
     }
 }
 
-/// The configuration for this executable, if `main` calls [`enter_worker_role`].
+/// The configuration for this executable, if `main` calls `enter_worker_role`.
 pub(super) fn own() -> Option<WorkerConfig> {
-    worker::own_exe().map(WorkerConfig::new)
+    subprocess::own_exe().map(WorkerConfig::new)
 }
 
 /// The limits for compiling one program.
@@ -85,14 +84,14 @@ impl Bounds {
 pub(super) struct Workers {
     config: WorkerConfig,
     /// A worker that has started and waits for a program of the flavour `Portable`.
-    spare: Mutex<Option<Running>>,
+    spare: Mutex<Option<Subprocess>>,
 }
 
 impl Workers {
     /// Kills workers of an earlier process and starts the first one.
     pub(super) fn start(config: WorkerConfig) -> Result<Self, EvalError> {
         if let Some(folder) = &config.folder {
-            worker::sweep_folder(folder)?;
+            subprocess::kill_orphans(folder)?;
         }
         let workers = Self { config, spare: Mutex::new(None) };
         let first = workers.spawn(Flavour::Portable)?;
@@ -124,17 +123,24 @@ impl Workers {
         self.work(worker, engine, code)
     }
 
-    fn spawn(&self, flavour: Flavour) -> Result<Running, EvalError> {
+    fn spawn(&self, flavour: Flavour) -> Result<Subprocess, EvalError> {
         let config = &self.config;
         let (seconds, memory) = (config.seconds().to_string(), config.memory.to_string());
         let args = [ROLE, child::name(flavour), &seconds, &memory].map(Into::into).to_vec();
         let folder = config.folder.as_deref();
-        Start { exe: &config.exe, args, env: Vec::new(), stderr: Stdio::null(), folder }.spawn()
+        WorkerCommand {
+            exe: &config.exe,
+            args,
+            env: Vec::new(),
+            stderr: Stdio::null(),
+            pid_dir: folder,
+        }
+        .spawn()
     }
 
     /// Has a worker compile a program, and waits for its end.
-    fn work(&self, worker: Running, engine: Digest, code: &[u8]) -> Result<Vec<u8>, EvalError> {
-        let Running { mut child, mut stdin, mut stdout, registered: _registered } = worker;
+    fn work(&self, worker: Subprocess, engine: Digest, code: &[u8]) -> Result<Vec<u8>, EvalError> {
+        let Subprocess { mut child, mut stdin, mut stdout, pid_file: _pid_file } = worker;
         let bounds = Bounds::of(code.len() as u64, self.config.seconds());
         let time = Duration::from_secs(bounds.seconds);
         let patience = (time * COMPILE_PATIENCE).saturating_add(WORKER_START);
@@ -143,7 +149,7 @@ impl Workers {
             let watch = scope.spawn(move || {
                 let late = is_done.recv_timeout(patience) == Err(RecvTimeoutError::Timeout);
                 // The worker has answered, or takes too long.
-                (child.end(), late)
+                (child.kill(), late)
             });
             let answer = exchange(&mut stdin, &mut stdout, engine, code, bounds.code);
             drop(done);
@@ -188,7 +194,7 @@ impl Workers {
         }
     }
 
-    fn spare(&self) -> std::sync::MutexGuard<'_, Option<Running>> {
+    fn spare(&self) -> std::sync::MutexGuard<'_, Option<Subprocess>> {
         self.spare.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,8 +1,10 @@
-//! Finds and kills workers that a killed process left behind.
+//! PID files, with which a restarted node finds and kills the worker processes of its predecessor.
 //!
-//! A worker ends by itself when its parent does, unless it hangs. So each running worker has a
-//! file, whose name is the worker's process id. The file contains the start time of the process,
-//! because the system reuses process ids. Invariant: a process is killed only if both match.
+//! A worker (a child process that compiles wasm or drives a GPU) normally exits when its parent
+//! does, but a hung one stays behind. Therefore each running worker has a file named after its PID.
+//! The file contains the start time of the process, because the system reuses PIDs.
+//!
+//! Invariant: a process is killed only if both its PID and its start time match.
 
 use std::fs;
 use std::io::{self, Write};
@@ -10,40 +12,41 @@ use std::path::{Path, PathBuf};
 
 use crate::private_files;
 
-/// The file of a running worker. It is removed when this is dropped.
+/// The PID file of a running worker. Dropping the value removes the file.
 #[derive(Debug)]
-pub(in crate::evaluator) struct Registered(PathBuf);
+pub(in crate::evaluator) struct PidFile(PathBuf);
 
-impl Drop for Registered {
+impl Drop for PidFile {
     fn drop(&mut self) {
         drop(fs::remove_file(&self.0));
     }
 }
 
-/// Writes the file of a worker. `None` if that fails, or if the system has no `/proc`.
-pub(super) fn register(folder: &Path, pid: u32) -> Option<Registered> {
-    let path = folder.join(pid.to_string());
+/// Writes a PID file. Returns `None` if that fails or the system has no `/proc`. The worker is
+/// still usable then, but cannot be found after a crash.
+pub(super) fn create(dir: &Path, pid: u32) -> Option<PidFile> {
+    let path = dir.join(pid.to_string());
     let time = start_time(pid)?;
     let mut options = private_files::options();
     let mut file = options.write(true).create(true).truncate(true).open(&path).ok()?;
     file.write_all(time.as_bytes()).ok()?;
-    Some(Registered(path))
+    Some(PidFile(path))
 }
 
-/// Kills the workers that have a file in this folder and still run, and removes all these files.
-/// Returns how many workers were killed.
-pub(super) fn sweep(folder: &Path) -> io::Result<usize> {
-    private_files::create_dir_all(folder)?;
+/// Kills the running workers that have a PID file in `dir`, and removes all PID files. Returns how
+/// many workers were killed.
+pub(super) fn kill_orphans(dir: &Path) -> io::Result<usize> {
+    private_files::create_dir_all(dir)?;
     let mut killed = 0;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let pid = path
             .file_name()
             .and_then(|name| name.to_str())
             .and_then(|name| name.parse::<u32>().ok());
         let Some(pid) = pid else { continue };
-        let noted_time = fs::read_to_string(&path).unwrap_or_default();
-        if start_time(pid).is_some_and(|time| time == noted_time) && kill(pid) {
+        let recorded_start_time = fs::read_to_string(&path).unwrap_or_default();
+        if start_time(pid).is_some_and(|time| time == recorded_start_time) && kill(pid) {
             tracing::info!(pid, "killed a worker that an earlier process left behind");
             killed += 1;
         }
@@ -82,24 +85,24 @@ mod tests {
 
     #[test]
     fn only_processes_with_the_noted_start_time_are_killed() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut left_over = Command::new("sleep").arg("60").spawn().unwrap();
         let mut stranger = Command::new("sleep").arg("60").spawn().unwrap();
-        std::mem::forget(register(folder.path(), left_over.id()).unwrap());
-        fs::write(folder.path().join(stranger.id().to_string()), "another time").unwrap();
-        fs::write(folder.path().join("notes.txt"), "not ours").unwrap();
-        assert_eq!(sweep(folder.path()).unwrap(), 1);
+        std::mem::forget(create(dir.path(), left_over.id()).unwrap());
+        fs::write(dir.path().join(stranger.id().to_string()), "another time").unwrap();
+        fs::write(dir.path().join("notes.txt"), "not ours").unwrap();
+        assert_eq!(kill_orphans(dir.path()).unwrap(), 1);
         assert!(!left_over.wait().unwrap().success(), "it was killed");
         assert_eq!(stranger.try_wait().unwrap(), None, "it still runs");
         stranger.kill().unwrap();
         stranger.wait().unwrap();
         let left: Vec<_> =
-            fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+            fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left, ["notes.txt"]);
         let mut gone = Command::new("true").spawn().unwrap();
-        let note = register(folder.path(), gone.id());
+        let note = create(dir.path(), gone.id());
         gone.wait().unwrap();
         drop(note);
-        assert_eq!(sweep(folder.path()).unwrap(), 0);
+        assert_eq!(kill_orphans(dir.path()).unwrap(), 0);
     }
 }

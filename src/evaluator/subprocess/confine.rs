@@ -1,9 +1,15 @@
-//! Takes rights from a worker process, before it reads a program that may come from a stranger.
+//! Sandboxes a worker process on Linux before it reads an untrusted program.
 //!
-//! Landlock limits which files a worker can open, and seccomp which system calls it can make. The
-//! process cannot undo this. Both hold for the calling thread and all threads that it starts, so
-//! they are set before there is another thread. A kernel may lack one of them. Then the worker runs
-//! without it, and [`report_missing`] says so in the log of the node.
+//! Workers are the child processes that compile wasm or drive a GPU. Both kinds call
+//! [`close_inherited_files`] and [`apply_landlock`], and then install a seccomp filter. A compiler
+//! gets an allowlist ([`allow_only_compute_syscalls`]). What a GPU driver needs is not known in
+//! advance, so it gets a denylist ([`deny_dangerous_syscalls`]).
+//!
+//! The restrictions are irreversible. They apply to the calling thread and to the threads that it
+//! starts later, so they must be set while the process has only one thread.
+//!
+//! Sandboxing is best effort, and errors are ignored: on a kernel without Landlock or seccomp the
+//! worker runs without that protection. The parent logs a warning ([`report_missing`]).
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,21 +25,22 @@ use seccompiler::{
     SeccompRule,
 };
 
-/// The version of Landlock that lists the rights. An older kernel takes away those that it knows.
-const LANDLOCK: ABI = ABI::V6;
+/// The Landlock version whose access rights are restricted. An older kernel restricts the subset
+/// that it supports.
+const LANDLOCK_ABI: ABI = ABI::V6;
 
-/// The files that a worker can still open. A folder stands for all that is in it.
+/// The paths that a sandboxed worker may open. A directory includes everything below it.
 #[derive(Debug, Default)]
-pub(in crate::evaluator) struct Files {
-    /// Files that it can read.
+pub(in crate::evaluator) struct AllowedPaths {
+    /// Read-only paths.
     pub(in crate::evaluator) read: Vec<PathBuf>,
-    /// Devices that it can use.
+    /// Device files: read, write and `ioctl`.
     pub(in crate::evaluator) devices: Vec<PathBuf>,
-    /// A folder in which it can do everything.
-    pub(in crate::evaluator) own: Option<PathBuf>,
+    /// A directory in which the worker may also create, change and remove files.
+    pub(in crate::evaluator) read_write: Option<PathBuf>,
 }
 
-/// Closes all files that this process was started with, but standard input, output and error.
+/// Closes all inherited file descriptors except standard input, output and error.
 pub(in crate::evaluator) fn close_inherited_files() {
     #[expect(unsafe_code, reason = "no library has a safe interface for this")]
     // SAFETY: `main` has just begun, so nothing in this process has opened a file that it still
@@ -43,32 +50,32 @@ pub(in crate::evaluator) fn close_inherited_files() {
     };
 }
 
-/// Forbids to open files other than these, to use TCP, and to signal other processes. Landlock also
-/// keeps this process from reading the memory of processes that are not confined in the same way.
-pub(in crate::evaluator) fn keep_files(files: &Files) {
+/// Denies access to all paths but the `allowed` ones, to TCP and to abstract Unix sockets. Also
+/// denies signalling processes outside the sandbox and reading their memory.
+pub(in crate::evaluator) fn apply_landlock(allowed: &AllowedPaths) {
     let read = make_bitflags!(AccessFs::{ReadFile | ReadDir});
     let device = read | make_bitflags!(AccessFs::{WriteFile | Truncate | IoctlDev});
-    let own = read
+    let read_write = read
         | make_bitflags!(AccessFs::{
             WriteFile | Truncate | MakeReg | MakeDir | RemoveFile | RemoveDir | Refer
         });
-    let keep = |ruleset: Ruleset| -> Result<(), RulesetError> {
+    let restrict = |ruleset: Ruleset| -> Result<(), RulesetError> {
         ruleset
-            .handle_access(AccessFs::from_all(LANDLOCK))?
-            .handle_access(AccessNet::from_all(LANDLOCK))?
+            .handle_access(AccessFs::from_all(LANDLOCK_ABI))?
+            .handle_access(AccessNet::from_all(LANDLOCK_ABI))?
             .scope(make_bitflags!(Scope::{AbstractUnixSocket | Signal}))?
             .create()?
-            .add_rules(path_beneath_rules(&files.read, read))?
-            .add_rules(path_beneath_rules(&files.devices, device))?
-            .add_rules(path_beneath_rules(&files.own, own))?
+            .add_rules(path_beneath_rules(&allowed.read, read))?
+            .add_rules(path_beneath_rules(&allowed.devices, device))?
+            .add_rules(path_beneath_rules(&allowed.read_write, read_write))?
             .restrict_self()?;
         Ok(())
     };
-    drop(keep(Ruleset::default()));
+    drop(restrict(Ruleset::default()));
 }
 
 /// The system calls of a process that only computes. All others return `ENOSYS`.
-const TO_COMPUTE: &[libc::c_long] = &[
+const COMPUTE_SYSCALLS: &[libc::c_long] = &[
     libc::SYS_brk,
     libc::SYS_clock_gettime,
     libc::SYS_clock_nanosleep,
@@ -100,23 +107,23 @@ const TO_COMPUTE: &[libc::c_long] = &[
     libc::SYS_writev,
 ];
 
-/// Forbids all system calls but those that computing needs. Open files stay open.
-pub(in crate::evaluator) fn only_compute() {
-    let mut rules = rules_for(TO_COMPUTE);
+/// Denies all system calls except those for memory, threads, time and already open descriptors.
+pub(in crate::evaluator) fn allow_only_compute_syscalls() {
+    let mut rules = rules_for(COMPUTE_SYSCALLS);
     // `clone` may only start threads. `clone3` is missing, since a filter cannot check its flags;
     // the C library then uses `clone`.
     let thread = u64::from(libc::CLONE_THREAD.unsigned_abs());
     rules.insert(libc::SYS_clone, first_argument(SeccompCmpOp::MaskedEq(thread), thread));
-    rules.insert(libc::SYS_tgkill, first_argument(SeccompCmpOp::Eq, own_id()));
-    // Only for this process itself, which can only lower its limits.
+    rules.insert(libc::SYS_tgkill, first_argument(SeccompCmpOp::Eq, own_pid()));
+    // PID 0 is the caller. A compiler lowers its CPU limit once it knows the program's size.
     rules.insert(libc::SYS_prlimit64, first_argument(SeccompCmpOp::Eq, 0));
     let no_such_call = SeccompAction::Errno(libc::ENOSYS.unsigned_abs());
-    install(rules, no_such_call, SeccompAction::Allow);
+    install_filter(rules, no_such_call, SeccompAction::Allow);
 }
 
-/// The system calls with which a GPU driver could reach other processes, the network, the rights of
-/// files, or parts of the kernel that computing does not need.
-const TO_REACH_OTHERS: &[libc::c_long] = &[
+/// The system calls with which a compromised GPU driver could reach other processes or the network,
+/// change file permissions, or attack parts of the kernel that it does not need.
+const DANGEROUS_SYSCALLS: &[libc::c_long] = &[
     libc::SYS_add_key,
     libc::SYS_bpf,
     #[cfg(target_arch = "x86_64")]
@@ -149,19 +156,20 @@ const TO_REACH_OTHERS: &[libc::c_long] = &[
     libc::SYS_unshare,
 ];
 
-/// Gives up all rights of an administrator, and forbids the system calls in [`TO_REACH_OTHERS`].
-pub(in crate::evaluator) fn stay_alone() {
+/// Drops all Linux capabilities, and makes [`DANGEROUS_SYSCALLS`] and signals to the threads of
+/// other processes fail with `EPERM`.
+pub(in crate::evaluator) fn deny_dangerous_syscalls() {
     let none = CapabilitySet::empty();
     let none = CapabilitySets { effective: none, permitted: none, inheritable: none };
     let _ = rustix::thread::set_capabilities(None, none);
-    let mut rules = rules_for(TO_REACH_OTHERS);
-    rules.insert(libc::SYS_tgkill, first_argument(SeccompCmpOp::Ne, own_id()));
+    let mut rules = rules_for(DANGEROUS_SYSCALLS);
+    rules.insert(libc::SYS_tgkill, first_argument(SeccompCmpOp::Ne, own_pid()));
     let forbidden = SeccompAction::Errno(libc::EPERM.unsigned_abs());
-    install(rules, SeccompAction::Allow, forbidden);
+    install_filter(rules, SeccompAction::Allow, forbidden);
 }
 
-/// System calls with conditions for their arguments. A rule applies if one of its conditions holds,
-/// or if it has none.
+/// Seccomp rules by system call number. A call matches if any of its rules does, or if its list is
+/// empty.
 type Rules = BTreeMap<libc::c_long, Vec<SeccompRule>>;
 
 /// Rules for these system calls, whatever their arguments are.
@@ -169,24 +177,25 @@ fn rules_for(calls: &[libc::c_long]) -> Rules {
     calls.iter().map(|call| (*call, Vec::new())).collect()
 }
 
-fn first_argument(is: SeccompCmpOp, value: u64) -> Vec<SeccompRule> {
-    let condition = SeccompCondition::new(0, SeccompCmpArgLen::Dword, is, value);
+/// A rule that compares the first argument of a system call with `value`.
+fn first_argument(comparison: SeccompCmpOp, value: u64) -> Vec<SeccompRule> {
+    let condition = SeccompCondition::new(0, SeccompCmpArgLen::Dword, comparison, value);
     let rule = condition.and_then(|condition| SeccompRule::new(vec![condition]));
     vec![rule.expect("a condition on the first argument")]
 }
 
 /// The id of this process.
-fn own_id() -> u64 {
+fn own_pid() -> u64 {
     std::process::id().into()
 }
 
-/// Sets what happens to system calls that match one of the rules, and to all others.
-fn install(rules: Rules, others: SeccompAction, matching: SeccompAction) {
+/// Installs a seccomp filter on the calling thread.
+fn install_filter(rules: Rules, default_action: SeccompAction, match_action: SeccompAction) {
     let filter = std::env::consts::ARCH
         .try_into()
-        .and_then(|arch| SeccompFilter::new(rules, others, matching, arch))
+        .and_then(|arch| SeccompFilter::new(rules, default_action, match_action, arch))
         .and_then(BpfProgram::try_from);
-    // It is an error on architectures that the library does not know.
+    // Building the filter fails on architectures that `seccompiler` does not support.
     if let Ok(filter) = filter {
         drop(seccompiler::apply_filter(&filter));
     }
