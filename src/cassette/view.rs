@@ -172,7 +172,7 @@ impl Cassette {
     /// Whether the answer in this record is trusted.
     pub(super) fn trusts(&self, record: &Record) -> bool {
         let trust = self.inner.trust.read().unwrap_or_else(PoisonError::into_inner);
-        trust.as_ref().is_none_or(|trust| trust.counts(record))
+        trust.as_ref().is_none_or(|trust| trust.is_trusted(record))
     }
 
     /// Whether this answer was retracted and not recorded again since.

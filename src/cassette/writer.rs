@@ -117,7 +117,8 @@ impl Prepared {
     ) -> Result<Self, LedgerError> {
         let bytes = payloads(reply).ok_or(LedgerError::Payload { position: 0 })?;
         let blobs: Vec<Blob> = bytes.into_iter().map(Blob::new).collect();
-        let record = Record::observe_named(about, reply, blobs.iter().map(Blob::name), producer);
+        let record =
+            Record::observe_with_blobs(about, reply, blobs.iter().map(Blob::name), producer);
         Ok(Self { entry: EncodedEntry::new(Entry::Observed(record))?, blobs, durable: false })
     }
 

@@ -19,8 +19,8 @@ use super::{Delivery, Fabric, FlightId, Liveness, Output, Step, Time, Timer};
 use crate::eval::Origin;
 use crate::id::NodeId;
 use crate::limits::{
-    ASK_TIMEOUT, BUSY_AT_MOST, FIRST_RTT, MAX_ASKED, MAX_ASKED_CACHED_ONLY, MAX_HOLDERS,
-    MAX_PAYLOAD,
+    ASK_TIMEOUT, BUSY_PEER_TIMEOUT, INITIAL_RTT, MAX_ASKED_CACHED_ONLY, MAX_HOLDERS,
+    MAX_HOLDERS_ASKED, MAX_PAYLOAD,
 };
 use crate::message::{AskId, Message};
 use crate::proof::Evidence;
@@ -62,7 +62,7 @@ impl Fabric {
     pub(super) fn search(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let has_started = !matches!(flight.fetch, Fetch::NotStarted);
-        if has_started || !flight.wants_held() || flight.accept.is_own() {
+        if has_started || !flight.wants_held() || flight.accept.is_own_only() {
             return;
         }
         let held_only = !flight.waiters.values().any(Waiter::accepts_computed);
@@ -70,7 +70,7 @@ impl Fabric {
         let away = holders
             .iter()
             .filter(|peer| self.liveness(step.now, **peer) == Liveness::Away)
-            .take(MAX_ASKED);
+            .take(MAX_HOLDERS_ASKED);
         let away: Vec<_> = away.copied().collect();
         holders.retain(|peer| self.liveness(step.now, *peer) <= Liveness::Suspect);
         if !held_only {
@@ -78,8 +78,8 @@ impl Fabric {
             holders.retain(|peer| self.scores.may_be_asked(*peer, step.now));
         }
         let accept = flight.accept.clone();
-        holders.sort_by_key(|peer| (!accept.names(*peer), self.preference(step.now, *peer)));
-        holders.truncate(MAX_ASKED);
+        holders.sort_by_key(|peer| (!accept.lists(*peer), self.preference(step.now, *peer)));
+        holders.truncate(MAX_HOLDERS_ASKED);
         if holders.is_empty() {
             // No known holder can be asked now. Those that are not connected are looked for, and
             // `ask_new_peer` asks them as soon as they are connected.
@@ -92,7 +92,7 @@ impl Fabric {
         let ask_anybody = holders.is_empty() && held_only;
         if ask_anybody {
             holders = self.live_peers().collect();
-            holders.sort_by_key(|peer| (!accept.names(*peer), self.preference(step.now, *peer)));
+            holders.sort_by_key(|peer| (!accept.lists(*peer), self.preference(step.now, *peer)));
             holders.truncate(MAX_ASKED_CACHED_ONLY);
         }
         let fetch = holders.first().map_or(Fetch::FallbackAllowed, |first| {
@@ -143,7 +143,7 @@ impl Fabric {
     /// The key by which holders are sorted before they are asked: those that were not silent lately
     /// come first, then those with the shortest expected wait.
     fn preference(&self, now: Time, peer: NodeId) -> (bool, Duration, NodeId) {
-        let round_trip = self.round_trip(peer).unwrap_or(FIRST_RTT);
+        let round_trip = self.round_trip(peer).unwrap_or(INITIAL_RTT);
         (self.is_suspect(now, peer), self.scores.expected_wait(peer, round_trip), peer)
     }
 
@@ -201,12 +201,12 @@ impl Fabric {
         }
     }
 
-    /// The timeout of an ask has passed. The peer gets more time, up to [`BUSY_AT_MOST`], if it
+    /// The timeout of an ask has passed. The peer gets more time, up to [`BUSY_PEER_TIMEOUT`], if it
     /// answers other asks or still computes. Else the ask fails.
     pub(super) fn on_ask_due(&mut self, step: &mut Step<'_>, ask: AskId) {
         let flight = self.asks.get(&ask).and_then(|flight_id| self.flights.get(flight_id));
         let Some(asking) = flight.and_then(|flight| flight.asks.get(&ask)) else { return };
-        let (peer, latest) = (asking.peer, asking.sent_at + BUSY_AT_MOST);
+        let (peer, latest) = (asking.peer, asking.sent_at + BUSY_PEER_TIMEOUT);
         let until = if asking.follows && !self.is_suspect(step.now, peer) {
             latest
         } else {

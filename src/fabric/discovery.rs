@@ -23,8 +23,8 @@ use std::time::Duration;
 use super::{Output, Time};
 use crate::id::NodeId;
 use crate::limits::{
-    ASKED_WHERE, MAX_LISTEN_ADDRS, MAX_REMEMBERED, MAX_SOUGHT, MAX_TOLD_PEERS, SEEK_AGAIN,
-    SEEK_AGAIN_AT_MOST,
+    MAX_ADDRESS_SEARCHES, MAX_FORMER_PEERS, MAX_LISTED_PEERS, MAX_LISTEN_ADDRS, MAX_SEARCH_BACKOFF,
+    MIN_SEARCH_BACKOFF, SEARCH_FANOUT,
 };
 use crate::message::{Addresses, Message};
 
@@ -82,7 +82,7 @@ impl PeerDiscovery {
 
     /// The host name of a bootstrap peer was resolved to this address.
     pub(super) fn on_bootstrap(&mut self, address: SocketAddr, out: &mut Vec<Output>) {
-        if self.bootstrap.len() >= MAX_REMEMBERED || !self.bootstrap.insert(address) {
+        if self.bootstrap.len() >= MAX_FORMER_PEERS || !self.bootstrap.insert(address) {
             return;
         }
         let is_unasked = |known: &&mut Known| !known.asked && known.listening.contains(&address);
@@ -116,18 +116,18 @@ impl PeerDiscovery {
             self.disconnected.retain(|gone| *gone != peer);
         }
         let mine = usable(&self.listening, remote.ip());
-        let curious = self.bootstrap.contains(&remote);
+        let wants_peers = self.bootstrap.contains(&remote);
         let known = Known {
             remote: remote.ip(),
             listening: Vec::new(),
             before: before.unwrap_or_default(),
-            asked: curious,
+            asked: wants_peers,
             curious_until: None,
             searches: Default::default(),
         };
         self.peers.insert(peer, known);
-        if !mine.is_empty() || curious {
-            let told = Addresses { mine, others: Vec::new(), curious };
+        if !mine.is_empty() || wants_peers {
+            let told = Addresses { mine, others: Vec::new(), wants_peers };
             out.push(Output::Send(peer, Message::Addresses(told)));
         }
     }
@@ -138,7 +138,7 @@ impl PeerDiscovery {
         if known.listening.is_empty() {
             return;
         }
-        if self.remembered.len() >= MAX_REMEMBERED
+        if self.remembered.len() >= MAX_FORMER_PEERS
             && let Some(first) = self.disconnected.pop_front()
         {
             self.remembered.remove(&first);
@@ -152,19 +152,19 @@ impl PeerDiscovery {
         if self.peers.contains_key(&node) {
             return;
         }
-        if self.searches.len() >= MAX_SOUGHT && !self.searches.contains_key(&node) {
+        if self.searches.len() >= MAX_ADDRESS_SEARCHES && !self.searches.contains_key(&node) {
             // Searches that were given up make room.
-            self.searches.retain(|_, search| now < search.next + SEEK_AGAIN_AT_MOST);
-            if self.searches.len() >= MAX_SOUGHT {
+            self.searches.retain(|_, search| now < search.next + MAX_SEARCH_BACKOFF);
+            if self.searches.len() >= MAX_ADDRESS_SEARCHES {
                 return;
             }
         }
-        let first = Search { next: now, wait: SEEK_AGAIN, asked: None };
+        let first = Search { next: now, wait: MIN_SEARCH_BACKOFF, asked: None };
         let search = self.searches.entry(node).or_insert(first);
         if now < search.next {
             return;
         }
-        (search.next, search.wait) = (now + search.wait, (search.wait * 2).min(SEEK_AGAIN_AT_MOST));
+        (search.next, search.wait) = (now + search.wait, (search.wait * 2).min(MAX_SEARCH_BACKOFF));
         if let Some((_, addresses)) = self.remembered.get(&node) {
             out.extend(addresses.iter().map(|address| Output::Dial(node, *address)));
         }
@@ -172,7 +172,7 @@ impl PeerDiscovery {
         let last = search.asked;
         let after = self.peers.keys().filter(|peer| last.is_none_or(|last| **peer > last));
         let before = self.peers.keys().filter(|peer| last.is_some_and(|last| **peer <= last));
-        for peer in after.chain(before).take(ASKED_WHERE) {
+        for peer in after.chain(before).take(SEARCH_FANOUT) {
             search.asked = Some(*peer);
             out.push(Output::Send(*peer, Message::WhereIs { node }));
         }
@@ -194,11 +194,11 @@ impl PeerDiscovery {
     ) {
         let Some(asker) = self.peers.get_mut(&from) else { return };
         let (since, count) = &mut asker.searches;
-        if now - *since >= SEEK_AGAIN {
+        if now - *since >= MIN_SEARCH_BACKOFF {
             (*since, *count) = (now, 0);
         }
         *count += 1;
-        if *count > MAX_SOUGHT {
+        if *count > MAX_ADDRESS_SEARCHES {
             return;
         }
         let remote = asker.remote;
@@ -240,7 +240,7 @@ impl PeerDiscovery {
             known.asked = true;
             out.push(ask_for_others(from));
         }
-        if told.curious {
+        if told.wants_peers {
             known.curious_until = Some(now + NEWCOMERS_FOR);
             let others = self.others(from, remote);
             if !others.is_empty() {
@@ -274,19 +274,19 @@ impl PeerDiscovery {
     fn others(&self, except: NodeId, remote: IpAddr) -> Vec<(NodeId, Vec<SocketAddr>)> {
         let others = self.peers.iter().filter(|(peer, _)| **peer != except);
         let told = others.map(|(peer, known)| (*peer, usable(&known.listening, remote)));
-        told.filter(|(_, addresses)| !addresses.is_empty()).take(MAX_TOLD_PEERS).collect()
+        told.filter(|(_, addresses)| !addresses.is_empty()).take(MAX_LISTED_PEERS).collect()
     }
 }
 
 /// Asks a peer for the addresses of others.
 fn ask_for_others(peer: NodeId) -> Output {
-    let curious = Addresses { curious: true, ..Addresses::default() };
-    Output::Send(peer, Message::Addresses(curious))
+    let wants_peers = Addresses { wants_peers: true, ..Addresses::default() };
+    Output::Send(peer, Message::Addresses(wants_peers))
 }
 
 /// Tells a peer where other nodes listen.
 fn tell(peer: NodeId, others: Vec<(NodeId, Vec<SocketAddr>)>) -> Output {
-    let told = Addresses { mine: Vec::new(), others, curious: false };
+    let told = Addresses { mine: Vec::new(), others, wants_peers: false };
     Output::Send(peer, Message::Addresses(told))
 }
 
@@ -322,8 +322,8 @@ mod tests {
         }
     }
 
-    fn listens(text: &str, curious: bool) -> Addresses {
-        Addresses { mine: vec![addr(text)], others: Vec::new(), curious }
+    fn listens(text: &str, wants_peers: bool) -> Addresses {
+        Addresses { mine: vec![addr(text)], others: Vec::new(), wants_peers }
     }
 
     /// What one call led to.
@@ -385,9 +385,10 @@ mod tests {
         let mut bootstrap = PeerDiscovery::default();
         for n in [1, 2] {
             bootstrap.up(node(n), &format!("10.0.0.{n}:50000"));
-            let curious = n == 2;
-            let led = bootstrap.told(node(n), listens(&format!("10.0.0.{n}:7"), curious), START);
-            assert_eq!(led.sent.len(), usize::from(curious));
+            let wants_peers = n == 2;
+            let led =
+                bootstrap.told(node(n), listens(&format!("10.0.0.{n}:7"), wants_peers), START);
+            assert_eq!(led.sent.len(), usize::from(wants_peers));
         }
         bootstrap.up(node(3), "10.0.0.3:50000");
         let led = bootstrap.told(node(3), listens("10.0.0.3:7", true), START);
@@ -422,16 +423,16 @@ mod tests {
     fn only_bootstrap_peers_are_asked_for_others() {
         let mut discovery = PeerDiscovery::new([addr("10.0.0.1:7")]);
         assert_eq!(discovery.up(node(2), "10.0.0.2:7"), Led::default());
-        assert!(addresses(&discovery.up(node(1), "10.0.0.1:7").sent[0].1).curious);
+        assert!(addresses(&discovery.up(node(1), "10.0.0.1:7").sent[0].1).wants_peers);
         let others = vec![(node(2), vec![addr("10.0.0.2:7")]), (node(3), vec![addr("10.0.0.3:7")])];
-        let told = Addresses { mine: Vec::new(), others, curious: false };
+        let told = Addresses { mine: Vec::new(), others, wants_peers: false };
         let led = discovery.told(node(1), told, START);
         assert_eq!(led.dialed, [(node(3), addr("10.0.0.3:7"))], "node 2 is connected");
         discovery.on_down(node(1));
         discovery.up(node(1), "10.0.0.1:50000");
         let led = discovery.told(node(1), listens("10.0.0.1:7", false), START);
         assert!(
-            led.sent.len() == 1 && addresses(&led.sent[0].1).curious,
+            led.sent.len() == 1 && addresses(&led.sent[0].1).wants_peers,
             "it is asked even if it connected first"
         );
         discovery.on_down(node(1));
@@ -505,12 +506,12 @@ mod tests {
         let answers = |discovery: &mut PeerDiscovery, from, wanted, now| {
             (0..1000).filter(|_| discovery.where_is(from, wanted, now) != Led::default()).count()
         };
-        assert_eq!(answers(&mut discovery, node(1), node(3), START), MAX_SOUGHT);
+        assert_eq!(answers(&mut discovery, node(1), node(3), START), MAX_ADDRESS_SEARCHES);
         assert_ne!(discovery.where_is(node(2), node(3), START), Led::default());
-        let soon = START + SEEK_AGAIN / 2;
+        let soon = START + MIN_SEARCH_BACKOFF / 2;
         assert_eq!(answers(&mut discovery, node(1), node(3), soon), 0);
-        let later = START + SEEK_AGAIN;
-        assert_eq!(answers(&mut discovery, node(1), node(3), later), MAX_SOUGHT);
+        let later = START + MIN_SEARCH_BACKOFF;
+        assert_eq!(answers(&mut discovery, node(1), node(3), later), MAX_ADDRESS_SEARCHES);
         // Searches for unknown nodes count too.
         assert_eq!(answers(&mut discovery, node(2), node(9), later), 0);
         assert_eq!(discovery.where_is(node(2), node(3), later), Led::default());
@@ -524,7 +525,7 @@ mod tests {
             NodeId::from_bytes(name)
         };
         let mut discovery = PeerDiscovery::default();
-        for n in 0..2 * MAX_REMEMBERED {
+        for n in 0..2 * MAX_FORMER_PEERS {
             for _ in 0..2 {
                 discovery.up(name(n), "10.0.0.1:50000");
                 discovery.told(name(n), listens("10.0.0.1:7", false), START);
@@ -532,15 +533,18 @@ mod tests {
             }
         }
         let kept = (discovery.remembered.len(), discovery.disconnected.len());
-        assert_eq!(kept, (MAX_REMEMBERED, MAX_REMEMBERED));
-        assert!(discovery.remembered.contains_key(&name(2 * MAX_REMEMBERED - 1)));
-        for n in 0..2 * MAX_SOUGHT {
+        assert_eq!(kept, (MAX_FORMER_PEERS, MAX_FORMER_PEERS));
+        assert!(discovery.remembered.contains_key(&name(2 * MAX_FORMER_PEERS - 1)));
+        for n in 0..2 * MAX_ADDRESS_SEARCHES {
             discovery.searched(name(n), START);
         }
-        assert_eq!(discovery.searches.len(), MAX_SOUGHT);
-        assert!(!discovery.searches.contains_key(&name(MAX_SOUGHT)));
-        discovery.searched(name(MAX_SOUGHT), START + SEEK_AGAIN_AT_MOST * 2);
-        assert!(discovery.searches.contains_key(&name(MAX_SOUGHT)), "old searches make room");
+        assert_eq!(discovery.searches.len(), MAX_ADDRESS_SEARCHES);
+        assert!(!discovery.searches.contains_key(&name(MAX_ADDRESS_SEARCHES)));
+        discovery.searched(name(MAX_ADDRESS_SEARCHES), START + MAX_SEARCH_BACKOFF * 2);
+        assert!(
+            discovery.searches.contains_key(&name(MAX_ADDRESS_SEARCHES)),
+            "old searches make room"
+        );
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{FlightId, JobId, Time, WorkId};
-use crate::bao::ProvenStart;
+use crate::bao::ProvenPrefix;
 use crate::error::EvalError;
 use crate::eval::Origin;
 use crate::id::{ContentId, Digest, NodeId, Token};
@@ -99,7 +99,7 @@ pub enum Output {
     /// Verify an answer: `Checked`.
     Check(NodeId, AskId, ContentId, Evidence, Vec<Bytes>),
     /// Verify an answer whose payloads came in chunks: `Checked`.
-    Assemble(NodeId, AskId, ContentId, Evidence, Vec<ProvenStart>),
+    Assemble(NodeId, AskId, ContentId, Evidence, Vec<ProvenPrefix>),
     /// Verify an announcement: `AnnouncementChecked`. See [`Verdict::of`](super::Verdict::of).
     CheckAnnouncement(NodeId, Arc<Announcement>),
     /// Verify a manifest: `ManifestChecked`.
@@ -175,7 +175,7 @@ pub trait Effects {
         ask: AskId,
         id: ContentId,
         evidence: Evidence,
-        proven: Vec<ProvenStart>,
+        proven: Vec<ProvenPrefix>,
     );
     /// See [`Output::CheckAnnouncement`].
     fn check_announcement(&mut self, from: NodeId, announcement: Arc<Announcement>);

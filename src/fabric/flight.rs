@@ -292,7 +292,7 @@ impl Fabric {
             if request.request.class.is_reproducible() {
                 // No record can contain files with very long names. An answer that cannot be
                 // computed again is delivered even then.
-                evaluated.check_names(&request)?;
+                evaluated.check_path_lengths(&request)?;
             }
             Ok(evaluated)
         });

@@ -5,8 +5,8 @@
 //! is looked up in the ledger and sent.
 //!
 //! Only a durable answer may be sent. A look-up right after the answer was recorded comes too early
-//! and finds nothing. So it is repeated every few milliseconds ([`DURABLE_SOON`]), until a few
-//! seconds after the answer was recorded ([`SOON`]).
+//! and finds nothing. So it is repeated every few milliseconds ([`DURABILITY_POLL_INTERVAL`]), until a few
+//! seconds after the answer was recorded ([`DURABILITY_TIMEOUT`]).
 //!
 //! Invariant: `Followers::job_of` has exactly those callers of flights that are peers.
 
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use super::waiter::Waiter;
 use super::{Fabric, JobId, Output, Step, Time, Timer};
 use crate::id::{ContentId, NodeId};
-use crate::limits::{DURABLE_SOON, MAX_FOLLOWERS, MAX_LEASES, SOON};
+use crate::limits::{DURABILITY_POLL_INTERVAL, DURABILITY_TIMEOUT, MAX_FOLLOWERS, MAX_LEASES};
 use crate::message::{AskId, Lease, Message};
 use crate::request::Accept;
 
@@ -40,7 +40,7 @@ impl Followers {
     /// it is not, and a look-up that comes too early is not repeated.
     pub(super) fn note_recorded(&mut self, now: Time, id: ContentId) {
         if self.recorded.len() < MAX_LEASES {
-            self.recorded.insert(id.fingerprint(), (id, now + SOON));
+            self.recorded.insert(id.fingerprint(), (id, now + DURABILITY_TIMEOUT));
         }
     }
 
@@ -128,7 +128,7 @@ impl Fabric {
         let recorded = self.followers.recorded.get(&fingerprint).filter(|(_, until)| *until > now);
         let Some((id, _)) = recorded else { return false };
         if self.followers.repeated.is_empty() {
-            self.timers.set(now + DURABLE_SOON, Timer::RepeatLookUps);
+            self.timers.set(now + DURABILITY_POLL_INTERVAL, Timer::RepeatLookUps);
         }
         self.followers.repeated.insert((to, ask), *id);
         true

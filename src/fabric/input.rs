@@ -20,7 +20,7 @@ use crate::message::{Announcement, AskId, Manifest, Message, Work};
 use crate::proof::Evidence;
 use crate::record::{Evaluated, Record, Resolved};
 use crate::request::{Accept, AnswerFrom, Name};
-use crate::verified::{Checked, Disbelief};
+use crate::verified::{Checked, InvalidReply};
 
 /// Names a caller that waits for an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -137,7 +137,7 @@ impl Input {
     pub fn checked(
         from: NodeId,
         ask: AskId,
-        checked: Result<Checked, Disbelief>,
+        checked: Result<Checked, InvalidReply>,
         counts: impl FnOnce(&Record) -> bool,
     ) -> Self {
         if checked.as_ref().is_ok_and(|checked| !counts(checked.record())) {

@@ -40,7 +40,7 @@ use super::{Fabric, Output, Step};
 use crate::id::NodeId;
 use crate::identity::Verifier;
 use crate::limits::{
-    FIRST_RTT, MAX_CHECKS_PER_PEER, MAX_LOGS, MAX_PULLS, PULL_ROUNDS, PULL_WINDOW,
+    INITIAL_RTT, MAX_LOGS, MAX_PULLS, MAX_VERIFICATIONS_PER_PEER, PULL_ROUNDS, PULL_WINDOW,
 };
 use crate::message::{
     Announcement, AskId, BatchDigest, EpochStart, Manifest, Message, Row, SegmentName,
@@ -173,7 +173,7 @@ impl Fabric {
         length: u64,
     ) {
         self.holders.describe(from, lineage);
-        self.holders.set_distance(from, self.round_trip(from).unwrap_or(FIRST_RTT));
+        self.holders.set_distance(from, self.round_trip(from).unwrap_or(INITIAL_RTT));
         // A node restored from an older copy may have a shorter log.
         self.learning.reported_lengths.remove(&from);
         self.note_length(from, length);
@@ -184,7 +184,7 @@ impl Fabric {
     pub(super) fn note_length(&mut self, author: NodeId, length: u64) {
         let lengths = &mut self.learning.reported_lengths;
         if lengths.len() >= MAX_LOGS {
-            lengths.retain(|node, _| self.fleet.members.has(*node));
+            lengths.retain(|node, _| self.fleet.members.is_member(*node));
         }
         let reported = lengths.entry(author).or_default();
         *reported = length.max(*reported);
@@ -193,7 +193,7 @@ impl Fabric {
     /// Whether a row describes entries of a member that are not known here.
     pub(super) fn is_news(&self, row: &Row) -> bool {
         row.node != self.config.me
-            && self.fleet.members.has(row.node)
+            && self.fleet.members.is_member(row.node)
             && match self.holders.newest(row.node) {
                 Some((epoch, known)) if epoch.epoch == row.epoch => row.length > known,
                 // The row does not tell which epoch is newer, so the log is pulled to find out.
@@ -206,7 +206,7 @@ impl Fabric {
     pub(super) fn can_pull_all(&self, rows: &[Row]) -> bool {
         let pulls = self.learning.pulls.len() + self.learning.postponed.len();
         let news = rows.iter().filter(|row| self.is_news(row)).count();
-        pulls + news <= MAX_PULLS && rows.iter().all(|row| self.fleet.members.has(row.node))
+        pulls + news <= MAX_PULLS && rows.iter().all(|row| self.fleet.members.is_member(row.node))
     }
 
     /// Removes what is known of a node's log, because the node is no member any more.
@@ -229,7 +229,7 @@ impl Fabric {
         announcement: Arc<Announcement>,
     ) {
         let (author, first) = (announcement.author(), announcement.batch.first);
-        if author == self.config.me || !self.fleet.members.has(author) {
+        if author == self.config.me || !self.fleet.members.is_member(author) {
             return;
         }
         let (epoch, end) = (announcement.batch.head.epoch, announcement.batch.end());
@@ -261,7 +261,7 @@ impl Fabric {
     /// Then the message is dropped. A later heartbeat tells of its entries, and they are pulled.
     fn reserve_check(&mut self, from: NodeId) -> bool {
         let Some(peer) = self.peers.get_mut(&from) else { return false };
-        let has_room = peer.checking < MAX_CHECKS_PER_PEER;
+        let has_room = peer.checking < MAX_VERIFICATIONS_PER_PEER;
         peer.checking += usize::from(has_room);
         self.counters.flooded += u64::from(!has_room);
         has_room
@@ -396,7 +396,7 @@ impl Fabric {
     fn has_room_for_pull(&self, via: NodeId) -> bool {
         let checking = self.peers.get(&via).map_or(0, |peer| peer.checking);
         let pulls = self.learning.pulls.values().filter(|pull| pull.via == via).count();
-        checking + (pulls + 1) * PULL_WINDOW <= MAX_CHECKS_PER_PEER
+        checking + (pulls + 1) * PULL_WINDOW <= MAX_VERIFICATIONS_PER_PEER
     }
 
     /// Sends the pulls that had to wait for this peer.

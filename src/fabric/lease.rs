@@ -22,7 +22,7 @@
 //! needs none either, unless it makes an observation.
 //!
 //! Invariants: an owner that has noted a lease gives one to a second node only if the first one is
-//! gone, has ended without an answer, has not renewed the lease for [`LEASE`], or was followed in
+//! gone, has ended without an answer, has not renewed the lease for [`LEASE_TTL`], or was followed in
 //! vain. Nodes never follow each other in a circle.
 
 use std::collections::BTreeMap;
@@ -36,8 +36,8 @@ use super::waiter::Waiter;
 use super::{Fabric, FlightId, Output, Peer, Step, Time, Timer};
 use crate::id::{ContentId, NodeId};
 use crate::limits::{
-    BUSY_AT_MOST, FIRST_RTT, FOLLOWED_AT_MOST, LEASE, MAX_FOLLOWED, MAX_LEASES, OWNER_PATIENCE,
-    OWNERS_ASKED, ROUND_TRIPS_WORTH_A_LEASE,
+    BUSY_PEER_TIMEOUT, FOLLOW_TIMEOUT, INITIAL_RTT, LEASE_TTL, MAX_FOLLOWED, MAX_LEASES,
+    MAX_OWNERS_ASKED, OWNER_TIMEOUT, ROUND_TRIPS_WORTH_A_LEASE,
 };
 use crate::message::{AskId, Lease, Message};
 use crate::record::Resolved;
@@ -134,7 +134,7 @@ impl Fabric {
             return false;
         }
         let Some(owner) = self.owner(now, flight.id, &[]) else { return false };
-        let round_trip = self.peers.get(&owner).and_then(Peer::distance).unwrap_or(FIRST_RTT);
+        let round_trip = self.peers.get(&owner).and_then(Peer::distance).unwrap_or(INITIAL_RTT);
         let is_slow = |cost: Duration| cost >= round_trip * ROUND_TRIPS_WORTH_A_LEASE;
         *class == Class::Observed
             || owner == self.config.me
@@ -148,7 +148,7 @@ impl Fabric {
         let mut peers = self.live_peers().filter(is_alive).peekable();
         peers.peek()?;
         let me = self.config.me;
-        let this_node = Some(me).filter(|_| self.fleet.members.has(me));
+        let this_node = Some(me).filter(|_| self.fleet.members.is_member(me));
         let weight = |node: &NodeId| {
             let mut hasher = blake3::Hasher::new();
             hasher.update(node.as_bytes()).update(id.as_bytes());
@@ -187,11 +187,11 @@ impl Fabric {
     }
 
     /// Sends a claim to the first owner that was not silent. Returns whether there is one. After
-    /// [`OWNERS_ASKED`] silent owners no other is asked.
+    /// [`MAX_OWNERS_ASKED`] silent owners no other is asked.
     fn send_claim(&mut self, step: &mut Step<'_>, flight_id: FlightId, request: &Resolved) -> bool {
         let Some(flight) = self.flights.get(&flight_id) else { return false };
         let (id, silent) = (flight.id, &flight.lease.silent_owners);
-        let owner = self.owner(step.now, id, silent).filter(|_| silent.len() < OWNERS_ASKED);
+        let owner = self.owner(step.now, id, silent).filter(|_| silent.len() < MAX_OWNERS_ASKED);
         let Some(owner) = owner else { return false };
         // An earlier claim may still be open: this node did not wait for it, then had a peer
         // evaluate the question, and now begins again for a new caller.
@@ -273,14 +273,14 @@ impl Fabric {
             Compute::Claiming(_) => {}
             // This evaluation did not wait for the owner. It has only just begun, so little work is
             // lost.
-            Compute::Running(run) if may_follow && step.now - run.since < OWNER_PATIENCE => {
+            Compute::Running(run) if may_follow && step.now - run.since < OWNER_TIMEOUT => {
                 step.out.push(Output::CancelCompute(run.id));
                 self.leases.flights_of_runs.remove(&run.id);
                 flight.lease.has_cancelled_run = true;
             }
             _ => return,
         }
-        let ask = self.open_ask(step, flight_id, by, OWNER_PATIENCE, true);
+        let ask = self.open_ask(step, flight_id, by, OWNER_TIMEOUT, true);
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.compute = Compute::Following { by, ask };
         flight.lease.times_followed += 1;
@@ -299,7 +299,7 @@ impl Fabric {
         let request = Arc::clone(request);
         let patience = self.claim_patience(flight_id, claim.owner, &request);
         let until = self.wait_until(claim.owner, claim.sent_at, patience);
-        let until = until.min(claim.sent_at + BUSY_AT_MOST);
+        let until = until.min(claim.sent_at + BUSY_PEER_TIMEOUT);
         if until > step.now {
             // The owner answers others, so it is waited for longer.
             let timer = self.timers.set(until, Timer::Claim(flight_id));
@@ -450,7 +450,7 @@ impl Fabric {
         // answers nobody uses, nor if there are too many leases. Then others may compute as well.
         let is_member = from == self.config.me || self.is_connected_member(from);
         if is_member && (given.is_some() || self.leases.given.len() < MAX_LEASES) {
-            self.leases.given.insert(id, GivenLease { to: from, until: step.now + LEASE });
+            self.leases.given.insert(id, GivenLease { to: from, until: step.now + LEASE_TTL });
             self.counters.leases_given += u64::from(given.is_none_or(|lease| lease.to != from));
         }
         self.say(step, from, Lease::Granted(ask));
@@ -462,7 +462,7 @@ impl Fabric {
         let Some(lease) = lease else { return };
         if has_answer {
             // Others follow that node until they have heard that it holds the answer.
-            lease.until = now + LEASE;
+            lease.until = now + LEASE_TTL;
         } else {
             self.leases.given.remove(&id);
         }
@@ -480,7 +480,7 @@ impl Fabric {
         let mut endless = Vec::new();
         for flight in self.flights.values() {
             if let Compute::Following { by, ask } = flight.compute {
-                if step.now - flight.lease.following_since >= FOLLOWED_AT_MOST {
+                if step.now - flight.lease.following_since >= FOLLOW_TIMEOUT {
                     endless.push(ask);
                 } else {
                     let follow = Lease::Follow(ask, flight.id);
@@ -535,7 +535,7 @@ impl Flight {
     /// no held answer. What another node computes counts as held.
     fn must_compute_here(&self) -> bool {
         let here = |waiter: &Waiter| {
-            waiter.request.as_ref().is_some_and(|resolved| resolved.request.options.here)
+            waiter.request.as_ref().is_some_and(|resolved| resolved.request.options.compute_locally)
         };
         self.waiters.values().any(|waiter| !waiter.accepts_held() || here(waiter))
     }

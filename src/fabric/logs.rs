@@ -185,7 +185,7 @@ impl Fabric {
         let waiting = std::mem::take(&mut log.waiting);
         let Some(manifest) = manifest.map(Arc::new) else { return };
         let full = usize::try_from(manifest.end / SEGMENT).unwrap_or(usize::MAX);
-        log.has_facts |= manifest.names().any(|name| name.facts > 0);
+        log.has_facts |= manifest.segment_names().any(|name| name.facts > 0);
         log.sealed = manifest.segments.iter().take(full).copied().collect();
         let connected = waiting.into_iter().filter(|peer| self.peers.contains_key(peer));
         step.out.extend(

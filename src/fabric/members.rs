@@ -67,7 +67,7 @@ impl Fabric {
     /// This node has joined a fleet, and left the one that it was in.
     pub(super) fn on_fleet(&mut self, step: &mut Step<'_>, members: Arc<Members>) {
         let before = std::mem::replace(&mut self.fleet.members, Arc::clone(&members));
-        for (node, _) in before.standings().filter(|(node, _)| !members.has(*node)) {
+        for (node, _) in before.standings().filter(|(node, _)| !members.is_member(*node)) {
             self.forget_log(node);
         }
         step.out.push(Output::Members(members));
@@ -143,7 +143,7 @@ impl Fabric {
                 step.out.push(Output::CheckGrants(from, grants, members));
             }
             Membership::Grants(_) => self.counters.unheard += 1,
-            Membership::Refused(why) if members.has(from) => {
+            Membership::Refused(why) if members.is_member(from) => {
                 step.out.push(Output::Refused(from, why));
             }
             Membership::Refused(_) => {}
@@ -207,7 +207,7 @@ impl Fabric {
             return;
         }
         let members = Arc::clone(&self.fleet.members);
-        for (node, _) in before.standings().filter(|(node, _)| !members.has(*node)) {
+        for (node, _) in before.standings().filter(|(node, _)| !members.is_member(*node)) {
             self.forget_log(node);
         }
         let changed = |(node, known): &(&NodeId, &super::Peer)| {
@@ -241,13 +241,13 @@ pub(super) fn may_be_read(message: &Message) -> bool {
     matches!(
         message,
         Message::Hello { .. }
-            | Message::Heads { .. }
+            | Message::Heartbeat { .. }
             | Message::Pong { .. }
             | Message::Ask { .. }
             | Message::GetChunk { .. }
             | Message::Cancel { .. }
             | Message::Pull { .. }
-            | Message::Describe
+            | Message::GetManifest
             | Message::GetSegment { .. }
             | Message::WhereIs { .. }
             | Message::Addresses(_)

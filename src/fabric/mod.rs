@@ -342,7 +342,7 @@ impl Fabric {
             Message::Hello { newest, oldest, lineage, length } => {
                 self.on_hello(step, from, (oldest, newest), lineage, length);
             }
-            Message::Heads { epoch, length, floor, rows, nonce, pace, members } => {
+            Message::Heartbeat { epoch, length, floor, rows, nonce, pace, members } => {
                 let own = Row { node: from, epoch, length };
                 self.on_pace(step, from, nonce, pace, &rows);
                 if !self.is_connected_member(from) {
@@ -353,7 +353,7 @@ impl Fabric {
             }
             Message::Pong { nonce } => self.on_pong(step, from, nonce),
             Message::Pull { node, from: position } => self.on_pull(step, from, node, position),
-            Message::Describe => self.describe_to(step, from),
+            Message::GetManifest => self.describe_to(step, from),
             Message::Announce(announcement) => self.on_announcement(step, from, announcement),
             Message::Manifest(manifest) => self.on_manifest(step, from, manifest),
             Message::GetSegment { ask, node, number, end, digest } => {
@@ -383,7 +383,7 @@ impl Fabric {
             Message::Addresses(mut told) => {
                 if !self.is_connected_member(from) {
                     // The peer is a reader, which nobody asks. So its addresses are not needed.
-                    told = Addresses { curious: told.curious, ..Addresses::default() };
+                    told = Addresses { wants_peers: told.wants_peers, ..Addresses::default() };
                 }
                 if !self.wants_peers() {
                     // Only needed addresses are kept. One of this node's own id shows that another

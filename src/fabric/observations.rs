@@ -19,7 +19,7 @@ use super::flight::{Fetch, Flight};
 use super::waiter::Waiter;
 use super::{Fabric, FlightId, JobId, Step};
 use crate::id::{ContentId, Digest, NodeId};
-use crate::limits::{MAX_ANNOUNCED, MAX_DIFFERING, TRIES_TO_SETTLE};
+use crate::limits::{MAX_OBSERVATION_FETCHES, MAX_RECENT_FACTS, OBSERVATION_FETCH_ATTEMPTS};
 use crate::message::{Batch, LogItem};
 use crate::request::{Accept, Class};
 use crate::verified::VerifiedReply;
@@ -45,7 +45,7 @@ impl Fabric {
     /// Fetches a member's answers to these questions, because they may differ from this node's.
     pub(super) fn fetch_answers(&mut self, step: &mut Step<'_>, from: NodeId, ids: Vec<ContentId>) {
         for id in ids {
-            if self.observations.to_fetch.len() >= MAX_DIFFERING {
+            if self.observations.to_fetch.len() >= MAX_OBSERVATION_FETCHES {
                 // The map is sorted by question, so this drops any one, not the oldest.
                 self.observations.to_fetch.pop_first();
             }
@@ -79,7 +79,7 @@ impl Fabric {
                 differing.extend(recent.iter().rfind(is_other).map(|(id, _)| *id));
             }
         }
-        announced.drain(..announced.len().saturating_sub(MAX_ANNOUNCED));
+        announced.drain(..announced.len().saturating_sub(MAX_RECENT_FACTS));
         self.fetch_answers(step, batch.head.node, differing);
     }
 
@@ -128,7 +128,7 @@ impl Fabric {
 
     /// Repeats fetches that brought no answer. Called with every heartbeat.
     pub(super) fn retry_fetches(&mut self, step: &mut Step<'_>) {
-        self.observations.to_fetch.retain(|_, tries| *tries < TRIES_TO_SETTLE);
+        self.observations.to_fetch.retain(|_, tries| *tries < OBSERVATION_FETCH_ATTEMPTS);
         let is_connected = |(_, member): &&(ContentId, NodeId)| self.is_connected_member(*member);
         let next =
             self.observations.to_fetch.keys().filter(is_connected).take(RETRIES_PER_HEARTBEAT);

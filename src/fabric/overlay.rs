@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use super::{Fabric, Output, Peer, Step, Timer};
 use crate::id::{Digest, EpochId, NodeId};
-use crate::limits::{FIRST_RTT, LINKS_CHOSEN, MAX_ROWS, PUSHED_SEGMENTS};
+use crate::limits::{INITIAL_RTT, LINKS_CHOSEN, MAX_ROWS, PUSHED_SEGMENTS};
 use crate::message::{Announcement, LogItem, Manifest, Message, Row};
 
 /// The link to a peer, as this node sees it.
@@ -124,7 +124,7 @@ impl Fabric {
     ) {
         let Some(row) = row.filter(|_| self.is_overlay()) else { return };
         // Only logs with facts are forwarded.
-        if manifest.names().any(|name| name.facts > 0) {
+        if manifest.segment_names().any(|name| name.facts > 0) {
             self.relay.note_change(&row);
             for (peer, link) in self.links(Some(from), &row) {
                 let message = if link.lazy || manifest.segments.len() > PUSHED_SEGMENTS {
@@ -236,7 +236,7 @@ impl Fabric {
             return;
         };
         if self.relay.lacks_epoch(from, epoch) {
-            step.out.push(Output::Send(from, Message::Describe));
+            step.out.push(Output::Send(from, Message::GetManifest));
         } else {
             peer.link.described = Some(epoch);
         }
@@ -294,7 +294,7 @@ impl Fabric {
                 && !self.relay.waits_for(row.node)
             {
                 self.note_length(row.node, row.length);
-                let wait = self.relay.patience(self.round_trip(from).unwrap_or(FIRST_RTT));
+                let wait = self.relay.patience(self.round_trip(from).unwrap_or(INITIAL_RTT));
                 let due = self.timers.set(step.now + wait, Timer::Graft(row.node));
                 self.relay.wait_for(row, from, step.now, due);
             }

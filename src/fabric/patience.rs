@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Fabric, FlightId, Time};
 use crate::id::NodeId;
-use crate::limits::{ASKED_AT_ONCE, MAX_PROGRAMS, OWNER_PATIENCE};
+use crate::limits::{ASK_BACKLOG_THRESHOLD, MAX_TIMED_PROGRAMS, OWNER_TIMEOUT};
 use crate::request::{Code, Program};
 
 impl Fabric {
@@ -29,18 +29,21 @@ impl Fabric {
             return usual;
         }
         let asks = self.asks.len();
-        let factor =
-            if asks > ASKED_AT_ONCE { u32::try_from(asks / 2).unwrap_or(u32::MAX) } else { 1 };
+        let factor = if asks > ASK_BACKLOG_THRESHOLD {
+            u32::try_from(asks / 2).unwrap_or(u32::MAX)
+        } else {
+            1
+        };
         usual.saturating_mul(factor).min(self.longest_wait(flight).max(usual))
     }
 
     /// The longest time to wait for any peer: an eighth of the shortest time limit of a caller, and
-    /// at most [`OWNER_PATIENCE`].
+    /// at most [`OWNER_TIMEOUT`].
     pub(super) fn longest_wait(&self, flight: FlightId) -> Duration {
         let waiters = self.flights.get(&flight).into_iter().flat_map(|it| it.waiters.values());
         let deadlines = waiters.filter_map(|waiter| waiter.deadline);
         let shortest = deadlines.map(|(_, timeout)| timeout / 8).min();
-        shortest.unwrap_or(OWNER_PATIENCE).min(OWNER_PATIENCE)
+        shortest.unwrap_or(OWNER_TIMEOUT).min(OWNER_TIMEOUT)
     }
 
     /// Notes that a peer answered an ask. `sent_at` is when the ask was sent, if the peer had to
@@ -69,7 +72,7 @@ impl Fabric {
     pub(super) fn note_cost(&mut self, program: &Program, took: Duration) {
         let key = program_key(program);
         let before = self.leases.costs.get(&key).copied();
-        if before.is_none() && self.leases.costs.len() >= MAX_PROGRAMS {
+        if before.is_none() && self.leases.costs.len() >= MAX_TIMED_PROGRAMS {
             self.leases.costs.pop_first();
         }
         // The same program may be quick for one question and slow for another. So a known cost

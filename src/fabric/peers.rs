@@ -20,9 +20,9 @@ use super::score::RoundTrip;
 use super::{Disconnect, Fabric, Output, Step, Time, Timer};
 use crate::id::NodeId;
 use crate::limits::{
-    ASK_GRACE, DEAD_AFTER, DEAD_BEATS, FIRST_PONGS, FIRST_RTT, HEARTBEAT, HEARTBEATS_AT_ONCE,
-    HELLO_PATIENCE, MAX_PACE, MEASURE_EVERY, PEERS_PER_BEAT, SUSPECT_AFTER, SWEEP_PAGES,
-    enough_peers,
+    ASK_GRACE, DEAD_AFTER, DEAD_AFTER_BEATS, HEARTBEAT, HEARTBEATS_AT_ONCE, HELLO_TIMEOUT,
+    INITIAL_RTT, INITIAL_RTT_PROBES, MAX_HEARTBEAT_PERIOD, PEERS_PER_BEAT, RTT_PROBE_INTERVAL,
+    SUSPECT_AFTER_BEATS, SWEEP_PAGES, enough_peers,
 };
 use crate::membership::Role;
 use crate::message::{AskId, EpochStart, Message, NO_PONG, OLDEST_PROTOCOL, PROTOCOL, Row};
@@ -130,21 +130,21 @@ impl Peer {
 
     /// Whether its round trip should be measured with the next heartbeat.
     fn wants_measuring(&self, now: Time) -> bool {
-        let is_known =
-            self.round_trip.is_some_and(|known| known.samples >= FIRST_PONGS) && self.pongs > 0;
-        !is_known || now - self.measured >= MEASURE_EVERY
+        let is_known = self.round_trip.is_some_and(|known| known.samples >= INITIAL_RTT_PROBES)
+            && self.pongs > 0;
+        !is_known || now - self.measured >= RTT_PROBE_INTERVAL
     }
 
     /// After how long without a message it counts as dead.
     fn dead_after(&self) -> Duration {
-        DEAD_AFTER.max(HEARTBEAT * u32::from(self.pace) * DEAD_BEATS)
+        DEAD_AFTER.max(HEARTBEAT * u32::from(self.pace) * DEAD_AFTER_BEATS)
     }
 
     pub(super) fn liveness(&self, now: Time) -> Liveness {
         match now - self.heard {
             _ if self.role.is_none() => Liveness::Away,
             silent if silent >= self.dead_after() => Liveness::Dead,
-            silent if silent >= HEARTBEAT * u32::from(self.pace) * SUSPECT_AFTER => {
+            silent if silent >= HEARTBEAT * u32::from(self.pace) * SUSPECT_AFTER_BEATS => {
                 Liveness::Suspect
             }
             _ => Liveness::Alive,
@@ -298,12 +298,12 @@ impl Fabric {
                     owed.push_back(node);
                 }
                 self.pull_if_behind(step, node, node);
-                let distance = self.round_trip(node).unwrap_or(FIRST_RTT);
+                let distance = self.round_trip(node).unwrap_or(INITIAL_RTT);
                 self.holders.set_distance(node, distance);
             } else if self
                 .peers
                 .get(&node)
-                .is_some_and(|peer| step.now - peer.heard >= HELLO_PATIENCE)
+                .is_some_and(|peer| step.now - peer.heard >= HELLO_TIMEOUT)
             {
                 self.end_connection(step, node, Disconnect::NoHello);
             }
@@ -390,8 +390,8 @@ impl Fabric {
     /// The seconds between two heartbeats to the same peer.
     fn pace(&self) -> u8 {
         u8::try_from(self.peers.len().div_ceil(PEERS_PER_BEAT))
-            .unwrap_or(MAX_PACE)
-            .clamp(1, MAX_PACE)
+            .unwrap_or(MAX_HEARTBEAT_PERIOD)
+            .clamp(1, MAX_HEARTBEAT_PERIOD)
     }
 
     /// Whether a peer gets a heartbeat now. It gets none if it is not its turn, or if log entries
@@ -431,7 +431,7 @@ impl Fabric {
             if wants_pong {
                 peer.heartbeat = Some((nonce, step.now, version));
             }
-            let heads = Message::Heads { epoch, length, floor, rows, nonce, pace, members };
+            let heads = Message::Heartbeat { epoch, length, floor, rows, nonce, pace, members };
             step.out.push(Output::Send(to, heads));
         }
     }
@@ -450,7 +450,7 @@ impl Fabric {
             step.out.push(Output::Send(from, Message::Pong { nonce }));
         }
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.pace = pace.clamp(1, MAX_PACE);
+            peer.pace = pace.clamp(1, MAX_HEARTBEAT_PERIOD);
         }
     }
 
@@ -504,7 +504,7 @@ impl Fabric {
     /// How long to wait for a holder before another one is asked: two round trips, or longer if its
     /// answers usually take longer.
     pub(super) fn hedge_delay(&self, peer: NodeId) -> Duration {
-        let round_trips = self.round_trip(peer).unwrap_or(FIRST_RTT / 2) * 2;
+        let round_trips = self.round_trip(peer).unwrap_or(INITIAL_RTT / 2) * 2;
         self.scores
             .latency(peer)
             .map_or(round_trips, |(smoothed, deviation)| round_trips.max(smoothed + deviation * 4))
@@ -514,7 +514,7 @@ impl Fabric {
     /// little more, however much round trips vary. A question that is not `repeatable` waits
     /// longer, since a second evaluation may have side effects or give another answer.
     pub(super) fn fallback_delay(&self, peer: NodeId, repeatable: bool) -> Duration {
-        let usual = || self.round_trip(peer).unwrap_or(FIRST_RTT) + ASK_GRACE;
+        let usual = || self.round_trip(peer).unwrap_or(INITIAL_RTT) + ASK_GRACE;
         let at_least = || if repeatable { Duration::ZERO } else { self.hedge_delay(peer) };
         self.config.fallback_delay.unwrap_or_else(|| usual().max(at_least()))
     }

@@ -17,9 +17,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Time;
-use crate::bao::{ChunkProof, LEAF, LeavesClaim, ProvenChunk, ProvenLeaves, ProvenStart, Unproven};
+use crate::bao::{
+    ChunkProof, InvalidChunk, LEAF, LeavesClaim, ProvenChunk, ProvenLeaves, ProvenPrefix,
+};
 use crate::id::NodeId;
-use crate::limits::{CHUNK, CHUNKS_IN_FLIGHT, SOURCE_STALL};
+use crate::limits::{CHUNK, CHUNKS_IN_FLIGHT, SOURCE_STALL_TIMEOUT};
 use crate::message::AskId;
 use crate::record::Record;
 use crate::reply::BlobRef;
@@ -108,7 +110,7 @@ pub(super) struct Arrived {
 pub(super) struct Pieces {
     blobs: Vec<BlobRef>,
     /// For each payload, the bytes from its start up to the first missing leaf.
-    contiguous: Vec<ProvenStart>,
+    contiguous: Vec<ProvenPrefix>,
     /// The first leaf that was never asked for.
     next: LeafAt,
     /// Leaves that were asked for in vain, with the length of each range.
@@ -123,7 +125,7 @@ impl Pieces {
     pub(super) fn new(record: &Record) -> Self {
         Self {
             blobs: record.blobs().collect(),
-            contiguous: record.blobs().map(ProvenStart::new).collect(),
+            contiguous: record.blobs().map(ProvenPrefix::new).collect(),
             next: (0, 0),
             returned: BTreeMap::new(),
             asked: BTreeMap::new(),
@@ -361,7 +363,7 @@ impl Pieces {
         ask: AskId,
         proof: ChunkProof,
         now: Time,
-    ) -> Result<(), Unproven> {
+    ) -> Result<(), InvalidChunk> {
         let is_new = |asked: &&mut Asked| asked.leaves.is_none();
         let Some(asked) = self.asked.get_mut(&ask).filter(is_new) else { return Ok(()) };
         let LeafRange { blob, offset, len } = asked.range;
@@ -378,7 +380,7 @@ impl Pieces {
         ask: AskId,
         number: u32,
         bytes: Bytes,
-    ) -> Option<Result<ProvenChunk, Unproven>> {
+    ) -> Option<Result<ProvenChunk, InvalidChunk>> {
         self.asked.get(&ask)?.leaves.as_ref().map(|leaves| leaves.prove(number, bytes))
     }
 
@@ -421,14 +423,14 @@ impl Pieces {
 
     /// The sources that have to be replaced: silent for too long, while others are not.
     pub(super) fn stalled(&self, now: Time) -> Vec<NodeId> {
-        let silent = self.silent(SOURCE_STALL, now);
+        let silent = self.silent(SOURCE_STALL_TIMEOUT, now);
         if silent.len() < self.sources.len() { silent } else { Vec::new() }
     }
 
     /// If all sources are silent for too long, asks or answers were lost: all open chunks are to be
     /// asked for again. Returns the asks that are given up.
     pub(super) fn renew(&mut self, now: Time) -> Vec<AskId> {
-        if self.silent(SOURCE_STALL, now).len() < self.sources.len() {
+        if self.silent(SOURCE_STALL_TIMEOUT, now).len() < self.sources.len() {
             return Vec::new();
         }
         let gone = std::mem::take(&mut self.asked);
@@ -439,7 +441,7 @@ impl Pieces {
     }
 
     /// All payloads, once every leaf is here.
-    pub(super) fn take_all(&mut self) -> Option<Vec<ProvenStart>> {
+    pub(super) fn take_all(&mut self) -> Option<Vec<ProvenPrefix>> {
         let complete = self.asked.is_empty() && self.unasked().is_none();
         complete.then(|| std::mem::take(&mut self.contiguous))
     }

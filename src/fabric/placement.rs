@@ -19,7 +19,7 @@ use super::flight::{Compute, Flight};
 use super::{Fabric, FlightId, Output, Step, Time};
 use crate::error::{EvalError, LimitHit, Refusal};
 use crate::id::NodeId;
-use crate::limits::{MAX_PLACED, PLACED_BYTES, PLACED_PATIENCE};
+use crate::limits::{MAX_PLACED, MAX_WORK_BYTES, PLACEMENT_POLL_INTERVAL};
 use crate::message::{AskId, Message, Placement, Work};
 use crate::record::Resolved;
 use crate::reply::Payload;
@@ -77,7 +77,7 @@ fn is_placeable(request: &Request, error: &EvalError) -> bool {
     no_device
         && request.program.engine == Engine::Gpu
         && request.capabilities.is_empty()
-        && bytes <= PLACED_BYTES as u64
+        && bytes <= MAX_WORK_BYTES as u64
 }
 
 /// Whether another peer may succeed after one has failed with this error.
@@ -220,7 +220,7 @@ impl Fabric {
     pub(super) fn ask_about_placed(&mut self, step: &mut Step<'_>) {
         for flight in self.flights.values_mut() {
             if let Compute::Placed(placed) = &mut flight.compute
-                && step.now - placed.asked >= PLACED_PATIENCE
+                && step.now - placed.asked >= PLACEMENT_POLL_INTERVAL
             {
                 placed.asked = step.now;
                 let wanted = Placement::Wanted(placed.ask);

@@ -24,7 +24,7 @@ use super::score::smooth;
 use super::time::TimerKey;
 use crate::id::{Digest, EpochId, NodeId};
 use crate::limits::{
-    GRAFT_ROUND_TRIPS, GRAFT_ROUND_TRIPS_AT_MOST, MAX_LOGS, MAX_PULLS, PULL_WINDOW,
+    MAX_GRAFT_ROUND_TRIPS, MAX_LOGS, MAX_PULLS, MIN_GRAFT_ROUND_TRIPS, PULL_WINDOW,
     RELAYED_BATCHES, RELAYED_MANIFESTS, RELAYED_PER_LOG, RELAYED_SEGMENTS,
 };
 use crate::membership::Members;
@@ -97,8 +97,8 @@ impl Relay {
     /// Forgets logs of nodes that are no members if there are too many logs.
     pub(super) fn make_room(&mut self, members: &Members) {
         if self.told.len() >= MAX_LOGS {
-            self.told.retain(|node, _| members.has(*node));
-            self.changes.retain(|_, node| members.has(*node));
+            self.told.retain(|node, _| members.is_member(*node));
+            self.changes.retain(|_, node| members.is_member(*node));
         }
     }
 
@@ -160,7 +160,7 @@ impl Relay {
     pub(super) fn patience(&self, round_trip: Duration) -> Duration {
         let nearly_all =
             self.lateness.map_or(Duration::ZERO, |(smoothed, deviation)| smoothed + deviation * 4);
-        nearly_all.clamp(round_trip * GRAFT_ROUND_TRIPS, round_trip * GRAFT_ROUND_TRIPS_AT_MOST)
+        nearly_all.clamp(round_trip * MIN_GRAFT_ROUND_TRIPS, round_trip * MAX_GRAFT_ROUND_TRIPS)
     }
 
     /// Notes entries that a lazy link told of.
@@ -225,7 +225,7 @@ impl Relay {
     /// Segments of a manifest that have facts and are not cached, so neighbours could not get them
     /// from this node. Of a long log only the newest ones count.
     pub(super) fn unserved(&self, manifest: &Manifest) -> Vec<SegmentName> {
-        let names: Vec<_> = manifest.names().collect();
+        let names: Vec<_> = manifest.segment_names().collect();
         let newest = names.into_iter().rev().take(RELAYED_PER_LOG);
         newest.filter(|name| name.facts > 0 && !self.segments.contains_key(&name.digest)).collect()
     }
@@ -366,6 +366,6 @@ mod tests {
             let missing = relay.give_up_waiting(row(0).node).expect("it is waited for");
             relay.was_impatient(&missing, at(n) + ms(10_000));
         }
-        assert_eq!(relay.patience(ms(10)), ms(10) * GRAFT_ROUND_TRIPS_AT_MOST);
+        assert_eq!(relay.patience(ms(10)), ms(10) * MAX_GRAFT_ROUND_TRIPS);
     }
 }

@@ -165,7 +165,7 @@ pub fn complete(
         let (_, count) = header(&bytes).ok()?;
         manifest.segments.push((u32::try_from(count).ok()?, Digest::of(&bytes)));
     }
-    manifest.is_whole().then(|| manifest.sign(signer))
+    manifest.is_consistent().then(|| manifest.sign(signer))
 }
 
 /// The keys of a segment, or why these bytes are not the segment with this name.

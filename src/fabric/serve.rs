@@ -15,7 +15,7 @@ use foldhash::fast::RandomState;
 use super::{Fabric, Output, Peer, Step};
 use crate::bao::{ChunkProof, LEAF};
 use crate::id::{ContentId, Digest, NodeId};
-use crate::limits::{MAX_ASKS_PER_PEER, MAX_HOLDERS, MAX_TICKETS};
+use crate::limits::{MAX_ANNOUNCE_COUNTERS, MAX_ASKS_PER_PEER, MAX_HOLDERS};
 use crate::message::{AskId, Message};
 use crate::proof::Evidence;
 
@@ -51,7 +51,7 @@ impl Tickets {
         if is_allowed {
             given.push(to);
         }
-        if self.order.len() > MAX_TICKETS
+        if self.order.len() > MAX_ANNOUNCE_COUNTERS
             && let Some(oldest) = self.order.pop_front()
         {
             self.given.remove(&oldest);

@@ -7,7 +7,7 @@
 //!
 //! A holder that is lost, refuses or stalls is replaced by others. A slow transfer goes on while
 //! the answer is computed here, too; whatever is ready first counts. The transfer fails when no
-//! holder is left, or after [`TRANSFER_STALL`] without a valid leaf. When all payloads are here,
+//! holder is left, or after [`TRANSFER_STALL_TIMEOUT`] without a valid leaf. When all payloads are here,
 //! the driver assembles the reply. Invariant: memory grows with the bytes that arrived, not with
 //! the length that a record claims.
 
@@ -20,10 +20,11 @@ use super::flight::Fetch;
 use super::pieces::{LeafRange, Pieces};
 use super::time::TimerKey;
 use super::{Fabric, FlightId, Liveness, Output, Step, Time, Timer};
-use crate::bao::{ChunkClaim, ChunkProof, ProvenChunk, Unproven};
+use crate::bao::{ChunkClaim, ChunkProof, InvalidChunk, ProvenChunk};
 use crate::id::NodeId;
 use crate::limits::{
-    FIRST_RTT, MAX_HOLDERS, PACE_BYTES, PACE_WINDOW, SOURCE_STALL, STEAL_EVERY, TRANSFER_STALL,
+    INITIAL_RTT, MAX_HOLDERS, SLOW_TRANSFER_BYTES, SLOW_TRANSFER_WINDOW, SOURCE_STALL_TIMEOUT,
+    STEAL_INTERVAL, TRANSFER_STALL_TIMEOUT,
 };
 use crate::message::{AskId, Message};
 use crate::proof::Evidence;
@@ -44,7 +45,7 @@ pub(super) struct Transfer {
     excluded: BTreeSet<NodeId>,
     /// When the last valid leaf arrived.
     progress: Time,
-    /// When the current [`PACE_WINDOW`] began, and how many bytes have arrived in it.
+    /// When the current [`SLOW_TRANSFER_WINDOW`] began, and how many bytes have arrived in it.
     window: (Time, u64),
     /// Whether too little arrived in some window. Then computing does not wait for the transfer any
     /// more.
@@ -67,11 +68,11 @@ impl Transfer {
     /// Ends the current window if it is over. Returns whether the transfer has become slow with it.
     fn slows_down(&mut self, now: Time) -> bool {
         let (since, bytes) = self.window;
-        if now - since < PACE_WINDOW {
+        if now - since < SLOW_TRANSFER_WINDOW {
             return false;
         }
         self.window = (now, 0);
-        bytes < PACE_BYTES && !std::mem::replace(&mut self.slow, true)
+        bytes < SLOW_TRANSFER_BYTES && !std::mem::replace(&mut self.slow, true)
     }
 }
 
@@ -86,7 +87,7 @@ impl Fabric {
         record: &Record,
         (evidence, announce): (Evidence, bool),
     ) {
-        let round_trip = self.round_trip(from).unwrap_or(FIRST_RTT);
+        let round_trip = self.round_trip(from).unwrap_or(INITIAL_RTT);
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         if let Some(transfer) = flight.transfer_mut() {
             if transfer.pieces.are_of(record) && !transfer.excluded.contains(&from) {
@@ -137,7 +138,7 @@ impl Fabric {
         });
         holders.truncate(MAX_HOLDERS.saturating_sub(transfer.pieces.sources().count()));
         let round_trips: Vec<_> =
-            holders.iter().map(|peer| self.round_trip(*peer).unwrap_or(FIRST_RTT)).collect();
+            holders.iter().map(|peer| self.round_trip(*peer).unwrap_or(INITIAL_RTT)).collect();
         if let Some(transfer) = self.transfer_mut(flight_id) {
             for (peer, round_trip) in holders.into_iter().zip(round_trips) {
                 transfer.pieces.add_source(peer, round_trip, step.now);
@@ -198,8 +199,8 @@ impl Fabric {
             let message = Message::GetChunk { ask, id, blob: blob.digest, offset, len };
             step.out.push(Output::Send(next.peer, message));
         }
-        let next_check =
-            step.now + if transfer.pieces.may_steal() { STEAL_EVERY } else { SOURCE_STALL / 4 };
+        let next_check = step.now
+            + if transfer.pieces.may_steal() { STEAL_INTERVAL } else { SOURCE_STALL_TIMEOUT / 4 };
         // An earlier check stays: arriving chunks must not put off the check for silent holders.
         if let Some((_, key)) = transfer.due.take_if(|(at, _)| next_check < *at) {
             self.timers.clear(key);
@@ -216,19 +217,19 @@ impl Fabric {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let Some(transfer) = flight.transfer_mut() else { return };
         transfer.due = None;
-        if step.now - transfer.progress >= TRANSFER_STALL {
+        if step.now - transfer.progress >= TRANSFER_STALL_TIMEOUT {
             return self.fail_transfer(step, flight_id);
         }
         if transfer.assembling.is_some() {
             // All chunks are here, so only the time limit is left to check.
-            let at = transfer.progress + TRANSFER_STALL;
+            let at = transfer.progress + TRANSFER_STALL_TIMEOUT;
             transfer.due = Some((at, self.timers.set(at, Timer::Transfer(flight_id))));
             return;
         }
         if transfer.slows_down(step.now) {
             transfer.pieces.sources().for_each(|peer| self.scores.failed(peer, step.now));
         }
-        if transfer.slow || !transfer.pieces.silent(SOURCE_STALL / 4, step.now).is_empty() {
+        if transfer.slow || !transfer.pieces.silent(SOURCE_STALL_TIMEOUT / 4, step.now).is_empty() {
             self.add_holders(step, flight_id);
         }
         let transfer = self.transfer_mut(flight_id);
@@ -308,7 +309,7 @@ impl Fabric {
         from: NodeId,
         ask: AskId,
         len: usize,
-        proven: Result<ProvenChunk, Unproven>,
+        proven: Result<ProvenChunk, InvalidChunk>,
     ) {
         let chunk = match proven {
             Ok(chunk) => chunk,

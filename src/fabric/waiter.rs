@@ -88,7 +88,7 @@ impl Waiter {
         let must_run_here = self
             .request
             .as_ref()
-            .map_or(self.peer.is_none(), |resolved| resolved.request.options.here);
+            .map_or(self.peer.is_none(), |resolved| resolved.request.options.compute_locally);
         self.accepts == AnswerFrom::Anywhere && !must_run_here
     }
 

@@ -232,7 +232,11 @@ pub(super) fn load_range(
 ) -> io::Result<Found> {
     let start = offset.min(blob.len);
     let wanted = start..start.saturating_add(u64::from(len)).min(blob.len);
-    let range = if blob.len < OUTBOARD_FROM { 0..blob.len } else { bao::leaves(&wanted, blob.len) };
+    let range = if blob.len < OUTBOARD_FROM {
+        0..blob.len
+    } else {
+        bao::round_to_leaves(&wanted, blob.len)
+    };
     let (found, _) = load_leaves(storage, blob, &range)?;
     Ok(match found {
         Found::Verified(bytes) => Found::Verified(

@@ -108,11 +108,11 @@ impl Walk<'_> {
 mod tests {
     use super::*;
     use crate::bao::tests::noise;
-    use crate::bao::{LeavesClaim, leaves, of};
+    use crate::bao::{LeavesClaim, hash_with_outboard, round_to_leaves};
 
     /// The proof for some bytes of a payload, from this outboard.
     fn proof(payload: &[u8], outboard: &[u8], range: &Range<u64>) -> Option<ChunkProof> {
-        let (digest, _) = of(payload);
+        let (digest, _) = hash_with_outboard(payload);
         let mut read = |buffer: &mut [u8], at: u64| {
             let rest = outboard.get(usize::try_from(at).expect("small")..).unwrap_or_default();
             let count = rest.len().min(buffer.len());
@@ -127,10 +127,10 @@ mod tests {
     fn proofs_convince_a_peer_and_damage_is_noticed() {
         for size in [16_385, 32_768, 32_769, 49_152, 65_536, 81_920, 131_072, 1_000_003] {
             let payload = noise(size);
-            let (digest, outboard) = of(&payload);
+            let (digest, outboard) = hash_with_outboard(&payload);
             let len = size as u64;
             for wanted in [0..1, len - 1..len, 0..len, len / 2..len / 2 + 1, len / 3..len / 2] {
-                let range = leaves(&wanted, len);
+                let range = round_to_leaves(&wanted, len);
                 let part = &payload[usize::try_from(range.start).expect("small")
                     ..usize::try_from(range.end).expect("small")];
                 let proof = proof(&payload, &outboard, &range).expect("the outboard is sound");

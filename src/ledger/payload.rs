@@ -34,8 +34,11 @@ impl Blob {
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
         let len = bytes.len() as u64;
-        let (digest, outboard) =
-            if len < OUTBOARD_FROM { (Digest::of(&bytes), Vec::new()) } else { bao::of(&bytes) };
+        let (digest, outboard) = if len < OUTBOARD_FROM {
+            (Digest::of(&bytes), Vec::new())
+        } else {
+            bao::hash_with_outboard(&bytes)
+        };
         let name = BlobRef { digest, len };
         Self { name, bytes: Some(bytes), outboard: outboard.into(), file: None }
     }

@@ -105,7 +105,7 @@ impl PayloadWriter {
         files.data.write_at(&self.buffer, self.len - self.buffer.len() as u64)?;
         self.hasher.update(&self.buffer);
         self.buffer.clear();
-        if self.hasher.waiting() > 0 {
+        if self.hasher.pending_parents_len() > 0 {
             files.append_to_outboard(&self.hasher.take_parents())?;
         }
         Ok(())

@@ -359,7 +359,7 @@ impl LedgerReader {
         }
         let Some(head) = self.newest_head(epoch_index, length)? else { return Ok(None) };
         let Head { epoch, length, root, .. } = head;
-        let head = SignedHead::over(signer, epoch, length, root);
+        let head = SignedHead::sign_root(signer, epoch, length, root);
         let mut heads = lock_heads();
         let newest = heads.entry(start).or_insert_with(|| head.clone());
         if newest.length < head.length {

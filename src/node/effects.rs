@@ -34,7 +34,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::task::AbortHandle;
 use tracing::{debug, warn};
 
-use crate::bao::ProvenStart;
+use crate::bao::ProvenPrefix;
 use crate::cassette::limits::RECORDER_BYTES;
 use crate::cassette::{Cassette, RecorderHandle};
 use crate::error::EvalError;
@@ -190,7 +190,7 @@ impl Effects for NodeEffects {
             Ok(frame) => {
                 // Large answers may get a connection of their own, so that small messages do not
                 // wait for them. It is opened when they are asked for.
-                self.peers.expect_bulk(to, message.bulk_wanted());
+                self.peers.expect_bulk(to, message.expected_bulk_bytes());
                 if let Err(error) = self.peers.send(to, frame, message.is_bulk()) {
                     self.network.dropped += 1;
                     debug!(peer = %to.short(), %error, "a message was not sent");
@@ -306,7 +306,7 @@ impl Effects for NodeEffects {
         ask: AskId,
         id: ContentId,
         evidence: Evidence,
-        proven: Vec<ProvenStart>,
+        proven: Vec<ProvenPrefix>,
     ) {
         let (verifier, cassette) = (Arc::clone(&self.verifier), self.cassette());
         self.threads.run(
@@ -458,7 +458,7 @@ impl Effects for NodeEffects {
             |_| Input::LogRead(None),
             move || {
                 let read = |at, max| ledger.batch(at, max);
-                Input::LogRead(Announcement::of_log(&*signer, &chain, from, read))
+                Input::LogRead(Announcement::sign_next(&*signer, &chain, from, read))
             },
         );
     }

@@ -96,7 +96,7 @@ impl Node {
         if resolved.request.options.must_record {
             self.check_recordable(&resolved.request.class).await?;
         }
-        let within = resolved.request.options.within;
+        let within = resolved.request.options.parent;
         // As long as this is kept, the node refuses requests that would wait for each other.
         let _edge = within.map(|outer| self.inner.waits.wait(outer, id)).transpose()?;
         let ask = Ask::new(self.next_job(), id, resolved);

@@ -140,7 +140,7 @@ impl Node {
         let standing = members.standings().find(|(known, _)| *known == node).map(|known| known.1);
         let is_mine = match standing {
             Some(standing) => {
-                standing.invited_by == me || members.others_that_vouch(node).any(|by| by == me)
+                standing.invited_by == me || members.other_vouchers(node).any(|by| by == me)
             }
             // Members know only connected readers. This one may come back.
             None => self.inner.fleet.read().as_ref().is_some_and(|fleet| fleet.has_invited(node)),
@@ -158,7 +158,7 @@ impl Node {
         let with_it = members.standings().map(|(other, _)| other).filter(is_gone).collect();
         let first = after.standings().find(|(other, _)| *other == node);
         let first = first.map(|(_, standing)| standing.invited_by).into_iter();
-        let vouched_by = first.chain(after.others_that_vouch(node)).collect();
+        let vouched_by = first.chain(after.other_vouchers(node)).collect();
         let events = &self.inner.events;
         events
             .send(Event::Fabric(Input::Grant(grant)))

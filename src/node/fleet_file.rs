@@ -223,11 +223,11 @@ impl FleetFile {
         let redeem_and_sign = |kept: &mut Option<Fleet>| {
             let fleet = kept.as_mut().ok_or(NotAdmitted::Unknown)?;
             let role = fleet.redeem(token, guest, unix_micros())?;
-            if let Some(known) = members.said(signer.node(), guest, role) {
+            if let Some(known) = members.current_grant(signer.node(), guest, role) {
                 // With a second grant the node would stay in after the first one is taken back.
                 return Ok(*known);
             }
-            if role == Role::Reader && members.has(guest) {
+            if role == Role::Reader && members.is_member(guest) {
                 return Err(NotAdmitted::IsMember);
             }
             if role == Role::Member && members.grants(signer.node()).count() >= FULL {
@@ -347,7 +347,7 @@ mod tests {
         fleet.update(&Trust { me: founder.node(), members: Arc::new(members), lost_at: 5 });
         let left: Vec<_> = fleet.invitations.iter().map(|invited| invited.used_by[0]).collect();
         assert_eq!((left, fleet.lost_at), (vec![node(2), node(3)], 5), "node 3 is just joining");
-        assert!(fleet.members(founder.node()).has(node(2)));
+        assert!(fleet.members(founder.node()).is_member(node(2)));
     }
 
     #[test]

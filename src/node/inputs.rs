@@ -35,7 +35,7 @@ pub(super) async fn resolve(
     for source in request.inputs.values_mut() {
         let Source::Output(inner, name) = source else { continue };
         let mut inner = (**inner).clone();
-        inner.options.within = request.options.within;
+        inner.options.parent = request.options.parent;
         inner.options.timeout = inner.options.timeout.or(timeout);
         inner.options.accept = inner.options.accept.or_else(|| accept.clone());
         // What it costs is lost, too, if the answer to the outer one cannot be recorded.

@@ -130,7 +130,7 @@ impl Asker for NodeAsker {
     ) -> Result<Answer, EvalError> {
         Eval::admit(&self.node, &request)?;
         request.options.accept.clone_from(&self.accept);
-        request.options.within = Some(self.id);
+        request.options.parent = Some(self.id);
         block_on_while(self.node.eval(request), go_on)
     }
 

@@ -57,7 +57,7 @@ impl Node {
                 let now = cassette.observed_at(id, &resolved.request.class, now);
                 let about = Observation::of(id, &resolved, &evaluated, now);
                 let names = payloads.iter().map(Blob::name);
-                let record = Record::observe_named(about, &evaluated.reply, names, producer);
+                let record = Record::observe_with_blobs(about, &evaluated.reply, names, producer);
                 Ok((id, record, payloads))
             })
             .await?;
@@ -114,7 +114,7 @@ impl Node {
             upstream: Vec::new(),
         };
         let reply = Reply::ok(Bytes::new());
-        let record = Record::observe_named(about, &reply, [name].into_iter(), self.id());
+        let record = Record::observe_with_blobs(about, &reply, [name].into_iter(), self.id());
         self.append(record, vec![blob]).await?;
         Ok(name)
     }

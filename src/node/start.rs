@@ -227,7 +227,7 @@ fn offer_devices(evaluators: &Evaluators, events: &mpsc::Sender<Event>) {
     let reserved = events.clone().try_reserve_owned().expect("the queue is new");
     gpu.when_ready(move |devices| {
         let classes = devices.sound().filter_map(|device| device.class.clone());
-        let classes = classes.take(crate::limits::MAX_OFFERED).collect();
+        let classes = classes.take(crate::limits::MAX_DEVICE_CLASSES).collect();
         reserved.send(Event::Fabric(Input::Offer(classes)));
     });
 }

@@ -19,7 +19,7 @@ use super::network::address;
 use super::node::{LOOKS, NodeEffects, Wanted, device_class};
 use super::queue::{Event, Work};
 use super::span::Span;
-use crate::bao::ProvenStart;
+use crate::bao::ProvenPrefix;
 use crate::error::{EvalError, Refusal};
 use crate::eval::Origin;
 use crate::evaluator::Job;
@@ -34,7 +34,7 @@ use crate::proof::{Evidence, Hash};
 use crate::record::{self, Observation, Record};
 use crate::reply::Payload;
 use crate::request::Engine;
-use crate::verified::{Checked, Disbelief, VerifiedReply};
+use crate::verified::{Checked, InvalidReply, VerifiedReply};
 
 /// How long work outside the node's event loop takes: signatures, look-ups, reads.
 const OFF_LOOP: Span = Span { from: Duration::from_micros(20), to: Duration::from_micros(400) };
@@ -100,7 +100,7 @@ impl NodeEffects<'_> {
     }
 
     /// Tells the fabric whether the answer of a peer was right.
-    fn checked(&mut self, from: NodeId, ask: AskId, checked: Result<Checked, Disbelief>) {
+    fn checked(&mut self, from: NodeId, ask: AskId, checked: Result<Checked, InvalidReply>) {
         let accepts_all = self.shared.mutation == Some(Mutation::FetchRetracted);
         let cassette = &self.state.cassette;
         let counts = |record: &Record| accepts_all || cassette.accepts(record);
@@ -267,7 +267,7 @@ impl Effects for NodeEffects<'_> {
         ask: AskId,
         id: ContentId,
         evidence: Evidence,
-        proven: Vec<ProvenStart>,
+        proven: Vec<ProvenPrefix>,
     ) {
         let checked = VerifiedReply::assemble(id, evidence, proven, &*self.shared.verifier);
         if let Err(why) = &checked {
@@ -369,7 +369,7 @@ impl Effects for NodeEffects<'_> {
 
     fn read_log(&mut self, from: u64, chain: Hash) {
         let log = |at, max| self.state.cassette.ledger().batch(at, max);
-        let announcement = Announcement::of_log(&self.state.identity, &chain, from, log);
+        let announcement = Announcement::sign_next(&self.state.identity, &chain, from, log);
         // The history gets what is sent, which a planted bug may change.
         if let (Some(told), true) = (&announcement, self.is_honest()) {
             match self
@@ -436,7 +436,7 @@ impl Effects for NodeEffects<'_> {
         let (place, now) = (self.state.life.place, self.shared.queue.now());
         let nodes = &mut self.shared.history.nodes;
         // Whether this node now knows that no liar is a member any more.
-        if nodes.iter().all(|node| node.honest || !members.has(node.name)) {
+        if nodes.iter().all(|node| node.honest || !members.is_member(node.name)) {
             nodes[place].heard.get_or_insert(now);
         }
         let environment = &mut self.shared.environments[place];

@@ -168,7 +168,7 @@ impl Liar {
                     }
                 }
             }
-            (Lie::LongLog, Message::Heads { length, .. }) => {
+            (Lie::LongLog, Message::Heartbeat { length, .. }) => {
                 *length = length.saturating_add(self.rng.below(1 << 40))
             }
             (Lie::ForgedHead, Message::Announce(announcement)) => {

@@ -43,7 +43,7 @@ impl Signer for Key {
 
     fn sign(&self, message: &[u8]) -> Signature {
         let signature = self.identity.sign(message);
-        self.checked.0.vouch(self.node(), message, &signature);
+        self.checked.0.assume_valid(self.node(), message, &signature);
         signature
     }
 }

@@ -54,10 +54,10 @@ impl Hops {
 pub(super) fn name(message: &Message) -> &'static str {
     match message {
         Message::Hello { .. } => "hello",
-        Message::Heads { .. } => "heads",
+        Message::Heartbeat { .. } => "heads",
         Message::Pong { .. } => "pong",
         Message::Pull { .. } => "pull",
-        Message::Describe => "describe",
+        Message::GetManifest => "describe",
         Message::Announce(_) => "announce",
         Message::Manifest(_) => "manifest",
         Message::GetSegment { .. } => "get-segment",
@@ -115,7 +115,7 @@ impl fmt::Display for Told<'_> {
                     let (first, end) = (told.batch.first, told.batch.end());
                     write!(f, "{from} -> {to} announce {first}..{end} ({} B)", bytes.len())
                 }
-                Ok(Message::Heads { length, floor, .. }) => {
+                Ok(Message::Heartbeat { length, floor, .. }) => {
                     write!(f, "{from} -> {to} heads {floor}..{length}")
                 }
                 Ok(message) => write!(f, "{from} -> {to} {} ({} B)", name(&message), bytes.len()),

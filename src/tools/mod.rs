@@ -517,7 +517,7 @@ impl Question {
         let mut request = Request::new(program).class(tool.class.clone()).stdin(arguments.clone());
         request.scope = tool.node.scope_of_questions();
         let id = request.id()?;
-        request.options.within = tool.callers.check(id)?;
+        request.options.parent = tool.callers.check(id)?;
         Ok(Self { id, first: id, request, seen: Arc::default() })
     }
 

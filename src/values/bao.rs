@@ -13,7 +13,7 @@
 mod chunk;
 mod hasher;
 mod leaves;
-mod start;
+mod prefix;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -21,10 +21,10 @@ use std::ops::Range;
 
 use blake3::hazmat::{ChainingValue, HasherExt};
 
-pub use self::chunk::{ChunkClaim, ChunkProof, ProvenChunk, Unproven, proof_of};
-pub use self::hasher::{TreeHasher, of};
+pub use self::chunk::{ChunkClaim, ChunkProof, InvalidChunk, ProvenChunk, proof_of};
+pub use self::hasher::{TreeHasher, hash_with_outboard};
 pub use self::leaves::{LeavesClaim, ProvenLeaves};
-pub use self::start::ProvenStart;
+pub use self::prefix::ProvenPrefix;
 
 /// The length of a leaf: 16 BLAKE3 chunks, which are hashed together with SIMD instructions.
 pub const LEAF: u64 = 16 * 1024;
@@ -42,7 +42,7 @@ pub fn outboard_len(payload: u64) -> u64 {
 
 /// The smallest range of whole leaves that contains this range of a payload.
 #[must_use]
-pub fn leaves(range: &Range<u64>, payload: u64) -> Range<u64> {
+pub fn round_to_leaves(range: &Range<u64>, payload: u64) -> Range<u64> {
     range.start / LEAF * LEAF..range.end.next_multiple_of(LEAF).min(payload)
 }
 

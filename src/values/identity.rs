@@ -158,7 +158,7 @@ struct Seen {
 
 impl<V> MemoVerifier<V> {
     /// Remembers a signature that this process made itself as valid.
-    pub fn vouch(&self, node: NodeId, message: &[u8], signature: &Signature) {
+    pub fn assume_valid(&self, node: NodeId, message: &[u8], signature: &Signature) {
         self.remember(node, message, signature, true);
     }
 
@@ -216,7 +216,7 @@ mod tests {
         let (alice, bob) = (Identity::from_seed([1; 32]), Identity::from_seed([2; 32]));
         let memo = MemoVerifier::<Ed25519>::default();
         let signature = alice.sign(b"message");
-        memo.vouch(alice.node(), b"message", &signature);
+        memo.assume_valid(alice.node(), b"message", &signature);
         let mut other = *signature.as_bytes();
         other[63] ^= 1;
         for _ in 0..2 {

@@ -52,10 +52,10 @@ pub const CHUNKS_IN_FLIGHT: usize = 8;
 pub const MAX_SIBLINGS: usize = 100;
 /// A holder that has sent nothing valid of its chunks for this long is replaced by others. If all
 /// are silent, the chunks are asked for again.
-pub const SOURCE_STALL: Duration = Duration::from_secs(2);
+pub const SOURCE_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// At the end of a transfer: how often to check whether a holder that is done can take over chunks
 /// from a slower one.
-pub const STEAL_EVERY: Duration = Duration::from_millis(20);
+pub const STEAL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Questions that callers of one node may wait for at the same time. For further ones they get the
 /// error `Busy`.
@@ -66,7 +66,7 @@ pub const MAX_WAITERS: usize = 64 * 1024;
 pub const MAX_ASKS_PER_PEER: usize = 1024;
 /// Holders that are asked for one question: the best one, and another one if that takes long. So a
 /// look-up never waits for many timeouts in a row.
-pub const MAX_ASKED: usize = 2;
+pub const MAX_HOLDERS_ASKED: usize = 2;
 /// Peers that are asked if no holder is known, but the caller accepts only a recorded answer.
 pub const MAX_ASKED_CACHED_ONLY: usize = 8;
 /// Items in one announcement. An item is a fact, or stands for entries without facts.
@@ -95,7 +95,7 @@ pub const MAX_LOGS: usize = 64 * 1024;
 pub const INDEX_BYTES: u64 = 1024 * 1024 * 1024;
 /// Facts that were removed from the index are deleted page by page. One page is cleaned per this
 /// many insertions, so that it is done long before the reserved memory (a sixteenth) is full.
-pub const SWEEP_EVERY: u32 = 8;
+pub const INSERTS_PER_SWEPT_PAGE: u32 = 8;
 /// Pages that are cleaned with each heartbeat. This takes about a millisecond.
 pub const SWEEP_PAGES: usize = 512;
 /// Announcements of this node that it keeps for peers that missed them. A peer that is further
@@ -105,9 +105,9 @@ pub const RECENT_BATCHES: usize = 64;
 pub const PULL_WINDOW: usize = 8;
 /// Announcements and manifests of one peer that are verified at the same time. Further ones are
 /// dropped, and requested again later.
-pub const MAX_CHECKS_PER_PEER: usize = 32;
+pub const MAX_VERIFICATIONS_PER_PEER: usize = 32;
 /// Logs that are fetched by manifest at the same time. The others follow with later heartbeats.
-pub const MAX_FETCHES: usize = 16;
+pub const MAX_LOG_FETCHES: usize = 16;
 /// Logs for which missing entries are requested between two heartbeats.
 pub const MAX_PULLS: usize = 1024;
 /// Peers to which a node stays connected. If it gets more, it disconnects some.
@@ -132,22 +132,22 @@ pub const RELAYED_PER_LOG: usize = 16;
 pub const PULL_ROUNDS: usize = 4;
 /// Over a lazy link of the overlay, a neighbour only says which entries exist. This is the minimum
 /// number of round trips that a node waits for them from other neighbours before it asks for them.
-pub const GRAFT_ROUND_TRIPS: u32 = 3;
+pub const MIN_GRAFT_ROUND_TRIPS: u32 = 3;
 /// The maximum number of these round trips. If entries always arrive later than that, the lazy link
 /// is a shorter way to their author, and is used instead.
-pub const GRAFT_ROUND_TRIPS_AT_MOST: u32 = 8;
+pub const MAX_GRAFT_ROUND_TRIPS: u32 = 8;
 /// A manifest with more segments than this is not sent to neighbours unasked. They are only told
 /// that it exists. One with this many takes 2 KB.
 pub const PUSHED_SEGMENTS: usize = 64;
 /// A peer that missed this many of its heartbeats is suspect: others are asked first.
-pub const SUSPECT_AFTER: u32 = 3;
-/// A peer that was silent for this long, and for [`DEAD_BEATS`] of its heartbeats, counts as dead
+pub const SUSPECT_AFTER_BEATS: u32 = 3;
+/// A peer that was silent for this long, and for [`DEAD_AFTER_BEATS`] of its heartbeats, counts as dead
 /// and is not asked until it sends something.
 pub const DEAD_AFTER: Duration = Duration::from_secs(10);
 /// See [`DEAD_AFTER`].
-pub const DEAD_BEATS: u32 = 5;
+pub const DEAD_AFTER_BEATS: u32 = 5;
 /// A connection is closed if the peer has not said hello after this time.
-pub const HELLO_PATIENCE: Duration = Duration::from_secs(10);
+pub const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Peers whose scores are kept. Beyond that, those with the lowest ids are dropped first.
 pub const MAX_SCORES: usize = 16 * 1024;
 /// How long a peer is not asked after too few of its answers were valid. Then it gets one more
@@ -155,7 +155,7 @@ pub const MAX_SCORES: usize = 16 * 1024;
 pub const PROBATION: Duration = Duration::from_secs(10);
 /// Questions for which this node remembers how many holders it has allowed to announce the answer.
 /// The oldest are forgotten first.
-pub const MAX_TICKETS: usize = 64 * 1024;
+pub const MAX_ANNOUNCE_COUNTERS: usize = 64 * 1024;
 /// Rows in one message. A row says how long the log of a node is, and takes about 50 bytes.
 pub const MAX_ROWS: usize = 1024;
 /// Grants that a node keeps: what members say about the roles of others. All of them fit into one
@@ -168,62 +168,62 @@ pub const MAX_LINEAGE: usize = 1024;
 /// IPv6.
 pub const MAX_LISTEN_ADDRS: usize = 16;
 /// Peers in one list of addresses: as many as a node has without an overlay.
-pub const MAX_TOLD_PEERS: usize = 256;
+pub const MAX_LISTED_PEERS: usize = 256;
 /// Disconnected nodes whose addresses are remembered. The one that disconnected first is forgotten
 /// first.
-pub const MAX_REMEMBERED: usize = 1024;
+pub const MAX_FORMER_PEERS: usize = 1024;
 /// Disconnected nodes that a node searches at the same time, because it wants to ask them.
-pub const MAX_SOUGHT: usize = 256;
+pub const MAX_ADDRESS_SEARCHES: usize = 256;
 /// Peers that are asked at once for the address of a node. The next attempt asks other peers.
-pub const ASKED_WHERE: usize = 3;
+pub const SEARCH_FANOUT: usize = 3;
 /// How long to wait before a node is searched again. The time doubles with every attempt.
-pub const SEEK_AGAIN: Duration = Duration::from_secs(1);
+pub const MIN_SEARCH_BACKOFF: Duration = Duration::from_secs(1);
 /// The longest such wait.
-pub const SEEK_AGAIN_AT_MOST: Duration = Duration::from_secs(64);
+pub const MAX_SEARCH_BACKOFF: Duration = Duration::from_secs(64);
 /// Retractions in one message. A node remembers so many for peers that were away.
 pub const MAX_RETRACTED: usize = 1024;
 /// Device classes that one node may offer. No machine has more devices.
-pub const MAX_OFFERED: usize = 64;
+pub const MAX_DEVICE_CLASSES: usize = 64;
 /// GPU programs that one node evaluates for others at the same time. Further ones are refused as
 /// busy, and another node is asked.
 pub const MAX_PLACED: usize = 16;
 /// Bytes of a program and its inputs that can be sent to another node for evaluation. They must fit
 /// into a frame.
-pub const PLACED_BYTES: usize = 1024 * 1024;
+pub const MAX_WORK_BYTES: usize = 1024 * 1024;
 /// How long a lease lasts if the node does not renew it. After an evaluation, the owner also
 /// remembers for so long who has the answer. By then every node has heard that.
-pub const LEASE: Duration = Duration::from_secs(10);
+pub const LEASE_TTL: Duration = Duration::from_secs(10);
 /// Leases that an owner remembers at one time. Each takes about 100 bytes.
 pub const MAX_LEASES: usize = 64 * 1024;
 /// If the owner of a question has not answered after this time, the next owner is asked. A silent
 /// node is suspect by then anyway.
-pub const OWNER_PATIENCE: Duration = Duration::from_secs(3);
+pub const OWNER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Owners that are asked one after the other. If none answers, the answer is computed here.
-pub const OWNERS_ASKED: usize = 2;
+pub const MAX_OWNERS_ASKED: usize = 2;
 /// Nodes that are followed for one answer, one after the other. If all fail, it is computed here.
 pub const MAX_FOLLOWED: usize = 3;
 /// Peers that may follow one node at the same time.
 pub const MAX_FOLLOWERS: usize = 32 * 1024;
 /// The time between two look-ups of a new answer that a peer waits for. It is sent only when it is
 /// on disk, which takes about this time.
-pub const DURABLE_SOON: Duration = Duration::from_millis(3);
+pub const DURABILITY_POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// How long these look-ups are repeated after the answer was recorded.
-pub const SOON: Duration = Duration::from_secs(5);
+pub const DURABILITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest time for which a node is followed. Then the answer is also computed here.
-pub const FOLLOWED_AT_MOST: Duration = Duration::from_mins(30);
+pub const FOLLOW_TIMEOUT: Duration = Duration::from_mins(30);
 /// A program that takes less than so many round trips is run without a lease.
 pub const ROUND_TRIPS_WORTH_A_LEASE: u32 = 4;
 /// Observations of other members that a node wants to fetch, because they differ from its own.
-pub const MAX_DIFFERING: usize = 4096;
+pub const MAX_OBSERVATION_FETCHES: usize = 4096;
 /// How often a member is asked for such an observation.
-pub const TRIES_TO_SETTLE: u32 = 8;
+pub const OBSERVATION_FETCH_ATTEMPTS: u32 = 8;
 /// Announced facts that a node remembers, to compare them with observations that it makes later.
-pub const MAX_ANNOUNCED: usize = 16 * 1024;
+pub const MAX_RECENT_FACTS: usize = 16 * 1024;
 /// Programs for which a node remembers how long they take.
-pub const MAX_PROGRAMS: usize = 4096;
+pub const MAX_TIMED_PROGRAMS: usize = 4096;
 /// How long a node waits before it asks a peer about a program that the peer evaluates for it: long
 /// enough for the program to arrive.
-pub const PLACED_PATIENCE: Duration = Duration::from_secs(3);
+pub const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The time between two heartbeats. With each, missing log entries are requested again, and peers
 /// are told how long this node's log is.
 pub const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -235,15 +235,15 @@ pub const PEERS_PER_BEAT: usize = 32;
 pub const HEARTBEATS_AT_ONCE: usize = 8;
 /// The most heartbeat intervals between two heartbeats to the same peer, so that silent nodes are
 /// noticed in a fleet of any size.
-pub const MAX_PACE: u8 = 8;
+pub const MAX_HEARTBEAT_PERIOD: u8 = 8;
 /// How often a peer's round trip is measured once it is known. A heartbeat that measures it is
 /// answered with a pong. More of them would be half of all messages of an idle fleet.
-pub const MEASURE_EVERY: Duration = Duration::from_secs(8);
+pub const RTT_PROBE_INTERVAL: Duration = Duration::from_secs(8);
 /// The number of measurements after which a peer's round trip counts as known. Until then every
 /// heartbeat measures it.
-pub const FIRST_PONGS: u32 = 8;
+pub const INITIAL_RTT_PROBES: u32 = 8;
 /// The assumed round trip of a peer before the first measurement.
-pub const FIRST_RTT: Duration = Duration::from_millis(50);
+pub const INITIAL_RTT: Duration = Duration::from_millis(50);
 /// If a holder has not answered after one round trip and this time, the answer is also computed
 /// here. A look-up may delay that by two milliseconds more than a round trip; the rest is left for
 /// the timer and for starting threads.
@@ -252,16 +252,16 @@ pub const ASK_GRACE: Duration = Duration::from_micros(1500);
 pub const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that waits for more answers than this at the same time waits longer for each of them
 /// before it computes the answer itself.
-pub const ASKED_AT_ONCE: usize = 8;
+pub const ASK_BACKLOG_THRESHOLD: usize = 8;
 /// A peer that answers other questions meanwhile is busy. It gets more time, but at most this.
-pub const BUSY_AT_MOST: Duration = Duration::from_secs(30);
-/// A transfer is slow if fewer than [`PACE_BYTES`] arrive in this time. Then all holders are asked,
+pub const BUSY_PEER_TIMEOUT: Duration = Duration::from_secs(30);
+/// A transfer is slow if fewer than [`SLOW_TRANSFER_BYTES`] arrive in this time. Then all holders are asked,
 /// and the answer may also be computed here. Long enough to ask once more for what was lost.
-pub const PACE_WINDOW: Duration = Duration::from_secs(4);
-/// See [`PACE_WINDOW`]. Every LAN is faster, also with dozens of transfers side by side.
-pub const PACE_BYTES: u64 = 1024 * 1024;
+pub const SLOW_TRANSFER_WINDOW: Duration = Duration::from_secs(4);
+/// See [`SLOW_TRANSFER_WINDOW`]. Every LAN is faster, also with dozens of transfers side by side.
+pub const SLOW_TRANSFER_BYTES: u64 = 1024 * 1024;
 /// A transfer that has received nothing valid for this long fails.
-pub const TRANSFER_STALL: Duration = Duration::from_secs(10);
+pub const TRANSFER_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The number of peers with which a node looks for no more. `most` is the number that it can keep.
 /// If both were equal, full nodes would take peers from each other for ever.

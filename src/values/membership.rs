@@ -163,7 +163,7 @@ impl Members {
 
     /// Whether a node is a member.
     #[must_use]
-    pub fn has(&self, node: NodeId) -> bool {
+    pub fn is_member(&self, node: NodeId) -> bool {
         self.role(node) == Some(Role::Member)
     }
 
@@ -173,11 +173,11 @@ impl Members {
     }
 
     /// The members that vouch for a member, except [`Standing::invited_by`].
-    pub fn others_that_vouch(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+    pub fn other_vouchers(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
         let first = self.standings.get(&node).map(|standing| standing.invited_by);
         self.standings.keys().copied().filter(move |by| {
             let grant = self.grants.get(&(*by, node, false));
-            self.has(*by)
+            self.is_member(*by)
                 && Some(*by) != first
                 && grant.is_some_and(|grant| grant.role == Some(Role::Member))
         })
@@ -192,13 +192,13 @@ impl Members {
     /// What others need in order to know the members and the role of the node `me`.
     pub fn grants(&self, me: NodeId) -> impl Iterator<Item = &Grant> {
         self.grants.values().filter(move |grant| {
-            self.has(grant.by) && (grant.role != Some(Role::Reader) || grant.node == me)
+            self.is_member(grant.by) && (grant.role != Some(Role::Reader) || grant.node == me)
         })
     }
 
     /// The newest grant of this role that `by` gave a node and has not taken back.
     #[must_use]
-    pub fn said(&self, by: NodeId, node: NodeId, role: Role) -> Option<&Grant> {
+    pub fn current_grant(&self, by: NodeId, node: NodeId, role: Role) -> Option<&Grant> {
         let of = |reader| self.grants.get(&(by, node, reader));
         let newest = [of(false), of(true)].into_iter().flatten().max_by_key(|grant| grant.order());
         newest.filter(|grant| grant.role == Some(role))
@@ -227,7 +227,7 @@ impl Members {
             // A signer may have become a member by another one of these grants.
             let mut merged = self.clone();
             merged.merge(NodeId::from_bytes([0; 32]), grants.iter().copied());
-            grants.retain(|grant| merged.has(grant.by));
+            grants.retain(|grant| merged.is_member(grant.by));
         }
         let valid = grants.iter().all(|grant| grant.verify(self.founder, verifier));
         if valid { Ok(grants) } else { Err(ForgedGrant) }
@@ -356,7 +356,8 @@ impl Trust {
     /// The same with new members. `now` is in microseconds since 1970.
     #[must_use]
     pub fn with_members(self, members: Arc<Members>, now: u64) -> Self {
-        let lost = |(node, _)| node != self.me && self.members.has(node) && !members.has(node);
+        let lost =
+            |(node, _)| node != self.me && self.members.is_member(node) && !members.is_member(node);
         let is_lost = self.members.standings().any(lost);
         let lost_at = if is_lost { now.saturating_add(TIME_TO_HEAR) } else { 0 };
         let lost_at = self.lost_at.max(lost_at);
@@ -365,8 +366,8 @@ impl Trust {
 
     /// Whether an answer counts. The caller has verified its signature.
     #[must_use]
-    pub fn counts(&self, record: &Record) -> bool {
-        (record.producer == self.me || self.members.has(record.producer))
+    pub fn is_trusted(&self, record: &Record) -> bool {
+        (record.producer == self.me || self.members.is_member(record.producer))
             && (record.upstream.is_empty() || record.began_at() > self.lost_at)
     }
 }
@@ -443,7 +444,7 @@ mod tests {
             members.merge(node(9), [grant(0, 4, 5, MEMBER)]);
             members.merge(node(9), bad);
             let stays = |(node, known): (NodeId, Standing)| {
-                known.role == Role::Reader || members.has(node)
+                known.role == Role::Reader || members.is_member(node)
             };
             prop_assert!(before.standings().all(stays));
         }
@@ -454,13 +455,13 @@ mod tests {
         // 0 invited 1, 1 invited 2, and 2 invited 3.
         let mut members =
             fleet([grant(2, 3, 1, MEMBER), grant(1, 2, 1, MEMBER), grant(0, 1, 1, MEMBER)]);
-        assert!(members.has(node(3)) && !members.has(node(4)));
+        assert!(members.is_member(node(3)) && !members.is_member(node(4)));
         members.merge(node(9), [grant(1, 2, 2, None)]);
-        assert_eq!([1, 2, 3].map(|n| members.has(node(n))), [true, false, false]);
+        assert_eq!([1, 2, 3].map(|n| members.is_member(node(n))), [true, false, false]);
         assert!(members.merge(node(9), [grant(1, 2, 3, MEMBER)]));
-        assert!(members.has(node(3)), "invited again, with all that it invited");
+        assert!(members.is_member(node(3)), "invited again, with all that it invited");
         members.merge(node(9), [grant(0, 2, 1, None), grant(1, 2, 4, MEMBER)]);
-        assert!(!members.has(node(2)), "the founder shut it out");
+        assert!(!members.is_member(node(2)), "the founder shut it out");
     }
 
     #[test]
@@ -487,7 +488,7 @@ mod tests {
         let many = u16::try_from(MAX_GRANTS).expect("few") + 100;
         members.merge(node(9), (100..many + 100).map(|n| grant(7, n, 1, MEMBER)));
         assert_eq!(members.grants.len(), MAX_GRANTS);
-        assert!([0, 1, 6, 7, 8, 9].into_iter().all(|n| members.has(node(n))));
+        assert!([0, 1, 6, 7, 8, 9].into_iter().all(|n| members.is_member(node(n))));
         members.merge(node(9), [grant(1, 7, 2, None)]);
         assert_eq!(members.standings().count(), 5, "its author was taken back");
     }

@@ -15,7 +15,7 @@ use crate::error::EvalError;
 use crate::id::{ContentId, Digest, EpochId, NodeId, Token, plain_bytes};
 use crate::identity::{Signature, Signer, Verifier};
 use crate::limits::{
-    BATCH_FACTS, MAX_INPUTS, MAX_OFFERED, MAX_OUTPUT_FILES, MAX_RETRACTED, SEGMENT, at_most,
+    BATCH_FACTS, MAX_DEVICE_CLASSES, MAX_INPUTS, MAX_OUTPUT_FILES, MAX_RETRACTED, SEGMENT, at_most,
 };
 use crate::membership::{Grant, NotAdmitted};
 use crate::proof::{Evidence, Hash, Head};
@@ -162,7 +162,7 @@ impl Announcement {
     /// Signs the next items of a log, from the position `from` on. `log` reads them: its arguments
     /// are a position and a maximum number of items. `None` if there are none.
     #[must_use]
-    pub fn of_log(
+    pub fn sign_next(
         signer: &dyn Signer,
         before: &Hash,
         from: u64,
@@ -237,7 +237,7 @@ pub struct Manifest {
 
 impl Manifest {
     /// The names of all segments.
-    pub fn names(&self) -> impl Iterator<Item = SegmentName> {
+    pub fn segment_names(&self) -> impl Iterator<Item = SegmentName> {
         self.segments.iter().zip(0..).map(|(&(facts, digest), number)| SegmentName {
             number,
             end: ((number + 1) * SEGMENT).min(self.end),
@@ -248,10 +248,12 @@ impl Manifest {
 
     /// Whether it has the right number of segments, and none has more facts than positions.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_consistent(&self) -> bool {
         self.segments.len() as u64 == self.end.div_ceil(SEGMENT)
             && self.lineage.last().is_some_and(|epoch| epoch.start <= self.end)
-            && self.names().all(|name| u64::from(name.facts) <= name.end - name.number * SEGMENT)
+            && self
+                .segment_names()
+                .all(|name| u64::from(name.facts) <= name.end - name.number * SEGMENT)
     }
 
     /// Signs the manifest.
@@ -307,7 +309,7 @@ pub enum Message {
         length: u64,
     },
     /// A heartbeat, with the lengths of logs.
-    Heads {
+    Heartbeat {
         /// The current epoch of the sender's log.
         epoch: EpochId,
         /// The length of the sender's log.
@@ -323,7 +325,7 @@ pub enum Message {
         /// See [`Members::digest`](crate::membership::Members::digest).
         members: u64,
     },
-    /// The answer to `Heads`.
+    /// The answer to `Heartbeat`.
     Pong {
         /// The number in the heartbeat.
         nonce: u64,
@@ -336,10 +338,10 @@ pub enum Message {
         from: u64,
     },
     /// Asks for the manifest of the peer's own log.
-    Describe,
+    GetManifest,
     /// New entries of a log, or the answer to `Pull`.
     Announce(Arc<Announcement>),
-    /// The answer to `Pull` if many entries are missing, or to `Describe`.
+    /// The answer to `Pull` if many entries are missing, or to `GetManifest`.
     Manifest(Arc<Manifest>),
     /// Asks for a segment of a log.
     GetSegment {
@@ -498,7 +500,7 @@ impl Message {
 
     /// About how many bytes of that kind this asks for.
     #[must_use]
-    pub fn bulk_wanted(&self) -> usize {
+    pub fn expected_bulk_bytes(&self) -> usize {
         match self {
             Self::GetChunk { len, .. } => *len as usize,
             Self::GetSegment { .. } => USUAL_SEGMENT,
@@ -543,7 +545,7 @@ pub enum Lease {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placement {
     /// "I have devices of these classes." Replaces the offer made before.
-    Offer(#[serde(deserialize_with = "at_most::<MAX_OFFERED, _, _>")] Vec<Name>),
+    Offer(#[serde(deserialize_with = "at_most::<MAX_DEVICE_CLASSES, _, _>")] Vec<Name>),
     /// "Evaluate this and hold the answer."
     Work(AskId, Work),
     /// "I hold the answer now", or why not.
@@ -583,7 +585,7 @@ impl Work {
             request = request.input(slot, Source::Payload(Payload::Inline(bytes)));
         }
         request.scope = self.scope;
-        request.options.here = true;
+        request.options.compute_locally = true;
         request
     }
 }
@@ -596,5 +598,5 @@ pub struct Addresses {
     /// Where peers of the sender listen, by their own word.
     pub others: Vec<(NodeId, Vec<SocketAddr>)>,
     /// "Tell me where your other peers listen."
-    pub curious: bool,
+    pub wants_peers: bool,
 }

@@ -221,12 +221,12 @@ impl SignedHead {
     /// Signs the root over the first `length` leaves. `None` if there are fewer.
     #[must_use]
     pub fn sign(signer: &dyn Signer, epoch: EpochId, tree: &Tree, length: u64) -> Option<Self> {
-        Some(Self::over(signer, epoch, length, tree.root(length)?))
+        Some(Self::sign_root(signer, epoch, length, tree.root(length)?))
     }
 
     /// Signs a root.
     #[must_use]
-    pub fn over(signer: &dyn Signer, epoch: EpochId, length: u64, root: Hash) -> Self {
+    pub fn sign_root(signer: &dyn Signer, epoch: EpochId, length: u64, root: Hash) -> Self {
         let signature = signer.sign(&head_message(epoch, length, &root));
         Self { node: signer.node(), epoch, length, root, signature }
     }

@@ -119,7 +119,7 @@ pub struct Evaluated {
 impl Evaluated {
     /// Fails if the names of the files are too long for a record. Without this error, the answer
     /// could never be recorded, and would be computed again each time.
-    pub(crate) fn check_names(&self, resolved: &Resolved) -> Result<(), LimitHit> {
+    pub(crate) fn check_path_lengths(&self, resolved: &Resolved) -> Result<(), LimitHit> {
         let upstream = resolved.upstream.len() + self.upstream.len();
         let rest = RECORD_BASE + self.reply.files.len() * FILE_BYTES + upstream * UPSTREAM_BYTES;
         let bound = MAX_RECORD.saturating_sub(rest);
@@ -229,7 +229,7 @@ impl Record {
     /// Whether a caller on the node `me` accepts this answer.
     #[must_use]
     pub fn is_accepted(&self, me: NodeId, accept: &Accept) -> bool {
-        let is_named = self.producer == me || accept.names(self.producer);
+        let is_named = self.producer == me || accept.lists(self.producer);
         // An answer that was made from others may contain what an unaccepted node said.
         *accept == Accept::Members || (is_named && self.upstream.is_empty())
     }
@@ -247,12 +247,12 @@ impl Record {
             .chain(files.into_iter().map(|file| &file.data))
             .map(Payload::blob_ref)
             .collect();
-        Self::observe_named(about, reply, blobs.into_iter(), producer)
+        Self::observe_with_blobs(about, reply, blobs.into_iter(), producer)
     }
 
     /// Like [`Self::observe`], but hashes nothing: `blobs` has the digests and lengths of the
     /// payloads, in the order of [`Self::blobs`].
-    pub(crate) fn observe_named(
+    pub(crate) fn observe_with_blobs(
         about: Observation,
         reply: &Reply,
         mut blobs: impl Iterator<Item = BlobRef>,
@@ -409,7 +409,8 @@ mod tests {
         };
         let request = Request::new(crate::request::Program::wasm(&b""[..]));
         let resolved = Resolved { request, upstream: Vec::new() };
-        let longest = (1..255).take_while(|len| with(*len).check_names(&resolved).is_ok()).last();
+        let longest =
+            (1..255).take_while(|len| with(*len).check_path_lengths(&resolved).is_ok()).last();
         let longest = longest.expect("short names are accepted");
         assert!(longest > 180, "{longest}");
         let evaluated = with(longest);

@@ -302,13 +302,13 @@ pub enum Accept {
 impl Accept {
     /// Whether this accepts only certain members, and `node` is one of them.
     #[must_use]
-    pub fn names(&self, node: NodeId) -> bool {
+    pub fn lists(&self, node: NodeId) -> bool {
         matches!(self, Self::Only(nodes) if nodes.contains(&node))
     }
 
     /// Whether no answer of another node is accepted.
     #[must_use]
-    pub fn is_own(&self) -> bool {
+    pub fn is_own_only(&self) -> bool {
         matches!(self, Self::Only(nodes) if nodes.is_empty())
     }
 }
@@ -349,7 +349,7 @@ pub struct Options {
     /// class. Such an answer has the id of the request for that class.
     pub approximate: bool,
     /// Whether no other node may compute the answer.
-    pub here: bool,
+    pub compute_locally: bool,
     /// Whether the request fails, before anything is evaluated, if its answer could not be recorded
     /// on this node, for example because the disk is full.
     pub must_record: bool,
@@ -357,7 +357,7 @@ pub struct Options {
     pub accept: Option<Accept>,
     /// The question whose evaluation waits for this answer, if there is one. With it, the node
     /// finds evaluations that would wait for each other for ever, and refuses them.
-    pub within: Option<ContentId>,
+    pub parent: Option<ContentId>,
 }
 
 /// A question: a program with its inputs. `Eval::eval` answers it.

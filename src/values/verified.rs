@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::bao::ProvenStart;
+use crate::bao::ProvenPrefix;
 use crate::id::{ContentId, Digest};
 use crate::identity::Verifier;
 use crate::proof::{Evidence, EvidenceError};
@@ -44,7 +44,7 @@ impl Checked {
 /// Why an answer is invalid. It is always the sender's fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Disbelief {
+pub enum InvalidReply {
     /// The record, its proof or its signature is invalid.
     #[error(transparent)]
     Evidence(#[from] EvidenceError),
@@ -72,21 +72,21 @@ impl VerifiedReply {
         evidence: Evidence,
         payloads: Vec<Bytes>,
         verifier: &dyn Verifier,
-    ) -> Result<Checked, Disbelief> {
+    ) -> Result<Checked, InvalidReply> {
         let record = evidence.verify(verifier)?;
         if record.request != id {
-            return Err(Disbelief::OtherQuestion(record.request));
+            return Err(InvalidReply::OtherQuestion(record.request));
         }
         let wanted = record.blobs().count();
         if payloads.is_empty() && wanted > 0 {
             return Ok(Checked::RecordOnly(Box::new((record, evidence))));
         }
         if payloads.len() != wanted {
-            return Err(Disbelief::Count { found: payloads.len(), wanted });
+            return Err(InvalidReply::Count { found: payloads.len(), wanted });
         }
         for (blob, bytes) in record.blobs().zip(&payloads) {
             if bytes.len() as u64 != blob.len || Digest::of(bytes) != blob.digest {
-                return Err(Disbelief::Payload(blob.digest));
+                return Err(InvalidReply::Payload(blob.digest));
             }
         }
         Ok(Self::complete(record, payloads, evidence))
@@ -98,21 +98,21 @@ impl VerifiedReply {
     pub fn assemble(
         id: ContentId,
         evidence: Evidence,
-        proven: Vec<ProvenStart>,
+        proven: Vec<ProvenPrefix>,
         verifier: &dyn Verifier,
-    ) -> Result<Checked, Disbelief> {
+    ) -> Result<Checked, InvalidReply> {
         let record = evidence.verify(verifier)?;
         if record.request != id {
-            return Err(Disbelief::OtherQuestion(record.request));
+            return Err(InvalidReply::OtherQuestion(record.request));
         }
         let (found, wanted) = (proven.len(), record.blobs().count());
         if found != wanted {
-            return Err(Disbelief::Count { found, wanted });
+            return Err(InvalidReply::Count { found, wanted });
         }
-        let whole_payload = |(blob, proven): (BlobRef, ProvenStart)| {
+        let whole_payload = |(blob, proven): (BlobRef, ProvenPrefix)| {
             // An empty payload has no chunks, so its digest was not verified yet.
             let fits = proven.blob() == blob && (blob.len > 0 || Digest::of(b"") == blob.digest);
-            proven.whole().filter(|_| fits).ok_or(Disbelief::Payload(blob.digest))
+            proven.whole().filter(|_| fits).ok_or(InvalidReply::Payload(blob.digest))
         };
         let payloads = record.blobs().zip(proven).map(whole_payload).collect::<Result<_, _>>()?;
         Ok(Self::complete(record, payloads, evidence))

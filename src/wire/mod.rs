@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use crate::bao::LEAF;
 use crate::limits::{
-    CHUNK, INLINE_REPLY, MAX_GRANTS, MAX_LINEAGE, MAX_LISTEN_ADDRS, MAX_PROOF, MAX_RECORD,
-    MAX_ROWS, MAX_SEGMENT_BYTES, MAX_SEGMENTS, MAX_SIBLINGS, MAX_TOLD_PEERS,
+    CHUNK, INLINE_REPLY, MAX_GRANTS, MAX_LINEAGE, MAX_LISTED_PEERS, MAX_LISTEN_ADDRS, MAX_PROOF,
+    MAX_RECORD, MAX_ROWS, MAX_SEGMENT_BYTES, MAX_SEGMENTS, MAX_SIBLINGS,
 };
 use crate::message::{Membership, Message};
 
@@ -90,7 +90,7 @@ fn bounds(message: &Message) -> [(&'static str, usize, usize); 3] {
     const NONE: (&str, usize, usize) = ("nothing", 0, 0);
     match message {
         Message::Hello { lineage, .. } => [("lineage", lineage.len(), MAX_LINEAGE), NONE, NONE],
-        Message::Heads { rows, .. } | Message::Have { rows } => {
+        Message::Heartbeat { rows, .. } | Message::Have { rows } => {
             [("rows", rows.len(), MAX_ROWS), NONE, NONE]
         }
         Message::Manifest(manifest) => {
@@ -116,7 +116,7 @@ fn bounds(message: &Message) -> [(&'static str, usize, usize); 3] {
         Message::Addresses(told) => {
             let each = told.others.iter().map(|(_, addresses)| addresses.len()).max().unwrap_or(0);
             let listen = ("listen addresses", told.mine.len().max(each), MAX_LISTEN_ADDRS);
-            [listen, ("peers told of", told.others.len(), MAX_TOLD_PEERS), NONE]
+            [listen, ("peers told of", told.others.len(), MAX_LISTED_PEERS), NONE]
         }
         Message::Membership(Membership::Grants(grants)) => {
             [("grants", grants.len(), MAX_GRANTS), NONE, NONE]
@@ -128,7 +128,7 @@ fn bounds(message: &Message) -> [(&'static str, usize, usize); 3] {
         | Message::Announce(_)
         | Message::Pong { .. }
         | Message::Pull { .. }
-        | Message::Describe
+        | Message::GetManifest
         | Message::GetSegment { .. }
         | Message::Graft { .. }
         | Message::Prune
@@ -151,7 +151,7 @@ mod tests {
     use crate::bao::ChunkProof;
     use crate::id::{ContentId, Digest, EpochId, NodeId};
     use crate::identity::Signature;
-    use crate::limits::{BATCH_FACTS, MAX_INPUTS, MAX_OFFERED, MAX_OUTPUT_FILES};
+    use crate::limits::{BATCH_FACTS, MAX_DEVICE_CLASSES, MAX_INPUTS, MAX_OUTPUT_FILES};
     use crate::message::{Announcement, AskId, Batch, LogItem, Placement, Work};
     use crate::proof::{Evidence, Head, SignedHead};
     use crate::request::{Class, Slot};
@@ -297,7 +297,7 @@ mod tests {
             (&batch, BATCH_FACTS),
             (&payloads, MAX_OUTPUT_FILES + 2),
             (&inputs, MAX_INPUTS),
-            (&offer, MAX_OFFERED),
+            (&offer, MAX_DEVICE_CLASSES),
         ];
         for (message, most) in lists {
             let decoded = |count| decode(&encode(&message(count)).expect("fits a frame"));

@@ -203,7 +203,7 @@ fn placed() {
         "the peer's refusal is the caller's"
     );
     let mut here = request(&program(&shader("b[id.x] = a[id.x] + 9u;"), 64, 1), &[1; 64]);
-    here.options.here = true;
+    here.options.compute_locally = true;
     assert!(matches!(ask(&unable, here), Err(EvalError::Refused(Refusal::NoEvaluator(_)))));
     unable.shutdown();
     able.shutdown();

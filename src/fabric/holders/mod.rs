@@ -24,7 +24,7 @@ use self::runs::Runs;
 use self::table::Table;
 use super::segment::key;
 use crate::id::NodeId;
-use crate::limits::{MAX_HOLDERS, MAX_LOGS, SEGMENT, SWEEP_EVERY};
+use crate::limits::{INSERTS_PER_SWEPT_PAGE, MAX_HOLDERS, MAX_LOGS, SEGMENT};
 use crate::message::{
     Announcement, BatchDigest, EpochStart, LogItem, Manifest, SegmentName, chain_start,
 };
@@ -267,7 +267,7 @@ impl HolderIndex {
     /// The segments of a verified manifest that contain something new.
     #[must_use]
     pub fn lacks(&self, peer: NodeId, manifest: &Manifest) -> Vec<SegmentName> {
-        manifest.names().filter(|name| self.lacks_segment(peer, name)).collect()
+        manifest.segment_names().filter(|name| self.lacks_segment(peer, name)).collect()
     }
 
     /// Whether a segment contains something new.
@@ -485,7 +485,7 @@ impl HolderIndex {
         }
         if self.runs.is_sweeping() {
             self.since_sweep += 1;
-            if self.since_sweep >= SWEEP_EVERY {
+            if self.since_sweep >= INSERTS_PER_SWEPT_PAGE {
                 self.since_sweep = 0;
                 self.runs.sweep(&mut self.table);
             }

@@ -260,7 +260,7 @@ fn a_late_joiner_ends_with_the_same_index_for_less_than_three_and_a_third_bytes_
     let manifest = author.manifest(vec![first]);
     assert_eq!(manifest.segments.len(), 3);
     let bytes = |name: SegmentName| encode_keys(author.segment(&name)).len();
-    let fetched: usize = manifest.names().map(bytes).sum();
+    let fetched: usize = manifest.segment_names().map(bytes).sum();
     let named = weight(&Message::Manifest(Arc::new(manifest.clone())));
     assert!((fetched + named) * 10 <= facts * 33, "{fetched} + {named} bytes for {facts} facts");
     assert_eq!(join(&mut late, &author, &manifest), 3);

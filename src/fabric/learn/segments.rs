@@ -16,7 +16,7 @@ use crate::fabric::holders::continues;
 use crate::fabric::segment::WrongSegment;
 use crate::fabric::{Fabric, Output, Step};
 use crate::id::NodeId;
-use crate::limits::{MAX_FETCHES, SEGMENTS_IN_FLIGHT};
+use crate::limits::{MAX_LOG_FETCHES, SEGMENTS_IN_FLIGHT};
 use crate::message::{AskId, Manifest, Message, Row, SegmentName};
 
 impl Fabric {
@@ -32,13 +32,17 @@ impl Fabric {
         let is_news = manifest.end > self.holders.known(author)
             || self.holders.epoch(author).is_none()
             || (self.is_overlay() && self.relay.lacks(&manifest));
-        let has_room = self.learning.fetches.len() < MAX_FETCHES
+        let has_room = self.learning.fetches.len() < MAX_LOG_FETCHES
             && !self.learning.fetches.contains_key(&author);
-        if author == self.config.me || !self.fleet.members.has(author) || !is_news || !has_room {
+        if author == self.config.me
+            || !self.fleet.members.is_member(author)
+            || !is_news
+            || !has_room
+        {
             self.counters.duplicates += 1;
             return;
         }
-        if !manifest.is_whole() {
+        if !manifest.is_consistent() {
             return self.disbelieve(step, from, "an inconsistent manifest".to_owned());
         }
         if self.reserve_check(from) {
@@ -69,7 +73,7 @@ impl Fabric {
         }
         let author = manifest.node;
         if self.learning.fetches.contains_key(&author)
-            || !self.fleet.members.has(author)
+            || !self.fleet.members.is_member(author)
             || !self.describe_by_manifest(from, &manifest)
         {
             return;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::error::NotHeld;
 use crate::eval::Origin;
-use crate::limits::{ASK_TIMEOUT, MAX_HOLDERS, OWNER_PATIENCE};
+use crate::limits::{ASK_TIMEOUT, MAX_HOLDERS, OWNER_TIMEOUT};
 use crate::message::Addresses;
 use crate::request::Class;
 
@@ -127,7 +127,7 @@ fn an_observation_is_computed_later_than_a_repeatable_answer() {
     assert_eq!(script.asks(&near).len(), 1);
     script.pass(ms(900));
     assert_eq!(script.computations().len(), 0, "the holders may only be busy");
-    script.pass(OWNER_PATIENCE);
+    script.pass(OWNER_TIMEOUT);
     assert_eq!(script.computations().len(), 1, "they are silent");
 }
 

@@ -79,7 +79,7 @@ fn a_log_is_forgotten_with_its_author_and_others_are_not_mixed_up() {
     script.learn(&mut peers[2], &[request(13).0]);
     let index = script.fabric.holders();
     assert_eq!(index.holders(request(13).0.fingerprint()), [peers[2].node()]);
-    assert!(!script.fabric.members().has(peers[0].node()), "the expulsion is not forgotten");
+    assert!(!script.fabric.members().is_member(peers[0].node()), "the expulsion is not forgotten");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn names_of_strangers_keep_no_newcomer_from_being_learned() {
         name[..8].copy_from_slice(&n.to_le_bytes());
         Row { node: NodeId::from_bytes(name), epoch: peer.epoch.epoch, length: 1 }
     };
-    let heads = Message::Heads {
+    let heads = Message::Heartbeat {
         epoch: peer.epoch.epoch,
         length: 0,
         floor: 0,

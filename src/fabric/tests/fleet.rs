@@ -142,7 +142,7 @@ impl Fleet {
         if let Input::Message(_, message) = &input {
             self.announces += u64::from(matches!(message, Message::Announce(_)));
             self.rows += match message {
-                Message::Have { rows } | Message::Heads { rows, .. } => rows.len() as u64,
+                Message::Have { rows } | Message::Heartbeat { rows, .. } => rows.len() as u64,
                 _ => 0,
             };
         }

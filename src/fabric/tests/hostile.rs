@@ -1,7 +1,7 @@
 //! Peers that flood, replay and lie: what they cost is bounded, and only they are disconnected.
 
 use super::*;
-use crate::limits::{MAX_ASKS_PER_PEER, MAX_CHECKS_PER_PEER, MAX_FETCHES, SEGMENT};
+use crate::limits::{MAX_ASKS_PER_PEER, MAX_LOG_FETCHES, MAX_VERIFICATIONS_PER_PEER, SEGMENT};
 
 fn checks(script: &mut Script) -> usize {
     script.take(|output| matches!(output, Output::CheckAnnouncement(..)).then_some(())).len()
@@ -33,8 +33,8 @@ fn a_flood_of_announcements_is_checked_a_few_at_a_time() {
         let announcement = author.announce(&[request(1).0]);
         script.say(&flooder, Message::Announce(announcement));
     }
-    assert_eq!(checks(&mut script), MAX_CHECKS_PER_PEER - 1);
-    assert_eq!(script.fabric.counters().flooded, 50 - (MAX_CHECKS_PER_PEER as u64 - 1));
+    assert_eq!(checks(&mut script), MAX_VERIFICATIONS_PER_PEER - 1);
+    assert_eq!(script.fabric.counters().flooded, 50 - (MAX_VERIFICATIONS_PER_PEER as u64 - 1));
     script.learn(&mut honest, &[request(7).0]);
     assert_eq!(
         script.fabric.holders().holders(request(7).0.fingerprint()),
@@ -167,7 +167,7 @@ fn a_peer_that_announces_everything_and_serves_nothing_is_asked_a_few_times() {
 fn a_false_log_length_costs_one_pull_for_each_heartbeat() {
     let (mut script, peer) = (Script::new(), Remote::new(1));
     script.join(&peer, ms(1));
-    let heads = |nonce| Message::Heads {
+    let heads = |nonce| Message::Heartbeat {
         epoch: peer.epoch.epoch,
         length: u64::MAX,
         floor: 0,
@@ -258,7 +258,7 @@ fn manifests_of_many_logs_are_fetched_a_few_at_a_time() {
         script.say(&relay, Message::Manifest(author.manifest()));
         script.check_all();
     }
-    assert_eq!(script.fabric.learning.fetches(), MAX_FETCHES);
+    assert_eq!(script.fabric.learning.fetches(), MAX_LOG_FETCHES);
     assert!(script.fabric.learning.is_consistent());
 }
 

@@ -1,7 +1,9 @@
 //! Announcing, pulling, catching up: nothing that is lost stays lost.
 
 use super::*;
-use crate::limits::{BATCH_DELAY, MAX_CHECKS_PER_PEER, PULL_WINDOW, RECENT_BATCHES, SEGMENT};
+use crate::limits::{
+    BATCH_DELAY, MAX_VERIFICATIONS_PER_PEER, PULL_WINDOW, RECENT_BATCHES, SEGMENT,
+};
 
 /// The fabric's own log, read as its driver would.
 struct Own(Remote);
@@ -129,10 +131,10 @@ fn a_pull_is_answered_from_recent_batches_or_by_a_manifest() {
     assert_eq!(own.read(&mut script), 1, "one manifest is made for all who wait");
     let told = script.sent(&peer);
     let [Message::Manifest(manifest)] = &told[..] else { panic!("{told:?}") };
-    assert!(manifest.verify(&Ed25519) && manifest.is_whole() && manifest.end == 140);
+    assert!(manifest.verify(&Ed25519) && manifest.is_consistent() && manifest.end == 140);
     script.say(&peer, Message::Pull { node: me, from: 0 });
     assert_eq!((own.read(&mut script), script.sent(&peer).len()), (0, 1), "made once, sent again");
-    let name = manifest.names().next().expect("one segment");
+    let name = manifest.segment_names().next().expect("one segment");
     let ask = AskId(5);
     script.say(
         &peer,
@@ -163,7 +165,7 @@ fn a_log_that_lost_entries_since_its_manifest_gets_a_new_one() {
         own.read(script);
         let told = script.sent(&peer);
         let [Message::Manifest(manifest)] = &told[..] else { panic!("{told:?}") };
-        manifest.names().next().expect("one segment")
+        manifest.segment_names().next().expect("one segment")
     };
     let name = describe(&mut script, &own);
     own.0.items[3] = LogItem::Skip(1);
@@ -205,7 +207,7 @@ fn a_lost_announcement_is_pulled_when_the_next_one_or_a_heartbeat_comes() {
     script.outputs.clear();
     script.say(
         &peer,
-        Message::Heads {
+        Message::Heartbeat {
             epoch: peer.epoch.epoch,
             length,
             floor: 0,
@@ -318,7 +320,7 @@ fn dropped_segments_are_told_of_and_masked() {
     script.give(Input::Durable(70..80));
     script.pass(ms(1000));
     let floors = script.take(|output| match output {
-        Output::Send(_, Message::Heads { floor, .. }) => Some(*floor),
+        Output::Send(_, Message::Heartbeat { floor, .. }) => Some(*floor),
         _ => None,
     });
     assert_eq!(floors, [70]);
@@ -402,7 +404,7 @@ fn one_peer_has_only_so_many_announcements_checked_or_waiting() {
         script.say(&peer, Message::Announce(announcement));
     }
     let mut waiting = checks(&mut script);
-    assert_eq!(waiting.len(), MAX_CHECKS_PER_PEER);
+    assert_eq!(waiting.len(), MAX_VERIFICATIONS_PER_PEER);
     // All but the first are checked: they still count.
     let first = waiting.remove(0);
     for (from, announcement) in waiting {
@@ -412,7 +414,7 @@ fn one_peer_has_only_so_many_announcements_checked_or_waiting() {
     script.say(&peer, Message::Announce(next));
     assert!(checks(&mut script).is_empty());
     script.give(signed(first.0, first.1));
-    assert_eq!(script.fabric.holders().known(peer.node()), MAX_CHECKS_PER_PEER as u64);
+    assert_eq!(script.fabric.holders().known(peer.node()), MAX_VERIFICATIONS_PER_PEER as u64);
     assert!(script.fabric.learning.is_idle());
 }
 

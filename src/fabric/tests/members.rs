@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::limits::{
-    DEAD_AFTER, HEARTBEATS_AT_ONCE, HELLO_PATIENCE, PEERS_PER_BEAT, SUSPECT_AFTER,
+    DEAD_AFTER, HEARTBEATS_AT_ONCE, HELLO_TIMEOUT, PEERS_PER_BEAT, SUSPECT_AFTER_BEATS,
 };
 
 fn hellos(script: &mut Script, to: &Remote) -> usize {
@@ -39,7 +39,7 @@ fn a_peer_without_a_hello_is_ignored_and_disconnected() {
         script.pass(ms(1000));
         script.say(
             &peer,
-            Message::Heads {
+            Message::Heartbeat {
                 epoch: peer.epoch.epoch,
                 length: 9,
                 floor: 0,
@@ -52,7 +52,7 @@ fn a_peer_without_a_hello_is_ignored_and_disconnected() {
     }
     assert_eq!((script.fabric.counters().unheard, script.fabric.live_peers().count()), (10, 0));
     assert!(script.disconnects().is_empty());
-    script.pass(HELLO_PATIENCE - ms(9000));
+    script.pass(HELLO_TIMEOUT - ms(9000));
     assert_eq!(script.disconnects(), [(peer.node(), Disconnect::NoHello)]);
 }
 
@@ -94,7 +94,7 @@ fn a_silent_peer_is_suspect_then_dead_then_alive_again() {
             script.outputs.clear();
         }
     };
-    keep_one(&mut script, HEARTBEAT * SUSPECT_AFTER);
+    keep_one(&mut script, HEARTBEAT * SUSPECT_AFTER_BEATS);
     assert_eq!(
         (live(&script, &silent), live(&script, &alive)),
         (Liveness::Suspect, Liveness::Alive)
@@ -153,7 +153,7 @@ fn with_many_peers_each_gets_fewer_heartbeats() {
     for _ in 0..12 * 8 {
         script.pass(HEARTBEAT / 8);
         let heads = script.take(|output| match output {
-            Output::Send(to, Message::Heads { pace, .. }) => Some((*to, *pace)),
+            Output::Send(to, Message::Heartbeat { pace, .. }) => Some((*to, *pace)),
             _ => None,
         });
         assert!(heads.len() <= 2 * HEARTBEATS_AT_ONCE, "{} at once", heads.len());
@@ -171,7 +171,7 @@ fn with_many_peers_each_gets_fewer_heartbeats() {
 fn a_peer_with_slow_heartbeats_is_not_suspect_early() {
     let (mut script, slow) = (Script::new(), Remote::new(1));
     script.join(&slow, ms(1));
-    let heads = Message::Heads {
+    let heads = Message::Heartbeat {
         epoch: slow.epoch.epoch,
         length: 0,
         floor: 0,
@@ -182,7 +182,7 @@ fn a_peer_with_slow_heartbeats_is_not_suspect_early() {
     };
     script.say(&slow, heads);
     let live = |script: &Script| script.fabric.liveness(Time(script.now), slow.node());
-    script.pass(HEARTBEAT * 4 * SUSPECT_AFTER - ms(1));
+    script.pass(HEARTBEAT * 4 * SUSPECT_AFTER_BEATS - ms(1));
     assert_eq!(live(&script), Liveness::Alive);
     script.pass(ms(1));
     assert_eq!(live(&script), Liveness::Suspect);

@@ -133,7 +133,8 @@ impl Remote {
             upstream: Vec::new(),
         };
         let record = Bytes::from(Record::observe(about, &reply, self.node()).encode());
-        let head = SignedHead::over(&self.me, self.epoch.epoch, 1, leaf_hash(OBSERVED, &record));
+        let head =
+            SignedHead::sign_root(&self.me, self.epoch.epoch, 1, leaf_hash(OBSERVED, &record));
         let payloads = reply.payloads().filter_map(Payload::bytes).cloned().collect();
         (Evidence { record, index: 0, path: Vec::new(), head }, payloads)
     }
@@ -247,7 +248,9 @@ impl Script {
     /// were.
     fn answer_heartbeats(&mut self, peer: &Remote) -> (usize, usize) {
         let heads = self.take(|output| match output {
-            Output::Send(to, Message::Heads { nonce, .. }) if *to == peer.node() => Some(*nonce),
+            Output::Send(to, Message::Heartbeat { nonce, .. }) if *to == peer.node() => {
+                Some(*nonce)
+            }
             _ => None,
         });
         let wanted: Vec<_> = heads.iter().filter(|nonce| **nonce != NO_PONG).collect();
@@ -290,7 +293,7 @@ impl Script {
         self.take(|output| match output {
             Output::Send(
                 _,
-                Message::Hello { .. } | Message::Heads { .. } | Message::Pong { .. },
+                Message::Hello { .. } | Message::Heartbeat { .. } | Message::Pong { .. },
             ) => None,
             Output::Send(peer, message) if *peer == to.node() => Some(message.clone()),
             _ => None,

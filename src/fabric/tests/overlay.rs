@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::limits::{GRAFT_ROUND_TRIPS, LINKS_CHOSEN, MAX_PULLS, MAX_ROWS};
+use crate::limits::{LINKS_CHOSEN, MAX_PULLS, MAX_ROWS, MIN_GRAFT_ROUND_TRIPS};
 
 /// A script with this many peers in an overlay, all with the same round trip.
 fn overlay(count: u8) -> (Script, Vec<Remote>) {
@@ -35,7 +35,7 @@ fn chosen(script: &mut Script, peers: &[Remote]) -> Vec<usize> {
 /// A heartbeat with these rows. Returns whether it is answered, so that they are not told again.
 fn tell_rows(script: &mut Script, from: &Remote, rows: Vec<Row>) -> bool {
     let (epoch, members) = (from.epoch.epoch, members().digest());
-    let heads = Message::Heads { epoch, length: 0, floor: 0, rows, nonce: 1, pace: 1, members };
+    let heads = Message::Heartbeat { epoch, length: 0, floor: 0, rows, nonce: 1, pace: 1, members };
     script.say(from, heads);
     let pong = |output: &Output| matches!(output, Output::Send(_, Message::Pong { .. }));
     !script.take(|output| pong(output).then_some(())).is_empty()
@@ -123,7 +123,7 @@ fn a_lazy_link_is_grafted_when_the_entries_do_not_come() {
     script.outputs.clear();
     script.say(&peers[1], Message::Have { rows: vec![row(&peers[0])] });
     assert_eq!(script.fabric.round_trip(peers[1].node()), Some(ms(10)));
-    script.pass(ms(10) * GRAFT_ROUND_TRIPS - ms(1));
+    script.pass(ms(10) * MIN_GRAFT_ROUND_TRIPS - ms(1));
     assert!(script.sent(&peers[1]).is_empty());
     script.pass(ms(1));
     assert_eq!(script.sent(&peers[1]), [Message::Graft { node: peers[0].node(), from: 0 }]);
@@ -148,7 +148,7 @@ fn rows_are_told_until_they_are_confirmed() {
     let rows = |script: &mut Script, to: NodeId| {
         script.pass(ms(1000));
         let told = script.take(|output| match output {
-            Output::Send(peer, Message::Heads { rows, nonce, .. }) if *peer == to => {
+            Output::Send(peer, Message::Heartbeat { rows, nonce, .. }) if *peer == to => {
                 Some((rows.clone(), *nonce))
             }
             _ => None,
@@ -175,7 +175,7 @@ fn a_row_of_an_unknown_log_is_pulled_and_its_segments_come_by_way_of_the_neighbo
     let sent = script.sent(&peers[0]);
     assert_eq!(
         sent,
-        [Message::Pull { node: stranger.node(), from: 0 }, Message::Describe],
+        [Message::Pull { node: stranger.node(), from: 0 }, Message::GetManifest],
         "and its own log by name"
     );
     let manifest = stranger.manifest();

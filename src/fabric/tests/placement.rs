@@ -147,7 +147,7 @@ fn an_error_that_every_peer_would_give_ends_the_wait() {
 fn callers_that_want_it_computed_here_get_the_error() {
     let (mut script, [peer]) = offering(["gpu:a"]);
     let (_, mut resolved) = gpu_request(1, Class::Portable);
-    Arc::make_mut(&mut resolved).request.options.here = true;
+    Arc::make_mut(&mut resolved).request.options.compute_locally = true;
     let job = ask(&mut script, resolved);
     assert_eq!(placed(&mut script, &peer), []);
     assert_eq!(script.deliveries(), [(job, Err(no_device()))]);

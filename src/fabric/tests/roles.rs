@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::id::Token;
-use crate::limits::HELLO_PATIENCE;
+use crate::limits::HELLO_TIMEOUT;
 use crate::membership::{Grant, NotAdmitted};
 use crate::message::{Addresses, Membership, Placement};
 
@@ -43,7 +43,7 @@ fn an_unknown_key_is_asked_for_its_grants_and_then_let_in_or_refused() {
         let refused = vec![Membership::Refused(NotAdmitted::NoRole)];
         assert_eq!(said(&mut script, &guest), if is_in { vec![] } else { refused });
         assert_eq!(script.disconnects().is_empty(), is_in);
-        script.pass(HELLO_PATIENCE);
+        script.pass(HELLO_TIMEOUT);
         assert_eq!(script.fabric.peers.contains_key(&guest.node()), is_in);
     }
 }
@@ -54,10 +54,10 @@ fn grants_that_were_not_asked_for_and_forged_ones_change_nothing() {
     script.give(Input::PeerUp(guest.node(), address()));
     let valid = role_given(&inviter, &guest, Some(Role::Member));
     tell(&mut script, &guest, vec![valid]);
-    assert!(!script.fabric.members().has(guest.node()));
+    assert!(!script.fabric.members().is_member(guest.node()));
     script.say(&guest, guest.hello());
     tell(&mut script, &guest, vec![Grant { version: 7, ..valid }]);
-    assert!(!script.fabric.members().has(guest.node()));
+    assert!(!script.fabric.members().is_member(guest.node()));
     assert!(matches!(script.disconnects()[..], [(_, Disconnect::Unbelievable(_))]));
 }
 
@@ -76,7 +76,7 @@ fn an_expelled_peer_is_disconnected_and_its_answers_are_forgotten_at_once() {
     assert_eq!(script.fabric.live_peers().collect::<Vec<_>>(), [other.node()]);
     assert!(script.fabric.holders().facts_of(peer.node()).is_empty());
     let changed = script.take(|output| match output {
-        Output::Members(members) => Some(members.has(peer.node())),
+        Output::Members(members) => Some(members.is_member(peer.node())),
         _ => None,
     });
     assert_eq!(changed, [false]);
@@ -103,7 +103,7 @@ fn what_a_reader_says_changes_nothing_unless_it_is_a_question() {
     let listens = Addresses {
         mine: vec![([10, 0, 0, 2], 7117).into()],
         others: vec![(Remote::new(9).node(), vec![([10, 0, 0, 9], 7117).into()])],
-        curious: false,
+        wants_peers: false,
     };
     let row = Row { node: Remote::new(9).node(), epoch: reader.epoch.epoch, length: 5 };
     let lies = [
@@ -114,7 +114,7 @@ fn what_a_reader_says_changes_nothing_unless_it_is_a_question() {
         Message::Prune,
         Message::Addresses(listens),
         Message::Placement(Placement::Offer(vec!["gpu:a".parse().expect("a name")])),
-        Message::Heads {
+        Message::Heartbeat {
             epoch: reader.epoch.epoch,
             length: 9,
             floor: 0,
@@ -147,7 +147,7 @@ fn what_a_reader_says_changes_nothing_unless_it_is_a_question() {
 #[test]
 fn a_member_that_always_tells_of_news_does_not_keep_others_from_being_heard() {
     let (mut script, loud, quiet) = (Script::new(), Remote::new(1), Remote::new(2));
-    let heads = |peer: &Remote, members| Message::Heads {
+    let heads = |peer: &Remote, members| Message::Heartbeat {
         epoch: peer.epoch.epoch,
         length: 0,
         floor: 0,
@@ -247,7 +247,7 @@ fn nodes_with_different_grants_agree_after_two_heartbeats() {
     }
     assert!(pair.agree() && lost > 2);
     let members = pair.0[0].1.fabric.members();
-    assert!(members.has(first.node()) && members.has(second.node()));
+    assert!(members.is_member(first.node()) && members.is_member(second.node()));
 }
 
 #[test]

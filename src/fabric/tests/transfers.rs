@@ -7,7 +7,9 @@ use super::*;
 use crate::bao::{LEAF, proof_of};
 use crate::error::LimitHit;
 use crate::id::Digest;
-use crate::limits::{CHUNK, CHUNKS_IN_FLIGHT, PACE_WINDOW, SOURCE_STALL, TRANSFER_STALL};
+use crate::limits::{
+    CHUNK, CHUNKS_IN_FLIGHT, SLOW_TRANSFER_WINDOW, SOURCE_STALL_TIMEOUT, TRANSFER_STALL_TIMEOUT,
+};
 
 /// A chunk that a holder was asked for: the ask, where the chunk begins, and how long it is.
 type Wanted = (AskId, u64, u32);
@@ -210,13 +212,13 @@ fn a_fast_holder_is_asked_for_less_at_once() {
 fn a_stalled_transfer_is_raced_by_computing_and_given_up_later() {
     let (script, [holder]) = holders([4]);
     let mut fetch = Fetch::start(script, &holder, chunks(3));
-    for second in 0..TRANSFER_STALL.as_secs() {
-        assert_eq!(fetch.computes(), usize::from(second >= PACE_WINDOW.as_secs()));
+    for second in 0..TRANSFER_STALL_TIMEOUT.as_secs() {
+        assert_eq!(fetch.computes(), usize::from(second >= SLOW_TRANSFER_WINDOW.as_secs()));
         assert!(!fetch.script.fabric.asks.is_empty());
         fetch.script.pass(ms(1000));
         fetch.script.answer_heartbeats(&holder);
     }
-    fetch.script.pass(SOURCE_STALL / 4);
+    fetch.script.pass(SOURCE_STALL_TIMEOUT / 4);
     assert_eq!(fetch.computes(), 1);
     assert!(fetch.script.fabric.asks.is_empty(), "no chunk is waited for any more");
 }
@@ -267,10 +269,10 @@ fn lost_messages_are_asked_for_again_if_there_is_one_holder() {
     for message in fetch.messages(wanted[1]).drain(..3) {
         fetch.script.say(&holder, message);
     }
-    fetch.script.pass(SOURCE_STALL - ms(1));
+    fetch.script.pass(SOURCE_STALL_TIMEOUT - ms(1));
     assert!(fetch.wanted(&holder).is_empty(), "it may only be slow");
     fetch.script.answer_heartbeats(&holder);
-    fetch.script.pass(SOURCE_STALL / 4 + ms(1));
+    fetch.script.pass(SOURCE_STALL_TIMEOUT / 4 + ms(1));
     let again = fetch.wanted(&holder);
     let left: u32 = again.iter().map(|(.., len)| len).sum();
     assert_eq!(
@@ -343,7 +345,7 @@ fn a_small_transfer_uses_one_holder_unless_it_is_silent() {
     let mut fetch = Fetch::start(script, &near, chunks(4));
     let wanted = fetch.wanted(&near);
     assert_eq!((wanted.len(), fetch.wanted(&far).len()), (4, 0));
-    fetch.script.pass(SOURCE_STALL / 4 - ms(1));
+    fetch.script.pass(SOURCE_STALL_TIMEOUT / 4 - ms(1));
     assert_eq!(fetch.wanted(&far).len(), 0);
     fetch.script.pass(ms(2));
     assert_eq!(fetch.bring_all(&far), 4, "it is relieved of everything");

@@ -39,7 +39,7 @@ pub struct ProvenChunk {
 /// Why a chunk is invalid. It is always the sender's fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Unproven {
+pub enum InvalidChunk {
     /// It does not consist of whole leaves.
     #[error("the chunk does not consist of whole leaves")]
     Misplaced,
@@ -53,18 +53,18 @@ pub enum Unproven {
 
 impl ChunkClaim {
     /// Verifies the bytes against the payload's digest.
-    pub fn prove(self) -> Result<ProvenChunk, Unproven> {
+    pub fn prove(self) -> Result<ProvenChunk, InvalidChunk> {
         let Self { blob, offset, bytes, siblings } = self;
-        let end = offset.checked_add(bytes.len() as u64).ok_or(Unproven::Misplaced)?;
+        let end = offset.checked_add(bytes.len() as u64).ok_or(InvalidChunk::Misplaced)?;
         if !is_whole_leaves(&(offset..end), blob.len) {
-            return Err(Unproven::Misplaced);
+            return Err(InvalidChunk::Misplaced);
         }
         if bytes.len() as u64 == blob.len {
             let is_right = Digest::of(&bytes) == blob.digest;
             return match (is_right, siblings.is_empty()) {
                 (true, true) => Ok(ProvenChunk { blob, offset, bytes }),
-                (true, false) => Err(Unproven::Length),
-                (false, _) => Err(Unproven::Differs(blob.digest)),
+                (true, false) => Err(InvalidChunk::Length),
+                (false, _) => Err(InvalidChunk::Differs(blob.digest)),
             };
         }
         Proof { range: offset..end, inside: Inside::Bytes(&bytes), siblings: siblings.iter() }
@@ -133,15 +133,15 @@ pub(super) enum Inside<'a> {
 
 impl Proof<'_> {
     /// Checks that the root is the payload's digest. The payload must have more than one leaf.
-    pub(super) fn leads_to(mut self, blob: BlobRef) -> Result<(), Unproven> {
+    pub(super) fn leads_to(mut self, blob: BlobRef) -> Result<(), InvalidChunk> {
         let root = self
             .children(0..blob.len)
             .map(|(left, right)| merge_subtrees_root(&left, &right, Mode::Hash));
         match root {
-            None => Err(Unproven::Length),
-            Some(_) if self.siblings.len() > 0 => Err(Unproven::Length),
+            None => Err(InvalidChunk::Length),
+            Some(_) if self.siblings.len() > 0 => Err(InvalidChunk::Length),
             Some(root) if root.as_bytes() != blob.digest.as_bytes() => {
-                Err(Unproven::Differs(blob.digest))
+                Err(InvalidChunk::Differs(blob.digest))
             }
             Some(_) => Ok(()),
         }

@@ -84,7 +84,7 @@ impl TreeHasher {
 
     /// The length of the part that [`Self::take_parents`] would return.
     #[must_use]
-    pub fn waiting(&self) -> usize {
+    pub fn pending_parents_len(&self) -> usize {
         self.parents.len()
     }
 
@@ -108,7 +108,7 @@ impl TreeHasher {
 
 /// The digest and the outboard of a payload.
 #[must_use]
-pub fn of(bytes: &[u8]) -> (Digest, Vec<u8>) {
+pub fn hash_with_outboard(bytes: &[u8]) -> (Digest, Vec<u8>) {
     let mut hasher = TreeHasher::default();
     hasher.update(bytes);
     hasher.finish()

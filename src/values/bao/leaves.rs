@@ -3,7 +3,7 @@
 use blake3::hazmat::ChainingValue;
 use bytes::Bytes;
 
-use super::chunk::{ChunkProof, Inside, Proof, ProvenChunk, Unproven};
+use super::chunk::{ChunkProof, Inside, InvalidChunk, Proof, ProvenChunk};
 use super::{LEAF, is_whole_leaves, leaf_value};
 use crate::payload::BlobRef;
 
@@ -31,14 +31,14 @@ pub struct ProvenLeaves {
 
 impl LeavesClaim {
     /// Verifies the chaining values against the payload's digest.
-    pub fn prove(self) -> Result<ProvenLeaves, Unproven> {
+    pub fn prove(self) -> Result<ProvenLeaves, InvalidChunk> {
         let Self { blob, offset, len, proof: ChunkProof { siblings, leaves } } = self;
-        let end = offset.checked_add(u64::from(len)).ok_or(Unproven::Misplaced)?;
+        let end = offset.checked_add(u64::from(len)).ok_or(InvalidChunk::Misplaced)?;
         if !is_whole_leaves(&(offset..end), blob.len) || blob.len <= LEAF {
-            return Err(Unproven::Misplaced);
+            return Err(InvalidChunk::Misplaced);
         }
         if leaves.len() as u64 != u64::from(len).div_ceil(LEAF) {
-            return Err(Unproven::Length);
+            return Err(InvalidChunk::Length);
         }
         Proof { range: offset..end, inside: Inside::Leaves(&leaves), siblings: siblings.iter() }
             .leads_to(blob)?;
@@ -54,16 +54,16 @@ impl ProvenLeaves {
     }
 
     /// Verifies the bytes of one leaf.
-    pub fn prove(&self, number: u32, bytes: Bytes) -> Result<ProvenChunk, Unproven> {
+    pub fn prove(&self, number: u32, bytes: Bytes) -> Result<ProvenChunk, InvalidChunk> {
         let leaf = usize::try_from(number).ok().and_then(|number| self.leaves.get(number));
-        let expected = leaf.ok_or(Unproven::Misplaced)?;
+        let expected = leaf.ok_or(InvalidChunk::Misplaced)?;
         let start = u64::from(number) * LEAF;
         if bytes.len() as u64 != LEAF.min(u64::from(self.len) - start) {
-            return Err(Unproven::Misplaced);
+            return Err(InvalidChunk::Misplaced);
         }
         let offset = self.offset + start;
         if leaf_value(offset, &bytes) != *expected {
-            return Err(Unproven::Differs(self.blob.digest));
+            return Err(InvalidChunk::Differs(self.blob.digest));
         }
         Ok(ProvenChunk { blob: self.blob, offset, bytes })
     }

@@ -55,7 +55,7 @@ const SIZES: [usize; 13] = [
 fn hashing_in_pieces_gives_the_same_digest_and_outboard() {
     for size in SIZES {
         let bytes = noise(size);
-        let (digest, outboard) = of(&bytes);
+        let (digest, outboard) = hash_with_outboard(&bytes);
         assert_eq!(digest, Digest::of(&bytes), "{size}");
         assert_eq!(outboard.len() as u64, outboard_len(size as u64), "{size}");
         let (mut hasher, mut parents) = (TreeHasher::default(), Vec::new());
@@ -138,19 +138,22 @@ fn a_wrong_leaf_is_refused() {
     };
     for leaf in 0..4 {
         for byte in 0..32 {
-            assert_eq!(with(&|lie| lie.proof.leaves[leaf][byte] ^= 1), Unproven::Differs(digest));
+            assert_eq!(
+                with(&|lie| lie.proof.leaves[leaf][byte] ^= 1),
+                InvalidChunk::Differs(digest)
+            );
         }
     }
     with(&|lie| lie.proof.siblings[0][0] ^= 1);
-    assert_eq!(with(&|lie| lie.proof.leaves.swap(1, 2)), Unproven::Differs(digest));
-    assert_eq!(with(&|lie| lie.proof.leaves.truncate(3)), Unproven::Length);
-    assert_eq!(with(&|lie| lie.proof.leaves.push([0; 32])), Unproven::Length);
-    assert_eq!(with(&|lie| lie.proof.siblings.push([0; 32])), Unproven::Length);
-    assert_eq!(with(&|lie| lie.offset += 1), Unproven::Misplaced);
-    assert_eq!(with(&|lie| lie.offset = u64::MAX), Unproven::Misplaced);
+    assert_eq!(with(&|lie| lie.proof.leaves.swap(1, 2)), InvalidChunk::Differs(digest));
+    assert_eq!(with(&|lie| lie.proof.leaves.truncate(3)), InvalidChunk::Length);
+    assert_eq!(with(&|lie| lie.proof.leaves.push([0; 32])), InvalidChunk::Length);
+    assert_eq!(with(&|lie| lie.proof.siblings.push([0; 32])), InvalidChunk::Length);
+    assert_eq!(with(&|lie| lie.offset += 1), InvalidChunk::Misplaced);
+    assert_eq!(with(&|lie| lie.offset = u64::MAX), InvalidChunk::Misplaced);
     with(&|lie| lie.offset += LEAF);
-    assert_eq!(with(&|lie| lie.len -= 1), Unproven::Misplaced);
-    assert_eq!(with(&|lie| lie.blob.len = LEAF), Unproven::Misplaced);
+    assert_eq!(with(&|lie| lie.len -= 1), InvalidChunk::Misplaced);
+    assert_eq!(with(&|lie| lie.blob.len = LEAF), InvalidChunk::Misplaced);
 
     let proven = honest.prove().expect("they are its leaves");
     let leaf = |number: usize| {
@@ -159,16 +162,20 @@ fn a_wrong_leaf_is_refused() {
     assert!(proven.prove(2, leaf(2)).is_ok());
     assert_eq!(
         proven.prove(2, leaf(1)).map(|_| ()),
-        Err(Unproven::Differs(digest)),
+        Err(InvalidChunk::Differs(digest)),
         "another leaf"
     );
-    assert_eq!(proven.prove(4, leaf(3)).map(|_| ()), Err(Unproven::Misplaced), "beyond the chunk");
-    assert_eq!(proven.prove(u32::MAX, leaf(3)).map(|_| ()), Err(Unproven::Misplaced));
-    assert_eq!(proven.prove(2, leaf(2).slice(1..)).map(|_| ()), Err(Unproven::Misplaced));
+    assert_eq!(
+        proven.prove(4, leaf(3)).map(|_| ()),
+        Err(InvalidChunk::Misplaced),
+        "beyond the chunk"
+    );
+    assert_eq!(proven.prove(u32::MAX, leaf(3)).map(|_| ()), Err(InvalidChunk::Misplaced));
+    assert_eq!(proven.prove(2, leaf(2).slice(1..)).map(|_| ()), Err(InvalidChunk::Misplaced));
     for at in (0..16 * 1024).step_by(509) {
         let mut bytes = leaf(2).to_vec();
         bytes[at] ^= 1;
-        assert_eq!(proven.prove(2, bytes.into()).map(|_| ()), Err(Unproven::Differs(digest)));
+        assert_eq!(proven.prove(2, bytes.into()).map(|_| ()), Err(InvalidChunk::Differs(digest)));
     }
 }
 
@@ -186,7 +193,7 @@ fn a_wrong_byte_in_a_proof_or_chunk_is_refused() {
                 lie.siblings[at / 32][at % 32] ^= bit;
                 assert_eq!(
                     lie.prove(),
-                    Err(Unproven::Differs(honest.blob.digest)),
+                    Err(InvalidChunk::Differs(honest.blob.digest)),
                     "{size}: sibling byte {at}"
                 );
             }
@@ -197,7 +204,7 @@ fn a_wrong_byte_in_a_proof_or_chunk_is_refused() {
             let lie = ChunkClaim { bytes: bytes.into(), ..honest.clone() };
             assert_eq!(
                 lie.prove(),
-                Err(Unproven::Differs(honest.blob.digest)),
+                Err(InvalidChunk::Differs(honest.blob.digest)),
                 "{size}: byte {at}"
             );
         }
@@ -213,37 +220,37 @@ fn a_wrong_place_length_or_number_of_siblings_is_refused() {
         change(&mut lie);
         lie.prove().map(|proven| proven.offset()).expect_err("a lie")
     };
-    let differs = Unproven::Differs(honest.blob.digest);
+    let differs = InvalidChunk::Differs(honest.blob.digest);
     for offset in (0..20).map(|leaf| leaf * LEAF).filter(|offset| *offset != honest.offset) {
         with(&|lie| lie.offset = offset);
     }
     for offset in
         [1, LEAF - 1, 4 * LEAF + 1, 300_000, u64::MAX, u64::MAX - 5, u64::MAX / LEAF * LEAF]
     {
-        assert_eq!(with(&|lie| lie.offset = offset), Unproven::Misplaced, "{offset}");
+        assert_eq!(with(&|lie| lie.offset = offset), InvalidChunk::Misplaced, "{offset}");
     }
     for len in [0, 1, 4 * LEAF, 8 * LEAF - 1, u64::MAX, u64::MAX - 1, MAX_LEN + 1] {
-        assert_eq!(with(&|lie| lie.blob.len = len), Unproven::Misplaced, "{len}");
+        assert_eq!(with(&|lie| lie.blob.len = len), InvalidChunk::Misplaced, "{len}");
     }
     // Lengths that give the same tree are the record's word; these give another one.
     for len in [8 * LEAF, 9 * LEAF, 16 * LEAF, 33 * LEAF, 1 << 40, MAX_LEN] {
         let why = with(&|lie| lie.blob.len = len);
-        assert!(matches!(why, Unproven::Length | Unproven::Differs(_)), "{len}: {why}");
+        assert!(matches!(why, InvalidChunk::Length | InvalidChunk::Differs(_)), "{len}: {why}");
     }
     for len in [0, 1, honest.bytes.len() - 1] {
-        assert_eq!(with(&|lie| lie.bytes.truncate(len)), Unproven::Misplaced, "{len}");
+        assert_eq!(with(&|lie| lie.bytes.truncate(len)), InvalidChunk::Misplaced, "{len}");
     }
     for leaves in 1..4 {
         with(&|lie| lie.bytes.truncate(leaves * 16 * 1024));
     }
     for count in 0..honest.siblings.len() {
-        assert_eq!(with(&|lie| lie.siblings.truncate(count)), Unproven::Length, "{count}");
+        assert_eq!(with(&|lie| lie.siblings.truncate(count)), InvalidChunk::Length, "{count}");
     }
-    assert_eq!(with(&|lie| lie.siblings.push([0; 32])), Unproven::Length);
+    assert_eq!(with(&|lie| lie.siblings.push([0; 32])), InvalidChunk::Length);
     assert_eq!(with(&|lie| lie.siblings.reverse()), differs);
     let mut whole = claim(&payload, 0..300_000);
     whole.siblings.push([0; 32]);
-    assert_eq!(whole.prove(), Err(Unproven::Length));
+    assert_eq!(whole.prove(), Err(InvalidChunk::Length));
 }
 
 proptest::proptest! {

@@ -14,7 +14,7 @@ const RESERVE_AFTER: usize = 1024 * 1024;
 
 /// The verified beginning of a payload, up to all of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ProvenStart {
+pub struct ProvenPrefix {
     blob: BlobRef,
     bytes: Received,
 }
@@ -26,7 +26,7 @@ enum Received {
     InParts(BytesMut),
 }
 
-impl ProvenStart {
+impl ProvenPrefix {
     /// Begins an empty payload.
     #[must_use]
     pub fn new(blob: BlobRef) -> Self {
@@ -107,7 +107,7 @@ mod tests {
     fn chunks_are_added_in_order_only() {
         let payload: Vec<u8> = (0..3 * LEAF + 5).map(|at| (at % 251) as u8).collect();
         let blob = chunk(&payload, 0).blob();
-        let mut start = ProvenStart::new(blob);
+        let mut start = ProvenPrefix::new(blob);
         assert!(start.push(chunk(&payload, 1)).is_err() && start.is_empty());
         for leaf in 0..4 {
             assert_eq!(start.clone().whole(), None);
@@ -116,14 +116,14 @@ mod tests {
         }
         let mut other = payload.clone();
         other[0] ^= 1;
-        assert!(ProvenStart::new(blob).push(chunk(&other, 0)).is_err(), "another payload's");
+        assert!(ProvenPrefix::new(blob).push(chunk(&other, 0)).is_err(), "another payload's");
         assert_eq!(start.whole().unwrap(), payload);
     }
 
     #[test]
     fn a_payload_of_one_chunk_is_not_copied() {
         let only = chunk(b"one leaf", 0);
-        let (at, mut start) = (only.clone().into_bytes().as_ptr(), ProvenStart::new(only.blob()));
+        let (at, mut start) = (only.clone().into_bytes().as_ptr(), ProvenPrefix::new(only.blob()));
         start.push(only).unwrap();
         assert!(start.push(chunk(b"one leaf", 0)).is_err());
         assert_eq!(start.whole().unwrap().as_ptr(), at);
