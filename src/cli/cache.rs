@@ -242,7 +242,7 @@ pub(super) async fn keep(node: &Node, directory: &Path, is_on: &AtomicBool) {
         };
         let changed = async {
             loop {
-                node.clients_change().await;
+                node.clients_changed().await;
                 // If the port was in use, it may be free now.
                 if !is_served || Settings::read(directory) != settings {
                     break;

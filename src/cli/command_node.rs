@@ -120,7 +120,7 @@ impl CommandNode {
     pub(super) async fn call(&self, call: Call) -> Result<Response, Failure> {
         match self {
             Self::Running(client) | Self::Background(client, _) => Ok(client.call(call).await?),
-            Self::Own(node) => Ok(control::answer(node, call).await?),
+            Self::Own(node) => Ok(control::handle_call(node, call).await?),
         }
     }
 

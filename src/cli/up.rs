@@ -206,7 +206,7 @@ pub(super) fn run(args: Args) -> Result<u8, Failure> {
     let code = runtime.block_on(async {
         tokio::select! {
             signal = stop_signal() => signal?,
-            () = node.unwanted(background::IDLE, is_used), if args.background => {}
+            () = node.wait_until_unused(background::IDLE, is_used), if args.background => {}
             () = cache::keep(&node, &directory, &has_cache) => {}
             // Whoever supervises this process can start it again.
             () = node.closed() => {

@@ -164,7 +164,8 @@ impl NodeBuilder {
     }
 
     /// Opens the control socket, and lets its clients end this node: with `evalmesh stop`, or to
-    /// start a newer version in its place. See [`Node::unwanted`](super::Node::unwanted).
+    /// start a newer version in its place. See
+    /// [`Node::wait_until_unused`](super::Node::wait_until_unused).
     #[must_use]
     pub fn in_background(mut self) -> Self {
         (self.control, self.in_background) = (true, true);

@@ -71,7 +71,7 @@ pub use self::node_key::KeyError;
 #[cfg(all(unix, feature = "cli"))]
 pub(crate) use self::node_key::secret;
 pub use self::records::PayloadStream;
-pub(crate) use self::tool_calls::{Paid, PaidCall};
+pub(crate) use self::tool_calls::{CostlyCallGuard, CostlyCalls};
 pub(crate) use crate::cassette::Selection;
 use crate::cassette::{Cassette, RecorderHandle};
 use crate::error::EvalError;
@@ -177,14 +177,14 @@ impl Node {
     pub fn shutdown(self) {
         match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
             Ok(RuntimeFlavor::CurrentThread) => self.inner.stop(true),
-            _ => self.end(),
+            _ => self.shutdown_blocking(),
         }
     }
 
     /// As [`Self::shutdown`], on a thread that may block.
-    pub(crate) fn end(self) {
-        let paid = self.paid();
-        drop(blocking::block_on(self.runtime().spawn(async move { paid.ended().await })));
+    pub(crate) fn shutdown_blocking(self) {
+        let costly_calls = self.costly_calls();
+        drop(blocking::block_on(self.runtime().spawn(async move { costly_calls.drain().await })));
         self.inner.stop(false);
     }
 
@@ -202,7 +202,7 @@ impl Node {
     /// Waits until nobody needs a node in the background. That is when a client asks it to end, or
     /// when for the time `idle` no client was there, the node is in no fleet, and `is_used` returns
     /// false.
-    pub async fn unwanted(&self, idle: Duration, is_used: impl Fn() -> bool) {
+    pub async fn wait_until_unused(&self, idle: Duration, is_used: impl Fn() -> bool) {
         let mut now = self.inner.clients.now.subscribe();
         loop {
             let control::Now { connected, want_end } = *now.borrow_and_update();
@@ -219,7 +219,7 @@ impl Node {
 
     /// Waits until a client of the control socket comes or goes.
     #[cfg(feature = "cli")]
-    pub(crate) async fn clients_change(&self) {
+    pub(crate) async fn clients_changed(&self) {
         // The node keeps the sender.
         let _ = self.inner.clients.now.subscribe().changed().await;
     }

@@ -507,7 +507,7 @@ fn payloads_of_any_length_are_written_read_and_used() {
 async fn a_node_in_the_background_stays_while_it_is_used() {
     let node = Node::builder().start().unwrap();
     let idle = Duration::from_millis(5);
-    let wait = tokio::time::timeout(20 * idle, node.unwanted(idle, || true)).await;
+    let wait = tokio::time::timeout(20 * idle, node.wait_until_unused(idle, || true)).await;
     assert!(wait.is_err(), "something else uses it");
-    node.unwanted(idle, || false).await;
+    node.wait_until_unused(idle, || false).await;
 }

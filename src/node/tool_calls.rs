@@ -24,25 +24,25 @@ pub(super) const STOP_GRACE: Duration = Duration::from_secs(10);
 
 /// Counts running tools whose results may have cost money, so that a node that ends waits for them.
 #[derive(Clone, Default)]
-pub(crate) struct Paid(watch::Sender<usize>);
+pub(crate) struct CostlyCalls(watch::Sender<usize>);
 
-/// A running tool that [`Paid`] counts. Dropped when the tool has ended.
-pub(crate) struct PaidCall(watch::Sender<usize>);
+/// A running tool that [`CostlyCalls`] counts. Dropped when the tool has ended.
+pub(crate) struct CostlyCallGuard(watch::Sender<usize>);
 
-impl Paid {
-    pub(crate) fn begin(&self) -> PaidCall {
+impl CostlyCalls {
+    pub(crate) fn begin(&self) -> CostlyCallGuard {
         self.0.send_modify(|calls| *calls += 1);
-        PaidCall(self.0.clone())
+        CostlyCallGuard(self.0.clone())
     }
 
     /// Waits until no such tool runs, but no longer than [`STOP_GRACE`].
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn drain(&self) {
         let mut calls = self.0.subscribe();
         drop(tokio::time::timeout(STOP_GRACE, calls.wait_for(|calls| *calls == 0)).await);
     }
 }
 
-impl Drop for PaidCall {
+impl Drop for CostlyCallGuard {
     fn drop(&mut self) {
         self.0.send_modify(|calls| *calls -= 1);
     }
@@ -52,7 +52,7 @@ impl Drop for PaidCall {
 #[derive(Clone, Default)]
 pub(super) struct ToolCalls {
     offers: Arc<Mutex<Offers>>,
-    pub(super) paid: Paid,
+    pub(super) costly_calls: CostlyCalls,
 }
 
 #[derive(Default)]
@@ -143,8 +143,8 @@ impl Drop for OrCancelled {
 
 impl Node {
     /// Counts tools that run to their end even if their callers give up.
-    pub(crate) fn paid(&self) -> Paid {
-        self.inner.evaluators.tools.paid.clone()
+    pub(crate) fn costly_calls(&self) -> CostlyCalls {
+        self.inner.evaluators.tools.costly_calls.clone()
     }
 
     /// As [`Eval::eval`]. If nobody has an answer and nobody is computing it, `run` computes it.

@@ -16,7 +16,7 @@ use crate::eval::{Answer, Eval};
 use crate::evaluator::{Done, Evaluated};
 use crate::id::{ContentId, Digest};
 use crate::node::control::{Client, ClientError};
-use crate::node::{Forget, Node, Paid, PaidCall, Selection, StartError};
+use crate::node::{CostlyCallGuard, CostlyCalls, Forget, Node, Selection, StartError};
 use crate::record::Record;
 use crate::request::{Accept, AnswerFrom, Class, Name, Request};
 
@@ -46,7 +46,7 @@ struct Inner {
     earlier: tokio::sync::Mutex<u64>,
     /// Counts running tools that must finish even if their callers give up, since a run may have
     /// cost money.
-    paid: Paid,
+    paid: CostlyCalls,
 }
 
 /// The node that is used now.
@@ -114,7 +114,7 @@ impl From<Node> for Host {
 struct Calling {
     task: JoinHandle<Result<Answer, EvalError>>,
     /// Set when such a tool has started.
-    paid: Arc<OnceLock<PaidCall>>,
+    paid: Arc<OnceLock<CostlyCallGuard>>,
 }
 
 impl Drop for Calling {
@@ -128,8 +128,8 @@ impl Drop for Calling {
 impl Host {
     fn new(runtime: Handle, directory: Option<PathBuf>, current: Current) -> Self {
         let paid = match &current {
-            Current::Own(node) => node.paid(),
-            Current::Other(_) => Paid::default(),
+            Current::Own(node) => node.costly_calls(),
+            Current::Other(_) => CostlyCalls::default(),
         };
         let inner = Inner {
             runtime,
@@ -180,9 +180,9 @@ impl Host {
     /// finish, such as observations, have ten seconds to end.
     pub async fn close(self) {
         let (runtime, paid) = (self.runtime(), self.inner.paid.clone());
-        drop(runtime.spawn(async move { paid.ended().await }).await);
+        drop(runtime.spawn(async move { paid.drain().await }).await);
         if let Current::Own(node) = self.current() {
-            drop(runtime.spawn_blocking(move || node.end()).await);
+            drop(runtime.spawn_blocking(move || node.shutdown_blocking()).await);
         }
     }
 
@@ -269,7 +269,7 @@ impl Host {
 
     /// Counts a running tool that must finish, until the result is dropped. A node that ends waits
     /// a while for that.
-    pub(super) fn keep_open(&self) -> PaidCall {
+    pub(super) fn keep_open(&self) -> CostlyCallGuard {
         self.inner.paid.begin()
     }
 
@@ -319,7 +319,7 @@ impl Host {
         request: Request,
         run: impl FnOnce(Bytes, Done) + Send + 'static,
     ) -> Result<Answer, EvalError> {
-        let paid = Arc::<OnceLock<PaidCall>>::default();
+        let paid = Arc::<OnceLock<CostlyCallGuard>>::default();
         let counted = (request.class == Class::Observed).then(|| (Arc::clone(&paid), self.clone()));
         let run = move |input, done| {
             if let Some((paid, host)) = counted {

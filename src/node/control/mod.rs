@@ -74,7 +74,7 @@ async fn write_frames(
 }
 
 /// Does what a call asks for, on this node, and returns the answer.
-pub(crate) async fn answer(node: &Node, call: Call) -> Result<Response, CallError> {
+pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, CallError> {
     Ok(match call {
         Call::Status => Response::Status(Box::new(node.status().await)),
         Call::Eval(request) => Response::Answer(Box::new(node.eval(*request).await?)),

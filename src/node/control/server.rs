@@ -24,7 +24,7 @@ use tracing::{debug, warn};
 
 use super::endpoint::{Listener, Stream};
 use super::protocol::{self, AHEAD, Accepted, CallError, MAX_CALLS, Response, ToClient, ToNode};
-use super::{answer, write_frames};
+use super::{handle_call, write_frames};
 use crate::error::EvalError;
 use crate::node::Node;
 use crate::reply::BlobRef;
@@ -196,7 +196,7 @@ impl Calls {
         let node = self.node.clone();
         let task = self.tasks.spawn(async move {
             let result = match first {
-                ToNode::Call(call) => answer(&node, call).await,
+                ToNode::Call(call) => handle_call(&node, call).await,
                 ToNode::EvalBy(request) => eval_by(&node, *request, data, &answers).await,
                 ToNode::ReadPayload(name) => read_payload(&node, name, &answers).await,
                 // `WritePayload`: no other message begins a call.
