@@ -3,24 +3,26 @@
 //!
 //! A node's log says which questions it has answers to. `limits` explains the other words.
 
-use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
+mod lease;
+mod log;
+mod placement;
 
-use blake3::hazmat::{ContextKey, HasherExt, hash_derive_key_context};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::bao::ChunkProof;
-use crate::error::EvalError;
-use crate::id::{ContentId, Digest, EpochId, NodeId, Token, plain_bytes};
-use crate::identity::{Signature, Signer, Verifier};
-use crate::limits::{
-    BATCH_FACTS, MAX_DEVICE_CLASSES, MAX_INPUTS, MAX_OUTPUT_FILES, MAX_RETRACTED, SEGMENT, at_most,
+pub use self::lease::Lease;
+pub use self::log::{
+    Announcement, Batch, BatchDigest, EpochStart, LogItem, Manifest, Row, SegmentName, chain_start,
 };
+pub use self::placement::{Placement, Work};
+use crate::bao::ChunkProof;
+use crate::id::{ContentId, Digest, EpochId, NodeId, Token};
+use crate::limits::{MAX_OUTPUT_FILES, MAX_RETRACTED, at_most};
 use crate::membership::{Grant, NotAdmitted};
-use crate::proof::{Evidence, Hash, Head};
-use crate::reply::Payload;
-use crate::request::{Class, Name, Program, Request, Slot, Source};
+use crate::proof::{Evidence, Hash};
 
 /// The newest protocol version that this node supports.
 pub const PROTOCOL: u16 = 9;
@@ -32,267 +34,9 @@ pub const NO_PONG: u64 = 0;
 /// Payloads of one reply: standard output, log and files.
 const MAX_PAYLOADS: usize = 2 + MAX_OUTPUT_FILES;
 
-/// The beginnings of the texts that are signed for an announcement and for a manifest.
-const ANNOUNCE_CONTEXT: &[u8] = b"evalmesh 2026-11-21 announcement v2\0";
-const MANIFEST_CONTEXT: &[u8] = b"evalmesh 2026-11-21 manifest v1\0";
-/// The BLAKE3 derive-key contexts of batches, hash chains and manifests. They are hashed once,
-/// because every announcement needs them several times.
-static BATCH: LazyLock<ContextKey> =
-    LazyLock::new(|| hash_derive_key_context("evalmesh 2026-11-21 announcement batch v1"));
-static CHAIN: LazyLock<ContextKey> =
-    LazyLock::new(|| hash_derive_key_context("evalmesh 2026-11-21 announcement chain v1"));
-static STATEMENT: LazyLock<ContextKey> =
-    LazyLock::new(|| hash_derive_key_context("evalmesh 2026-11-21 manifest statement v1"));
-
 /// The number of a question to a peer. The asker chooses it, and the answer repeats it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AskId(pub u64);
-
-/// An epoch of a log, and where it begins. A new epoch begins when the node starts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EpochStart {
-    /// The epoch.
-    pub epoch: EpochId,
-    /// The position of its first entry.
-    pub start: u64,
-}
-
-/// An item of a log. Positions in a log are the sequence numbers of the node's ledger.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LogItem {
-    /// The node has an answer to a question. Both are given by their fingerprints.
-    Fact {
-        /// The first eight bytes of the question's id.
-        question: [u8; 8],
-        /// The first eight bytes of the answer digest.
-        answer: [u8; 8],
-    },
-    /// This many entries of the ledger are not announced.
-    Skip(u32),
-}
-
-impl LogItem {
-    /// The number of positions that this item stands for.
-    #[must_use]
-    pub fn positions(&self) -> u64 {
-        match self {
-            Self::Fact { .. } => 1,
-            Self::Skip(count) => u64::from(*count),
-        }
-    }
-}
-
-/// Consecutive items of a log, with a head: a hash over the ledger up to some length.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Batch {
-    /// The position of the first item.
-    pub first: u64,
-    /// The items.
-    #[serde(deserialize_with = "at_most::<BATCH_FACTS, _, _>")]
-    pub items: Vec<LogItem>,
-    /// A head that covers at least these items. It is signed together with them.
-    pub head: Head,
-}
-
-impl Batch {
-    /// The position after the last item.
-    #[must_use]
-    pub fn end(&self) -> u64 {
-        self.items.iter().fold(self.first, |at, item| at.saturating_add(item.positions()))
-    }
-
-    /// The digest of its positions and items.
-    #[must_use]
-    pub fn digest(&self) -> BatchDigest {
-        let mut bytes = Vec::with_capacity(8 + self.items.len() * 17);
-        bytes.extend_from_slice(&self.first.to_le_bytes());
-        for item in &self.items {
-            match item {
-                LogItem::Fact { question, answer } => {
-                    bytes.push(0);
-                    bytes.extend_from_slice(question);
-                    bytes.extend_from_slice(answer);
-                }
-                LogItem::Skip(count) => {
-                    bytes.push(1);
-                    bytes.extend_from_slice(&count.to_le_bytes());
-                }
-            }
-        }
-        let hash = blake3::Hasher::new_from_context_key(&BATCH).update(&bytes).finalize();
-        BatchDigest(*hash.as_bytes())
-    }
-}
-
-/// A signed batch. Peers can pass it on, because anybody can verify it. A hash chain over all
-/// batches of an epoch shows whether one is missing.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Announcement {
-    /// The items.
-    pub batch: Batch,
-    /// The value of the hash chain after this batch.
-    #[serde(deserialize_with = "plain_bytes")]
-    pub chain: Hash,
-    /// The author's signature over batch, head and chain.
-    pub signature: Signature,
-}
-
-/// The digest of a batch. Both the signature and the chain are computed from it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BatchDigest(Hash);
-
-/// The value of an epoch's hash chain before the first batch.
-#[must_use]
-pub fn chain_start(node: NodeId, epoch: EpochId) -> Hash {
-    let mut hasher = blake3::Hasher::new_from_context_key(&CHAIN);
-    hasher.update(node.as_bytes()).update(epoch.as_bytes());
-    *hasher.finalize().as_bytes()
-}
-
-impl Announcement {
-    /// Signs a batch. `before` is the value of the chain before it.
-    #[must_use]
-    pub fn sign(signer: &dyn Signer, before: &Hash, batch: Batch) -> Self {
-        let digest = batch.digest();
-        let chain = chain_after(before, digest);
-        let signature = signer.sign(&statement(&batch, digest, &chain));
-        Self { batch, chain, signature }
-    }
-
-    /// Signs the next items of a log, from the position `from` on. `log` reads them: its arguments
-    /// are a position and a maximum number of items. `None` if there are none.
-    #[must_use]
-    pub fn sign_next(
-        signer: &dyn Signer,
-        before: &Hash,
-        from: u64,
-        log: impl FnOnce(u64, usize) -> Option<Batch>,
-    ) -> Option<Self> {
-        log(from, BATCH_FACTS).map(|batch| Self::sign(signer, before, batch))
-    }
-
-    /// The node that the log belongs to.
-    #[must_use]
-    pub fn author(&self) -> NodeId {
-        self.batch.head.node
-    }
-
-    /// Verifies the signature. Returns the digest of the batch if it is valid.
-    #[must_use]
-    pub fn verify(&self, verifier: &dyn Verifier) -> Option<BatchDigest> {
-        let digest = self.batch.digest();
-        let signed = statement(&self.batch, digest, &self.chain);
-        verifier.verify(self.author(), &signed, &self.signature).then_some(digest)
-    }
-
-    /// Whether the batch, which has this `digest`, follows the value `before` of the chain. If not,
-    /// although the signature is valid, the author has signed two different logs.
-    #[must_use]
-    pub fn follows(&self, before: &Hash, digest: BatchDigest) -> bool {
-        chain_after(before, digest) == self.chain
-    }
-}
-
-fn chain_after(before: &Hash, digest: BatchDigest) -> Hash {
-    let mut hasher = blake3::Hasher::new_from_context_key(&CHAIN);
-    hasher.update(before).update(&digest.0);
-    *hasher.finalize().as_bytes()
-}
-
-fn statement(batch: &Batch, digest: BatchDigest, chain: &Hash) -> Vec<u8> {
-    let Head { epoch, length, root, .. } = &batch.head;
-    [ANNOUNCE_CONTEXT, epoch.as_bytes(), &length.to_le_bytes(), root, &digest.0, chain].concat()
-}
-
-/// Names a segment of a log. It contains the facts of a range of positions, as a Golomb-coded set.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SegmentName {
-    /// Its number. It begins at position `number * SEGMENT`.
-    pub number: u64,
-    /// The position after it. Only the last segment may be shorter than the others.
-    pub end: u64,
-    /// The number of facts.
-    pub facts: u32,
-    /// The digest of its bytes.
-    pub digest: Digest,
-}
-
-/// The names of all segments of a log, for nodes that join late.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Manifest {
-    /// The node that the log belongs to.
-    pub node: NodeId,
-    /// Its epochs, oldest first.
-    pub lineage: Vec<EpochStart>,
-    /// The number of facts and the digest of each segment.
-    pub segments: Vec<(u32, Digest)>,
-    /// The position after the last segment.
-    pub end: u64,
-    /// The value of the current epoch's hash chain at `end`.
-    #[serde(deserialize_with = "plain_bytes")]
-    pub chain: Hash,
-    /// The author's signature over all of this.
-    pub signature: Signature,
-}
-
-impl Manifest {
-    /// The names of all segments.
-    pub fn segment_names(&self) -> impl Iterator<Item = SegmentName> {
-        self.segments.iter().zip(0..).map(|(&(facts, digest), number)| SegmentName {
-            number,
-            end: ((number + 1) * SEGMENT).min(self.end),
-            facts,
-            digest,
-        })
-    }
-
-    /// Whether it has the right number of segments, and none has more facts than positions.
-    #[must_use]
-    pub fn is_consistent(&self) -> bool {
-        self.segments.len() as u64 == self.end.div_ceil(SEGMENT)
-            && self.lineage.last().is_some_and(|epoch| epoch.start <= self.end)
-            && self
-                .segment_names()
-                .all(|name| u64::from(name.facts) <= name.end - name.number * SEGMENT)
-    }
-
-    /// Signs the manifest.
-    #[must_use]
-    pub fn sign(mut self, signer: &dyn Signer) -> Self {
-        self.signature = signer.sign(&self.statement());
-        self
-    }
-
-    /// Whether the signature is valid.
-    #[must_use]
-    pub fn verify(&self, verifier: &dyn Verifier) -> bool {
-        verifier.verify(self.node, &self.statement(), &self.signature)
-    }
-
-    fn statement(&self) -> Vec<u8> {
-        let mut hasher = blake3::Hasher::new_from_context_key(&STATEMENT);
-        hasher.update(&self.end.to_le_bytes()).update(&self.chain);
-        hasher.update(&(self.lineage.len() as u64).to_le_bytes());
-        for epoch in &self.lineage {
-            hasher.update(epoch.epoch.as_bytes()).update(&epoch.start.to_le_bytes());
-        }
-        for (facts, digest) in &self.segments {
-            hasher.update(&facts.to_le_bytes()).update(digest.as_bytes());
-        }
-        [MANIFEST_CONTEXT, hasher.finalize().as_bytes()].concat()
-    }
-}
-
-/// The length of a log, as one node knows it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Row {
-    /// The node that the log belongs to.
-    pub node: NodeId,
-    /// Its current epoch.
-    pub epoch: EpochId,
-    /// The length that the sender knows.
-    pub length: u64,
-}
 
 /// A message from one node to another. New ones must be added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -520,74 +264,6 @@ pub enum Membership {
     Grants(Vec<Grant>),
     /// "You are not let in." Then the connection is closed.
     Refused(NotAdmitted),
-}
-
-/// What nodes say so that only one of them computes an answer. New ones must be added at the end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Lease {
-    /// "I want to compute this, or do so already." Sent to the question's owner, who decides that.
-    /// The last part names a node that should compute it and does not answer.
-    Want(AskId, ContentId, Option<NodeId>),
-    /// "Nobody else does." An answer to `Want`.
-    Granted(AskId),
-    /// "This node computes it, or has just done so." An answer to `Want`.
-    Taken(AskId, NodeId),
-    /// "I do not compute this any more", and whether there is an answer.
-    Ended(ContentId, bool),
-    /// "Send me the answer that you compute." Repeated from time to time. Answered with `Coming`,
-    /// and in the end with [`Message::Held`] or [`Message::NotHeld`].
-    Follow(AskId, ContentId),
-    /// "I am still computing it."
-    Coming(AskId),
-}
-
-/// What nodes say when one evaluates a GPU program for another. New ones must be added at the end.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Placement {
-    /// "I have devices of these classes." Replaces the offer made before.
-    Offer(#[serde(deserialize_with = "at_most::<MAX_DEVICE_CLASSES, _, _>")] Vec<Name>),
-    /// "Evaluate this and hold the answer."
-    Work(AskId, Work),
-    /// "I hold the answer now", or why not.
-    Done(AskId, Result<(), EvalError>),
-    /// "I still wait for this." Repeated from time to time, because messages can be lost.
-    Wanted(AskId),
-    /// "I am not evaluating what you wait for."
-    Unknown(AskId),
-}
-
-/// A GPU program for another node to evaluate, with all its bytes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Work {
-    /// The program's bytes.
-    pub program: Bytes,
-    /// The inputs' bytes.
-    #[serde(deserialize_with = "at_most::<MAX_INPUTS, _, _>")]
-    pub inputs: Vec<(Slot, Bytes)>,
-    /// Class and namespace, as in the request.
-    pub class: Class,
-    /// See the request.
-    pub scope: Option<Name>,
-}
-
-impl Work {
-    /// A request whose program and inputs were loaded.
-    #[must_use]
-    pub fn new(request: &Request, program: Bytes, inputs: Vec<(Slot, Bytes)>) -> Self {
-        Self { program, inputs, class: request.class.clone(), scope: request.scope.clone() }
-    }
-
-    /// The same question for the node that gets the work. It must be evaluated there.
-    #[must_use]
-    pub fn into_request(self) -> Request {
-        let mut request = Request::new(Program::gpu(self.program)).class(self.class);
-        for (slot, bytes) in self.inputs {
-            request = request.input(slot, Source::Payload(Payload::Inline(bytes)));
-        }
-        request.scope = self.scope;
-        request.options.compute_locally = true;
-        request
-    }
 }
 
 /// Where nodes listen.

@@ -5,11 +5,14 @@
 //! record (see `proof`). So equal records must have equal bytes. Never reorder the fields: a new
 //! format needs a new version byte.
 
+mod trace;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 
+pub use self::trace::{Root, RootKind, Trace};
 use crate::canonical;
 use crate::error::LimitHit;
 use crate::id::{ContentId, Digest, NodeId};
@@ -35,56 +38,6 @@ pub struct FileRef {
     pub executable: bool,
     /// Its bytes.
     pub data: BlobRef,
-}
-
-/// What a [`Root`] is about. New ones must be added at the end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum RootKind {
-    /// The bytes of a file.
-    Content,
-    /// Whether something exists at a path.
-    Absent,
-    /// The sorted names and types in a directory.
-    Directory,
-    /// The sorted matches of a glob.
-    Glob,
-    /// Everything in a directory. Stands for the whole workspace if there are too many roots.
-    Tree,
-    /// The text of a symbolic link.
-    LinkText,
-    /// The answer to another request.
-    Reply,
-    /// Something outside of the workspace, for example an environment variable.
-    External,
-    /// Whether a path is a file or a folder, or nothing.
-    Type,
-    /// The call of a tool, without what the tool then looked at. The root's name is the beginning
-    /// of the arguments. Its fingerprint is the id of the question.
-    Question,
-    /// All that a command sees at a path: nothing, a file with its content and mode, a folder with
-    /// its mode, or the text of a link.
-    State,
-    /// The sorted names in a folder, without those that do not count: caches, and what the command
-    /// made or removed itself.
-    Names,
-}
-
-/// Something that an evaluation read, with its fingerprint at that time.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Root {
-    /// What it is.
-    pub kind: RootKind,
-    /// Depends on the kind: for example a path in the workspace, or the name of a variable.
-    pub name: String,
-    /// Its fingerprint.
-    pub fingerprint: Digest,
-}
-
-/// Everything that an evaluation read in the workspace.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Trace {
-    /// What it read.
-    pub roots: Vec<Root>,
 }
 
 /// A request that an evaluation depended on, and its answer.

@@ -5,17 +5,20 @@
 //! scope. They contain inputs by digest, so an input that is given by value leads to the same id.
 //! They do not contain the [`Options`]. `tests/it/request_id.rs` checks this for every field.
 
+mod options;
+mod text;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use smol_str::SmolStr;
 
-use crate::id::{ContentId, NodeId, ParseIdError};
-use crate::limits::{MAX_INPUTS, MAX_PATH, MAX_REQUEST_TEXT};
+pub use self::options::{Accept, AnswerFrom, Options};
+pub use self::text::{Name, RelPath};
+use crate::id::ContentId;
+use crate::limits::{MAX_INPUTS, MAX_REQUEST_TEXT};
 use crate::payload::{BlobRef, Payload};
 
 /// The version byte of the canonical bytes.
@@ -121,71 +124,6 @@ impl fmt::Display for Class {
     }
 }
 
-/// Declares a type for texts that follow a rule.
-macro_rules! checked_text {
-    ($(#[$meta:meta])* $name:ident, $error:ident, $is_valid:expr) => {
-        $(#[$meta])*
-        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        #[serde(try_from = "String", into = "String")]
-        pub struct $name(SmolStr);
-
-        impl $name {
-            /// The text.
-            #[must_use]
-            pub fn as_str(&self) -> &str {
-                &self.0
-            }
-        }
-
-        impl TryFrom<String> for $name {
-            type Error = RequestError;
-
-            fn try_from(text: String) -> Result<Self, RequestError> {
-                text.parse()
-            }
-        }
-
-        impl FromStr for $name {
-            type Err = RequestError;
-
-            fn from_str(text: &str) -> Result<Self, RequestError> {
-                let is_valid: fn(&str) -> bool = $is_valid;
-                let valid = is_valid(text).then(|| Self(text.into()));
-                valid.ok_or_else(|| RequestError::$error(text.to_owned()))
-            }
-        }
-
-        impl From<$name> for String {
-            fn from(value: $name) -> String {
-                value.0.into()
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&self.0)
-            }
-        }
-    };
-}
-
-checked_text! {
-    /// A capability, device class, scope or kind: 1 to 255 lower-case letters, digits and `-_./:`.
-    Name, Name, |text| {
-        (1..=255).contains(&text.len())
-            && text.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9') || b"-_./:".contains(&b))
-    }
-}
-checked_text! {
-    /// A relative path with `/` as separator on all systems. It contains no `.`, `..`, empty part,
-    /// backslash or NUL.
-    RelPath, Path, |text| {
-        text.len() <= MAX_PATH
-            && !text.contains(['\0', '\\'])
-            && text.split('/').all(|part| !part.is_empty() && part != "." && part != "..")
-    }
-}
-
 /// The code of a program.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Code {
@@ -275,89 +213,6 @@ pub enum OutputName {
     Stdout,
     /// The file with this path.
     File(RelPath),
-}
-
-/// Where the answer may come from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum AnswerFrom {
-    /// From anywhere.
-    #[default]
-    Anywhere,
-    /// Only from the records of this node or another one (`--cached-only`).
-    HeldOnly,
-    /// Only from an evaluation that ends after the request (`--fresh`).
-    ComputedOnly,
-}
-
-/// Whose recorded answers a caller accepts. It always accepts those of the node that it asks.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
-pub enum Accept {
-    /// Those of all members of the fleet.
-    #[default]
-    Members,
-    /// Those of these members. An answer that depends on other answers is computed again.
-    Only(BTreeSet<NodeId>),
-}
-
-impl Accept {
-    /// Whether this accepts only certain members, and `node` is one of them.
-    #[must_use]
-    pub fn lists(&self, node: NodeId) -> bool {
-        matches!(self, Self::Only(nodes) if nodes.contains(&node))
-    }
-
-    /// Whether no answer of another node is accepted.
-    #[must_use]
-    pub fn is_own_only(&self) -> bool {
-        matches!(self, Self::Only(nodes) if nodes.is_empty())
-    }
-}
-
-impl FromStr for Accept {
-    type Err = ParseIdError;
-
-    /// Parses `own`, `members`, or node ids with commas between them.
-    fn from_str(text: &str) -> Result<Self, ParseIdError> {
-        match text {
-            "members" => Ok(Self::Members),
-            "own" => Ok(Self::Only(BTreeSet::new())),
-            nodes => nodes.split(',').map(str::parse).collect::<Result<_, _>>().map(Self::Only),
-        }
-    }
-}
-
-/// Limits and wishes that do not change the answer. They are not part of the request's id.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Options {
-    /// How long the caller waits.
-    pub timeout: Option<Duration>,
-    /// The loop iterations that each invocation of a GPU program may take.
-    pub steps: Option<u64>,
-    /// The bytes of memory that the program may use.
-    pub memory: Option<u64>,
-    /// The bytes of output that the program may write.
-    pub output: Option<u64>,
-    /// Whether the caller wants the reply while it is being made.
-    pub stream: bool,
-    /// Where the answer may come from.
-    pub answer_from: AnswerFrom,
-    /// The processor time that the program may use.
-    pub cpu: Option<Duration>,
-    /// The number of files that the program may create or change.
-    pub files: Option<u64>,
-    /// Whether an answer for another device class is accepted if there is none for the requested
-    /// class. Such an answer has the id of the request for that class.
-    pub approximate: bool,
-    /// Whether no other node may compute the answer.
-    pub compute_locally: bool,
-    /// Whether the request fails, before anything is evaluated, if its answer could not be recorded
-    /// on this node, for example because the disk is full.
-    pub must_record: bool,
-    /// Whose answers are accepted. `None` if the node decides.
-    pub accept: Option<Accept>,
-    /// The question whose evaluation waits for this answer, if there is one. With it, the node
-    /// finds evaluations that would wait for each other for ever, and refuses them.
-    pub parent: Option<ContentId>,
 }
 
 /// A question: a program with its inputs. `Eval::eval` answers it.

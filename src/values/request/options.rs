@@ -1,0 +1,96 @@
+//! The options of a request: resource limits, and where its answer may come from.
+//!
+//! A node answers a request from its own records, from the records of another member of its fleet,
+//! or by running the program. Options restrict these ways. They are not hashed into the id of the
+//! request, so requests that differ only in their options share recorded answers.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{ContentId, NodeId, ParseIdError};
+
+/// Where the answer may come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum AnswerFrom {
+    /// From anywhere.
+    #[default]
+    Anywhere,
+    /// Only from the records of this node or another one (`--cached-only`).
+    HeldOnly,
+    /// Only from an evaluation that ends after the request (`--fresh`).
+    ComputedOnly,
+}
+
+/// Whose recorded answers a caller accepts. It always accepts those of the node that it asks.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+pub enum Accept {
+    /// Those of all members of the fleet.
+    #[default]
+    Members,
+    /// Those of these members. An answer that depends on other answers is computed again.
+    Only(BTreeSet<NodeId>),
+}
+
+impl Accept {
+    /// Whether this accepts only certain members, and `node` is one of them.
+    #[must_use]
+    pub fn lists(&self, node: NodeId) -> bool {
+        matches!(self, Self::Only(nodes) if nodes.contains(&node))
+    }
+
+    /// Whether no answer of another node is accepted.
+    #[must_use]
+    pub fn is_own_only(&self) -> bool {
+        matches!(self, Self::Only(nodes) if nodes.is_empty())
+    }
+}
+
+impl FromStr for Accept {
+    type Err = ParseIdError;
+
+    /// Parses `own`, `members`, or node ids with commas between them.
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
+        match text {
+            "members" => Ok(Self::Members),
+            "own" => Ok(Self::Only(BTreeSet::new())),
+            nodes => nodes.split(',').map(str::parse).collect::<Result<_, _>>().map(Self::Only),
+        }
+    }
+}
+
+/// Limits and wishes that do not change the answer. They are not part of the request's id.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Options {
+    /// How long the caller waits.
+    pub timeout: Option<Duration>,
+    /// The loop iterations that each invocation of a GPU program may take.
+    pub steps: Option<u64>,
+    /// The bytes of memory that the program may use.
+    pub memory: Option<u64>,
+    /// The bytes of output that the program may write.
+    pub output: Option<u64>,
+    /// Whether the caller wants the reply while it is being made.
+    pub stream: bool,
+    /// Where the answer may come from.
+    pub answer_from: AnswerFrom,
+    /// The processor time that the program may use.
+    pub cpu: Option<Duration>,
+    /// The number of files that the program may create or change.
+    pub files: Option<u64>,
+    /// Whether an answer for another device class is accepted if there is none for the requested
+    /// class. Such an answer has the id of the request for that class.
+    pub approximate: bool,
+    /// Whether no other node may compute the answer.
+    pub compute_locally: bool,
+    /// Whether the request fails, before anything is evaluated, if its answer could not be recorded
+    /// on this node, for example because the disk is full.
+    pub must_record: bool,
+    /// Whose answers are accepted. `None` if the node decides.
+    pub accept: Option<Accept>,
+    /// The question whose evaluation waits for this answer, if there is one. With it, the node
+    /// finds evaluations that would wait for each other for ever, and refuses them.
+    pub parent: Option<ContentId>,
+}
