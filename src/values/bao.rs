@@ -1,4 +1,4 @@
-//! Verifying parts of a payload with its BLAKE3 tree.
+//! Verifies parts of a payload (a blob that is named by its BLAKE3 digest) with its hash tree.
 //!
 //! The leaves are 16 KiB long. The part of the tree above them is stored beside a payload, in an
 //! "outboard" (see the [Bao specification]): each parent consists of the chaining values of its two
@@ -36,27 +36,28 @@ const MAX_LEN: u64 = 1 << 60;
 
 /// The length of the outboard of a payload with this length.
 #[must_use]
-pub fn outboard_len(payload: u64) -> u64 {
-    (payload.div_ceil(LEAF).max(1) - 1) * PARENT
+pub fn outboard_len(payload_len: u64) -> u64 {
+    (payload_len.div_ceil(LEAF).max(1) - 1) * PARENT
 }
 
 /// The smallest range of whole leaves that contains this range of a payload.
 #[must_use]
-pub fn round_to_leaves(range: &Range<u64>, payload: u64) -> Range<u64> {
-    range.start / LEAF * LEAF..range.end.next_multiple_of(LEAF).min(payload)
+pub fn round_to_leaves(range: &Range<u64>, payload_len: u64) -> Range<u64> {
+    range.start / LEAF * LEAF..range.end.next_multiple_of(LEAF).min(payload_len)
 }
 
-/// Whether a range consists of at least one whole leaf of a payload with this length.
+/// Whether a byte range is not empty, lies in the payload, and begins and ends at leaf boundaries.
 #[must_use]
-pub fn is_whole_leaves(range: &Range<u64>, payload: u64) -> bool {
+pub fn is_whole_leaves(range: &Range<u64>, payload_len: u64) -> bool {
     range.start < range.end
-        && range.end <= payload
-        && payload <= MAX_LEN
+        && range.end <= payload_len
+        && payload_len <= MAX_LEN
         && range.start.is_multiple_of(LEAF)
-        && (range.end.is_multiple_of(LEAF) || range.end == payload)
+        && (range.end.is_multiple_of(LEAF) || range.end == payload_len)
 }
 
-/// The chaining value of a leaf that begins at `offset` of a longer payload.
+/// The chaining value of a leaf, or of a whole subtree, that begins at `offset` of a longer
+/// payload.
 pub(crate) fn leaf_value(offset: u64, bytes: &[u8]) -> ChainingValue {
     let mut hasher = blake3::Hasher::new();
     hasher.set_input_offset(offset).update(bytes);

@@ -11,7 +11,7 @@ use crate::payload::BlobRef;
 use crate::request::Engine;
 pub use crate::request::RequestError;
 
-/// A number of bytes, written as the options that set limits take it: `4GiB`, or `1500B`.
+/// A number of bytes, displayed in the syntax of command-line options: `4GiB`, or `1500B`.
 struct Size(u64);
 
 impl fmt::Display for Size {
@@ -85,7 +85,7 @@ impl EvalError {
             }
             Self::Limit(_) => "raise the limit or give the program less to do",
             Self::NotHeld { why: NotHeld::Retracted, .. } => {
-                "its answer was retracted; leave out --cached-only to compute it anew"
+                "its answer was retracted; leave out --cached-only to compute it again"
             }
             Self::NotHeld { .. } => "check the id, or leave out --cached-only to compute it",
             Self::InputMissing(_) => "pass the bytes themselves with --input",
@@ -103,18 +103,18 @@ pub enum NotHeld {
     /// The request was never answered.
     #[error("never seen")]
     NeverSeen,
-    /// The answer was retracted.
+    /// The answer was retracted: marked as wrong or outdated, so that it is no longer served.
     #[error("its answer was retracted")]
     Retracted,
-    /// There is an answer, but the files that it depends on have changed.
+    /// There is an answer, but the files that it depends on (its roots) have changed.
     #[error("seen, but its roots differ")]
     RootsDiffer,
     /// There is a record, but its payload was evicted or is damaged.
     #[error("its payload is gone")]
     PayloadGone,
-    /// There is an answer, but its producer is no member of the fleet, or the caller does not
-    /// accept its answers. Or the answer was made from others, perhaps of a node that is no member
-    /// any more.
+    /// There is an answer, but the node that produced it is not a member of the fleet or is
+    /// excluded by the caller. Or it was derived from other answers, which may have come from a
+    /// node that has since been expelled.
     #[error("its answer is not from an accepted member of the fleet")]
     Untrusted,
 }
@@ -145,10 +145,11 @@ pub enum Refusal {
     /// The arguments do not fit the entry point.
     #[error("arguments: {0}")]
     Arguments(String),
-    /// The program may not be as reproducible as the class of the request says.
+    /// The request claims a reproducibility class, such as "same bytes on every machine", that
+    /// cannot be proven for this program.
     #[error("class not proven: {0}")]
     ClassNotProven(String),
-    /// A capability is not granted on this node.
+    /// The request needs a permission that this node does not grant.
     #[error("capability `{0}` is not granted here")]
     Capability(String),
     /// No evaluator of this kind runs on this node.
@@ -186,7 +187,7 @@ pub enum Refusal {
         /// What is wrong with it.
         why: String,
     },
-    /// This node has no device that can answer a request of this class.
+    /// This node has no GPU of the device class that the request requires.
     #[error("no device for {wanted}: {why}")]
     NoDevice {
         /// The class that is wanted.
@@ -232,7 +233,7 @@ impl Refusal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum LimitHit {
-    /// The time is over.
+    /// The request timed out.
     #[error("no answer within {ms} ms")]
     Deadline {
         /// The time allowed, in milliseconds.
@@ -250,13 +251,13 @@ pub enum LimitHit {
         /// The bound in bytes.
         bound: u64,
     },
-    /// The call stack is used up.
+    /// The program overflowed its call stack.
     #[error("the call stack is used up")]
     Stack,
     /// Compiling the program took too long.
     #[error("compiling it takes more than {ms} ms of processor time")]
     CompileTime {
-        /// The processor time allowed, in milliseconds.
+        /// The CPU time allowed, in milliseconds.
         ms: u64,
     },
     /// Compiling the program took too much memory.
@@ -265,10 +266,10 @@ pub enum LimitHit {
         /// The bound in bytes.
         bound: u64,
     },
-    /// The processor time allowed is used up.
+    /// The CPU time allowed is used up.
     #[error("no answer within {ms} ms of processor time")]
     CpuTime {
-        /// The processor time allowed, in milliseconds.
+        /// The CPU time allowed, in milliseconds.
         ms: u64,
     },
     /// The program created too many files.
@@ -277,7 +278,7 @@ pub enum LimitHit {
         /// The bound.
         bound: u64,
     },
-    /// Evaluations that wait for each other's answers are nested too deeply, or in a circle.
+    /// Evaluations that wait for each other's answers are nested too deeply, or form a cycle.
     #[error("nested evaluations deeper than {bound}, or in a circle")]
     Depth {
         /// The bound.
@@ -301,7 +302,7 @@ pub enum LimitHit {
         /// The bound in bytes.
         bound: u64,
     },
-    /// The names of files take too much space.
+    /// The paths of the program's files are together too long.
     #[error("names of files beyond {}", Size(*bound))]
     Names {
         /// The bound in bytes.

@@ -1,8 +1,8 @@
-//! The interface of everything that answers questions: [`Eval`].
+//! The trait [`Eval`], for everything that answers requests ("questions").
 //!
-//! A node, a client of a running node, all evaluators, and a cassette in front of any of them
-//! implement it. Invariant: an implementation never answers a request that its [`Eval::admit`]
-//! refuses, not even from its cassette.
+//! It is implemented by a node, by a client of a node in another process, by the evaluators that
+//! run programs, and by a cache of recorded answers (a cassette) around any of these. Invariant: an
+//! implementation never answers a request that its [`Eval::admit`] refuses, not even from a cache.
 
 use std::fmt;
 use std::pin::Pin;
@@ -16,8 +16,8 @@ use crate::request::Request;
 
 /// Answers questions.
 pub trait Eval: Send + Sync {
-    /// Checks whether a request may be answered here: its capabilities, its class, and whether
-    /// there is an evaluator. Cheap, because it neither compiles nor runs anything.
+    /// Checks whether a request may be answered here: for example, whether the permissions that it
+    /// needs are granted. Cheap, because it neither compiles nor runs anything.
     fn admit(&self, request: &Request) -> Result<(), EvalError>;
 
     /// Answers a request. If the future is dropped, an evaluation that others wait for continues.
@@ -35,7 +35,7 @@ pub enum Origin {
     Computed,
     /// It was in this node's memory.
     Ram,
-    /// It was in this node's ledger.
+    /// It was in this node's ledger, the store of answers on disk.
     Disk,
     /// It was fetched from this peer.
     Peer(NodeId),
@@ -55,7 +55,7 @@ impl fmt::Display for Origin {
 /// A reply and where it came from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// The question.
+    /// The id of the request.
     pub id: ContentId,
     /// The reply. All payloads are inline.
     pub reply: Reply,

@@ -1,7 +1,8 @@
 //! Ids of questions, bytes, nodes and other things. An id is a fixed number of bytes.
 //!
-//! A [`ContentId`] names a question, and says nothing about the answer. A [`Digest`] names bytes,
-//! which can be verified with it. They are different types, so that they cannot be confused.
+//! A [`ContentId`] names a question (a request to run a program on some inputs), and says nothing
+//! about the answer. A [`Digest`] names bytes, which can be verified with it. They are different
+//! types, so that they cannot be confused.
 
 use std::fmt;
 use std::str::FromStr;
@@ -121,7 +122,8 @@ id_type! {
     NodeId, 32
 }
 id_type! {
-    /// Names an epoch of a node's ledger: 128 random bits. A new epoch begins when the node starts.
+    /// Names an epoch of a node's ledger, its log of answers: 128 random bits. A new epoch begins
+    /// when the node starts.
     EpochId, 16
 }
 
@@ -137,8 +139,8 @@ impl ContentId {
         Self(*CONTENT_ID.clone().update(canonical).finalize().as_bytes())
     }
 
-    /// The first eight bytes as a little-endian number. Announcements and indexes contain only
-    /// these, so a match may be a coincidence.
+    /// The first eight bytes as a little-endian number. Indexes and gossip use it to save space;
+    /// different ids may collide.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         fingerprint(&self.0)

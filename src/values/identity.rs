@@ -14,7 +14,7 @@ use crate::id::NodeId;
 
 /// Results that a [`MemoVerifier`] remembers, in about 4 MiB. When it is full, it forgets all of
 /// them.
-const MAX_REMEMBERED_CHECKS: usize = 16 * 1024;
+const CACHE_CAPACITY: usize = 16 * 1024;
 
 /// An Ed25519 signature.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -138,18 +138,19 @@ impl Verifier for Ed25519 {
 }
 
 /// Remembers the results of another verifier. This saves time because the same signature often
-/// comes many times: one signature covers many records.
+/// comes many times: a node signs one Merkle root for many of its answers, and sends that signature
+/// with each.
 #[derive(Debug, Default)]
 pub struct MemoVerifier<V> {
     inner: V,
     /// Results by the first eight bytes of the signature. If two signatures begin with the same
     /// bytes, only the newer result is remembered.
-    seen: Mutex<BTreeMap<u64, Seen>>,
+    cache: Mutex<BTreeMap<u64, CachedResult>>,
 }
 
 /// A remembered result: whether this signature is valid for this node and message.
 #[derive(Debug)]
-struct Seen {
+struct CachedResult {
     node: NodeId,
     signature: Signature,
     message: Box<[u8]>,
@@ -163,25 +164,26 @@ impl<V> MemoVerifier<V> {
     }
 
     fn remember(&self, node: NodeId, message: &[u8], signature: &Signature, is_valid: bool) {
-        let mut seen = self.seen();
-        if seen.len() >= MAX_REMEMBERED_CHECKS {
-            seen.clear();
+        let mut cache = self.cache();
+        if cache.len() >= CACHE_CAPACITY {
+            cache.clear();
         }
-        seen.insert(
+        cache.insert(
             signature.prefix(),
-            Seen { node, signature: *signature, message: message.into(), is_valid },
+            CachedResult { node, signature: *signature, message: message.into(), is_valid },
         );
     }
 
     fn recall(&self, node: NodeId, message: &[u8], signature: &Signature) -> Option<bool> {
-        let seen = self.seen();
-        let seen = seen.get(&signature.prefix())?;
-        let same = seen.signature == *signature && seen.node == node && *seen.message == *message;
-        same.then_some(seen.is_valid)
+        let cache = self.cache();
+        let entry = cache.get(&signature.prefix())?;
+        let same =
+            entry.signature == *signature && entry.node == node && *entry.message == *message;
+        same.then_some(entry.is_valid)
     }
 
-    fn seen(&self) -> MutexGuard<'_, BTreeMap<u64, Seen>> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, BTreeMap<u64, CachedResult>> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -226,8 +228,8 @@ mod tests {
             assert!(!memo.verify(alice.node(), b"message", &Signature::from_bytes(other)));
         }
         let counting = Counting::default();
-        let memo = MemoVerifier { inner: &counting, seen: Mutex::default() };
-        let many = u64::try_from(MAX_REMEMBERED_CHECKS).expect("few") + 10;
+        let memo = MemoVerifier { inner: &counting, cache: Mutex::default() };
+        let many = u64::try_from(CACHE_CAPACITY).expect("few") + 10;
         for n in (0..many).chain(many - 5..many) {
             let mut bytes = [0; 64];
             bytes[..8].copy_from_slice(&n.to_le_bytes());
@@ -235,7 +237,7 @@ mod tests {
         }
         let checks = counting.0.load(std::sync::atomic::Ordering::Relaxed);
         assert_eq!(checks, many, "the last five were remembered");
-        assert!(memo.seen().len() <= MAX_REMEMBERED_CHECKS);
+        assert!(memo.cache().len() <= CACHE_CAPACITY);
     }
 
     /// Accepts all signatures and counts them.

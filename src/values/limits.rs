@@ -33,8 +33,9 @@ pub use self::placement::*;
 pub use self::sizes::*;
 pub use self::transfers::*;
 
-/// Deserializes a list of at most `MAX` items. Refuses a longer one before its items are read. This
-/// is for items that take much more memory than space in a message.
+/// Deserializes a list of at most `MAX` items; for `#[serde(deserialize_with)]`. If the length
+/// prefix is larger, fails before allocating. Use it for items that are much larger in memory than
+/// on the wire, where a small message could otherwise exhaust memory.
 pub(crate) fn at_most<'de, const MAX: usize, T, D>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     T: Deserialize<'de>,

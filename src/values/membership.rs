@@ -1,12 +1,16 @@
-//! Who is in the fleet, and whose answers count.
+//! Computes who is in the fleet from signed grants.
 //!
-//! The founder is the first member, and its key names the fleet. Members vouch for other nodes with
-//! signed [`Grant`]s: a node is a member as long as a member vouches for it. Each member can take
-//! back its own grants, and the founder can shut out any node. This also removes the nodes for
-//! which only a removed node vouched. Grants do not expire.
+//! The founder is the first member, and its public key identifies the fleet. A member vouches for
+//! another node by signing a [`Grant`], which makes it a member or a reader (see [`Role`]). A node
+//! has its role as long as a chain of grants leads to it from the founder. Grants do not expire,
+//! but a member can revoke its own. A revocation by the founder is a ban: it overrides the grants
+//! of all other members.
 //!
-//! Invariants: nodes with the same grants agree on the members, in whatever order the grants came.
-//! Only the founder can remove a member for whom others vouch.
+//! All nodes replicate member grants and revocations. Reader grants are not replicated: each reader
+//! presents its own when it connects.
+//!
+//! Invariants: nodes with the same grants agree on the members, in whatever order the grants
+//! arrived. Only the founder can remove a member for whom others vouch.
 
 mod trust;
 
@@ -19,7 +23,7 @@ use crate::id::NodeId;
 use crate::identity::{Signature, Signer, Verifier};
 use crate::limits::MAX_GRANTS;
 
-/// The beginning of the message that is signed for a grant.
+/// Domain separation prefix of the bytes that are signed for a grant.
 const GRANT_CONTEXT: &[u8] = b"evalmesh 2026-12-18 grant v1\0";
 /// The BLAKE3 derive-key context of [`Members::digest`].
 const DIGEST_CONTEXT: &str = "evalmesh 2026-12-18 members digest v1";
@@ -27,22 +31,22 @@ const DIGEST_CONTEXT: &str = "evalmesh 2026-12-18 members digest v1";
 /// What a node may do in the fleet. New ones must be added at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// It may ask questions, and its answers never count.
+    /// It may ask questions, but no other node trusts its answers.
     Reader,
-    /// Its answers count, and it may invite others.
+    /// Its answers are trusted, and it may invite others.
     Member,
 }
 
-/// What one node says about the role of another.
+/// A signed statement that gives a node a role, or revokes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// Who says it.
+    /// The signer.
     pub by: NodeId,
     /// The node that it is about.
     pub node: NodeId,
-    /// If `by` has signed several grants for this node, the one with the highest version counts.
+    /// If `by` has signed several grants for this node, the one with the highest version wins.
     pub version: u32,
-    /// The role. `None` takes back the earlier grant. From the founder, it shuts the node out.
+    /// The role. `None` revokes the signer's earlier grant; from the founder, it bans the node.
     pub role: Option<Role>,
     /// Signed by `by`.
     pub signature: Signature,
@@ -52,22 +56,24 @@ impl Grant {
     /// Whether `by` signed this grant for the fleet of this founder.
     #[must_use]
     pub fn verify(&self, founder: NodeId, verifier: &dyn Verifier) -> bool {
-        let message = statement(founder, self.node, self.version, self.role);
+        let message = signed_bytes(founder, self.node, self.version, self.role);
         verifier.verify(self.by, &message, &self.signature)
     }
 
-    fn key(&self) -> Key {
-        (self.by, self.node, self.role == Some(Role::Reader))
+    fn key(&self) -> GrantKey {
+        let is_reader = self.role == Some(Role::Reader);
+        (self.by, self.node, if is_reader { GrantKind::Reader } else { GrantKind::Replicated })
     }
 
-    /// Of two grants with the same key, the greater one counts. Taking back wins a tie.
-    fn order(&self) -> (u32, bool) {
+    /// Of two grants with the same key, the one with the greater value wins: the higher version, or
+    /// on a tie the revocation.
+    fn precedence(&self) -> (u32, bool) {
         (self.version, self.role.is_none())
     }
 }
 
 /// The message that is signed for a grant.
-fn statement(founder: NodeId, node: NodeId, version: u32, role: Option<Role>) -> Vec<u8> {
+fn signed_bytes(founder: NodeId, node: NodeId, version: u32, role: Option<Role>) -> Vec<u8> {
     let (version, role) = (version.to_le_bytes(), [role_byte(role)]);
     [GRANT_CONTEXT, founder.as_bytes(), node.as_bytes(), &version, &role].concat()
 }
@@ -85,16 +91,16 @@ fn role_byte(role: Option<Role>) -> u8 {
 #[error("a grant without a valid signature")]
 pub struct ForgedGrant;
 
-/// Why a node is not let into a fleet. New ones must be added at the end.
+/// Why a node is not admitted to a fleet. New ones must be added at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum NotAdmitted {
-    /// No member vouches for it, or the founder shut it out.
+    /// No member vouches for it, or the founder banned it.
     #[error("it is no member of this fleet")]
     NoRole,
     /// There is no such invitation, or it was ended.
     #[error("the invitation is unknown")]
     Unknown,
-    /// As many nodes have joined with the invitation as may.
+    /// The invitation has reached its maximum number of uses.
     #[error("the invitation is used up")]
     UsedUp,
     /// The invitation was not used in time.
@@ -103,7 +109,7 @@ pub enum NotAdmitted {
     /// The fleet has as many members as it can have.
     #[error("the fleet is full")]
     Full,
-    /// A member cannot become a reader, since its earlier answers would go on to count.
+    /// A member cannot become a reader, since its earlier answers would still be trusted.
     #[error("it is a member already, and a member does not become a reader")]
     IsMember,
     /// The node that made the invitation cannot write its file, for example because the disk is
@@ -112,16 +118,29 @@ pub enum NotAdmitted {
     NotRecorded,
 }
 
-/// The signer of a grant, the node that it is about, and whether it makes the node a reader. Such
-/// grants have keys of their own because members do not pass them on: each reader shows its own.
-type Key = (NodeId, NodeId, bool);
+/// Identifies the grants that replace each other. Sorted by signer first.
+type GrantKey = (Issuer, Subject, GrantKind);
+/// The node that signed a grant.
+type Issuer = NodeId;
+/// The node that a grant is about.
+type Subject = NodeId;
 
-/// A node's role, and the first member that gave it.
+/// Reader grants are stored apart from the others. If one replaced a replicated grant, nodes that
+/// have seen it would disagree with those that have not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum GrantKind {
+    /// A member grant or a revocation.
+    Replicated,
+    Reader,
+}
+
+/// A node's role, and who vouches for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Standing {
     /// The role.
     pub role: Role,
-    /// For the founder, this is the founder itself.
+    /// Of the members that vouch for the node, the closest to the founder. For the founder, this is
+    /// the founder itself.
     pub invited_by: NodeId,
 }
 
@@ -130,10 +149,10 @@ pub struct Standing {
 pub struct Members {
     founder: NodeId,
     /// The newest grant with each key. Invariant: at most [`MAX_GRANTS`].
-    grants: BTreeMap<Key, Grant>,
-    /// Invariant: follows from `grants`.
+    grants: BTreeMap<GrantKey, Grant>,
+    /// Derived from `grants` by `recompute`.
     standings: BTreeMap<NodeId, Standing>,
-    /// Invariant: follows from `grants`.
+    /// Derived from `grants` by `recompute`.
     digest: u64,
 }
 
@@ -143,7 +162,7 @@ impl Members {
     pub fn new(founder: NodeId) -> Self {
         let (grants, standings) = (BTreeMap::new(), BTreeMap::new());
         let mut members = Self { founder, grants, standings, digest: 0 };
-        members.update();
+        members.recompute();
         members
     }
 
@@ -153,7 +172,7 @@ impl Members {
         self.founder
     }
 
-    /// A node's role. `None` for strangers.
+    /// A node's role. `None` if it is not in the fleet.
     #[must_use]
     pub fn role(&self, node: NodeId) -> Option<Role> {
         self.standings.get(&node).map(|standing| standing.role)
@@ -174,55 +193,55 @@ impl Members {
     pub fn other_vouchers(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
         let first = self.standings.get(&node).map(|standing| standing.invited_by);
         self.standings.keys().copied().filter(move |by| {
-            let grant = self.grants.get(&(*by, node, false));
+            let grant = self.grants.get(&(*by, node, GrantKind::Replicated));
             self.is_member(*by)
                 && Some(*by) != first
                 && grant.is_some_and(|grant| grant.role == Some(Role::Member))
         })
     }
 
-    /// Two nodes with the same digest agree on the members.
+    /// A hash of the members' replicated grants. Nodes with the same digest agree on the members.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// What others need in order to know the members and the role of the node `me`.
+    /// The grants that the node `me` sends to peers: the replicated grants of all members, and its
+    /// own reader grants.
     pub fn grants(&self, me: NodeId) -> impl Iterator<Item = &Grant> {
         self.grants.values().filter(move |grant| {
             self.is_member(grant.by) && (grant.role != Some(Role::Reader) || grant.node == me)
         })
     }
 
-    /// The newest grant of this role that `by` gave a node and has not taken back.
+    /// The newest grant that `by` signed for `node`, if it gives `role`.
     #[must_use]
     pub fn current_grant(&self, by: NodeId, node: NodeId, role: Role) -> Option<&Grant> {
-        let of = |reader| self.grants.get(&(by, node, reader));
-        let newest = [of(false), of(true)].into_iter().flatten().max_by_key(|grant| grant.order());
+        let newest = self.grants_between(by, node).max_by_key(|grant| grant.precedence());
         newest.filter(|grant| grant.role == Some(role))
     }
 
-    /// Signs a new grant, or takes back what this node said before. It is not merged yet.
+    /// Signs a grant, or with `None` a revocation. It takes effect with [`Self::merge`].
     #[must_use]
     pub fn sign(&self, signer: &dyn Signer, node: NodeId, role: Option<Role>) -> Grant {
         let by = signer.node();
-        let known = [false, true].map(|reader| self.grants.get(&(by, node, reader)));
-        let newest = known.into_iter().flatten().map(|grant| grant.version).max().unwrap_or(0);
+        let newest = self.grants_between(by, node).map(|grant| grant.version).max().unwrap_or(0);
         let version = newest.saturating_add(1);
-        let signature = signer.sign(&statement(self.founder, node, version, role));
+        let signature = signer.sign(&signed_bytes(self.founder, node, version, role));
         Grant { by, node, version, role, signature }
     }
 
-    /// Returns those of a peer's grants that are news here and are signed by members, if their
-    /// signatures are valid.
+    /// Filters grants from a peer down to those that are new and issued by members, and verifies
+    /// their signatures.
     pub fn check(
         &self,
         mut grants: Vec<Grant>,
         verifier: &dyn Verifier,
     ) -> Result<Vec<Grant>, ForgedGrant> {
-        grants.retain(|grant| self.is_news(grant));
+        grants.retain(|grant| self.is_new(grant));
         if !grants.is_empty() {
-            // A signer may have become a member by another one of these grants.
+            // A signer may have become a member by another one of these grants. This trial merge
+            // protects nobody's grants from eviction, hence the dummy id.
             let mut merged = self.clone();
             merged.merge(NodeId::from_bytes([0; 32]), grants.iter().copied());
             grants.retain(|grant| merged.is_member(grant.by));
@@ -231,58 +250,68 @@ impl Members {
         if valid { Ok(grants) } else { Err(ForgedGrant) }
     }
 
-    /// Adds grants whose signatures are valid. Returns whether one was news. If there are too many
-    /// grants, some are dropped, but none that concerns this node, `me`.
+    /// Adds grants that the caller has verified. Returns whether any was new. Beyond [`MAX_GRANTS`]
+    /// some are evicted, but not those that this node, `me`, signed or got its role from.
     pub fn merge(&mut self, me: NodeId, grants: impl IntoIterator<Item = Grant>) -> bool {
         let mut changed = false;
         for grant in grants {
-            if self.is_news(&grant) {
+            if self.is_new(&grant) {
                 self.grants.insert(grant.key(), grant);
                 changed = true;
             }
         }
         if changed {
-            let members = self.update();
+            let members = self.recompute();
             self.drop_excess(me, &members);
         }
         changed
     }
 
-    fn is_news(&self, grant: &Grant) -> bool {
-        self.grants.get(&grant.key()).is_none_or(|known| grant.order() > known.order())
+    fn is_new(&self, grant: &Grant) -> bool {
+        self.grants.get(&grant.key()).is_none_or(|known| grant.precedence() > known.precedence())
+    }
+
+    /// The newest grant of each kind that `by` signed for `node`.
+    fn grants_between(&self, by: Issuer, node: Subject) -> impl Iterator<Item = &Grant> {
+        let kinds = [GrantKind::Replicated, GrantKind::Reader];
+        kinds.into_iter().filter_map(move |kind| self.grants.get(&(by, node, kind)))
     }
 
     /// The newest grants that a node has signed.
-    fn by(&self, node: NodeId) -> impl Iterator<Item = &Grant> {
+    fn signed_by(&self, node: NodeId) -> impl Iterator<Item = &Grant> {
         let [first, last] = [0, 0xff].map(|byte| NodeId::from_bytes([byte; 32]));
-        self.grants.range((node, first, false)..=(node, last, true)).map(|(_, grant)| grant)
+        self.grants
+            .range((node, first, GrantKind::Replicated)..=(node, last, GrantKind::Reader))
+            .map(|(_, grant)| grant)
     }
 
-    /// Computes the standings and the digest from the grants. Begins with the founder, goes on with
-    /// the nodes that it made members, then with those that they made members, and so on. Returns
-    /// the members in this order.
-    fn update(&mut self) -> Vec<NodeId> {
+    /// Recomputes the standings and the digest by a breadth-first search along member grants,
+    /// starting at the founder. Returns the members in the order of the search.
+    fn recompute(&mut self) -> Vec<NodeId> {
         let founder = self.founder;
-        let said = |by, node| self.grants.get(&(by, node, false));
-        let shut_out = |node| said(founder, node).is_some_and(|grant| grant.role.is_none());
+        let replicated_grant = |by, node| self.grants.get(&(by, node, GrantKind::Replicated));
+        let is_banned =
+            |node| replicated_grant(founder, node).is_some_and(|grant| grant.role.is_none());
         let first = Standing { role: Role::Member, invited_by: founder };
         let mut standings = BTreeMap::from([(founder, first)]);
         let mut members = vec![founder];
         let mut next = 0;
         while let Some(&by) = members.get(next) {
             next += 1;
-            for grant in self.by(by).filter(|grant| grant.role == Some(Role::Member)) {
-                if !shut_out(grant.node) && !standings.contains_key(&grant.node) {
+            for grant in self.signed_by(by).filter(|grant| grant.role == Some(Role::Member)) {
+                if !is_banned(grant.node) && !standings.contains_key(&grant.node) {
                     standings.insert(grant.node, Standing { role: Role::Member, invited_by: by });
                     members.push(grant.node);
                 }
             }
         }
+        // Readers come second, so that a node with both kinds of grant is a member. A newer reader
+        // grant from the founder overrides the founder's ban.
         for &by in &members {
-            for grant in self.by(by).filter(|grant| grant.role == Some(Role::Reader)) {
-                let is_newest =
-                    said(by, grant.node).is_none_or(|said| said.version < grant.version);
-                if is_newest && (by == founder || !shut_out(grant.node)) {
+            for grant in self.signed_by(by).filter(|grant| grant.role == Some(Role::Reader)) {
+                let is_newest = replicated_grant(by, grant.node)
+                    .is_none_or(|other| other.version < grant.version);
+                if is_newest && (by == founder || !is_banned(grant.node)) {
                     let standing = Standing { role: Role::Reader, invited_by: by };
                     standings.entry(grant.node).or_insert(standing);
                 }
@@ -317,24 +346,25 @@ impl Members {
         let mut keys = Vec::with_capacity(self.grants.len());
         for &key in self.grants.keys() {
             let (by, node, _) = key;
-            let own = by == me || (node == me && Some(by) == my_inviter);
+            let is_protected = by == me || (node == me && Some(by) == my_inviter);
             let rank = ranks.get(&by).copied().unwrap_or(usize::MAX);
             let count = counts.entry(by).or_default();
-            // After sorting, the first grant of each member comes before the second of any.
-            keys.push((!own, *count, rank, key));
+            // Sort order: protected grants, then every signer's first grant, then every signer's
+            // second, and so on. Ties go to the signer that is closest to the founder.
+            keys.push((!is_protected, *count, rank, key));
             *count += 1;
         }
         keys.sort_unstable();
-        let dropped: BTreeSet<Key> =
+        let dropped: BTreeSet<GrantKey> =
             keys.split_off(MAX_GRANTS).into_iter().map(|(.., key)| key).collect();
         self.grants.retain(|key, _| !dropped.contains(key));
-        self.update();
+        self.recompute();
     }
 
-    /// Forgets that a node is a reader. It shows its grant again when it connects.
+    /// Forgets that a node is a reader. It presents its grant again when it connects.
     pub fn forget_reader(&mut self, node: NodeId) {
-        self.grants.retain(|(_, about, reader), _| !(*reader && *about == node));
-        self.update();
+        self.grants.retain(|&(_, subject, kind), _| (subject, kind) != (node, GrantKind::Reader));
+        self.recompute();
     }
 }
 

@@ -1,7 +1,17 @@
-//! The messages that nodes send to each other, as plain values. `wire` encodes them, and `fabric`
-//! acts on them.
+//! The messages that nodes send to each other. `wire` encodes them, and the state machine in
+//! `fabric` acts on them.
 //!
-//! A node's log says which questions it has answers to. `limits` explains the other words.
+//! Most belong to one of three exchanges:
+//!
+//! - **Fetching an answer.** `Ask` requests the recorded answer to a question, and `Held` returns
+//!   it. Large payloads (outputs) are then fetched with `GetChunk`. A chunk consists of 16 KiB
+//!   leaves of the payload's BLAKE3 tree, so each leaf can be verified on arrival.
+//! - **Replicating logs.** Each node has an append-only log of the answers that it has; a new epoch
+//!   of the log begins at each restart. `Announce` pushes new entries, and `Pull` requests missed
+//!   ones. A peer that is far behind gets a `Manifest`, which lists the log's segments, and fetches
+//!   these with `GetSegment`.
+//! - **Gossip.** In a large fleet, log entries are relayed between a few neighbours, as in
+//!   Plumtree: `Link`, `Have`, `Graft` and `Prune`.
 
 mod lease;
 mod log;
@@ -31,17 +41,17 @@ pub const OLDEST_PROTOCOL: u16 = 9;
 /// The nonce of a heartbeat that wants no pong.
 pub const NO_PONG: u64 = 0;
 
-/// Payloads of one reply: standard output, log and files.
+/// Payloads of one reply: standard output, standard error and files.
 const MAX_PAYLOADS: usize = 2 + MAX_OUTPUT_FILES;
 
-/// The number of a question to a peer. The asker chooses it, and the answer repeats it.
+/// Matches a response to the message that requested it. The requester chooses it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AskId(pub u64);
 
 /// A message from one node to another. New ones must be added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// The first message of both sides. It is repeated until the peer answers.
+    /// The first message of both sides. It is repeated until the peer responds.
     Hello {
         /// The newest protocol version that the sender supports.
         newest: u16,
@@ -52,7 +62,8 @@ pub enum Message {
         /// The length of its log.
         length: u64,
     },
-    /// A heartbeat, with the lengths of logs.
+    /// Sent periodically. Shows that the sender is alive, and lets the receiver notice missed log
+    /// entries and membership changes.
     Heartbeat {
         /// The current epoch of the sender's log.
         epoch: EpochId,
@@ -60,16 +71,17 @@ pub enum Message {
         length: u64,
         /// Entries before this position were deleted.
         floor: u64,
-        /// The logs of other nodes that have grown. Empty if all nodes are connected to each other.
+        /// The lengths of other nodes' logs that have grown. Only used with gossip.
         rows: Vec<Row>,
         /// The number that `Pong` must return, or [`NO_PONG`].
         nonce: u64,
-        /// The seconds until the next heartbeat.
+        /// The sender's heartbeat period for this peer, in seconds.
         pace: u8,
-        /// See [`Members::digest`](crate::membership::Members::digest).
+        /// A hash of the sender's view of the fleet's membership. If the receiver's differs, it
+        /// sends [`Membership::Want`].
         members: u64,
     },
-    /// The answer to `Heartbeat`.
+    /// The response to `Heartbeat`.
     Pong {
         /// The number in the heartbeat.
         nonce: u64,
@@ -83,13 +95,13 @@ pub enum Message {
     },
     /// Asks for the manifest of the peer's own log.
     GetManifest,
-    /// New entries of a log, or the answer to `Pull`.
+    /// New entries of a log, or the response to `Pull`.
     Announce(Arc<Announcement>),
-    /// The answer to `Pull` if many entries are missing, or to `GetManifest`.
+    /// The response to `Pull` if many entries are missing, or to `GetManifest`.
     Manifest(Arc<Manifest>),
     /// Asks for a segment of a log.
     GetSegment {
-        /// The number of this question.
+        /// Repeated in the response.
         ask: AskId,
         /// The node that the log belongs to.
         node: NodeId,
@@ -100,64 +112,65 @@ pub enum Message {
         /// The digest of its bytes.
         digest: Digest,
     },
-    /// The answer to `GetSegment`.
+    /// The response to `GetSegment`.
     Segment {
-        /// The number of the question.
+        /// Copied from the message that this responds to.
         ask: AskId,
         /// Its bytes.
         bytes: Bytes,
     },
-    /// Says which log entries the sender has, instead of sending them.
+    /// Gossip: reports the lengths of logs instead of sending their new entries.
     Have {
-        /// The logs.
+        /// The length of each log, as the sender knows it.
         rows: Vec<Row>,
     },
-    /// Asks the peer to send new entries from now on, and a log from a position on.
+    /// Gossip: like `Pull`, and also asks the peer to push new entries from now on.
     Graft {
         /// The node that the log belongs to.
         node: NodeId,
         /// The first position that is wanted.
         from: u64,
     },
-    /// Asks the peer to send only `Have` instead of new entries.
+    /// Gossip: asks the peer to send only `Have` from now on, instead of new entries.
     Prune,
-    /// Says whether the sender has chosen the peer as a neighbour in the overlay.
+    /// Gossip: the sender adds or removes the peer as one of its chosen neighbours.
     Link {
-        /// Whether it has.
+        /// `true` to add, `false` to remove.
         on: bool,
     },
     /// Asks for a recorded answer to a request.
     Ask {
-        /// The number of this question.
+        /// Repeated in the response.
         ask: AskId,
         /// The id of the request.
         id: ContentId,
     },
-    /// The answer to `Ask`: a recorded reply.
+    /// The response to `Ask`: a recorded reply.
     Held {
-        /// The number of the question.
+        /// Copied from the message that this responds to.
         ask: AskId,
-        /// The record with its proof.
+        /// The record that describes the reply, with proof that its producer signed it.
         evidence: Evidence,
         /// The payloads, as `Record::blobs` orders them. Empty if they must be fetched in chunks.
         #[serde(deserialize_with = "at_most::<MAX_PAYLOADS, _, _>")]
         payloads: Vec<Bytes>,
-        /// Whether the peer may announce that it has the reply, too. A few nodes are enough.
+        /// Whether the receiver may list the answer in its own log. Only the first few receivers
+        /// may, so that a popular answer is not announced by every node.
         announce: bool,
     },
-    /// The answer to `Ask` and others: the sender does not have it.
+    /// The response to a request for an answer, chunk or segment that the sender does not have.
     NotHeld {
-        /// The number of the question.
+        /// Copied from the message that this responds to.
         ask: AskId,
     },
-    /// The answer to `Ask` and others: the sender is too busy to look for it.
+    /// The response to such a request if the sender is too busy to serve it.
     Busy {
-        /// The number of the question.
+        /// Copied from the message that this responds to.
         ask: AskId,
     },
     /// Asks for a chunk of a payload: some whole leaves of [`LEAF`](crate::bao::LEAF) bytes.
     GetChunk {
-        /// The number of this question.
+        /// Repeated in the response.
         ask: AskId,
         /// The request whose reply contains the payload.
         id: ContentId,
@@ -168,46 +181,46 @@ pub enum Message {
         /// The length of the chunk.
         len: u32,
     },
-    /// The answer to `GetChunk` if the payload has only one leaf.
+    /// The response to `GetChunk` if the payload has only one leaf.
     Chunk {
-        /// The number of the question.
+        /// Copied from the message that this responds to.
         ask: AskId,
         /// The bytes.
         bytes: Bytes,
     },
-    /// "I no longer need that." Ends an evaluation, but not a look-up, which is short anyway.
+    /// Cancels a [`Placement::Work`] or [`Lease::Follow`]. Look-ups are short and run to their end.
     Cancel {
-        /// The number of the question, or that in [`Placement::Work`].
+        /// The id in the message to cancel.
         ask: AskId,
     },
     /// Where nodes listen.
     Addresses(Addresses),
-    /// The answer to `GetChunk` if the chunk is one leaf of a longer payload.
+    /// The response to `GetChunk` if the chunk is one leaf of a longer payload.
     ProvenChunk {
-        /// The number of the question.
+        /// Copied from the message that this responds to.
         ask: AskId,
         /// The bytes.
         bytes: Bytes,
-        /// See [`ChunkClaim::siblings`](crate::bao::ChunkClaim::siblings).
+        /// The Merkle proof of the leaf: the hashes of the subtrees beside it.
         siblings: Vec<Hash>,
     },
-    /// The first part of the answer to `GetChunk` if the chunk has several leaves: their proof.
+    /// The first part of the response to `GetChunk` if the chunk has several leaves: their proof.
     Leaves {
-        /// The number of the question.
+        /// Copied from the message that this responds to.
         ask: AskId,
-        /// See [`LeavesClaim`](crate::bao::LeavesClaim).
+        /// The hashes of the leaves, and their Merkle proof.
         proof: ChunkProof,
     },
     /// One leaf of a chunk, after [`Leaves`](Self::Leaves).
     Leaf {
-        /// The number of the question.
+        /// Copied from the message that this responds to.
         ask: AskId,
         /// Its number in the chunk.
         number: u32,
         /// Its bytes.
         bytes: Bytes,
     },
-    /// "Where does this node listen?" Only peers that heard it from that node itself answer.
+    /// Asks for the addresses of a node. Only a peer that got them from that node responds.
     WhereIs {
         /// The node whose address is wanted.
         node: NodeId,
@@ -218,14 +231,15 @@ pub enum Message {
     Membership(Membership),
     /// Which node computes an answer that many want.
     Lease(Lease),
-    /// "I took these answers back." Obeyed by peers that have them from the sender.
+    /// The sender retracts these answers, each given as question id and answer digest. The receiver
+    /// retracts its own copies if the sender produced them.
     Retracted(
         #[serde(deserialize_with = "at_most::<MAX_RETRACTED, _, _>")] Vec<(ContentId, Digest)>,
     ),
 }
 
 /// The usual length of a segment, for estimates.
-const USUAL_SEGMENT: usize = 48 * 1024;
+const TYPICAL_SEGMENT_BYTES: usize = 48 * 1024;
 
 impl Message {
     /// Whether this is a part of a large transfer. Such messages may arrive in any order and must
@@ -242,27 +256,28 @@ impl Message {
         )
     }
 
-    /// About how many bytes of that kind this asks for.
+    /// The approximate number of bytes that the peer will send in bulk messages in response.
     #[must_use]
     pub fn expected_bulk_bytes(&self) -> usize {
         match self {
             Self::GetChunk { len, .. } => *len as usize,
-            Self::GetSegment { .. } => USUAL_SEGMENT,
+            Self::GetSegment { .. } => TYPICAL_SEGMENT_BYTES,
             _ => 0,
         }
     }
 }
 
-/// What nodes say to each other about who is in the fleet. New ones must be added at the end.
+/// Messages about who is in the fleet. A [`Grant`] is a member's signed statement that admits or
+/// revokes a node. New variants must be added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Membership {
     /// "I was invited with this token." Sent instead of a hello.
     Join(Token),
     /// "Send me the grants that show who is a member, and what your own role is."
     Want,
-    /// The answer to `Want`, and to `Join` if the token is valid.
+    /// The response to `Want`, and to `Join` if the token is valid.
     Grants(Vec<Grant>),
-    /// "You are not let in." Then the connection is closed.
+    /// "You are not admitted." Then the connection is closed.
     Refused(NotAdmitted),
 }
 
@@ -271,7 +286,7 @@ pub enum Membership {
 pub struct Addresses {
     /// Where the sender listens, without addresses that the receiver cannot reach.
     pub mine: Vec<SocketAddr>,
-    /// Where peers of the sender listen, by their own word.
+    /// Where peers of the sender listen, as they reported it themselves.
     pub others: Vec<(NodeId, Vec<SocketAddr>)>,
     /// "Tell me where your other peers listen."
     pub wants_peers: bool,

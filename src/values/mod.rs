@@ -1,6 +1,7 @@
-//! The value layer: what nodes ask, answer, sign and say, as plain data.
+//! The plain data types that all other modules share: requests, replies, signed records, ids and
+//! the messages between nodes.
 //!
-//! Every other layer may use it, under the short paths of the crate's root (`crate::request`).
+//! The crate root re-exports these modules, so they are used as `crate::request` and so on.
 //! Invariant: nothing here does I/O, reads a clock or draws randomness.
 
 pub mod bao;

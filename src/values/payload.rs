@@ -1,11 +1,12 @@
-//! Bytes, by value or by digest.
+//! Payloads: the byte strings in requests and replies, such as programs, files and standard output.
+//! Each is given inline or as a reference to content-addressed storage.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::id::Digest;
 
-/// Names bytes by their digest and length.
+/// A reference to bytes by their digest and length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BlobRef {
     /// The BLAKE3 hash of the bytes.
@@ -14,12 +15,12 @@ pub struct BlobRef {
     pub len: u64,
 }
 
-/// Bytes, by value or by name.
+/// Bytes, by value or by reference.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Payload {
     /// The bytes themselves.
     Inline(Bytes),
-    /// The name of bytes that are stored somewhere else.
+    /// A reference to bytes that are stored somewhere else.
     Stored(BlobRef),
 }
 
@@ -48,7 +49,7 @@ impl Payload {
         self.len() == 0
     }
 
-    /// The name of the bytes. Hashes them if they are given by value.
+    /// The digest and length of the bytes. Hashes them if they are given by value.
     #[must_use]
     pub fn blob_ref(&self) -> BlobRef {
         match self {

@@ -1,9 +1,10 @@
 //! Proves that a record is in its producer's ledger, and that the producer signed it.
 //!
-//! A new epoch of a node's ledger begins when the node starts. The entries of an epoch are the
-//! leaves of a Merkle tree. Its shape is that of RFC 6962 section 2.1, with BLAKE3 in derive-key
-//! mode instead of SHA-256. A [`SignedHead`] signs the root for any number of entries at once.
-//! [`Evidence`] consists of a record, its path to the root, and a signed head, so anybody can
+//! A record describes the result of an evaluation. The node that made it, its producer, appends it
+//! to its ledger, a log on disk. The entries between two restarts form an epoch. The entries of an
+//! epoch are the leaves of a Merkle tree. Its shape is that of RFC 6962 section 2.1, with BLAKE3 in
+//! derive-key mode instead of SHA-256. A [`SignedHead`] signs the root for any number of entries at
+//! once. [`Evidence`] consists of a record, its path to the root, and a signed head, so anybody can
 //! verify it without asking another node.
 
 use std::sync::LazyLock;
@@ -19,29 +20,29 @@ use crate::record::{Record, RecordError};
 /// A hash in the tree.
 pub type Hash = [u8; 32];
 
-/// The byte that marks a ledger entry as a record of the ledger's own node. [`Evidence`] is only
-/// about such entries.
+/// The kind byte of a ledger entry with a record that the ledger's own node produced, as opposed to
+/// one copied from a peer. [`Evidence`] is only about such entries.
 pub const OBSERVED: u8 = 1;
 
-/// The beginning of the message that is signed for a head.
+/// Domain separation prefix of the bytes that are signed for a head.
 const HEAD_CONTEXT: &[u8] = b"evalmesh 2026-11-21 ledger head v1\0";
 
 // The hash functions for leaves and inner nodes, and the root of an empty tree.
-static LEAF: LazyLock<blake3::Hasher> =
+static LEAF_HASHER: LazyLock<blake3::Hasher> =
     LazyLock::new(|| blake3::Hasher::new_derive_key("evalmesh 2026-11-21 ledger leaf v1"));
-static NODE: LazyLock<blake3::Hasher> =
+static PARENT_HASHER: LazyLock<blake3::Hasher> =
     LazyLock::new(|| blake3::Hasher::new_derive_key("evalmesh 2026-11-21 ledger node v1"));
-static EMPTY: LazyLock<Hash> =
+static EMPTY_ROOT: LazyLock<Hash> =
     LazyLock::new(|| blake3::derive_key("evalmesh 2026-11-21 ledger empty v1", &[]));
 
 /// The leaf of a ledger entry with this kind byte and body.
 #[must_use]
 pub fn leaf_hash(kind: u8, body: &[u8]) -> Hash {
-    *LEAF.clone().update(&[kind]).update(body).finalize().as_bytes()
+    *LEAF_HASHER.clone().update(&[kind]).update(body).finalize().as_bytes()
 }
 
 pub(crate) fn node_hash(left: &Hash, right: &Hash) -> Hash {
-    *NODE.clone().update(left).update(right).finalize().as_bytes()
+    *PARENT_HASHER.clone().update(left).update(right).finalize().as_bytes()
 }
 
 /// A Merkle tree to which leaves are appended.
@@ -102,7 +103,7 @@ impl Tree {
     /// The root over the first `length` leaves. `None` if there are fewer.
     #[must_use]
     pub fn root(&self, length: u64) -> Option<Hash> {
-        if length == 0 { Some(*EMPTY) } else { self.range(0, length) }
+        if length == 0 { Some(*EMPTY_ROOT) } else { self.range(0, length) }
     }
 
     /// The hashes that lead from leaf `index` to the root over the first `length` leaves: those of
@@ -158,7 +159,7 @@ pub(crate) fn split(n: u64) -> u64 {
 
 /// The root of an empty tree.
 pub(crate) fn empty_root() -> Hash {
-    *EMPTY
+    *EMPTY_ROOT
 }
 
 /// Computes the root of a tree with `length` leaves from the leaf at `index` and its path (RFC 9162
@@ -168,6 +169,7 @@ pub fn root_from(leaf: Hash, index: u64, length: u64, path: &[Hash]) -> Option<H
     if index >= length || path.len() > MAX_PROOF {
         return None;
     }
+    // `node` and `last` are the indexes of the current and the rightmost tree node on each level.
     let (mut node, mut last, mut hash) = (index, length - 1, leaf);
     for sibling in path {
         if last == 0 {

@@ -1,9 +1,15 @@
-//! Records: who observed which reply to which question, when and how.
+//! Records: the stored description of one evaluation.
 //!
-//! A record contains payloads only by digest. Its canonical bytes are a version byte and the
-//! postcard encoding. They are covered by the signature of the producer, the node that made the
-//! record (see `proof`). So equal records must have equal bytes. Never reorder the fields: a new
-//! format needs a new version byte.
+//! A [`Record`] says which reply a question (a request, named by its id) got, on which node, and
+//! when. That node is the record's producer, and is said to have "observed" the reply. Payloads
+//! (standard output, standard error and files) appear only by digest.
+//!
+//! A request is first [`Resolved`], and running it gives an [`Evaluated`]. [`Observation::of`]
+//! collects the metadata of both, and [`Record::observe`] combines it with the reply.
+//!
+//! The producer's signature covers the record's canonical bytes: a version byte and the postcard
+//! encoding. So equal records must have equal bytes. Never reorder the fields: a new format needs a
+//! new version byte.
 
 mod trace;
 
@@ -22,9 +28,9 @@ use crate::request::{Accept, Class, Name, RelPath, Request};
 
 /// The version byte of the canonical bytes.
 const RECORD_V1: u8 = 1;
-/// Bytes of a record without lists: its names have at most 255 bytes each.
-const RECORD_BASE: usize = 4 * 1024;
-/// Bytes of a file in a record, without its name: a digest, two lengths and a flag.
+/// An upper bound for the encoded size of a record without its files, trace and upstream list.
+const RECORD_BASE_BYTES: usize = 4 * 1024;
+/// Bytes of a file in a record, without its path: a digest, two lengths and a flag.
 const FILE_BYTES: usize = 48;
 /// Bytes of an [`Upstream`].
 const UPSTREAM_BYTES: usize = 64;
@@ -45,7 +51,7 @@ pub struct FileRef {
 pub struct Upstream {
     /// The question.
     pub request: ContentId,
-    /// The answer digest.
+    /// See [`Record::answer`].
     pub answer: Digest,
 }
 
@@ -70,11 +76,12 @@ pub struct Evaluated {
 }
 
 impl Evaluated {
-    /// Fails if the names of the files are too long for a record. Without this error, the answer
-    /// could never be recorded, and would be computed again each time.
+    /// Fails if the paths of the output files are together too long for a record. Without this
+    /// error, the answer could never be recorded, and would be computed again each time.
     pub(crate) fn check_path_lengths(&self, resolved: &Resolved) -> Result<(), LimitHit> {
         let upstream = resolved.upstream.len() + self.upstream.len();
-        let rest = RECORD_BASE + self.reply.files.len() * FILE_BYTES + upstream * UPSTREAM_BYTES;
+        let rest =
+            RECORD_BASE_BYTES + self.reply.files.len() * FILE_BYTES + upstream * UPSTREAM_BYTES;
         let bound = MAX_RECORD.saturating_sub(rest);
         let names: usize = self.reply.files.iter().map(|file| file.path.as_str().len()).sum();
         if names > bound { Err(LimitHit::Names { bound: bound as u64 }) } else { Ok(()) }
@@ -93,21 +100,21 @@ impl From<Reply> for Evaluated {
 pub struct Record {
     /// The question.
     pub request: ContentId,
-    /// The engine, or the kind of an opaque program.
+    /// A label for listing records: the engine (`wasm`, `gpu`), or the name of a function or tool.
     pub kind: Name,
-    /// The class of the request.
+    /// How reproducible the answer is.
     pub class: Class,
     /// How it ended.
     pub status: Status,
     /// Standard output. `None` is not the same as empty.
     pub stdout: Option<BlobRef>,
-    /// The log. `None` is not the same as empty.
+    /// Standard error. `None` is not the same as empty.
     pub stderr: Option<BlobRef>,
     /// The output files, sorted by path.
     pub files: Vec<FileRef>,
     /// How long it ran.
     pub duration: Duration,
-    /// See [`Facts::fuel`].
+    /// Unused. Kept because it is part of the encoding.
     pub fuel: Option<u64>,
     /// When it ended, in microseconds since 1970.
     pub observed_at: u64,
@@ -117,20 +124,20 @@ pub struct Record {
     pub host: SmolStr,
     /// The evaluator and its version.
     pub evaluator: SmolStr,
-    /// What it read in the workspace.
+    /// For tools and commands: the files and other state that the evaluation read.
     pub trace: Option<Trace>,
     /// The requests that it depended on.
     pub upstream: Vec<Upstream>,
 }
 
-/// The content of a record without its reply and producer.
+/// The metadata of a new record: everything but its reply and producer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Observation {
     /// The question.
     pub request: ContentId,
     /// See [`Record::kind`].
     pub kind: Name,
-    /// The class of the request.
+    /// How reproducible the answer is.
     pub class: Class,
     /// See [`Record::observed_at`].
     pub observed_at: u64,
@@ -179,18 +186,19 @@ impl Record {
         self.observed_at.saturating_sub(took)
     }
 
-    /// Whether a caller on the node `me` accepts this answer.
+    /// Whether the record passes a caller's `accept` filter on the node `me`. Whether the producer
+    /// is a member of the fleet is checked elsewhere.
     #[must_use]
     pub fn is_accepted(&self, me: NodeId, accept: &Accept) -> bool {
-        let is_named = self.producer == me || accept.lists(self.producer);
-        // An answer that was made from others may contain what an unaccepted node said.
-        *accept == Accept::Members || (is_named && self.upstream.is_empty())
+        let is_listed = self.producer == me || accept.lists(self.producer);
+        // Upstream answers may have come from a node that the filter excludes.
+        *accept == Accept::Members || (is_listed && self.upstream.is_empty())
     }
 
     /// Makes the record of a reply that `producer` observed. Hashes inline payloads and sorts the
     /// files.
     #[must_use]
-    pub fn observe(about: Observation, reply: &Reply, producer: NodeId) -> Self {
+    pub fn observe(metadata: Observation, reply: &Reply, producer: NodeId) -> Self {
         let mut files: Vec<_> = reply.files.iter().collect();
         files.sort_by(|a, b| a.path.cmp(&b.path));
         let blobs: Vec<_> = reply
@@ -200,13 +208,13 @@ impl Record {
             .chain(files.into_iter().map(|file| &file.data))
             .map(Payload::blob_ref)
             .collect();
-        Self::observe_with_blobs(about, reply, blobs.into_iter(), producer)
+        Self::observe_with_blobs(metadata, reply, blobs.into_iter(), producer)
     }
 
     /// Like [`Self::observe`], but hashes nothing: `blobs` has the digests and lengths of the
     /// payloads, in the order of [`Self::blobs`].
     pub(crate) fn observe_with_blobs(
-        about: Observation,
+        metadata: Observation,
         reply: &Reply,
         mut blobs: impl Iterator<Item = BlobRef>,
         producer: NodeId,
@@ -222,7 +230,7 @@ impl Record {
             data: next(),
         };
         let files = files.into_iter().map(file_ref).collect();
-        let Observation { request, kind, class, observed_at, trace, upstream } = about;
+        let Observation { request, kind, class, observed_at, trace, upstream } = metadata;
         Self {
             request,
             kind,
@@ -242,14 +250,15 @@ impl Record {
         }
     }
 
-    /// The answer digest, which equals [`Reply::answer`] of the reply.
+    /// The answer digest: a hash of the status, standard output and files, on which honest nodes
+    /// must agree. Equals [`Reply::answer`] of the reply.
     #[must_use]
     pub fn answer(&self) -> Digest {
         let files = self.files.iter().map(|file| (&file.path, file.executable, file.data));
         answer_digest(self.status, self.stdout, files)
     }
 
-    /// The digests and lengths of all payloads: standard output, log, then files.
+    /// The digests and lengths of all payloads: standard output, standard error, then files.
     pub fn blobs(&self) -> impl Iterator<Item = BlobRef> {
         self.stdout.into_iter().chain(self.stderr).chain(self.files.iter().map(|file| file.data))
     }
@@ -316,7 +325,7 @@ mod tests {
     use super::*;
 
     fn record() -> Record {
-        let about = Observation {
+        let metadata = Observation {
             request: ContentId::of(b"x"),
             kind: "k".parse().expect("a name"),
             class: Class::Portable,
@@ -330,7 +339,7 @@ mod tests {
             data: Payload::from(&b"z"[..]),
         };
         let reply = Reply { files: vec![file("b"), file("a")], ..Reply::ok(&b"y"[..]) };
-        Record::observe(about, &reply, NodeId::from_bytes([7; 32]))
+        Record::observe(metadata, &reply, NodeId::from_bytes([7; 32]))
     }
 
     #[test]
@@ -367,8 +376,8 @@ mod tests {
         let longest = longest.expect("short names are accepted");
         assert!(longest > 180, "{longest}");
         let evaluated = with(longest);
-        let about = Observation::of(ContentId::of(b""), &resolved, &evaluated, u64::MAX);
-        let record = Record::observe(about, &evaluated.reply, NodeId::from_bytes([7; 32]));
+        let metadata = Observation::of(ContentId::of(b""), &resolved, &evaluated, u64::MAX);
+        let record = Record::observe(metadata, &evaluated.reply, NodeId::from_bytes([7; 32]));
         assert!(Record::decode(&record.encode()).is_ok());
     }
 

@@ -1,9 +1,9 @@
 //! Replies: the results of evaluations.
 //!
 //! The answer digest of a reply covers the status and the outputs, because honest nodes must agree
-//! on these. Logs and facts such as the duration may differ. An output that is `None` is not the
-//! same as an empty one: a program that wrote nothing has an empty standard output, a shader has
-//! none.
+//! on these. Standard error and metadata such as the duration ([`Facts`]) may differ. An output
+//! that is `None` is not the same as an empty one: a program that wrote nothing has an empty
+//! standard output, a shader has none.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -18,11 +18,11 @@ pub use crate::payload::{BlobRef, Payload};
 use crate::request::{OutputName, RelPath};
 
 /// The derive-key context of every answer digest.
-static ANSWER: LazyLock<blake3::Hasher> =
+static ANSWER_HASHER: LazyLock<blake3::Hasher> =
     LazyLock::new(|| blake3::Hasher::new_derive_key("evalmesh 2026-11-21 answer v1"));
 
-/// Why a program trapped. Each of these traps happens on every node, so it is an answer. They are
-/// part of the answer digest, so new ones must be added at the end.
+/// Why a program trapped. These traps are deterministic, so they are recorded like any other
+/// result. They are part of the answer digest, so new ones must be added at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TrapCode {
     /// `unreachable` was executed.
@@ -117,7 +117,7 @@ pub struct OutputFile {
     pub data: Payload,
 }
 
-/// What is known about an evaluation beyond its answer. It may differ between honest nodes.
+/// Metadata of an evaluation. It may differ between honest nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Facts {
     /// How long it ran.
@@ -169,18 +169,18 @@ impl Reply {
         }
     }
 
-    /// All payloads: outputs and logs.
+    /// All payloads: standard output, standard error, then files.
     pub fn payloads(&self) -> impl Iterator<Item = &Payload> {
         self.stdout.iter().chain(&self.stderr).chain(self.files.iter().map(|file| &file.data))
     }
 
-    /// The total length of outputs and log.
+    /// The total length of all payloads in bytes.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.payloads().map(Payload::len).sum()
     }
 
-    /// Whether outputs and log are empty.
+    /// Whether all payloads are empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -206,5 +206,5 @@ pub(crate) fn answer_digest<'a>(
     files.sort_unstable_by_key(|(path, ..)| *path);
     let bytes = postcard::to_stdvec(&(status, stdout, files))
         .expect("plain values into memory always encode");
-    Digest::from_bytes(*ANSWER.clone().update(&bytes).finalize().as_bytes())
+    Digest::from_bytes(*ANSWER_HASHER.clone().update(&bytes).finalize().as_bytes())
 }

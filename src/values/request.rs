@@ -65,9 +65,11 @@ pub enum Engine {
     Wasm,
     /// GPU compute shaders.
     Gpu,
-    /// Functions of the embedding process, and replies that were recorded by hand.
+    /// Functions that the embedding process has registered, and replies that it computed by other
+    /// means and passed to `Node::record`.
     Host,
-    /// Tools: functions that callers run themselves. The request contains what they read.
+    /// Tools: functions that the caller runs itself on a cache miss, such as an agent's file
+    /// search. The request includes hashes of the files that they read.
     Tool,
 }
 
@@ -89,9 +91,10 @@ pub enum Class {
     Portable,
     /// All devices of this class compute the same bytes.
     Device(Name),
-    /// An observation, for example of a web page. If there are several answers, the latest counts.
+    /// Not reproducible, but recorded and reused: for example a web page or the response of a
+    /// language model. Of several recorded answers the latest is used.
     Observed,
-    /// An observation that may differ every time. It is always made anew, for each caller.
+    /// Never recorded or shared: evaluated again for each caller.
     Volatile,
     /// An evaluation with side effects. It runs once for each caller, and is recorded only for
     /// history.
@@ -130,7 +133,7 @@ pub enum Code {
     /// A module or shader, by value or by digest.
     Bytes(Payload),
     /// Code that nodes do not have as bytes: a function of the embedding process, a tool, or a
-    /// reply that was recorded by hand.
+    /// reply that was passed to `Node::record`.
     Opaque {
         /// Tells apart programs of the same kind. Empty if there is only one.
         key: Bytes,
@@ -146,7 +149,8 @@ pub enum Code {
 pub struct Program {
     /// The evaluator that runs it.
     pub engine: Engine,
-    /// The version of the interface between program and evaluator.
+    /// The version of the interface between program and evaluator. The constructors set the current
+    /// one. It is part of the id, so raising it keeps old answers from being reused.
     pub abi: u32,
     /// The code.
     pub code: Code,
@@ -184,7 +188,8 @@ impl Program {
     }
 }
 
-/// Where an input goes. Part of every id, so new ones must be added at the end.
+/// How an input is presented to the program. Part of every id, so new variants must be added at the
+/// end.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Slot {
     /// Standard input.
@@ -226,18 +231,20 @@ pub struct Request {
     pub args: Vec<String>,
     /// Its environment variables.
     pub env: BTreeMap<String, String>,
-    /// What it may do beyond computing.
+    /// Permissions that the program needs, for example to make nested requests. A node refuses the
+    /// request unless it grants them all.
     pub capabilities: BTreeSet<Name>,
     /// How reproducible the answer is.
     pub class: Class,
     /// A namespace. Requests in different scopes never share an answer.
     pub scope: Option<Name>,
-    /// Limits and wishes.
+    /// Resource limits and other settings that are not part of the id.
     pub options: Options,
 }
 
 impl Request {
-    /// All payloads of the request: the program and the inputs, unless they are something else.
+    /// The payloads of the program and the inputs. Skips opaque code, and inputs that are outputs
+    /// of other requests.
     pub(crate) fn payloads(&self) -> impl Iterator<Item = &Payload> {
         let code = match &self.program.code {
             Code::Bytes(payload) => Some(payload),
@@ -361,7 +368,8 @@ impl Request {
         self
     }
 
-    /// The kind in the record of the answer: the engine, or the kind of an opaque program.
+    /// The label by which recorded answers are listed and counted: the `kind` of opaque code, else
+    /// the name of the engine.
     #[must_use]
     pub fn kind(&self) -> Name {
         match &self.program.code {

@@ -1,7 +1,10 @@
-//! The data types for slots: named programs that can be replaced while they are called. The kind of
+//! The data types for slots: named wasm programs that can be hot-swapped. The kind of
 //! a slot says what its program takes and returns.
 //!
-//! The [`Slot`](crate::request::Slot) of a request is something else: the place of an input.
+//! The [`Slot`](crate::request::Slot) of a request is something else: it names one input.
+//!
+//! They work like plug-ins: an application calls the slot `spam` by name, and an operator can
+//! register another wasm module under that name at any time.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,12 +17,14 @@ use crate::error::EvalError;
 use crate::reply::TrapCode;
 use crate::request::Name;
 
-/// What a slot's program takes and returns.
+/// The function that a slot's module must export. `ptr` and `len` locate the input in the module's
+/// memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SlotKind {
     /// `filter(ptr, len) -> i32`: takes bytes and returns 0 or 1.
     Filter,
-    /// `run(ptr, len) -> i64`: takes bytes and returns bytes.
+    /// `run(ptr, len) -> i64`: transforms bytes. The result packs the pointer and length of the
+    /// output.
     Shape,
     /// `observe(ptr, len)`: takes bytes and returns nothing.
     Observe,
@@ -57,7 +62,7 @@ pub struct SlotLimits {
     pub output: Option<u64>,
     /// Elapsed time.
     pub time: Option<Duration>,
-    /// Processor time.
+    /// CPU time.
     pub cpu: Option<Duration>,
 }
 
@@ -115,7 +120,7 @@ pub enum SlotError {
         slot: Name,
         /// The wanted kind.
         kind: SlotKind,
-        /// Why.
+        /// The cause.
         source: EvalError,
     },
     /// A call ended without a reply.
@@ -125,7 +130,7 @@ pub enum SlotError {
         slot: Name,
         /// Its kind.
         kind: SlotKind,
-        /// Why.
+        /// The cause.
         source: EvalError,
     },
     /// The program trapped.
@@ -135,7 +140,7 @@ pub enum SlotError {
         slot: Name,
         /// Its kind.
         kind: SlotKind,
-        /// How.
+        /// The trap.
         trap: TrapCode,
     },
     /// The program trapped on its test input.
@@ -145,7 +150,7 @@ pub enum SlotError {
         slot: Name,
         /// The wanted kind.
         kind: SlotKind,
-        /// How.
+        /// The trap.
         trap: TrapCode,
     },
     /// The slot cannot be written to disk, so it was not changed.
@@ -153,7 +158,7 @@ pub enum SlotError {
     NotKept {
         /// The slot.
         slot: Name,
-        /// Why.
+        /// The cause.
         why: String,
     },
     /// Several programs were to be registered together, and two of them have the same name.
@@ -165,7 +170,7 @@ pub enum SlotError {
     /// There are too many slots.
     #[error("there are {bound} slots already")]
     Full {
-        /// The bound.
+        /// The maximum number of slots.
         bound: usize,
     },
 }

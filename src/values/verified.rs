@@ -1,5 +1,9 @@
-//! Verifies replies of other nodes: the record's proof and signature, and the bytes of the
-//! payloads.
+//! Verifies an answer from another node before it is used.
+//!
+//! An answer arrives as [`Evidence`] and payloads. The evidence holds a record, which names the
+//! question (a request id) and the digests of the outputs, and proves that the record's producer
+//! signed it. The payloads are the bytes of these outputs. Whether the producer is trusted is
+//! checked elsewhere.
 
 use bytes::Bytes;
 
@@ -111,8 +115,9 @@ impl VerifiedReply {
         }
         let whole_payload = |(blob, proven): (BlobRef, ProvenPrefix)| {
             // An empty payload has no chunks, so its digest was not verified yet.
-            let fits = proven.blob() == blob && (blob.len > 0 || Digest::of(b"") == blob.digest);
-            proven.whole().filter(|_| fits).ok_or(InvalidReply::Payload(blob.digest))
+            let matches_record =
+                proven.blob() == blob && (blob.len > 0 || Digest::of(b"") == blob.digest);
+            proven.whole().filter(|_| matches_record).ok_or(InvalidReply::Payload(blob.digest))
         };
         let payloads = record.blobs().zip(proven).map(whole_payload).collect::<Result<_, _>>()?;
         Ok(Self::complete(record, payloads, evidence))
@@ -148,7 +153,7 @@ impl VerifiedReply {
         self.payloads.iter().map(Bytes::len).sum()
     }
 
-    /// The answer digest; see [`Record::answer`].
+    /// The hash of the exit status and outputs; see [`Record::answer`].
     #[must_use]
     pub fn answer(&self) -> Digest {
         self.answer

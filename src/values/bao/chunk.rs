@@ -1,6 +1,8 @@
-//! Makes and verifies proofs that a chunk is part of a payload. A chunk is a range of whole leaves.
+//! Makes and verifies Merkle proofs that a chunk is part of a payload, so that a download can be
+//! verified piece by piece against the payload's BLAKE3 digest.
 //!
-//! A proof consists of chaining values: the hashes of subtrees of the payload's BLAKE3 tree.
+//! The payload is cut into leaves of 16 KiB. A chunk is a range of whole leaves (not BLAKE3's own 1
+//! KiB chunk). A proof consists of chaining values, BLAKE3's term for the hashes of subtrees.
 
 use std::ops::Range;
 
@@ -17,7 +19,7 @@ use crate::payload::BlobRef;
 /// A chunk that was received and not verified yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChunkClaim {
-    /// The payload.
+    /// The digest and length of the whole payload.
     pub blob: BlobRef,
     /// Where the chunk begins in the payload. A multiple of [`LEAF`].
     pub offset: u64,
@@ -28,7 +30,7 @@ pub struct ChunkClaim {
     pub siblings: Vec<ChainingValue>,
 }
 
-/// A verified chunk. Only this folder can make one, by verifying it.
+/// A verified chunk. Only the `bao` module can make one, by verifying it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProvenChunk {
     pub(super) blob: BlobRef,
@@ -67,8 +69,12 @@ impl ChunkClaim {
                 (false, _) => Err(InvalidChunk::Differs(blob.digest)),
             };
         }
-        Proof { range: offset..end, inside: Inside::Bytes(&bytes), siblings: siblings.iter() }
-            .leads_to(blob)?;
+        ProofVerifier {
+            range: offset..end,
+            content: ChunkContent::Bytes(&bytes),
+            siblings: siblings.iter(),
+        }
+        .verify_root(blob)?;
         Ok(ProvenChunk { blob, offset, bytes })
     }
 }
@@ -117,23 +123,23 @@ fn subtree_of(payload: &[u8], span: &Range<u64>) -> ChainingValue {
 }
 
 /// Computes the root of a payload's tree from a chunk and the subtrees beside it.
-pub(super) struct Proof<'a> {
+pub(super) struct ProofVerifier<'a> {
     /// Where the chunk is in the payload.
     pub(super) range: Range<u64>,
-    pub(super) inside: Inside<'a>,
+    pub(super) content: ChunkContent<'a>,
     /// See [`ChunkClaim::siblings`]. Each is taken when the computation reaches its subtree.
     pub(super) siblings: std::slice::Iter<'a, ChainingValue>,
 }
 
 /// What is known of the chunk itself: its bytes, or the chaining values of its leaves.
-pub(super) enum Inside<'a> {
+pub(super) enum ChunkContent<'a> {
     Bytes(&'a [u8]),
     Leaves(&'a [ChainingValue]),
 }
 
-impl Proof<'_> {
+impl ProofVerifier<'_> {
     /// Checks that the root is the payload's digest. The payload must have more than one leaf.
-    pub(super) fn leads_to(mut self, blob: BlobRef) -> Result<(), InvalidChunk> {
+    pub(super) fn verify_root(mut self, blob: BlobRef) -> Result<(), InvalidChunk> {
         let root = self
             .children(0..blob.len)
             .map(|(left, right)| merge_subtrees_root(&left, &right, Mode::Hash));
@@ -160,19 +166,19 @@ impl Proof<'_> {
         }
         if self.range.start <= span.start && span.end <= self.range.end {
             let index = |at: u64| usize::try_from(at - self.range.start).ok();
-            match self.inside {
-                Inside::Bytes(bytes) => {
+            match self.content {
+                ChunkContent::Bytes(bytes) => {
                     return Some(leaf_value(
                         span.start,
                         bytes.get(index(span.start)?..index(span.end)?)?,
                     ));
                 }
-                Inside::Leaves(leaves) if span.end - span.start <= LEAF => {
+                ChunkContent::Leaves(leaves) if span.end - span.start <= LEAF => {
                     return leaves
                         .get(usize::try_from((span.start - self.range.start) / LEAF).ok()?)
                         .copied();
                 }
-                Inside::Leaves(_) => {}
+                ChunkContent::Leaves(_) => {}
             }
         }
         let (left, right) = self.children(span)?;
@@ -181,7 +187,7 @@ impl Proof<'_> {
 }
 
 impl ProvenChunk {
-    /// The payload.
+    /// The digest and length of the whole payload.
     #[must_use]
     pub fn blob(&self) -> BlobRef {
         self.blob

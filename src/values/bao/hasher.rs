@@ -1,6 +1,8 @@
-//! Hashes a payload piece by piece.
+//! Computes the BLAKE3 digest of a payload incrementally, together with its Bao outboard.
 //!
-//! The outboard is the part of the hash tree above the leaves. It is stored beside the payload.
+//! The payload is cut into leaves of 16 KiB. The outboard is the hash tree above them: its parent
+//! nodes in post-order, each as the hashes of its two children. It is stored beside the payload, so
+//! that any part can be proven later without hashing everything again.
 
 use blake3::hazmat::{
     ChainingValue, HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root,
@@ -43,7 +45,7 @@ impl TreeHasher {
             if self.filled == LEAF {
                 // This is not the last leaf, so it completes all subtrees that end with it.
                 let leaf = self.leaf.finalize_non_root();
-                self.complete(leaf);
+                self.push_leaf(leaf);
             }
             let free = usize::try_from(LEAF - self.filled).expect("16 KiB");
             let (fits, rest) = bytes.split_at(free.min(bytes.len()));
@@ -54,7 +56,7 @@ impl TreeHasher {
     }
 
     /// Adds a full leaf, merges subtrees of equal size, and begins the next leaf.
-    fn complete(&mut self, leaf: ChainingValue) {
+    fn push_leaf(&mut self, leaf: ChainingValue) {
         self.leaves += 1;
         let (mut subtree, mut size) = (leaf, self.leaves);
         while size.is_multiple_of(2) {

@@ -1,16 +1,21 @@
-//! Verifying a chunk leaf by leaf, so that one wrong byte costs only one leaf.
+//! Verifies a downloaded chunk leaf by leaf, so that a corrupt byte wastes only one leaf.
+//!
+//! A chunk is a range of a payload that consists of whole 16 KiB leaves of its BLAKE3 tree. The
+//! sender first sends the hashes ("chaining values") of these leaves with a Merkle proof: a
+//! [`LeavesClaim`]. Once that is verified against the payload's digest, each leaf needs only to be
+//! compared with its hash.
 
 use blake3::hazmat::ChainingValue;
 use bytes::Bytes;
 
-use super::chunk::{ChunkProof, Inside, InvalidChunk, Proof, ProvenChunk};
+use super::chunk::{ChunkContent, ChunkProof, InvalidChunk, ProofVerifier, ProvenChunk};
 use super::{LEAF, is_whole_leaves, leaf_value};
 use crate::payload::BlobRef;
 
 /// The chaining values of a chunk's leaves, which were received and not verified yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeavesClaim {
-    /// The payload. It has more than one leaf.
+    /// The digest and length of the whole payload. It has more than one leaf.
     pub blob: BlobRef,
     /// Where the chunk begins in the payload. A multiple of [`LEAF`].
     pub offset: u64,
@@ -40,8 +45,12 @@ impl LeavesClaim {
         if leaves.len() as u64 != u64::from(len).div_ceil(LEAF) {
             return Err(InvalidChunk::Length);
         }
-        Proof { range: offset..end, inside: Inside::Leaves(&leaves), siblings: siblings.iter() }
-            .leads_to(blob)?;
+        ProofVerifier {
+            range: offset..end,
+            content: ChunkContent::Leaves(&leaves),
+            siblings: siblings.iter(),
+        }
+        .verify_root(blob)?;
         Ok(ProvenLeaves { blob, offset, len, leaves })
     }
 }
@@ -53,7 +62,7 @@ impl ProvenLeaves {
         self.leaves.len()
     }
 
-    /// Verifies the bytes of one leaf.
+    /// Verifies the bytes of the leaf with index `number` in the chunk.
     pub fn prove(&self, number: u32, bytes: Bytes) -> Result<ProvenChunk, InvalidChunk> {
         let leaf = usize::try_from(number).ok().and_then(|number| self.leaves.get(number));
         let expected = leaf.ok_or(InvalidChunk::Misplaced)?;

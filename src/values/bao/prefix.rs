@@ -1,7 +1,8 @@
-//! Puts a payload together from verified chunks while they arrive.
+//! Assembles a payload that is downloaded from peers. Its chunks were already verified against the
+//! payload's digest, and are appended in order.
 //!
-//! Each chunk is copied to its place at once. Copying all of them at the end would take a large
-//! part of the time of a fast transfer, mostly for allocating memory.
+//! Each chunk is copied into the buffer immediately. Copying all of them at the end would take a
+//! large part of the time of a fast transfer, mostly for allocating memory.
 
 use bytes::{Bytes, BytesMut};
 
@@ -27,13 +28,13 @@ enum Received {
 }
 
 impl ProvenPrefix {
-    /// Begins an empty payload.
+    /// An empty prefix of this payload.
     #[must_use]
     pub fn new(blob: BlobRef) -> Self {
         Self { blob, bytes: Received::InParts(BytesMut::new()) }
     }
 
-    /// The payload.
+    /// The digest and length of the whole payload.
     #[must_use]
     pub fn blob(&self) -> BlobRef {
         self.blob
@@ -107,25 +108,25 @@ mod tests {
     fn chunks_are_added_in_order_only() {
         let payload: Vec<u8> = (0..3 * LEAF + 5).map(|at| (at % 251) as u8).collect();
         let blob = chunk(&payload, 0).blob();
-        let mut start = ProvenPrefix::new(blob);
-        assert!(start.push(chunk(&payload, 1)).is_err() && start.is_empty());
+        let mut prefix = ProvenPrefix::new(blob);
+        assert!(prefix.push(chunk(&payload, 1)).is_err() && prefix.is_empty());
         for leaf in 0..4 {
-            assert_eq!(start.clone().whole(), None);
-            start.push(chunk(&payload, leaf)).unwrap();
-            assert!(start.push(chunk(&payload, leaf)).is_err(), "once is enough");
+            assert_eq!(prefix.clone().whole(), None);
+            prefix.push(chunk(&payload, leaf)).unwrap();
+            assert!(prefix.push(chunk(&payload, leaf)).is_err(), "once is enough");
         }
         let mut other = payload.clone();
         other[0] ^= 1;
         assert!(ProvenPrefix::new(blob).push(chunk(&other, 0)).is_err(), "another payload's");
-        assert_eq!(start.whole().unwrap(), payload);
+        assert_eq!(prefix.whole().unwrap(), payload);
     }
 
     #[test]
     fn a_payload_of_one_chunk_is_not_copied() {
         let only = chunk(b"one leaf", 0);
-        let (at, mut start) = (only.clone().into_bytes().as_ptr(), ProvenPrefix::new(only.blob()));
-        start.push(only).unwrap();
-        assert!(start.push(chunk(b"one leaf", 0)).is_err());
-        assert_eq!(start.whole().unwrap().as_ptr(), at);
+        let (at, mut prefix) = (only.clone().into_bytes().as_ptr(), ProvenPrefix::new(only.blob()));
+        prefix.push(only).unwrap();
+        assert!(prefix.push(chunk(b"one leaf", 0)).is_err());
+        assert_eq!(prefix.whole().unwrap().as_ptr(), at);
     }
 }

@@ -12,34 +12,35 @@ use super::Members;
 use crate::id::NodeId;
 use crate::record::Record;
 
-/// Microseconds until every connected node has heard that a member lost its role.
-const TIME_TO_HEAR: u64 = 60_000_000;
+/// The time allowed for an expulsion to reach all connected nodes.
+const REVOCATION_DELAY_MICROS: u64 = 60_000_000;
 
-/// Decides whose answers count.
+/// What a node needs to decide whether it trusts a record.
 #[derive(Debug, Clone)]
 pub struct Trust {
     /// This node.
     pub me: NodeId,
     /// The members.
     pub members: Arc<Members>,
-    /// When all nodes had heard that a member lost its role: the last time, in microseconds since
-    /// 1970. Honest nodes may have made earlier answers from wrong answers of that member.
+    /// When the fleet last lost a member, plus the time for that news to spread, in microseconds
+    /// since 1970; 0 if it never did. Derived answers that were begun up to then are not trusted.
     pub lost_at: u64,
 }
 
 impl Trust {
-    /// The same with new members. `now` is in microseconds since 1970.
+    /// Replaces the members, and advances `lost_at` if one was expelled. `now` is in microseconds
+    /// since 1970.
     #[must_use]
     pub fn with_members(self, members: Arc<Members>, now: u64) -> Self {
-        let lost =
+        let was_expelled =
             |(node, _)| node != self.me && self.members.is_member(node) && !members.is_member(node);
-        let is_lost = self.members.standings().any(lost);
-        let lost_at = if is_lost { now.saturating_add(TIME_TO_HEAR) } else { 0 };
+        let any_expelled = self.members.standings().any(was_expelled);
+        let lost_at = if any_expelled { now.saturating_add(REVOCATION_DELAY_MICROS) } else { 0 };
         let lost_at = self.lost_at.max(lost_at);
         Self { members, lost_at, ..self }
     }
 
-    /// Whether an answer counts. The caller has verified its signature.
+    /// Whether a record is trusted. The caller has verified its signature.
     #[must_use]
     pub fn is_trusted(&self, record: &Record) -> bool {
         (record.producer == self.me || self.members.is_member(record.producer))

@@ -9,21 +9,22 @@ use serde::{Deserialize, Serialize};
 use super::AskId;
 use crate::id::{ContentId, NodeId};
 
-/// What nodes say so that only one of them computes an answer. New ones must be added at the end.
+/// A lease message. New variants must be added at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lease {
-    /// "I want to compute this, or do so already." Sent to the question's owner, who decides that.
-    /// The last part names a node that should compute it and does not answer.
+    /// To the owner: requests or renews the lease. The `NodeId`, if any, is a node that the sender
+    /// followed without getting the answer, so that the owner can reassign its lease.
     Want(AskId, ContentId, Option<NodeId>),
-    /// "Nobody else does." An answer to `Want`.
+    /// Response to `Want`: the requester has the lease.
     Granted(AskId),
-    /// "This node computes it, or has just done so." An answer to `Want`.
+    /// Response to `Want`: the given node has the lease, or has just computed the answer.
     Taken(AskId, NodeId),
-    /// "I do not compute this any more", and whether there is an answer.
+    /// To the owner: releases the lease. The flag is `true` if the sender now has the answer.
     Ended(ContentId, bool),
-    /// "Send me the answer that you compute." Repeated from time to time. Answered with `Coming`,
-    /// and in the end with [`Held`](super::Message::Held) or [`NotHeld`](super::Message::NotHeld).
+    /// To the node with the lease: requests the answer. Repeated periodically. The response is
+    /// `Coming`, and finally [`Held`](super::Message::Held) or
+    /// [`NotHeld`](super::Message::NotHeld).
     Follow(AskId, ContentId),
-    /// "I am still computing it."
+    /// Response to `Follow`: the answer is still being computed.
     Coming(AskId),
 }

@@ -18,16 +18,16 @@ use crate::identity::{Signature, Signer, Verifier};
 use crate::limits::{BATCH_FACTS, SEGMENT, at_most};
 use crate::proof::{Hash, Head};
 
-/// The beginnings of the texts that are signed for an announcement and for a manifest.
+/// Domain separation prefixes of the bytes that are signed for an announcement and for a manifest.
 const ANNOUNCE_CONTEXT: &[u8] = b"evalmesh 2026-11-21 announcement v2\0";
 const MANIFEST_CONTEXT: &[u8] = b"evalmesh 2026-11-21 manifest v1\0";
 /// The BLAKE3 derive-key contexts of batches, hash chains and manifests. They are hashed once,
 /// because every announcement needs them several times.
-static BATCH: LazyLock<ContextKey> =
+static BATCH_KEY: LazyLock<ContextKey> =
     LazyLock::new(|| hash_derive_key_context("evalmesh 2026-11-21 announcement batch v1"));
-static CHAIN: LazyLock<ContextKey> =
+static CHAIN_KEY: LazyLock<ContextKey> =
     LazyLock::new(|| hash_derive_key_context("evalmesh 2026-11-21 announcement chain v1"));
-static STATEMENT: LazyLock<ContextKey> =
+static MANIFEST_KEY: LazyLock<ContextKey> =
     LazyLock::new(|| hash_derive_key_context("evalmesh 2026-11-21 manifest statement v1"));
 
 /// An epoch of a log, and where it begins. A new epoch begins when the node starts.
@@ -42,14 +42,14 @@ pub struct EpochStart {
 /// An item of a log. Positions in a log are the sequence numbers of the node's ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogItem {
-    /// The node has an answer to a question. Both are given by their fingerprints.
+    /// The node has an answer to a question.
     Fact {
         /// The first eight bytes of the question's id.
         question: [u8; 8],
         /// The first eight bytes of the answer digest.
         answer: [u8; 8],
     },
-    /// This many entries of the ledger are not announced.
+    /// Stands for this many consecutive ledger entries that are not announced.
     Skip(u32),
 }
 
@@ -64,7 +64,7 @@ impl LogItem {
     }
 }
 
-/// Consecutive items of a log, with a head: a hash over the ledger up to some length.
+/// Consecutive items of a log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
     /// The position of the first item.
@@ -72,7 +72,8 @@ pub struct Batch {
     /// The items.
     #[serde(deserialize_with = "at_most::<BATCH_FACTS, _, _>")]
     pub items: Vec<LogItem>,
-    /// A head that covers at least these items. It is signed together with them.
+    /// The author, its current epoch, and a Merkle root over that epoch's ledger entries, including
+    /// at least these items.
     pub head: Head,
 }
 
@@ -101,7 +102,7 @@ impl Batch {
                 }
             }
         }
-        let hash = blake3::Hasher::new_from_context_key(&BATCH).update(&bytes).finalize();
+        let hash = blake3::Hasher::new_from_context_key(&BATCH_KEY).update(&bytes).finalize();
         BatchDigest(*hash.as_bytes())
     }
 }
@@ -126,31 +127,31 @@ pub struct BatchDigest(Hash);
 /// The value of an epoch's hash chain before the first batch.
 #[must_use]
 pub fn chain_start(node: NodeId, epoch: EpochId) -> Hash {
-    let mut hasher = blake3::Hasher::new_from_context_key(&CHAIN);
+    let mut hasher = blake3::Hasher::new_from_context_key(&CHAIN_KEY);
     hasher.update(node.as_bytes()).update(epoch.as_bytes());
     *hasher.finalize().as_bytes()
 }
 
 impl Announcement {
-    /// Signs a batch. `before` is the value of the chain before it.
+    /// Signs a batch. `previous_chain` is the value of the chain before it.
     #[must_use]
-    pub fn sign(signer: &dyn Signer, before: &Hash, batch: Batch) -> Self {
+    pub fn sign(signer: &dyn Signer, previous_chain: &Hash, batch: Batch) -> Self {
         let digest = batch.digest();
-        let chain = chain_after(before, digest);
-        let signature = signer.sign(&statement(&batch, digest, &chain));
+        let chain = chain_after(previous_chain, digest);
+        let signature = signer.sign(&signed_bytes(&batch, digest, &chain));
         Self { batch, chain, signature }
     }
 
-    /// Signs the next items of a log, from the position `from` on. `log` reads them: its arguments
-    /// are a position and a maximum number of items. `None` if there are none.
+    /// Signs the next items of a log, from the position `from` on. `read_log` reads them: its
+    /// arguments are a position and a maximum number of items. `None` if there are none.
     #[must_use]
     pub fn sign_next(
         signer: &dyn Signer,
-        before: &Hash,
+        previous_chain: &Hash,
         from: u64,
-        log: impl FnOnce(u64, usize) -> Option<Batch>,
+        read_log: impl FnOnce(u64, usize) -> Option<Batch>,
     ) -> Option<Self> {
-        log(from, BATCH_FACTS).map(|batch| Self::sign(signer, before, batch))
+        read_log(from, BATCH_FACTS).map(|batch| Self::sign(signer, previous_chain, batch))
     }
 
     /// The node that the log belongs to.
@@ -163,30 +164,31 @@ impl Announcement {
     #[must_use]
     pub fn verify(&self, verifier: &dyn Verifier) -> Option<BatchDigest> {
         let digest = self.batch.digest();
-        let signed = statement(&self.batch, digest, &self.chain);
+        let signed = signed_bytes(&self.batch, digest, &self.chain);
         verifier.verify(self.author(), &signed, &self.signature).then_some(digest)
     }
 
-    /// Whether the batch, which has this `digest`, follows the value `before` of the chain. If not,
-    /// although the signature is valid, the author has signed two different logs.
+    /// Whether this announcement continues the hash chain from `previous_chain`. `digest` is the
+    /// result of [`Self::verify`]. If a validly signed batch at the next position does not, its
+    /// author has signed two different logs.
     #[must_use]
-    pub fn follows(&self, before: &Hash, digest: BatchDigest) -> bool {
-        chain_after(before, digest) == self.chain
+    pub fn follows(&self, previous_chain: &Hash, digest: BatchDigest) -> bool {
+        chain_after(previous_chain, digest) == self.chain
     }
 }
 
-fn chain_after(before: &Hash, digest: BatchDigest) -> Hash {
-    let mut hasher = blake3::Hasher::new_from_context_key(&CHAIN);
-    hasher.update(before).update(&digest.0);
+fn chain_after(previous_chain: &Hash, digest: BatchDigest) -> Hash {
+    let mut hasher = blake3::Hasher::new_from_context_key(&CHAIN_KEY);
+    hasher.update(previous_chain).update(&digest.0);
     *hasher.finalize().as_bytes()
 }
 
-fn statement(batch: &Batch, digest: BatchDigest, chain: &Hash) -> Vec<u8> {
+fn signed_bytes(batch: &Batch, digest: BatchDigest, chain: &Hash) -> Vec<u8> {
     let Head { epoch, length, root, .. } = &batch.head;
     [ANNOUNCE_CONTEXT, epoch.as_bytes(), &length.to_le_bytes(), root, &digest.0, chain].concat()
 }
 
-/// Names a segment of a log. It contains the facts of a range of positions, as a Golomb-coded set.
+/// Identifies a segment: the compressed facts of [`SEGMENT`] consecutive log positions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentName {
     /// Its number. It begins at position `number * SEGMENT`.
@@ -199,7 +201,7 @@ pub struct SegmentName {
     pub digest: Digest,
 }
 
-/// The names of all segments of a log, for nodes that join late.
+/// The signed list of all segments of a log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// The node that the log belongs to.
@@ -241,18 +243,18 @@ impl Manifest {
     /// Signs the manifest.
     #[must_use]
     pub fn sign(mut self, signer: &dyn Signer) -> Self {
-        self.signature = signer.sign(&self.statement());
+        self.signature = signer.sign(&self.signed_bytes());
         self
     }
 
     /// Whether the signature is valid.
     #[must_use]
     pub fn verify(&self, verifier: &dyn Verifier) -> bool {
-        verifier.verify(self.node, &self.statement(), &self.signature)
+        verifier.verify(self.node, &self.signed_bytes(), &self.signature)
     }
 
-    fn statement(&self) -> Vec<u8> {
-        let mut hasher = blake3::Hasher::new_from_context_key(&STATEMENT);
+    fn signed_bytes(&self) -> Vec<u8> {
+        let mut hasher = blake3::Hasher::new_from_context_key(&MANIFEST_KEY);
         hasher.update(&self.end.to_le_bytes()).update(&self.chain);
         hasher.update(&(self.lineage.len() as u64).to_le_bytes());
         for epoch in &self.lineage {
@@ -265,7 +267,7 @@ impl Manifest {
     }
 }
 
-/// The length of a log, as one node knows it.
+/// The length of one log, as the sender of a message knows it. Heartbeats carry a table of these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
     /// The node that the log belongs to.

@@ -15,18 +15,18 @@ use crate::limits::{MAX_DEVICE_CLASSES, MAX_INPUTS, at_most};
 use crate::reply::Payload;
 use crate::request::{Class, Name, Program, Request, Slot, Source};
 
-/// What nodes say when one evaluates a GPU program for another. New ones must be added at the end.
+/// A placement message. New variants must be added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placement {
     /// "I have devices of these classes." Replaces the offer made before.
     Offer(#[serde(deserialize_with = "at_most::<MAX_DEVICE_CLASSES, _, _>")] Vec<Name>),
-    /// "Evaluate this and hold the answer."
+    /// Asks the peer to run a program and record the answer.
     Work(AskId, Work),
-    /// "I hold the answer now", or why not.
+    /// Response to `Work`: the answer is ready to be fetched, or why there is none.
     Done(AskId, Result<(), EvalError>),
-    /// "I still wait for this." Repeated from time to time, because messages can be lost.
+    /// The requester is still waiting. Repeated periodically, because messages can be lost.
     Wanted(AskId),
-    /// "I am not evaluating what you wait for."
+    /// Response to `Wanted`: the peer is not running this work, so it must be sent again.
     Unknown(AskId),
 }
 
@@ -35,23 +35,23 @@ pub enum Placement {
 pub struct Work {
     /// The program's bytes.
     pub program: Bytes,
-    /// The inputs' bytes.
+    /// Each input's name in the request, and its bytes.
     #[serde(deserialize_with = "at_most::<MAX_INPUTS, _, _>")]
     pub inputs: Vec<(Slot, Bytes)>,
-    /// Class and namespace, as in the request.
+    /// Whether any device may run the program, or only one of a certain class.
     pub class: Class,
-    /// See the request.
+    /// The request's namespace. Requests in different scopes never share an answer.
     pub scope: Option<Name>,
 }
 
 impl Work {
-    /// A request whose program and inputs were loaded.
+    /// Packs a request for sending. The caller has loaded the bytes of its program and inputs.
     #[must_use]
     pub fn new(request: &Request, program: Bytes, inputs: Vec<(Slot, Bytes)>) -> Self {
         Self { program, inputs, class: request.class.clone(), scope: request.scope.clone() }
     }
 
-    /// The same question for the node that gets the work. It must be evaluated there.
+    /// Rebuilds the request on the receiving node, which must not pass it on to a third one.
     #[must_use]
     pub fn into_request(self) -> Request {
         let mut request = Request::new(Program::gpu(self.program)).class(self.class);

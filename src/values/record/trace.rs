@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::Digest;
 
-/// What a [`Root`] is about. New ones must be added at the end.
+/// What the fingerprint of a [`Root`] covers. New variants must be added at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RootKind {
     /// The bytes of a file.
@@ -20,24 +20,26 @@ pub enum RootKind {
     Directory,
     /// The sorted matches of a glob.
     Glob,
-    /// Everything in a directory. Stands for the whole workspace if there are too many roots.
+    /// Everything below a directory. If a trace would have too many roots, one of these for the
+    /// whole workspace replaces them.
     Tree,
-    /// The text of a symbolic link.
+    /// The target of a symlink.
     LinkText,
     /// The answer to another request.
     Reply,
     /// Something outside of the workspace, for example an environment variable.
     External,
-    /// Whether a path is a file or a folder, or nothing.
+    /// Whether a path is a file or a directory, or nothing.
     Type,
-    /// The call of a tool, without what the tool then looked at. The root's name is the beginning
-    /// of the arguments. Its fingerprint is the id of the question.
+    /// Not a dependency, but a label by which all results of one tool call can be found. The name
+    /// is a prefix of the call's arguments. The fingerprint is the id of the call without any file
+    /// contents.
     Question,
-    /// All that a command sees at a path: nothing, a file with its content and mode, a folder with
-    /// its mode, or the text of a link.
+    /// All that a command sees at a path: nothing, a file with its content and mode, a directory
+    /// with its mode, or the target of a symlink.
     State,
-    /// The sorted names in a folder, without those that do not count: caches, and what the command
-    /// made or removed itself.
+    /// For commands: the sorted names in a directory, except caches and entries that the command
+    /// itself created or removed.
     Names,
 }
 
@@ -48,7 +50,7 @@ pub struct Root {
     pub kind: RootKind,
     /// Depends on the kind: for example a path in the workspace, or the name of a variable.
     pub name: String,
-    /// Its fingerprint.
+    /// A hash of what the evaluation saw.
     pub fingerprint: Digest,
 }
 

@@ -20,7 +20,7 @@ pub enum AnswerFrom {
     Anywhere,
     /// Only from the records of this node or another one (`--cached-only`).
     HeldOnly,
-    /// Only from an evaluation that ends after the request (`--fresh`).
+    /// Not from a record: from a new evaluation, or one that is still running (`--fresh`).
     ComputedOnly,
 }
 
@@ -30,7 +30,8 @@ pub enum Accept {
     /// Those of all members of the fleet.
     #[default]
     Members,
-    /// Those of these members. An answer that depends on other answers is computed again.
+    /// Only those of these members. An answer that was derived from other answers is recomputed,
+    /// because those may have come from any member.
     Only(BTreeSet<NodeId>),
 }
 
@@ -61,7 +62,8 @@ impl FromStr for Accept {
     }
 }
 
-/// Limits and wishes that do not change the answer. They are not part of the request's id.
+/// Settings that are not part of the request's id. A resource limit of `None` means the evaluator's
+/// default.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Options {
     /// How long the caller waits.
@@ -72,25 +74,26 @@ pub struct Options {
     pub memory: Option<u64>,
     /// The bytes of output that the program may write.
     pub output: Option<u64>,
-    /// Whether the caller wants the reply while it is being made.
+    /// Unused. Kept because it is part of the encoding on the control socket.
     pub stream: bool,
     /// Where the answer may come from.
     pub answer_from: AnswerFrom,
-    /// The processor time that the program may use.
+    /// The CPU time that the program may use.
     pub cpu: Option<Duration>,
     /// The number of files that the program may create or change.
     pub files: Option<u64>,
-    /// Whether an answer for another device class is accepted if there is none for the requested
-    /// class. Such an answer has the id of the request for that class.
+    /// For GPU programs: whether a recorded answer from another class of GPU is accepted if there
+    /// is none for the requested class. The answer then has the id that the request would have with
+    /// that other class.
     pub approximate: bool,
     /// Whether no other node may compute the answer.
     pub compute_locally: bool,
     /// Whether the request fails, before anything is evaluated, if its answer could not be recorded
     /// on this node, for example because the disk is full.
     pub must_record: bool,
-    /// Whose answers are accepted. `None` if the node decides.
+    /// Whose answers are accepted. `None` means the node's default.
     pub accept: Option<Accept>,
-    /// The question whose evaluation waits for this answer, if there is one. With it, the node
-    /// finds evaluations that would wait for each other for ever, and refuses them.
+    /// For a request that a running program makes: the id of that program's own request. The node
+    /// uses it to detect cycles, which would deadlock.
     pub parent: Option<ContentId>,
 }

@@ -12,7 +12,7 @@ use smol_str::SmolStr;
 use super::RequestError;
 use crate::limits::MAX_PATH;
 
-/// Declares a type for texts that follow a rule.
+/// Declares a string newtype. Text that fails `$is_valid` is rejected with `RequestError::$error`.
 macro_rules! checked_text {
     ($(#[$meta:meta])* $name:ident, $error:ident, $is_valid:expr) => {
         $(#[$meta])*
@@ -61,10 +61,11 @@ macro_rules! checked_text {
 }
 
 checked_text! {
-    /// A capability, device class, scope or kind: 1 to 255 lower-case letters, digits and `-_./:`.
+    /// A short identifier, for example of a capability or a namespace: 1 to 255 lower-case letters,
+    /// digits and `-_./:`.
     Name, Name, |text| {
-        (1..=255).contains(&text.len())
-            && text.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9') || b"-_./:".contains(&b))
+        let is_allowed = |b| matches!(b, b'a'..=b'z' | b'0'..=b'9') || b"-_./:".contains(&b);
+        (1..=255).contains(&text.len()) && text.bytes().all(is_allowed)
     }
 }
 checked_text! {
