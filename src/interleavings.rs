@@ -1,50 +1,53 @@
-//! Runs threaded code under many orders of its threads, chosen by seeds instead of by luck (tests
-//! only; shuttle does the work).
+//! Test support: runs threaded code under many reproducible thread schedules, using `shuttle`.
 //!
-//! A file that shall run so takes its locks, channels and threads from the module above it
-//! (`super::sync`, `super::thread`). A test includes the very same file once more below a module in
-//! which these names are shuttle's, so no copy can drift from what ships. Everyday tests run a few
-//! hundred orders of each; a long run is
+//! A file under test imports its locks, channels and threads from its parent module (`super::sync`,
+//! `super::thread`). The test includes that file a second time, under a parent that exports
+//! shuttle's versions, so it tests the very code that ships.
+//!
+//! By default a test runs a few hundred schedules. For more:
 //!
 //! `INTERLEAVINGS=100000 cargo test --release --lib interleavings`
 //!
-//! A failing order is printed as a schedule; `INTERLEAVING=<schedule> cargo test --lib
-//! NAME_OF_THE_TEST` plays it again.
+//! A failing schedule is printed. To replay it:
+//!
+//! `INTERLEAVING=<schedule> cargo test --lib NAME_OF_THE_TEST`
 
 use shuttle::scheduler::{PctScheduler, RandomScheduler, ReplayScheduler};
 use shuttle::{Config, Runner};
 
-/// Orders of each kind that everyday tests run.
-const EVERYDAY: usize = 150;
-/// Stack of a thread: hashing and signatures want more than shuttle's own default.
-const STACK: usize = 512 * 1024;
-/// Preemptions that one order is made to depend on (Burckhardt et al. 2010).
-const DEPTH: usize = 3;
+/// Schedules to run with each of the two schedulers.
+const DEFAULT_ITERATIONS: usize = 150;
+/// Stack of a thread: hashing and signatures need more than shuttle's own default.
+const STACK_BYTES: usize = 512 * 1024;
+/// The PCT scheduler looks for bugs that need up to this many ordering constraints between threads
+/// (probabilistic concurrency testing, Burckhardt et al. 2010).
+const PCT_DEPTH: usize = 3;
 const SEED: u64 = 0x5EED;
 
-/// Runs a test under many orders: half of them with a random thread at every step, half of them
-/// with few, well-placed changes of thread.
+/// Runs a test under many schedules. Half of them pick a random thread at every step, and half of
+/// them preempt threads at only a few points (PCT).
 pub(crate) fn explore(test: impl Fn() + Send + Sync + 'static) {
     let config = || {
         let mut config = Config::new();
-        config.stack_size = STACK;
+        config.stack_size = STACK_BYTES;
         config
     };
     if let Ok(schedule) = std::env::var("INTERLEAVING") {
         Runner::new(ReplayScheduler::new_from_encoded(&schedule), config()).run(test);
         return;
     }
-    let orders = std::env::var("INTERLEAVINGS")
+    let iterations = std::env::var("INTERLEAVINGS")
         .ok()
-        .and_then(|orders| orders.parse().ok())
-        .unwrap_or(EVERYDAY);
+        .and_then(|iterations| iterations.parse().ok())
+        .unwrap_or(DEFAULT_ITERATIONS);
     let test = std::sync::Arc::new(test);
-    let again = test.clone();
-    Runner::new(RandomScheduler::new_from_seed(SEED, orders), config()).run(move || test());
-    Runner::new(PctScheduler::new_from_seed(SEED, DEPTH, orders), config()).run(move || again());
+    let same_test = test.clone();
+    Runner::new(RandomScheduler::new_from_seed(SEED, iterations), config()).run(move || test());
+    Runner::new(PctScheduler::new_from_seed(SEED, PCT_DEPTH, iterations), config())
+        .run(move || same_test());
 }
 
-/// Shuttle's channels, whose waits with a limit really end early now and then.
+/// Shuttle's channels, with a `recv_timeout` that can time out. Shuttle's own never does.
 pub(crate) mod mpsc {
     use std::time::Duration;
 
@@ -69,7 +72,8 @@ pub(crate) mod mpsc {
             self.0.try_iter()
         }
 
-        /// The limit has passed whenever chance says so.
+        /// Shuttle has no clock, so a coin toss decides whether the timeout expires at once or
+        /// never.
         pub(crate) fn recv_timeout(&self, _: Duration) -> Result<T, RecvTimeoutError> {
             if shuttle::rand::thread_rng().gen_bool(0.5) {
                 return self.0.recv().map_err(|_| RecvTimeoutError::Disconnected);

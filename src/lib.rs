@@ -48,11 +48,11 @@
 //!
 //! # Features
 //!
-//! Without features the crate has only the values and the core: no tokio, libp2p, wasmtime or wgpu.
-//! `node` adds a running node, `net` its connections with other nodes, `wasm` and `gpu` the
-//! evaluators, `build-cache` and `remote-api` a cache for build tools, `cli` the `evalmesh` binary,
-//! and `sim` the simulator. All of these are in `default`. `component` and `artifacts-http` extend
-//! `wasm`, and `quic` extends `net`.
+//! Without features the crate has only its data types, storage and the fabric: no tokio, libp2p,
+//! wasmtime or wgpu. `node` adds a running node, `net` its connections with other nodes, `wasm` and
+//! `gpu` the evaluators, `build-cache` and `remote-api` a cache for build tools, `cli` the
+//! `evalmesh` binary, and `sim` the simulator. All of these are in `default`. `component` and
+//! `artifacts-http` extend `wasm`, and `quic` extends `net`.
 
 #[cfg(feature = "build-cache")]
 pub mod build_cache;
@@ -95,4 +95,4 @@ pub use self::values::{
 #[cfg(all(doctest, feature = "cli"))]
 #[doc = include_str!("../README.md")]
 #[doc = include_str!("../docs/agents.md")]
-struct DocumentsAreRun;
+struct MarkdownDoctests;

@@ -1,6 +1,6 @@
 //! Makes files and directories private: only their owner can use them, whatever the umask is.
 //!
-//! On Windows no rights are set: files have those of the directory that they are in.
+//! On Windows no permissions are set: files inherit those of their directory.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
@@ -35,29 +35,30 @@ fn dir_builder() -> DirBuilder {
 
 /// Makes an existing directory private, but not what is in it. A directory with the sticky bit is
 /// meant to be shared, like `/tmp`, and stays as it is.
-pub(crate) fn close_dir(path: &Path) -> io::Result<()> {
+pub(crate) fn make_dir_private(path: &Path) -> io::Result<()> {
     const STICKY: u32 = 0o1000;
-    if mode(&fs::metadata(path)?) & STICKY == 0 { close(path) } else { Ok(()) }
+    if mode(&fs::metadata(path)?) & STICKY == 0 { make_private(path) } else { Ok(()) }
 }
 
-/// Makes an existing directory private with everything in it. Skips a directory that is private
-/// already, with its content. So the directory itself comes last: if this is interrupted, the next
-/// call starts again.
-pub(crate) fn close_tree(path: &Path) -> io::Result<()> {
+/// Makes an existing directory and everything in it private. Symlinks are not followed.
+///
+/// A directory that is already private is skipped with its contents. Each directory is therefore
+/// changed after its contents, so that the next call completes an interrupted one.
+pub(crate) fn make_tree_private(path: &Path) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
-    if metadata.is_symlink() || mode(&metadata) & OTHERS == 0 {
+    if metadata.is_symlink() || mode(&metadata) & GROUP_AND_OTHERS == 0 {
         return Ok(());
     }
     if metadata.is_dir() {
         for entry in fs::read_dir(path)? {
-            close_tree(&entry?.path())?;
+            make_tree_private(&entry?.path())?;
         }
     }
-    close(path)
+    make_private(path)
 }
 
-/// The mode bits that give rights to the group and to all others.
-const OTHERS: u32 = 0o077;
+/// The mode bits that give permissions to anyone but the owner.
+const GROUP_AND_OTHERS: u32 = 0o077;
 
 #[cfg(unix)]
 fn mode(metadata: &fs::Metadata) -> u32 {
@@ -70,33 +71,34 @@ fn mode(_: &fs::Metadata) -> u32 {
 }
 
 #[cfg(unix)]
-fn close(path: &Path) -> io::Result<()> {
+fn make_private(path: &Path) -> io::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     let mode = mode(&fs::metadata(path)?);
-    if mode & OTHERS == 0 {
+    if mode & GROUP_AND_OTHERS == 0 {
         return Ok(());
     }
-    fs::set_permissions(path, fs::Permissions::from_mode(mode & !OTHERS))
+    fs::set_permissions(path, fs::Permissions::from_mode(mode & !GROUP_AND_OTHERS))
 }
 
 #[cfg(not(unix))]
-fn close(_: &Path) -> io::Result<()> {
+fn make_private(_: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Replaces the content of a file at once: whoever reads it sees the old content or the new one.
+/// Replaces a file atomically with a private one: readers see the old content or the new one. The
+/// file is not synced, so a power failure may damage it.
 #[cfg(feature = "cli")]
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let unfinished = path.with_extension(format!("{}.new", std::process::id()));
+    let temporary = path.with_extension(format!("{}.new", std::process::id()));
     let written = options()
         .write(true)
         .create(true)
         .truncate(true)
-        .open(&unfinished)
+        .open(&temporary)
         .and_then(|mut file| io::Write::write_all(&mut file, content))
-        .and_then(|()| fs::rename(&unfinished, path));
+        .and_then(|()| fs::rename(&temporary, path));
     if written.is_err() {
-        let _ = fs::remove_file(&unfinished);
+        let _ = fs::remove_file(&temporary);
     }
     written
 }

@@ -26,39 +26,39 @@ pub(crate) fn start_writeback(file: &File, offset: u64, len: u64) {
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn start_writeback(_: &File, _: u64, _: u64) {}
 
-/// Keeps the descriptors of this process from the programs that it starts, but for the standard
-/// streams. The standard library does so for those that it opens, and not for inherited ones.
+/// Sets `FD_CLOEXEC` on all open file descriptors except the standard streams, so that child
+/// processes do not inherit them. The standard library sets it only on those that it opens.
 #[cfg(all(unix, feature = "cli"))]
 pub(crate) fn close_on_exec() {
     let Ok(open) = std::fs::read_dir("/dev/fd") else { return };
     let open: Vec<libc::c_int> =
         open.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for fd in open.into_iter().filter(|fd| *fd > libc::STDERR_FILENO) {
-        // SAFETY: this changes a flag that only matters when a program is started. The call fails for
-        // the descriptor with which the list was read, which is closed.
+        // SAFETY: no memory is passed, and the flag only affects `exec`. The result is ignored: the
+        // list includes the descriptor of `read_dir` itself, which is closed by now.
         unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
     }
 }
 
-/// There are no inherited descriptors.
+/// Does nothing: this system has no file descriptors.
 #[cfg(all(not(unix), feature = "cli"))]
 pub(crate) fn close_on_exec() {}
 
-/// Limits how long TCP waits before it sends lost bytes again to one second.
+/// Caps the TCP retransmission timeout of a socket at one second.
 ///
-/// TCP otherwise doubles this wait with each attempt, so that a connection stands still for seconds
+/// TCP otherwise doubles the timeout with each attempt, so that a connection stalls for seconds
 /// after the network is back. Only Linux has such a limit, since 6.15.
 #[cfg(all(target_os = "linux", feature = "net"))]
 pub(crate) fn limit_tcp_backoff(socket: &impl std::os::fd::AsRawFd) {
     /// The option's number in `linux/tcp.h`, which the `libc` crate does not have yet.
     const TCP_RTO_MAX_MS: libc::c_int = 44;
 
-    let wait: libc::c_int = 1000;
-    let len = libc::socklen_t::try_from(size_of_val(&wait)).expect("four bytes");
-    // SAFETY: the socket is open because it is borrowed, and `wait` has the length that is given.
-    // The result is ignored: an older system does not know the option.
+    let max_timeout_ms: libc::c_int = 1000;
+    let len = libc::socklen_t::try_from(size_of_val(&max_timeout_ms)).expect("four bytes");
+    // SAFETY: the socket is open because it is borrowed, and `max_timeout_ms` has the length that
+    // is given. The result is ignored: an older system does not know the option.
     unsafe {
-        let (level, value) = (libc::IPPROTO_TCP, (&raw const wait).cast());
+        let (level, value) = (libc::IPPROTO_TCP, (&raw const max_timeout_ms).cast());
         libc::setsockopt(socket.as_raw_fd(), level, TCP_RTO_MAX_MS, value, len);
     }
 }

@@ -15,18 +15,19 @@ use crate::message::{Membership, Message};
 
 /// The first byte of every frame.
 const FRAME_V1: u8 = 1;
-/// The most bytes of a frame besides its payloads and its record.
-const OVERHEAD: usize = 256 * 1024;
-/// Bytes of one leaf of a payload. Payloads that are too large for one message are sent leaf by
-/// leaf.
+/// Room in the largest frame for proofs and other fields. That frame carries an answer: its record
+/// (who computed it, with the digests of its outputs) and its payloads (the outputs themselves).
+const MAX_OVERHEAD: usize = 256 * 1024;
+/// Bytes of one leaf of a payload's Merkle tree. Payloads that are too large for one message are
+/// sent leaf by leaf.
 const LEAF_BYTES: usize = 16 * 1024;
 const _: () = assert!(LEAF_BYTES as u64 == LEAF);
 /// Leaves of the largest chunk, which is the part of a payload that a peer can ask for at once.
 const LEAVES_IN_CHUNK: usize = CHUNK as usize / LEAF_BYTES;
 /// The capacity of a new frame. Most frames are shorter, so that encoding them allocates only once.
-const USUAL_FRAME: usize = 512;
+const INITIAL_CAPACITY: usize = 512;
 /// Bytes of the longest frame that is written or read.
-pub const MAX_FRAME: usize = MAX_RECORD + INLINE_REPLY + OVERHEAD;
+pub const MAX_FRAME: usize = MAX_RECORD + INLINE_REPLY + MAX_OVERHEAD;
 
 /// Why a frame cannot be encoded or decoded. A peer that sends such a frame is disconnected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +56,7 @@ pub enum WireError {
 
 /// Encodes a message as a frame.
 pub fn encode(message: &Message) -> Result<Bytes, WireError> {
-    let mut frame = Vec::with_capacity(USUAL_FRAME);
+    let mut frame = Vec::with_capacity(INITIAL_CAPACITY);
     frame.push(FRAME_V1);
     let frame = postcard::to_extend(message, frame)
         .map_err(|error| WireError::Encoding(error.to_string()))?;
@@ -77,49 +78,54 @@ pub fn decode(frame: &[u8]) -> Result<Message, WireError> {
     if !rest.is_empty() {
         return Err(WireError::Encoding(format!("{} bytes after the message", rest.len())));
     }
-    match bounds(&message).into_iter().find(|(_, found, bound)| found > bound) {
-        Some((what, found, bound)) => Err(WireError::Bound { what, found, bound }),
-        None => Ok(message),
-    }
+    check_lengths(&message)?;
+    Ok(message)
 }
 
-/// The parts of a message whose length is limited: the name, the length and the limit of each. Some
-/// lists are missing here, because `message` checks them while it decodes them: their items take
-/// much more memory than space in a frame.
-fn bounds(message: &Message) -> [(&'static str, usize, usize); 3] {
-    const NONE: (&str, usize, usize) = ("nothing", 0, 0);
+/// Checks the lists and byte strings of a decoded message against their limits.
+///
+/// Lists whose items take much more space in memory than in a frame are not checked here. Their
+/// deserializers enforce the limit, before the memory is allocated.
+fn check_lengths(message: &Message) -> Result<(), WireError> {
+    let check = |what, found: usize, bound: usize| {
+        if found > bound { Err(WireError::Bound { what, found, bound }) } else { Ok(()) }
+    };
     match message {
-        Message::Hello { lineage, .. } => [("lineage", lineage.len(), MAX_LINEAGE), NONE, NONE],
+        // A lineage lists the epochs of a node's log: one for each time the log was opened.
+        Message::Hello { lineage, .. } => check("lineage", lineage.len(), MAX_LINEAGE),
         Message::Heartbeat { rows, .. } | Message::Have { rows } => {
-            [("rows", rows.len(), MAX_ROWS), NONE, NONE]
+            check("rows", rows.len(), MAX_ROWS)
         }
         Message::Manifest(manifest) => {
-            let segments = ("segments", manifest.segments.len(), MAX_SEGMENTS);
-            [("lineage", manifest.lineage.len(), MAX_LINEAGE), segments, NONE]
+            check("lineage", manifest.lineage.len(), MAX_LINEAGE)?;
+            check("segments", manifest.segments.len(), MAX_SEGMENTS)
         }
-        Message::Segment { bytes, .. } => [("segment", bytes.len(), MAX_SEGMENT_BYTES), NONE, NONE],
-        Message::Held { evidence, payloads, .. } => [
-            ("record", evidence.record.len(), MAX_RECORD),
-            ("proof", evidence.path.len(), MAX_PROOF),
-            ("inline reply", payloads.iter().map(Bytes::len).sum(), INLINE_REPLY),
-        ],
-        Message::GetChunk { len, .. } => [("chunk", *len as usize, CHUNK as usize), NONE, NONE],
-        Message::Chunk { bytes, .. } => [("chunk", bytes.len(), LEAF_BYTES), NONE, NONE],
+        Message::Segment { bytes, .. } => check("segment", bytes.len(), MAX_SEGMENT_BYTES),
+        Message::Held { evidence, payloads, .. } => {
+            check("record", evidence.record.len(), MAX_RECORD)?;
+            check("proof", evidence.path.len(), MAX_PROOF)?;
+            check("inline reply", payloads.iter().map(Bytes::len).sum(), INLINE_REPLY)
+        }
+        Message::GetChunk { len, .. } => check("chunk", *len as usize, CHUNK as usize),
+        // A chunk of more than one leaf is sent as `Leaves` (the hashes), then a `Leaf` for each.
+        Message::Chunk { bytes, .. } => check("chunk", bytes.len(), LEAF_BYTES),
         Message::ProvenChunk { bytes, siblings, .. } => {
-            [("chunk", bytes.len(), LEAF_BYTES), ("proof", siblings.len(), MAX_SIBLINGS), NONE]
+            check("chunk", bytes.len(), LEAF_BYTES)?;
+            check("proof", siblings.len(), MAX_SIBLINGS)
         }
         Message::Leaves { proof, .. } => {
-            let leaves = ("leaves", proof.leaves.len(), LEAVES_IN_CHUNK);
-            [leaves, ("proof", proof.siblings.len(), MAX_SIBLINGS), NONE]
+            check("leaves", proof.leaves.len(), LEAVES_IN_CHUNK)?;
+            check("proof", proof.siblings.len(), MAX_SIBLINGS)
         }
-        Message::Leaf { bytes, .. } => [("leaf", bytes.len(), LEAF_BYTES), NONE, NONE],
-        Message::Addresses(told) => {
-            let each = told.others.iter().map(|(_, addresses)| addresses.len()).max().unwrap_or(0);
-            let listen = ("listen addresses", told.mine.len().max(each), MAX_LISTEN_ADDRS);
-            [listen, ("peers told of", told.others.len(), MAX_LISTED_PEERS), NONE]
+        Message::Leaf { bytes, .. } => check("leaf", bytes.len(), LEAF_BYTES),
+        Message::Addresses(addresses) => {
+            let per_peer = addresses.others.iter().map(|(_, of_peer)| of_peer.len());
+            let longest = per_peer.fold(addresses.mine.len(), usize::max);
+            check("listen addresses", longest, MAX_LISTEN_ADDRS)?;
+            check("peer list", addresses.others.len(), MAX_LISTED_PEERS)
         }
         Message::Membership(Membership::Grants(grants)) => {
-            [("grants", grants.len(), MAX_GRANTS), NONE, NONE]
+            check("grants", grants.len(), MAX_GRANTS)
         }
         Message::Placement(_)
         | Message::Lease(_)
@@ -137,7 +143,7 @@ fn bounds(message: &Message) -> [(&'static str, usize, usize); 3] {
         | Message::NotHeld { .. }
         | Message::Busy { .. }
         | Message::Cancel { .. }
-        | Message::WhereIs { .. } => [NONE; 3],
+        | Message::WhereIs { .. } => Ok(()),
     }
 }
 
@@ -299,11 +305,11 @@ mod tests {
             (&inputs, MAX_INPUTS),
             (&offer, MAX_DEVICE_CLASSES),
         ];
-        for (message, most) in lists {
+        for (message, limit) in lists {
             let decoded = |count| decode(&encode(&message(count)).expect("fits a frame"));
-            assert_eq!(decoded(most), Ok(message(most)));
+            assert_eq!(decoded(limit), Ok(message(limit)));
             // A check after decoding would return `Bound`.
-            assert!(matches!(decoded(most + 1), Err(WireError::Encoding(_))));
+            assert!(matches!(decoded(limit + 1), Err(WireError::Encoding(_))));
         }
     }
 

@@ -45,7 +45,7 @@ pub(super) const TICK: Duration = Duration::from_millis(5);
 /// While no program runs: how often the thread that interrupts programs looks whether it can end.
 pub(super) const ASLEEP: Duration = Duration::from_secs(10);
 /// Ticks after which a program counts as long. Then the pool starts another task beside it, so that
-/// short programs need not wait (see `ThreadPool::lend_place`).
+/// short programs need not wait (see `ThreadPool::release_permit`).
 pub(super) const LONG_TICKS: u32 = 20;
 /// Stack of wasm code. Threads have 16 MiB, which host functions use too.
 pub(super) const STACK: usize = 1 << 20;

@@ -62,7 +62,7 @@ use crate::identity::Signer;
 use crate::limits::{MAX_OUTPUT_FILES, MAX_PAYLOAD};
 use crate::reply::{Payload, Reply};
 use crate::request::{Class, Code, Engine, Request};
-use crate::thread_pool::{QUEUE, ThreadPool};
+use crate::thread_pool::{MAX_QUEUED_TASKS, ThreadPool};
 
 /// The version of what programs can observe of this evaluator. It is part of every request's id.
 const ABI: u32 = 2;
@@ -293,9 +293,9 @@ impl Shared {
             None => self.find(toolchain, Key { digest, flavour }, &job.code),
         };
         let Some(program) = place.outcome() else {
-            if self.programs.waiting() >= QUEUE {
+            if self.programs.waiting() >= MAX_QUEUED_TASKS {
                 let what = "evaluations that wait for a compiler".to_owned();
-                return Err(EvalError::Busy { what, bound: QUEUE as u64 });
+                return Err(EvalError::Busy { what, bound: MAX_QUEUED_TASKS as u64 });
             }
             return Ok(Attempt::NotCompiled(Waiting { place, since }));
         };
@@ -308,7 +308,7 @@ impl Shared {
     /// Looks a program up in the cache. If it is not there, its compilation begins.
     fn find(&self, toolchain: &Arc<Toolchain>, key: Key, code: &Bytes) -> Place {
         let begin = |making| self.compiler.begin(Arc::clone(toolchain), code.clone(), key, making);
-        self.programs.find(key, QUEUE as u64, &self.compiler.counters, begin)
+        self.programs.find(key, MAX_QUEUED_TASKS as u64, &self.compiler.counters, begin)
     }
 
     fn toolchain(&self, flavour: Flavour) -> Result<&Arc<Toolchain>, EvalError> {

@@ -367,7 +367,7 @@ fn new_store(engine: &Engine, state: State, watch: &Watch, pool: ThreadPool) -> 
         watch.go_on().map_err(Error::new)?;
         ticks += 1;
         if ticks == LONG_TICKS {
-            pool.lend_place();
+            pool.release_permit();
         }
         Ok(UpdateDeadline::Continue(1))
     });

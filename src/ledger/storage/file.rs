@@ -83,7 +83,7 @@ impl FileStorage {
                 .map_err(|source| OpenError::io(root.clone(), source))?;
         }
         let unlocked = Self::open_unlocked(root)?;
-        warn_if_public(&unlocked.root, private_files::close_dir(&unlocked.root));
+        warn_if_public(&unlocked.root, private_files::make_dir_private(&unlocked.root));
         let lock = DirLock::acquire(&unlocked.root)?;
         unlocked.reserve_space();
         Ok(Self { _lock: Some(lock), ..unlocked })
@@ -214,7 +214,7 @@ impl Storage for FileStorage {
         let path = self.locate(path);
         match private_files::create_dir(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {
-                warn_if_public(&path, private_files::close_tree(&path));
+                warn_if_public(&path, private_files::make_tree_private(&path));
                 Ok(())
             }
             other => other,
