@@ -69,14 +69,14 @@ impl Log {
             chain: [0; 32],
             signature: Signature::from_bytes([0; 64]),
         };
-        segment::complete(unsigned, &self.me, |at, max| self.read(at, max))
+        segment::complete_manifest(unsigned, &self.me, |at, max| self.read(at, max))
             .expect("the whole log is there")
     }
 }
 
 /// What one log costs on the wire as it is announced, and merges it.
 fn announce_all(index: &mut HolderIndex, log: &Log) -> u64 {
-    index.describe(log.node(), vec![Log::EPOCH]);
+    index.set_lineage(log.node(), vec![Log::EPOCH]);
     let (mut at, mut chain, mut bytes) = (0, chain_start(log.node(), Log::EPOCH.epoch), 0);
     while let Some(announcement) = log.announce(at, &chain) {
         (at, chain) = (announcement.batch.end(), announcement.chain);
@@ -89,10 +89,10 @@ fn announce_all(index: &mut HolderIndex, log: &Log) -> u64 {
 /// What one log costs a late joiner on the wire, both directions, and merges it.
 fn join(index: &mut HolderIndex, log: &Log) -> u64 {
     let manifest = log.manifest();
-    index.describe(log.node(), vec![Log::EPOCH]);
+    index.set_lineage(log.node(), vec![Log::EPOCH]);
     let mut bytes = size(&Message::Pull { node: log.node(), from: 0 })
         + size(&Message::Manifest(Arc::new(manifest.clone())));
-    for name in index.lacks(log.node(), &manifest) {
+    for name in index.missing_segments(log.node(), &manifest) {
         let ask = AskId(name.number);
         let (number, end, digest) = (name.number, name.end, name.digest);
         bytes += size(&Message::GetSegment { ask, node: log.node(), number, end, digest });
@@ -102,7 +102,7 @@ fn join(index: &mut HolderIndex, log: &Log) -> u64 {
         bytes += size(&Message::Segment { ask, bytes: found.into() });
         index.merge_segment(log.node(), &name, &keys);
     }
-    index.catch_up(log.node(), &manifest);
+    index.finish_manifest(log.node(), &manifest);
     bytes
 }
 

@@ -247,7 +247,7 @@ impl Fabric {
         asking.announce = announce;
         let (sent_at, follows) = (asking.sent_at, asking.follows);
         let id = self.flights[&flight_id].id;
-        step.out.push(Output::Check(from, ask, id, evidence, payloads));
+        step.out.push(Output::CheckAnswer(from, ask, id, evidence, payloads));
         self.note_answered(step.now, from, Some(sent_at).filter(|_| !follows));
         if !follows {
             self.scores.answered(from, step.now - sent_at);
@@ -309,7 +309,7 @@ impl Fabric {
         // The producer counts the nodes that it allows to announce; this node may know of more.
         let announce = announce && self.connected_holders(question).len() < MAX_HOLDERS;
         // Recorded first, so that a caller that asks again after the delivery finds it in memory.
-        step.out.push(Output::Adopt(verified, announce));
+        step.out.push(Output::RecordFetched(verified, announce));
         self.note_recorded(step, flight_id);
         self.drop_asks(step, flight_id);
         self.drop_transfer(flight_id);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{FlightId, JobId, Time, WorkId};
+use super::{CallerId, FlightId, PeerEvalId, Time};
 use crate::bao::ProvenPrefix;
 use crate::error::EvalError;
 use crate::eval::Origin;
@@ -59,19 +59,19 @@ pub enum Disconnect {
     NoHello,
     /// It sent bytes that are not a message.
     #[error("it sent something that is not a message: {0}")]
-    Garbage(String),
+    MalformedMessage(String),
     /// It sent something that fails verification.
     #[error("it sent something that fails verification: {0}")]
-    Unbelievable(String),
+    FailedVerification(String),
     /// It sent something invalid a short time ago, and is still shut out.
     #[error("it is shut out for a minute, since it sent something that fails verification")]
-    Shunned,
+    Banned,
     /// This node has too many peers.
     #[error("there are too many connections")]
-    Full,
+    TooManyPeers,
     /// It has no role in the fleet, or another one than before.
     #[error("it is no member of this fleet, or its role has changed")]
-    Role,
+    RoleMissingOrChanged,
 }
 
 /// One thing that the fabric wants done. A name after a colon is that of the
@@ -90,17 +90,17 @@ pub enum Output {
     /// Cancel an evaluation.
     CancelCompute(FlightId),
     /// Load program and inputs of a request, to be sent to a peer: `WorkLoaded`.
-    LoadWork(FlightId, Arc<Resolved>),
+    LoadForPlacement(FlightId, Arc<Resolved>),
     /// Evaluate a program for a peer that cannot. An answer that this node has is used again:
     /// `WorkDone`, as soon as the peer can get the answer.
-    StartWork(WorkId, Work),
+    ComputeForPeer(PeerEvalId, Work),
     /// Cancel an evaluation that was started with `StartWork`. There is no result.
-    CancelWork(WorkId),
+    CancelComputeForPeer(PeerEvalId),
     /// Verify an answer: `Checked`.
-    Check(NodeId, AskId, ContentId, Evidence, Vec<Bytes>),
+    CheckAnswer(NodeId, AskId, ContentId, Evidence, Vec<Bytes>),
     /// Verify an answer whose payloads came in chunks: `Checked`.
-    Assemble(NodeId, AskId, ContentId, Evidence, Vec<ProvenPrefix>),
-    /// Verify an announcement: `AnnouncementChecked`. See [`Verdict::of`](super::Verdict::of).
+    AssembleAnswer(NodeId, AskId, ContentId, Evidence, Vec<ProvenPrefix>),
+    /// Verify an announcement: `AnnouncementChecked`. See [`SignatureCheck::of`](super::SignatureCheck::of).
     CheckAnnouncement(NodeId, Arc<Announcement>),
     /// Verify a manifest: `ManifestChecked`.
     CheckManifest(NodeId, Arc<Manifest>),
@@ -110,33 +110,33 @@ pub enum Output {
     Record(FlightId, ContentId, Arc<Resolved>, Evaluated),
     /// Append a peer's verified reply to the ledger. The flag says whether to announce that this
     /// node has it. There is no result.
-    Adopt(Box<VerifiedReply>, bool),
+    RecordFetched(Box<VerifiedReply>, bool),
     /// Look up an answer for a peer: `Found`.
     LookUp(NodeId, AskId, ContentId),
     /// Read a chunk of a payload, with its proof, for a peer: `FoundChunk`.
     ReadChunk(NodeId, AskId, ContentId, Digest, u64, u32),
     /// Read a segment of this node's log, up to a position and with that digest, for a peer:
-    /// `FoundSegment`. See [`segment::read_named`](super::segment::read_named).
+    /// `FoundSegment`. See [`segment::read_matching`](super::segment::read_matching).
     ReadSegment(NodeId, AskId, u64, u64, Digest),
     /// Read this node's log from a position, and sign what is there as an announcement: `LogRead`.
     /// The hash is that of the chain of all announcements before it.
-    ReadLog(u64, Hash),
+    BuildAnnouncement(u64, Hash),
     /// Add the missing segments to a manifest of this node's log, and sign it: `Described`. See
-    /// [`segment::complete`](super::segment::complete).
-    Describe(Manifest),
+    /// [`segment::complete_manifest`](super::segment::complete_manifest).
+    BuildManifest(Manifest),
     /// Verify a peer's grants: `GrantsChecked`. See [`Members::check`].
     CheckGrants(NodeId, Vec<Grant>, Arc<Members>),
     /// Look up the invitation with this token, count its use, and sign a grant for the peer:
     /// `Redeemed`. See [`Members::sign`].
-    Redeem(NodeId, Token, Arc<Members>),
+    RedeemInvitation(NodeId, Token, Arc<Members>),
     /// Take note that the members of the fleet have changed, or this node's role.
-    Members(Arc<Members>),
+    MembersChanged(Arc<Members>),
     /// Take note that a peer does not let this node into the fleet.
-    Refused(NodeId, NotAdmitted),
+    AdmissionRefused(NodeId, NotAdmitted),
     /// A peer took these answers back. Take back those of them that this node has from the peer.
-    Obey(NodeId, Vec<(ContentId, Digest)>),
+    ApplyRetractions(NodeId, Vec<(ContentId, Digest)>),
     /// Give a caller its answer, or the reason why there is none.
-    Deliver(JobId, Result<Delivery, EvalError>),
+    Deliver(CallerId, Result<Delivery, EvalError>),
     /// Give the input `Wake` at this time. Replaces the time set before.
     WakeAt(Time),
 }
@@ -153,14 +153,14 @@ pub trait Effects {
     fn compute(&mut self, flight: FlightId, id: ContentId, request: Arc<Resolved>);
     /// See [`Output::CancelCompute`].
     fn cancel_compute(&mut self, flight: FlightId);
-    /// See [`Output::LoadWork`].
-    fn load_work(&mut self, flight: FlightId, request: Arc<Resolved>);
-    /// See [`Output::StartWork`].
-    fn start_work(&mut self, id: WorkId, work: Work);
-    /// See [`Output::CancelWork`].
-    fn cancel_work(&mut self, id: WorkId);
-    /// See [`Output::Check`].
-    fn check(
+    /// See [`Output::LoadForPlacement`].
+    fn load_for_placement(&mut self, flight: FlightId, request: Arc<Resolved>);
+    /// See [`Output::ComputeForPeer`].
+    fn compute_for_peer(&mut self, id: PeerEvalId, work: Work);
+    /// See [`Output::CancelComputeForPeer`].
+    fn cancel_compute_for_peer(&mut self, id: PeerEvalId);
+    /// See [`Output::CheckAnswer`].
+    fn check_answer(
         &mut self,
         from: NodeId,
         ask: AskId,
@@ -168,8 +168,8 @@ pub trait Effects {
         evidence: Evidence,
         payloads: Vec<Bytes>,
     );
-    /// See [`Output::Assemble`].
-    fn assemble(
+    /// See [`Output::AssembleAnswer`].
+    fn assemble_answer(
         &mut self,
         from: NodeId,
         ask: AskId,
@@ -191,8 +191,8 @@ pub trait Effects {
         request: Arc<Resolved>,
         evaluated: Evaluated,
     );
-    /// See [`Output::Adopt`].
-    fn adopt(&mut self, reply: Box<VerifiedReply>, announce: bool);
+    /// See [`Output::RecordFetched`].
+    fn record_fetched(&mut self, reply: Box<VerifiedReply>, announce: bool);
     /// See [`Output::LookUp`].
     fn look_up(&mut self, peer: NodeId, ask: AskId, id: ContentId);
     /// See [`Output::ReadChunk`].
@@ -207,22 +207,22 @@ pub trait Effects {
     );
     /// See [`Output::ReadSegment`].
     fn read_segment(&mut self, peer: NodeId, ask: AskId, number: u64, end: u64, digest: Digest);
-    /// See [`Output::ReadLog`].
-    fn read_log(&mut self, from: u64, chain: Hash);
-    /// See [`Output::Describe`].
-    fn describe(&mut self, manifest: Manifest);
+    /// See [`Output::BuildAnnouncement`].
+    fn build_announcement(&mut self, from: u64, chain: Hash);
+    /// See [`Output::BuildManifest`].
+    fn build_manifest(&mut self, manifest: Manifest);
     /// See [`Output::CheckGrants`].
     fn check_grants(&mut self, from: NodeId, grants: Vec<Grant>, members: Arc<Members>);
-    /// See [`Output::Redeem`].
-    fn redeem(&mut self, peer: NodeId, token: Token, members: Arc<Members>);
-    /// See [`Output::Members`].
-    fn members(&mut self, members: Arc<Members>);
-    /// See [`Output::Refused`].
-    fn refused(&mut self, by: NodeId, why: NotAdmitted);
-    /// See [`Output::Obey`].
-    fn obey(&mut self, peer: NodeId, answers: Vec<(ContentId, Digest)>);
+    /// See [`Output::RedeemInvitation`].
+    fn redeem_invitation(&mut self, peer: NodeId, token: Token, members: Arc<Members>);
+    /// See [`Output::MembersChanged`].
+    fn members_changed(&mut self, members: Arc<Members>);
+    /// See [`Output::AdmissionRefused`].
+    fn admission_refused(&mut self, by: NodeId, why: NotAdmitted);
+    /// See [`Output::ApplyRetractions`].
+    fn apply_retractions(&mut self, peer: NodeId, answers: Vec<(ContentId, Digest)>);
     /// See [`Output::Deliver`].
-    fn deliver(&mut self, job: JobId, outcome: Result<Delivery, EvalError>);
+    fn deliver(&mut self, caller: CallerId, outcome: Result<Delivery, EvalError>);
     /// See [`Output::WakeAt`].
     fn wake_at(&mut self, at: Time);
 }
@@ -236,14 +236,16 @@ pub fn perform(outputs: &mut Vec<Output>, effects: &mut impl Effects) {
             Output::Dial(node, address) => effects.dial(node, address),
             Output::Compute(flight, id, request) => effects.compute(flight, id, request),
             Output::CancelCompute(flight) => effects.cancel_compute(flight),
-            Output::LoadWork(flight, request) => effects.load_work(flight, request),
-            Output::StartWork(id, work) => effects.start_work(id, work),
-            Output::CancelWork(id) => effects.cancel_work(id),
-            Output::Check(from, ask, id, evidence, payloads) => {
-                effects.check(from, ask, id, evidence, payloads)
+            Output::LoadForPlacement(flight, request) => {
+                effects.load_for_placement(flight, request)
             }
-            Output::Assemble(from, ask, id, evidence, proven) => {
-                effects.assemble(from, ask, id, evidence, proven)
+            Output::ComputeForPeer(id, work) => effects.compute_for_peer(id, work),
+            Output::CancelComputeForPeer(id) => effects.cancel_compute_for_peer(id),
+            Output::CheckAnswer(from, ask, id, evidence, payloads) => {
+                effects.check_answer(from, ask, id, evidence, payloads)
+            }
+            Output::AssembleAnswer(from, ask, id, evidence, proven) => {
+                effects.assemble_answer(from, ask, id, evidence, proven)
             }
             Output::CheckAnnouncement(from, announcement) => {
                 effects.check_announcement(from, announcement)
@@ -255,7 +257,7 @@ pub fn perform(outputs: &mut Vec<Output>, effects: &mut impl Effects) {
             Output::Record(flight, id, request, evaluated) => {
                 effects.record(flight, id, request, evaluated)
             }
-            Output::Adopt(reply, announce) => effects.adopt(reply, announce),
+            Output::RecordFetched(reply, announce) => effects.record_fetched(reply, announce),
             Output::LookUp(peer, ask, id) => effects.look_up(peer, ask, id),
             Output::ReadChunk(peer, ask, id, blob, offset, len) => {
                 effects.read_chunk(peer, ask, id, blob, offset, len);
@@ -263,16 +265,18 @@ pub fn perform(outputs: &mut Vec<Output>, effects: &mut impl Effects) {
             Output::ReadSegment(peer, ask, number, end, digest) => {
                 effects.read_segment(peer, ask, number, end, digest)
             }
-            Output::ReadLog(from, chain) => effects.read_log(from, chain),
-            Output::Describe(manifest) => effects.describe(manifest),
+            Output::BuildAnnouncement(from, chain) => effects.build_announcement(from, chain),
+            Output::BuildManifest(manifest) => effects.build_manifest(manifest),
             Output::CheckGrants(from, grants, members) => {
                 effects.check_grants(from, grants, members)
             }
-            Output::Redeem(peer, token, members) => effects.redeem(peer, token, members),
-            Output::Members(members) => effects.members(members),
-            Output::Refused(by, why) => effects.refused(by, why),
-            Output::Obey(peer, answers) => effects.obey(peer, answers),
-            Output::Deliver(job, outcome) => effects.deliver(job, outcome),
+            Output::RedeemInvitation(peer, token, members) => {
+                effects.redeem_invitation(peer, token, members)
+            }
+            Output::MembersChanged(members) => effects.members_changed(members),
+            Output::AdmissionRefused(by, why) => effects.admission_refused(by, why),
+            Output::ApplyRetractions(peer, answers) => effects.apply_retractions(peer, answers),
+            Output::Deliver(caller, outcome) => effects.deliver(caller, outcome),
             Output::WakeAt(at) => effects.wake_at(at),
         }
     }

@@ -10,7 +10,7 @@
 //!
 //! What succeeds first answers the callers. [`Fabric::settle`] decides what a flight does next.
 //!
-//! An ask is a question to one peer. Only the type [`Ask`] is something else: a caller's question.
+//! An ask is a question to one peer. Only the type [`CallerQuestion`] is something else: a caller's question.
 //!
 //! | class of the question | callers share a flight | a computed answer |
 //! |---|---|---|
@@ -32,7 +32,7 @@ use super::placement::Placed;
 use super::time::TimerKey;
 use super::transfer::Transfer;
 use super::waiter::Waiter;
-use super::{Ask, Delivery, Fabric, FlightId, JobId, Output, Step, Time, Timer};
+use super::{CallerId, CallerQuestion, Delivery, Fabric, FlightId, Output, Step, Time, Timer};
 use crate::error::{EvalError, LimitHit, NotHeld};
 use crate::eval::Origin;
 use crate::id::{ContentId, NodeId};
@@ -97,7 +97,7 @@ pub(super) struct Flight {
     /// Whose answers its callers accept.
     pub(super) accept: Accept,
     /// The callers that wait, by their numbers. Some are peers; see `followers`.
-    pub(super) waiters: BTreeMap<JobId, Waiter>,
+    pub(super) waiters: BTreeMap<CallerId, Waiter>,
     /// Open asks for the answer. Each goes to one peer, and ends when it fails or its answer was
     /// verified. `Transfer`, `Placed` and `LeaseState` keep asks of their own.
     pub(super) asks: BTreeMap<AskId, Asking>,
@@ -191,12 +191,12 @@ impl Fabric {
     /// Whether an observation is being made, which may cost money, or any reply is being recorded.
     /// A node that stops waits for that, even if no caller is left.
     #[must_use]
-    pub fn has_paid_flight(&self) -> bool {
+    pub fn has_flight_to_finish(&self) -> bool {
         self.flights.values().any(|flight| flight.outlives_callers())
     }
 
     /// A caller asks: it joins the flight of this question, or starts one.
-    pub(super) fn on_eval(&mut self, step: &mut Step<'_>, question: &Ask) {
+    pub(super) fn on_eval(&mut self, step: &mut Step<'_>, question: &CallerQuestion) {
         self.counters.asked += 1;
         // Whether callers of this question share a flight. A question without a request does, since
         // it accepts only held answers.
@@ -205,7 +205,7 @@ impl Fabric {
         let key = (question.id, question.accept.clone());
         let joined = is_shared.then(|| self.by_id.get(&key).copied()).flatten();
         if let Err(busy) = self.check_room(joined.is_some()) {
-            return step.out.push(Output::Deliver(question.job, Err(busy)));
+            return step.out.push(Output::Deliver(question.caller, Err(busy)));
         }
         self.counters.joined += u64::from(joined.is_some());
         let flight_id = joined.unwrap_or_else(|| {
@@ -218,14 +218,14 @@ impl Fabric {
             flight_id
         });
         let deadline = question.timeout.map(|timeout| {
-            (self.timers.set(step.now + timeout, Timer::Deadline(question.job)), timeout)
+            (self.timers.set(step.now + timeout, Timer::Deadline(question.caller)), timeout)
         });
         // Volatile and effectful questions are computed for each caller, never fetched.
         let accepts = if is_shared { question.answer_from } else { AnswerFrom::ComputedOnly };
         let waiter = Waiter::new(question, accepts, deadline);
         let flight = self.flights.get_mut(&flight_id).expect("found or inserted above");
-        flight.waiters.insert(question.job, waiter);
-        self.jobs.insert(question.job, flight_id);
+        flight.waiters.insert(question.caller, waiter);
+        self.jobs.insert(question.caller, flight_id);
         self.search(step, flight_id);
         self.settle(step, flight_id);
     }
@@ -380,9 +380,9 @@ impl Fabric {
     ) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let (id, mut followers) = (flight.id, Vec::new());
-        flight.waiters.retain(|job, waiter| {
+        flight.waiters.retain(|caller, waiter| {
             let Some(outcome) = outcome(waiter) else { return true };
-            self.jobs.remove(job);
+            self.jobs.remove(caller);
             if let Some((timer, _)) = waiter.deadline {
                 self.timers.clear(timer);
             }
@@ -390,7 +390,7 @@ impl Fabric {
                 Some(peer) => followers.push((peer, outcome.is_ok())),
                 // It only kept the flight alive, and nobody waits.
                 None if waiter.is_placeholder => {}
-                None => step.out.push(Output::Deliver(*job, outcome)),
+                None => step.out.push(Output::Deliver(*caller, outcome)),
             }
             false
         });
@@ -403,23 +403,24 @@ impl Fabric {
     }
 
     /// A caller went away.
-    pub(super) fn on_abandon(&mut self, step: &mut Step<'_>, job: JobId) {
-        let Some(flight_id) = self.jobs.remove(&job) else { return };
+    pub(super) fn on_abandon(&mut self, step: &mut Step<'_>, caller: CallerId) {
+        let Some(flight_id) = self.jobs.remove(&caller) else { return };
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        if let Some((timer, _)) = flight.waiters.remove(&job).and_then(|waiter| waiter.deadline) {
+        if let Some((timer, _)) = flight.waiters.remove(&caller).and_then(|waiter| waiter.deadline)
+        {
             self.timers.clear(timer);
         }
         self.settle(step, flight_id);
     }
 
     /// A caller has waited as long as it wanted to.
-    pub(super) fn on_deadline(&mut self, step: &mut Step<'_>, job: JobId) {
-        let flight = self.jobs.get(&job).and_then(|flight_id| self.flights.get(flight_id));
-        let waiter = flight.and_then(|flight| flight.waiters.get(&job));
+    pub(super) fn on_deadline(&mut self, step: &mut Step<'_>, caller: CallerId) {
+        let flight = self.jobs.get(&caller).and_then(|flight_id| self.flights.get(flight_id));
+        let waiter = flight.and_then(|flight| flight.waiters.get(&caller));
         let Some((_, timeout)) = waiter.and_then(|waiter| waiter.deadline) else { return };
         let ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        step.out.push(Output::Deliver(job, Err(LimitHit::Deadline { ms }.into())));
-        self.on_abandon(step, job);
+        step.out.push(Output::Deliver(caller, Err(LimitHit::Deadline { ms }.into())));
+        self.on_abandon(step, caller);
     }
 
     /// Holders have not answered yet. Computing starts, unless they are busy with other answers.

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use super::waiter::Waiter;
-use super::{Fabric, JobId, Output, Step, Time, Timer};
+use super::{CallerId, Fabric, Output, Step, Time, Timer};
 use crate::id::{ContentId, NodeId};
 use crate::limits::{DURABILITY_POLL_INTERVAL, DURABILITY_TIMEOUT, MAX_FOLLOWERS, MAX_LEASES};
 use crate::message::{AskId, Lease, Message};
@@ -23,7 +23,7 @@ use crate::request::Accept;
 #[derive(Debug, Default)]
 pub(super) struct Followers {
     /// The job (the number as a caller) of each follower, by peer and ask.
-    job_of: BTreeMap<(NodeId, AskId), JobId>,
+    job_of: BTreeMap<(NodeId, AskId), CallerId>,
     /// Questions whose answers were recorded lately, by fingerprint. Each has the time until which
     /// look-ups that find nothing are repeated.
     recorded: BTreeMap<u64, (ContentId, Time)>,
@@ -64,7 +64,7 @@ impl Fabric {
         if is_served || self.followers.job_of.contains_key(&(from, ask)) {
             return step.out.push(Output::Send(from, Message::Lease(Lease::Coming(ask))));
         }
-        let job = self.fresh_job_id();
+        let caller = self.fresh_job_id();
         let flight_id = self.by_id.get(&(id, Accept::Members)).copied();
         let flight = flight_id.and_then(|flight_id| self.flights.get_mut(&flight_id));
         let Some((flight_id, flight)) =
@@ -77,9 +77,9 @@ impl Fabric {
         if self.followers.count() >= MAX_FOLLOWERS {
             return step.out.push(Output::Send(from, Message::Busy { ask }));
         }
-        flight.waiters.insert(job, Waiter::peer(from, ask));
-        self.jobs.insert(job, flight_id);
-        self.followers.job_of.insert((from, ask), job);
+        flight.waiters.insert(caller, Waiter::peer(from, ask));
+        self.jobs.insert(caller, flight_id);
+        self.followers.job_of.insert((from, ask), caller);
         step.out.push(Output::Send(from, Message::Lease(Lease::Coming(ask))));
     }
 
@@ -102,8 +102,8 @@ impl Fabric {
 
     /// A peer does not wait any more. Does nothing if it was no follower.
     pub(super) fn lose_follower(&mut self, step: &mut Step<'_>, peer: NodeId, ask: AskId) {
-        if let Some(job) = self.followers.job_of.remove(&(peer, ask)) {
-            self.on_abandon(step, job);
+        if let Some(caller) = self.followers.job_of.remove(&(peer, ask)) {
+            self.on_abandon(step, caller);
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::segment::WrongSegment;
-use super::{Verdict, WorkId};
+use super::{PeerEvalId, SignatureCheck};
 use crate::bao::ChunkProof;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest, NodeId};
@@ -24,7 +24,7 @@ use crate::verified::{Checked, InvalidReply};
 
 /// Names a caller that waits for an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct JobId(pub u64);
+pub struct CallerId(pub u64);
 
 /// Names a flight: a question that callers of this node wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,9 +32,9 @@ pub struct FlightId(pub u64);
 
 /// The question of a caller. This node has no recorded answer to it, or the caller wants a new one.
 #[derive(Debug, Clone)]
-pub struct Ask {
+pub struct CallerQuestion {
     /// The caller.
-    pub job: JobId,
+    pub caller: CallerId,
     /// The question.
     pub id: ContentId,
     /// What to compute if nobody holds an answer; `None` if nothing is to be computed.
@@ -49,15 +49,15 @@ pub struct Ask {
     pub is_nested: bool,
 }
 
-impl Ask {
+impl CallerQuestion {
     /// The question of a request, with the options in it.
     #[must_use]
-    pub fn new(job: JobId, id: ContentId, resolved: Arc<Resolved>) -> Self {
+    pub fn new(caller: CallerId, id: ContentId, resolved: Arc<Resolved>) -> Self {
         let options = &resolved.request.options;
         let (answer_from, timeout) = (options.answer_from, options.timeout);
         let accept = options.accept.clone().unwrap_or_default();
         let request = (answer_from != AnswerFrom::HeldOnly).then_some(resolved);
-        Self { job, id, request, answer_from, accept, timeout, is_nested: false }
+        Self { caller, id, request, answer_from, accept, timeout, is_nested: false }
     }
 }
 
@@ -65,15 +65,15 @@ impl Ask {
 #[derive(Debug)]
 pub enum Input {
     /// A caller asks.
-    Eval(Ask),
+    Eval(CallerQuestion),
     /// A caller does not wait any more.
-    Abandon(JobId),
+    Abandon(CallerId),
     /// A connection to a peer opened; the address is the peer's end of it.
     PeerUp(NodeId, SocketAddr),
     /// A connection to a peer closed.
     PeerDown(NodeId),
     /// The host name of a peer that the user configured was resolved to this address.
-    Bootstrap(SocketAddr),
+    BootstrapResolved(SocketAddr),
     /// This node listens at this address.
     Listening(SocketAddr),
     /// This node does not listen at this address any more.
@@ -81,51 +81,51 @@ pub enum Input {
     /// A peer sent a message.
     Message(NodeId, Message),
     /// A peer sent bytes that are not a message.
-    Garbage(NodeId, String),
+    MalformedMessage(NodeId, String),
     /// An evaluation ended.
     Computed(FlightId, Result<Evaluated, EvalError>),
     /// A computed reply was appended to the ledger, or (`false`) could not be.
     Recorded(FlightId, bool),
     /// An answer from a peer was checked; the error says why it is not valid.
-    Checked(NodeId, AskId, Result<Checked, String>),
+    AnswerChecked(NodeId, AskId, Result<Checked, String>),
     /// An announcement was checked. The list has those observations in it for which this node has
     /// another answer than the author.
-    AnnouncementChecked(NodeId, Arc<Announcement>, Verdict, Vec<ContentId>),
+    AnnouncementChecked(NodeId, Arc<Announcement>, SignatureCheck, Vec<ContentId>),
     /// A manifest's signature was checked; `None` if there was no time for it.
     ManifestChecked(NodeId, Arc<Manifest>, Option<bool>),
     /// A segment was checked: its keys and bytes, or why it is not the one asked for; `None` if
     /// there was no time for it.
     SegmentChecked(NodeId, AskId, Option<Result<(Vec<u64>, Bytes), WrongSegment>>),
     /// An answer was looked up for a peer. Large payloads are left out.
-    Found(NodeId, AskId, Option<(Evidence, Vec<Bytes>)>),
+    FoundAnswer(NodeId, AskId, Option<(Evidence, Vec<Bytes>)>),
     /// A chunk was read for a peer, with its proof.
     FoundChunk(NodeId, AskId, Option<(Bytes, ChunkProof)>),
     /// One of this node's segments was read for a peer.
     FoundSegment(NodeId, AskId, Option<Bytes>),
     /// This node has joined the fleet of these members, and left the one that it was in.
-    Fleet(Arc<Members>),
+    JoinedFleet(Arc<Members>),
     /// A peer's invitation was looked up: the grant that it gets, or why it gets none.
-    Redeemed(NodeId, Result<Grant, NotAdmitted>),
+    InvitationRedeemed(NodeId, Result<Grant, NotAdmitted>),
     /// This node signed a grant, which gives or takes a node's role, because its user wants that.
-    Grant(Grant),
+    GrantIssued(Grant),
     /// A peer's grants were checked: those that are news; `None` if there was no time for it.
     GrantsChecked(NodeId, Option<Result<Vec<Grant>, ForgedGrant>>),
     /// There was no time to look up what a peer asked for.
-    NoTime(NodeId, AskId),
+    TooBusyToServe(NodeId, AskId),
     /// A part of this node's log was read and signed.
-    LogRead(Option<Announcement>),
+    AnnouncementBuilt(Option<Announcement>),
     /// A manifest of this node's log was made.
-    Described(Option<Manifest>),
+    ManifestBuilt(Option<Manifest>),
     /// The entries of this node's log at these positions are durable. Earlier ones were dropped.
     Durable(Range<u64>),
     /// This node took these answers back, and that is durable.
     Retracted(Vec<(ContentId, Digest)>),
     /// This node has devices (GPUs) of these classes.
-    Offer(Vec<Name>),
+    DeviceClasses(Vec<Name>),
     /// A request's program and inputs were loaded; `None` if they are not all here.
-    WorkLoaded(FlightId, Option<Work>),
+    LoadedForPlacement(FlightId, Option<Work>),
     /// An evaluation for a peer ended, and its answer can be served.
-    WorkDone(WorkId, Result<(), EvalError>),
+    ComputedForPeer(PeerEvalId, Result<(), EvalError>),
     /// The time set with [`Output::WakeAt`](super::Output::WakeAt) has come.
     Wake,
 }
@@ -134,7 +134,7 @@ impl Input {
     /// The input for a peer's answer that was checked. `counts` tells whether this node may use
     /// such an answer. If not, the peer is treated as if it had none, and large payloads are not
     /// fetched.
-    pub fn checked(
+    pub fn answer_checked(
         from: NodeId,
         ask: AskId,
         checked: Result<Checked, InvalidReply>,
@@ -143,6 +143,6 @@ impl Input {
         if checked.as_ref().is_ok_and(|checked| !counts(checked.record())) {
             return Self::Message(from, Message::NotHeld { ask });
         }
-        Self::Checked(from, ask, checked.map_err(|why| why.to_string()))
+        Self::AnswerChecked(from, ask, checked.map_err(|why| why.to_string()))
     }
 }

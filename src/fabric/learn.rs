@@ -145,20 +145,20 @@ impl Learning {
 
 /// The result of verifying an announcement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SignatureCheck {
     /// It is signed by its author; with the digest of its batch.
-    Signed(BatchDigest),
+    Valid(BatchDigest),
     /// The signature is wrong.
     Forged,
     /// This node was too busy to verify it.
-    NotNow,
+    Overloaded,
 }
 
-impl Verdict {
+impl SignatureCheck {
     /// Verifies an announcement.
     #[must_use]
     pub fn of(announcement: &Announcement, verifier: &dyn Verifier) -> Self {
-        announcement.verify(verifier).map_or(Self::Forged, Self::Signed)
+        announcement.verify(verifier).map_or(Self::Forged, Self::Valid)
     }
 }
 
@@ -172,7 +172,7 @@ impl Fabric {
         lineage: Vec<EpochStart>,
         length: u64,
     ) {
-        self.holders.describe(from, lineage);
+        self.holders.set_lineage(from, lineage);
         self.holders.set_distance(from, self.round_trip(from).unwrap_or(INITIAL_RTT));
         // A node restored from an older copy may have a shorter log.
         self.learning.reported_lengths.remove(&from);
@@ -280,12 +280,12 @@ impl Fabric {
         step: &mut Step<'_>,
         from: NodeId,
         announcement: Arc<Announcement>,
-        verdict: Verdict,
+        verdict: SignatureCheck,
     ) {
         let (author, first) = (announcement.author(), announcement.batch.first);
         self.learning.checking.remove(&(author, first));
-        if let Verdict::Signed(digest) = verdict
-            && first > self.holders.known(author)
+        if let SignatureCheck::Valid(digest) = verdict
+            && first > self.holders.known_length(author)
             && self.learning.is_predecessor_pending(author, first)
         {
             let waiting = (from, announcement, digest);
@@ -298,11 +298,13 @@ impl Fabric {
         }
         self.release_check(from);
         match verdict {
-            Verdict::Signed(digest) => self.merge_announcement(step, from, announcement, digest),
-            Verdict::Forged => {
+            SignatureCheck::Valid(digest) => {
+                self.merge_announcement(step, from, announcement, digest)
+            }
+            SignatureCheck::Forged => {
                 self.disbelieve(step, from, "an announcement without a valid signature".to_owned())
             }
-            Verdict::NotNow => {}
+            SignatureCheck::Overloaded => {}
         }
         self.merge_successors(step, author);
         self.pull_if_behind(step, author, from);
@@ -313,7 +315,7 @@ impl Fabric {
     /// an earlier one was not merged.
     fn merge_successors(&mut self, step: &mut Step<'_>, author: NodeId) {
         while let Some((from, next, digest)) =
-            self.learning.out_of_order.remove(&(author, self.holders.known(author)))
+            self.learning.out_of_order.remove(&(author, self.holders.known_length(author)))
         {
             self.release_check(from);
             self.merge_announcement(step, from, next, digest);
@@ -363,7 +365,7 @@ impl Fabric {
 impl Fabric {
     /// Pulls a log from `via` if that is longer than what is known of it here.
     pub(super) fn pull_if_behind(&mut self, step: &mut Step<'_>, author: NodeId, via: NodeId) {
-        if self.learning.reported_length(author) > self.holders.known(author) {
+        if self.learning.reported_length(author) > self.holders.known_length(author) {
             self.pull(step, author, via);
         }
     }
@@ -386,7 +388,7 @@ impl Fabric {
             self.learning.postponed.insert((pull.via, author));
         } else if self.is_connected_member(pull.via) {
             self.learning.pulls.insert(author, pull);
-            let message = Message::Pull { node: author, from: self.holders.known(author) };
+            let message = Message::Pull { node: author, from: self.holders.known_length(author) };
             step.out.push(Output::Send(pull.via, message));
         }
     }
@@ -432,7 +434,7 @@ impl Fabric {
     /// Sends an unanswered pull to the next neighbour. Drops it if nothing is missing, or if the
     /// author is connected: then `on_heartbeat` pulls from the author.
     fn renew_pull(&mut self, step: &mut Step<'_>, author: NodeId, pull: Pull) {
-        if self.learning.reported_length(author) <= self.holders.known(author)
+        if self.learning.reported_length(author) <= self.holders.known_length(author)
             || self.peers.contains_key(&author)
         {
             return;
@@ -465,7 +467,7 @@ impl Fabric {
         let next = Some(author).filter(is_untried).or_else(|| self.next_neighbour(from, &tried));
         if next.is_none() && lacks_facts {
             self.give_up_fetch(author);
-            if self.learning.reported_length(author) > self.holders.known(author) {
+            if self.learning.reported_length(author) > self.holders.known_length(author) {
                 self.discovery.search(author, step.now, step.out);
             }
             return;

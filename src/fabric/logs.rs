@@ -91,7 +91,7 @@ impl Fabric {
 
     /// An announcement is due: the driver reads the entries and signs them.
     pub(super) fn on_announce(&mut self, step: &mut Step<'_>) {
-        step.out.push(Output::ReadLog(self.own_log.announced, self.own_log.chain));
+        step.out.push(Output::BuildAnnouncement(self.own_log.announced, self.own_log.chain));
     }
 
     /// Sends a new announcement. `None` if the log could not be read.
@@ -174,7 +174,7 @@ impl Fabric {
                 chain: log.chain,
                 signature: Signature::from_bytes([0; 64]),
             };
-            step.out.push(Output::Describe(manifest));
+            step.out.push(Output::BuildManifest(manifest));
         }
     }
 

@@ -70,7 +70,7 @@ impl Fabric {
         for (node, _) in before.standings().filter(|(node, _)| !members.is_member(*node)) {
             self.forget_log(node);
         }
-        step.out.push(Output::Members(members));
+        step.out.push(Output::MembersChanged(members));
     }
 
     /// Asks a peer for its grants, unless it was asked a moment ago.
@@ -128,7 +128,7 @@ impl Fabric {
                 if told.is_some_and(|at| step.now - at < HEARTBEAT / 2) => {}
             Membership::Join(token) => {
                 *told = Some(step.now);
-                step.out.push(Output::Redeem(from, token, members));
+                step.out.push(Output::RedeemInvitation(from, token, members));
             }
             Membership::Want => {
                 *told = Some(step.now);
@@ -144,7 +144,7 @@ impl Fabric {
             }
             Membership::Grants(_) => self.counters.unheard += 1,
             Membership::Refused(why) if members.is_member(from) => {
-                step.out.push(Output::Refused(from, why));
+                step.out.push(Output::AdmissionRefused(from, why));
             }
             Membership::Refused(_) => {}
         }
@@ -196,7 +196,7 @@ impl Fabric {
     /// Tells a peer why it is not let in, and closes the connection.
     fn refuse(&mut self, step: &mut Step<'_>, peer: NodeId, why: NotAdmitted) {
         step.out.push(Output::Send(peer, Message::Membership(Membership::Refused(why))));
-        self.end_connection(step, peer, Disconnect::Role);
+        self.end_connection(step, peer, Disconnect::RoleMissingOrChanged);
     }
 
     /// Merges grants whose signatures are valid. Ends the connections to peers whose roles they
@@ -219,11 +219,11 @@ impl Fabric {
                 self.refuse(step, peer, NotAdmitted::NoRole);
             } else {
                 // The peer connects again, with its new role.
-                self.end_connection(step, peer, Disconnect::Role);
+                self.end_connection(step, peer, Disconnect::RoleMissingOrChanged);
             }
         }
         if members.digest() != before.digest() || members.role(me) != before.role(me) {
-            step.out.push(Output::Members(Arc::clone(&members)));
+            step.out.push(Output::MembersChanged(Arc::clone(&members)));
         }
     }
 

@@ -69,17 +69,17 @@ pub use self::effects::{Delivery, Disconnect, Effects, Output, perform};
 use self::flight::Flight;
 use self::followers::Followers;
 pub use self::holders::{HolderIndex, IndexStats, LogStats, Merge};
-pub use self::input::{Ask, FlightId, Input, JobId};
+pub use self::input::{CallerId, CallerQuestion, FlightId, Input};
 use self::learn::Learning;
-pub use self::learn::Verdict;
+pub use self::learn::SignatureCheck;
 use self::lease::Leases;
 use self::logs::OwnLog;
 use self::members::Fleet;
 use self::observations::Observations;
 pub use self::peers::Liveness;
 use self::peers::Peer;
+pub use self::placement::PeerEvalId;
 use self::placement::Placements;
-pub use self::placement::WorkId;
 use self::relay::Relay;
 use self::retract::Retractions;
 use self::score::PeerScores;
@@ -105,7 +105,7 @@ pub struct Config {
     /// The positions of the durable entries in this node's log. Earlier ones were dropped.
     pub log: Range<u64>,
     /// The addresses of peers that the user configured. These are asked for the addresses of
-    /// others. If the user gave a host name, [`Input::Bootstrap`] adds its address later.
+    /// others. If the user gave a host name, [`Input::BootstrapResolved`] adds its address later.
     pub bootstrap: Vec<SocketAddr>,
     /// How long to wait for a holder before the answer is also computed here; `None` for about one
     /// round trip.
@@ -147,7 +147,7 @@ enum Timer {
     /// New entries of this node's log are announced.
     Announce,
     /// A caller stops waiting.
-    Deadline(JobId),
+    Deadline(CallerId),
     /// Computing does not wait for holders any longer.
     LocalFallback(FlightId),
     /// A holder takes long, so another one is asked, too.
@@ -195,7 +195,7 @@ pub struct Fabric {
     /// that callers may join.
     by_id: BTreeMap<(ContentId, Accept), FlightId>,
     /// Invariant: has exactly the waiters of all flights.
-    jobs: BTreeMap<JobId, FlightId>,
+    jobs: BTreeMap<CallerId, FlightId>,
     /// Invariant: has exactly the open asks of all flights: for answers, chunks, assembled replies,
     /// placed evaluations and leases.
     asks: BTreeMap<AskId, FlightId>,
@@ -267,22 +267,22 @@ impl Fabric {
     fn on_input(&mut self, step: &mut Step<'_>, input: Input) {
         match input {
             Input::Eval(ask) => self.on_eval(step, &ask),
-            Input::Abandon(job) => self.on_abandon(step, job),
+            Input::Abandon(caller) => self.on_abandon(step, caller),
             Input::PeerUp(peer, address) => self.on_peer_up(step, peer, address),
             Input::PeerDown(peer) => self.on_peer_down(step, peer),
-            Input::Bootstrap(address) => self.discovery.on_bootstrap(address, step.out),
+            Input::BootstrapResolved(address) => self.discovery.on_bootstrap(address, step.out),
             Input::Listening(address) => self.discovery.on_listening(address),
             Input::NotListening(address) => self.discovery.on_not_listening(address),
             Input::Message(from, message) => self.on_message(step, from, message),
-            Input::Garbage(from, what) => {
-                self.end_connection(step, from, Disconnect::Garbage(what))
+            Input::MalformedMessage(from, what) => {
+                self.end_connection(step, from, Disconnect::MalformedMessage(what))
             }
             Input::Computed(flight, result) => self.on_computed(step, flight, result),
             Input::Recorded(flight, recorded) => self.on_recorded(step, flight, recorded),
-            Input::Checked(from, ask, result) => self.on_checked(step, from, ask, result),
+            Input::AnswerChecked(from, ask, result) => self.on_checked(step, from, ask, result),
             Input::AnnouncementChecked(from, announcement, verdict, differing) => {
                 self.fetch_answers(step, announcement.author(), differing);
-                if let Verdict::Signed(_) = verdict {
+                if let SignatureCheck::Valid(_) = verdict {
                     self.note_announced(step, &announcement.batch);
                 }
                 self.on_announcement_checked(step, from, announcement, verdict);
@@ -293,24 +293,26 @@ impl Fabric {
             Input::SegmentChecked(from, ask, checked) => {
                 self.on_segment_checked(step, from, ask, checked);
             }
-            Input::Found(to, ask, found) => self.on_found(step, to, ask, found),
+            Input::FoundAnswer(to, ask, found) => self.on_found(step, to, ask, found),
             Input::FoundChunk(to, ask, bytes) => self.on_found_chunk(step, to, ask, bytes),
             Input::FoundSegment(to, ask, bytes) => self.on_found_segment(step, to, ask, bytes),
-            Input::Fleet(members) => self.on_fleet(step, members),
-            Input::Redeemed(peer, redeemed) => self.on_redeemed(step, peer, redeemed),
-            Input::Grant(grant) => self.on_grants(step, vec![grant]),
+            Input::JoinedFleet(members) => self.on_fleet(step, members),
+            Input::InvitationRedeemed(peer, redeemed) => self.on_redeemed(step, peer, redeemed),
+            Input::GrantIssued(grant) => self.on_grants(step, vec![grant]),
             Input::GrantsChecked(from, checked) => self.on_grants_checked(step, from, checked),
-            Input::NoTime(to, ask) => drop(self.served(step, to, ask, Message::Busy { ask })),
-            Input::LogRead(announcement) => self.on_log_read(step, announcement),
-            Input::Described(manifest) => self.on_described(step, manifest),
+            Input::TooBusyToServe(to, ask) => {
+                self.served(step, to, ask, Message::Busy { ask });
+            }
+            Input::AnnouncementBuilt(announcement) => self.on_log_read(step, announcement),
+            Input::ManifestBuilt(manifest) => self.on_described(step, manifest),
             Input::Durable(entries) => {
                 self.on_dropped(entries.start);
                 self.on_durable(step, entries.end);
             }
             Input::Retracted(answers) => self.on_retracted(step, answers),
-            Input::Offer(classes) => self.on_own_offer(step, classes),
-            Input::WorkLoaded(flight, work) => self.on_work_loaded(step, flight, work),
-            Input::WorkDone(work, result) => self.on_work_done(step, work, result),
+            Input::DeviceClasses(classes) => self.on_own_offer(step, classes),
+            Input::LoadedForPlacement(flight, work) => self.on_work_loaded(step, flight, work),
+            Input::ComputedForPeer(work, result) => self.on_work_done(step, work, result),
             // An early wake-up does no harm: `handle` asks for another one.
             Input::Wake => self.woken_at = None,
         }
@@ -322,7 +324,7 @@ impl Fabric {
                 Timer::Heartbeat => self.on_heartbeat(step),
                 Timer::Heartbeats => self.on_heartbeats(step),
                 Timer::Announce => self.on_announce(step),
-                Timer::Deadline(job) => self.on_deadline(step, job),
+                Timer::Deadline(caller) => self.on_deadline(step, caller),
                 Timer::LocalFallback(flight) => self.on_fallback_due(step, flight),
                 Timer::Hedge(flight) => self.on_hedge(step, flight),
                 Timer::Claim(flight) => self.on_claim_due(step, flight),
@@ -399,7 +401,7 @@ impl Fabric {
             Message::Placement(said) => self.on_placement(step, from, said),
             Message::Membership(said) => self.on_membership(step, from, said),
             Message::Lease(said) => self.on_lease(step, from, said),
-            Message::Retracted(answers) => step.out.push(Output::Obey(from, answers)),
+            Message::Retracted(answers) => step.out.push(Output::ApplyRetractions(from, answers)),
         }
     }
 

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::flight::{Fetch, Flight};
 use super::waiter::Waiter;
-use super::{Fabric, FlightId, JobId, Step};
+use super::{CallerId, Fabric, FlightId, Step};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::{MAX_OBSERVATION_FETCHES, MAX_RECENT_FACTS, OBSERVATION_FETCH_ATTEMPTS};
 use crate::message::{Batch, LogItem};
@@ -148,21 +148,21 @@ impl Fabric {
             return;
         }
         *self.observations.to_fetch.entry((id, from)).or_default() += 1;
-        let (flight_id, job) = (FlightId(self.fresh_id()), self.fresh_job_id());
+        let (flight_id, caller) = (FlightId(self.fresh_id()), self.fresh_job_id());
         let mut flight = Flight::new(id, Accept::Members);
-        flight.waiters.insert(job, Waiter::placeholder());
+        flight.waiters.insert(caller, Waiter::placeholder());
         // In this state holders are not looked up any more, so only `from` is asked. Nothing is
         // computed, because no caller waits.
         (flight.fetch, flight.candidates) = (Fetch::FallbackAllowed, [from].into());
         self.flights.insert(flight_id, Box::new(flight));
-        self.jobs.insert(job, flight_id);
+        self.jobs.insert(caller, flight_id);
         self.ask_next(step, flight_id);
         self.settle(step, flight_id);
     }
 
     /// A new id for a waiter that is no caller of the driver. These ids count down from the highest
     /// number, because the driver's count up from zero.
-    pub(super) fn fresh_job_id(&mut self) -> JobId {
-        JobId(u64::MAX - self.fresh_id())
+    pub(super) fn fresh_job_id(&mut self) -> CallerId {
+        CallerId(u64::MAX - self.fresh_id())
     }
 }

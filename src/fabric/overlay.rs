@@ -304,7 +304,7 @@ impl Fabric {
     /// The entries did not arrive: asks the peer that told of them first.
     pub(super) fn on_graft_due(&mut self, step: &mut Step<'_>, author: NodeId) {
         let Some(missing) = self.relay.give_up_waiting(author) else { return };
-        let known = self.holders.known(author);
+        let known = self.holders.known_length(author);
         if self.learning.reported_length(author) > known && self.is_connected_member(missing.via) {
             if let Some(peer) = self.peers.get_mut(&missing.via) {
                 peer.link.lazy = false;

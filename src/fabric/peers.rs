@@ -156,7 +156,7 @@ impl Fabric {
     /// A connection opened. The peer gets a hello.
     pub(super) fn on_peer_up(&mut self, step: &mut Step<'_>, peer: NodeId, address: SocketAddr) {
         if self.shunned.get(&peer).is_some_and(|until| step.now < *until) {
-            return step.out.push(Output::Disconnect(peer, Disconnect::Shunned));
+            return step.out.push(Output::Disconnect(peer, Disconnect::Banned));
         }
         let old =
             self.peers.insert(peer, Peer::new(step.now, address, self.scores.round_trip(peer)));
@@ -202,13 +202,13 @@ impl Fabric {
 
     /// A peer sent something that fails verification: it is disconnected and shut out for a while.
     pub(super) fn disbelieve(&mut self, step: &mut Step<'_>, peer: NodeId, why: String) {
-        self.counters.disbelieved += 1;
+        self.counters.failed_verifications += 1;
         self.scores.lied(peer, step.now);
         if self.shunned.len() >= MAX_SHUNNED {
             self.shunned.pop_first();
         }
         self.shunned.insert(peer, step.now + SHUN);
-        self.end_connection(step, peer, Disconnect::Unbelievable(why));
+        self.end_connection(step, peer, Disconnect::FailedVerification(why));
     }
 
     /// Notes that a peer sent a message. Returns whether to handle it. Before the peer's hello,
@@ -341,7 +341,7 @@ impl Fabric {
         let mut ranked: Vec<_> = greeted().map(rank).collect();
         ranked.sort_unstable();
         for (.., node) in ranked.into_iter().take(excess) {
-            self.end_connection(step, node, Disconnect::Full);
+            self.end_connection(step, node, Disconnect::TooManyPeers);
         }
     }
 

@@ -27,7 +27,7 @@ use crate::request::{Accept, Class, Engine, Name, Request};
 
 /// Names an evaluation that this node does for a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WorkId(pub u64);
+pub struct PeerEvalId(pub u64);
 
 /// Offers, and what is evaluated for peers.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ pub(super) struct Placements {
     /// The device classes of each peer that has any.
     offers: BTreeMap<NodeId, BTreeSet<Name>>,
     /// Evaluations for peers that run here: who asked, under which number.
-    for_peers: BTreeMap<WorkId, (NodeId, AskId)>,
+    for_peers: BTreeMap<PeerEvalId, (NodeId, AskId)>,
 }
 
 impl Placements {
@@ -140,7 +140,7 @@ impl Fabric {
         for waiter in flight.waiters.values_mut().filter(|waiter| !waiter.accepts_placed()) {
             waiter.fail(error);
         }
-        step.out.push(Output::LoadWork(flight_id, Arc::clone(resolved)));
+        step.out.push(Output::LoadForPlacement(flight_id, Arc::clone(resolved)));
         self.settle(step, flight_id);
         true
     }
@@ -330,16 +330,16 @@ impl Fabric {
             let done = Placement::Done(ask, Err(busy));
             return step.out.push(Output::Send(from, Message::Placement(done)));
         }
-        let id = WorkId(self.fresh_id());
+        let id = PeerEvalId(self.fresh_id());
         self.placements.for_peers.insert(id, (from, ask));
-        step.out.push(Output::StartWork(id, work));
+        step.out.push(Output::ComputeForPeer(id, work));
     }
 
     /// An evaluation for a peer ended: the peer can get the answer now, or there is none.
     pub(super) fn on_work_done(
         &mut self,
         step: &mut Step<'_>,
-        id: WorkId,
+        id: PeerEvalId,
         result: Result<(), EvalError>,
     ) {
         if let Some((peer, ask)) = self.placements.for_peers.remove(&id) {
@@ -357,6 +357,6 @@ impl Fabric {
     /// Cancels the evaluations for peers for which `is_meant` is true.
     fn cancel_work(&mut self, step: &mut Step<'_>, is_meant: impl Fn(NodeId, AskId) -> bool) {
         let gone = self.placements.for_peers.extract_if(.., |_, (peer, ask)| is_meant(*peer, *ask));
-        step.out.extend(gone.map(|(id, _)| Output::CancelWork(id)));
+        step.out.extend(gone.map(|(id, _)| Output::CancelComputeForPeer(id)));
     }
 }

@@ -144,7 +144,7 @@ pub fn read(
 
 /// Like [`read`], for a peer that knows the segment's digest from a manifest. `None` if the segment
 /// has another digest by now: damage was found in the log, or its beginning was dropped.
-pub fn read_named(
+pub fn read_matching(
     number: u64,
     end: u64,
     digest: Digest,
@@ -154,7 +154,7 @@ pub fn read_named(
 }
 
 /// Adds the missing segments of this node's own log to a manifest, and signs it.
-pub fn complete(
+pub fn complete_manifest(
     mut manifest: Manifest,
     signer: &dyn Signer,
     mut log: impl FnMut(u64, usize) -> Option<Batch>,
@@ -327,9 +327,9 @@ mod tests {
         let whole = LogItem::Fact { question: [8; 8], answer: [1; 8] };
         let bytes = read(0, 2, |_, _| log(whole)).expect("the log is long enough");
         let digest = Digest::of(&bytes);
-        assert_eq!(read_named(0, 2, digest, |_, _| log(whole)).as_deref(), Some(&bytes[..]));
+        assert_eq!(read_matching(0, 2, digest, |_, _| log(whole)).as_deref(), Some(&bytes[..]));
         let lost = LogItem::Skip(1);
-        assert_eq!(read_named(0, 2, digest, |_, _| log(lost)), None, "an entry is lost");
+        assert_eq!(read_matching(0, 2, digest, |_, _| log(lost)), None, "an entry is lost");
     }
 
     #[test]

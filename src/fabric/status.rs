@@ -37,7 +37,7 @@ pub struct Counters {
     /// Answers given to peers.
     pub served: u64,
     /// Times that a peer sent something that fails verification.
-    pub disbelieved: u64,
+    pub failed_verifications: u64,
     /// Batches of log entries announced.
     pub batches: u64,
     /// Segments of other nodes' logs fetched.
@@ -90,7 +90,7 @@ impl Fabric {
     /// How many entries of a peer's log are still missing here.
     #[must_use]
     pub fn lag(&self, peer: NodeId) -> u64 {
-        self.learning.reported_length(peer).saturating_sub(self.holders.known(peer))
+        self.learning.reported_length(peer).saturating_sub(self.holders.known_length(peer))
     }
 
     /// The share of asks that a holder answered lately, in [0, 1].

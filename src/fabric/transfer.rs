@@ -186,7 +186,7 @@ impl Fabric {
                 self.scores.served(peer);
             }
             let (lead, evidence) = (transfer.lead, transfer.evidence.clone());
-            return step.out.push(Output::Assemble(lead, ask, id, evidence, proven));
+            return step.out.push(Output::AssembleAnswer(lead, ask, id, evidence, proven));
         }
         while let Some(next) = transfer.pieces.next(step.now) {
             self.next_id += 1;

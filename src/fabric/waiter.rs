@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Ask;
+use super::CallerQuestion;
 use super::time::TimerKey;
 use crate::error::{EvalError, LimitHit};
 use crate::id::NodeId;
@@ -36,7 +36,7 @@ pub(super) struct Waiter {
 
 impl Waiter {
     pub(super) fn new(
-        ask: &Ask,
+        ask: &CallerQuestion,
         accepts: AnswerFrom,
         deadline: Option<(TimerKey, Duration)>,
     ) -> Self {

@@ -16,7 +16,7 @@ use tokio::time::sleep_until;
 
 use crate::error::EvalError;
 use crate::eval::Origin;
-use crate::fabric::{Ask, Delivery, Fabric, Input, JobId, Output, Time, perform};
+use crate::fabric::{CallerId, CallerQuestion, Delivery, Fabric, Input, Output, Time, perform};
 use crate::node::clock::Clock;
 use crate::node::effects::NodeEffects;
 use crate::node::peer_streams::PeerEvents;
@@ -35,9 +35,9 @@ pub(super) type Outcome = Result<Delivery, EvalError>;
 /// What is sent to the loop.
 pub(super) enum Event {
     /// A caller asks; the outcome goes to the sender.
-    Ask(Ask, oneshot::Sender<Outcome>),
+    Ask(CallerQuestion, oneshot::Sender<Outcome>),
     /// A caller has stopped waiting.
-    Abandon(JobId),
+    Abandon(CallerId),
     /// An input for the fabric. Most are results of what it wanted done.
     Fabric(Input),
     /// Read the loop's state.
@@ -116,7 +116,7 @@ impl Driver {
     /// or an answer is being recorded. The fabric calls both a paid flight.
     fn goes_on(&self) -> bool {
         let Some(ends_at) = self.ends_at else { return true };
-        self.clock.now() < ends_at && self.fabric.has_paid_flight()
+        self.clock.now() < ends_at && self.fabric.has_flight_to_finish()
     }
 
     /// Replaces the network. Ends the old one, which blocks, so the loop must not run meanwhile.
@@ -148,7 +148,7 @@ impl Driver {
         }
     }
 
-    fn on_ask(&mut self, ask: Ask, caller: oneshot::Sender<Outcome>) {
+    fn on_ask(&mut self, ask: CallerQuestion, caller: oneshot::Sender<Outcome>) {
         if caller.is_closed() || self.ends_at.is_some() {
             // If the caller still waits, it gets `EvalError::Closed`: its channel is dropped.
             return;
@@ -158,13 +158,13 @@ impl Driver {
             drop(caller.send(Ok(delivery)));
             return;
         }
-        self.effects.callers.insert(ask.job, caller);
+        self.effects.callers.insert(ask.caller, caller);
         self.apply(Input::Eval(ask));
     }
 
     /// The answer to a question, if it was recorded after the caller had looked for it. Without
     /// this look-up it would be computed twice. Looks only in memory, so that it does not block.
-    fn recorded_meanwhile(&self, ask: &Ask) -> Option<Delivery> {
+    fn recorded_meanwhile(&self, ask: &CallerQuestion) -> Option<Delivery> {
         // Without a request nothing is to be computed: the caller wants a recorded answer.
         let is_memoised = ask.request.as_ref().is_none_or(|it| it.request.class.is_memoised());
         if !is_memoised || ask.answer_from == AnswerFrom::ComputedOnly {

@@ -15,10 +15,10 @@
 //! | id | names |
 //! |---|---|
 //! | `ContentId` | a question: the digest of a request |
-//! | `JobId` | a caller that waits for an answer; a [`Job`] is an evaluation |
+//! | `CallerId` | a caller that waits for an answer; a [`Job`] is an evaluation |
 //! | `FlightId` | a question that one or more callers wait for, or an evaluation of it |
 //! | `AskId` | a request that one node sent to another |
-//! | `WorkId` | an evaluation that this node does for a peer |
+//! | `PeerEvalId` | an evaluation that this node does for a peer |
 //!
 //! Invariant: no method of [`Effects`] blocks or fails. What may block runs on other threads
 //! ([`BlockingThreads`]). Its result, or its error, comes back to the fabric as an input.
@@ -41,7 +41,9 @@ use crate::error::EvalError;
 use crate::eval::Eval;
 use crate::evaluator::output::OutputSink;
 use crate::evaluator::{Asker, Cancel, Job, NESTING};
-use crate::fabric::{Disconnect, Effects, FlightId, Input, JobId, Time, Verdict, WorkId, segment};
+use crate::fabric::{
+    CallerId, Disconnect, Effects, FlightId, Input, PeerEvalId, SignatureCheck, Time, segment,
+};
 use crate::id::{ContentId, Digest, NodeId, Token};
 use crate::identity::{Ed25519, MemoVerifier, Signer};
 use crate::membership::{Grant, Members, NotAdmitted};
@@ -85,11 +87,11 @@ pub(super) struct NodeEffects {
     pub(super) network: NetworkStatus,
     pub(super) threads: BlockingThreads,
     /// The callers that wait for answers.
-    pub(super) callers: BTreeMap<JobId, oneshot::Sender<Outcome>>,
+    pub(super) callers: BTreeMap<CallerId, oneshot::Sender<Outcome>>,
     /// Evaluations that run here.
     evaluations: BTreeMap<FlightId, Cancel>,
     /// Tasks that evaluate requests of peers. Each waits for an evaluation like any other caller.
-    work_for_peers: BTreeMap<WorkId, AbortHandle>,
+    work_for_peers: BTreeMap<PeerEvalId, AbortHandle>,
     /// Bytes of long replies that wait to be stored.
     pub(super) storing: Arc<AtomicU64>,
     /// [`MAX_REPEATED`] permits to repeat a search.
@@ -140,7 +142,7 @@ impl NodeEffects {
     pub(super) fn forget_ended_evaluation(&mut self, input: &Input) {
         match input {
             Input::Computed(flight, _) => drop(self.evaluations.remove(flight)),
-            Input::WorkDone(id, _) => drop(self.work_for_peers.remove(id)),
+            Input::ComputedForPeer(id, _) => drop(self.work_for_peers.remove(id)),
             _ => {}
         }
     }
@@ -202,10 +204,10 @@ impl Effects for NodeEffects {
 
     /// Ends the connection to a peer.
     fn disconnect(&mut self, peer: NodeId, reason: Disconnect) {
-        if reason == Disconnect::Role {
+        if reason == Disconnect::RoleMissingOrChanged {
             self.network.on_stranger(peer);
         }
-        if matches!(reason, Disconnect::Role | Disconnect::Full) {
+        if matches!(reason, Disconnect::RoleMissingOrChanged | Disconnect::TooManyPeers) {
             // Such a peer does nothing wrong, and may connect again and again.
             debug!(peer = %peer.short(), %reason, "ending the connection");
         } else {
@@ -247,40 +249,40 @@ impl Effects for NodeEffects {
     }
 
     /// Loads what a peer needs to do an evaluation for this node.
-    fn load_work(&mut self, flight: FlightId, resolved: Arc<Resolved>) {
+    fn load_for_placement(&mut self, flight: FlightId, resolved: Arc<Resolved>) {
         let cassette = self.cassette();
         self.threads.run(
-            move |_| Input::WorkLoaded(flight, None),
+            move |_| Input::LoadedForPlacement(flight, None),
             move || {
                 let loaded = load(&cassette, &resolved.request).ok();
                 let work = loaded.map(|(code, inputs)| Work::new(&resolved.request, code, inputs));
-                Input::WorkLoaded(flight, work)
+                Input::LoadedForPlacement(flight, work)
             },
         );
     }
 
     /// Does an evaluation for a peer. The fabric allows only a few at the same time, so they may
     /// reserve places in the queue like evaluations for callers.
-    fn start_work(&mut self, id: WorkId, work: Work) {
-        let if_failed = move |error| Input::WorkDone(id, Err(error));
+    fn compute_for_peer(&mut self, id: PeerEvalId, work: Work) {
+        let if_failed = move |error| Input::ComputedForPeer(id, Err(error));
         let Some(place) = self.threads.reserve(if_failed) else { return };
         let (node, signer) = (self.node.clone(), Arc::clone(&self.signer));
         let task = self.node.inner.runtime.spawn(async move {
             let result = evaluate_for_peer(&node, signer, work).await;
-            place.send(Input::WorkDone(id, result));
+            place.send(Input::ComputedForPeer(id, result));
         });
         self.work_for_peers.insert(id, task.abort_handle());
     }
 
     /// Cancels an evaluation for a peer.
-    fn cancel_work(&mut self, id: WorkId) {
+    fn cancel_compute_for_peer(&mut self, id: PeerEvalId) {
         if let Some(task) = self.work_for_peers.remove(&id) {
             task.abort();
         }
     }
 
     /// Verifies a peer's answer.
-    fn check(
+    fn check_answer(
         &mut self,
         from: NodeId,
         ask: AskId,
@@ -294,13 +296,13 @@ impl Effects for NodeEffects {
             move |_| Input::Message(from, Message::Busy { ask }),
             move || {
                 let checked = VerifiedReply::check(id, evidence, payloads, &*verifier);
-                Input::checked(from, ask, checked, |record| cassette.accepts(record))
+                Input::answer_checked(from, ask, checked, |record| cassette.accepts(record))
             },
         );
     }
 
     /// Like `check`, for an answer whose payloads came in chunks.
-    fn assemble(
+    fn assemble_answer(
         &mut self,
         from: NodeId,
         ask: AskId,
@@ -313,7 +315,7 @@ impl Effects for NodeEffects {
             move |_| Input::Message(from, Message::Busy { ask }),
             move || {
                 let checked = VerifiedReply::assemble(id, evidence, proven, &*verifier);
-                Input::checked(from, ask, checked, |record| cassette.accepts(record))
+                Input::answer_checked(from, ask, checked, |record| cassette.accepts(record))
             },
         );
     }
@@ -324,11 +326,13 @@ impl Effects for NodeEffects {
         let cassette = self.cassette();
         self.threads.run_for_peer(
             // The fabric asks for it again after a later heartbeat.
-            move |_| Input::AnnouncementChecked(from, unchecked, Verdict::NotNow, Vec::new()),
+            move |_| {
+                Input::AnnouncementChecked(from, unchecked, SignatureCheck::Overloaded, Vec::new())
+            },
             move || {
-                let verdict = Verdict::of(&announcement, &*verifier);
+                let verdict = SignatureCheck::of(&announcement, &*verifier);
                 let differing = match verdict {
-                    Verdict::Signed(_) => cassette.observed_otherwise(&announcement.batch),
+                    SignatureCheck::Valid(_) => cassette.observed_otherwise(&announcement.batch),
                     _ => Vec::new(),
                 };
                 Input::AnnouncementChecked(from, announcement, verdict, differing)
@@ -399,7 +403,7 @@ impl Effects for NodeEffects {
 
     /// Appends a peer's answer to this node's ledger. With `announce`, other nodes are told that
     /// this one has it.
-    fn adopt(&mut self, reply: Box<VerifiedReply>, announce: bool) {
+    fn record_fetched(&mut self, reply: Box<VerifiedReply>, announce: bool) {
         let (recorder, len) = (self.recorder(), reply.payload_bytes() as u64);
         self.store(len, move || recorder.adopt(reply, announce));
     }
@@ -408,13 +412,13 @@ impl Effects for NodeEffects {
     fn look_up(&mut self, peer: NodeId, ask: AskId, id: ContentId) {
         let (cassette, signer) = (self.cassette(), Arc::clone(&self.signer));
         self.threads.run_for_peer(
-            move |_| Input::NoTime(peer, ask),
+            move |_| Input::TooBusyToServe(peer, ask),
             move || {
                 let found = cassette.answer_for_peer(id, &*signer).unwrap_or_else(|error| {
                     warn!(%error, id = %id.short(), "cannot serve an answer");
                     None
                 });
-                Input::Found(peer, ask, found)
+                Input::FoundAnswer(peer, ask, found)
             },
         );
     }
@@ -431,7 +435,7 @@ impl Effects for NodeEffects {
     ) {
         let cassette = self.cassette();
         self.threads.run_for_peer(
-            move |_| Input::NoTime(peer, ask),
+            move |_| Input::TooBusyToServe(peer, ask),
             move || {
                 let chunk = cassette.payload_chunk(id, blob, offset, len).ok().flatten();
                 Input::FoundChunk(peer, ask, chunk)
@@ -443,34 +447,34 @@ impl Effects for NodeEffects {
     fn read_segment(&mut self, peer: NodeId, ask: AskId, number: u64, end: u64, digest: Digest) {
         let ledger = self.cassette().ledger().clone();
         self.threads.run_for_peer(
-            move |_| Input::NoTime(peer, ask),
+            move |_| Input::TooBusyToServe(peer, ask),
             move || {
                 let read = |at, max| ledger.batch(at, max);
-                Input::FoundSegment(peer, ask, segment::read_named(number, end, digest, read))
+                Input::FoundSegment(peer, ask, segment::read_matching(number, end, digest, read))
             },
         );
     }
 
     /// Reads and signs new entries of this node's log, to announce them to peers.
-    fn read_log(&mut self, from: u64, chain: Hash) {
+    fn build_announcement(&mut self, from: u64, chain: Hash) {
         let (ledger, signer) = (self.cassette().ledger().clone(), Arc::clone(&self.signer));
         self.threads.run(
-            |_| Input::LogRead(None),
+            |_| Input::AnnouncementBuilt(None),
             move || {
                 let read = |at, max| ledger.batch(at, max);
-                Input::LogRead(Announcement::sign_next(&*signer, &chain, from, read))
+                Input::AnnouncementBuilt(Announcement::sign_next(&*signer, &chain, from, read))
             },
         );
     }
 
     /// Completes and signs a table of contents of this node's log, for peers that are far behind.
-    fn describe(&mut self, manifest: Manifest) {
+    fn build_manifest(&mut self, manifest: Manifest) {
         let (ledger, signer) = (self.cassette().ledger().clone(), Arc::clone(&self.signer));
         self.threads.run(
-            |_| Input::Described(None),
+            |_| Input::ManifestBuilt(None),
             move || {
                 let read = |at, max| ledger.batch(at, max);
-                Input::Described(segment::complete(manifest, &*signer, read))
+                Input::ManifestBuilt(segment::complete_manifest(manifest, &*signer, read))
             },
         );
     }
@@ -485,17 +489,22 @@ impl Effects for NodeEffects {
     }
 
     /// Lets a peer into the fleet that shows the token of an invitation.
-    fn redeem(&mut self, peer: NodeId, token: Token, members: Arc<Members>) {
+    fn redeem_invitation(&mut self, peer: NodeId, token: Token, members: Arc<Members>) {
         let (node, signer) = (self.node.clone(), Arc::clone(&self.signer));
         self.threads.run_for_peer(
             // The peer gets no answer, and may try again.
             |_| Input::Wake,
-            move || Input::Redeemed(peer, node.inner.fleet.admit(&*signer, peer, token, &members)),
+            move || {
+                Input::InvitationRedeemed(
+                    peer,
+                    node.inner.fleet.admit(&*signer, peer, token, &members),
+                )
+            },
         );
     }
 
     /// The members have changed. From now on only their answers and those of this node count.
-    fn members(&mut self, members: Arc<Members>) {
+    fn members_changed(&mut self, members: Arc<Members>) {
         let cassette = self.cassette();
         if let Some(trust) = cassette.trust() {
             cassette.set_trust(trust.with_members(members, self.node.unix_micros()));
@@ -507,13 +516,13 @@ impl Effects for NodeEffects {
     }
 
     /// A peer does not let this node in.
-    fn refused(&mut self, by: NodeId, why: NotAdmitted) {
+    fn admission_refused(&mut self, by: NodeId, why: NotAdmitted) {
         self.network.on_not_admitted(by, why);
     }
 
     /// A peer took answers back. Those that it gave to this node are taken back here, too, also if
     /// they are still on their way.
-    fn obey(&mut self, peer: NodeId, answers: Vec<(ContentId, Digest)>) {
+    fn apply_retractions(&mut self, peer: NodeId, answers: Vec<(ContentId, Digest)>) {
         let repeat_permit = Arc::clone(&self.repeat_permits).try_acquire_owned();
         let (node, answers) = (self.node.clone(), Arc::new(answers));
         let permits = self.threads.free_for_peers();
@@ -533,7 +542,7 @@ impl Effects for NodeEffects {
     }
 
     /// Gives a caller its answer, or an error.
-    fn deliver(&mut self, job: JobId, outcome: Outcome) {
+    fn deliver(&mut self, job: CallerId, outcome: Outcome) {
         if let Some(caller) = self.callers.remove(&job) {
             // A caller that has gone away needs no answer.
             drop(caller.send(outcome));

@@ -13,7 +13,7 @@ use super::{Node, inputs, records};
 use crate::cassette::{Lookup, Tier};
 use crate::error::{EvalError, NotHeld, Refusal};
 use crate::eval::{Answer, AnswerFuture, Eval, Origin};
-use crate::fabric::{Ask, Delivery, JobId};
+use crate::fabric::{CallerId, CallerQuestion, Delivery};
 use crate::id::ContentId;
 use crate::record::{Record, Resolved};
 use crate::reply::{BlobRef, Payload};
@@ -49,7 +49,11 @@ impl Node {
         };
         let (job, answer_from) = (self.next_job(), AnswerFrom::HeldOnly);
         let (request, timeout, is_nested) = (None, None, false);
-        self.ask(Ask { job, id, request, answer_from, accept, timeout, is_nested }, miss).await
+        self.ask(
+            CallerQuestion { caller: job, id, request, answer_from, accept, timeout, is_nested },
+            miss,
+        )
+        .await
     }
 
     /// Answers a request. `depth` says how many requests wait for this one as their input.
@@ -86,8 +90,8 @@ impl Node {
             if !accepts || self.holders(id).await?.nodes.is_empty() {
                 return Err(EvalError::InputMissing(missing));
             }
-            let ask = Ask::new(self.next_job(), id, resolved);
-            let ask = Ask { answer_from: AnswerFrom::HeldOnly, request: None, ..ask };
+            let ask = CallerQuestion::new(self.next_job(), id, resolved);
+            let ask = CallerQuestion { answer_from: AnswerFrom::HeldOnly, request: None, ..ask };
             return match self.ask(ask, miss).await {
                 Err(EvalError::NotHeld { .. }) => Err(EvalError::InputMissing(missing)),
                 answer => answer,
@@ -99,8 +103,8 @@ impl Node {
         let within = resolved.request.options.parent;
         // As long as this is kept, the node refuses requests that would wait for each other.
         let _edge = within.map(|outer| self.inner.waits.wait(outer, id)).transpose()?;
-        let ask = Ask::new(self.next_job(), id, resolved);
-        self.ask(Ask { is_nested: within.is_some(), ..ask }, miss).await
+        let ask = CallerQuestion::new(self.next_job(), id, resolved);
+        self.ask(CallerQuestion { is_nested: within.is_some(), ..ask }, miss).await
     }
 
     /// A payload that the request only names and that this node does not have.
@@ -179,14 +183,14 @@ impl Node {
         Answer { id, reply, origin, recorded }
     }
 
-    fn next_job(&self) -> JobId {
-        JobId(self.inner.next_job.fetch_add(1, Ordering::Relaxed))
+    fn next_job(&self) -> CallerId {
+        CallerId(self.inner.next_job.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Asks the loop. `miss` says why the cassette has no answer.
-    async fn ask(&self, ask: Ask, miss: NotHeld) -> Result<Answer, EvalError> {
+    async fn ask(&self, ask: CallerQuestion, miss: NotHeld) -> Result<Answer, EvalError> {
         let id = ask.id;
-        let mut waiting = Waiting { events: &self.inner.events, job: Some(ask.job) };
+        let mut waiting = Waiting { events: &self.inner.events, job: Some(ask.caller) };
         let outcome = self.call(|caller| Event::Ask(ask, caller)).await;
         waiting.job = None;
         match outcome.flatten() {
@@ -225,7 +229,7 @@ pub(super) fn busy() -> EvalError {
 /// Tells the loop when a caller stops waiting.
 struct Waiting<'a> {
     events: &'a mpsc::Sender<Event>,
-    job: Option<JobId>,
+    job: Option<CallerId>,
 }
 
 impl Drop for Waiting<'_> {

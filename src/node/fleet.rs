@@ -114,7 +114,7 @@ impl Node {
         };
         self.interrupt(|driver| {
             let inviter = entered.map(|(members, inviter)| {
-                driver.apply(Input::Fleet(members));
+                driver.apply(Input::JoinedFleet(members));
                 inviter
             });
             start_network(driver, inviter)
@@ -161,7 +161,7 @@ impl Node {
         let vouched_by = first.chain(after.other_vouchers(node)).collect();
         let events = &self.inner.events;
         events
-            .send(Event::Fabric(Input::Grant(grant)))
+            .send(Event::Fabric(Input::GrantIssued(grant)))
             .await
             .map_err(|_| FleetError::Node(EvalError::Closed))?;
         // The loop handles events in order, so it knows the grant when it answers.
@@ -324,7 +324,7 @@ pub(super) fn start_network(
     for address in bootstrap {
         // A name is looked up when it is dialed.
         if let HostAddr::Ip(address) = address {
-            driver.apply(Input::Bootstrap(address));
+            driver.apply(Input::BootstrapResolved(address));
         }
     }
     Ok(())

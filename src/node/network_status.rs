@@ -58,7 +58,7 @@ impl NetworkStatus {
             }
             PeerEvent::Frame(peer, bytes) => match crate::wire::decode(&bytes) {
                 Ok(message) => Input::Message(peer, message),
-                Err(error) => Input::Garbage(peer, error.to_string()),
+                Err(error) => Input::MalformedMessage(peer, error.to_string()),
             },
             PeerEvent::Listening(address) => {
                 if !self.listening.contains(&address) {
@@ -72,7 +72,7 @@ impl NetworkStatus {
             }
             PeerEvent::Resolved(name, address) => {
                 self.refused.remove(&name);
-                Input::Bootstrap(address)
+                Input::BootstrapResolved(address)
             }
             PeerEvent::Refused(refused) => {
                 self.on_refused(refused);

@@ -81,7 +81,7 @@ fn pair(slow: &Slow) -> (Node, Node) {
     block_on(unable.join(&invitation)).unwrap();
     able.inner
         .events
-        .blocking_send(Event::Fabric(Input::Offer(vec![class()])))
+        .blocking_send(Event::Fabric(Input::DeviceClasses(vec![class()])))
         .unwrap_or_else(|_| panic!());
     let offered = || block_on(unable.inspect(|driver| driver.fabric.offered_classes())).unwrap();
     until("the offer comes", || offered().contains(&class()));

@@ -228,7 +228,7 @@ fn offer_devices(evaluators: &Evaluators, events: &mpsc::Sender<Event>) {
     gpu.when_ready(move |devices| {
         let classes = devices.sound().filter_map(|device| device.class.clone());
         let classes = classes.take(crate::limits::MAX_DEVICE_CLASSES).collect();
-        reserved.send(Event::Fabric(Input::Offer(classes)));
+        reserved.send(Event::Fabric(Input::DeviceClasses(classes)));
     });
 }
 

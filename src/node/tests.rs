@@ -16,7 +16,7 @@ use super::{Node, StartError};
 use crate::error::{EvalError, NotHeld, Refusal};
 use crate::eval::{Answer, Eval, Origin};
 use crate::evaluator::{Cancel, Done, Evaluator, Job};
-use crate::fabric::JobId;
+use crate::fabric::CallerId;
 use crate::id::{ContentId, Digest};
 use crate::ledger::{FaultyStorage, LedgerError, MemoryStorage, Op};
 use crate::reply::{BlobRef, Payload, Reply};
@@ -396,7 +396,7 @@ fn an_answer_that_nobody_can_make_again_waits_for_a_place_in_the_loop() {
     let fill = move |driver: &Driver| {
         driver.effects.storing.store(u64::MAX / 2, Ordering::SeqCst);
         done(Ok(Reply::ok(vec![7; 100_000]).into()));
-        while driver.effects.node.inner.events.try_send(Event::Abandon(JobId(0))).is_ok() {}
+        while driver.effects.node.inner.events.try_send(Event::Abandon(CallerId(0))).is_ok() {}
     };
     block_on(node.inspect(fill)).unwrap();
     assert!(caller.join().unwrap().unwrap().recorded);

@@ -24,7 +24,8 @@ use crate::error::{EvalError, Refusal};
 use crate::eval::Origin;
 use crate::evaluator::Job;
 use crate::fabric::{
-    Delivery, Disconnect, Effects, FlightId, Input, JobId, Time, Verdict, WorkId, segment,
+    CallerId, Delivery, Disconnect, Effects, FlightId, Input, PeerEvalId, SignatureCheck, Time,
+    segment,
 };
 use crate::id::{ContentId, Digest, NodeId, Token};
 use crate::ledger::LedgerError;
@@ -104,18 +105,18 @@ impl NodeEffects<'_> {
         let accepts_all = self.shared.mutation == Some(Mutation::FetchRetracted);
         let cassette = &self.state.cassette;
         let counts = |record: &Record| accepts_all || cassette.accepts(record);
-        let input = Input::checked(from, ask, checked, counts);
+        let input = Input::answer_checked(from, ask, checked, counts);
         self.off_loop(Work::Checked, &OFF_LOOP, input);
     }
 
     /// Ends the wait of a caller. If the caller is a peer, sends it the outcome.
-    pub(super) fn end(&mut self, job: JobId, end: End) {
+    pub(super) fn end(&mut self, job: CallerId, end: End) {
         let now = self.shared.queue.now();
         if let Some(work) = self.state.for_peers.remove(&job) {
             let asked = usize::try_from(job.0).ok().and_then(|n| self.shared.history.asks.get(n));
             match (&end, asked) {
                 (End::Error(error), _) => {
-                    let done = Input::WorkDone(work, Err(error.clone()));
+                    let done = Input::ComputedForPeer(work, Err(error.clone()));
                     self.off_loop(Work::Done, &OFF_LOOP, done);
                 }
                 // The peer can have the answer as soon as it is durable.
@@ -191,7 +192,7 @@ impl Effects for NodeEffects<'_> {
         let Some(&place) = self.shared.places.get(&peer) else { return };
         let (node, at) = (self.state.life.place, self.shared.queue.now());
         // With these two reasons, the peer is not blamed for anything new.
-        if !matches!(reason, Disconnect::Shunned | Disconnect::Full) {
+        if !matches!(reason, Disconnect::Banned | Disconnect::TooManyPeers) {
             self.shared.history.accused.push(Accused {
                 node,
                 at,
@@ -249,7 +250,7 @@ impl Effects for NodeEffects<'_> {
         }
     }
 
-    fn check(
+    fn check_answer(
         &mut self,
         from: NodeId,
         ask: AskId,
@@ -261,7 +262,7 @@ impl Effects for NodeEffects<'_> {
         self.checked(from, ask, checked);
     }
 
-    fn assemble(
+    fn assemble_answer(
         &mut self,
         from: NodeId,
         ask: AskId,
@@ -277,11 +278,11 @@ impl Effects for NodeEffects<'_> {
     }
 
     fn check_announcement(&mut self, from: NodeId, announcement: Arc<Announcement>) {
-        let check = || Verdict::of(&announcement, &*self.shared.verifier);
+        let check = || SignatureCheck::of(&announcement, &*self.shared.verifier);
         let verdict = self.shared.frames.verdict(&announcement, check);
         let keeps = self.shared.mutation == Some(Mutation::KeepObservations);
         let differing = match verdict {
-            Verdict::Signed(_) if !keeps => {
+            SignatureCheck::Valid(_) if !keeps => {
                 self.state.cassette.observed_otherwise(&announcement.batch)
             }
             _ => Vec::new(),
@@ -327,7 +328,7 @@ impl Effects for NodeEffects<'_> {
         self.write_soon();
     }
 
-    fn adopt(&mut self, reply: Box<VerifiedReply>, announce: bool) {
+    fn record_fetched(&mut self, reply: Box<VerifiedReply>, announce: bool) {
         let who = self.state.who(self.shared.queue.now());
         match self.state.writing.adopt(who, *reply, announce, &mut self.shared.history) {
             Ok(()) => self.write_soon(),
@@ -342,7 +343,7 @@ impl Effects for NodeEffects<'_> {
             self.disk_error("a held answer could not be read", &error);
             None
         });
-        self.off_loop(Work::Found, &OFF_LOOP, Input::Found(peer, ask, found));
+        self.off_loop(Work::Found, &OFF_LOOP, Input::FoundAnswer(peer, ask, found));
     }
 
     fn read_chunk(
@@ -363,11 +364,11 @@ impl Effects for NodeEffects<'_> {
 
     fn read_segment(&mut self, peer: NodeId, ask: AskId, number: u64, end: u64, digest: Digest) {
         let log = |at, max| self.state.cassette.ledger().batch(at, max);
-        let bytes = segment::read_named(number, end, digest, log);
+        let bytes = segment::read_matching(number, end, digest, log);
         self.off_loop(Work::FoundSegment, &OFF_LOOP, Input::FoundSegment(peer, ask, bytes));
     }
 
-    fn read_log(&mut self, from: u64, chain: Hash) {
+    fn build_announcement(&mut self, from: u64, chain: Hash) {
         let log = |at, max| self.state.cassette.ledger().batch(at, max);
         let announcement = Announcement::sign_next(&self.state.identity, &chain, from, log);
         // The history gets what is sent, which a planted bug may change.
@@ -381,14 +382,15 @@ impl Effects for NodeEffects<'_> {
                 _ => self.note_announced(&told.batch),
             }
         }
-        self.off_loop(Work::LogRead, &OFF_LOOP, Input::LogRead(announcement));
+        self.off_loop(Work::LogRead, &OFF_LOOP, Input::AnnouncementBuilt(announcement));
     }
 
-    fn describe(&mut self, manifest: Manifest) {
+    fn build_manifest(&mut self, manifest: Manifest) {
         let me = &self.state.identity;
-        let described =
-            segment::complete(manifest, me, |at, max| self.state.cassette.ledger().batch(at, max));
-        self.off_loop(Work::Described, &OFF_LOOP, Input::Described(described));
+        let described = segment::complete_manifest(manifest, me, |at, max| {
+            self.state.cassette.ledger().batch(at, max)
+        });
+        self.off_loop(Work::Described, &OFF_LOOP, Input::ManifestBuilt(described));
     }
 
     fn dial(&mut self, node: NodeId, to: SocketAddr) {
@@ -402,18 +404,18 @@ impl Effects for NodeEffects<'_> {
         }
     }
 
-    fn load_work(&mut self, flight: FlightId, wanted: Wanted) {
+    fn load_for_placement(&mut self, flight: FlightId, wanted: Wanted) {
         let inline = Job::inline(wanted.request.clone()).ok();
         let work = inline.map(|job| message::Work::new(&wanted.request, job.code, job.inputs));
-        self.off_loop(Work::Loaded, &OFF_LOOP, Input::WorkLoaded(flight, work));
+        self.off_loop(Work::Loaded, &OFF_LOOP, Input::LoadedForPlacement(flight, work));
     }
 
-    fn start_work(&mut self, id: WorkId, work: message::Work) {
+    fn compute_for_peer(&mut self, id: PeerEvalId, work: message::Work) {
         let request = Box::new(work.into_request());
         self.shared.queue.after(Duration::ZERO, Event::Work(self.state.life, id, request));
     }
 
-    fn cancel_work(&mut self, id: WorkId) {
+    fn cancel_compute_for_peer(&mut self, id: PeerEvalId) {
         let job = self.state.for_peers.iter().find(|(_, work)| **work == id);
         if let Some((job, _)) = job {
             self.shared.queue.after(Duration::ZERO, Event::Abandon(self.state.life, *job));
@@ -427,12 +429,12 @@ impl Effects for NodeEffects<'_> {
     }
 
     /// Nobody is invited in a simulation.
-    fn redeem(&mut self, peer: NodeId, _: Token, _: Arc<Members>) {
-        let refused = Input::Redeemed(peer, Err(NotAdmitted::Unknown));
+    fn redeem_invitation(&mut self, peer: NodeId, _: Token, _: Arc<Members>) {
+        let refused = Input::InvitationRedeemed(peer, Err(NotAdmitted::Unknown));
         self.off_loop(Work::Redeemed, &OFF_LOOP, refused);
     }
 
-    fn members(&mut self, members: Arc<Members>) {
+    fn members_changed(&mut self, members: Arc<Members>) {
         let (place, now) = (self.state.life.place, self.shared.queue.now());
         let nodes = &mut self.shared.history.nodes;
         // Whether this node now knows that no liar is a member any more.
@@ -448,9 +450,9 @@ impl Effects for NodeEffects<'_> {
         environment.trust = Some(trust);
     }
 
-    fn refused(&mut self, _: NodeId, _: NotAdmitted) {}
+    fn admission_refused(&mut self, _: NodeId, _: NotAdmitted) {}
 
-    fn obey(&mut self, peer: NodeId, answers: Vec<(ContentId, Digest)>) {
+    fn apply_retractions(&mut self, peer: NodeId, answers: Vec<(ContentId, Digest)>) {
         for (id, answer) in answers {
             if self.state.cassette.is_given_by(id, answer, peer) {
                 self.state.retract(self.shared, id, answer);
@@ -459,7 +461,7 @@ impl Effects for NodeEffects<'_> {
         }
     }
 
-    fn deliver(&mut self, job: JobId, outcome: Result<Delivery, EvalError>) {
+    fn deliver(&mut self, job: CallerId, outcome: Result<Delivery, EvalError>) {
         self.shared.deliveries += 1;
         // This planted bug loses one outcome of twenty.
         if self.shared.mutation == Some(Mutation::LoseDeliveries)
@@ -491,7 +493,11 @@ impl Effects for NodeEffects<'_> {
 }
 
 /// Changes a question if a planted bug is about questions.
-pub(super) fn meddle(mutation: Option<Mutation>, ask: &mut crate::fabric::Ask, wanted: &Wanted) {
+pub(super) fn meddle(
+    mutation: Option<Mutation>,
+    ask: &mut crate::fabric::CallerQuestion,
+    wanted: &Wanted,
+) {
     match mutation {
         Some(Mutation::ForgetTimeouts) => ask.timeout = None,
         Some(Mutation::ComputeUnasked) => {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::fabric::Verdict;
+use crate::fabric::SignatureCheck;
 use crate::id::Digest;
 use crate::message::{Announcement, Message};
 use crate::wire::{self, WireError};
@@ -27,7 +27,7 @@ struct Known {
     message: Message,
     bytes: Bytes,
     /// The result of verifying it, once somebody asked.
-    verdict: Option<Verdict>,
+    verdict: Option<SignatureCheck>,
 }
 
 /// The cache.
@@ -99,8 +99,8 @@ impl Frames {
     pub(super) fn verdict(
         &mut self,
         told: &Arc<Announcement>,
-        check: impl FnOnce() -> Verdict,
-    ) -> Verdict {
+        check: impl FnOnce() -> SignatureCheck,
+    ) -> SignatureCheck {
         match self.known.get_mut(&Arc::as_ptr(told).addr()) {
             Some(known) => *known.verdict.get_or_insert_with(check),
             None => check(),
@@ -147,9 +147,9 @@ mod tests {
         for _ in 0..3 {
             let verdict = frames.verdict(&one, || {
                 asked += 1;
-                Verdict::Forged
+                SignatureCheck::Forged
             });
-            assert_eq!(verdict, Verdict::Forged);
+            assert_eq!(verdict, SignatureCheck::Forged);
         }
         assert_eq!(asked, 1);
     }
@@ -168,7 +168,10 @@ mod tests {
         let twisted = frames.decode(&twisted.into()).expect("only the signature is another");
         assert_ne!(twisted, told);
         let Message::Announce(twisted) = twisted else { panic!("{twisted:?}") };
-        assert_eq!(frames.verdict(&twisted, || Verdict::NotNow), Verdict::NotNow);
+        assert_eq!(
+            frames.verdict(&twisted, || SignatureCheck::Overloaded),
+            SignatureCheck::Overloaded
+        );
         let elsewhere: NodeId = NodeId::from_bytes([9; 32]);
         let graft = Message::Graft { node: elsewhere, from: 3 };
         let frame = frames.encode(&graft).expect("a frame");

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::NodeIndex;
 use crate::error::EvalError;
-use crate::fabric::{JobId, Time};
+use crate::fabric::{CallerId, Time};
 use crate::id::{ContentId, Digest, EpochId, NodeId};
 use crate::reply::{Payload, Reply};
 use crate::request::{AnswerFrom, Class, Request};
@@ -23,7 +23,7 @@ use crate::request::{AnswerFrom, Class, Request};
 pub struct History {
     /// The nodes, by index.
     pub nodes: Vec<NodeHistory>,
-    /// Questions asked by callers. The one at index `n` has the id `JobId(n)`.
+    /// Questions asked by callers. The one at index `n` has the id `CallerId(n)`.
     pub asks: Vec<Asked>,
     /// Evaluations that were started.
     pub evaluations: Vec<Evaluated>,
@@ -57,7 +57,7 @@ pub struct History {
     /// The state of each node at the end.
     pub finals: Vec<Final>,
     /// Outcomes that were delivered although no caller waited.
-    pub strays: Vec<JobId>,
+    pub strays: Vec<CallerId>,
     /// Operations that failed although nothing was wrong with disk or message. Each is a bug.
     pub broken: Vec<String>,
 }
@@ -365,7 +365,7 @@ pub struct Final {
 
 impl History {
     /// Records how a question ended.
-    pub(super) fn ended(&mut self, job: JobId, at: Time, end: End) {
+    pub(super) fn ended(&mut self, job: CallerId, at: Time, end: End) {
         let index = usize::try_from(job.0).unwrap_or(usize::MAX);
         match self.asks.get_mut(index) {
             Some(ask) => ask.ends.push((at, end)),

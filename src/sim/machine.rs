@@ -185,7 +185,7 @@ impl Machine {
             .collect();
         let given_up = |peer: &NodeIndex| {
             let stats = node.fabric.holders().stats_of(names[*peer]);
-            (*peer, stats.corrected + stats.beyond_k + stats.dropped)
+            (*peer, stats.corrected + stats.redundant + stats.dropped)
         };
         let given_up = self.follows.iter().map(given_up).collect();
         let peers = node.state.connected.clone();

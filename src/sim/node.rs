@@ -30,7 +30,8 @@ use super::workspace::Workspace;
 use crate::cassette::{Cassette, Lookup};
 use crate::error::EvalError;
 use crate::fabric::{
-    Ask, Config, Fabric, FlightId, Input, JobId, Output, Time, Verdict, WorkId, perform,
+    CallerId, CallerQuestion, Config, Fabric, FlightId, Input, Output, PeerEvalId, SignatureCheck,
+    Time, perform,
 };
 use crate::id::{ContentId, Digest, EpochId, NodeId};
 use crate::identity::{Signer, Verifier};
@@ -133,9 +134,9 @@ pub(super) struct NodeState {
     /// Threads that are free for evaluations.
     pub(super) threads: usize,
     /// Callers that wait for an answer.
-    pub(super) waiting: BTreeSet<JobId>,
+    pub(super) waiting: BTreeSet<CallerId>,
     /// The callers that are peers.
-    pub(super) for_peers: BTreeMap<JobId, WorkId>,
+    pub(super) for_peers: BTreeMap<CallerId, PeerEvalId>,
     /// Whether a write of the disk is scheduled.
     pub(super) write_set: bool,
     /// Whether a sync of the disk is scheduled.
@@ -228,13 +229,19 @@ impl Node {
             node.apply(shared, Input::Listening(address(life.place)));
         }
         if life.place < shared.devices.nodes {
-            node.apply(shared, Input::Offer(vec![device_class()]));
+            node.apply(shared, Input::DeviceClasses(vec![device_class()]));
         }
         Ok((node, recovery))
     }
 
     /// A caller asks. As on a real node, the cassette is looked up first.
-    pub(super) fn ask(&mut self, shared: &mut Shared, job: JobId, id: ContentId, wanted: &Wanted) {
+    pub(super) fn ask(
+        &mut self,
+        shared: &mut Shared,
+        job: CallerId,
+        id: ContentId,
+        wanted: &Wanted,
+    ) {
         if wanted.request.accepts_recorded() {
             let end = match self.state.cassette.lookup(id) {
                 Ok(Lookup::Hit(held)) => {
@@ -248,15 +255,15 @@ impl Node {
             }
         }
         self.state.waiting.insert(job);
-        let mut ask = Ask::new(job, id, Arc::clone(wanted));
+        let mut ask = CallerQuestion::new(job, id, Arc::clone(wanted));
         super::effects::meddle(shared.mutation, &mut ask, wanted);
         self.apply(shared, Input::Eval(ask));
     }
 
     /// A peer wants this node to compute an answer.
-    pub(super) fn on_work(&mut self, shared: &mut Shared, work: WorkId, request: Request) {
+    pub(super) fn on_work(&mut self, shared: &mut Shared, work: PeerEvalId, request: Request) {
         let Ok(id) = request.id() else { return };
-        let job = JobId(shared.history.asks.len() as u64);
+        let job = CallerId(shared.history.asks.len() as u64);
         let wanted = Arc::new(Resolved { request, upstream: Vec::new() });
         let asked = Asked::new(shared.queue.now(), self.state.life.place, id, &wanted.request);
         shared.history.asks.push(asked);
@@ -269,7 +276,7 @@ impl Node {
     pub(super) fn on_answered(
         &mut self,
         shared: &mut Shared,
-        work: WorkId,
+        work: PeerEvalId,
         id: ContentId,
         looks: u32,
     ) {
@@ -283,7 +290,7 @@ impl Node {
             Ok(None) => Err(EvalError::Ledger("the answer does not become durable".to_owned())),
             Err(error) => Err(EvalError::Ledger(error.to_string())),
         };
-        self.apply(shared, Input::WorkDone(work, result));
+        self.apply(shared, Input::ComputedForPeer(work, result));
     }
 
     /// Hands an input to the fabric and carries out its outputs.
@@ -295,17 +302,17 @@ impl Node {
                 shared.news.durable(self.state.life.place, entries.end, shared.queue.now());
                 None
             }
-            Input::AnnouncementChecked(_, announcement, Verdict::Signed(_), _) => {
+            Input::AnnouncementChecked(_, announcement, SignatureCheck::Valid(_), _) => {
                 Some(announcement.author())
             }
             Input::ManifestChecked(_, manifest, Some(true)) => Some(manifest.node),
-            Input::SegmentChecked(_, ask, Some(Ok(_))) => self.fabric.fetching(*ask),
+            Input::SegmentChecked(_, ask, Some(Ok(_))) => self.fabric.segment_author(*ask),
             _ => None,
         };
-        let before = author.map(|author| self.fabric.holders().known(author));
+        let before = author.map(|author| self.fabric.holders().known_length(author));
         self.fabric.handle(now, input, &mut self.outputs);
         if let (Some(author), Some(before)) = (author, before) {
-            let learned = before..self.fabric.holders().known(author);
+            let learned = before..self.fabric.holders().known_length(author);
             let place = shared.places.get(&author).filter(|_| !learned.is_empty());
             if let Some(place) = place {
                 shared.news.learned(*place, learned, (self.state.born, shared.queue.now()));
@@ -319,12 +326,12 @@ impl Node {
     pub(super) fn on_frame(&mut self, shared: &mut Shared, from: NodeId, bytes: &Bytes) {
         let input = match shared.frames.decode(bytes) {
             Ok(message) => Input::Message(from, message),
-            Err(error) => Input::Garbage(from, error.to_string()),
+            Err(error) => Input::MalformedMessage(from, error.to_string()),
         };
         self.apply(shared, input);
     }
 
-    pub(super) fn on_abandon(&mut self, shared: &mut Shared, job: JobId) {
+    pub(super) fn on_abandon(&mut self, shared: &mut Shared, job: CallerId) {
         if self.state.waiting.remove(&job) {
             let now = shared.queue.now();
             shared.history.ended(job, now, End::Abandoned);

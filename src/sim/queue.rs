@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::NodeIndex;
-use crate::fabric::{FlightId, Input, JobId, Time, WorkId};
+use crate::fabric::{CallerId, FlightId, Input, PeerEvalId, Time};
 use crate::id::{ContentId, Digest};
 use crate::request::Request;
 
@@ -35,7 +35,7 @@ pub(super) enum Event {
     /// A caller asks a question: the one with this index in the plan.
     Ask(usize),
     /// A caller stops waiting.
-    Abandon(Life, JobId),
+    Abandon(Life, CallerId),
     /// A frame arrives on the connection of this generation.
     Frame { from: NodeIndex, to: NodeIndex, connection: u64, bytes: Bytes },
     /// Two nodes connect.
@@ -51,10 +51,10 @@ pub(super) enum Event {
     /// An evaluation ends; the number is its index in the history.
     Computed(Life, FlightId, usize),
     /// A peer asks.
-    Work(Life, WorkId, Box<Request>),
+    Work(Life, PeerEvalId, Box<Request>),
     /// The answer to a peer's question is there. The node looks whether the peer can have it, and
     /// up to this many times again.
-    Answered(Life, WorkId, ContentId, u32),
+    Answered(Life, PeerEvalId, ContentId, u32),
     /// The disk has written what was appended.
     Written(Life),
     /// The disk has synced what was written.

@@ -24,7 +24,7 @@ use super::timeline::{Sample, Told, millis};
 use super::workload::{Asking, Question, Workload};
 use super::{MAX_EVENTS, NodeIndex};
 use crate::cassette::Lookup;
-use crate::fabric::{Input, JobId, Time};
+use crate::fabric::{CallerId, Input, Time};
 use crate::id::Digest;
 use crate::ledger::OpenError;
 use crate::membership::Role;
@@ -228,7 +228,7 @@ impl World {
         let options = &mut wanted.request.options;
         (options.answer_from, options.timeout, options.steps) =
             (asking.answer_from, asking.timeout, asking.steps);
-        let job = JobId(self.shared.history.asks.len() as u64);
+        let job = CallerId(self.shared.history.asks.len() as u64);
         let asked = Asked::new(self.shared.queue.now(), asking.node, id, &wanted.request);
         // A probe is asked after the faults, to check that the nodes answer again.
         self.shared.history.asks.push(Asked { expected, probe: asking.probe, ..asked });
@@ -507,7 +507,7 @@ impl World {
                 let role = (!honest && !is_honest).then_some(Role::Member);
                 if !honest || !is_honest {
                     let grant = node.fabric.members().sign(identity, *other, role);
-                    node.apply(&mut self.shared, Input::Grant(grant));
+                    node.apply(&mut self.shared, Input::GrantIssued(grant));
                 }
             }
         }
@@ -548,7 +548,8 @@ impl World {
             {
                 let Some(other) = &self.machines[*peer].node else { continue };
                 let durable = other.state.cassette.ledger().durable();
-                let missing = durable.saturating_sub(node.fabric.holders().known(other.state.me));
+                let missing =
+                    durable.saturating_sub(node.fabric.holders().known_length(other.state.me));
                 behind += missing;
                 if missing > 0 {
                     pairs_behind += 1;

@@ -61,7 +61,7 @@ pub struct LogStats {
     /// Facts that did not fit into the memory budget.
     pub dropped: u64,
     /// Facts that were not kept because enough other nodes hold the same answer.
-    pub beyond_k: u64,
+    pub redundant: u64,
     /// Facts that were removed because the node did not hold the answer.
     pub corrected: u64,
 }
@@ -80,7 +80,7 @@ pub struct IndexStats {
     /// Facts that did not fit into the memory budget.
     pub dropped: u64,
     /// Facts that were not kept because enough other nodes hold the same answer.
-    pub beyond_k: u64,
+    pub redundant: u64,
     /// Facts that were removed because the node did not hold the answer.
     pub corrected: u64,
 }
@@ -145,7 +145,7 @@ impl HolderIndex {
     /// Sets the epochs of a node's log. If they do not continue the known ones, the node was
     /// restored from an older copy or lost its ledger: then its log is learned from the start.
     /// Returns `false` if there is no room for another log.
-    pub fn describe(&mut self, peer: NodeId, lineage: Vec<EpochStart>) -> bool {
+    pub fn set_lineage(&mut self, peer: NodeId, lineage: Vec<EpochStart>) -> bool {
         // `logs` doubles its memory when it grows.
         let growth = self.logs.capacity() * size_of::<Log>() + size_of_val(&lineage[..]);
         let is_full = self.find(peer).is_none() && self.bytes() + growth > self.budget;
@@ -185,7 +185,7 @@ impl HolderIndex {
 
     /// The first unknown position of a node's log.
     #[must_use]
-    pub fn known(&self, peer: NodeId) -> u64 {
+    pub fn known_length(&self, peer: NodeId) -> u64 {
         self.log(peer).map_or(0, |log| log.known)
     }
 
@@ -266,7 +266,7 @@ impl HolderIndex {
 
     /// The segments of a verified manifest that contain something new.
     #[must_use]
-    pub fn lacks(&self, peer: NodeId, manifest: &Manifest) -> Vec<SegmentName> {
+    pub fn missing_segments(&self, peer: NodeId, manifest: &Manifest) -> Vec<SegmentName> {
         manifest.segment_names().filter(|name| self.lacks_segment(peer, name)).collect()
     }
 
@@ -289,7 +289,7 @@ impl HolderIndex {
     }
 
     /// Notes that all segments of a manifest are merged.
-    pub fn catch_up(&mut self, peer: NodeId, manifest: &Manifest) {
+    pub fn finish_manifest(&mut self, peer: NodeId, manifest: &Manifest) {
         let Some(at) = self.find(peer) else { return };
         let log = &mut self.logs[at];
         if log.lineage == manifest.lineage && log.known <= manifest.end {
@@ -386,7 +386,7 @@ impl HolderIndex {
             bytes: self.bytes() as u64,
             budget: self.budget as u64,
             dropped: sum(|stats| stats.dropped),
-            beyond_k: sum(|stats| stats.beyond_k),
+            redundant: sum(|stats| stats.redundant),
             corrected: sum(|stats| stats.corrected),
         }
     }
@@ -473,14 +473,14 @@ impl HolderIndex {
         if count == MAX_HOLDERS {
             let (worst_rank, worst) = holders.into_iter().max().expect("there are some");
             if self.logs[at].rank(key, presence) >= worst_rank {
-                self.logs[at].stats.beyond_k += 1;
+                self.logs[at].stats.redundant += 1;
                 return;
             }
             self.table.remove(key, |other| other == worst);
             self.runs.count(worst, false);
             if let Some(loser) = self.runs.log(worst) {
                 self.logs[loser].stats.facts -= 1;
-                self.logs[loser].stats.beyond_k += 1;
+                self.logs[loser].stats.redundant += 1;
             }
         }
         if self.runs.is_sweeping() {

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::fabric::Config;
-use crate::fabric::segment::{check, complete, encode_keys};
+use crate::fabric::segment::{check, complete_manifest, encode_keys};
 use crate::id::{Digest, EpochId};
 use crate::identity::{Identity, Signature, Signer};
 use crate::message::{Batch, Message};
@@ -87,7 +87,8 @@ impl Author {
             chain: self.chain,
             signature: Signature::from_bytes([0; 64]),
         };
-        complete(manifest, &self.me, |at, max| self.read(at, max)).expect("all of it is there")
+        complete_manifest(manifest, &self.me, |at, max| self.read(at, max))
+            .expect("all of it is there")
     }
 
     fn read(&self, at: u64, max: usize) -> Option<Batch> {
@@ -122,12 +123,12 @@ fn merge(index: &mut HolderIndex, announcement: &Announcement) -> Merge {
 
 /// Joins late: merges a manifest with its segments.
 fn join(index: &mut HolderIndex, author: &Author, manifest: &Manifest) -> usize {
-    index.describe(author.node(), manifest.lineage.clone());
-    let lacks = index.lacks(author.node(), manifest);
+    index.set_lineage(author.node(), manifest.lineage.clone());
+    let lacks = index.missing_segments(author.node(), manifest);
     for name in &lacks {
         index.merge_segment(author.node(), name, &author.segment(name));
     }
-    index.catch_up(author.node(), manifest);
+    index.finish_manifest(author.node(), manifest);
     lacks.len()
 }
 
@@ -139,7 +140,7 @@ fn announcements_merge_once_and_in_order() {
     let one = author.announce(&[None, Some(5)]);
     let two = author.announce(&[Some(6)]);
     assert_eq!(index.foresee(&one), Merge::Gap, "no description yet");
-    assert!(index.describe(peer, vec![first]));
+    assert!(index.set_lineage(peer, vec![first]));
     assert_eq!((index.foresee(&two), merge(&mut index, &two)), (Merge::Gap, Merge::Gap));
     assert_eq!((index.foresee(&one), merge(&mut index, &one)), (Merge::Merged, Merge::Merged));
     assert_eq!(
@@ -148,7 +149,7 @@ fn announcements_merge_once_and_in_order() {
         "a replay"
     );
     assert_eq!(merge(&mut index, &two), Merge::Merged);
-    assert_eq!((index.known(peer), index.facts_of(peer)), (3, vec![5, 6]));
+    assert_eq!((index.known_length(peer), index.facts_of(peer)), (3, vec![5, 6]));
     assert_eq!((index.holders(5), index.holders(7)), (vec![peer], vec![]));
     let mut greedy = author.announce(&[Some(9), Some(10)]);
     greedy.batch.head.length -= 1;
@@ -160,7 +161,7 @@ fn two_histories_of_one_epoch_are_an_equivocation() {
     let first = epoch(1, 0);
     let (mut author, mut liar) = (Author::new(1, first), Author::new(1, first));
     let mut index = HolderIndex::new(PLENTY);
-    index.describe(author.node(), vec![first]);
+    index.set_lineage(author.node(), vec![first]);
     let (one, other) = (author.announce(&[Some(1)]), liar.announce(&[Some(2)]));
     assert_eq!(merge(&mut index, &one), Merge::Merged);
     assert_eq!(index.foresee(&other), Merge::Merged, "worth checking who signed it");
@@ -176,26 +177,26 @@ fn a_restored_copy_masks_what_it_never_appended() {
     let mut index = HolderIndex::new(PLENTY);
     let mut author = Author::new(1, a);
     let peer = author.node();
-    index.describe(peer, vec![a]);
+    index.set_lineage(peer, vec![a]);
     merge(&mut index, &author.announce(&[None, Some(5), Some(6)]));
     let mut later = Author { epoch: b, chain: chain_start(peer, b.epoch), ..Author::new(1, b) };
-    index.describe(peer, vec![a, b]);
+    index.set_lineage(peer, vec![a, b]);
     assert_eq!(
         merge(&mut index, &later.announce(&[None, Some(7)])),
         Merge::Merged,
         "a new epoch goes on where the old one ended"
     );
-    index.describe(peer, vec![a, b]);
+    index.set_lineage(peer, vec![a, b]);
     assert_eq!(
-        (index.known(peer), index.facts_of(peer)),
+        (index.known_length(peer), index.facts_of(peer)),
         (5, vec![5, 6, 7]),
         "the same history again keeps everything"
     );
-    index.describe(peer, vec![a, b, epoch(4, 5)]);
-    assert_eq!(index.known(peer), 5, "a restart keeps everything");
-    index.describe(peer, vec![a, c]);
+    index.set_lineage(peer, vec![a, b, epoch(4, 5)]);
+    assert_eq!(index.known_length(peer), 5, "a restart keeps everything");
+    index.set_lineage(peer, vec![a, c]);
     assert_eq!(
-        (index.known(peer), index.facts_of(peer)),
+        (index.known_length(peer), index.facts_of(peer)),
         (0, vec![]),
         "what is shared may be more than was known, and comes again"
     );
@@ -204,9 +205,13 @@ fn a_restored_copy_masks_what_it_never_appended() {
     restored.announce(&[None, Some(8)]);
     let manifest = restored.manifest(vec![a, c]);
     assert_eq!(join(&mut index, &restored, &manifest), 1);
-    assert_eq!((index.known(peer), index.facts_of(peer)), (4, vec![5, 8]));
-    index.describe(peer, vec![epoch(9, 0)]);
-    assert_eq!((index.known(peer), index.holders(5)), (0, vec![]), "another ledger altogether");
+    assert_eq!((index.known_length(peer), index.facts_of(peer)), (4, vec![5, 8]));
+    index.set_lineage(peer, vec![epoch(9, 0)]);
+    assert_eq!(
+        (index.known_length(peer), index.holders(5)),
+        (0, vec![]),
+        "another ledger altogether"
+    );
     index.tidy(1000);
     assert!(index.is_empty(), "masked runs are swept");
 }
@@ -224,12 +229,12 @@ fn a_log_goes_on_although_its_oldest_epochs_are_not_named_any_more() {
     // What a node says of itself when it was started so many times.
     let told = |starts: usize| Config::new(peer, epochs[..starts].to_vec(), 0..1).lineage;
     let mut author = Author::new(1, epochs[3999]);
-    assert!(index.describe(author.node(), told(4000)));
+    assert!(index.set_lineage(author.node(), told(4000)));
     index.logs[0].known = 39_990;
     assert_eq!(merge(&mut index, &author.announce(&[None, Some(7)])), Merge::Merged);
     for starts in [4001, 4600, 5000] {
         assert!(told(starts).len() <= crate::limits::MAX_LINEAGE);
-        assert!(index.describe(author.node(), told(starts)));
+        assert!(index.set_lineage(author.node(), told(starts)));
         assert_eq!(index.facts_of(author.node()), [7], "{starts}");
     }
 }
@@ -246,7 +251,7 @@ fn a_late_joiner_ends_with_the_same_index_for_less_than_three_and_a_third_bytes_
     let first = epoch(1, 0);
     let mut author = Author::new(1, first);
     let (mut live, mut late) = (HolderIndex::new(PLENTY), HolderIndex::new(PLENTY));
-    live.describe(author.node(), vec![first]);
+    live.set_lineage(author.node(), vec![first]);
     let (mut facts, mut wire) = (0, 0);
     for round in 0..40 {
         let questions: Vec<_> =
@@ -292,12 +297,12 @@ fn a_floor_masks_whole_segments() {
         (index.holders(question(0)), index.holders(question(SEGMENT))),
         (vec![], vec![author.node()])
     );
-    assert_eq!(index.known(author.node()), 20_000, "what is gone is not asked for again");
+    assert_eq!(index.known_length(author.node()), 20_000, "what is gone is not asked for again");
 }
 
 /// Adds facts of one node without signatures.
 fn fill(index: &mut HolderIndex, peer: NodeId, questions: impl Iterator<Item = u64>) {
-    index.describe(peer, vec![epoch(1, 0)]);
+    index.set_lineage(peer, vec![epoch(1, 0)]);
     let keys: Vec<_> = questions.map(key).collect();
     for (number, keys) in keys.chunks(usize::try_from(SEGMENT).expect("small")).enumerate() {
         let number = number as u64;
@@ -314,7 +319,7 @@ fn the_budget_is_never_exceeded_and_what_is_nearest_stays() {
     let mut index = HolderIndex::new(budget);
     let (near, far, farther) = (node(1), node(2), node(3));
     for (distance, peer) in [(1, near), (5, far), (9, farther)] {
-        index.describe(peer, vec![epoch(1, 0)]);
+        index.set_lineage(peer, vec![epoch(1, 0)]);
         index.set_distance(peer, Duration::from_millis(distance));
     }
     let mut at = 0;
@@ -378,7 +383,7 @@ fn generations_do_not_make_the_index_grow() {
     let mut index = HolderIndex::new(PLENTY);
     let mut largest = 0;
     for generation in 1..=200 {
-        index.describe(node(1), vec![epoch(generation, 0)]);
+        index.set_lineage(node(1), vec![epoch(generation, 0)]);
         let keys: Vec<_> =
             (0..2000).map(|n| key(question(u64::from(generation) * 2000 + n))).collect();
         let name = SegmentName { number: 0, end: 2000, facts: 2000, digest: Digest::of(b"") };

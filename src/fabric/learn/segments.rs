@@ -29,7 +29,7 @@ impl Fabric {
         manifest: Arc<Manifest>,
     ) {
         let author = manifest.node;
-        let is_news = manifest.end > self.holders.known(author)
+        let is_news = manifest.end > self.holders.known_length(author)
             || self.holders.epoch(author).is_none()
             || (self.is_overlay() && self.relay.lacks(&manifest));
         let has_room = self.learning.fetches.len() < MAX_LOG_FETCHES
@@ -80,7 +80,7 @@ impl Fabric {
         }
         self.note_length(author, manifest.end);
         self.learning.pulls.remove(&author);
-        let mut wanted: VecDeque<_> = self.holders.lacks(author, &manifest).into();
+        let mut wanted: VecDeque<_> = self.holders.missing_segments(author, &manifest).into();
         if self.is_overlay() {
             // Neighbours may ask for segments whose facts are known here from announcements. So
             // these are fetched, too.
@@ -101,7 +101,7 @@ impl Fabric {
         let known = self.holders.lineage(manifest.node);
         let continues = continues(known, &manifest.lineage).is_some();
         (continues || from == manifest.node)
-            && self.holders.describe(manifest.node, manifest.lineage.clone())
+            && self.holders.set_lineage(manifest.node, manifest.lineage.clone())
     }
 
     /// Requests the next segments. If none is left, the log is known up to the manifest's end.
@@ -123,7 +123,7 @@ impl Fabric {
         if fetch.in_flight.is_empty()
             && let Some(Fetch { from, manifest, .. }) = self.learning.fetches.remove(&author)
         {
-            self.holders.catch_up(author, &manifest);
+            self.holders.finish_manifest(author, &manifest);
             let epoch = manifest.lineage.last().map(|epoch| epoch.epoch);
             let row = epoch.map(|epoch| Row { node: author, epoch, length: manifest.end });
             self.relay_manifest(step, from, row, manifest);
@@ -187,7 +187,7 @@ impl Fabric {
 
     /// The author of the log from which this ask requested a segment.
     #[cfg(feature = "sim")]
-    pub(crate) fn fetching(&self, ask: AskId) -> Option<NodeId> {
+    pub(crate) fn segment_author(&self, ask: AskId) -> Option<NodeId> {
         self.learning.asks.get(&ask).copied()
     }
 

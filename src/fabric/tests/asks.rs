@@ -25,7 +25,7 @@ pub(super) fn holders<const N: usize>(round_trips: [u64; N]) -> (Script, [Remote
 #[test]
 fn the_nearest_holder_is_asked_and_its_answer_delivered_and_adopted() {
     let (mut script, [far, near]) = holders([20, 4]);
-    let job = script.ask(1, AnswerFrom::Anywhere);
+    let caller = script.ask(1, AnswerFrom::Anywhere);
     let asks = script.asks(&near);
     assert_eq!((asks.len(), script.asks(&far).len(), script.computations().len()), (1, 0, 0));
     script.pass(ms(3));
@@ -35,7 +35,7 @@ fn the_nearest_holder_is_asked_and_its_answer_delivered_and_adopted() {
     script.check_all();
     let delivered = script.deliveries();
     let [(to, Ok(delivery))] = &delivered[..] else { panic!("{delivered:?}") };
-    assert_eq!((*to, delivery.origin), (job, Origin::Peer(near.node())));
+    assert_eq!((*to, delivery.origin), (caller, Origin::Peer(near.node())));
     assert_eq!(script.adoptions(), [true]);
     script.pass(ms(400));
     assert_eq!(
@@ -64,13 +64,13 @@ fn if_a_holder_is_slow_the_answer_is_computed_and_another_holder_asked() {
 #[test]
 fn the_first_answer_cancels_everything_else() {
     let (mut script, [near, far]) = holders([4, 10]);
-    let job = script.ask(1, AnswerFrom::Anywhere);
+    let caller = script.ask(1, AnswerFrom::Anywhere);
     script.asks(&near);
     script.pass(ms(15));
     let (hedge, flight) = (script.asks(&far), script.computations());
     script.say(&far, far.held(hedge[0], request(1).0, 10));
     script.check_all();
-    assert!(matches!(&script.deliveries()[..], [(to, Ok(_))] if *to == job));
+    assert!(matches!(&script.deliveries()[..], [(to, Ok(_))] if *to == caller));
     let cancelled = script
         .take(|output| matches!(output, Output::CancelCompute(f) if *f == flight[0]).then_some(()));
     assert_eq!(cancelled.len(), 1);
@@ -114,8 +114,8 @@ fn an_observation_is_computed_later_than_a_repeatable_answer() {
     let (mut script, [near, _]) = holders([4, 10]);
     let (id, mut resolved) = request(1);
     Arc::make_mut(&mut resolved).request.class = Class::Observed;
-    let ask = Ask {
-        job: JobId(77),
+    let ask = CallerQuestion {
+        caller: CallerId(77),
         id,
         request: Some(resolved),
         answer_from: AnswerFrom::Anywhere,
@@ -182,11 +182,11 @@ fn a_corrupt_answer_ruins_the_score_of_its_holder() {
     script.say(&liar, Message::Held { ask, evidence, payloads, announce: true });
     script.check_all();
     assert!(
-        matches!(&script.disconnects()[..], [(who, Disconnect::Unbelievable(_))] if *who == liar.node())
+        matches!(&script.disconnects()[..], [(who, Disconnect::FailedVerification(_))] if *who == liar.node())
     );
     assert_eq!(script.asks(&honest).len(), 1, "the question goes on with the next holder");
     script.give(Input::PeerUp(liar.node(), address()));
-    assert!(matches!(script.disconnects()[..], [(_, Disconnect::Shunned)]));
+    assert!(matches!(script.disconnects()[..], [(_, Disconnect::Banned)]));
     script.pass(Duration::from_mins(2));
     script.join(&liar, ms(1));
     assert!(script.fabric.hit_ratio(liar.node()) < 0.1, "reconnecting does not clear the score");
@@ -195,28 +195,28 @@ fn a_corrupt_answer_ruins_the_score_of_its_holder() {
 #[test]
 fn a_held_only_question_ends_with_a_miss_when_nobody_has_it() {
     let (mut script, [one, two]) = holders([4, 10]);
-    let job = script.ask(2, AnswerFrom::HeldOnly);
+    let caller = script.ask(2, AnswerFrom::HeldOnly);
     let asks = [(&one, script.asks(&one)), (&two, script.asks(&two))];
     for (peer, asks) in &asks {
         assert_eq!(asks.len(), 1, "no holder is known: the nearest peers are asked once");
         script.say(peer, Message::NotHeld { ask: asks[0] });
     }
     let miss = EvalError::NotHeld { id: request(2).0, why: NotHeld::NeverSeen };
-    assert_eq!(script.deliveries(), [(job, Err(miss))]);
+    assert_eq!(script.deliveries(), [(caller, Err(miss))]);
     assert!(script.fabric.hit_ratio(one.node()) > 0.99, "they had not announced it");
 }
 
 #[test]
 fn an_ask_ends_with_a_timeout_or_with_the_connection() {
     let (mut script, [near, far]) = holders([4, 10]);
-    let job = script.ask(1, AnswerFrom::HeldOnly);
+    let caller = script.ask(1, AnswerFrom::HeldOnly);
     script.pass(ms(100));
     assert_eq!((script.asks(&near).len(), script.asks(&far).len()), (1, 1));
     script.give(Input::PeerDown(near.node()));
     assert!(script.deliveries().is_empty(), "the other may still answer");
     script.pass(ASK_TIMEOUT);
     assert!(
-        matches!(&script.deliveries()[..], [(to, Err(EvalError::NotHeld { .. }))] if *to == job)
+        matches!(&script.deliveries()[..], [(to, Err(EvalError::NotHeld { .. }))] if *to == caller)
     );
     assert!(script.fabric.asks.is_empty());
 }
@@ -262,7 +262,7 @@ fn a_producer_allows_only_a_few_nodes_to_announce_its_answer() {
         }
         script.join(&peer, ms(1));
         script.say(&peer, Message::Ask { ask: AskId(7), id });
-        script.give(Input::Found(peer.node(), AskId(7), Some(own.answer(id, 10))));
+        script.give(Input::FoundAnswer(peer.node(), AskId(7), Some(own.answer(id, 10))));
         let told = script.sent(&peer);
         let [Message::Held { announce, .. }] = &told[..] else { panic!("{told:?}") };
         announcing += usize::from(*announce);
@@ -272,7 +272,7 @@ fn a_producer_allows_only_a_few_nodes_to_announce_its_answer() {
     let (first, other) = (Remote::new(201), Remote::new(202));
     script.join(&first, ms(1));
     script.say(&first, Message::Ask { ask: AskId(8), id: request(2).0 });
-    script.give(Input::Found(first.node(), AskId(8), Some(other.answer(request(2).0, 10))));
+    script.give(Input::FoundAnswer(first.node(), AskId(8), Some(other.answer(request(2).0, 10))));
     assert!(matches!(script.sent(&first)[..], [Message::Held { announce: false, .. }]));
 }
 
@@ -301,12 +301,12 @@ fn a_holder_that_is_not_connected_is_dialed_while_computing_and_asked_when_it_is
     };
     assert_eq!(dialed(&mut script), [(holder.node(), listens)], "for the time after an outage");
     script.give(Input::PeerDown(holder.node()));
-    let job = script.ask(1, AnswerFrom::Anywhere);
+    let caller = script.ask(1, AnswerFrom::Anywhere);
     assert_eq!(script.computations().len(), 1, "nothing waits for a connection");
     assert_eq!(dialed(&mut script), [(holder.node(), listens)]);
     script.join(&holder, ms(4));
     let ask = script.asks(&holder)[0];
     script.say(&holder, holder.held(ask, request(1).0, 10));
     script.check_all();
-    assert!(matches!(&script.deliveries()[..], [(to, Ok(_))] if *to == job));
+    assert!(matches!(&script.deliveries()[..], [(to, Ok(_))] if *to == caller));
 }

@@ -42,7 +42,7 @@ fn peers_that_are_gone_do_not_keep_others_from_announcing() {
         let peer = Remote::new(seed);
         script.join(&peer, ms(1));
         script.say(&peer, Message::Ask { ask: AskId(7), id });
-        script.give(Input::Found(peer.node(), AskId(7), Some(own.answer(id, 10))));
+        script.give(Input::FoundAnswer(peer.node(), AskId(7), Some(own.answer(id, 10))));
         let told = script.sent(&peer);
         let may = matches!(told[..], [Message::Held { announce: true, .. }]);
         script.give(Input::PeerDown(peer.node()));
@@ -70,9 +70,9 @@ fn a_log_is_forgotten_with_its_author_and_others_are_not_mixed_up() {
         script.learn(peer, &[request(n).0]);
     }
     let expelled = members().sign(&founder, peers[0].node(), None);
-    script.give(Input::Grant(expelled));
+    script.give(Input::GrantIssued(expelled));
     let index = script.fabric.holders();
-    assert_eq!((index.stats().logs, index.known(peers[0].node())), (2, 0));
+    assert_eq!((index.stats().logs, index.known_length(peers[0].node())), (2, 0));
     let holders = |n| index.holders(request(n).0.fingerprint());
     assert_eq!((holders(10), holders(11)), (vec![], vec![peers[1].node()]));
     assert_eq!((holders(12), holders(1).len()), (vec![peers[2].node()], 2));
@@ -110,7 +110,8 @@ fn names_of_strangers_keep_no_newcomer_from_being_learned() {
 /// The peers that this node leaves because it has too many.
 fn left(script: &mut Script) -> Vec<NodeId> {
     let left = script.disconnects().into_iter();
-    left.map(|(peer, why)| (why == Disconnect::Full).then_some(peer).expect("full")).collect()
+    left.map(|(peer, why)| (why == Disconnect::TooManyPeers).then_some(peer).expect("full"))
+        .collect()
 }
 
 #[test]

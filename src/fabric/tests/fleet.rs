@@ -97,7 +97,7 @@ impl Fleet {
                     continue;
                 }
                 Output::CheckAnnouncement(from, told) => {
-                    let verdict = Verdict::Signed(told.batch.digest());
+                    let verdict = SignatureCheck::Valid(told.batch.digest());
                     Input::AnnouncementChecked(from, told, verdict, Vec::new())
                 }
                 Output::CheckManifest(from, manifest) => {
@@ -108,16 +108,20 @@ impl Fleet {
                     ask,
                     Some(segment::check(&name, &bytes).map(|keys| (keys, bytes))),
                 ),
-                Output::ReadLog(from, chain) => {
+                Output::BuildAnnouncement(from, chain) => {
                     let log = &self.members[at].log;
                     let batch = log.read(from, crate::limits::BATCH_FACTS);
-                    Input::LogRead(batch.map(|batch| Announcement::sign(&log.me, &chain, batch)))
+                    Input::AnnouncementBuilt(
+                        batch.map(|batch| Announcement::sign(&log.me, &chain, batch)),
+                    )
                 }
-                Output::Describe(manifest) => {
+                Output::BuildManifest(manifest) => {
                     let log = &self.members[at].log;
-                    Input::Described(segment::complete(manifest, &log.me, |at, max| {
-                        log.read(at, max)
-                    }))
+                    Input::ManifestBuilt(segment::complete_manifest(
+                        manifest,
+                        &log.me,
+                        |at, max| log.read(at, max),
+                    ))
                 }
                 Output::ReadSegment(to, ask, number, end, _) => {
                     Input::FoundSegment(to, ask, Some(self.members[at].log.segment(number, end)))

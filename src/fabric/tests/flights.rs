@@ -6,18 +6,18 @@ use crate::error::LimitHit;
 use crate::request::{Class, Options};
 
 /// A caller asks question 1 with these limits.
-fn ask_with(script: &mut Script, options: Options) -> JobId {
+fn ask_with(script: &mut Script, options: Options) -> CallerId {
     let (id, mut resolved) = request(1);
     Arc::make_mut(&mut resolved).request.options = options;
     ask_resolved(script, id, resolved)
 }
 
-fn ask_resolved(script: &mut Script, id: ContentId, resolved: Arc<Resolved>) -> JobId {
+fn ask_resolved(script: &mut Script, id: ContentId, resolved: Arc<Resolved>) -> CallerId {
     script.jobs += 1;
-    let job = JobId(script.jobs);
+    let caller = CallerId(script.jobs);
     let answer_from = resolved.request.options.answer_from;
-    let ask = Ask {
-        job,
+    let ask = CallerQuestion {
+        caller,
         id,
         request: Some(resolved),
         answer_from,
@@ -26,7 +26,7 @@ fn ask_resolved(script: &mut Script, id: ContentId, resolved: Arc<Resolved>) -> 
         is_nested: false,
     };
     script.give(Input::Eval(ask));
-    job
+    caller
 }
 
 fn steps(steps: u64) -> Options {
@@ -92,7 +92,7 @@ fn an_error_that_is_no_limit_ends_the_wait_of_all_callers() {
     let [(flight, _)] = started(&mut script)[..] else { panic!("one evaluation") };
     let error = EvalError::Failed("the worker died".to_owned());
     script.give(Input::Computed(flight, Err(error.clone())));
-    assert_eq!(script.deliveries(), jobs.map(|job| (job, Err(error.clone()))));
+    assert_eq!(script.deliveries(), jobs.map(|caller| (caller, Err(error.clone()))));
 }
 
 #[test]
@@ -101,13 +101,13 @@ fn an_answer_that_cannot_be_recorded_is_still_an_answer() {
         let mut script = Script::new();
         let (id, mut resolved) = request(1);
         Arc::make_mut(&mut resolved).request.class = class.clone();
-        let job = ask_resolved(&mut script, id, resolved);
+        let caller = ask_resolved(&mut script, id, resolved);
         let [(flight, _)] = started(&mut script)[..] else { panic!("one evaluation") };
         script.give(Input::Computed(flight, Ok(Reply::ok("x").into())));
         script.give(Input::Recorded(flight, false));
         let delivered = script.deliveries();
         assert!(
-            matches!(&delivered[..], [(to, Ok(delivery))] if *to == job && !delivery.recorded),
+            matches!(&delivered[..], [(to, Ok(delivery))] if *to == caller && !delivery.recorded),
             "{class}: {delivered:?}"
         );
     }
@@ -116,7 +116,7 @@ fn an_answer_that_cannot_be_recorded_is_still_an_answer() {
 #[test]
 fn a_reply_that_no_record_can_contain_is_a_limit() {
     let mut script = Script::new();
-    let job = script.ask(1, AnswerFrom::Anywhere);
+    let caller = script.ask(1, AnswerFrom::Anywhere);
     let flight = script.computations()[0];
     let file = |n: usize| crate::reply::OutputFile {
         path: format!("{n:0250}").parse().expect("a path"),
@@ -129,5 +129,5 @@ fn a_reply_that_no_record_can_contain_is_a_limit() {
     let [(to, Err(EvalError::Limit(LimitHit::Names { .. })))] = &delivered[..] else {
         panic!("{delivered:?}")
     };
-    assert_eq!((*to, script.fabric.in_flight()), (job, 0));
+    assert_eq!((*to, script.fabric.in_flight()), (caller, 0));
 }

@@ -27,7 +27,7 @@ fn a_flood_of_announcements_is_checked_a_few_at_a_time() {
     // Relayed histories of many authors that do exist, all new.
     let mut authors: Vec<_> = (10..60).map(Remote::new).collect();
     for author in &authors {
-        script.fabric.holders.describe(author.node(), vec![author.epoch]);
+        script.fabric.holders.set_lineage(author.node(), vec![author.epoch]);
     }
     for author in &mut authors {
         let announcement = author.announce(&[request(1).0]);
@@ -74,7 +74,7 @@ fn the_sender_of_a_forged_announcement_is_disconnected() {
     script.say(&messenger, Message::Announce(forged));
     script.check_all();
     assert!(
-        matches!(&script.disconnects()[..], [(who, Disconnect::Unbelievable(_))] if *who == messenger.node())
+        matches!(&script.disconnects()[..], [(who, Disconnect::FailedVerification(_))] if *who == messenger.node())
     );
     assert!(script.fabric.holders().is_empty());
 }
@@ -90,7 +90,7 @@ fn an_author_that_signs_two_histories_is_found_out() {
     script.say(&messenger, Message::Announce(other));
     script.check_all();
     assert!(
-        matches!(&script.disconnects()[..], [(who, Disconnect::Unbelievable(_))] if *who == liar.node())
+        matches!(&script.disconnects()[..], [(who, Disconnect::FailedVerification(_))] if *who == liar.node())
     );
     assert_eq!(script.fabric.counters().equivocations, 1);
 }
@@ -98,7 +98,8 @@ fn an_author_that_signs_two_histories_is_found_out() {
 /// The peers that were disconnected because of what they said.
 fn unbelievable(script: &mut Script) -> Vec<NodeId> {
     let disconnects = script.disconnects();
-    let unbelievable = |(_, why): &&(_, Disconnect)| matches!(why, Disconnect::Unbelievable(_));
+    let unbelievable =
+        |(_, why): &&(_, Disconnect)| matches!(why, Disconnect::FailedVerification(_));
     disconnects.iter().filter(unbelievable).map(|(who, _)| *who).collect()
 }
 
@@ -202,7 +203,7 @@ fn a_manifest_that_lies_is_refused_before_anything_is_fetched() {
         lie(Arc::make_mut(&mut manifest));
         script.say(&honest, Message::Manifest(manifest));
         script.check_all();
-        assert!(matches!(script.disconnects()[..], [(_, Disconnect::Unbelievable(_))]));
+        assert!(matches!(script.disconnects()[..], [(_, Disconnect::FailedVerification(_))]));
         assert!(script.sent(&honest).is_empty());
     }
 }
@@ -221,7 +222,7 @@ fn a_peer_that_sends_a_wrong_segment_is_disconnected() {
     let bytes = segment::encode_keys(vec![1, 2, 3]).into();
     script.say(&peer, Message::Segment { ask: ask.expect("asked for"), bytes });
     script.check_all();
-    assert!(matches!(script.disconnects()[..], [(_, Disconnect::Unbelievable(_))]));
+    assert!(matches!(script.disconnects()[..], [(_, Disconnect::FailedVerification(_))]));
     assert!(script.fabric.holders().is_empty() && script.fabric.learning.is_consistent());
 }
 
@@ -270,8 +271,8 @@ fn asks_beyond_the_bound_are_refused_as_busy() {
         script.say(&peer, Message::Ask { ask: AskId(n), id: request(1).0 });
     }
     assert_eq!(script.sent(&peer), [Message::Busy { ask: AskId(MAX_ASKS_PER_PEER as u64) }]);
-    script.give(Input::Found(peer.node(), AskId(0), None));
-    script.give(Input::Found(peer.node(), AskId(0), None));
+    script.give(Input::FoundAnswer(peer.node(), AskId(0), None));
+    script.give(Input::FoundAnswer(peer.node(), AskId(0), None));
     assert_eq!(script.sent(&peer), [Message::NotHeld { ask: AskId(0) }], "one answer for one ask");
     script.say(&peer, Message::Ask { ask: AskId(0), id: request(1).0 });
     assert!(script.sent(&peer).is_empty(), "there is room again");
@@ -311,9 +312,11 @@ fn a_large_reply_that_does_not_count_is_refused_before_it_is_fetched() {
     let asked = script.asks(&peer);
     script.say(&peer, peer.held(asked[0], id, INLINE_REPLY + 1));
     let checked = script.take(|output| match output {
-        Output::Check(from, ask, id, evidence, payloads) => {
+        Output::CheckAnswer(from, ask, id, evidence, payloads) => {
             let checked = VerifiedReply::check(*id, evidence.clone(), payloads.clone(), &Ed25519);
-            Some(Input::checked(*from, *ask, checked, |record| record.producer != peer.node()))
+            Some(Input::answer_checked(*from, *ask, checked, |record| {
+                record.producer != peer.node()
+            }))
         }
         _ => None,
     });

@@ -74,7 +74,7 @@ fn a_node_computes_when_the_owner_of_the_question_lets_it() {
 fn a_node_waits_for_the_one_that_computes_already() {
     let (mut script, [owner, busy, _]) = fleet();
     let n = owned_by(&script, owner.node());
-    let job = script.ask(n, AnswerFrom::Anywhere);
+    let caller = script.ask(n, AnswerFrom::Anywhere);
     let (ask, _) = wanted(&mut script, &owner);
     say(&mut script, &owner, Lease::Taken(ask, busy.node()));
     let (id, _) = request(n);
@@ -89,7 +89,7 @@ fn a_node_waits_for_the_one_that_computes_already() {
     script.say(&busy, busy.held(ask, id, 10));
     script.check_all();
     let delivered = script.take(|output| match output {
-        Output::Deliver(to, Ok(delivery)) if *to == job => Some(delivery.origin),
+        Output::Deliver(to, Ok(delivery)) if *to == caller => Some(delivery.origin),
         _ => None,
     });
     assert_eq!(delivered, [Origin::Peer(busy.node())]);
@@ -141,7 +141,7 @@ fn an_owner_hears_once_that_a_node_was_followed_in_vain() {
         let (id, mut resolved) = request(n);
         Arc::make_mut(&mut resolved).request.options.steps = Some(steps);
         script.jobs += 1;
-        script.give(Input::Eval(Ask::new(JobId(script.jobs), id, resolved)));
+        script.give(Input::Eval(CallerQuestion::new(CallerId(script.jobs), id, resolved)));
     }
     let (ask, _) = wanted(&mut script, &owner);
     say(&mut script, &owner, Lease::Taken(ask, busy.node()));
@@ -199,8 +199,8 @@ fn nothing_is_computed_for_a_caller_that_wants_only_a_held_answer() {
     script.give(Input::Abandon(leaves));
     assert_eq!(leases(&mut script, &owner), [Lease::Ended(request(n).0, false)]);
     let delivered = script.deliveries();
-    let [(job, Err(EvalError::NotHeld { .. }))] = delivered[..] else { panic!("{delivered:?}") };
-    assert_eq!(job, stays);
+    let [(caller, Err(EvalError::NotHeld { .. }))] = delivered[..] else { panic!("{delivered:?}") };
+    assert_eq!(caller, stays);
     say(&mut script, &owner, Lease::Granted(ask));
     assert_eq!((script.computations().len(), script.fabric.in_flight()), (0, 0));
 }
@@ -230,7 +230,7 @@ fn an_owner_lets_one_node_compute_and_tells_the_others() {
 }
 
 /// Starts an evaluation that a peer waits for.
-fn followed(script: &mut Script, by: &Remote, class: &Class) -> (JobId, ContentId, FlightId) {
+fn followed(script: &mut Script, by: &Remote, class: &Class) -> (CallerId, ContentId, FlightId) {
     let me = script.fabric.config.me;
     let own = (0..1000).map(|n| {
         let (_, mut resolved) = request(n);
@@ -240,12 +240,12 @@ fn followed(script: &mut Script, by: &Remote, class: &Class) -> (JobId, ContentI
     let is_own = |id| script.fabric.owner(Time(script.now), id, &[]) == Some(me);
     let (id, resolved) = { own }.find(|(id, _)| is_own(*id)).expect("one");
     script.jobs += 1;
-    let job = JobId(script.jobs);
-    script.give(Input::Eval(Ask::new(job, id, resolved)));
+    let caller = CallerId(script.jobs);
+    script.give(Input::Eval(CallerQuestion::new(caller, id, resolved)));
     let [flight] = script.computations()[..] else { panic!("one evaluation") };
     say(script, by, Lease::Follow(AskId(9), id));
     assert_eq!(leases(script, by), [Lease::Coming(AskId(9))]);
-    (job, id, flight)
+    (caller, id, flight)
 }
 
 fn looked_up(script: &mut Script) -> usize {
@@ -255,16 +255,16 @@ fn looked_up(script: &mut Script) -> usize {
 #[test]
 fn a_peer_that_waits_gets_the_answer_as_soon_as_it_is_durable() {
     let (mut script, [peer, ..]) = fleet();
-    let (job, id, flight) = followed(&mut script, &peer, &Class::Portable);
-    script.give(Input::Abandon(job));
+    let (caller, id, flight) = followed(&mut script, &peer, &Class::Portable);
+    script.give(Input::Abandon(caller));
     script.give(Input::Computed(flight, Ok(Reply::ok("x").into())));
     script.give(Input::Recorded(flight, true));
     assert_eq!(looked_up(&mut script), 1);
-    script.give(Input::Found(peer.node(), AskId(9), None));
+    script.give(Input::FoundAnswer(peer.node(), AskId(9), None));
     assert!(script.sent(&peer).is_empty(), "it is not durable yet");
     script.pass(ms(5));
     assert_eq!(looked_up(&mut script), 1);
-    script.give(Input::Found(peer.node(), AskId(9), Some(peer.answer(id, 5))));
+    script.give(Input::FoundAnswer(peer.node(), AskId(9), Some(peer.answer(id, 5))));
     assert!(matches!(script.sent(&peer)[..], [Message::Held { ask: AskId(9), .. }]));
 }
 
@@ -290,8 +290,8 @@ fn an_evaluation_ends_with_its_last_caller_unless_it_was_paid_for() {
     };
     for (class, ends) in [(Class::Portable, 1), (Class::Observed, 0)] {
         let (mut script, [peer, ..]) = fleet();
-        let (job, _, flight) = followed(&mut script, &peer, &class);
-        script.give(Input::Abandon(job));
+        let (caller, _, flight) = followed(&mut script, &peer, &class);
+        script.give(Input::Abandon(caller));
         assert_eq!(cancelled(&mut script), 0, "a peer waits for it");
         script.say(&peer, Message::Cancel { ask: AskId(9) });
         assert_eq!(cancelled(&mut script), ends);
@@ -314,8 +314,11 @@ fn evaluations_never_wait_for_each_other_in_a_circle() {
         let n = owned_by(&script, owner.node());
         let (id, resolved) = request(n);
         script.jobs += 1;
-        let job = JobId(script.jobs);
-        script.give(Input::Eval(Ask { is_nested: true, ..Ask::new(job, id, resolved) }));
+        let caller = CallerId(script.jobs);
+        script.give(Input::Eval(CallerQuestion {
+            is_nested: true,
+            ..CallerQuestion::new(caller, id, resolved)
+        }));
         let (ask, _) = wanted(&mut script, owner);
         say(&mut script, owner, Lease::Taken(ask, busy.node()));
         let waits = leases(&mut script, busy).len();
@@ -323,7 +326,7 @@ fn evaluations_never_wait_for_each_other_in_a_circle() {
             (waits, script.computations().len()),
             if busy.node() < me { (1, 0) } else { (0, 1) }
         );
-        script.give(Input::Abandon(job));
+        script.give(Input::Abandon(caller));
         script.outputs.clear();
     }
     // Whoever follows cannot be followed.
@@ -364,14 +367,14 @@ fn an_owner_that_lies_or_dies_costs_at_most_a_second_evaluation() {
     let n = owned_by(&script, owner.node());
     // It names a node that is not connected, or this one.
     for by in [Remote::new(9).node(), script.fabric.config.me] {
-        let job = script.ask(n, AnswerFrom::Anywhere);
+        let caller = script.ask(n, AnswerFrom::Anywhere);
         let (ask, _) = wanted(&mut script, &owner);
         say(&mut script, &owner, Lease::Taken(ask, by));
         assert_eq!(script.computations().len(), 1);
         say(&mut script, &owner, Lease::Granted(ask));
         say(&mut script, &owner, Lease::Taken(ask, other.node()));
         assert_eq!(script.computations().len(), 0, "what it says then does not matter");
-        script.give(Input::Abandon(job));
+        script.give(Input::Abandon(caller));
         script.outputs.clear();
     }
     // It dies after it has let this node compute: the next owner is told.

@@ -29,18 +29,18 @@ impl Own {
     fn read(&self, script: &mut Script) -> usize {
         let me = &self.0.me;
         let done = script.take(|output| match output {
-            Output::ReadLog(from, chain) => {
+            Output::BuildAnnouncement(from, chain) => {
                 let batch = self.0.read(*from, crate::limits::BATCH_FACTS);
-                Some(Input::LogRead(batch.map(|batch| Announcement::sign(me, chain, batch))))
+                Some(Input::AnnouncementBuilt(
+                    batch.map(|batch| Announcement::sign(me, chain, batch)),
+                ))
             }
-            Output::Describe(manifest) => {
-                Some(Input::Described(segment::complete(manifest.clone(), me, |at, max| {
-                    self.0.read(at, max)
-                })))
-            }
+            Output::BuildManifest(manifest) => Some(Input::ManifestBuilt(
+                segment::complete_manifest(manifest.clone(), me, |at, max| self.0.read(at, max)),
+            )),
             Output::ReadSegment(to, ask, number, end, digest) => {
                 let log = |at, max| self.0.read(at, max);
-                let bytes = segment::read_named(*number, *end, *digest, log);
+                let bytes = segment::read_matching(*number, *end, *digest, log);
                 Some(Input::FoundSegment(*to, *ask, bytes))
             }
             _ => None,
@@ -83,13 +83,13 @@ fn what_is_durable_is_announced_to_everybody_in_one_chain() {
         let sent = script.sent(peer);
         assert_eq!(firsts(&sent), [0, 3, 6]);
         let mut index = HolderIndex::new(1 << 20);
-        index.describe(own.0.node(), vec![own.0.epoch]);
+        index.set_lineage(own.0.node(), vec![own.0.epoch]);
         for message in sent {
             let Message::Announce(announcement) = message else { panic!("{message:?}") };
             assert!(announcement.verify(&Ed25519).is_some());
             assert_eq!(index.merge(&announcement, announcement.batch.digest()), Merge::Merged);
         }
-        assert_eq!(index.known(own.0.node()), 9);
+        assert_eq!(index.known_length(own.0.node()), 9);
     }
 }
 
@@ -199,7 +199,7 @@ fn a_lost_announcement_is_pulled_when_the_next_one_or_a_heartbeat_comes() {
     script.say(&peer, Message::Announce(next));
     script.check_all();
     assert_eq!(
-        (script.fabric.holders().known(peer.node()), script.fabric.lag(peer.node())),
+        (script.fabric.holders().known_length(peer.node()), script.fabric.lag(peer.node())),
         (2, 0)
     );
     let gone = peer.announce(&[request(3).0]);
@@ -256,10 +256,10 @@ fn a_late_joiner_fetches_segments_and_goes_on_with_announcements() {
         rounds += 1;
     }
     assert_eq!((rounds, fetched), (2, 7));
-    assert_eq!(script.fabric.holders().known(peer.node()), u64::from(count));
+    assert_eq!(script.fabric.holders().known_length(peer.node()), u64::from(count));
     assert_eq!(script.fabric.holders().stats_of(peer.node()).facts, u64::from(count));
     script.learn(&mut peer, &[request(1).0]);
-    assert_eq!(script.fabric.holders().known(peer.node()), u64::from(count) + 1);
+    assert_eq!(script.fabric.holders().known_length(peer.node()), u64::from(count) + 1);
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn a_restarted_node_announces_its_new_epoch_from_its_beginning() {
     assert_eq!(told, [(vec![old, new], 40)], "what is not announced yet is not promised");
     script.pass(ms(1000) + BATCH_DELAY);
     let read = script.take(|output| match output {
-        Output::ReadLog(from, chain) => Some((*from, *chain)),
+        Output::BuildAnnouncement(from, chain) => Some((*from, *chain)),
         _ => None,
     });
     assert_eq!(read, [(40, chain_start(config().me, new.epoch))]);
@@ -306,8 +306,11 @@ fn an_overloaded_driver_delays_an_announcement_and_loses_none() {
     script.join(&peer, ms(1));
     own.append(&mut script, 1);
     script.pass(BATCH_DELAY);
-    assert_eq!(script.take(|output| matches!(output, Output::ReadLog(..)).then_some(())).len(), 1);
-    script.give(Input::LogRead(None));
+    assert_eq!(
+        script.take(|output| matches!(output, Output::BuildAnnouncement(..)).then_some(())).len(),
+        1
+    );
+    script.give(Input::AnnouncementBuilt(None));
     script.pass(ms(1000) + BATCH_DELAY);
     assert_eq!(own.read(&mut script), 1, "read again after the next heartbeat");
     assert_eq!(firsts(&script.sent(&peer)), [0]);
@@ -336,8 +339,8 @@ fn checks(script: &mut Script) -> Vec<(NodeId, Arc<Announcement>)> {
 
 /// The outcome of a check that an announcement passes.
 fn signed(from: NodeId, announcement: Arc<Announcement>) -> Input {
-    let verdict = Verdict::of(&announcement, &Ed25519);
-    assert_ne!(verdict, Verdict::Forged);
+    let verdict = SignatureCheck::of(&announcement, &Ed25519);
+    assert_ne!(verdict, SignatureCheck::Forged);
     Input::AnnouncementChecked(from, announcement, verdict, Vec::new())
 }
 
@@ -362,7 +365,7 @@ fn announcements_back_to_back_are_checked_side_by_side_and_merged_in_order() {
             let (from, announcement) = waiting[at].clone();
             script.give(signed(from, announcement));
         }
-        assert_eq!(script.fabric.holders().known(peer.node()), 4, "{order:?}");
+        assert_eq!(script.fabric.holders().known_length(peer.node()), 4, "{order:?}");
         assert_eq!(pulls(&mut script, &peer), 0, "{order:?}");
         assert!(script.fabric.learning.is_consistent() && script.fabric.learning.is_idle());
     }
@@ -384,15 +387,24 @@ fn what_follows_on_something_that_did_not_hold_is_let_go_and_pulled() {
         script.give(signed(from, announcement));
     }
     let (from, announcement) = waiting[2].clone();
-    script.give(Input::AnnouncementChecked(from, announcement, Verdict::NotNow, Vec::new()));
-    assert_eq!(script.fabric.holders().known(author.node()), 2, "the third could not be checked");
+    script.give(Input::AnnouncementChecked(
+        from,
+        announcement,
+        SignatureCheck::Overloaded,
+        Vec::new(),
+    ));
+    assert_eq!(
+        script.fabric.holders().known_length(author.node()),
+        2,
+        "the third could not be checked"
+    );
     assert!(script.fabric.learning.is_idle());
     assert_eq!(pulls(&mut script, &author), 1, "what is missing is asked for again");
     for announcement in &told[2..] {
         script.say(&author, Message::Announce(announcement.clone()));
     }
     script.check_all();
-    assert_eq!(script.fabric.holders().known(author.node()), 4);
+    assert_eq!(script.fabric.holders().known_length(author.node()), 4);
 }
 
 #[test]
@@ -414,7 +426,10 @@ fn one_peer_has_only_so_many_announcements_checked_or_waiting() {
     script.say(&peer, Message::Announce(next));
     assert!(checks(&mut script).is_empty());
     script.give(signed(first.0, first.1));
-    assert_eq!(script.fabric.holders().known(peer.node()), MAX_VERIFICATIONS_PER_PEER as u64);
+    assert_eq!(
+        script.fabric.holders().known_length(peer.node()),
+        MAX_VERIFICATIONS_PER_PEER as u64
+    );
     assert!(script.fabric.learning.is_idle());
 }
 

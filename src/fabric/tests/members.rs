@@ -107,7 +107,7 @@ fn a_silent_peer_is_suspect_then_dead_then_alive_again() {
     );
     keep_one(&mut script, DEAD_AFTER);
     assert_eq!(live(&script, &silent), Liveness::Dead);
-    let (id, known) = (request(1).0, script.fabric.holders().known(silent.node()));
+    let (id, known) = (request(1).0, script.fabric.holders().known_length(silent.node()));
     assert_eq!(
         (known, script.fabric.holders().holders(id.fingerprint()).len()),
         (1, 2),
@@ -133,11 +133,11 @@ fn asks_to_a_peer_that_dies_end_at_once() {
     script.join(&peer, ms(1));
     script.learn(&mut peer, &[request(1).0]);
     script.pass(DEAD_AFTER - ms(500));
-    let job = script.ask(1, AnswerFrom::HeldOnly);
+    let caller = script.ask(1, AnswerFrom::HeldOnly);
     assert_eq!(script.asks(&peer).len(), 1, "suspect, and the only one");
     script.pass(ms(1500));
     assert!(
-        matches!(&script.deliveries()[..], [(to, Err(EvalError::NotHeld { .. }))] if *to == job)
+        matches!(&script.deliveries()[..], [(to, Err(EvalError::NotHeld { .. }))] if *to == caller)
     );
 }
 

@@ -110,7 +110,7 @@ impl Remote {
             signature: Signature::from_bytes([0; 64]),
         };
         Arc::new(
-            segment::complete(unsigned, &self.me, |at, max| self.read(at, max))
+            segment::complete_manifest(unsigned, &self.me, |at, max| self.read(at, max))
                 .expect("its whole log is there"),
         )
     }
@@ -311,7 +311,7 @@ impl Script {
     fn check_all(&mut self) {
         let checked = self.take(|output| match output {
             Output::CheckAnnouncement(from, announcement) => {
-                let verdict = Verdict::of(announcement, &Ed25519);
+                let verdict = SignatureCheck::of(announcement, &Ed25519);
                 let announcement = announcement.clone();
                 Some(Input::AnnouncementChecked(*from, announcement, verdict, Vec::new()))
             }
@@ -328,15 +328,15 @@ impl Script {
                 let checked = members.check(grants.clone(), &Ed25519);
                 Some(Input::GrantsChecked(*from, Some(checked)))
             }
-            Output::Check(from, ask, id, evidence, payloads) => {
+            Output::CheckAnswer(from, ask, id, evidence, payloads) => {
                 let checked =
                     VerifiedReply::check(*id, evidence.clone(), payloads.clone(), &Ed25519);
-                Some(Input::Checked(*from, *ask, checked.map_err(|why| why.to_string())))
+                Some(Input::AnswerChecked(*from, *ask, checked.map_err(|why| why.to_string())))
             }
-            Output::Assemble(from, ask, id, evidence, proven) => {
+            Output::AssembleAnswer(from, ask, id, evidence, proven) => {
                 let checked =
                     VerifiedReply::assemble(*id, evidence.clone(), proven.clone(), &Ed25519);
-                Some(Input::Checked(*from, *ask, checked.map_err(|why| why.to_string())))
+                Some(Input::AnswerChecked(*from, *ask, checked.map_err(|why| why.to_string())))
             }
             _ => None,
         });
@@ -345,13 +345,13 @@ impl Script {
         }
     }
 
-    fn ask(&mut self, n: u32, answer_from: AnswerFrom) -> JobId {
+    fn ask(&mut self, n: u32, answer_from: AnswerFrom) -> CallerId {
         let (id, resolved) = request(n);
         self.jobs += 1;
-        let job = JobId(self.jobs);
+        let caller = CallerId(self.jobs);
         let request = (answer_from != AnswerFrom::HeldOnly).then_some(resolved);
-        self.give(Input::Eval(Ask {
-            job,
+        self.give(Input::Eval(CallerQuestion {
+            caller,
             id,
             request,
             answer_from,
@@ -359,7 +359,7 @@ impl Script {
             timeout: None,
             is_nested: false,
         }));
-        job
+        caller
     }
 
     fn computations(&mut self) -> Vec<FlightId> {
@@ -369,9 +369,9 @@ impl Script {
         })
     }
 
-    fn deliveries(&mut self) -> Vec<(JobId, Result<Delivery, EvalError>)> {
+    fn deliveries(&mut self) -> Vec<(CallerId, Result<Delivery, EvalError>)> {
         self.take(|output| match output {
-            Output::Deliver(job, outcome) => Some((*job, outcome.clone())),
+            Output::Deliver(caller, outcome) => Some((*caller, outcome.clone())),
             _ => None,
         })
     }
@@ -385,7 +385,7 @@ impl Script {
 
     fn adoptions(&mut self) -> Vec<bool> {
         self.take(|output| match output {
-            Output::Adopt(_, announce) => Some(*announce),
+            Output::RecordFetched(_, announce) => Some(*announce),
             _ => None,
         })
     }

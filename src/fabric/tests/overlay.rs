@@ -94,7 +94,7 @@ fn a_log_is_passed_on_from_its_first_fact_on() {
     let skip = peers[author].append(vec![LogItem::Skip(1)]);
     script.say(&peers[from], Message::Announce(skip));
     script.check_all();
-    assert_eq!(script.fabric.holders().known(peers[author].node()), 1, "it is known here");
+    assert_eq!(script.fabric.holders().known_length(peers[author].node()), 1, "it is known here");
     assert!((0..12).all(|at| script.sent(&peers[at]).is_empty()), "and worth nothing to others");
     let fact = peers[author].announce(&[request(1).0]);
     script.say(&peers[from], Message::Announce(fact));
@@ -129,7 +129,7 @@ fn a_lazy_link_is_grafted_when_the_entries_do_not_come() {
     assert_eq!(script.sent(&peers[1]), [Message::Graft { node: peers[0].node(), from: 0 }]);
     script.say(&peers[1], Message::Announce(announcement.clone()));
     script.check_all();
-    assert_eq!(script.fabric.holders().known(peers[0].node()), 1);
+    assert_eq!(script.fabric.holders().known_length(peers[0].node()), 1);
     script.say(&peers[2], Message::Have { rows: vec![row(&peers[0])] });
     script.pass(ms(100));
     assert_eq!(script.fabric.counters().grafts, 1, "what came meanwhile is not asked for");
@@ -187,7 +187,7 @@ fn a_row_of_an_unknown_log_is_pulled_and_its_segments_come_by_way_of_the_neighbo
     };
     script.say(&peers[0], Message::Segment { ask, bytes: stranger.segment(number, end) });
     script.check_all();
-    assert_eq!(script.fabric.holders().known(stranger.node()), 2);
+    assert_eq!(script.fabric.holders().known_length(stranger.node()), 2);
     // What came is passed on, and can be asked for by name.
     let pushed: Vec<_> = peers[1..].iter().flat_map(|peer| script.sent(peer)).collect();
     assert_eq!(pushed, vec![Message::Manifest(Arc::clone(&manifest)); pushed.len()]);
@@ -262,7 +262,7 @@ fn a_neighbour_that_lacks_a_segment_is_not_the_last_to_be_asked() {
         source = to;
     }
     script.check_all();
-    assert_eq!(script.fabric.holders().known(stranger.node()), 1);
+    assert_eq!(script.fabric.holders().known_length(stranger.node()), 1);
 }
 
 #[test]
@@ -315,7 +315,7 @@ fn rows_of_nodes_that_are_no_members_are_not_used_yet_and_hold_up_nobody() {
     // This node may hear of a new member after its neighbours.
     let founder = Identity::from_seed([99; 32]);
     let grant = script.fabric.members().sign(&founder, invented[0].node, Some(Role::Member));
-    script.give(Input::Grant(grant));
+    script.give(Input::GrantIssued(grant));
     assert!(tell_rows(&mut script, &peers[0], vec![invented[0]]));
     assert_eq!(pulled(&mut script, invented[0].node), [peers[0].node()]);
 }

@@ -39,30 +39,30 @@ fn offering<const N: usize>(classes: [&str; N]) -> (Script, [Remote; N]) {
 
 /// A caller asks for a GPU program, whose evaluation fails here. The bytes are loaded, if they are
 /// wanted.
-fn ask(script: &mut Script, resolved: Arc<Resolved>) -> JobId {
-    let job = begin(script, resolved);
+fn ask(script: &mut Script, resolved: Arc<Resolved>) -> CallerId {
+    let caller = begin(script, resolved);
     fail_here(script);
-    job
+    caller
 }
 
-fn begin(script: &mut Script, resolved: Arc<Resolved>) -> JobId {
+fn begin(script: &mut Script, resolved: Arc<Resolved>) -> CallerId {
     script.jobs += 1;
-    let job = JobId(script.jobs);
+    let caller = CallerId(script.jobs);
     let id = resolved.request.id().expect("well-formed");
-    script.give(Input::Eval(Ask::new(job, id, resolved)));
-    job
+    script.give(Input::Eval(CallerQuestion::new(caller, id, resolved)));
+    caller
 }
 
 fn fail_here(script: &mut Script) {
     let flights = script.computations();
     script.give(Input::Computed(flights[0], Err(no_device())));
     let loads = script.take(|output| match output {
-        Output::LoadWork(flight, resolved) => Some((*flight, Arc::clone(resolved))),
+        Output::LoadForPlacement(flight, resolved) => Some((*flight, Arc::clone(resolved))),
         _ => None,
     });
     for (flight, resolved) in loads {
         let work = Work::new(&resolved.request, Bytes::from_static(b"program"), Vec::new());
-        script.give(Input::WorkLoaded(flight, Some(work)));
+        script.give(Input::LoadedForPlacement(flight, Some(work)));
     }
 }
 
@@ -84,7 +84,7 @@ fn done(ask: AskId, result: Result<(), EvalError>) -> Message {
 fn a_peer_with_a_device_evaluates_and_is_asked_for_the_answer() {
     let (mut script, [other, peer]) = offering(["gpu:b", "gpu:a"]);
     let (id, resolved) = gpu_request(1, Class::Device(class("gpu:a")));
-    let job = ask(&mut script, resolved);
+    let caller = ask(&mut script, resolved);
     assert_eq!(placed(&mut script, &other), [], "it has another device");
     let work = placed(&mut script, &peer)[0];
     script.say(&other, done(work, Ok(())));
@@ -96,7 +96,7 @@ fn a_peer_with_a_device_evaluates_and_is_asked_for_the_answer() {
     let delivered = script.deliveries();
     assert!(
         matches!(&delivered[..], [(to, Ok(delivery))]
-            if *to == job && delivery.origin == Origin::Peer(peer.node())),
+            if *to == caller && delivery.origin == Origin::Peer(peer.node())),
         "{delivered:?}"
     );
     assert_eq!(script.fabric.in_flight(), 0);
@@ -121,7 +121,7 @@ fn a_claim_takes_the_place_of_one_that_a_silent_owner_left_open() {
 #[test]
 fn each_peer_is_tried_once_and_then_the_caller_gets_the_first_error() {
     let (mut script, peers) = offering(["gpu:a", "gpu:a", "gpu:a"]);
-    let job = ask(&mut script, gpu_request(1, Class::Portable).1);
+    let caller = ask(&mut script, gpu_request(1, Class::Portable).1);
     let work = placed(&mut script, &peers[0])[0];
     script.say(&peers[0], done(work, Err(EvalError::Failed("a worker died".to_owned()))));
     assert_eq!(placed(&mut script, &peers[1]).len(), 1);
@@ -129,18 +129,18 @@ fn each_peer_is_tried_once_and_then_the_caller_gets_the_first_error() {
     let work = placed(&mut script, &peers[2])[0];
     assert!(script.deliveries().is_empty());
     script.say(&peers[2], done(work, Err(no_device())));
-    assert_eq!(script.deliveries(), [(job, Err(no_device()))]);
+    assert_eq!(script.deliveries(), [(caller, Err(no_device()))]);
 }
 
 #[test]
 fn an_error_that_every_peer_would_give_ends_the_wait() {
     let (mut script, [peer, other]) = offering(["gpu:a", "gpu:a"]);
-    let job = ask(&mut script, gpu_request(1, Class::Portable).1);
+    let caller = ask(&mut script, gpu_request(1, Class::Portable).1);
     let work = placed(&mut script, &peer)[0];
     let error = EvalError::from(Refusal::Shader("no".to_owned()));
     script.say(&peer, done(work, Err(error.clone())));
     assert_eq!(placed(&mut script, &other), []);
-    assert_eq!(script.deliveries(), [(job, Err(error))]);
+    assert_eq!(script.deliveries(), [(caller, Err(error))]);
 }
 
 #[test]
@@ -148,9 +148,9 @@ fn callers_that_want_it_computed_here_get_the_error() {
     let (mut script, [peer]) = offering(["gpu:a"]);
     let (_, mut resolved) = gpu_request(1, Class::Portable);
     Arc::make_mut(&mut resolved).request.options.compute_locally = true;
-    let job = ask(&mut script, resolved);
+    let caller = ask(&mut script, resolved);
     assert_eq!(placed(&mut script, &peer), []);
-    assert_eq!(script.deliveries(), [(job, Err(no_device()))]);
+    assert_eq!(script.deliveries(), [(caller, Err(no_device()))]);
 }
 
 #[test]
@@ -211,13 +211,13 @@ fn work_waits_while_every_peer_is_busy() {
 #[test]
 fn a_peer_with_more_memory_is_tried() {
     let (mut script, [small, large]) = offering(["gpu:a", "gpu:a"]);
-    let job = ask(&mut script, gpu_request(1, Class::Portable).1);
+    let caller = ask(&mut script, gpu_request(1, Class::Portable).1);
     let too_small = |bound| EvalError::Limit(LimitHit::Memory { bound });
     let work = placed(&mut script, &small)[0];
     script.say(&small, done(work, Err(too_small(1))));
     let work = placed(&mut script, &large)[0];
     script.say(&large, done(work, Err(too_small(2))));
-    assert_eq!(script.deliveries(), [(job, Err(too_small(2)))], "not that there is no device");
+    assert_eq!(script.deliveries(), [(caller, Err(too_small(2)))], "not that there is no device");
 }
 
 #[test]
@@ -231,13 +231,13 @@ fn a_node_says_what_it_does_not_evaluate() {
 }
 
 /// The evaluations for peers that were started, and those that were cancelled.
-fn work(script: &mut Script) -> (Vec<WorkId>, Vec<WorkId>) {
+fn work(script: &mut Script) -> (Vec<PeerEvalId>, Vec<PeerEvalId>) {
     let started = script.take(|output| match output {
-        Output::StartWork(id, _) => Some(*id),
+        Output::ComputeForPeer(id, _) => Some(*id),
         _ => None,
     });
     let cancelled = script.take(|output| match output {
-        Output::CancelWork(id) => Some(*id),
+        Output::CancelComputeForPeer(id) => Some(*id),
         _ => None,
     });
     (started, cancelled)
@@ -258,9 +258,9 @@ fn a_peer_can_cancel_only_what_it_placed() {
     let (started, _) = work(&mut script);
     script.say(&one, Message::Cancel { ask: AskId(1) });
     assert_eq!(work(&mut script).1, [started[0]]);
-    script.give(Input::WorkDone(started[0], Err(EvalError::Cancelled)));
+    script.give(Input::ComputedForPeer(started[0], Err(EvalError::Cancelled)));
     assert!(script.sent(&one).is_empty(), "nobody waits for that");
-    script.give(Input::WorkDone(started[1], Ok(())));
+    script.give(Input::ComputedForPeer(started[1], Ok(())));
     assert_eq!(script.sent(&two), [done(AskId(1), Ok(()))]);
     script.give(Input::PeerDown(one.node()));
     assert_eq!(work(&mut script).1, [started[2]], "its work ends with the connection");
@@ -281,7 +281,7 @@ fn the_number_of_evaluations_for_peers_is_bounded() {
             if *last == MAX_PLACED as u64),
         "{refused:?}"
     );
-    script.give(Input::WorkDone(started[0], Ok(())));
+    script.give(Input::ComputedForPeer(started[0], Ok(())));
     place_here(&mut script, &peer, 100);
     assert_eq!(work(&mut script).0.len(), 1);
 }

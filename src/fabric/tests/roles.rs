@@ -58,7 +58,7 @@ fn grants_that_were_not_asked_for_and_forged_ones_change_nothing() {
     script.say(&guest, guest.hello());
     tell(&mut script, &guest, vec![Grant { version: 7, ..valid }]);
     assert!(!script.fabric.members().is_member(guest.node()));
-    assert!(matches!(script.disconnects()[..], [(_, Disconnect::Unbelievable(_))]));
+    assert!(matches!(script.disconnects()[..], [(_, Disconnect::FailedVerification(_))]));
 }
 
 #[test]
@@ -70,13 +70,13 @@ fn an_expelled_peer_is_disconnected_and_its_answers_are_forgotten_at_once() {
     assert_eq!(script.fabric.holders().facts_of(peer.node()).len(), 1);
     script.sent(&peer);
     let expelled = members().sign(&Identity::from_seed([99; 32]), peer.node(), None);
-    script.give(Input::Grant(expelled));
+    script.give(Input::GrantIssued(expelled));
     assert_eq!(said(&mut script, &peer), [Membership::Refused(NotAdmitted::NoRole)]);
-    assert_eq!(script.disconnects(), [(peer.node(), Disconnect::Role)]);
+    assert_eq!(script.disconnects(), [(peer.node(), Disconnect::RoleMissingOrChanged)]);
     assert_eq!(script.fabric.live_peers().collect::<Vec<_>>(), [other.node()]);
     assert!(script.fabric.holders().facts_of(peer.node()).is_empty());
     let changed = script.take(|output| match output {
-        Output::Members(members) => Some(members.is_member(peer.node())),
+        Output::MembersChanged(members) => Some(members.is_member(peer.node())),
         _ => None,
     });
     assert_eq!(changed, [false]);
@@ -233,7 +233,7 @@ fn nodes_with_different_grants_agree_after_two_heartbeats() {
     let mut pair = Pair::new([vec![], vec![]]);
     // Each node learns something that the other does not know, and the first question is lost.
     for ((_, script), grants) in pair.0.iter_mut().zip(given) {
-        script.give(Input::Grant(grants[0]));
+        script.give(Input::GrantIssued(grants[0]));
     }
     assert!(!pair.agree());
     let mut lost = 0;
@@ -257,9 +257,9 @@ fn a_node_that_joins_another_fleet_forgets_what_the_old_one_holds() {
     script.learn(&mut peer, &[request(1).0]);
     script.give(Input::PeerDown(peer.node()));
     script.outputs.clear();
-    script.give(Input::Fleet(Arc::new(Members::new(founder.node()))));
+    script.give(Input::JoinedFleet(Arc::new(Members::new(founder.node()))));
     assert!(script.fabric.holders().facts_of(peer.node()).is_empty());
-    assert_eq!(script.take(|it| matches!(it, Output::Members(_)).then_some(())).len(), 1);
+    assert_eq!(script.take(|it| matches!(it, Output::MembersChanged(_)).then_some(())).len(), 1);
     script.give(Input::PeerUp(peer.node(), address()));
     script.say(&peer, peer.hello());
     assert_eq!(said(&mut script, &peer), [Membership::Want], "it is a stranger now");
@@ -272,13 +272,15 @@ fn an_inviter_lets_in_whom_it_gave_a_grant() {
     script.give(Input::PeerUp(guest.node(), address()));
     script.say(&guest, Message::Membership(Membership::Join(token)));
     let asked = script.take(|output| match output {
-        Output::Redeem(peer, token, members) => Some((*peer, *token, Arc::clone(members))),
+        Output::RedeemInvitation(peer, token, members) => {
+            Some((*peer, *token, Arc::clone(members)))
+        }
         _ => None,
     });
     let [(peer, shown, members)] = &asked[..] else { panic!("{asked:?}") };
     assert_eq!((*peer, *shown), (guest.node(), token));
     let grant = members.sign(&Identity::from_seed([99; 32]), guest.node(), Some(Role::Reader));
-    script.give(Input::Redeemed(guest.node(), Ok(grant)));
+    script.give(Input::InvitationRedeemed(guest.node(), Ok(grant)));
     let [Membership::Grants(grants)] = &said(&mut script, &guest)[..] else { panic!("no grants") };
     assert!(grants.contains(&grant));
     script.say(&guest, guest.hello());
@@ -288,13 +290,13 @@ fn an_inviter_lets_in_whom_it_gave_a_grant() {
 
 #[test]
 fn a_caller_gets_only_answers_of_nodes_that_it_accepts() {
-    fn ask(script: &mut Script, accept: &str) -> JobId {
+    fn ask(script: &mut Script, accept: &str) -> CallerId {
         let (id, mut resolved) = request(1);
         let accept = accept.parse().expect("it says whose");
         Arc::make_mut(&mut resolved).request.options.accept = Some(accept);
         script.jobs += 1;
-        script.give(Input::Eval(Ask::new(JobId(script.jobs), id, resolved)));
-        JobId(script.jobs)
+        script.give(Input::Eval(CallerQuestion::new(CallerId(script.jobs), id, resolved)));
+        CallerId(script.jobs)
     }
     let (mut script, [named, other]) = asks::holders([4, 2]);
     ask(&mut script, "own");
@@ -303,7 +305,7 @@ fn a_caller_gets_only_answers_of_nodes_that_it_accepts() {
     ask(&mut script, "members");
     assert_eq!(script.asks(&other).len(), 1, "the nearest one");
 
-    let job = ask(&mut script, &named.node().to_string());
+    let caller = ask(&mut script, &named.node().to_string());
     for holder in [&named, &other] {
         let asks = script.asks(holder);
         assert_eq!((asks.len(), script.computations().len()), (1, 0));
@@ -311,10 +313,10 @@ fn a_caller_gets_only_answers_of_nodes_that_it_accepts() {
         script.check_all();
     }
     assert_eq!((script.deliveries().len(), script.computations().len()), (0, 1));
-    script.give(Input::Abandon(job));
-    let job = ask(&mut script, &named.node().to_string());
+    script.give(Input::Abandon(caller));
+    let caller = ask(&mut script, &named.node().to_string());
     let asks = script.asks(&named);
     script.say(&named, named.held(asks[0], request(1).0, 10));
     script.check_all();
-    assert!(matches!(&script.deliveries()[..], [(to, Ok(_))] if *to == job));
+    assert!(matches!(&script.deliveries()[..], [(to, Ok(_))] if *to == caller));
 }

@@ -18,7 +18,7 @@ type Wanted = (AskId, u64, u32);
 struct Fetch {
     script: Script,
     payload: Vec<u8>,
-    job: JobId,
+    caller: CallerId,
     computed: Vec<FlightId>,
     digest: Digest,
     /// How often each leaf was asked for.
@@ -30,7 +30,7 @@ struct Fetch {
 impl Fetch {
     /// Asks question 1; `lead` sends the record.
     fn start(mut script: Script, lead: &Remote, len: usize) -> Self {
-        let job = script.ask(1, AnswerFrom::Anywhere);
+        let caller = script.ask(1, AnswerFrom::Anywhere);
         let ask = script.asks(lead)[0];
         script.say(lead, lead.held(ask, request(1).0, len));
         script.check_all();
@@ -39,7 +39,7 @@ impl Fetch {
         Self {
             script,
             payload,
-            job,
+            caller,
             computed: Vec::new(),
             digest,
             asked: BTreeMap::new(),
@@ -138,7 +138,7 @@ impl Fetch {
         let delivered = self.script.deliveries();
         let [(to, Ok(delivery))] = &delivered[..] else { panic!("{delivered:?}") };
         let stdout = delivery.reply.payloads().next().and_then(Payload::bytes).cloned();
-        assert_eq!((*to, stdout), (self.job, Some(self.payload.clone().into())));
+        assert_eq!((*to, stdout), (self.caller, Some(self.payload.clone().into())));
         assert_eq!(self.computes(), 0, "the bytes were on their way");
         assert!(self.script.fabric.asks.is_empty() && self.script.fabric.in_flight() == 0);
     }
@@ -294,7 +294,7 @@ fn a_holder_that_sends_another_length_is_disconnected() {
     let mut fetch = Fetch::start(script, &holder, chunks(3));
     let (ask, ..) = fetch.wanted(&holder)[0];
     fetch.script.say(&holder, Message::Chunk { ask, bytes: Bytes::from_static(b"short") });
-    assert!(matches!(fetch.script.disconnects()[..], [(_, Disconnect::Unbelievable(_))]));
+    assert!(matches!(fetch.script.disconnects()[..], [(_, Disconnect::FailedVerification(_))]));
     assert_eq!(fetch.computes(), 1);
 }
 
@@ -394,7 +394,7 @@ fn the_first_wrong_leaf_ruins_the_score_of_a_holder_and_only_that_leaf_is_lost()
         }
         let ended = fetch.script.disconnects();
         assert!(
-            matches!(&ended[..], [(who, Disconnect::Unbelievable(_))] if *who == liar.node()),
+            matches!(&ended[..], [(who, Disconnect::FailedVerification(_))] if *who == liar.node()),
             "{leaf}"
         );
         assert!(fetch.script.fabric.hit_ratio(liar.node()) < 0.01, "{leaf}");
@@ -411,7 +411,7 @@ fn the_first_wrong_leaf_ruins_the_score_of_a_holder_and_only_that_leaf_is_lost()
             assert_eq!(*times, if kept { 1 } else { 2 }, "leaf {leaf}, byte {place}");
         }
         assert_eq!(fetch.asked[&wanted[0][0].1], 1, "what held is kept ({leaf})");
-        assert_eq!(fetch.script.fabric.counters().disbelieved, 1);
+        assert_eq!(fetch.script.fabric.counters().failed_verifications, 1);
     }
 }
 
@@ -438,7 +438,7 @@ fn wrong_leaf_hashes_are_refused_before_any_leaf_arrives() {
         fetch.script.say(&liar, Message::Leaves { ask, proof });
         let ended = fetch.script.disconnects();
         assert!(
-            matches!(&ended[..], [(who, Disconnect::Unbelievable(_))] if *who == liar.node()),
+            matches!(&ended[..], [(who, Disconnect::FailedVerification(_))] if *who == liar.node()),
             "{twist}"
         );
         assert_eq!(fetch.script.fabric.counters().wasted, 0);
@@ -589,7 +589,7 @@ fn a_transfer_ends_when_its_caller_goes_away() {
     for message in fetch.messages(wanted[0]).drain(..3) {
         fetch.script.say(&near, message);
     }
-    fetch.script.give(Input::Abandon(fetch.job));
+    fetch.script.give(Input::Abandon(fetch.caller));
     assert!(fetch.script.fabric.asks.is_empty() && fetch.script.fabric.in_flight() == 0);
     fetch.script.check_all();
     let late = fetch.wanted(&far);
