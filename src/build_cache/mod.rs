@@ -1,19 +1,23 @@
-//! The cache of build tools: bytes by key over HTTP and gRPC, kept by a node and its fleet.
+//! A remote cache for build tools. It stores bytes by key in a node, which shares them with its
+//! fleet (the group of nodes that it belongs to).
 //!
 //! Bazel, ccache, sccache, Gradle, moon, Nx and Turborepo use it like their own cache servers.
-//! `answer` answers HTTP: `routes` reads the key from a path, `tokens` says what the client may
-//! read and write, and `values` keeps the bytes in the node. `remote` answers Bazel's own protocol
-//! (gRPC) on the same port. `tasks` is a client for task runners written in Rust. Invariant: a
-//! request without a valid token is refused.
+//! [`serve`] accepts HTTP (module `http`) and Bazel's gRPC protocol (`grpc`) on one port. Both
+//! authenticate clients with `tokens` and keep the bytes in `store`. `tasks` is a client library
+//! for task runners written in Rust.
+//!
+//! Invariant: a request without a valid token is rejected.
 
-mod answer;
 #[cfg(feature = "remote-api")]
-mod remote;
+mod grpc;
+mod http;
+mod key;
 mod routes;
+mod store;
 #[cfg(feature = "remote-api")]
 pub mod tasks;
 mod tokens;
-mod values;
+mod value;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,29 +31,29 @@ use hyper_util::server::conn::auto;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use self::answer::{Door, body};
 #[cfg(feature = "remote-api")]
-use self::remote::Remote;
+use self::grpc::GrpcHandler;
+use self::http::HttpHandler;
+use self::store::Store;
 pub use self::tokens::{Rights, ScopeError, Secret};
-use self::values::Values;
 use crate::node::Node;
 
-/// Connections at the same time. Each may hold a few pieces of a value in memory. Further clients
-/// wait until one ends. Over HTTP/1, that is at latest half a minute after the last request.
+/// Maximum number of open connections; each may buffer several MiB. Further clients wait until one
+/// closes. hyper closes idle HTTP/1 connections after 30 seconds.
 const MAX_CONNECTIONS: usize = 256;
-/// Requests at the same time on one connection of HTTP/2.
+/// Maximum number of concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 128;
 /// How long to wait after a connection could not be accepted, for example because this process has
 /// too many open files.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Answers build tools until the future is dropped. [`Rights::token`] makes their tokens from this
-/// secret.
+/// Serves build tools until the future is dropped. Accepts the tokens that [`Rights::token`] makes
+/// from `secret`.
 pub async fn serve(node: Node, listener: TcpListener, secret: Secret) {
-    let values = Values::new(node);
+    let store = Store::new(node);
     #[cfg(feature = "remote-api")]
-    let remote = Arc::new(Remote::new(values.clone()));
-    let door = Arc::new(Door { values, secret });
+    let grpc = Arc::new(GrpcHandler::new(store.clone()));
+    let http_handler = Arc::new(HttpHandler { store, secret });
     let mut connections = JoinSet::new();
     loop {
         if connections.len() >= MAX_CONNECTIONS {
@@ -60,35 +64,35 @@ pub async fn serve(node: Node, listener: TcpListener, secret: Secret) {
                 Ok((stream, _)) => stream,
                 Err(error) => {
                     tracing::warn!(%error, "the build cache cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_AGAIN).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
             },
             Some(_) = connections.join_next() => continue,
         };
-        // Otherwise TCP may hold back the end of an answer for a moment.
+        // Nagle's algorithm would delay the end of each response.
         let _ = stream.set_nodelay(true);
-        let door = Arc::clone(&door);
+        let http_handler = Arc::clone(&http_handler);
         #[cfg(feature = "remote-api")]
-        let remote = Arc::clone(&remote);
+        let grpc = Arc::clone(&grpc);
         connections.spawn(async move {
             let service = service_fn(move |request: Request<Incoming>| {
-                let door = Arc::clone(&door);
+                let http_handler = Arc::clone(&http_handler);
                 #[cfg(feature = "remote-api")]
-                let remote = Arc::clone(&remote);
+                let grpc = Arc::clone(&grpc);
                 async move {
                     #[cfg(feature = "remote-api")]
-                    if remote::is_for_us(&request) {
-                        let rights = door.rights(request.headers());
-                        return Ok(remote.answer(rights, request).await.map(remote::body));
+                    if grpc::is_grpc_request(&request) {
+                        let rights = http_handler.authenticate(request.headers());
+                        return Ok(grpc.handle(rights, request).await.map(grpc::box_body));
                     }
-                    Ok::<_, Infallible>(door.answer(request).await.map(body))
+                    Ok::<_, Infallible>(http_handler.handle(request).await.map(http::box_body))
                 }
             });
-            let mut http = auto::Builder::new(TokioExecutor::new());
-            http.http1().timer(TokioTimer::new());
-            http.http2().timer(TokioTimer::new()).max_concurrent_streams(MAX_STREAMS);
-            let connection = http.serve_connection(TokioIo::new(stream), service);
+            let mut builder = auto::Builder::new(TokioExecutor::new());
+            builder.http1().timer(TokioTimer::new());
+            builder.http2().timer(TokioTimer::new()).max_concurrent_streams(MAX_STREAMS);
+            let connection = builder.serve_connection(TokioIo::new(stream), service);
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "a connection of a build tool ended early");
             }

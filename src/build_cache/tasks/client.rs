@@ -1,7 +1,10 @@
-//! Requests of Bazel's remote API, to the node of this process or to a server.
+//! A client of the caching part of Bazel's Remote Execution API. `TaskCache` uses it to talk to a
+//! server, or to a node in this process.
 //!
-//! All content goes over `ByteStream`, which has no bound for its length. Invariant: content that is
-//! read has the digest that was asked for.
+//! The result of a task is stored as an `ActionResult`, and its files as blobs named by SHA-256
+//! hash and length. Blobs always go over `ByteStream`, which has no size limit.
+//!
+//! Invariant: a download succeeds only if the bytes match the requested digest.
 
 use std::io;
 use std::path::Path;
@@ -25,29 +28,32 @@ use self::api::action_cache_client::ActionCacheClient;
 use self::api::capabilities_client::CapabilitiesClient;
 use self::api::content_addressable_storage_client::ContentAddressableStorageClient;
 use super::error::TaskError;
-use super::outputs::{Contents, Source, hex};
-use crate::build_cache::remote::{Function, MAX_MESSAGE, MAX_WHOLE, Remote};
+use super::outputs::{Blobs, Source, finalize_hex};
+use crate::build_cache::grpc::{
+    DigestFunction, GrpcHandler, MAX_IN_MEMORY_BYTES, MAX_MESSAGE_BYTES,
+};
 use crate::build_cache::tokens::Rights;
 use crate::id::Digest;
 
-/// How long a server may take to accept a connection, and to answer a small request.
-const CONNECT_WAIT: Duration = Duration::from_secs(5);
-const ANSWER_WAIT: Duration = Duration::from_secs(30);
-/// How often a silent server is asked whether it is still there.
-const ALIVE: Duration = Duration::from_secs(10);
-/// Bytes of content in one message.
-const PIECE: usize = 512 * 1024;
-/// Contents that are sent or read at the same time.
-pub(super) const AT_ONCE: usize = 16;
-/// Digests in one question for what is missing.
-const ASKED: usize = 10_000;
+/// How long a server may take to accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a server may take for a unary response, or for the next message of a download.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval and the timeout of HTTP/2 keep-alive pings.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+/// Maximum number of content bytes in one `WriteRequest`.
+const MESSAGE_BYTES: usize = 512 * 1024;
+/// How many blobs are uploaded or downloaded concurrently.
+pub(super) const CONCURRENT_TRANSFERS: usize = 16;
+/// Maximum number of digests in one `FindMissingBlobs` request.
+const DIGESTS_PER_QUERY: usize = 10_000;
 
-/// Whom requests go to.
+/// The transport of the generated gRPC clients.
 #[derive(Clone)]
 pub(super) enum Connection {
-    /// A node of this process, without a socket: `Remote` answers the API's requests.
-    Node(Arc<Remote>, Rights),
-    /// A server, with the token as it is sent.
+    /// Direct calls of the gRPC handler of a node in this process, with these access rights.
+    Node(Arc<GrpcHandler>, Rights),
+    /// A connection to a server, and the value of the `Authorization` header.
     Server(Channel, Option<http::HeaderValue>),
 }
 
@@ -59,9 +65,9 @@ impl Connection {
         let endpoint =
             Endpoint::from_shared(address.to_owned()).map_err(|error| malformed(&error))?;
         let endpoint = endpoint
-            .connect_timeout(CONNECT_WAIT)
-            .http2_keep_alive_interval(ALIVE)
-            .keep_alive_timeout(ALIVE);
+            .connect_timeout(CONNECT_TIMEOUT)
+            .http2_keep_alive_interval(KEEP_ALIVE)
+            .keep_alive_timeout(KEEP_ALIVE);
         let token = token.map(|token| format!("Bearer {token}").parse()).transpose();
         Ok(Self::Server(endpoint.connect_lazy(), token.map_err(|error| malformed(&error))?))
     }
@@ -81,16 +87,16 @@ impl Service<http::Request<Body>> for Connection {
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         match self {
-            Self::Node(remote, rights) => {
-                let answer = Arc::clone(remote).answer(Some(rights.clone()), request);
-                Box::pin(async { Ok(answer.await) })
+            Self::Node(grpc, rights) => {
+                let response = Arc::clone(grpc).handle(Some(rights.clone()), request);
+                Box::pin(async { Ok(response.await) })
             }
             Self::Server(channel, token) => {
                 if let Some(token) = token {
                     request.headers_mut().insert(http::header::AUTHORIZATION, token.clone());
                 }
-                let answer = channel.call(request);
-                Box::pin(async { Ok(answer.await?) })
+                let response = channel.call(request);
+                Box::pin(async { Ok(response.await?) })
             }
         }
     }
@@ -99,21 +105,21 @@ impl Service<http::Request<Body>> for Connection {
 #[derive(Clone)]
 pub(super) struct Client {
     pub(super) connection: Connection,
-    /// Which of its caches a server is asked for.
+    /// The API's instance name, which selects one of a server's caches. May be empty.
     pub(super) instance: String,
 }
 
-/// What a server sends next. One that stays silent for long is an error.
-async fn in_time<T>(next: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let late = |_| Status::deadline_exceeded("no answer in time");
-    tokio::time::timeout(ANSWER_WAIT, next).await.map_err(late)?
+/// Waits for a message from the server, for at most [`RESPONSE_TIMEOUT`].
+async fn with_timeout<T>(next: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let timed_out = |_| Status::deadline_exceeded("the server timed out");
+    tokio::time::timeout(RESPONSE_TIMEOUT, next).await.map_err(timed_out)?
 }
 
-/// The answer to a small request.
-async fn answer<T>(
+/// Awaits a call with a timeout, and returns the message of its response.
+async fn receive<T>(
     request: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Status> {
-    in_time(request).await.map(tonic::Response::into_inner)
+    with_timeout(request).await.map(tonic::Response::into_inner)
 }
 
 impl Client {
@@ -122,31 +128,33 @@ impl Client {
         let mut client = CapabilitiesClient::new(self.connection.clone());
         let instance_name = self.instance.clone();
         let request = client.get_capabilities(api::GetCapabilitiesRequest { instance_name });
-        let able = answer(request).await?.cache_capabilities;
-        let able = able.ok_or_else(|| TaskError::Refused("it is no cache".to_owned()))?;
-        let takes = able.action_cache_update_capabilities.is_some_and(|it| it.update_enabled);
-        if !able.digest_functions.contains(&Function::Sha256.into()) || !takes {
-            return Err(TaskError::Refused("it takes no results with SHA-256 digests".to_owned()));
+        let capabilities = receive(request).await?.cache_capabilities;
+        let capabilities =
+            capabilities.ok_or_else(|| TaskError::Refused("the server has no cache".to_owned()))?;
+        let is_writable =
+            capabilities.action_cache_update_capabilities.is_some_and(|it| it.update_enabled);
+        if !capabilities.digest_functions.contains(&DigestFunction::Sha256.into()) || !is_writable {
+            return Err(TaskError::Refused("it does not store SHA-256 results".to_owned()));
         }
         Ok(())
     }
 
-    fn results(&self) -> ActionCacheClient<Connection> {
-        ActionCacheClient::new(self.connection.clone()).max_decoding_message_size(MAX_MESSAGE)
+    fn action_cache(&self) -> ActionCacheClient<Connection> {
+        ActionCacheClient::new(self.connection.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     /// The result of a task.
-    pub(super) async fn result(
+    pub(super) async fn get_result(
         &self,
         task: api::Digest,
     ) -> Result<Option<api::ActionResult>, TaskError> {
         let request = api::GetActionResultRequest {
             instance_name: self.instance.clone(),
             action_digest: Some(task),
-            digest_function: Function::Sha256.into(),
+            digest_function: DigestFunction::Sha256.into(),
             ..api::GetActionResultRequest::default()
         };
-        match answer(self.results().get_action_result(request)).await {
+        match receive(self.action_cache().get_action_result(request)).await {
             Err(status) if status.code() == Code::NotFound => Ok(None),
             result => Ok(Some(result?)),
         }
@@ -161,37 +169,37 @@ impl Client {
             instance_name: self.instance.clone(),
             action_digest: Some(task),
             action_result: Some(result),
-            digest_function: Function::Sha256.into(),
+            digest_function: DigestFunction::Sha256.into(),
             ..api::UpdateActionResultRequest::default()
         };
-        answer(self.results().update_action_result(request)).await?;
+        receive(self.action_cache().update_action_result(request)).await?;
         Ok(())
     }
 
-    /// Sends what the cache does not have yet.
-    pub(super) async fn send(&self, mut contents: Contents) -> Result<(), TaskError> {
+    /// Uploads those of the blobs that the cache does not have yet.
+    pub(super) async fn upload_missing(&self, mut contents: Blobs) -> Result<(), TaskError> {
         let digests: Vec<_> = contents.values().map(|(digest, _)| digest.clone()).collect();
-        for digests in digests.chunks(ASKED) {
+        for digests in digests.chunks(DIGESTS_PER_QUERY) {
             let mut client = ContentAddressableStorageClient::new(self.connection.clone())
-                .max_decoding_message_size(MAX_MESSAGE);
+                .max_decoding_message_size(MAX_MESSAGE_BYTES);
             let request = api::FindMissingBlobsRequest {
                 instance_name: self.instance.clone(),
                 blob_digests: digests.to_vec(),
-                digest_function: Function::Sha256.into(),
+                digest_function: DigestFunction::Sha256.into(),
             };
-            let missing = answer(client.find_missing_blobs(request)).await?.missing_blob_digests;
+            let missing = receive(client.find_missing_blobs(request)).await?.missing_blob_digests;
             let to_send: Vec<_> =
                 missing.into_iter().filter_map(|it| contents.remove(&it.hash)).collect();
             let sent = stream::iter(to_send)
-                .map(|(digest, source)| self.write(digest, source))
-                .buffer_unordered(AT_ONCE);
+                .map(|(digest, source)| self.upload(digest, source))
+                .buffer_unordered(CONCURRENT_TRANSFERS);
             sent.try_collect::<()>().await?;
         }
         Ok(())
     }
 
-    async fn write(&self, digest: api::Digest, source: Source) -> Result<(), TaskError> {
-        let from: Box<dyn AsyncRead + Send + Unpin> = match &source {
+    async fn upload(&self, digest: api::Digest, source: Source) -> Result<(), TaskError> {
+        let reader: Box<dyn AsyncRead + Send + Unpin> = match &source {
             Source::Bytes(bytes) => Box::new(io::Cursor::new(bytes.clone())),
             Source::File(path) => {
                 let file = tokio::fs::File::open(path).await;
@@ -200,19 +208,20 @@ impl Client {
         };
         let name = format!(
             "{}uploads/{}/blobs/{}/{}",
-            self.prefix(),
+            self.instance_prefix(),
             uuid(),
             digest.hash,
             digest.size_bytes
         );
-        let failed = Arc::<Mutex<Option<io::Error>>>::default();
-        let messages = messages(name, digest.size_bytes, from, Arc::clone(&failed));
+        let read_error = Arc::<Mutex<Option<io::Error>>>::default();
+        let messages = upload_messages(name, digest.size_bytes, reader, Arc::clone(&read_error));
         let mut client = ByteStreamClient::new(self.connection.clone());
         let written = client.write(messages).await;
-        if let Some(error) = failed.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(error) = read_error.lock().unwrap_or_else(PoisonError::into_inner).take() {
             return Err(TaskError::io("read", Path::new(&source.to_string()))(error));
         }
         match written {
+            // The server found a digest mismatch: the file changed after it was hashed.
             Err(status) if status.code() == Code::InvalidArgument => {
                 Err(TaskError::WrongContent(source.to_string()))
             }
@@ -220,84 +229,89 @@ impl Client {
         }
     }
 
-    fn prefix(&self) -> String {
+    fn instance_prefix(&self) -> String {
         if self.instance.is_empty() { String::new() } else { format!("{}/", self.instance) }
     }
 
-    /// Reads content and writes it to `to`, which errors call `path`.
-    pub(super) async fn read(
+    /// Downloads a blob to `writer` and verifies it. `path` is used only in error messages.
+    pub(super) async fn download(
         &self,
         digest: &api::Digest,
-        mut to: impl AsyncWrite + Unpin,
+        mut writer: impl AsyncWrite + Unpin,
         path: &Path,
     ) -> Result<(), TaskError> {
         if digest.size_bytes == 0 {
             return Ok(());
         }
-        let resource_name = format!("{}blobs/{}/{}", self.prefix(), digest.hash, digest.size_bytes);
+        let resource_name =
+            format!("{}blobs/{}/{}", self.instance_prefix(), digest.hash, digest.size_bytes);
         let request = ReadRequest { resource_name, ..ReadRequest::default() };
         let client = ByteStreamClient::new(self.connection.clone());
-        let mut client = client.max_decoding_message_size(MAX_MESSAGE);
+        let mut client = client.max_decoding_message_size(MAX_MESSAGE_BYTES);
         let missing = |status: Status| match status.code() {
             Code::NotFound => TaskError::Missing(digest.hash.clone()),
             _ => status.into(),
         };
-        let mut messages = answer(client.read(request)).await.map_err(missing)?;
+        let mut messages = receive(client.read(request)).await.map_err(missing)?;
         let (mut hasher, mut len) = (Sha256::new(), 0);
-        while let Some(message) = in_time(messages.message()).await.map_err(missing)? {
+        while let Some(message) = with_timeout(messages.message()).await.map_err(missing)? {
             len += message.data.len() as u64;
             if len > u64::try_from(digest.size_bytes).unwrap_or(0) {
                 break;
             }
             hasher.update(&message.data);
-            to.write_all(&message.data).await.map_err(TaskError::io("write", path))?;
+            writer.write_all(&message.data).await.map_err(TaskError::io("write", path))?;
         }
-        to.flush().await.map_err(TaskError::io("write", path))?;
-        if hex(hasher) == digest.hash {
+        writer.flush().await.map_err(TaskError::io("write", path))?;
+        if finalize_hex(hasher) == digest.hash {
             return Ok(());
         }
         Err(TaskError::WrongContent(digest.hash.clone()))
     }
 
-    /// Content that is needed as a whole.
-    pub(super) async fn bytes(&self, digest: &api::Digest) -> Result<Bytes, TaskError> {
-        if u64::try_from(digest.size_bytes).is_ok_and(|len| len > MAX_WHOLE) {
+    /// Downloads a blob into memory.
+    pub(super) async fn download_bytes(&self, digest: &api::Digest) -> Result<Bytes, TaskError> {
+        if u64::try_from(digest.size_bytes).is_ok_and(|len| len > MAX_IN_MEMORY_BYTES) {
             return Err(TaskError::Malformed(format!("{} is too large", digest.hash)));
         }
         let mut bytes = Vec::new();
-        self.read(digest, &mut bytes, Path::new("memory")).await?;
+        self.download(digest, &mut bytes, Path::new("memory")).await?;
         Ok(bytes.into())
     }
 }
 
-/// The messages that send this content. If it cannot be read they end, and `failed` says why.
-fn messages(
+/// The messages that upload `len` bytes from `reader`. A tonic request stream cannot yield errors,
+/// so on a read error it ends and leaves the error in `read_error`.
+fn upload_messages(
     name: String,
     len: i64,
-    from: Box<dyn AsyncRead + Send + Unpin>,
-    failed: Arc<Mutex<Option<io::Error>>>,
+    reader: Box<dyn AsyncRead + Send + Unpin>,
+    read_error: Arc<Mutex<Option<io::Error>>>,
 ) -> impl Stream<Item = WriteRequest> + Send + 'static {
-    stream::unfold((from, 0, false), move |(mut from, write_offset, is_done)| {
-        let (resource_name, failed) = (name.clone(), Arc::clone(&failed));
+    stream::unfold((reader, 0, false), move |(mut reader, write_offset, is_done)| {
+        let (resource_name, read_error) = (name.clone(), Arc::clone(&read_error));
         async move {
             if is_done {
                 return None;
             }
-            let mut data = Vec::with_capacity(PIECE);
-            if let Err(error) = (&mut from).take(PIECE as u64).read_to_end(&mut data).await {
-                *failed.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+            let mut data = Vec::with_capacity(MESSAGE_BYTES);
+            if let Err(error) =
+                (&mut reader).take(MESSAGE_BYTES as u64).read_to_end(&mut data).await
+            {
+                *read_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
                 return None;
             }
             let end = write_offset + i64::try_from(data.len()).unwrap_or(i64::MAX);
-            // A file may have become shorter; its digest is wrong then.
+            // If the file was truncated meanwhile, finish early. The server then rejects the
+            // upload.
             let finish_write = end >= len || data.is_empty();
             let message = WriteRequest { resource_name, write_offset, finish_write, data };
-            Some((message, (from, end, finish_write)))
+            Some((message, (reader, end, finish_write)))
         }
     })
 }
 
-/// A random name of an upload.
+/// A random version 4 UUID, which the API requires in the resource name of an upload.
 fn uuid() -> String {
     let random: [u8; 32] = crate::node::random().unwrap_or_default();
     let hex = Digest::from_bytes(random).to_string();

@@ -1,28 +1,29 @@
-//! Why a cache did not do what a task runner asked for.
+//! The errors of a [`TaskCache`](super::TaskCache), which stores and restores the results of build
+//! tasks.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why a cache did not do what was asked.
+/// Why an operation of a task cache failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TaskError {
-    /// Nobody answers, or not in time, or the cache has no space.
+    /// The cache is unreachable, timed out, or is full.
     #[error("the cache is not available: {0}")]
     Unavailable(String),
-    /// The cache does not accept the token, or does not offer what is needed.
+    /// The cache rejects the token, or lacks a required feature.
     #[error("the cache refuses the request: {0}")]
     Refused(String),
-    /// There is a result, but not everything that it consists of.
+    /// A result exists, but the blob with this hash, which it refers to, does not.
     #[error("the cache has a result, but not its content {0}")]
     Missing(String),
-    /// Content has another digest than its name says, or changed while it was read.
-    #[error("{0} has other content than expected")]
+    /// A download does not match its digest, or a file changed while it was uploaded.
+    #[error("{0} does not match its digest")]
     WrongContent(String),
-    /// A result that cannot be read, or an address that is none.
+    /// A stored result, a file name or the address of the server is invalid.
     #[error("malformed: {0}")]
     Malformed(String),
-    /// A path or a link that leaves the workspace.
+    /// A path or symlink leads out of the workspace, the directory that contains all outputs.
     #[error("`{0}` leaves the workspace")]
     Outside(String),
     /// A file cannot be read or written.
@@ -30,31 +31,32 @@ pub enum TaskError {
     Io {
         /// What was tried.
         operation: &'static str,
-        /// With which file or folder.
+        /// With which file or directory.
         path: PathBuf,
         /// The system's reason.
         source: io::Error,
     },
-    /// There is no result, and the policy allows no run.
+    /// There is no result, and [`Policy::Replay`](crate::tools::Policy::Replay) forbids running the
+    /// task.
     #[error("there is no result of this task")]
     NotStored,
 }
 
 impl TaskError {
-    /// Whether a build should go on as if there were no cache. All other errors mean that something is
-    /// wrong in the workspace, with the result, or with the program.
+    /// Whether the build should continue without the cache. Other errors point to a problem with
+    /// the workspace, the stored result or the caller.
     #[must_use]
     pub fn degrades(&self) -> bool {
         matches!(self, Self::Unavailable(_) | Self::Refused(_))
     }
 
+    /// Returns a function for `map_err` that adds the operation and the path to an I/O error.
     pub(super) fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io { operation, path, source }
     }
 }
 
-/// Errors of every request.
 impl From<tonic::Status> for TaskError {
     fn from(status: tonic::Status) -> Self {
         use tonic::Code::{FailedPrecondition, PermissionDenied, Unauthenticated, Unimplemented};

@@ -1,8 +1,9 @@
 //! A cache for task runners written in Rust, which use it as a library.
 //!
-//! A task is named by everything that its result depends on. Its result is the files that it made, what
-//! it printed, its exit status and how long it took. Results are kept by a node and its fleet, or by any
-//! server of Bazel's remote API.
+//! The caller identifies a task by a byte string that covers everything its result depends on. The
+//! result consists of output files, stdout, stderr, exit status and duration. It is stored in a
+//! node, which shares it with its fleet of peers, or in any server of Bazel's remote API. Output
+//! paths are relative to one directory, the workspace.
 //!
 //! ```no_run
 //! # use evalmesh::build_cache::Rights;
@@ -32,8 +33,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Invariants: outputs are restored whole or not at all, and never outside of the workspace. What is
-//! restored has the digest under which it was stored.
+//! Invariants: outputs are restored whole or not at all, and never outside of the workspace. What
+//! is restored has the digest under which it was stored.
 
 mod client;
 mod error;
@@ -53,14 +54,14 @@ use bytes::Bytes;
 use self::client::{Client, Connection};
 pub use self::error::TaskError;
 use self::outputs::{Outputs, Source};
-use super::remote::Remote;
+use super::grpc::GrpcHandler;
+use super::store::Store;
 use super::tokens::Rights;
-use super::values::Values;
 use crate::node::{Node, unix_micros};
 use crate::tools::Policy;
 
-/// What a task printed is stored in the result up to this length, else as content of its own.
-const MAX_INLINE: usize = 64 * 1024;
+/// Stdout and stderr up to this length are stored inside the result, longer ones as separate blobs.
+const MAX_INLINE_BYTES: usize = 64 * 1024;
 
 /// The results of tasks; see the [module](self).
 #[derive(Clone)]
@@ -92,17 +93,17 @@ pub struct TaskHit {
 }
 
 impl TaskCache {
-    /// Keeps results in a node and its fleet. A node with a data directory and without a network keeps
-    /// them in that directory. Paths of outputs are relative to the workspace.
+    /// A cache in a node and its fleet. `rights` select the namespaces that are written and read.
+    /// For a purely local cache, pass a node with a data directory and no network.
     #[must_use]
     pub fn new(node: &Node, rights: Rights, workspace: impl Into<PathBuf>) -> Self {
-        let remote = Arc::new(Remote::new(Values::new(node.clone())));
-        Self::of(Connection::Node(remote, rights), String::new(), workspace.into())
+        let grpc = Arc::new(GrpcHandler::new(Store::new(node.clone())));
+        Self::from_connection(Connection::Node(grpc, rights), String::new(), workspace.into())
     }
 
-    /// Keeps results in a server of Bazel's remote API, version 2, for example the node that `evalmesh
-    /// cache` names, or a cache that the team already has. `address` is `http://HOST:PORT`; `token` is
-    /// sent as bearer. Connects with the first request.
+    /// A cache in a server of Bazel's remote API, version 2, such as the one that `evalmesh cache`
+    /// starts. `address` is `http://HOST:PORT`, `instance` is the API's instance name and may be
+    /// empty, and `token` is sent as a bearer token. Connects lazily, on the first request.
     pub fn connect(
         address: &str,
         instance: &str,
@@ -110,21 +111,28 @@ impl TaskCache {
         workspace: impl Into<PathBuf>,
     ) -> Result<Self, TaskError> {
         let connection = Connection::open(address, token)?;
-        Ok(Self::of(connection, instance.to_owned(), workspace.into()))
+        Ok(Self::from_connection(connection, instance.to_owned(), workspace.into()))
     }
 
-    fn of(connection: Connection, instance: String, workspace: PathBuf) -> Self {
+    fn from_connection(connection: Connection, instance: String, workspace: PathBuf) -> Self {
         Self { client: Client { connection, instance }, workspace, policy: Policy::default() }
     }
 
-    /// The same cache, used as the policy says. [`Policy::Once`] is as [`Policy::Normal`] here, since
-    /// a cache cannot tell whether anything was ever stored.
+    /// Sets whether the cache is read and written:
+    ///
+    /// | policy | [`find`](Self::find) | [`store`](Self::store) |
+    /// |---|---|---|
+    /// | `Normal`, `Once` | looks up | stores |
+    /// | `ReadOnly` | looks up | does nothing |
+    /// | `Replay` | looks up, and a miss is an error | does nothing |
+    /// | `WriteOnly` | always misses | stores |
+    /// | `Disabled` | always misses | does nothing |
     #[must_use]
     pub fn with(self, policy: Policy) -> Self {
         Self { policy, ..self }
     }
 
-    /// Fails if the cache cannot be reached, or does not accept results of this one.
+    /// Fails if the cache is unreachable, is read-only, or does not support SHA-256 digests.
     pub async fn health(&self) -> Result<(), TaskError> {
         self.client.health().await
     }
@@ -134,32 +142,33 @@ impl TaskCache {
         if matches!(self.policy, Policy::WriteOnly | Policy::Disabled) {
             return Ok(None);
         }
-        let Some(result) = self.client.result(outputs::digest(task)).await? else {
+        let Some(result) = self.client.get_result(outputs::digest(task)).await? else {
             return match self.policy {
                 Policy::Replay => Err(TaskError::NotStored),
                 _ => Ok(None),
             };
         };
-        let stdout = self.printed(&result.stdout_raw, result.stdout_digest.as_ref()).await?;
-        let stderr = self.printed(&result.stderr_raw, result.stderr_digest.as_ref()).await?;
-        let duration = super::remote::duration(&result);
+        let stdout = self.read_stdio(&result.stdout_raw, result.stdout_digest.as_ref()).await?;
+        let stderr = self.read_stdio(&result.stderr_raw, result.stderr_digest.as_ref()).await?;
+        let duration = super::grpc::duration(&result);
         let run = TaskRun { status: result.exit_code, stdout, stderr, duration };
         Ok(Some(TaskHit { run, result }))
     }
 
-    async fn printed(
+    /// The stdout or stderr of a result, which is either inline or a separate blob.
+    async fn read_stdio(
         &self,
         inline: &[u8],
         digest: Option<&api::Digest>,
     ) -> Result<Bytes, TaskError> {
         match digest {
-            Some(digest) if inline.is_empty() => self.client.bytes(digest).await,
+            Some(digest) if inline.is_empty() => self.client.download_bytes(digest).await,
             _ => Ok(Bytes::copy_from_slice(inline)),
         }
     }
 
-    /// Stores the result of a task, with these files and folders that it made. What the cache already
-    /// has is not sent.
+    /// Stores the result of a task. `outputs` are the paths of the files and directories that it
+    /// produced. Content that the cache already has is not uploaded.
     pub async fn store(
         &self,
         task: &[u8],
@@ -170,9 +179,9 @@ impl TaskCache {
             return Ok(());
         }
         let names: Vec<_> = outputs.iter().map(|name| (*name).to_owned()).collect();
-        let Outputs { mut result, mut contents } = self.outputs(names).await?;
-        let mut put_text = |text: &Bytes, raw: &mut Vec<u8>| {
-            if text.len() <= MAX_INLINE {
+        let Outputs { mut result, mut contents } = self.scan_outputs(names).await?;
+        let mut inline_or_blob = |text: &Bytes, raw: &mut Vec<u8>| {
+            if text.len() <= MAX_INLINE_BYTES {
                 *raw = text.to_vec();
                 return None;
             }
@@ -180,8 +189,8 @@ impl TaskCache {
             contents.insert(digest.hash.clone(), (digest.clone(), Source::Bytes(text.clone())));
             Some(digest)
         };
-        result.stdout_digest = put_text(&run.stdout, &mut result.stdout_raw);
-        result.stderr_digest = put_text(&run.stderr, &mut result.stderr_raw);
+        result.stdout_digest = inline_or_blob(&run.stdout, &mut result.stdout_raw);
+        result.stderr_digest = inline_or_blob(&run.stderr, &mut result.stderr_raw);
         result.exit_code = run.status;
         let end = unix_micros();
         let micros = u64::try_from(run.duration.as_micros()).unwrap_or(u64::MAX);
@@ -190,30 +199,30 @@ impl TaskCache {
             execution_completed_timestamp: Some(timestamp(end)),
             ..api::ExecutedActionMetadata::default()
         });
-        self.client.send(contents).await?;
+        self.client.upload_missing(contents).await?;
         self.client.set_result(outputs::digest(task), result).await
     }
 
-    /// Puts the files of a result where the task made them, in the place of what is there. If that
-    /// fails, everything is as it was.
+    /// Writes the outputs of a result into the workspace, replacing what is at their paths. On
+    /// failure the old outputs stay.
     pub async fn restore(&self, hit: &TaskHit) -> Result<(), TaskError> {
         let result = &hit.result;
         let files = result.output_files.iter().map(|file| &file.path);
-        let folders = result.output_directories.iter().map(|folder| &folder.path);
+        let dirs = result.output_directories.iter().map(|dir| &dir.path);
         let links = result.output_symlinks.iter().map(|link| &link.path);
-        let names = files.chain(folders).chain(links).cloned().collect();
+        let names = files.chain(dirs).chain(links).cloned().collect();
         // Files that are here already are not fetched. If they cannot be read, all are fetched.
-        let here = self.outputs(names).await.unwrap_or_default();
-        if outputs::are_same(&here.result, result) {
+        let existing = self.scan_outputs(names).await.unwrap_or_default();
+        if outputs::have_same_outputs(&existing.result, result) {
             return Ok(());
         }
-        restore::restore(&self.client, &self.workspace, result, here.contents).await
+        restore::restore(&self.client, &self.workspace, result, existing.contents).await
     }
 
-    /// What is in the workspace now.
-    async fn outputs(&self, names: Vec<String>) -> Result<Outputs, TaskError> {
+    /// Hashes what the workspace currently has at these paths.
+    async fn scan_outputs(&self, names: Vec<String>) -> Result<Outputs, TaskError> {
         let workspace = self.workspace.clone();
-        blocking(move || outputs::read(&workspace, &names)).await
+        blocking(move || outputs::scan(&workspace, &names)).await
     }
 }
 
@@ -222,7 +231,7 @@ fn timestamp(micros: u64) -> Timestamp {
     Timestamp { seconds: i64::try_from(micros / 1_000_000).unwrap_or(i64::MAX), nanos }
 }
 
-/// Runs work that reads or writes files.
+/// Runs file I/O on tokio's blocking pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, TaskError> + Send + 'static,
 ) -> Result<T, TaskError> {

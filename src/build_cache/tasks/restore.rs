@@ -1,8 +1,12 @@
-//! Puts the outputs of a task back, from the cache or from files that the workspace has already.
+//! Restores the cached outputs of a build task into its workspace, all or nothing.
 //!
-//! They are made in a new folder of the workspace, the staging folder. When everything in it is complete,
-//! the old outputs are moved away and the new ones to their places. If one of these moves fails, all are
+//! The outputs are first built in a temporary staging directory inside the workspace. Then the old
+//! outputs are renamed away and the new ones into place. If a rename fails, the earlier ones are
 //! undone.
+//!
+//! Results come from other machines and are not trusted: paths, symlink targets and digests are all
+//! verified. In this file a `name` is relative to the workspace, and a `path` is in the staging
+//! directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,60 +17,75 @@ use bazel_remote_apis::build::bazel::remote::execution::v2 as api;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use prost::Message;
 
-use super::client::{AT_ONCE, Client};
+use super::client::{CONCURRENT_TRANSFERS, Client};
 use super::error::TaskError;
-use super::outputs::{self, Contents, Source, check_link, digest, digest_of};
+use super::outputs::{self, Blobs, Source, check_symlink, digest, file_digest};
 
-/// The most files and folders in a result. A tree names folders by digest, so a small one can unfold into
-/// very many.
+/// Maximum number of files, directories and symlinks in a result. A tree can refer to the same
+/// subdirectory many times, so a small message can expand exponentially.
 const MAX_ENTRIES: usize = 1_000_000;
 
-/// Bytes of a path.
-const MAX_PATH: usize = 4096;
+/// Maximum length of a directory's path (Linux's `PATH_MAX`). It bounds the depth of a tree.
+const MAX_PATH_BYTES: usize = 4096;
 
-/// Something that is made in the staging folder.
+/// Something to create in the staging directory.
 enum Entry {
-    Folder { mode: u32 },
-    File { digest: api::Digest, inline: Vec<u8>, mode: u32 },
-    Link(String),
+    Directory {
+        mode: u32,
+    },
+    /// `inline` is the content if the result itself contains it, and otherwise empty.
+    File {
+        digest: api::Digest,
+        inline: Vec<u8>,
+        mode: u32,
+    },
+    /// A symlink with this target.
+    Symlink(String),
 }
 
-/// Everything to make, sorted by its path in the staging folder, so that folders come before what is in them.
+/// The validated steps of a restore.
 #[derive(Default)]
 struct Plan {
+    /// What to create, by path. The order puts each directory before its contents.
     entries: BTreeMap<PathBuf, Entry>,
-    /// Where each output is made, and its place in the workspace.
-    moves: Vec<(PathBuf, PathBuf)>,
+    /// One move for each top-level output.
+    moves: Vec<Move>,
 }
 
-/// Puts the outputs of `result` into the workspace. Files whose content is in `local` are copied from there,
-/// and not fetched.
+/// The rename of one output from the staging directory into the workspace.
+struct Move {
+    staged: PathBuf,
+    destination: PathBuf,
+}
+
+/// Puts the outputs of `result` into the workspace. Files whose content is in `local` are copied
+/// from there, and not fetched.
 pub(super) async fn restore(
     client: &Client,
     workspace: &Path,
     result: &api::ActionResult,
-    local: Contents,
+    local: Blobs,
 ) -> Result<(), TaskError> {
     let staging = tempfile::Builder::new().prefix(".evalmesh-").tempdir_in(workspace);
     let staging = staging.map_err(TaskError::io("write to", workspace))?;
     let plan = make_plan(client, workspace, staging.path(), result).await?;
     let plan = Arc::new(plan);
-    let folders = Arc::clone(&plan);
-    super::blocking(move || folders.make_folders()).await?;
+    let shared_plan = Arc::clone(&plan);
+    super::blocking(move || shared_plan.create_dirs()).await?;
     let files = stream::iter(&plan.entries)
-        .map(|(path, entry)| make_file(client, path, entry, &local))
-        .buffer_unordered(AT_ONCE);
+        .map(|(path, entry)| create_file(client, path, entry, &local))
+        .buffer_unordered(CONCURRENT_TRANSFERS);
     files.try_collect::<()>().await?;
     super::blocking(move || {
-        plan.finish()?;
-        let old = staging.path().join("old");
-        fs::create_dir(&old).map_err(TaskError::io("create", &old))?;
-        // The old outputs are deleted with the staging folder.
-        let moved = move_all(&plan.moves, &old);
-        if moved.is_err() && fs::remove_dir(&old).is_err() {
+        plan.create_symlinks_and_set_modes()?;
+        let backup = staging.path().join("old");
+        fs::create_dir(&backup).map_err(TaskError::io("create", &backup))?;
+        // The old outputs are deleted with the staging directory.
+        let moved = move_all(&plan.moves, &backup);
+        if moved.is_err() && fs::remove_dir(&backup).is_err() {
             // An old output could not be moved back, so it must not be deleted.
             let kept = staging.keep();
-            tracing::error!(folder = %kept.display(), "old outputs of a task are in this folder");
+            tracing::error!(dir = %kept.display(), "old outputs of a task are in this directory");
         }
         moved
     })
@@ -81,21 +100,25 @@ async fn make_plan(
 ) -> Result<Plan, TaskError> {
     let mut plan = Plan::default();
     for file in &result.output_files {
-        let path = plan.reserve_place(workspace, staging, &file.path)?;
+        let path = plan.add_output(workspace, staging, &file.path)?;
         let inline = file.contents.clone();
-        let entry =
-            entry(file.digest.as_ref(), inline, file.is_executable, file.node_properties.as_ref())?;
+        let entry = file_entry(
+            file.digest.as_ref(),
+            inline,
+            file.is_executable,
+            file.node_properties.as_ref(),
+        )?;
         plan.add(path, entry)?;
     }
     for output in &result.output_symlinks {
-        let path = plan.reserve_place(workspace, staging, &output.path)?;
-        check_link(Path::new(&output.path), &output.target)?;
-        plan.add(path, Entry::Link(output.target.clone()))?;
+        let path = plan.add_output(workspace, staging, &output.path)?;
+        check_symlink(Path::new(&output.path), &output.target)?;
+        plan.add(path, Entry::Symlink(output.target.clone()))?;
     }
     for output in &result.output_directories {
-        let path = plan.reserve_place(workspace, staging, &output.path)?;
+        let path = plan.add_output(workspace, staging, &output.path)?;
         let no_tree = || TaskError::Malformed(format!("`{}` has no content", output.path));
-        let tree = client.bytes(output.tree_digest.as_ref().ok_or_else(no_tree)?).await?;
+        let tree = client.download_bytes(output.tree_digest.as_ref().ok_or_else(no_tree)?).await?;
         let tree = api::Tree::decode(tree).map_err(|_| no_tree())?;
         let children = tree.children.into_iter();
         let children = children.map(|it| (digest(&it.encode_to_vec()).hash, it)).collect();
@@ -106,21 +129,24 @@ async fn make_plan(
 }
 
 impl Plan {
-    fn make_folders(&self) -> Result<(), TaskError> {
+    fn create_dirs(&self) -> Result<(), TaskError> {
         for (path, entry) in &self.entries {
-            if let Entry::Folder { .. } = entry {
+            if let Entry::Directory { .. } = entry {
                 fs::create_dir(path).map_err(TaskError::io("create", path))?;
             }
         }
         Ok(())
     }
 
-    /// Makes the links and sets all modes. Links come last, so that no file is written through one.
-    fn finish(&self) -> Result<(), TaskError> {
+    /// Makes the symlinks and sets all modes. Symlinks come last, so that no file is written
+    /// through one.
+    fn create_symlinks_and_set_modes(&self) -> Result<(), TaskError> {
         for (path, entry) in &self.entries {
             match entry {
-                Entry::Link(target) => link(target, path).map_err(TaskError::io("create", path))?,
-                Entry::Folder { mode } | Entry::File { mode, .. } => {
+                Entry::Symlink(target) => {
+                    create_symlink(target, path).map_err(TaskError::io("create", path))?
+                }
+                Entry::Directory { mode } | Entry::File { mode, .. } => {
                     set_mode(path, *mode).map_err(TaskError::io("change the mode of", path))?;
                 }
             }
@@ -128,15 +154,16 @@ impl Plan {
         Ok(())
     }
 
-    /// Notes where an output will be moved, and returns the path at which to make it first.
-    fn reserve_place(
+    /// Plans the move of a top-level output, and returns its path in the staging directory.
+    fn add_output(
         &mut self,
         workspace: &Path,
         staging: &Path,
         name: &str,
     ) -> Result<PathBuf, TaskError> {
         let path = staging.join(self.moves.len().to_string());
-        self.moves.push((path.clone(), outputs::place(workspace, name)?));
+        self.moves
+            .push(Move { staged: path.clone(), destination: outputs::resolve(workspace, name)? });
         Ok(path)
     }
 
@@ -144,14 +171,14 @@ impl Plan {
         if self.entries.len() >= MAX_ENTRIES {
             return Err(TaskError::Malformed(format!("it has more than {MAX_ENTRIES} files")));
         }
-        let twice = TaskError::Malformed(format!("{} is there twice", path.display()));
+        let duplicate = TaskError::Malformed(format!("{} is listed twice", path.display()));
         match self.entries.insert(path, entry) {
             None => Ok(()),
-            Some(_) => Err(twice),
+            Some(_) => Err(duplicate),
         }
     }
 
-    /// Adds a folder and all that is below it. `name` is its path in the workspace.
+    /// Adds a directory recursively. `children` has all directories of the tree, by hash.
     fn add_tree(
         &mut self,
         path: PathBuf,
@@ -159,53 +186,58 @@ impl Plan {
         root: &api::Directory,
         children: &BTreeMap<String, api::Directory>,
     ) -> Result<(), TaskError> {
-        let mut folders = vec![(path, name.to_owned(), root)];
-        while let Some((path, name, folder)) = folders.pop() {
-            for below in &folder.directories {
-                let (path, name) = inside(&path, &name, &below.name)?;
-                let hash = below.digest.as_ref().map_or("", |digest| &digest.hash);
-                let wrong = || TaskError::Malformed(format!("{} has no content", name.display()));
-                // Deeper ones cannot be made.
-                let is_short = name.as_os_str().len() <= MAX_PATH;
-                let below = children.get(hash).filter(|_| is_short).ok_or_else(wrong)?;
-                folders.push((path, name, below));
+        let mut pending = vec![(path, name.to_owned(), root)];
+        while let Some((path, name, dir)) = pending.pop() {
+            for child in &dir.directories {
+                let (path, name) = join_child(&path, &name, &child.name)?;
+                let hash = child.digest.as_ref().map_or("", |digest| &digest.hash);
+                let malformed =
+                    || TaskError::Malformed(format!("{} has no content", name.display()));
+                let is_short = name.as_os_str().len() <= MAX_PATH_BYTES;
+                let child = children.get(hash).filter(|_| is_short).ok_or_else(malformed)?;
+                pending.push((path, name, child));
             }
-            self.add_folder(path, &name, folder)?;
+            self.add_dir(path, &name, dir)?;
         }
         Ok(())
     }
 
-    /// Adds a folder with its files and links.
-    fn add_folder(
+    /// Adds a directory with its files and symlinks.
+    fn add_dir(
         &mut self,
         path: PathBuf,
         name: &Path,
-        folder: &api::Directory,
+        dir: &api::Directory,
     ) -> Result<(), TaskError> {
-        for file in &folder.files {
-            let (path, _) = inside(&path, name, &file.name)?;
+        for file in &dir.files {
+            let (path, _) = join_child(&path, name, &file.name)?;
             let properties = file.node_properties.as_ref();
-            let entry = entry(file.digest.as_ref(), Vec::new(), file.is_executable, properties)?;
+            let entry =
+                file_entry(file.digest.as_ref(), Vec::new(), file.is_executable, properties)?;
             self.add(path, entry)?;
         }
-        for link in &folder.symlinks {
-            let (path, name) = inside(&path, name, &link.name)?;
-            check_link(&name, &link.target)?;
-            self.add(path, Entry::Link(link.target.clone()))?;
+        for link in &dir.symlinks {
+            let (path, name) = join_child(&path, name, &link.name)?;
+            check_symlink(&name, &link.target)?;
+            self.add(path, Entry::Symlink(link.target.clone()))?;
         }
-        // Its owner keeps all rights, so that it can be filled and removed.
-        let mode = mode(folder.node_properties.as_ref(), 0o755) | 0o700;
-        self.add(path, Entry::Folder { mode })
+        // The owner keeps all permissions, so that the directory can be filled and removed.
+        let mode = mode(dir.node_properties.as_ref(), 0o755) | 0o700;
+        self.add(path, Entry::Directory { mode })
     }
 }
 
-/// The paths of something in a folder: where it is made, and in the workspace. Refuses names that lead
-/// elsewhere.
-fn inside(path: &Path, name: &Path, text: &str) -> Result<(PathBuf, PathBuf), TaskError> {
-    if text.is_empty() || text == "." || text == ".." || text.contains(['/', '\\']) {
-        return Err(TaskError::Outside(format!("{}/{text}", name.display())));
+/// Appends `file_name` to the `path` and the `name` of a directory. Fails unless it is a single,
+/// normal path component.
+fn join_child(path: &Path, name: &Path, file_name: &str) -> Result<(PathBuf, PathBuf), TaskError> {
+    if file_name.is_empty()
+        || file_name == "."
+        || file_name == ".."
+        || file_name.contains(['/', '\\'])
+    {
+        return Err(TaskError::Outside(format!("{}/{file_name}", name.display())));
     }
-    Ok((path.join(text), name.join(text)))
+    Ok((path.join(file_name), name.join(file_name)))
 }
 
 fn mode(properties: Option<&api::NodeProperties>, default: u32) -> u32 {
@@ -213,7 +245,7 @@ fn mode(properties: Option<&api::NodeProperties>, default: u32) -> u32 {
     mode.map_or(default, |mode| mode.value & 0o777)
 }
 
-fn entry(
+fn file_entry(
     digest: Option<&api::Digest>,
     inline: Vec<u8>,
     is_executable: bool,
@@ -224,55 +256,58 @@ fn entry(
     Ok(Entry::File { digest: digest.clone(), inline, mode })
 }
 
-async fn make_file(
+/// Creates a file from the cheapest source: a local file with the same hash, inline content, or a
+/// download. Does nothing for other kinds of entries.
+async fn create_file(
     client: &Client,
     path: &Path,
     entry: &Entry,
-    local: &Contents,
+    local: &Blobs,
 ) -> Result<(), TaskError> {
-    let Entry::File { digest: wanted, inline, .. } = entry else { return Ok(()) };
-    if let Some((_, Source::File(from))) = local.get(&wanted.hash) {
-        let (from, to, wanted) = (from.clone(), path.to_owned(), wanted.clone());
+    let Entry::File { digest: expected, inline, .. } = entry else { return Ok(()) };
+    if let Some((_, Source::File(from))) = local.get(&expected.hash) {
+        let (from, to, expected) = (from.clone(), path.to_owned(), expected.clone());
         let copy = move || {
-            let is_right =
-                fs::copy(from, &to).is_ok() && digest_of(&to).is_ok_and(|it| it == wanted);
-            if !is_right {
-                // The file changed, or there is none.
+            let is_verified =
+                fs::copy(from, &to).is_ok() && file_digest(&to).is_ok_and(|it| it == expected);
+            if !is_verified {
+                // The local file was changed or deleted after it was hashed.
                 let _ = fs::remove_file(&to);
             }
-            Ok(is_right)
+            Ok(is_verified)
         };
         if super::blocking(copy).await? {
             return Ok(());
         }
     }
-    if !inline.is_empty() && digest(inline) == *wanted {
+    if !inline.is_empty() && digest(inline) == *expected {
         return tokio::fs::write(path, inline).await.map_err(TaskError::io("write", path));
     }
     let file = tokio::fs::File::create(path).await.map_err(TaskError::io("create", path))?;
-    client.read(wanted, file, path).await
+    client.download(expected, file, path).await
 }
 
-/// Moves each output to its place, and what was there to `old`. If one fails, all are moved back.
-fn move_all(moves: &[(PathBuf, PathBuf)], old: &Path) -> Result<(), TaskError> {
+/// Moves each output to its destination, and what was there into `backup`. Undoes all moves if one
+/// fails.
+fn move_all(moves: &[Move], backup: &Path) -> Result<(), TaskError> {
     let mut undo = Vec::new();
-    let mut step = |from: &Path, to: &Path| {
+    let mut rename = |from: &Path, to: &Path| {
         fs::rename(from, to).map_err(TaskError::io("write", to))?;
         undo.push((to.to_owned(), from.to_owned()));
         Ok(())
     };
-    let done = moves.iter().enumerate().try_for_each(|(number, (new, place))| {
-        if let Some(above) = place.parent() {
-            fs::create_dir_all(above).map_err(TaskError::io("create", above))?;
+    let done = moves.iter().enumerate().try_for_each(|(number, Move { staged, destination })| {
+        if let Some(parent) = destination.parent() {
+            fs::create_dir_all(parent).map_err(TaskError::io("create", parent))?;
         }
-        if fs::symlink_metadata(place).is_ok() {
-            step(place, &old.join(number.to_string()))?;
+        if fs::symlink_metadata(destination).is_ok() {
+            rename(destination, &backup.join(number.to_string()))?;
         }
-        step(new, place)
+        rename(staged, destination)
     });
     if done.is_err() {
         for (from, to) in undo.iter().rev() {
-            // The caller sees that something is left in `old`.
+            // If this fails, the caller finds `backup` not empty and keeps it.
             let _ = fs::rename(from, to);
         }
     }
@@ -280,12 +315,12 @@ fn move_all(moves: &[(PathBuf, PathBuf)], old: &Path) -> Result<(), TaskError> {
 }
 
 #[cfg(unix)]
-fn link(target: &str, path: &Path) -> std::io::Result<()> {
+fn create_symlink(target: &str, path: &Path) -> std::io::Result<()> {
     std::os::unix::fs::symlink(target, path)
 }
 
 #[cfg(not(unix))]
-fn link(_: &str, _: &Path) -> std::io::Result<()> {
+fn create_symlink(_: &str, _: &Path) -> std::io::Result<()> {
     Err(std::io::ErrorKind::Unsupported.into())
 }
 

@@ -20,7 +20,7 @@ async fn restored(
         let digest = outputs::digest(bytes);
         (digest.hash.clone(), (digest, Source::Bytes(Bytes::copy_from_slice(bytes))))
     });
-    cache.client.send(contents.collect()).await.expect("stored");
+    cache.client.upload_missing(contents.collect()).await.expect("stored");
     cache.restore(&TaskHit { run: TaskRun::default(), result }).await
 }
 
@@ -39,7 +39,7 @@ fn of_files(files: &[(&str, &[u8])]) -> api::ActionResult {
     api::ActionResult { output_files, ..api::ActionResult::default() }
 }
 
-/// A result with one folder, in which there is one file with this name.
+/// A result with one directory, in which there is one file with this name.
 fn of_folder(name: &str) -> (Vec<u8>, api::ActionResult) {
     let digest = Some(outputs::digest(b"new"));
     let node = api::FileNode { name: name.to_owned(), digest, ..api::FileNode::default() };
@@ -50,24 +50,24 @@ fn of_folder(name: &str) -> (Vec<u8>, api::ActionResult) {
 }
 
 fn with_tree(tree: &[u8]) -> api::ActionResult {
-    let folder = api::OutputDirectory {
+    let dir = api::OutputDirectory {
         path: "folder".to_owned(),
         tree_digest: Some(outputs::digest(tree)),
         ..api::OutputDirectory::default()
     };
-    api::ActionResult { output_directories: vec![folder], ..api::ActionResult::default() }
+    api::ActionResult { output_directories: vec![dir], ..api::ActionResult::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_result_is_restored_whole_and_in_the_workspace_or_not_at_all() {
-    let (node, folder) = (Node::builder().start().expect("a node"), tempfile::tempdir().unwrap());
-    let workspace = folder.path().join("workspace");
+    let (node, dir) = (Node::builder().start().expect("a node"), tempfile::tempdir().unwrap());
+    let workspace = dir.path().join("workspace");
     fs::create_dir(&workspace).unwrap();
     fs::write(workspace.join("a"), "old").unwrap();
     std::os::unix::fs::symlink("..", workspace.join("up")).unwrap();
     let cache = TaskCache::new(&node, Rights::new("main", &[]).unwrap(), &workspace);
     let new: &[u8] = b"new";
-    let names = |folder: &Path| fs::read_dir(folder).unwrap().count();
+    let names = |dir: &Path| fs::read_dir(dir).unwrap().count();
 
     for path in ["../b", "/tmp/b", "up/b", "x/../../b", "", "."] {
         let result = of_files(&[("a", new), (path, new)]);
@@ -81,16 +81,16 @@ async fn a_result_is_restored_whole_and_in_the_workspace_or_not_at_all() {
     }
     let output_symlinks = vec![link("b", "../../b")];
     let result = api::ActionResult { output_symlinks, ..of_files(&[("a", new)]) };
-    let error = restored(&cache, &[new], result).await.expect_err("a link that leads out");
+    let error = restored(&cache, &[new], result).await.expect_err("a symlink that leads out");
     assert!(matches!(error, TaskError::Outside(_)), "{error}");
     let error = restored(&cache, &[new], of_files(&[("a", new), ("b", b"gone")])).await;
     let error = error.expect_err("a part is missing");
     assert!(matches!(error, TaskError::Missing(_)) && !error.degrades(), "{error}");
     // The second one cannot be put below a file.
     let error = restored(&cache, &[new], of_files(&[("a", new), ("a/b", new)])).await;
-    assert!(matches!(error.expect_err("a file is no folder"), TaskError::Io { .. }));
+    assert!(matches!(error.expect_err("a file is no directory"), TaskError::Io { .. }));
 
-    // So many folders in each other that nobody could make them.
+    // So many directories in each other that nobody could make them.
     let mut children = vec![api::Directory::default()];
     for _ in 0..10_000 {
         let below = children.last().map(|below| outputs::digest(&below.encode_to_vec()));
@@ -103,7 +103,7 @@ async fn a_result_is_restored_whole_and_in_the_workspace_or_not_at_all() {
     assert!(matches!(error, TaskError::Malformed(_)), "{error}");
 
     assert_eq!(fs::read_to_string(workspace.join("a")).unwrap(), "old");
-    assert_eq!((names(&workspace), names(folder.path())), (2, 1), "nothing is left");
+    assert_eq!((names(&workspace), names(dir.path())), (2, 1), "nothing is left");
     let (tree, result) = of_folder("b");
     restored(&cache, &[new, &tree], result).await.expect("nothing is wrong");
     assert_eq!(fs::read_to_string(workspace.join("folder/b")).unwrap(), "new");
