@@ -1,4 +1,7 @@
-//! `evalmesh get`, and how this and other commands show an answer.
+//! `evalmesh get`, and the printing of answers that it shares with `run` and `call`.
+//!
+//! An answer is the result of a program (exit status, stdout, stderr and files), together with its
+//! origin: computed now, cached on this node, or fetched from a peer.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -9,22 +12,22 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::command_node::{CommandNode, NodeArgs};
-use super::files::{self, Shared};
+use super::files::Mounts;
 use super::{Failure, exit, print_bytes, printable, runtime};
 use crate::eval::{Answer, Origin};
 use crate::id::ContentId;
 use crate::reply::{Payload, Status};
 
-/// What to do with an answer.
+/// The options that control how an answer is printed.
 #[derive(Debug, clap::Args)]
-pub(super) struct Showing {
-    /// Write the files that the program made to this folder. Links in it are not followed.
+pub(super) struct PrintArgs {
+    /// Write the files that the program made to this directory. Symlinks in it are not followed.
     #[arg(long, value_name = "DIR")]
     output_dir: Option<PathBuf>,
     /// Print one JSON object instead of the output: id, origin, status, times and outputs.
     #[arg(long)]
     json: bool,
-    /// Say on stderr where the answer came from, as at a terminal.
+    /// Report on stderr where the answer came from. This is the default if stderr is a terminal.
     #[arg(long, short)]
     verbose: bool,
 }
@@ -34,77 +37,79 @@ pub(super) struct GetArgs {
     /// The id, as `run --verbose` prints it: 64 hexadecimal digits.
     id: ContentId,
     #[command(flatten)]
-    showing: Showing,
+    printing: PrintArgs,
     #[command(flatten)]
     node: NodeArgs,
 }
 
+/// `evalmesh get`: prints the stored answer with this id. Never runs a program.
 #[expect(clippy::disallowed_methods, reason = "prints how long it took")]
 pub(super) fn get(args: &GetArgs) -> Result<u8, Failure> {
     let (answer, took) = runtime()?.block_on(async {
         let node = CommandNode::find(&args.node, &BTreeSet::new()).await?;
         let start = std::time::Instant::now();
         let answer = node.get(args.id).await;
-        node.end();
+        node.close();
         Ok::<_, Failure>((answer?, start.elapsed()))
     })?;
-    args.showing.show(&answer, took, &files::shared(&[])?)?;
+    args.printing.show(&answer, took, &Mounts::default())?;
     Ok(if answer.reply.status.is_ok() { exit::OK } else { exit::PROGRAM_STATUS })
 }
 
-impl Showing {
+impl PrintArgs {
     /// Whether to say on stderr where an answer came from.
     pub(super) fn is_verbose(&self) -> bool {
         self.verbose || io::stderr().is_terminal()
     }
 
-    /// The first given option that means nothing for commands of the system, such as `cargo test`.
+    /// The first given option that only wasm and GPU programs support, and native commands do not.
     #[cfg(unix)]
-    pub(super) fn given(&self) -> Option<&'static str> {
-        let folder = self.output_dir.as_ref().map(|_| "--output-dir");
-        folder.or_else(|| self.json.then_some("--json"))
+    pub(super) fn program_only_option(&self) -> Option<&'static str> {
+        let dir = self.output_dir.as_ref().map(|_| "--output-dir");
+        dir.or_else(|| self.json.then_some("--json"))
     }
 
-    /// Writes the outputs of a program to stdout, stderr and files, as if it ran here. Files go to
-    /// the folders that it shares with this machine, and all others to `--output-dir`.
+    /// Writes an answer's stdout, stderr and files as if the program had run here. Files below a
+    /// `--dir` mount go to that directory, and the others to `--output-dir`.
     pub(super) fn show(
         &self,
         answer: &Answer,
         took: Duration,
-        shared: &Shared,
+        mounts: &Mounts,
     ) -> Result<(), Failure> {
-        let unwritten = shared.write(answer, self.output_dir.as_deref())?;
+        let unwritten = mounts.write(answer, self.output_dir.as_deref())?;
         if self.json {
             return print_bytes(format!("{}\n", answer_json(answer, took)).as_bytes());
         }
         let reply = &answer.reply;
         if let Some(log) = reply.stderr.as_ref().and_then(Payload::bytes) {
-            // If stderr cannot be written, nobody can be told.
+            // There is nowhere to report a failure to write to stderr.
             let _ = io::Write::write_all(&mut io::stderr().lock(), log);
         }
         // GPU programs have no stdout. If there is only one output buffer, it is printed instead.
-        let only = match &reply.files[..] {
+        let sole_file = match &reply.files[..] {
             [file] if reply.stdout.is_none() => Some(&file.data),
             _ => None,
         };
-        if let Some(bytes) = reply.stdout.as_ref().or(only).and_then(Payload::bytes) {
+        if let Some(bytes) = reply.stdout.as_ref().or(sole_file).and_then(Payload::bytes) {
             print_bytes(bytes)?;
         }
         if self.is_verbose() {
-            let unwritten = if only.is_some() { 0 } else { unwritten };
+            let unwritten = if sole_file.is_some() { 0 } else { unwritten };
             eprintln!("{}", printable(&summary(answer, took, unwritten)));
         }
         Ok(())
     }
 }
 
-/// One line about an answer. `unwritten` files of it had no place.
+/// The line for `--verbose`. `unwritten` counts the files skipped for lack of `--output-dir`.
 fn summary(answer: &Answer, took: Duration, unwritten: usize) -> String {
     let mut text = answer.origin.to_string();
     // Writing to a string cannot fail.
     if !answer.reply.status.is_ok() {
         let _ = write!(text, " [{}]", answer.reply.status);
     }
+    // The node did not store the answer, for example because its disk is full.
     if !answer.recorded {
         text += " [not recorded]";
     }
@@ -123,9 +128,9 @@ fn answer_json(answer: &Answer, took: Duration) -> Value {
         json!({ "bytes": blob.len, "digest": blob.digest.to_string(), "text": text })
     };
     let files = reply.files.iter().map(|file| {
-        let mut shown = output(&file.data);
-        shown["path"] = file.path.as_str().into();
-        shown
+        let mut object = output(&file.data);
+        object["path"] = file.path.as_str().into();
+        object
     });
     json!({
         "id": answer.id.to_string(),
@@ -148,6 +153,7 @@ fn answer_json(answer: &Answer, took: Duration) -> Value {
             Status::Exit(_) => None,
             Status::Trap(code) => Some(code.to_string()),
         },
+        // How long this request took, and how long the program ran when the answer was computed.
         "took_ms": took.as_secs_f64() * 1e3,
         "ran_ms": reply.facts.duration.as_secs_f64() * 1e3,
         "stdout": reply.stdout.as_ref().map(output),

@@ -1,12 +1,13 @@
 //! The background node: the first command that needs a node starts one, and all others use it.
 //!
 //! This node is the process `evalmesh up --background`, in a session of its own. It has no
-//! terminal, none of the open files and few of the variables of the command that started it. It
-//! logs to `background.log` in its data directory.
+//! terminal, and inherits no open files and only a few environment variables. It logs to
+//! `background.log` in its data directory.
 //!
-//! The node ends when nobody has used it for a while, unless it is in a fleet. It also ends when it
-//! is asked to: by `evalmesh stop`, by `evalmesh up` in the foreground, by a newer build, or by a
-//! command outside of the sandbox in which the node was started.
+//! The node exits after [`IDLE_TIMEOUT`] without clients, unless it serves the build cache or is in
+//! a fleet (a group of nodes that share results). `evalmesh stop` and a foreground `evalmesh up`
+//! also stop it. A command replaces it if the command is less sandboxed or a newer build; see
+//! [`should_replace`].
 
 use std::cmp::Reverse;
 use std::fs::File;
@@ -23,22 +24,22 @@ use crate::node::status::PeerState;
 use crate::{private_files, sys};
 
 /// Whether commands can start a background node on this system.
-pub(super) const IS_POSSIBLE: bool = cfg!(unix);
+pub(super) const IS_SUPPORTED: bool = cfg!(unix);
 /// How long the node runs without being used.
-pub(super) const IDLE: Duration = Duration::from_mins(15);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_mins(15);
 /// The file to which the node logs.
-const LOG: &str = "background.log";
+const LOG_FILE: &str = "background.log";
 /// A lock file. Whoever starts the node holds the lock, so that only one command starts it.
-const STARTING: &str = "starting";
-/// The file with the [`Starter`].
-const STARTER: &str = "starter.json";
+const START_LOCK_FILE: &str = "starting";
+/// The file that contains the [`LaunchInfo`] of the running node.
+const LAUNCH_INFO_FILE: &str = "starter.json";
 /// The node gets the environment variables whose names begin with one of these texts.
-const VARIABLES: [&str; 8] =
+const INHERITED_ENV_PREFIXES: [&str; 8] =
     ["EVALMESH_", "HOME", "LANG", "LD_LIBRARY_PATH", "PATH", "TMPDIR", "VK_", "XDG_"];
-/// How often a command looks whether the node runs.
-const STEP: Duration = Duration::from_millis(5);
-/// How long a command waits for a new node of a fleet to hear what its peers hold.
-const PEERS_WAIT: Duration = Duration::from_millis(500);
+/// The interval at which the state of the node is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The timeout of [`wait_for_peer_log`].
+const PEER_LOG_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct StopArgs {
@@ -69,8 +70,8 @@ pub(super) fn stop(args: &StopArgs) -> Result<u8, Failure> {
     })
 }
 
-/// Asks the node on this directory to end. Only a background node does: then this waits until it
-/// has ended, and returns `true`.
+/// Stops the background node on this data directory, and waits until it has exited. Returns `false`
+/// if the node runs in the foreground, where it ignores the request.
 pub(super) async fn stop_node(directory: &Path) -> Result<bool, ClientError> {
     let lock_holder = || match DirLock::acquire(directory) {
         Err(OpenError::Locked { pid, .. }) => Some(pid),
@@ -79,30 +80,39 @@ pub(super) async fn stop_node(directory: &Path) -> Result<bool, ClientError> {
     let Some(node) = lock_holder() else {
         return Err(ClientError::NotRunning(directory.to_owned()));
     };
-    let is_ending = Client::stop(directory).await?;
-    // Another node may take the lock at once, so a free lock is not waited for.
-    while is_ending && lock_holder() == Some(node) {
-        tokio::time::sleep(STEP).await;
+    let is_stopping = Client::stop(directory).await?;
+    // Wait for the lock's owner to change, not for a free lock: a new node may take it at once.
+    while is_stopping && lock_holder() == Some(node) {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(is_ending)
+    Ok(is_stopping)
 }
 
-/// Connects with the node on this directory. Starts one in the background if there is none.
+/// A node process that this command has spawned.
+struct Spawned {
+    child: Child,
+    /// Held until the node accepts connections.
+    _start_lock: File,
+}
+
+/// Connects to the node on this directory. Starts one in the background if there is none.
 pub(super) async fn connect(directory: &Path) -> Result<Client, Failure> {
-    let mut started: Option<(Child, File)> = None;
+    let mut spawned: Option<Spawned> = None;
     loop {
         match Client::connect(directory).await {
             Ok(client) => {
-                if started.is_none() && gives_way(Starter::of(directory), Starter::this()) {
+                if spawned.is_none()
+                    && should_replace(LaunchInfo::read(directory), LaunchInfo::current())
+                {
                     drop(client);
-                    // A node that was started by hand stays.
+                    // A foreground node refuses to stop, and is used as it is.
                     if let Ok(false) = stop_node(directory).await {
                         return Ok(Client::connect(directory).await?);
                     }
                     continue;
                 }
-                if started.is_some() {
-                    hear_of_peers(&client).await?;
+                if spawned.is_some() {
+                    wait_for_peer_log(&client).await?;
                 }
                 return Ok(client);
             }
@@ -116,44 +126,44 @@ pub(super) async fn connect(directory: &Path) -> Result<Client, Failure> {
             }
             Err(error) => return Err(error.into()),
         }
-        match &mut started {
-            Some((child, _)) => {
+        match &mut spawned {
+            Some(Spawned { child, .. }) => {
                 if let Ok(Some(status)) = child.try_wait() {
-                    return Err(failed(directory, status.code()));
+                    return Err(startup_failure(directory, status.code()));
                 }
             }
             // Many commands may come here at the same moment. One of them starts the node.
-            None => started = start(directory)?,
+            None => spawned = spawn(directory)?,
         }
-        tokio::time::sleep(STEP).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Notes which command started this node, so that others can replace it. If it was started by hand,
-/// an old note is deleted, and the node is never replaced.
-pub(super) fn sign(directory: &Path, in_background: bool) {
-    let path = directory.join(STARTER);
-    let signed = match serde_json::to_vec(&Starter::this()) {
-        Ok(starter) if in_background => private_files::replace(&path, &starter),
+/// Called by a starting node to write its [`LaunchInfo`]. A foreground node is never replaced, so
+/// it deletes the file instead.
+pub(super) fn write_launch_info(directory: &Path, in_background: bool) {
+    let path = directory.join(LAUNCH_INFO_FILE);
+    let written = match serde_json::to_vec(&LaunchInfo::current()) {
+        Ok(info) if in_background => private_files::replace(&path, &info),
         _ => std::fs::remove_file(&path),
     };
-    if let Err(error) = signed {
-        tracing::debug!(%error, "cannot note who started this node");
+    if let Err(error) = written {
+        tracing::debug!(%error, "cannot update the launch info");
     }
 }
 
-/// What is noted of the command that started the node.
+/// The properties of a process that decide whether a command replaces the background node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-struct Starter {
-    /// When its program was built, in microseconds since 1970.
+struct LaunchInfo {
+    /// The modification time of the executable, in microseconds since 1970.
     built: u64,
-    /// How many system call filters a sandbox had put on the command. The node has them, too.
+    /// The number of seccomp filters. A node inherits them from the command that starts it.
     filters: u32,
 }
 
-impl Starter {
+impl LaunchInfo {
     /// This process.
-    fn this() -> Self {
+    fn current() -> Self {
         let program = std::env::current_exe().and_then(std::fs::metadata);
         let built = program.and_then(|program| program.modified()).ok();
         let built = built.and_then(|built| built.duration_since(SystemTime::UNIX_EPOCH).ok());
@@ -165,46 +175,48 @@ impl Starter {
         Self { built: built.unwrap_or_default(), filters: filters.unwrap_or_default() }
     }
 
-    /// The command that started the node on this directory.
-    fn of(directory: &Path) -> Option<Self> {
-        let saved = std::fs::read(directory.join(STARTER)).ok()?;
+    /// What the node on this directory wrote when it started. `None` for a foreground node.
+    fn read(directory: &Path) -> Option<Self> {
+        let saved = std::fs::read(directory.join(LAUNCH_INFO_FILE)).ok()?;
         serde_json::from_slice(&saved).ok()
     }
 }
 
-/// Whether the node of `starter` is to be replaced by one of `to`, because `to` is a newer build or
-/// has fewer filters. `None` stands for a node that was started by hand.
-fn gives_way(starter: Option<Starter>, to: Starter) -> bool {
-    // In this order, or two of them could replace each other without end.
-    starter.is_some_and(|it| (Reverse(it.filters), it.built) < (Reverse(to.filters), to.built))
+/// Whether a command should replace the running node: if it has fewer seccomp filters, or as many
+/// and is a newer build. Otherwise one agent's sandbox would restrict all users of the node.
+fn should_replace(node: Option<LaunchInfo>, command: LaunchInfo) -> bool {
+    // A total order, so that two commands cannot keep replacing each other's node.
+    node.is_some_and(|node| {
+        (Reverse(node.filters), node.built) < (Reverse(command.filters), command.built)
+    })
 }
 
 /// Keeps other commands from starting a node on this directory until the result is dropped. `None`
 /// if another command is starting one.
-pub(super) fn hold_off(directory: &Path) -> std::io::Result<Option<File>> {
+pub(super) fn try_start_lock(directory: &Path) -> std::io::Result<Option<File>> {
     private_files::create_dir_all(directory)?;
-    let path = directory.join(STARTING);
-    let starting = private_files::options().write(true).create(true).open(path)?;
-    Ok(starting.try_lock().is_ok().then_some(starting))
+    let path = directory.join(START_LOCK_FILE);
+    let start_lock = private_files::options().write(true).create(true).open(path)?;
+    Ok(start_lock.try_lock().is_ok().then_some(start_lock))
 }
 
-/// Starts a background node, unless another command does. The returned file holds the lock.
-fn start(directory: &Path) -> Result<Option<(Child, File)>, Failure> {
+/// Spawns a background node. Returns `None` if another command is already doing so.
+fn spawn(directory: &Path) -> Result<Option<Spawned>, Failure> {
     let failed = |error: std::io::Error| {
         Failure::new(
             exit::DATA_DIR,
             format!("cannot start a node on {}: {error}", directory.display()),
-            "check the folder's owner, or name another one with --data",
+            "check the directory's owner, or name another one with --data",
         )
     };
-    let Some(starting) = hold_off(directory).map_err(failed)? else { return Ok(None) };
-    let log = private_files::options().write(true).create(true).open(directory.join(LOG));
+    let Some(start_lock) = try_start_lock(directory).map_err(failed)? else { return Ok(None) };
+    let log = private_files::options().write(true).create(true).open(directory.join(LOG_FILE));
     let log = log.map_err(failed)?;
     // Only the last run is of interest.
     log.set_len(0).map_err(failed)?;
     let variables = std::env::vars_os().filter(|(name, _)| {
         let name = name.to_string_lossy();
-        VARIABLES.iter().any(|wanted| name.starts_with(wanted))
+        INHERITED_ENV_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
     });
     sys::close_on_exec();
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
@@ -217,34 +229,36 @@ fn start(directory: &Path) -> Result<Option<(Child, File)>, Failure> {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(log);
-    Ok(Some((command.spawn().map_err(failed)?, starting)))
+    Ok(Some(Spawned { child: command.spawn().map_err(failed)?, _start_lock: start_lock }))
 }
 
 /// The error for a node that ended while it started. Its log says why.
-fn failed(directory: &Path, code: Option<i32>) -> Failure {
-    let path = directory.join(LOG);
+fn startup_failure(directory: &Path, code: Option<i32>) -> Failure {
+    let path = directory.join(LOG_FILE);
     let log = std::fs::read_to_string(&path).unwrap_or_default();
-    let said = log.lines().rev().find_map(|line| line.strip_prefix("evalmesh: "));
-    let message = match said {
-        Some(said) => said.to_owned(),
+    let logged = log.lines().rev().find_map(|line| line.strip_prefix("evalmesh: "));
+    let message = match logged {
+        Some(logged) => logged.to_owned(),
         None => format!("the background node ended at once; see {}", path.display()),
     };
     let code = code.and_then(|code| u8::try_from(code).ok()).unwrap_or(exit::FAILED);
     Failure::new(code, message, None)
 }
 
-/// Waits until a node that is in a fleet knows what one of its peers holds. Otherwise it would
-/// compute an answer that the peer has.
-async fn hear_of_peers(client: &Client) -> Result<(), Failure> {
-    for _ in 0..PEERS_WAIT.as_millis() / STEP.as_millis() {
+/// Waits until a new node in a fleet has begun to read a peer's log, which announces the results
+/// that the peer has. Otherwise its first request would recompute what it could fetch.
+async fn wait_for_peer_log(client: &Client) -> Result<(), Failure> {
+    for _ in 0..PEER_LOG_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         let status = client.status().await?;
-        let is_known = |peer: &crate::node::status::PeerStatus| {
+        let has_read_log = |peer: &crate::node::status::PeerStatus| {
             peer.state == PeerState::Alive && peer.log_known > 0
         };
-        if status.fleet.is_none_or(|fleet| fleet.members < 2) || status.peers.iter().any(is_known) {
+        if status.fleet.is_none_or(|fleet| fleet.members < 2)
+            || status.peers.iter().any(has_read_log)
+        {
             break;
         }
-        tokio::time::sleep(STEP).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -265,19 +279,19 @@ mod tests {
 
     #[test]
     fn a_node_gives_way_to_a_newer_build_and_to_more_rights() {
-        let starter = |built, filters| Starter { built, filters };
-        let node = Some(starter(5, 1));
-        for (to, expected) in [
-            (starter(5, 1), false),
-            (starter(4, 1), false),
-            (starter(6, 1), true),
-            (starter(5, 0), true),
-            (starter(5, 2), false),
-            (starter(6, 2), false),
-            (starter(4, 0), true),
+        let info = |built, filters| LaunchInfo { built, filters };
+        let node = Some(info(5, 1));
+        for (command, expected) in [
+            (info(5, 1), false),
+            (info(4, 1), false),
+            (info(6, 1), true),
+            (info(5, 0), true),
+            (info(5, 2), false),
+            (info(6, 2), false),
+            (info(4, 0), true),
         ] {
-            assert_eq!(gives_way(node, to), expected, "{to:?}");
+            assert_eq!(should_replace(node, command), expected, "{command:?}");
         }
-        assert!(!gives_way(None, starter(6, 0)), "somebody started it by hand");
+        assert!(!should_replace(None, info(6, 0)), "somebody started it by hand");
     }
 }

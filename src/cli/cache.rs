@@ -1,8 +1,9 @@
-//! `evalmesh cache`: the node as the cache of build tools.
+//! `evalmesh cache`: turns the node on this machine into a remote cache for build tools.
 //!
-//! The cache is on while the data directory has the file `build-cache.json`. It contains the port,
-//! and the secret from which the tokens of clients are made. The node that runs on the directory
-//! then answers build tools, on the loopback interface only.
+//! The cache is on while the node's data directory has the file `build-cache.json`, with the port
+//! and the secret for tokens. The command ([`run`]) writes that file. The node process
+//! ([`serve_while_on`]) rereads it whenever a client connects to its control socket, and listens on
+//! the loopback interface accordingly.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -21,13 +22,13 @@ use crate::node::control::{Client, ClientError};
 use crate::node::{Node, random};
 use crate::private_files;
 
-const FILE: &str = "build-cache.json";
-/// The default scope of tokens. What is written in a scope is read only with tokens that name it.
-const SCOPE: &str = "main";
-/// How long the node may take until it answers.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// How long to wait before the node is asked again.
-const STEP: Duration = Duration::from_millis(50);
+const SETTINGS_FILE: &str = "build-cache.json";
+/// The default scope. A scope is a namespace of the cache, and tokens grant access by scope.
+const DEFAULT_SCOPE: &str = "main";
+/// How long the command waits for the node to start serving.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval at which the node is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -36,7 +37,7 @@ pub(super) struct Args {
     tool: Option<Tool>,
     /// Print a token for another scope, for example a pull request. What is written there is read
     /// nowhere else, unless a token `--reads` it.
-    #[arg(long, value_name = "NAME", default_value = SCOPE)]
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_SCOPE)]
     scope: String,
     /// Also read what was written in this scope. May be repeated.
     #[arg(long, value_name = "NAME")]
@@ -64,7 +65,7 @@ enum Tool {
 
 impl Tool {
     /// The settings to paste, so that this tool uses the cache.
-    fn settings(self, port: u16, token: &str) -> String {
+    fn config_snippet(self, port: u16, token: &str) -> String {
         let address = format!("http://127.0.0.1:{port}");
         let with_token = format!("http://evalmesh:{token}@127.0.0.1:{port}");
         match self {
@@ -75,21 +76,32 @@ impl Tool {
             Self::Bazel => format!("# .bazelrc\nbuild --remote_cache={with_token}\n"),
             Self::Ccache => format!("export CCACHE_REMOTE_STORAGE='{with_token}'\n"),
             Self::Gradle => format!(
-                "// settings.gradle; also needs org.gradle.caching=true in gradle.properties\n\
-                 buildCache {{\n    remote(HttpBuildCache) {{\n        url = '{address}/gradle/'\n        \
-                 push = true\n        allowInsecureProtocol = true\n        credentials {{\n            \
-                 username = 'evalmesh'\n            password = '{token}'\n        }}\n    }}\n}}\n"
+                r"// settings.gradle; also needs org.gradle.caching=true in gradle.properties
+buildCache {{
+    remote(HttpBuildCache) {{
+        url = '{address}/gradle/'
+        push = true
+        allowInsecureProtocol = true
+        credentials {{
+            username = 'evalmesh'
+            password = '{token}'
+        }}
+    }}
+}}
+"
             ),
             Self::Moon => format!(
                 "# .moon/workspace.yml; also needs export MOON_REMOTE_TOKEN='{token}'\n\
-                 remote:\n  host: '{address}'\n  api: 'http'\n  auth:\n    token: 'MOON_REMOTE_TOKEN'\n"
+                 remote:\n  host: '{address}'\n  api: 'http'\n  auth:\n    \
+                 token: 'MOON_REMOTE_TOKEN'\n"
             ),
             Self::Nx => format!(
                 "export NX_SELF_HOSTED_REMOTE_CACHE_SERVER='{address}'\n\
                  export NX_SELF_HOSTED_REMOTE_CACHE_ACCESS_TOKEN='{token}'\n"
             ),
             Self::Sccache => format!(
-                "export SCCACHE_WEBDAV_ENDPOINT='{address}'\nexport SCCACHE_WEBDAV_TOKEN='{token}'\n"
+                "export SCCACHE_WEBDAV_ENDPOINT='{address}'\n\
+                 export SCCACHE_WEBDAV_TOKEN='{token}'\n"
             ),
             Self::Turbo => format!(
                 "export TURBO_API='{address}'\nexport TURBO_TOKEN='{token}'\n\
@@ -99,7 +111,7 @@ impl Tool {
     }
 }
 
-/// The content of [`FILE`].
+/// The content of [`SETTINGS_FILE`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Settings {
     port: u16,
@@ -109,23 +121,24 @@ struct Settings {
 impl Settings {
     /// `None` while the cache is off.
     fn read(directory: &Path) -> Option<Self> {
-        let text = std::fs::read(directory.join(FILE)).ok()?;
+        let text = std::fs::read(directory.join(SETTINGS_FILE)).ok()?;
         let settings = serde_json::from_slice(&text);
-        settings.inspect_err(|error| warn!(%error, "{FILE} is damaged")).ok()
+        settings.inspect_err(|error| warn!(%error, "{SETTINGS_FILE} is damaged")).ok()
     }
 
-    /// The settings, with this port if one is given. Turns the cache on.
+    /// Writes the settings, which turns the cache on. Keeps an existing secret, so that tokens stay
+    /// valid, and the existing port unless another is given.
     fn turn_on(directory: &Path, port: Option<u16>) -> std::io::Result<Self> {
         let old = Self::read(directory);
         if let Some(old) = old.clone().filter(|old| port.is_none_or(|port| port == old.port)) {
             return Ok(old);
         }
-        let free = || Ok(std::net::TcpListener::bind(loopback(0))?.local_addr()?.port());
-        let port = port.map_or_else(free, Ok::<_, std::io::Error>)?;
+        let free_port = || Ok(std::net::TcpListener::bind(loopback(0))?.local_addr()?.port());
+        let port = port.map_or_else(free_port, Ok::<_, std::io::Error>)?;
         let secret = old.map_or_else(random, |old| Ok(old.secret))?;
         let settings = Self { port, secret };
         private_files::create_dir_all(directory)?;
-        private_files::replace(&directory.join(FILE), &serde_json::to_vec(&settings)?)?;
+        private_files::replace(&directory.join(SETTINGS_FILE), &serde_json::to_vec(&settings)?)?;
         Ok(settings)
     }
 }
@@ -144,11 +157,11 @@ impl From<ScopeError> for Failure {
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let directory = args.node.data.resolve()?;
     let unusable = |error: std::io::Error| {
-        let message = format!("cannot change {}: {error}", directory.join(FILE).display());
-        Failure::new(exit::DATA_DIR, message, "check the folder's owner and space")
+        let message = format!("cannot change {}: {error}", directory.join(SETTINGS_FILE).display());
+        Failure::new(exit::DATA_DIR, message, "check the directory's owner and space")
     };
     if args.off {
-        match std::fs::remove_file(directory.join(FILE)) {
+        match std::fs::remove_file(directory.join(SETTINGS_FILE)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(unusable(error));
             }
@@ -162,10 +175,10 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let rights = Rights::new(&args.scope, &args.reads)?;
     let settings = Settings::turn_on(&directory, args.port).map_err(unusable)?;
     let token = rights.token(&settings.secret);
-    runtime()?.block_on(check(&args.node, &directory, settings.port, &token))?;
+    runtime()?.block_on(wait_until_serving(&args.node, &directory, settings.port, &token))?;
     let port = settings.port;
     if let Some(tool) = args.tool {
-        return print_text(&tool.settings(port, &token)).map(|()| exit::OK);
+        return print_text(&tool.config_snippet(port, &token)).map(|()| exit::OK);
     }
     print_text(&format!("address  http://127.0.0.1:{port}\ntoken    {token}\n"))?;
     eprintln!(
@@ -175,11 +188,16 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Fails if the node does not answer build tools.
-async fn check(args: &NodeArgs, directory: &Path, port: u16, token: &str) -> Result<(), Failure> {
-    for _ in 0..PATIENCE.as_millis() / STEP.as_millis() {
+/// Waits until the node serves the cache. Starts a background node if that is needed and allowed.
+async fn wait_until_serving(
+    args: &NodeArgs,
+    directory: &Path,
+    port: u16,
+    token: &str,
+) -> Result<(), Failure> {
+    for _ in 0..STARTUP_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         // The node reads the file again when a client connects.
-        let client = if args.starts_one() {
+        let client = if args.may_start_daemon() {
             background::connect(directory).await?
         } else {
             Client::connect(directory).await.map_err(|error| match error {
@@ -190,14 +208,14 @@ async fn check(args: &NodeArgs, directory: &Path, port: u16, token: &str) -> Res
                 error => error.into(),
             })?
         };
-        let is_ok = tokio::time::timeout(PATIENCE, is_status_ok(port, token)).await;
+        let is_ok = tokio::time::timeout(STARTUP_TIMEOUT, is_status_ok(port, token)).await;
         drop(client);
         if matches!(is_ok, Ok(Ok(true))) {
             return Ok(());
         }
-        tokio::time::sleep(STEP).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let message = format!("the node does not answer build tools on port {port}");
+    let message = format!("the node does not serve the build cache on port {port}");
     Err(Failure::new(exit::ADDRESS, message, "if another program has it, name one with --port"))
 }
 
@@ -209,26 +227,27 @@ async fn is_status_ok(port: u16, token: &str) -> std::io::Result<bool> {
          Connection: close\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = [0; 12];
-    stream.read_exact(&mut answer).await?;
-    Ok(answer == *b"HTTP/1.1 200")
+    let mut status_line = [0; b"HTTP/1.1 200".len()];
+    stream.read_exact(&mut status_line).await?;
+    Ok(status_line == *b"HTTP/1.1 200")
 }
 
-/// Answers build tools whenever the cache is on. Never returns. Keeps `is_on` up to date.
-pub(super) async fn keep(node: &Node, directory: &Path, is_on: &AtomicBool) {
+/// Runs in the node's process: serves the cache whenever it is on. Never returns. `is_on` tells the
+/// caller that the node must not exit as idle.
+pub(super) async fn serve_while_on(node: &Node, directory: &Path, is_on: &AtomicBool) {
     loop {
         let settings = Settings::read(directory);
         is_on.store(settings.is_some(), Ordering::Relaxed);
-        let (mut listener, mut is_served) = (None, true);
+        let (mut listener, mut bind_failed) = (None, false);
         if let Some(Settings { port, .. }) = settings {
             match TcpListener::bind(loopback(port)).await {
                 Ok(bound) => {
-                    info!(port, "answers build tools");
+                    info!(port, "serving the build cache");
                     listener = Some(bound);
                 }
                 Err(error) => {
-                    warn!(port, %error, "cannot answer build tools");
-                    is_served = false;
+                    warn!(port, %error, "cannot serve the build cache");
+                    bind_failed = true;
                 }
             }
         }
@@ -244,7 +263,7 @@ pub(super) async fn keep(node: &Node, directory: &Path, is_on: &AtomicBool) {
             loop {
                 node.clients_changed().await;
                 // If the port was in use, it may be free now.
-                if !is_served || Settings::read(directory) != settings {
+                if bind_failed || Settings::read(directory) != settings {
                     break;
                 }
             }

@@ -1,5 +1,7 @@
-//! The node that a command asks: the one that runs on the data directory. If there is none, a node
-//! is started in the background, or with `--no-daemon` in the process of the command.
+//! Finds or starts the node to which a subcommand sends its requests.
+//!
+//! If a node runs on the data directory, the subcommand connects to its control socket. Otherwise
+//! it starts one in the background, or with `--no-daemon` inside its own process.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -20,37 +22,37 @@ use crate::request::{Name, Request};
 pub(super) struct NodeArgs {
     #[command(flatten)]
     pub(super) data: DataDir,
-    /// If no node runs, do not start one in the background: this process answers alone, from the
-    /// data directory and by itself.
+    /// If no node is running, do not start one in the background: use the data directory directly,
+    /// without peers.
     #[arg(long, env = "EVALMESH_NO_DAEMON", value_parser = clap::builder::FalseyValueParser::new())]
     no_daemon: bool,
 }
 
 impl NodeArgs {
     /// Whether a node is started in the background if none runs.
-    pub(super) fn starts_one(&self) -> bool {
-        !self.no_daemon && background::IS_POSSIBLE
+    pub(super) fn may_start_daemon(&self) -> bool {
+        !self.no_daemon && background::IS_SUPPORTED
     }
 }
 
-/// See the module's documentation.
+/// The node that a subcommand uses.
 pub(super) enum CommandNode {
-    /// The node that runs on the data directory. If it ends, the command fails.
+    /// With `--no-daemon`: a node that was already running. If it exits, the subcommand fails.
     Running(Client),
-    /// A node on this data directory. If it ends before it answers, for example because another one
-    /// is started by hand, the next node is asked.
+    /// The default: a node in another process, and its data directory. If it exits during
+    /// [`Self::eval`], for example because it is replaced, the request is retried on its successor.
     Background(Client, PathBuf),
-    /// A node in this process.
-    Own(Node),
+    /// With `--no-daemon` and no running node: a node in this process.
+    InProcess(Node),
 }
 
-/// How many further nodes are asked if a background node ends before it answers.
-const TRIES: u32 = 100;
-/// How long to wait before the next node is asked.
-const STEP: Duration = Duration::from_millis(50);
+/// How often an evaluation is retried because the node exited.
+const MAX_RETRIES: u32 = 100;
+/// The delay before each retry.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Whether a node has ended before it answered.
-fn has_ended(error: &ClientError) -> bool {
+fn node_exited(error: &ClientError) -> bool {
     let closed = CallError::Eval(EvalError::Closed);
     matches!(error, ClientError::Broken { .. })
         || matches!(error, ClientError::Call(error) if *error == closed)
@@ -63,7 +65,7 @@ impl CommandNode {
         capabilities: &BTreeSet<Name>,
     ) -> Result<Self, Failure> {
         let directory = args.data.resolve()?;
-        if args.starts_one() {
+        if args.may_start_daemon() {
             let client = background::connect(&directory).await?;
             return Ok(Self::Background(client, directory));
         }
@@ -71,37 +73,40 @@ impl CommandNode {
             Err(ClientError::NotRunning(_)) => {
                 let builder = Node::builder().data_dir(directory);
                 let granted = capabilities.iter().cloned();
-                Ok(Self::Own(granted.fold(builder, NodeBuilder::grant).start()?))
+                Ok(Self::InProcess(granted.fold(builder, NodeBuilder::grant).start()?))
             }
             client => Ok(Self::Running(client?)),
         }
     }
 
+    /// Returns the answer to a request, from a cache or by running its program.
     pub(super) async fn eval(&self, request: Request) -> Result<Answer, Failure> {
         match self {
             Self::Running(client) => Ok(client.ask(request).await?),
             Self::Background(client, directory) => {
                 let mut answer = client.ask(request.clone()).await;
-                for _ in 0..TRIES {
-                    if !answer.as_ref().is_err_and(has_ended) {
+                for _ in 0..MAX_RETRIES {
+                    if !answer.as_ref().is_err_and(node_exited) {
                         break;
                     }
-                    tokio::time::sleep(STEP).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                     answer = background::connect(directory).await?.ask(request.clone()).await;
                 }
                 Ok(answer?)
             }
-            Self::Own(node) => Ok(node.eval(request).await?),
+            Self::InProcess(node) => Ok(node.eval(request).await?),
         }
     }
 
+    /// Returns a stored answer. Never runs a program.
     pub(super) async fn get(&self, id: ContentId) -> Result<Answer, Failure> {
         match self {
             Self::Running(client) | Self::Background(client, _) => Ok(client.get(id).await?),
-            Self::Own(node) => Ok(node.get(id).await?),
+            Self::InProcess(node) => Ok(node.get(id).await?),
         }
     }
 
+    /// Returns the record of an answer: who produced it, when, and from what.
     pub(super) async fn explain(&self, id: ContentId) -> Result<Record, Failure> {
         match self.call(Call::Explain(id)).await? {
             Response::Explained(record) => Ok(*record),
@@ -113,20 +118,21 @@ impl CommandNode {
     pub(super) async fn devices(&self) -> Result<Devices, Failure> {
         match self {
             Self::Running(client) | Self::Background(client, _) => Ok(client.devices().await?),
-            Self::Own(node) => Ok(node.devices().await?),
+            Self::InProcess(node) => Ok(node.devices().await?),
         }
     }
 
+    /// Sends any request of the control protocol.
     pub(super) async fn call(&self, call: Call) -> Result<Response, Failure> {
         match self {
             Self::Running(client) | Self::Background(client, _) => Ok(client.call(call).await?),
-            Self::Own(node) => Ok(control::handle_call(node, call).await?),
+            Self::InProcess(node) => Ok(control::handle_call(node, call).await?),
         }
     }
 
-    /// Ends the node if it is in this process. Then everything is on disk.
-    pub(super) fn end(self) {
-        if let Self::Own(node) = self {
+    /// Shuts an in-process node down, which flushes it to disk. Other nodes keep running.
+    pub(super) fn close(self) {
+        if let Self::InProcess(node) = self {
             node.shutdown();
         }
     }

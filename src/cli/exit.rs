@@ -1,4 +1,7 @@
 //! The exit codes of `evalmesh`. Scripts rely on them, so a code never changes its meaning.
+//!
+//! An answer is the result of a program. A node stores answers in its ledger, a log on disk, and
+//! shares them with the other nodes of its fleet.
 
 use crate::reply::Status;
 
@@ -29,7 +32,7 @@ pub const DATA_DIR: u8 = 20;
 pub const LOCKED: u8 = 21;
 /// The address to listen on is in use, or is not one of this machine.
 pub const ADDRESS: u8 = 22;
-/// The node is in no fleet, or the file that says in which is damaged.
+/// The node is in no fleet, or its fleet file is damaged.
 pub const NO_FLEET: u8 = 24;
 /// The ledger cannot be written.
 pub const LEDGER: u8 = 25;
@@ -49,7 +52,8 @@ pub const SIM_DIFFERS: u8 = 42;
 pub const SIM_WORSE: u8 = 43;
 /// `sim`: a scenario or baseline is unknown or malformed.
 pub const SCENARIO: u8 = 44;
-/// `run` and `call`: evalmesh has no answer. The message says why.
+/// `run` and `call`: evalmesh itself failed. Replaces the codes above, which could be mistaken for
+/// the program's own status.
 pub const NO_ANSWER: u8 = 125;
 /// `run`: the program is there, but cannot be run.
 pub const NOT_RUNNABLE: u8 = 126;

@@ -1,5 +1,9 @@
-//! `evalmesh explain`: who answered a question, when, what the answer was made from, and what was
-//! made from it.
+//! `evalmesh explain`: prints the provenance of a cached result.
+//!
+//! A question is a request to run a program, and its answer is the result. The answer's [`Record`]
+//! says which node produced it and when, which other answers it used (`upstream`), and which files
+//! and variables it read (its roots). This command also checks whether those files have changed,
+//! and lists the answers that depend on this one.
 
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -15,14 +19,14 @@ use crate::node::unix_micros;
 use crate::record::{Record, RootKind};
 use crate::tools;
 
-/// Answers that are listed at most, of those that were made from the explained one.
-const MAX_USED: usize = 32;
+/// Maximum number of dependent answers that are listed.
+const MAX_DEPENDANTS: usize = 32;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// The id, as `run --verbose` prints it: 64 hexadecimal digits.
     id: ContentId,
-    /// The folder in which to look whether the files of a tool's answer are still the same.
+    /// The directory whose files are compared with those that the answer was computed from.
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// Output format.
@@ -33,26 +37,28 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
-    let (record, used) = runtime()?.block_on(async {
+    let (record, dependants) = runtime()?.block_on(async {
         let node = CommandNode::find(&args.node, &std::collections::BTreeSet::new()).await?;
         let record = node.explain(args.id).await;
-        let used = node.call(Call::Select(Selection::From(args.id), MAX_USED)).await;
-        node.end();
-        Ok::<_, Failure>((record?, used?))
+        let dependants = node.call(Call::Select(Selection::From(args.id), MAX_DEPENDANTS)).await;
+        node.close();
+        Ok::<_, Failure>((record?, dependants?))
     })?;
-    let Response::Records(used) = used else { return Err(Failure::unexpected(&used)) };
-    let used: Vec<_> = used.iter().map(|record| record.request.to_string()).collect();
-    let seen = tools::compare(&record, &args.dir);
+    let Response::Records(dependants) = dependants else {
+        return Err(Failure::unexpected(&dependants));
+    };
+    let dependants: Vec<_> = dependants.iter().map(|record| record.request.to_string()).collect();
+    let inputs = tools::compare(&record, &args.dir);
     print_text(&match args.format {
-        Format::Text => record_text(&record, &seen, &used),
-        Format::Json => format!("{:#}\n", record_json(&record, &seen, &used)),
+        Format::Text => record_text(&record, &inputs, &dependants),
+        Format::Json => format!("{:#}\n", record_json(&record, &inputs, &dependants)),
     })?;
     Ok(exit::OK)
 }
 
-/// `seen` is what a tool looked at for the answer. `used` are the questions whose answers were made
-/// from it.
-fn record_text(record: &Record, seen: &[tools::Compared], used: &[String]) -> String {
+/// `inputs` are the record's roots, compared with the present files. `dependants` are the ids of
+/// the questions whose answers used this one.
+fn record_text(record: &Record, inputs: &[tools::Compared], dependants: &[String]) -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
         // Writing to a string cannot fail.
@@ -62,6 +68,7 @@ fn record_text(record: &Record, seen: &[tools::Compared], used: &[String]) -> St
     let ago = humantime::format_duration(std::time::Duration::from_secs(ago));
     line("question", &record.request);
     line("answer", &format_args!("{}, {}", record.status, record.answer()));
+    // The class says where the answer is valid, for example everywhere or on one kind of GPU.
     line("program", &format_args!("{}, class {}", record.kind, record.class));
     line("answered", &format_args!("{ago} ago by {}", record.producer));
     let took = humantime::format_duration(record.duration);
@@ -69,22 +76,23 @@ fn record_text(record: &Record, seen: &[tools::Compared], used: &[String]) -> St
     for upstream in &record.upstream {
         line("asked", &upstream.request);
     }
-    for seen in seen {
-        let now = match seen.is_same {
+    for input in inputs {
+        let remark = match input.is_same {
             Some(true) => "",
-            None if seen.kind == RootKind::Question => "",
+            // The arguments cannot change, so there is nothing to compare.
+            None if input.kind == RootKind::Question => "",
             Some(false) => "  (differs now)",
             None => "  (not looked at)",
         };
-        line(label(seen.kind), &format_args!("{}{now}", seen.name));
+        line(label(input.kind), &format_args!("{}{remark}", input.name));
     }
-    for id in used {
+    for id in dependants {
         line("used for", id);
     }
     text
 }
 
-/// The word before something that a tool looked at.
+/// The label of an input: how the program accessed it.
 fn label(kind: RootKind) -> &'static str {
     match kind {
         RootKind::Directory | RootKind::Names => "listed",
@@ -97,7 +105,7 @@ fn label(kind: RootKind) -> &'static str {
     }
 }
 
-fn record_json(record: &Record, seen: &[tools::Compared], used: &[String]) -> Value {
+fn record_json(record: &Record, inputs: &[tools::Compared], dependants: &[String]) -> Value {
     json!({
         "question": record.request.to_string(),
         "answer": record.answer().to_string(),
@@ -108,11 +116,11 @@ fn record_json(record: &Record, seen: &[tools::Compared], used: &[String]) -> Va
         "observed_at_us": record.observed_at,
         "took_ms": record.duration.as_secs_f64() * 1e3,
         "upstream": record.upstream.iter().map(|one| one.request.to_string()).collect::<Vec<_>>(),
-        "saw": seen.iter().map(|seen| json!({
-            "what": label(seen.kind),
-            "name": seen.name,
-            "same": seen.is_same,
+        "saw": inputs.iter().map(|input| json!({
+            "what": label(input.kind),
+            "name": input.name,
+            "same": input.is_same,
         })).collect::<Vec<_>>(),
-        "used_for": used,
+        "used_for": dependants,
     })
 }

@@ -1,9 +1,12 @@
-//! The error of a command of `evalmesh`: one line with a hint, and an exit code.
+//! The error type of the command line: a one-line message, an optional hint, and an exit code.
+//!
+//! The `From` impls choose the exit code and the hint for each error of the library.
 
 use std::fmt;
 use std::path::Path;
 
-use crate::cli::{exit, printable};
+use crate::cli::escape::printable;
+use crate::cli::exit;
 use crate::error::EvalError;
 use crate::ledger::OpenError;
 use crate::net::NetError;
@@ -44,18 +47,18 @@ impl Failure {
         Self::unreadable(path, error)
     }
 
-    /// The same failure, of a command that otherwise exits with the status of a program. Its exit
-    /// code is one that programs rarely have.
+    /// Adjusts the exit code for `run` and `call`, which normally exit with the status of the
+    /// user's program. As with `env` and `timeout`, their own failures use only 125, 126 and 127.
     #[must_use]
-    pub fn in_place_of_a_program(self) -> Self {
-        let is_own = matches!(self.code, exit::NO_PROGRAM | exit::NOT_RUNNABLE);
-        let code = if is_own { self.code } else { exit::NO_ANSWER };
+    pub fn with_reserved_code(self) -> Self {
+        let is_reserved = matches!(self.code, exit::NO_PROGRAM | exit::NOT_RUNNABLE);
+        let code = if is_reserved { self.code } else { exit::NO_ANSWER };
         Self { code, ..self }
     }
 
-    /// The node answered a call with a response of another kind.
+    /// The node sent a response that does not fit the request.
     pub(super) fn unexpected(response: &Response) -> Self {
-        Self::new(exit::FAILED, format!("an answer of another kind: {response:?}"), None)
+        Self::new(exit::FAILED, format!("unexpected response from the node: {response:?}"), None)
     }
 
     /// A file that cannot be read.
@@ -128,6 +131,7 @@ impl From<CallError> for Failure {
     }
 }
 
+/// A slot is a wasm program that is registered under a name.
 impl From<SlotError> for Failure {
     fn from(error: SlotError) -> Self {
         let (code, hint) = match &error {
@@ -153,6 +157,7 @@ impl From<SlotError> for Failure {
     }
 }
 
+/// Errors of inviting to, joining, or expelling from a fleet of nodes.
 impl From<FleetError> for Failure {
     fn from(error: FleetError) -> Self {
         let code = match error {

@@ -1,9 +1,11 @@
-//! Copies files between this machine and a program: its inputs, and the files that it makes.
+//! Implements `--file` and `--dir`: copies host files into the request for a sandboxed wasm or GPU
+//! program, and writes the files of its answer (its result) back.
 //!
-//! A program sees a file under the path by which a person names it here: `./a` and `a` are `a`, and
-//! `/etc/hosts` is `/etc/hosts`.
+//! The program has a virtual file system. A `name` is a path in there, and a `path` is one on the
+//! host. By default the name is the normalized path: `./a` becomes `a`, and `/etc/hosts` becomes
+//! `etc/hosts` below the virtual root.
 //!
-//! Invariant: nothing is written through a link, outside of the folders that were named, or into
+//! Invariant: nothing is written through a symlink, outside of the given directories, or into
 //! `.git`. Answers may come from other machines, so their files are not trusted.
 
 use std::ffi::OsStr;
@@ -21,31 +23,32 @@ use crate::limits::{MAX_INPUTS, MAX_PAYLOAD};
 use crate::reply::{OutputFile, Payload};
 use crate::request::{RelPath, Request, Slot, Source};
 
-/// The folder that a program neither sees nor changes.
+/// The directory that a program neither sees nor changes.
 const GIT: &str = ".git";
 
-/// The folders of this machine that the program sees.
-pub(super) struct Shared(Vec<Folder>);
+/// The host directories given with `--dir`. The program sees a copy of them.
+#[derive(Default)]
+pub(super) struct Mounts(Vec<Mount>);
 
-struct Folder {
-    /// The folder's path in the program. Empty for the program's root.
+struct Mount {
+    /// The directory's path in the program. Empty for the program's root.
     name: String,
-    /// The folder's path on this machine.
+    /// The directory's path on this machine.
     path: PathBuf,
 }
 
 /// Parses the options `--dir [NAME=]PATH`.
-pub(super) fn shared(folders: &[String]) -> Result<Shared, Failure> {
-    let folder = |text: &String| {
-        let (name, path) = named(text)?;
+pub(super) fn parse_mounts(dirs: &[String]) -> Result<Mounts, Failure> {
+    let parse = |text: &String| {
+        let (name, path) = parse_mapping(text)?;
         let metadata = fs::metadata(path).map_err(|error| Failure::unreadable(path, &error))?;
         if !metadata.is_dir() {
-            let message = format!("{} is not a folder", path.display());
+            let message = format!("{} is not a directory", path.display());
             return Err(Failure::new(exit::INPUT, message, "for a file use --file"));
         }
-        Ok(Folder { name, path: path.to_owned() })
+        Ok(Mount { name, path: path.to_owned() })
     };
-    folders.iter().map(folder).collect::<Result<_, _>>().map(Shared)
+    dirs.iter().map(parse).collect::<Result<_, _>>().map(Mounts)
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
@@ -55,25 +58,25 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 /// Adds the files of the options `--file [NAME=]PATH`.
 pub(super) fn add_files(mut request: Request, files: &[String]) -> Result<Request, Failure> {
     for file in files {
-        let (name, path) = named(file)?;
+        let (name, path) = parse_mapping(file)?;
         request = request.file(&name, read(path)?).map_err(EvalError::from)?;
     }
     Ok(request)
 }
 
 /// Parses `[NAME=]PATH` to the path in the program and the path on this machine.
-fn named(text: &str) -> Result<(String, &Path), Failure> {
+fn parse_mapping(text: &str) -> Result<(String, &Path), Failure> {
     let (name, path) = text.split_once('=').unwrap_or((text, text));
     let outside = || {
         let message = format!("`{name}` lies outside of what the program sees");
         Failure::new(exit::USAGE, message, "give it another name there: NAME=PATH")
     };
-    Ok((clean(Path::new(name)).ok_or_else(outside)?, Path::new(path)))
+    Ok((normalize(Path::new(name)).ok_or_else(outside)?, Path::new(path)))
 }
 
 /// A path without `.`, `..` and the slash at its beginning. `None` if it leads out of the root, or
 /// is not UTF-8.
-fn clean(path: &Path) -> Option<String> {
+fn normalize(path: &Path) -> Option<String> {
     let mut parts = Vec::new();
     for part in path.components() {
         match part {
@@ -85,28 +88,28 @@ fn clean(path: &Path) -> Option<String> {
     Some(parts.join("/"))
 }
 
-impl Shared {
-    /// Adds everything in these folders to the inputs of a request. Links are followed, except to
-    /// folders above them. What cannot be read is left out, with a warning.
-    pub(super) fn add(&self, mut request: Request) -> Result<Request, Failure> {
+impl Mounts {
+    /// Adds the contents of all mounts to the inputs of a request. Symlinks are followed. Symlink
+    /// loops and unreadable files are skipped with a warning.
+    pub(super) fn add_inputs(&self, mut request: Request) -> Result<Request, Failure> {
         let (mut files, mut bytes) = (0, 0);
-        for folder in &self.0 {
-            let entries = WalkDir::new(&folder.path).follow_links(true).into_iter();
+        for mount in &self.0 {
+            let entries = WalkDir::new(&mount.path).follow_links(true).into_iter();
             for entry in entries.filter_entry(|entry| entry.file_name() != GIT) {
-                let added = entry.map_err(io::Error::from).and_then(|entry| folder.input(&entry));
+                let added = entry.map_err(io::Error::from).and_then(|entry| mount.input(&entry));
                 let (slot, data) = match added {
                     Ok(Some(input)) => input,
                     Ok(None) => continue,
-                    // A link to nothing, or a file that was deleted just now, needs no warning.
+                    // A symlink to nothing, or a file that was deleted just now, needs no warning.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     Err(error) => {
-                        eprintln!("evalmesh: left out of {}: {error}", folder.path.display());
+                        eprintln!("evalmesh: left out of {}: {error}", mount.path.display());
                         continue;
                     }
                 };
                 (files, bytes) = (files + 1, bytes + data.len() as u64);
                 if files > MAX_INPUTS || bytes > MAX_PAYLOAD {
-                    return Err(folder.too_large());
+                    return Err(mount.too_large());
                 }
                 request = request.input(slot, Source::Payload(Payload::Inline(data)));
             }
@@ -114,25 +117,30 @@ impl Shared {
         Ok(request)
     }
 
-    /// The innermost folder with this file of the program, and the file's path in it.
+    /// Finds the innermost mount that contains an output file. Returns the mount's host path, and
+    /// the file's path relative to it.
     fn find<'a>(&self, file: &'a str) -> Option<(&Path, &'a str)> {
-        let inside = |folder: &'_ Folder| match folder.name.as_str() {
+        let relative = |mount: &'_ Mount| match mount.name.as_str() {
             "" => Some(file),
             name => file.strip_prefix(name)?.strip_prefix('/'),
         };
         let found =
-            self.0.iter().filter_map(|folder| Some((folder.path.as_path(), inside(folder)?)));
-        found.min_by_key(|(_, rest)| rest.len())
+            self.0.iter().filter_map(|mount| Some((mount.path.as_path(), relative(mount)?)));
+        found.min_by_key(|(_, relative)| relative.len())
     }
 
-    /// Writes the files of an answer to the shared folders, and all others to `rest`. Returns how
-    /// many files were not written, because there is no `rest`.
-    pub(super) fn write(&self, answer: &Answer, rest: Option<&Path>) -> Result<usize, Failure> {
+    /// Writes each file of an answer to its mount, or else to `output_dir`. Returns how many files
+    /// were skipped because they have neither.
+    pub(super) fn write(
+        &self,
+        answer: &Answer,
+        output_dir: Option<&Path>,
+    ) -> Result<usize, Failure> {
         let mut unwritten = 0;
         for file in &answer.reply.files {
             let name = file.path.as_str();
-            match self.find(name).or_else(|| rest.map(|folder| (folder, name))) {
-                Some((folder, name)) => write(folder, name, file)?,
+            match self.find(name).or_else(|| output_dir.map(|dir| (dir, name))) {
+                Some((dir, name)) => write(dir, name, file)?,
                 None => unwritten += 1,
             }
         }
@@ -140,12 +148,12 @@ impl Shared {
     }
 }
 
-impl Folder {
-    /// A file or folder as an input: its place in the program, and its bytes. `None` for what is
-    /// neither.
+impl Mount {
+    /// Reads an entry as an input of the request: its [`Slot`] (where the program finds it) and its
+    /// bytes. `None` for the virtual root, and for special files such as sockets.
     fn input(&self, entry: &DirEntry) -> io::Result<Option<(Slot, Bytes)>> {
-        let inside = entry.path().strip_prefix(&self.path).unwrap_or(entry.path());
-        let name = clean(&Path::new(&self.name).join(inside));
+        let relative = entry.path().strip_prefix(&self.path).unwrap_or(entry.path());
+        let name = normalize(&Path::new(&self.name).join(relative));
         let name: RelPath = match name {
             // The program's own root.
             Some(name) if name.is_empty() => return Ok(None),
@@ -173,26 +181,27 @@ impl Folder {
         Failure::new(
             exit::INPUT,
             format!("{path} has more than {MAX_INPUTS} files or {size}"),
-            "name a smaller folder",
+            "name a smaller directory",
         )
     }
 }
 
-/// Writes a file below a folder, unless it is there already.
-fn write(folder: &Path, name: &str, file: &OutputFile) -> Result<(), Failure> {
+/// Writes one output file below `dir`.
+fn write(dir: &Path, name: &str, file: &OutputFile) -> Result<(), Failure> {
     let bytes = file.data.bytes().map_or(&[][..], |bytes| bytes);
-    write_below(folder, Path::new(name), bytes, file.executable).map_err(|error| {
-        let path = folder.join(name);
+    write_below(dir, Path::new(name), bytes, file.executable).map_err(|error| {
+        let path = dir.join(name);
         Failure::new(exit::FAILED, format!("cannot write {}: {error}", path.display()), None)
     })
 }
 
-fn write_below(folder: &Path, name: &Path, bytes: &[u8], is_executable: bool) -> io::Result<()> {
-    if let Some(above) = folder.parent() {
-        fs::create_dir_all(above)?;
+/// Writes `dir/name`, creating directories one by one so that none of them can be a symlink.
+fn write_below(dir: &Path, name: &Path, bytes: &[u8], is_executable: bool) -> io::Result<()> {
+    if let Some(parent) = dir.parent() {
+        fs::create_dir_all(parent)?;
     }
-    // This drops a slash at the end, with which a link would be followed.
-    let mut path: PathBuf = folder.components().collect();
+    // Drop a trailing slash, with which `symlink_metadata` would follow a symlink.
+    let mut path: PathBuf = dir.components().collect();
     for part in name {
         if part.eq_ignore_ascii_case(GIT) {
             return Err(io::Error::other("programs do not write into .git"));
@@ -200,7 +209,7 @@ fn write_below(folder: &Path, name: &Path, bytes: &[u8], is_executable: bool) ->
         match path.symlink_metadata() {
             Ok(found) if found.is_dir() => {}
             Ok(_) => {
-                let why = format!("{} is a link, or no folder", path.display());
+                let why = format!("{} is a symlink, or not a directory", path.display());
                 return Err(io::Error::other(why));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => fs::create_dir(&path)?,
@@ -208,24 +217,24 @@ fn write_below(folder: &Path, name: &Path, bytes: &[u8], is_executable: bool) ->
         }
         path.push(part);
     }
-    replace(&path, bytes)?;
+    replace_file(&path, bytes)?;
     #[cfg(unix)]
     if is_executable {
         use std::os::unix::fs::PermissionsExt;
 
-        // Whoever may read it may run it.
+        // Set the execute bit wherever the read bit is set.
         let mode = path.metadata()?.permissions().mode();
         fs::set_permissions(&path, fs::Permissions::from_mode(mode | (mode & 0o444) >> 2))?;
     }
     Ok(())
 }
 
-/// Writes a new file, and then gives it its name. So another process sees the old file or the new
-/// one, and other hard links to the old file do not change.
-fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Replaces a file atomically by renaming, which also leaves the targets of symlinks and hard links
+/// untouched. A file that already has this content keeps its modification time.
+fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let old = path.symlink_metadata().ok().filter(fs::Metadata::is_file);
     if old.as_ref().is_some_and(|old| old.len() == bytes.len() as u64)
-        && fs::read(path).is_ok_and(|there| there == bytes)
+        && fs::read(path).is_ok_and(|existing| existing == bytes)
     {
         return Ok(());
     }
@@ -253,34 +262,34 @@ mod tests {
     #[test]
     fn files_are_not_written_through_links() {
         let all = tempfile::tempdir().unwrap();
-        let (folder, elsewhere) = (all.path().join("out"), all.path().join("elsewhere"));
+        let (dir, elsewhere) = (all.path().join("out"), all.path().join("elsewhere"));
         fs::create_dir(&elsewhere).unwrap();
         fs::write(elsewhere.join("kept"), "old").unwrap();
-        let write = |name: &str| write_below(&folder, Path::new(name), b"new", false);
+        let write = |name: &str| write_below(&dir, Path::new(name), b"new", false);
         write("a/b").unwrap();
         write("a/b").unwrap();
-        assert_eq!(fs::read(folder.join("a/b")).unwrap(), b"new");
-        symlink(elsewhere.join("kept"), folder.join("link")).unwrap();
-        fs::hard_link(elsewhere.join("kept"), folder.join("second name")).unwrap();
-        symlink(&elsewhere, folder.join("linked")).unwrap();
+        assert_eq!(fs::read(dir.join("a/b")).unwrap(), b"new");
+        symlink(elsewhere.join("kept"), dir.join("link")).unwrap();
+        fs::hard_link(elsewhere.join("kept"), dir.join("second name")).unwrap();
+        symlink(&elsewhere, dir.join("linked")).unwrap();
         write("link").unwrap();
         write("second name").unwrap();
         write("linked/kept").unwrap_err();
         write("linked/more/kept").unwrap_err();
         write("a/.Git/hooks/x").unwrap_err();
-        assert_eq!(fs::read(folder.join("link")).unwrap(), b"new");
+        assert_eq!(fs::read(dir.join("link")).unwrap(), b"new");
         symlink(&elsewhere, all.path().join("other")).unwrap();
         for name in ["other", "other/"] {
             write_below(&all.path().join(name), Path::new("kept"), b"new", false).unwrap_err();
         }
         assert_eq!(fs::read(elsewhere.join("kept")).unwrap(), b"old");
         assert_eq!(fs::read_dir(&elsewhere).unwrap().count(), 1);
-        assert_eq!(fs::read_dir(folder.join("a")).unwrap().count(), 1, "nothing is left behind");
+        assert_eq!(fs::read_dir(dir.join("a")).unwrap().count(), 1, "nothing is left behind");
     }
 
     #[test]
     fn paths_are_meant_as_a_person_writes_them() {
-        let name = |text: &str| named(text).map(|(name, _)| name).ok();
+        let name = |text: &str| parse_mapping(text).map(|(name, _)| name).ok();
         for text in ["a/b", "./a/b", "/a/b", "a//b/", "a/c/../b", "a/b=/elsewhere"] {
             assert_eq!(name(text).as_deref(), Some("a/b"), "{text}");
         }

@@ -1,4 +1,8 @@
-//! `evalmesh invite` and `evalmesh join`. A fleet is a group of nodes that share their answers.
+//! `evalmesh invite` and `evalmesh join`. A fleet is a group of nodes that share their results.
+//!
+//! `invite` prints an invitation: one secret line of text. `join` reads it from stdin on the new
+//! machine. A node joins as a member, whose results the others trust, or as a reader, which only
+//! fetches.
 
 use std::fmt::Write;
 use std::io::{IsTerminal, stdin};
@@ -13,21 +17,24 @@ use crate::node::control::{Client, ClientError};
 use crate::node::status::{PeerState, Status};
 use crate::node::{Invitation, Network, Node, StartError};
 
-/// How long a new node may take to answer, and to see the other nodes after it joined.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// How long to wait before the node is asked again.
-const STEP: Duration = Duration::from_millis(50);
+/// How long to wait for a starting node, and for its connections to the fleet after it joined.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval at which the node is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct InviteArgs {
-    /// The machine may ask, and is never believed. For machines that run programs of strangers.
+    /// The machine may fetch answers, but its own are never trusted. For machines that run
+    /// untrusted code.
     #[arg(long)]
     reader: bool,
-    /// How many machines can use the line.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    /// How many machines can use the invitation.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     uses: u32,
     /// How long it can be used, for example `2h` or `7d`.
-    #[arg(long, value_name = "TIME", default_value = "1d", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "1d")]
+    #[arg(value_parser = humantime::parse_duration)]
     expires: Duration,
     #[command(flatten)]
     node: NodeArgs,
@@ -42,15 +49,15 @@ pub(super) struct JoinArgs {
 pub(super) fn invite(args: &InviteArgs) -> Result<u8, Failure> {
     let directory = args.node.data.resolve()?;
     let role = if args.reader { Role::Reader } else { Role::Member };
-    let line = runtime()?.block_on(async {
-        let client = if args.node.starts_one() {
+    let invitation = runtime()?.block_on(async {
+        let client = if args.node.may_start_daemon() {
             background::connect(&directory).await?
         } else {
             connect(&directory).await?
         };
         Ok::<_, Failure>(client.invite(role, args.uses, args.expires).await?)
     })?;
-    print_text(&format!("{line}\n"))?;
+    print_text(&format!("{invitation}\n"))?;
     let machines =
         if args.uses == 1 { "one machine".to_owned() } else { format!("{} machines", args.uses) };
     eprintln!(
@@ -66,23 +73,25 @@ pub(super) fn join(args: &JoinArgs) -> Result<u8, Failure> {
     if stdin().is_terminal() {
         eprintln!("paste the line that `evalmesh invite` printed on a machine of the fleet:");
     }
-    let mut line = String::new();
-    stdin().read_line(&mut line).map_err(|error| Failure::unreadable(Path::new("-"), &error))?;
+    let mut invitation = String::new();
+    stdin()
+        .read_line(&mut invitation)
+        .map_err(|error| Failure::unreadable(Path::new("-"), &error))?;
     // A malformed line is refused before a node starts.
-    line.parse::<Invitation>()?;
+    invitation.parse::<Invitation>()?;
     let (status, keeps_running) =
-        runtime()?.block_on(join_with(line, &directory, args.node.starts_one()))?;
-    let mut seen = String::new();
-    for peer in seen_by(&status) {
+        runtime()?.block_on(join_fleet(invitation, &directory, args.node.may_start_daemon()))?;
+    let mut peer_list = String::new();
+    for peer in live_peers(&status) {
         // Writing to a string cannot fail.
-        let _ = writeln!(seen, "{} {}", peer.node, peer.address);
+        let _ = writeln!(peer_list, "{} {}", peer.node, peer.address);
     }
-    print_text(&seen)?;
+    print_text(&peer_list)?;
     let role = match status.fleet.as_ref().and_then(|fleet| fleet.role) {
         Some(Role::Reader) => "reader",
         _ => "member",
     };
-    let peers = match seen.lines().count() {
+    let peers = match peer_list.lines().count() {
         1 => "1 peer".to_owned(),
         count => format!("{count} peers"),
     };
@@ -93,14 +102,15 @@ pub(super) fn join(args: &JoinArgs) -> Result<u8, Failure> {
 
 /// Lets the node on this directory join the fleet. If no node runs, one is started: in the
 /// background, or in this process. Returns the node's status, and whether it keeps running.
-async fn join_with(
-    line: String,
+async fn join_fleet(
+    invitation: String,
     directory: &Path,
     in_background: bool,
 ) -> Result<(Status, bool), Failure> {
-    let (client, own_node) = match Client::connect(directory).await {
+    let (client, temporary_node) = match Client::connect(directory).await {
         Err(_) if in_background => (background::connect(directory).await?, None),
         Err(ClientError::NotRunning(_)) => {
+            // A temporary node that only dials out. The membership is saved in the data directory.
             let network = Network { listen: Vec::new(), mdns: false, ..Network::default() };
             match Node::builder().data_dir(directory).control().network(network).start() {
                 Ok(node) => (Client::connect(directory).await?, Some(node)),
@@ -113,33 +123,34 @@ async fn join_with(
         }
         client => (client?, None),
     };
-    client.join(line).await?;
+    client.join(invitation).await?;
+    // Wait until all other members are connected, so that the command can list them.
     let mut status = client.status().await?;
-    for _ in 0..PATIENCE.as_millis() / STEP.as_millis() {
+    for _ in 0..CONNECT_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         let members = status.fleet.as_ref().map_or(0, |fleet| fleet.members);
-        if seen_by(&status).count() as u64 + 1 >= members {
+        if live_peers(&status).count() as u64 + 1 >= members {
             break;
         }
-        tokio::time::sleep(STEP).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         status = client.status().await?;
     }
-    let keeps_running = own_node.is_none();
-    if let Some(node) = own_node {
+    let keeps_running = temporary_node.is_none();
+    if let Some(node) = temporary_node {
         node.shutdown();
     }
     Ok((status, keeps_running))
 }
 
 /// The peers that respond.
-fn seen_by(status: &Status) -> impl Iterator<Item = &crate::node::status::PeerStatus> {
+fn live_peers(status: &Status) -> impl Iterator<Item = &crate::node::status::PeerStatus> {
     status.peers.iter().filter(|peer| peer.state == PeerState::Alive)
 }
 
-/// Connects with the running node. Waits a moment if there is none, because it may be starting.
+/// Connects to the running node. Waits a moment if there is none, because it may be starting.
 async fn connect(directory: &Path) -> Result<Client, ClientError> {
-    for _ in 0..PATIENCE.as_millis() / STEP.as_millis() {
+    for _ in 0..CONNECT_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         match Client::connect(directory).await {
-            Err(ClientError::NotRunning(_)) => tokio::time::sleep(STEP).await,
+            Err(ClientError::NotRunning(_)) => tokio::time::sleep(POLL_INTERVAL).await,
             client => return client,
         }
     }

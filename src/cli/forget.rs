@@ -1,4 +1,5 @@
-//! `evalmesh forget`: takes answers back, so that they are computed anew.
+//! `evalmesh forget`: retracts cached answers (results of programs), so that they are computed
+//! again. Peers that fetched them from this node retract them too.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,16 +15,16 @@ pub(super) struct Args {
     /// The id of an answer, as `run --verbose` prints it: 64 hexadecimal digits.
     #[arg(required_unless_present = "path", conflicts_with = "path")]
     id: Option<ContentId>,
-    /// Also all that was made from it, and what was made from that.
+    /// Also retract all answers that were derived from it, directly or indirectly.
     #[arg(long, requires = "id")]
     dependants: bool,
-    /// Only what was made from it.
+    /// Retract only the answers that were derived from it.
     #[arg(long, requires = "id", conflicts_with = "dependants")]
     only_dependants: bool,
-    /// All answers of tools that read this file, or looked for it. It may be deleted.
+    /// Retract all answers of tools that read this file or looked for it. It need not exist.
     #[arg(long, value_name = "FILE")]
     path: Option<PathBuf>,
-    /// The folder in which these tools ran.
+    /// The directory in which these tools ran.
     #[arg(long, value_name = "DIR", default_value = ".", requires = "path")]
     dir: PathBuf,
     #[command(flatten)]
@@ -43,12 +44,12 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let response = runtime()?.block_on(async {
         let node = CommandNode::find(&args.node, &BTreeSet::new()).await?;
         let response = node.call(Call::Forget(what)).await;
-        node.end();
+        node.close();
         response
     })?;
     match response {
-        Response::Forgotten(ids) if ids.len() == 1 => print_text("1 answer taken back\n")?,
-        Response::Forgotten(ids) => print_text(&format!("{} answers taken back\n", ids.len()))?,
+        Response::Forgotten(ids) if ids.len() == 1 => print_text("1 answer retracted\n")?,
+        Response::Forgotten(ids) => print_text(&format!("{} answers retracted\n", ids.len()))?,
         other => return Err(Failure::unexpected(&other)),
     }
     Ok(exit::OK)

@@ -20,29 +20,29 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let bytes =
         std::fs::read(&args.program).map_err(|error| Failure::unreadable(&args.program, &error))?;
-    let found = inspect(&bytes, &WasmLimits::default());
+    let inspection = inspect(&bytes, &WasmLimits::default());
     let text = match args.format {
-        Format::Text => text(&found),
+        Format::Text => format_text(&inspection),
         Format::Json => {
-            serde_json::to_string_pretty(&found).map(|text| text + "\n").map_err(|error| {
+            serde_json::to_string_pretty(&inspection).map(|text| text + "\n").map_err(|error| {
                 Failure::new(exit::FAILED, format!("cannot print it: {error}"), None)
             })?
         }
     };
     print_text(&text)?;
-    Ok(if found.refused.is_none() { exit::OK } else { exit::REFUSED })
+    Ok(if inspection.refused.is_none() { exit::OK } else { exit::REFUSED })
 }
 
-fn text(found: &Inspection) -> String {
+fn format_text(inspection: &Inspection) -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{name:<10}{value}");
     };
-    line("kind", &found.kind);
-    line("digest", &found.digest);
-    line("size", &format_args!("{} bytes", found.bytes));
-    let needs = &found.needs;
+    line("kind", &inspection.kind);
+    line("digest", &inspection.digest);
+    line("size", &format_args!("{} bytes", inspection.bytes));
+    let needs = &inspection.needs;
     let maximum = needs
         .memory_maximum
         .map_or_else(|| "unbounded".to_owned(), |bytes| format!("at most {bytes}"));
@@ -61,10 +61,11 @@ fn text(found: &Inspection) -> String {
             line(name, &format_args!("{} {}", item.escape_debug(), what.escape_debug()));
         }
     };
-    items("import", &found.imports);
-    items("export", &found.exports);
-    items("made with", &found.metadata);
-    match &found.refused {
+    items("import", &inspection.imports);
+    items("export", &inspection.exports);
+    items("made with", &inspection.metadata);
+    // "Admitted" means that a node with the default limits would run the program.
+    match &inspection.refused {
         None => line("admitted", &"yes"),
         Some(refusal) => {
             line("admitted", &format_args!("no: {}", refusal.to_string().escape_debug()));

@@ -1,8 +1,9 @@
-//! The limits of an evaluation. An evaluation that reaches one fails, and nothing is recorded.
+//! The options that limit the resources of a program. A run that exceeds a limit fails, and the
+//! failure is not cached.
 
 use std::time::Duration;
 
-use super::size;
+use super::parse_size;
 
 /// The heading of these options in the help. clap needs it at each of them, or it would also apply
 /// to the options that follow.
@@ -10,14 +11,15 @@ pub(super) const LIMITS: &str = "Limits";
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(super) struct Limits {
-    /// Processor time, for example `500ms` [default: without a limit].
-    #[arg(long, help_heading = LIMITS, value_name = "TIME", value_parser = humantime::parse_duration)]
+    /// CPU time, for example `500ms` [default: without a limit].
+    #[arg(long, help_heading = LIMITS, value_name = "TIME")]
+    #[arg(value_parser = humantime::parse_duration)]
     pub(super) cpu: Option<Duration>,
     /// Memory, for example `64MiB` or `4GiB` [default: 1GiB].
-    #[arg(long, help_heading = LIMITS, value_name = "SIZE", value_parser = size)]
+    #[arg(long, help_heading = LIMITS, value_name = "SIZE", value_parser = parse_size)]
     pub(super) memory: Option<u64>,
-    /// Output, standard error, files and nested questions together, for example `1MiB` [default:
-    /// 256MiB].
-    #[arg(long, help_heading = LIMITS, value_name = "SIZE", value_parser = size)]
+    /// Total size of stdout, stderr, files and the requests that the program itself makes, for
+    /// example `1MiB` [default: 256MiB].
+    #[arg(long, help_heading = LIMITS, value_name = "SIZE", value_parser = parse_size)]
     pub(super) output: Option<u64>,
 }

@@ -1,5 +1,12 @@
-//! The command line of `evalmesh`. The module of a subcommand has its arguments and a function that
-//! runs it. Data goes to stdout, and messages for people go to stderr.
+//! The command line of `evalmesh`: parses the arguments and dispatches to one module per
+//! subcommand.
+//!
+//! evalmesh caches the results of programs. A result is called an answer. A node is the process
+//! that stores answers, in a log on disk called the ledger, and a fleet is a group of nodes that
+//! share them. Most subcommands are clients of the node on this machine.
+//!
+//! Every subcommand returns its exit code, or a [`Failure`]. Data goes to stdout and messages to
+//! stderr. The doc comments on clap types are the text of `--help`.
 
 mod answer;
 mod background;
@@ -8,6 +15,7 @@ mod cache;
 mod command;
 mod command_node;
 pub mod demo;
+mod escape;
 pub mod exit;
 mod explain;
 mod failure;
@@ -20,6 +28,7 @@ mod gpu;
 mod inspect;
 mod ledger;
 mod limits;
+mod output;
 mod paths;
 mod peers;
 mod pins;
@@ -35,18 +44,19 @@ mod up;
 #[cfg(unix)]
 mod wrap;
 
-use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+use self::escape::printable;
 pub use self::failure::Failure;
+use self::output::{print_bytes, print_text};
 
 /// Run programs and share their answers between machines.
 ///
 /// `evalmesh run program.wasm` runs a program once. The same program with the same input is then
-/// answered from memory, on this machine and on all machines of its fleet.
+/// answered from the cache, on this machine and on all machines of its fleet.
 #[derive(Debug, Parser)]
 #[command(name = "evalmesh", version, after_long_help = exit::HELP)]
 struct Cli {
@@ -56,37 +66,38 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a command, a wasm or a GPU program, or take its answer from memory.
+    /// Run a command, a wasm program or a GPU program, or replay its cached answer.
     Run(Box<run::Args>),
-    /// Say whether a command was green on the files as they are now. Runs nothing.
+    /// Report whether a command has succeeded on the files as they are now. Runs nothing.
     #[cfg(unix)]
-    Ran(command::RanArgs),
-    /// Remember the tests of tools wherever they are called, by links under their names.
+    Ran(command::ran::Args),
+    /// Install shims for tools such as `cargo`, so that their tests are cached without
+    /// `evalmesh run`.
     #[cfg(unix)]
     Wrap(wrap::Args),
-    /// Show how much time remembered commands have saved.
+    /// Show how much time cached commands have saved.
     #[cfg(unix)]
-    Saved(command::ListArgs),
+    Saved(command::reports::Args),
     /// List commands that ended differently with the same inputs.
     #[cfg(unix)]
-    Flaky(command::ListArgs),
+    Flaky(command::reports::Args),
     /// Print the answer with this id.
     Get(answer::GetArgs),
     /// Say who gave an answer, when, and what it was made from.
     Explain(explain::Args),
-    /// Take an answer back, or all that were made from it or from a file.
+    /// Retract an answer, or all answers derived from it or from a file.
     Forget(forget::Args),
     /// Run a node in the foreground. Ctrl-C stops it. Other commands start one in the background.
     Up(up::Args),
-    /// Stop the node in the background. It also ends when it was not used for a while.
+    /// Stop the background node. It also exits by itself when it is idle.
     Stop(background::StopArgs),
-    /// Print a line with which another machine can join the fleet of this one.
+    /// Print an invitation with which another machine can join this one's fleet.
     Invite(fleet::InviteArgs),
-    /// Join the fleet of another machine: reads the line that `invite` printed there.
+    /// Join another machine's fleet. Reads the invitation from standard input.
     Join(fleet::JoinArgs),
-    /// Be the cache of build tools: Bazel, ccache, Gradle, moon, Nx, sccache, Turborepo.
+    /// Serve as the remote cache of Bazel, ccache, Gradle, moon, Nx, sccache or Turborepo.
     ///
-    /// The node answers them on this machine, and has what any node of its fleet has. The cache
+    /// The node listens on this machine only, and serves what any node of its fleet has. The cache
     /// stays on until `--off`.
     Cache(cache::Args),
     /// Show the status of the running node.
@@ -104,11 +115,11 @@ enum Command {
     /// Compile a wasm program for other nodes, and sign it.
     #[cfg(feature = "wasm")]
     Publish(publish::Args),
-    /// Manage programs with a name.
+    /// Manage slots: wasm programs that are registered under a name.
     #[cfg(feature = "wasm")]
     #[command(subcommand)]
     Slot(slots::Command),
-    /// Run a program by its name.
+    /// Run the program of a slot.
     #[cfg(feature = "wasm")]
     Call(slots::CallArgs),
     /// Inspect, verify or compact the ledger.
@@ -137,10 +148,10 @@ enum Format {
     Json,
 }
 
-/// Which node a command is about.
+/// The option `--data`. It selects the node, since each node has its own data directory.
 #[derive(Debug, Clone, clap::Args)]
 struct DataDir {
-    /// The node's data directory [default: `evalmesh` in the user's data folder].
+    /// The node's data directory [default: `evalmesh` in the user's data directory].
     #[arg(long = "data", value_name = "DIR", env = "EVALMESH_DATA")]
     data: Option<PathBuf>,
 }
@@ -148,14 +159,15 @@ struct DataDir {
 /// Runs the command line of this process.
 #[must_use]
 pub fn main() -> ExitCode {
-    // Nodes start this program as a worker that compiles or computes. Then this call never returns.
+    // Nodes start this executable as their compiler and GPU workers. In a worker, this never
+    // returns.
     #[cfg(any(feature = "gpu", feature = "wasm"))]
     crate::evaluator::worker::enter_worker_role();
     #[cfg(target_os = "linux")]
-    hide_memory();
-    // The program was called by the name of a tool, for example `cargo`; see `wrap`.
+    make_undumpable();
+    // This executable may have been started through a shim, for example as `cargo`.
     #[cfg(unix)]
-    if let Some(result) = wrap::act() {
+    if let Some(result) = wrap::run_as_shim() {
         return exit_code(result);
     }
     let cli = match Cli::try_parse() {
@@ -173,20 +185,24 @@ pub fn main() -> ExitCode {
         }
         Err(error) => error.exit(),
     };
-    let result = match cli.command {
-        Command::Run(args) => run::run(&args).map_err(Failure::in_place_of_a_program),
+    exit_code(dispatch(cli.command))
+}
+
+fn dispatch(command: Command) -> Result<u8, Failure> {
+    match command {
+        Command::Run(args) => run::run(&args).map_err(Failure::with_reserved_code),
         #[cfg(unix)]
-        Command::Ran(args) => command::ran(&args),
+        Command::Ran(args) => command::ran::run(&args),
         #[cfg(unix)]
         Command::Wrap(args) => wrap::wrap(&args),
         #[cfg(unix)]
-        Command::Saved(args) => command::saved(&args),
+        Command::Saved(args) => command::reports::saved(&args),
         #[cfg(unix)]
-        Command::Flaky(args) => command::flaky(&args),
+        Command::Flaky(args) => command::reports::flaky(&args),
         Command::Get(args) => answer::get(&args),
         Command::Explain(args) => explain::run(&args),
         Command::Forget(args) => forget::run(&args),
-        Command::Up(args) => up::run(args),
+        Command::Up(args) => up::run(&args),
         Command::Stop(args) => background::stop(&args),
         Command::Invite(args) => fleet::invite(&args),
         Command::Join(args) => fleet::join(&args),
@@ -203,7 +219,7 @@ pub fn main() -> ExitCode {
         #[cfg(feature = "wasm")]
         Command::Slot(command) => slots::run(command),
         #[cfg(feature = "wasm")]
-        Command::Call(args) => slots::call(&args).map_err(Failure::in_place_of_a_program),
+        Command::Call(args) => slots::call(&args).map_err(Failure::with_reserved_code),
         Command::Ledger(command) => ledger::run(&command),
         Command::Pin(args) => pins::pin(&args),
         Command::Unpin(args) => pins::unpin(&args),
@@ -211,8 +227,7 @@ pub fn main() -> ExitCode {
         Command::Demo(args) => demo::run(&args),
         #[cfg(feature = "sim")]
         Command::Sim(command) => sim::run(&command),
-    };
-    exit_code(result)
+    }
 }
 
 fn exit_code(result: Result<u8, Failure>) -> ExitCode {
@@ -225,51 +240,15 @@ fn exit_code(result: Result<u8, Failure>) -> ExitCode {
     }
 }
 
-/// Keeps other processes of this user from reading the memory of this one, with the node's key.
+/// Forbids ptrace and core dumps, so that other processes of this user cannot read the node's
+/// private key from memory.
 #[cfg(target_os = "linux")]
-fn hide_memory() {
-    // Wasmtime clears memory faster with `/proc/self/pagemap`. A hidden process may not open it.
+fn make_undumpable() {
+    // Wasmtime resets memories faster with `/proc/self/pagemap`, which cannot be opened afterwards.
     #[cfg(feature = "wasm")]
     crate::evaluator::wasm::open_page_map();
-    // This fails only for unknown values.
+    // This fails only for an invalid argument.
     let _ = rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable);
-}
-
-/// Makes a text safe to print. It may contain what strangers wrote, such as names in a program.
-/// Characters that control a terminal, or change the order of text, are replaced by `\u` and their
-/// numbers, which is also valid in JSON.
-fn printable(text: &str) -> String {
-    use std::fmt::Write;
-
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        let reorders = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if reorders || (c.is_control() && !matches!(c, '\n' | '\t')) {
-            // Writing to a string cannot fail.
-            let _ = write!(shown, "\\u{:04x}", u32::from(c));
-        } else {
-            shown.push(c);
-        }
-    }
-    shown
-}
-
-/// Writes a text for people to stdout. Answers are written by [`print_bytes`], unchanged.
-fn print_text(text: &str) -> Result<(), Failure> {
-    print_bytes(printable(text).as_bytes())
-}
-
-/// Writes to stdout. A closed pipe is not an error.
-fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
-    use io::Write;
-
-    let mut stdout = io::stdout().lock();
-    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(Failure::new(exit::FAILED, format!("cannot write to stdout: {error}"), None))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// The async runtime of a command.
@@ -280,22 +259,6 @@ fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 }
 
 /// Parses a size: bytes, or a number with a unit.
-fn size(text: &str) -> Result<u64, String> {
-    text.parse::<bytesize::ByteSize>().map(|size| size.as_u64())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn text_of_strangers_does_not_control_the_terminal() {
-        let refusal = crate::error::Refusal::Entry {
-            entry: "run".to_owned(),
-            why: "it exports `\u{1b}]0;title\u{7}\u{9b}2J\u{202e}é`".to_owned(),
-        };
-        let shown = Failure::from(crate::error::EvalError::from(refusal)).to_string();
-        assert!(shown.contains(r"`\u001b]0;title\u0007\u009b2J\u202eé`"), "{shown}");
-        assert_eq!(printable("two\nlines"), "two\nlines");
-    }
+fn parse_size(text: &str) -> Result<u64, String> {
+    text.parse::<bytesize::ByteSize>().map(|parse_size| parse_size.as_u64())
 }

@@ -1,5 +1,15 @@
-//! `evalmesh peers`, `evalmesh peers expel` and `evalmesh holders`. A peer is another node that
-//! this one is connected to. A holder is a node that has a certain answer.
+//! `evalmesh peers`, `evalmesh peers expel` and `evalmesh holders`.
+//!
+//! A fleet is a group of nodes that share answers (results of programs). Nodes join it by
+//! invitation, as trusted members or as readers that only fetch. A peer is a node that this one is
+//! connected to, and a holder is a node that has a given answer.
+//!
+//! The less obvious columns of the tables:
+//!
+//! - `answers in`: the peer's smoothed response time.
+//! - `served`: the share of recent requests for which it had the answer.
+//! - `log known`: how far this node has read the log in which the peer announces its answers.
+//! - `lag`: how many entries of that log are still unread.
 
 use std::time::Duration;
 
@@ -29,14 +39,14 @@ pub(super) struct PeersArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum PeersCommand {
-    /// Take a machine out of the fleet, with all that are in only through it. Its answers do not
-    /// count any more.
+    /// Remove a machine from the fleet, along with those whose membership depends on its
+    /// invitations. Their answers are no longer trusted.
     Expel(ExpelArgs),
 }
 
 #[derive(Debug, clap::Args)]
 struct ExpelArgs {
-    /// The node's id, or its beginning.
+    /// The node's id, or a prefix of it.
     node: String,
     #[command(flatten)]
     data: DataDir,
@@ -83,7 +93,7 @@ pub(super) fn peers(args: &PeersArgs) -> Result<u8, Failure> {
             for peer in &status.peers {
                 let PeerStatus { node, address, state, .. } = peer;
                 let inviter = peer.invited_by.map_or_else(|| "?".to_owned(), |by| by.short());
-                let (trip, answers) = (millis(peer.round_trip), millis(peer.answers_in));
+                let (trip, response_time) = (millis(peer.round_trip), millis(peer.answers_in));
                 let (node, address, state) = (node.short(), address.to_string(), state.to_string());
                 let (known, lag) = (peer.log_known.to_string(), peer.lag.to_string());
                 table.add_row([
@@ -93,7 +103,7 @@ pub(super) fn peers(args: &PeersArgs) -> Result<u8, Failure> {
                     inviter,
                     state,
                     trip,
-                    answers,
+                    response_time,
                     percent(peer.hit_ratio),
                     known,
                     lag,
@@ -118,16 +128,16 @@ fn expel(args: &ExpelArgs) -> Result<u8, Failure> {
     let node = expelled.node.short();
     // A node stays in the fleet as long as one member that invited it does.
     if !expelled.vouched_by.is_empty() {
-        let vouch = names(&expelled.vouched_by);
+        let inviters = names(&expelled.vouched_by);
         return Err(Failure::new(
             exit::NOT_ALLOWED,
-            format!("{node} stays in the fleet, since it was also invited by {vouch}"),
+            format!("{node} stays in the fleet, since it was also invited by {inviters}"),
             "run `evalmesh peers expel` there too, or on the node that founded the fleet",
         ));
     }
     eprintln!("expelled {node}");
     if !expelled.with_it.is_empty() {
-        eprintln!("and those that were in only through it: {}", names(&expelled.with_it));
+        eprintln!("and those that depended on its invitations: {}", names(&expelled.with_it));
     }
     Ok(exit::OK)
 }

@@ -1,5 +1,8 @@
-//! `evalmesh pin`, `unpin` and `pins`: answers that stay when old ones are dropped. Also works
-//! while the node runs.
+//! `evalmesh pin`, `unpin` and `pins`. A pinned answer (the cached result of a program) is never
+//! evicted.
+//!
+//! The pins are the file `pins` in the data directory. These commands edit it without taking the
+//! directory's lock, so they also work while the node runs.
 
 use std::collections::BTreeSet;
 

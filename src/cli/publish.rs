@@ -1,4 +1,6 @@
-//! `evalmesh publish`: compiles a wasm program, signs the code and writes it to a folder.
+//! `evalmesh publish`: compiles a wasm program to native code, signs it, and writes it to a
+//! directory. Nodes that trust the signer load it from there (`evalmesh up --artifacts`) and skip
+//! the compilation.
 
 use std::path::PathBuf;
 
@@ -12,10 +14,11 @@ use crate::thread_pool::ThreadPool;
 pub(super) struct Args {
     /// The program.
     program: PathBuf,
-    /// The folder that other nodes read, for example on a shared disk.
+    /// The directory that other nodes read, for example on a shared disk.
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
-    /// Where the program is from. Readers must give the same text.
+    /// A label for the program's origin, such as a repository. Nodes can require it with
+    /// `up --artifact-source`.
     #[arg(long, value_name = "TEXT")]
     source: String,
     #[command(flatten)]
@@ -29,12 +32,13 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let failed = |what: &str, error: &std::io::Error| {
         Failure::new(exit::FAILED, format!("{what}: {error}"), None)
     };
-    let pool =
-        ThreadPool::start("evalmesh-wasm", 1).map_err(|error| failed("no thread", &error))?;
+    let pool = ThreadPool::start("evalmesh-wasm", 1)
+        .map_err(|error| failed("cannot start a thread", &error))?;
     let evaluator = WasmEvaluator::with(pool, WasmSetup::default())?;
     let publication = evaluator.publish(&program.into(), &args.source, &signer)?;
-    let path =
-        publication.write(&args.to).map_err(|error| failed("cannot write the copy", &error))?;
+    let path = publication
+        .write(&args.to)
+        .map_err(|error| failed("cannot write the compiled code", &error))?;
     print_text(&format!("{}\n", path.display()))?;
     eprintln!(
         "signed by {}; start other nodes with --artifacts PLACE --artifact-signer {0}",

@@ -1,8 +1,10 @@
-//! `evalmesh run`: runs a program, or takes its answer from memory. Arguments, standard input,
-//! output and exit status are those of the program, so that this command can stand in its place.
+//! `evalmesh run`: runs a program, or replays its cached answer (output, exit status and files).
+//! Arguments, stdin, stdout and exit status pass through, so it can be put in front of any command
+//! line.
 //!
-//! Here, a program is a wasm or GPU program, which a node evaluates. Any other program is called a
-//! command of the system, for example `cargo test`; see `command`.
+//! In this file a program is a wasm or GPU program: it is sent to the node as a [`Request`] and
+//! runs in a sandbox. Anything else, such as `cargo test`, is a native command and is handed to the
+//! module `command`.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -14,9 +16,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::answer::Showing;
+use super::answer::PrintArgs;
 use super::command_node::{CommandNode, NodeArgs};
-use super::files::{self, Shared};
+use super::files::{self, Mounts};
 #[cfg(feature = "gpu")]
 use super::gpu;
 use super::limits::{LIMITS, Limits};
@@ -28,23 +30,28 @@ use crate::request::{Accept, AnswerFrom, Name, Program, Request, Slot, Source};
 use crate::tools::Policy;
 
 /// The default time limit of wasm programs. It is long, because whoever runs one can also stop it.
-const DAY: Duration = Duration::from_hours(24);
+const DEFAULT_WASM_TIMEOUT: Duration = Duration::from_hours(24);
+/// The first bytes of every wasm binary.
+const WASM_MAGIC: [u8; 4] = *b"\0asm";
+/// The first bytes of a wasm component, as opposed to a core module.
+const COMPONENT_HEADER: &[u8] = b"\0asm\x0d\0\x01\0";
 
 #[derive(Debug, clap::Args)]
 #[command(
     override_usage = "evalmesh run [OPTIONS] PROGRAM [ARGS]...",
-    after_help = "Exit status: that of the program; 134 if it trapped, 127 if there is no such program, \
-                  125 if evalmesh has no answer."
+    after_help = "Exit status: that of the program; 134 if it trapped, \
+                  127 if there is no such program, 125 if evalmesh has no answer."
 )]
 pub(super) struct Args {
-    /// The program, and its arguments: a `.wasm` file, a `.wgsl` shader or its `.toml` manifest.
-    /// Options of evalmesh stand before it.
+    /// The program and its arguments: a native command, a `.wasm` file, a `.wgsl` shader or its
+    /// `.toml` manifest. Options of evalmesh come before it.
     #[arg(required = true, trailing_var_arg = true, value_name = "PROGRAM [ARGS]")]
     command: Vec<OsString>,
-    /// A folder that the program sees, under its own path or under NAME. What the program makes or
-    /// changes in it is written there, but nothing through links or into `.git`. May be repeated.
+    /// A directory that the program sees, under its own path or under NAME. What the program makes
+    /// or changes in it is written there, but nothing through symlinks or into `.git`. May be
+    /// repeated.
     #[arg(long = "dir", value_name = "[NAME=]PATH")]
-    folders: Vec<String>,
+    dirs: Vec<String>,
     /// A file that the program sees, under its own path or under NAME. May be repeated.
     #[arg(long = "file", value_name = "[NAME=]PATH")]
     files: Vec<String>,
@@ -52,7 +59,7 @@ pub(super) struct Args {
     /// repeated.
     #[arg(long = "env", value_name = "NAME[=VALUE]")]
     env: Vec<String>,
-    /// The name by which the program is called, for programs that are several in one.
+    /// The name by which the program is called, for multi-call programs such as busybox.
     #[arg(long, value_name = "NAME")]
     argv0: Option<String>,
     /// The exported function to call, if the program is not a WASI command.
@@ -65,12 +72,13 @@ pub(super) struct Args {
     #[command(flatten)]
     gpu: gpu::GpuArgs,
     /// How long the program may take, for example `500ms` or `2h` [default: a day, for GPU programs
-    /// five minutes, for commands for ever].
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, help_heading = LIMITS)]
+    /// five minutes, for commands unlimited].
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(help_heading = LIMITS)]
     timeout: Option<Duration>,
     #[command(flatten)]
     limits: Limits,
-    /// Files that it may write [default: 4096].
+    /// Maximum number of files that the program may write [default: 4096].
     #[arg(long, value_name = "N", help_heading = LIMITS)]
     files_made: Option<u64>,
     /// Run the program even if there is an answer.
@@ -84,25 +92,25 @@ pub(super) struct Args {
     /// to `up`, else `members`].
     #[arg(long, value_name = "WHOSE", conflicts_with = "fresh")]
     accept: Option<Accept>,
-    /// Fail before the program runs if its answer could not be recorded.
+    /// Fail before the program runs if its answer could not be stored on disk.
     #[arg(long)]
     must_record: bool,
     #[cfg(unix)]
     #[command(flatten)]
-    for_commands: super::command::Options,
+    command_options: super::command::Options,
     #[command(flatten)]
-    showing: Showing,
+    printing: PrintArgs,
     #[command(flatten)]
     node: NodeArgs,
 }
 
 impl Args {
-    /// The first given option that means nothing for commands of the system.
+    /// The first given option that native commands do not support.
     #[cfg(unix)]
-    fn for_programs(&self) -> Option<&'static str> {
+    fn program_only_option(&self) -> Option<&'static str> {
         let Limits { cpu, memory, output } = self.limits;
         let given = [
-            ("--dir", !self.folders.is_empty()),
+            ("--dir", !self.dirs.is_empty()),
             ("--file", !self.files.is_empty()),
             ("--env", !self.env.is_empty()),
             ("--argv0", self.argv0.is_some()),
@@ -115,83 +123,85 @@ impl Args {
             ("--must-record", self.must_record),
         ];
         let given = given.into_iter().find_map(|(name, is_given)| is_given.then_some(name));
-        given.or_else(|| self.showing.given())
+        given.or_else(|| self.printing.program_only_option())
     }
 }
 
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
-    #[cfg(not(unix))]
-    if is_command(Path::new(&args.command[0])) {
-        return plain(&args.command);
+    if is_native_command(Path::new(&args.command[0])) {
+        return run_native(args);
     }
     #[cfg(unix)]
-    if is_command(Path::new(&args.command[0])) {
-        if let Some(option) = args.for_programs() {
-            let message = format!("{option} is for wasm and GPU programs, and this is a command");
-            let hint = "a command sees and writes what it does without evalmesh";
-            return Err(Failure::new(exit::USAGE, message, hint));
-        }
-        let policy = match (args.fresh, args.cached_only) {
-            (true, _) => Policy::WriteOnly,
-            (_, true) => Policy::Replay,
-            _ => Policy::Normal,
-        };
-        return super::command::run(super::command::Asked {
-            line: &args.command,
-            policy,
-            accept: args.accept.clone(),
-            timeout: args.timeout,
-            options: &args.for_commands,
-            node: &args.node,
-            is_verbose: args.showing.is_verbose(),
-        });
-    }
-    #[cfg(unix)]
-    if let Some(option) = args.for_commands.given() {
-        let message = format!("{option} is for commands of the system, and this is a program");
+    if let Some(option) = args.command_options.command_only_option() {
+        let message = format!("{option} is for native commands, and this is a program");
         return Err(Failure::new(
             exit::USAGE,
             message,
             "see `evalmesh forget` and `evalmesh explain`",
         ));
     }
-    let shared = files::shared(&args.folders)?;
-    let (request, on_best_device) = request(args, &shared)?;
+    let mounts = files::parse_mounts(&args.dirs)?;
+    let (request, on_best_device) = build_request(args, &mounts)?;
     let (answer, took) = runtime()?.block_on(async {
         let node = CommandNode::find(&args.node, &request.capabilities).await?;
         let request = match on_best_device {
             #[cfg(feature = "gpu")]
-            true => gpu::on_best(request, &node.devices().await?)?,
+            true => gpu::with_best_device_class(request, &node.devices().await?)?,
             _ => request,
         };
-        let answered = with_stdin(async |input: Option<Bytes>| {
+        let result = eval_with_lazy_stdin(async |input: Option<Bytes>| {
             let request = request.clone();
             node.eval(if let Some(input) = input { request.stdin(input) } else { request }).await
         });
-        let answered = answered.await;
-        node.end();
-        answered
+        let result = result.await;
+        node.close();
+        result
     })?;
-    args.showing.show(&answer, took, &shared)?;
+    args.printing.show(&answer, took, &mounts)?;
     Ok(exit::of_program(answer.reply.status))
 }
 
-/// Whether this is a command of the system, and not a wasm or GPU program.
-fn is_command(program: &Path) -> bool {
-    let is_ours = |extension: &OsStr| {
-        ["toml", "wasm", "wgsl"].iter().any(|ours| extension.eq_ignore_ascii_case(ours))
+/// Whether this is a native command, and not a wasm or GPU program.
+fn is_native_command(program: &Path) -> bool {
+    let is_program_extension = |extension: &OsStr| {
+        ["toml", "wasm", "wgsl"].iter().any(|known| extension.eq_ignore_ascii_case(known))
     };
-    let begins_as_wasm = || {
-        let mut begin = [0; 4];
+    let has_wasm_magic = || {
+        let mut magic = [0; 4];
         let file = File::open(program);
-        file.and_then(|mut file| file.read_exact(&mut begin)).is_ok() && begin == *b"\0asm"
+        file.and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == WASM_MAGIC
     };
-    !program.extension().is_some_and(is_ours) && !begins_as_wasm()
+    !program.extension().is_some_and(is_program_extension) && !has_wasm_magic()
 }
 
-/// Runs a command on systems where commands cannot be remembered.
+/// Runs a native command, or replays its cached answer.
+#[cfg(unix)]
+fn run_native(args: &Args) -> Result<u8, Failure> {
+    if let Some(option) = args.program_only_option() {
+        let message = format!("{option} is for wasm and GPU programs, and this is a command");
+        let hint = "a native command is not sandboxed";
+        return Err(Failure::new(exit::USAGE, message, hint));
+    }
+    let policy = match (args.fresh, args.cached_only) {
+        (true, _) => Policy::WriteOnly,
+        (_, true) => Policy::Replay,
+        _ => Policy::Normal,
+    };
+    super::command::run(super::command::Invocation {
+        argv: &args.command,
+        policy,
+        accept: args.accept.clone(),
+        timeout: args.timeout,
+        options: &args.command_options,
+        node: &args.node,
+        is_verbose: args.printing.is_verbose(),
+    })
+}
+
+/// Runs a native command uncached: commands are cached only on Unix.
 #[cfg(not(unix))]
-fn plain(line: &[OsString]) -> Result<u8, Failure> {
+fn run_native(args: &Args) -> Result<u8, Failure> {
+    let line = &args.command;
     let program = Path::new(&line[0]);
     let status = std::process::Command::new(program).args(&line[1..]).status();
     let status = status.map_err(|error| Failure::no_program(program, &error))?;
@@ -199,20 +209,23 @@ fn plain(line: &[OsString]) -> Result<u8, Failure> {
     Ok(code.unwrap_or(exit::FAILED))
 }
 
-/// Asks without standard input. If the program wants to read it, reads that of this process and
-/// asks again. Returns the answer, and how long the last question took.
+/// Evaluates a program, and reads this process's stdin only if the program needs it.
+///
+/// Stdin is part of the request, but reading it up front could block forever. So the first attempt
+/// has none. A program that reads it traps with `NoInput`, and is evaluated again with all of it.
+/// Returns the answer and the duration of the last attempt.
 #[expect(clippy::disallowed_methods, reason = "the time shown to the person at the terminal")]
-pub(super) async fn with_stdin(
-    ask: impl AsyncFn(Option<Bytes>) -> Result<Answer, Failure>,
+pub(super) async fn eval_with_lazy_stdin(
+    evaluate: impl AsyncFn(Option<Bytes>) -> Result<Answer, Failure>,
 ) -> Result<(Answer, Duration), Failure> {
     let start = Instant::now();
-    let answer = with_progress(ask(None)).await?;
+    let answer = with_progress(evaluate(None)).await?;
     if answer.reply.status != Status::Trap(TrapCode::NoInput) {
         return Ok((answer, start.elapsed()));
     }
     let input = read_stdin()?;
     let start = Instant::now();
-    Ok((with_progress(ask(Some(input.into()))).await?, start.elapsed()))
+    Ok((with_progress(evaluate(Some(input.into()))).await?, start.elapsed()))
 }
 
 fn read_stdin() -> Result<Vec<u8>, Failure> {
@@ -224,57 +237,59 @@ fn read_stdin() -> Result<Vec<u8>, Failure> {
 }
 
 /// How long a program may take before a terminal shows that it runs.
-const QUIET: Duration = Duration::from_secs(1);
+const SPINNER_DELAY: Duration = Duration::from_secs(1);
 
 /// Shows at a terminal that a program runs or is compiled, if that takes a while.
 async fn with_progress<T>(work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
-    if let Ok(done) = tokio::time::timeout(QUIET, &mut work).await {
+    if let Ok(done) = tokio::time::timeout(SPINNER_DELAY, &mut work).await {
         return done;
     }
     // Without a terminal the bar is hidden.
     let style = ProgressStyle::with_template("evalmesh: running or compiling, {elapsed}");
     let bar = ProgressBar::new_spinner();
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
-    bar.enable_steady_tick(QUIET);
+    bar.enable_steady_tick(SPINNER_DELAY);
     let done = work.await;
     bar.finish_and_clear();
     done
 }
 
-/// The request, and whether it is for the best GPU of the node that answers.
-fn request(args: &Args, shared: &Shared) -> Result<(Request, bool), Failure> {
-    let (program, rest) = args.command.split_first().expect("clap requires it");
+/// Builds the request. The flag is `true` for `--class device`: the caller must then restrict the
+/// request to the class of the node's best GPU.
+fn build_request(args: &Args, mounts: &Mounts) -> Result<(Request, bool), Failure> {
+    let (program, program_args) = args.command.split_first().expect("clap requires it");
     let program = Path::new(program);
     #[cfg(feature = "gpu")]
     if gpu::is_gpu(program) {
-        let (request, class) = gpu::request(program, &args.entry, &args.gpu)?;
-        let on_best_device = class == gpu::WantedClass::BestDevice;
-        return Ok((fill(request, args, rest, shared)?, on_best_device));
+        let (request, class) = gpu::build_request(program, &args.entry, &args.gpu)?;
+        let on_best_device = class == gpu::ClassArg::BestDevice;
+        return Ok((apply_args(request, args, program_args, mounts)?, on_best_device));
     }
     let module = std::fs::read(program).map_err(|error| Failure::no_program(program, &error))?;
-    let is_component = module.starts_with(b"\0asm\x0d\0\x01\0");
-    let mut request = Request::new(Program::wasm(module).entry(args.entry.as_str())).timeout(DAY);
-    // A component cannot say later that it wants to read standard input, so it gets all at once.
+    let is_component = module.starts_with(COMPONENT_HEADER);
+    let mut request = Request::new(Program::wasm(module).entry(args.entry.as_str()))
+        .timeout(DEFAULT_WASM_TIMEOUT);
+    // Components do not trap with `NoInput`, so their stdin is read up front.
     if is_component && !io::stdin().is_terminal() {
         request = request.stdin(read_stdin()?);
     }
-    Ok((fill(request, args, rest, shared)?, false))
+    Ok((apply_args(request, args, program_args, mounts)?, false))
 }
 
 /// Adds the inputs and options of the command line to a request.
-fn fill(
+fn apply_args(
     mut request: Request,
     args: &Args,
-    rest: &[OsString],
-    shared: &Shared,
+    program_args: &[OsString],
+    mounts: &Mounts,
 ) -> Result<Request, Failure> {
     let text = |text: &OsString| {
         text.to_str().map(str::to_owned).ok_or_else(|| {
             Failure::new(exit::USAGE, format!("{} is not UTF-8", text.display()), None)
         })
     };
-    request.args = rest.iter().map(text).collect::<Result<_, _>>()?;
+    request.args = program_args.iter().map(text).collect::<Result<_, _>>()?;
     for variable in &args.env {
         request = match variable.split_once('=') {
             Some((name, value)) => request.env(name, value),
@@ -290,7 +305,7 @@ fn fill(
         request = request.input(Slot::Name, name);
     }
     request = files::add_files(request, &args.files)?;
-    request = shared.add(request)?;
+    request = mounts.add_inputs(request)?;
     request.capabilities.extend(args.capabilities.iter().cloned());
     let Limits { cpu, memory, output } = args.limits;
     let options = &mut request.options;

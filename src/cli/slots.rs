@@ -1,4 +1,6 @@
-//! `evalmesh slot` and `evalmesh call`. A slot is a wasm program that is registered under a name.
+//! `evalmesh slot` and `evalmesh call`. A slot is a wasm program that is registered with the node
+//! under a name, like a plugin. Callers use the name, so the program can be replaced by a new
+//! version while the node runs.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -7,11 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::answer::Showing;
+use super::answer::PrintArgs;
 use super::command_node::{CommandNode, NodeArgs};
 use super::files::{self, read};
 use super::limits::Limits;
-use super::run::with_stdin;
+use super::run::eval_with_lazy_stdin;
 use crate::cli::{Failure, Format, exit, print_text, runtime};
 use crate::error::EvalError;
 use crate::node::control::{Call, Response};
@@ -70,14 +72,14 @@ pub(super) struct RemoveArgs {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct CallArgs {
-    /// The slot's name, and the program's arguments. Options of evalmesh stand before it.
+    /// The slot's name, and the program's arguments. Options of evalmesh come before it.
     #[arg(required = true, trailing_var_arg = true, value_name = "NAME [ARGS]")]
     command: Vec<String>,
     /// Fail if the slot has another kind.
     #[arg(long)]
     kind: Option<SlotKind>,
     #[command(flatten)]
-    showing: Showing,
+    printing: PrintArgs,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -96,7 +98,7 @@ fn set(args: SetArgs) -> Result<u8, Failure> {
     let probe = args.probe.as_deref().map(read).transpose()?.map(Into::into);
     let code = read(&args.program)?.into();
     let registration = Registration { name: args.name, kind: args.kind, code, limits, probe };
-    match ask(&args.node, Call::SetSlot(Box::new(registration)))? {
+    match call_node(&args.node, Call::SetSlot(Box::new(registration)))? {
         Response::Slot(slot) => {
             eprintln!(
                 "{} is version {} of {} ({})",
@@ -109,7 +111,7 @@ fn set(args: SetArgs) -> Result<u8, Failure> {
 }
 
 fn list(args: &ListArgs) -> Result<u8, Failure> {
-    let slots = match ask(&args.node, Call::Slots)? {
+    let slots = match call_node(&args.node, Call::Slots)? {
         Response::Slots(slots) => slots,
         other => return Err(Failure::unexpected(&other)),
     };
@@ -134,14 +136,14 @@ fn json(slots: &[SlotStatus]) -> Result<String, Failure> {
         |error| Failure::new(exit::FAILED, format!("cannot print the slots: {error}"), None);
     let mut value = serde_json::to_value(slots).map_err(failed)?;
     // People and scripts know a digest as hexadecimal digits, not as a list of bytes.
-    for (slot, shown) in slots.iter().zip(value.as_array_mut().into_iter().flatten()) {
-        shown["digest"] = slot.digest.to_string().into();
+    for (slot, object) in slots.iter().zip(value.as_array_mut().into_iter().flatten()) {
+        object["digest"] = slot.digest.to_string().into();
     }
     Ok(format!("{value:#}\n"))
 }
 
 fn remove(args: &RemoveArgs) -> Result<u8, Failure> {
-    match ask(&args.node, Call::RemoveSlot(args.name.clone()))? {
+    match call_node(&args.node, Call::RemoveSlot(args.name.clone()))? {
         Response::SlotRemoved(existed) => {
             let what = if existed { "removed" } else { "there is no slot" };
             eprintln!("{what} {}", args.name);
@@ -157,27 +159,27 @@ pub(super) fn call(args: &CallArgs) -> Result<u8, Failure> {
     let slot: Name = slot.parse().map_err(EvalError::from)?;
     let (answer, took) = runtime()?.block_on(async {
         let node = CommandNode::find(&args.node, &BTreeSet::new()).await?;
-        let answered = with_stdin(async |input: Option<Bytes>| {
+        let result = eval_with_lazy_stdin(async |input: Option<Bytes>| {
             let (slot, kind, args) = (slot.clone(), args.kind, program_args.to_vec());
             match node.call(Call::Invoke { slot, kind, args, input }).await? {
                 Response::Answer(answer) => Ok(*answer),
                 other => Err(Failure::unexpected(&other)),
             }
         });
-        let answered = answered.await;
-        node.end();
-        answered
+        let result = result.await;
+        node.close();
+        result
     })?;
-    args.showing.show(&answer, took, &files::shared(&[])?)?;
+    args.printing.show(&answer, took, &files::Mounts::default())?;
     Ok(exit::of_program(answer.reply.status))
 }
 
 /// Sends one call to the node of this command.
-fn ask(node: &NodeArgs, call: Call) -> Result<Response, Failure> {
+fn call_node(node: &NodeArgs, call: Call) -> Result<Response, Failure> {
     runtime()?.block_on(async {
         let node = CommandNode::find(node, &BTreeSet::new()).await?;
         let response = node.call(call).await;
-        node.end();
+        node.close();
         response
     })
 }

@@ -1,11 +1,16 @@
-//! `evalmesh status`: prints the [`Status`] of the running node.
+//! `evalmesh status`: prints the [`Status`] of the running node, as text or JSON.
+//!
+//! A node stores answers (results of programs) in its ledger, a log on disk, and shares them with
+//! the other nodes of its fleet.
 
 use std::fmt::Write;
 
 use crate::cli::{DataDir, Failure, Format, exit, print_text, runtime};
 use crate::membership::Role;
 use crate::node::control::Client;
-use crate::node::status::{FleetStatus, LeaseCounts, Status, TrafficCounts};
+use crate::node::status::{
+    AnswerCounts, FleetStatus, IndexStatus, LeaseCounts, LedgerStatus, Status, TrafficCounts,
+};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -34,11 +39,11 @@ fn json(status: &Status) -> Result<String, Failure> {
     })?;
     // People and scripts know an id as hexadecimal digits, not as a list of bytes.
     value["node"] = status.node.to_string().into();
-    for (peer, shown) in
+    for (peer, object) in
         status.peers.iter().zip(value["peers"].as_array_mut().into_iter().flatten())
     {
-        shown["node"] = peer.node.to_string().into();
-        shown["invited_by"] = peer.invited_by.map(|by| by.to_string()).into();
+        object["node"] = peer.node.to_string().into();
+        object["invited_by"] = peer.invited_by.map(|by| by.to_string()).into();
     }
     if let Some(fleet) = &status.fleet {
         value["fleet"]["founder"] = fleet.founder.to_string().into();
@@ -46,7 +51,7 @@ fn json(status: &Status) -> Result<String, Failure> {
     Ok(format!("{value:#}\n"))
 }
 
-/// The fleet of the node, and the node's role in it.
+/// The node's fleet and role. The answers of a member are trusted, while a reader only fetches.
 fn fleet(fleet: Option<&FleetStatus>) -> String {
     let Some(FleetStatus { founder, members, role, refused }) = fleet else {
         return "none, so no port is open".to_owned();
@@ -87,39 +92,15 @@ fn text(status: &Status) -> String {
         line("", class.clone());
     }
     let ledger = &status.ledger;
-    line(
-        "ledger",
-        format!(
-            "{} answers, {} entries ({} durable) in {} epochs, {} damaged",
-            ledger.answers, ledger.entries, ledger.durable, ledger.epochs, ledger.damaged
-        ),
-    );
+    line("ledger", ledger_summary(ledger));
     if let Some(failure) = &ledger.failure {
         line("not recording", failure.clone());
     }
-    let answers = &status.answers;
-    line(
-        "answered",
-        format!(
-            "{} ram, {} disk, {} fetched, {} computed, {} joined",
-            answers.ram, answers.disk, answers.fetched, answers.computed, answers.joined
-        ),
-    );
+    line("answered", answers(&status.answers));
     line("leases", leases(&status.leases));
     line("traffic", traffic(&status.traffic));
-    let index = &status.index;
-    line(
-        "index",
-        format!(
-            "{} facts in {} bytes of at most {} ({:.1} bytes a fact), {} left out, {} corrected",
-            status.index_facts,
-            index.bytes,
-            index.budget,
-            index.bytes_per_fact,
-            index.dropped,
-            index.corrected
-        ),
-    );
+    line("index", holder_index(&status.index, status.index_facts));
+    // Slots are wasm programs registered under a name. `code` says where compiled code was found.
     if let Some(wasm) = &status.wasm {
         line(
             "wasm pool",
@@ -133,6 +114,7 @@ fn text(status: &Status) -> String {
         }
     }
     line("in flight", status.in_flight.to_string());
+    // Each peer announces its answers in a log, which this node has read up to `log_known`.
     for peer in &status.peers {
         let round_trip = peer
             .round_trip
@@ -147,19 +129,50 @@ fn text(status: &Status) -> String {
             ),
         );
     }
+    // Addresses to which no connection could be made.
     for refused in &status.refused {
         line("refused", format!("{}: {}", refused.address, refused.reason));
     }
     text
 }
 
+/// An epoch begins each time the ledger is opened for writing. Durable entries are synced to disk.
+fn ledger_summary(ledger: &LedgerStatus) -> String {
+    format!(
+        "{} answers, {} entries ({} durable) in {} epochs, {} damaged",
+        ledger.answers, ledger.entries, ledger.durable, ledger.epochs, ledger.damaged
+    )
+}
+
+/// Where answers came from. `joined` counts callers that shared an identical request in flight.
+fn answers(answers: &AnswerCounts) -> String {
+    format!(
+        "{} ram, {} disk, {} fetched, {} computed, {} joined",
+        answers.ram, answers.disk, answers.fetched, answers.computed, answers.joined
+    )
+}
+
+/// The index consists of facts, each saying that one peer has one answer. Facts are left out for
+/// lack of memory, and corrected when the peer turns out not to have the answer.
+fn holder_index(index: &IndexStatus, facts: u64) -> String {
+    format!(
+        "{facts} facts in {} bytes of at most {} ({:.1} bytes a fact), {} left out, {} corrected",
+        index.bytes, index.budget, index.bytes_per_fact, index.dropped, index.corrected
+    )
+}
+
+/// A lease lets one node compute an answer while the others that want it wait. It is lost if that
+/// node or its evaluation fails.
 fn leases(leases: &LeaseCounts) -> String {
     format!("{} given, {} waited for, {} lost", leases.given, leases.followed, leases.lost)
 }
 
+/// Asks are requests to peers, and batches carry announcements of answers. `disbelieved` counts
+/// received answers and batches that failed verification.
 fn traffic(traffic: &TrafficCounts) -> String {
     format!(
-        "{} asks sent ({} hedged), {} served, {} batches, {} disbelieved, {} dropped, {} bytes wasted",
+        "{} asks sent ({} hedged), {} served, {} batches, {} failed verification, \
+         {} dropped, {} bytes wasted",
         traffic.asks_sent,
         traffic.hedged,
         traffic.served,

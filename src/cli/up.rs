@@ -1,4 +1,8 @@
-//! `evalmesh up`: runs a node until Ctrl-C. Other commands start one with `--background`.
+//! `evalmesh up`: configures a node and runs it until Ctrl-C or SIGTERM.
+//!
+//! A node stores answers (results of programs) in its data directory, and shares them with the
+//! other nodes of its fleet. Other subcommands start this one with `--background` when they need a
+//! node. Only one node can use a data directory, so a foreground node first stops a background one.
 
 use std::fs::File;
 use std::io::IsTerminal;
@@ -12,7 +16,7 @@ use std::time::Duration;
 use tracing::{error, info, warn};
 use tracing_subscriber::EnvFilter;
 
-use crate::cli::{DataDir, Failure, background, cache, exit, runtime, size};
+use crate::cli::{DataDir, Failure, background, cache, exit, parse_size, runtime};
 use crate::error::EvalError;
 use crate::evaluator::NESTING;
 #[cfg(feature = "wasm")]
@@ -27,18 +31,18 @@ use crate::request::{Accept, Name};
 
 /// Where a node finds its fleet.
 #[derive(Debug, Clone, clap::Args)]
-pub(super) struct Fleet {
+pub(super) struct PeerArgs {
     /// A peer to connect with: `HOST:PORT` or `NODE@HOST:PORT`. May be repeated. A host name is
     /// looked up for each attempt.
     #[arg(long = "peer", value_name = "ADDR")]
     pub(super) peers: Vec<PeerAddr>,
-    /// A file with more peers, one per line. Lines that begin with `#` are comments. A wrong line
-    /// is a warning.
+    /// A file with more peers, one per line. Lines that begin with `#` are comments. Invalid lines
+    /// are skipped with a warning.
     #[arg(long, value_name = "FILE", env = "EVALMESH_PEERS_FILE")]
     pub(super) peers_file: Option<PathBuf>,
 }
 
-impl Fleet {
+impl PeerArgs {
     /// The peers of the command line and of the file.
     pub(super) fn all_peers(&self) -> Result<Vec<PeerAddr>, Failure> {
         let mut peers = self.peers.clone();
@@ -68,11 +72,11 @@ impl Fleet {
 pub(super) struct Args {
     #[command(flatten)]
     data: DataDir,
-    /// Run for other commands, as `background` describes.
+    /// Run as a daemon that exits when it is idle. Passed by the subcommands that start a node.
     #[arg(long, hide = true)]
     background: bool,
     #[command(flatten)]
-    fleet: Fleet,
+    peers: PeerArgs,
     /// Where to listen for peers, once the node is in a fleet. Port 0 takes a free one. May be
     /// repeated [default: 0.0.0.0:7117, or a free port if that one is taken].
     #[arg(long, value_name = "IP:PORT")]
@@ -88,7 +92,7 @@ pub(super) struct Args {
     /// be repeated.
     #[arg(long = "grant", value_name = "NAME")]
     grants: Vec<Name>,
-    /// Use compiled programs from this folder or https address (see `publish`). May be repeated.
+    /// Use compiled programs from this directory or https address (see `publish`). May be repeated.
     #[cfg(feature = "wasm")]
     #[arg(long, value_name = "PLACE", requires = "artifact_signers")]
     artifacts: Vec<String>,
@@ -106,7 +110,7 @@ pub(super) struct Args {
     #[arg(long)]
     no_gpu: bool,
     /// Whose recorded answers to accept: `own`, `members` of the fleet, or the ids of some nodes
-    /// with commas between them. `run --accept` is stronger.
+    /// with commas between them. `run --accept` overrides this.
     #[arg(long, value_name = "WHOSE", default_value = "members")]
     accept: Accept,
     /// How long to wait for an answer of a peer before the program also runs here [default: one
@@ -116,22 +120,15 @@ pub(super) struct Args {
     /// Disk space for answers, for example `20GiB`, or `unlimited`. When it is used up, answers are
     /// dropped: first those that can be computed again, unused ones before used ones. Pinned ones
     /// stay (see `pin`) [default: as given last time, else a tenth of the disk, at most 20GiB].
-    #[arg(long, value_name = "SIZE", value_parser = budget)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_budget)]
     disk_budget: Option<u64>,
     /// Memory for answers, for example `512MiB` [default: 64MiB].
-    #[arg(long, value_name = "SIZE", value_parser = size)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     memory: Option<u64>,
 }
 
-/// Parses a disk budget: a size, or `unlimited`.
-fn budget(text: &str) -> Result<u64, String> {
-    if text == "unlimited" { Ok(u64::MAX) } else { size(text) }
-}
-
-pub(super) fn run(args: Args) -> Result<u8, Failure> {
-    if args.background {
-        background::detach();
-    }
+/// Logs to stderr, filtered by `EVALMESH_LOG`.
+fn init_logging() {
     let filter =
         EnvFilter::try_from_env("EVALMESH_LOG").unwrap_or_else(|_| EnvFilter::new("evalmesh=info"));
     tracing_subscriber::fmt()
@@ -140,24 +137,33 @@ pub(super) fn run(args: Args) -> Result<u8, Failure> {
         .with_ansi(std::io::stderr().is_terminal())
         .with_target(false)
         .init();
-    let directory = args.data.resolve()?;
-    let peers = args.fleet.all_peers()?;
+}
+
+/// Parses a disk budget: a size, or `unlimited`.
+fn parse_budget(text: &str) -> Result<u64, String> {
+    if text == "unlimited" { Ok(u64::MAX) } else { parse_size(text) }
+}
+
+/// Translates the options into the configuration of a node.
+fn configure(args: &Args, directory: &Path, peers: Vec<PeerAddr>) -> Result<NodeBuilder, Failure> {
     #[cfg(feature = "wasm")]
-    let remotes = remotes(&args.artifacts, &args.artifact_signers, args.artifact_source.as_ref())?;
+    let artifact_sources =
+        artifact_sources(&args.artifacts, &args.artifact_signers, args.artifact_source.as_ref())?;
     let carrier = Carrier::default();
     #[cfg(feature = "quic")]
     let carrier = if args.quic { Carrier::Quic } else { carrier };
-    let has_peers = !peers.is_empty();
     let mut network = Network { peers, mdns: !args.no_mdns, carrier, ..Network::default() };
     if !args.listen.is_empty() {
-        (network.listen, network.any_port) = (args.listen, false);
+        network.listen.clone_from(&args.listen);
+        // An explicit address must not fall back to another port.
+        network.any_port = false;
     }
     let mut builder =
-        Node::builder().data_dir(&directory).control().network(network).accept(args.accept);
-    builder = args.grants.into_iter().fold(builder, NodeBuilder::grant);
+        Node::builder().data_dir(directory).control().network(network).accept(args.accept.clone());
+    builder = args.grants.iter().cloned().fold(builder, NodeBuilder::grant);
     #[cfg(feature = "wasm")]
     {
-        builder = remotes.into_iter().fold(builder, NodeBuilder::artifacts);
+        builder = artifact_sources.into_iter().fold(builder, NodeBuilder::artifacts);
     }
     #[cfg(feature = "gpu")]
     if args.no_gpu {
@@ -173,14 +179,29 @@ pub(super) fn run(args: Args) -> Result<u8, Failure> {
         builder = builder.memory_budget(usize::try_from(bytes).unwrap_or(usize::MAX));
     }
     if args.background {
+        // Nobody can pass `--grant` to a background node, so it always lets programs run other
+        // programs.
         builder = builder.in_background().grant(NESTING.parse().map_err(EvalError::from)?);
     }
+
+    Ok(builder)
+}
+
+pub(super) fn run(args: &Args) -> Result<u8, Failure> {
+    if args.background {
+        background::detach();
+    }
+    init_logging();
+    let directory = args.data.resolve()?;
+    let peers = args.peers.all_peers()?;
+    let has_peers = !peers.is_empty();
+    let builder = configure(args, &directory, peers)?;
     let runtime = runtime()?;
-    let is_by_hand = !args.background;
+    let in_foreground = !args.background;
     // Until this node has started, no command may start another one.
-    let start_lock = is_by_hand.then(|| runtime.block_on(replace_background(&directory)));
-    runtime.block_on(wait_for_commands(&directory));
-    background::sign(&directory, args.background);
+    let start_lock = in_foreground.then(|| runtime.block_on(replace_background(&directory)));
+    runtime.block_on(wait_for_dir_lock(&directory));
+    background::write_launch_info(&directory, args.background);
     let node = builder.start()?;
     drop(start_lock);
     #[cfg(feature = "gpu")]
@@ -189,10 +210,10 @@ pub(super) fn run(args: Args) -> Result<u8, Failure> {
     }
     let status = runtime.block_on(node.status());
     let addresses: Vec<_> = status.addresses.iter().map(ToString::to_string).collect();
-    let ends = if args.background { "`evalmesh stop` ends it" } else { "Ctrl-C ends it" };
+    let how_to_stop = if args.background { "`evalmesh stop` ends it" } else { "Ctrl-C ends it" };
     info!(
         node = %node.id().short(), data = %directory.display(), listening = addresses.join(" "),
-        "started; {ends}"
+        "started; {how_to_stop}"
     );
     if status.fleet.is_none() {
         info!("alone, so no port is open; `evalmesh invite` lets another machine join");
@@ -206,9 +227,10 @@ pub(super) fn run(args: Args) -> Result<u8, Failure> {
     let code = runtime.block_on(async {
         tokio::select! {
             signal = stop_signal() => signal?,
-            () = node.wait_until_unused(background::IDLE, is_used), if args.background => {}
-            () = cache::keep(&node, &directory, &has_cache) => {}
-            // Whoever supervises this process can start it again.
+            // The node was idle for too long, or a client asked it to stop.
+            () = node.wait_until_unused(background::IDLE_TIMEOUT, is_used), if args.background => {}
+            () = cache::serve_while_on(&node, &directory, &has_cache) => {}
+            // The node stopped on an internal error. Exit, so that a supervisor can restart it.
             () = node.closed() => {
                 error!("the node has failed, and this process ends; please report what it logged");
                 return Ok(exit::FAILED);
@@ -216,7 +238,7 @@ pub(super) fn run(args: Args) -> Result<u8, Failure> {
         }
         info!("stopping; Ctrl-C again stops at once");
         let stopping = tokio::task::spawn_blocking(move || node.shutdown());
-        // Stopping at once is safe: what was acknowledged is in the ledger.
+        // Stopping at once is safe: what was acknowledged is on disk.
         tokio::select! {
             _ = stopping => Ok(exit::OK),
             again = stop_signal() => again.map(|()| exit::INTERRUPTED),
@@ -230,32 +252,32 @@ pub(super) fn run(args: Args) -> Result<u8, Failure> {
     Ok(code)
 }
 
-/// How long to wait for a command that uses the directory, and how often to look.
-const COMMAND_WAIT: Duration = Duration::from_mins(1);
-const COMMAND_STEP: Duration = Duration::from_millis(20);
+/// How long to wait for another process to release a lock in the data directory.
+const LOCK_TIMEOUT: Duration = Duration::from_mins(1);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Waits while a command without a node uses the directory, for example `ledger compact`. If
-/// another node runs there, starting this one fails at once.
-async fn wait_for_commands(directory: &Path) {
-    for step in 0..COMMAND_WAIT.as_millis() / COMMAND_STEP.as_millis() {
+/// Waits while a subcommand such as `ledger compact` has locked the data directory. Returns at once
+/// if a running node has the lock, so that starting this one fails without delay.
+async fn wait_for_dir_lock(directory: &Path) {
+    for attempt in 0..LOCK_TIMEOUT.as_millis() / LOCK_POLL_INTERVAL.as_millis() {
         let Err(OpenError::Locked { pid, .. }) = DirLock::acquire(directory) else { return };
         if !matches!(Client::connect(directory).await, Err(ClientError::NotRunning(_))) {
             return;
         }
-        if step == 0 {
+        if attempt == 0 {
             info!(pid, "waiting for a command that uses the data directory");
         }
-        tokio::time::sleep(COMMAND_STEP).await;
+        tokio::time::sleep(LOCK_POLL_INTERVAL).await;
     }
 }
 
 /// Ends the node in the background. No command can start another until the result is dropped.
 async fn replace_background(directory: &Path) -> Option<File> {
     let mut start_lock = None;
-    for _ in 0..COMMAND_WAIT.as_millis() / COMMAND_STEP.as_millis() {
-        match background::hold_off(directory) {
-            Ok(None) => tokio::time::sleep(COMMAND_STEP).await,
-            // Starting the node says what is wrong with the directory.
+    for _ in 0..LOCK_TIMEOUT.as_millis() / LOCK_POLL_INTERVAL.as_millis() {
+        match background::try_start_lock(directory) {
+            Ok(None) => tokio::time::sleep(LOCK_POLL_INTERVAL).await,
+            // An I/O error is ignored here: starting the node will report it.
             other => {
                 start_lock = other.ok().flatten();
                 break;
@@ -263,29 +285,32 @@ async fn replace_background(directory: &Path) -> Option<File> {
         }
     }
     if matches!(background::stop_node(directory).await, Ok(true)) {
-        info!("the node in the background has made way");
+        info!("stopped the background node");
     }
     start_lock
 }
 
-/// The folders and https addresses from which compiled programs are read.
+/// The directories and https addresses from which compiled programs are read.
 #[cfg(feature = "wasm")]
-fn remotes(
-    places: &[String],
+fn artifact_sources(
+    locations: &[String],
     signers: &[NodeId],
     source: Option<&String>,
 ) -> Result<Vec<RemoteConfig>, Failure> {
-    let remote = |place: &String| {
-        let fetch: Arc<dyn Fetch> =
-            if place.contains("://") { over_http(place)? } else { Arc::new(Folder(place.into())) };
+    let remote = |location: &String| {
+        let fetch: Arc<dyn Fetch> = if location.contains("://") {
+            https_source(location)?
+        } else {
+            Arc::new(Folder(location.into()))
+        };
         Ok(RemoteConfig { signers: signers.to_vec(), source: source.cloned(), fetch })
     };
-    places.iter().map(remote).collect()
+    locations.iter().map(remote).collect()
 }
 
 #[cfg(feature = "artifacts-http")]
-fn over_http(place: &str) -> Result<Arc<dyn Fetch>, Failure> {
-    let https = crate::evaluator::wasm::Https::new(place);
+fn https_source(location: &str) -> Result<Arc<dyn Fetch>, Failure> {
+    let https = crate::evaluator::wasm::Https::new(location);
     let https = https.map_err(|error| {
         Failure::new(exit::USAGE, error.to_string(), "name an https:// address")
     })?;
@@ -293,8 +318,8 @@ fn over_http(place: &str) -> Result<Arc<dyn Fetch>, Failure> {
 }
 
 #[cfg(all(feature = "wasm", not(feature = "artifacts-http")))]
-fn over_http(place: &str) -> Result<Arc<dyn Fetch>, Failure> {
-    let message = format!("`{place}` is an address, and this build reads only folders");
+fn https_source(location: &str) -> Result<Arc<dyn Fetch>, Failure> {
+    let message = format!("`{location}` is an address, and this build reads only directories");
     Err(Failure::new(exit::USAGE, message, "build evalmesh with the feature `artifacts-http`"))
 }
 

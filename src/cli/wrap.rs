@@ -1,8 +1,10 @@
-//! `evalmesh wrap`: makes links to this program under the names of tools such as `cargo`. Their
-//! folder stands first on the `PATH`, so editors, scripts and agents start this program instead.
+//! `evalmesh wrap`: installs shims, as ccache does for compilers. A shim is a symlink to this
+//! executable with the name of a tool such as `cargo`, in a directory that comes first on the
+//! `PATH`.
 //!
-//! Then [`act`] does the same as `evalmesh run` if the command only checks something, as
-//! `cargo test` does. Otherwise it runs the real tool in place of this process.
+//! When started through a shim, [`run_as_shim`] treats commands that only check something, such as
+//! `cargo test`, like `evalmesh run` does: their results are cached. For all others it executes the
+//! real tool.
 
 use std::ffi::OsString;
 use std::fs;
@@ -23,7 +25,7 @@ pub(super) struct Args {
     /// List the wrapped tools.
     #[arg(long, conflicts_with = "remove")]
     list: bool,
-    /// Undo it for these tools.
+    /// Remove the shims of these tools.
     #[arg(long)]
     remove: bool,
     #[command(flatten)]
@@ -31,17 +33,17 @@ pub(super) struct Args {
 }
 
 pub(super) fn wrap(args: &Args) -> Result<u8, Failure> {
-    let folder = args.data.resolve()?.join("bin");
+    let dir = args.data.resolve()?.join("bin");
     let failed = |error: io::Error| {
-        let message = format!("cannot change {}: {error}", folder.display());
+        let message = format!("cannot change {}: {error}", dir.display());
         Failure::new(
             exit::DATA_DIR,
             message,
-            "check the folder's owner, or name another one with --data",
+            "check the directory's owner, or name another one with --data",
         )
     };
     if args.list {
-        let names = list(&folder).map_err(failed)?;
+        let names = list(&dir).map_err(failed)?;
         let lines: Vec<&str> = names.iter().flat_map(|name| [name, "\n"]).collect();
         return print_text(&lines.concat()).map(|()| exit::OK);
     }
@@ -53,31 +55,31 @@ pub(super) fn wrap(args: &Args) -> Result<u8, Failure> {
     }
     if args.remove {
         for tool in &args.tools {
-            match fs::remove_file(folder.join(tool)) {
+            match fs::remove_file(dir.join(tool)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 removed => removed.map_err(failed)?,
             }
         }
         return Ok(exit::OK);
     }
-    link(&folder, &args.tools).map_err(failed)?;
-    let is_first = std::env::var_os("PATH").is_some_and(|path| {
-        std::env::split_paths(&path).next().is_some_and(|first| first == folder)
-    });
+    create_shims(&dir, &args.tools).map_err(failed)?;
+    let is_first = std::env::var_os("PATH")
+        .is_some_and(|path| std::env::split_paths(&path).next().is_some_and(|first| first == dir));
     if !is_first {
         eprintln!("Put this line into your shell's profile, after others that change the PATH:");
-        print_text(&format!("export PATH=\"{}:$PATH\"\n", folder.display()))?;
+        print_text(&format!("export PATH=\"{}:$PATH\"\n", dir.display()))?;
     }
     Ok(exit::OK)
 }
 
-/// Makes the links. The file [`WRAPPER_DIR_MARKER`] says that there are no real tools in this folder.
-fn link(folder: &Path, tools: &[String]) -> io::Result<()> {
-    crate::private_files::create_dir_all(folder)?;
-    fs::write(folder.join(WRAPPER_DIR_MARKER), "")?;
+/// Creates the shims, and the marker file [`WRAPPER_DIR_MARKER`] that makes [`find_program`] skip
+/// this directory when it searches the `PATH` for the real tool.
+fn create_shims(dir: &Path, tools: &[String]) -> io::Result<()> {
+    crate::private_files::create_dir_all(dir)?;
+    fs::write(dir.join(WRAPPER_DIR_MARKER), "")?;
     let this_program = std::env::current_exe()?;
     for tool in tools {
-        let path = folder.join(tool);
+        let path = dir.join(tool);
         if fs::symlink_metadata(&path).is_ok() {
             fs::remove_file(&path)?;
         }
@@ -87,8 +89,8 @@ fn link(folder: &Path, tools: &[String]) -> io::Result<()> {
 }
 
 /// The names of the wrapped tools.
-fn list(folder: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(folder) {
+fn list(dir: &Path) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
@@ -98,31 +100,31 @@ fn list(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Acts for the tool under whose name this program was started. `None` if it was started as itself.
-pub(super) fn act() -> Option<Result<u8, Failure>> {
-    let mut line: Vec<OsString> = std::env::args_os().collect();
-    let name = PathBuf::from(line.first()?).file_name()?.to_owned();
+/// Runs the tool through whose shim this process was started. `None` if no shim was used.
+pub(super) fn run_as_shim() -> Option<Result<u8, Failure>> {
+    let mut command_line: Vec<OsString> = std::env::args_os().collect();
+    let name = PathBuf::from(command_line.first()?).file_name()?.to_owned();
     if name.to_str().is_none_or(|name| name.starts_with("evalmesh")) {
         return None;
     }
-    line[0] = name;
-    let real = find_program(Path::new(&line[0]))?;
+    command_line[0] = name;
+    let real = find_program(Path::new(&command_line[0]))?;
     // If the real tool is this very program, somebody has only renamed it.
     if fs::canonicalize(&real).ok() == std::env::current_exe().and_then(fs::canonicalize).ok() {
         return None;
     }
     let text: Option<Vec<String>> =
-        line.iter().map(|arg| arg.to_str().map(str::to_owned)).collect();
-    // Within a command that is observed already, nothing is remembered separately.
-    let is_remembered =
+        command_line.iter().map(|arg| arg.to_str().map(str::to_owned)).collect();
+    // An outer `evalmesh run` sets this variable, and caches this command as part of its own.
+    let use_cache =
         text.is_some_and(|text| is_check(&text)) && std::env::var_os(NESTED_RUN_VAR).is_none();
-    if !is_remembered {
-        return Some(command::become_program(&real, &line));
+    if !use_cache {
+        return Some(command::exec(&real, &command_line));
     }
     // The parser skips the first word, which is the name of a program.
-    let args = RunArgs::try_parse_from(std::iter::once(OsString::from("run")).chain(line));
+    let args = RunArgs::try_parse_from(std::iter::once(OsString::from("run")).chain(command_line));
     Some(match args {
-        Ok(RunArgs { args }) => run::run(&args).map_err(Failure::in_place_of_a_program),
+        Ok(RunArgs { args }) => run::run(&args).map_err(Failure::with_reserved_code),
         Err(error) => Err(Failure::new(exit::NO_ANSWER, error.to_string(), None)),
     })
 }

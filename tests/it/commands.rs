@@ -589,7 +589,7 @@ fn what_cannot_run_says_so() {
     assert!(told.starts_with("evalmesh: there is no program no-such-program"), "{told}");
     assert_eq!(code, Some(127));
     let (told, code) = run(&["run", "/etc/passwd"]);
-    assert!(told.contains("no program that you may run"), "{told}");
+    assert!(told.contains("is not executable"), "{told}");
     assert_eq!(code, Some(126));
     let (told, code) = run(&["run", "--json", "true"]);
     assert!(told.contains("--json is for wasm"), "{told}");

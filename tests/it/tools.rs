@@ -376,7 +376,7 @@ async fn an_answer_can_be_explained_and_taken_back_on_the_command_line() {
         }
     };
     let told = tokio::task::spawn_blocking(forget).await.expect("it ends");
-    assert_eq!(crate::cli::text(&told.stdout), "1 answer taken back\n", "{told:?}");
+    assert_eq!(crate::cli::text(&told.stdout), "1 answer retracted\n", "{told:?}");
 }
 
 #[tokio::test]

@@ -144,7 +144,7 @@ impl Plan {
         for (path, entry) in &self.entries {
             match entry {
                 Entry::Symlink(target) => {
-                    create_symlink(target, path).map_err(TaskError::io("create", path))?
+                    create_symlink(target, path).map_err(TaskError::io("create", path))?;
                 }
                 Entry::Directory { mode } | Entry::File { mode, .. } => {
                     set_mode(path, *mode).map_err(TaskError::io("change the mode of", path))?;

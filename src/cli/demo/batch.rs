@@ -1,4 +1,5 @@
-//! The requests of the demo, with the right answers, which are computed natively.
+//! The wasm requests of `evalmesh demo`. Each comes with its expected stdout, computed by a native
+//! reference implementation.
 
 use bytes::Bytes;
 
@@ -12,34 +13,34 @@ const QUEENS: &[u8] = include_bytes!("../../../examples/guests/queens.wasm");
 const APACHE: &[u8] = include_bytes!("../../../LICENSE-APACHE");
 const MIT: &[u8] = include_bytes!("../../../LICENSE-MIT");
 
-/// A request with its right answer.
+/// A request with its label and expected stdout.
 pub(super) struct Question {
     pub(super) name: String,
     pub(super) request: Request,
-    pub(super) right: Bytes,
+    pub(super) expected: Bytes,
 }
 
-/// A request that is not among the [`questions`].
+/// A request that is not among the [`questions`], so that no node has cached it in the last round.
 pub(super) fn new_question() -> Question {
-    picture(600, 400, 300)
+    mandelbrot(600, 400, 300)
 }
 
-fn picture(width: u32, height: u32, depth: u32) -> Question {
+fn mandelbrot(width: u32, height: u32, depth: u32) -> Question {
     let numbers = [width, height, depth].map(|number| number.to_string());
     let program = Request::new(Program::wasm(MANDELBROT));
     Question {
         name: format!("Mandelbrot picture {width}x{height}"),
         request: numbers.into_iter().fold(program, Request::arg),
-        right: reference::mandelbrot(width, height, depth).into(),
+        expected: reference::mandelbrot(width, height, depth).into(),
     }
 }
 
-/// All requests.
+/// The requests of the first three rounds.
 pub(super) fn questions() -> Vec<Question> {
-    let question = |name: &str, request: Request, right: Vec<u8>| Question {
+    let question = |name: &str, request: Request, expected: Vec<u8>| Question {
         name: name.to_owned(),
         request,
-        right: right.into(),
+        expected: expected.into(),
     };
     let files = [("licences/apache.txt", APACHE), ("licences/mit.txt", MIT)];
     let with_files =
@@ -59,7 +60,7 @@ pub(super) fn questions() -> Vec<Question> {
         ),
         question("checksums of both licence files", with_files, reference::crc32c(&files)),
     ];
-    all.extend([picture(320, 240, 300), picture(640, 480, 200)]);
+    all.extend([mandelbrot(320, 240, 300), mandelbrot(640, 480, 200)]);
     for n in [8, 10, 11] {
         let request = Request::new(Program::wasm(QUEENS).entry("queens")).arg(n.to_string());
         all.push(question(&format!("{n} queens"), request, reference::queens(n)));

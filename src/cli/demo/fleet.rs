@@ -8,9 +8,9 @@ use crate::cli::{Failure, exit};
 use crate::node::control::Client;
 
 /// How long a node may take to start or to connect. Long, since the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// How long to wait before the node is asked again.
-const STEP: Duration = Duration::from_millis(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval at which the node is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A node process. It is killed when this is dropped.
 pub(super) struct NodeProcess {
@@ -27,18 +27,20 @@ impl Drop for NodeProcess {
 }
 
 impl NodeProcess {
-    /// Starts a node whose data directory and log are in this folder.
-    pub(super) fn start(name: &'static str, folder: &Path) -> Result<Self, Failure> {
-        let data = folder.join(name);
+    /// Starts a node whose data directory and log are in this directory.
+    pub(super) fn start(name: &'static str, dir: &Path) -> Result<Self, Failure> {
+        let data = dir.join(name);
         let failed = |what: &str, error: &std::io::Error| {
             Failure::new(exit::FAILED, format!("{what}: {error}"), None)
         };
         let program =
             std::env::current_exe().map_err(|error| failed("cannot find this program", &error))?;
-        let log_path = folder.join(format!("{name}.log"));
+        let log_path = dir.join(format!("{name}.log"));
         let log = std::fs::File::create(&log_path)
             .map_err(|error| failed("cannot write a log", &error))?;
         let mut command = Command::new(program);
+        // `--patience` is how long a node waits for a peer before it computes an answer itself. It
+        // is long here, so that the demo shows fetches even on a busy machine.
         command.arg("up").arg("--data").arg(&data).args([
             "--listen",
             "127.0.0.1:0",
@@ -64,7 +66,7 @@ impl NodeProcess {
 
     /// Waits until the node listens, and connects.
     pub(super) async fn client(&mut self) -> Result<Client, Failure> {
-        for _ in 0..PATIENCE.as_millis() / STEP.as_millis() {
+        for _ in 0..STARTUP_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
             if let Ok(client) = Client::connect(&self.data).await {
                 return Ok(client);
             }
@@ -74,22 +76,26 @@ impl NodeProcess {
                     format!("node {} ended with {status}; its log is {}", self.name, log.display());
                 return Err(Failure::new(exit::FAILED, message, None));
             }
-            tokio::time::sleep(STEP).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(Failure::new(exit::FAILED, format!("node {} did not start in time", self.name), None))
     }
 }
 
-/// Waits until the node has at least `peers` peers, and knows of at least `facts` answers that they
-/// hold.
-pub(super) async fn settled(client: &Client, peers: usize, facts: u64) -> Result<(), Failure> {
+/// Waits until the node has at least `peers` peers and knows at least `facts` facts. A fact is an
+/// announcement that one peer has one answer.
+pub(super) async fn wait_until_synced(
+    client: &Client,
+    peers: usize,
+    facts: u64,
+) -> Result<(), Failure> {
     let mut status = client.status().await?;
-    for _ in 0..PATIENCE.as_millis() / STEP.as_millis() {
+    for _ in 0..STARTUP_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         status = client.status().await?;
         if status.peers.len() >= peers && status.index_facts >= facts {
             return Ok(());
         }
-        tokio::time::sleep(STEP).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let message = format!(
         "node {} has {} of {peers} peers and knows {} of {facts} answers; it took too long",

@@ -1,5 +1,7 @@
-//! `evalmesh devices`: lists the GPUs, and whether each passed the tests without which it may not
-//! answer.
+//! `evalmesh devices`: lists the GPUs with their limits, speed and self-test results.
+//!
+//! A node uses only "sound" GPUs: those that pass its self-tests. A GPU's class names the devices
+//! that are expected to compute bit-identical results.
 
 use std::fmt::Write;
 
@@ -19,10 +21,12 @@ pub(in crate::cli) struct Args {
 /// Lists the GPUs of the running node. Without one it tests those of this machine.
 pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
-    let asked = runtime()?.block_on(async { Client::connect(&directory).await?.devices().await });
-    let devices = match asked {
+    let response =
+        runtime()?.block_on(async { Client::connect(&directory).await?.devices().await });
+    let devices = match response {
         Ok(devices) => devices,
         Err(ClientError::NotRunning(_)) => {
+            // No standby worker process is needed just to list the devices.
             GpuEvaluator::new(GpuConfig { spare: false, ..GpuConfig::default() }).devices()
         }
         Err(error) => return Err(error.into()),
@@ -47,8 +51,10 @@ fn text(devices: &Devices) -> String {
     // Writing to a string cannot fail.
     let _ = writeln!(text, "{}", devices.summary());
     if devices.sound().count() == 0 {
-        let _ =
-            writeln!(text, "answers of GPU programs can still be had from nodes that hold them");
+        let _ = writeln!(
+            text,
+            "answers of GPU programs can still be fetched from nodes that hold them"
+        );
     }
     text
 }
@@ -69,26 +75,28 @@ fn describe(text: &mut String, device: &DeviceReport) {
         line("class", class.as_str().to_owned());
     }
     let limits = &device.limits;
+    // Zero means that the limits are unknown.
     if limits.buffer > 0 {
         let size = |bytes: u64| bytesize::ByteSize::b(bytes).to_string();
+        let invocations = limits.workgroup;
         let subgroups = if limits.subgroups { ", subgroups" } else { "" };
         let (buffer, memory) = (size(limits.buffer), size(limits.memory));
-        let workgroup = size(u64::from(limits.workgroup_bytes));
+        let shared_memory = size(u64::from(limits.workgroup_bytes));
         line(
             "limits",
             format!(
-                "buffers of {buffer}, {memory} in all; workgroups of {} with {workgroup}{subgroups}",
-                limits.workgroup
+                "buffers of {buffer}, {memory} in all; \
+                 workgroups of {invocations} with {shared_memory}{subgroups}"
             ),
         );
     }
     if let Some(speed) = &device.speed {
-        let giga = |count: u64| format!("{:.2} G", precise(count) / 1e9);
-        let trip = speed.round_trip.as_secs_f64() * 1e3;
+        let giga = |count: u64| format!("{:.2} G", to_f64(count) / 1e9);
+        let round_trip_ms = speed.round_trip.as_secs_f64() * 1e3;
         line(
             "speed",
             format!(
-                "{trip:.3} ms round trip, {}B/s written, {} hash rounds/s",
+                "{round_trip_ms:.3} ms round trip, {}B/s written, {} hash rounds/s",
                 giga(speed.written),
                 giga(speed.hashed)
             ),
@@ -98,6 +106,6 @@ fn describe(text: &mut String, device: &DeviceReport) {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "two digits of it are shown")]
-fn precise(count: u64) -> f64 {
+fn to_f64(count: u64) -> f64 {
     count as f64
 }

@@ -5,36 +5,42 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::{Bound, Inputs, WantedClass, bindings, text, usage};
+use super::{
+    BufferSpec, ClassArg, DEFAULT_STRIDE, Inputs, read_text, resolve_buffers, usage_error,
+};
 use crate::cli::{Failure, exit, files};
 use crate::evaluator::gpu::{Binding, Dispatch, GpuProgram, Groups, Kind, Size, Stage};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Manifest {
+    /// The path of the WGSL file, relative to the manifest.
     shader: String,
+    /// Which GPUs must agree on the result; the same values as for `--class`.
     class: Option<String>,
     #[serde(rename = "binding")]
-    bindings: Vec<Buffer>,
+    bindings: Vec<BindingTable>,
     #[serde(rename = "stage")]
-    stages: Vec<Part>,
+    stages: Vec<StageTable>,
 }
 
 /// A table `[[binding]]`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Buffer {
+struct BindingTable {
     #[serde(default)]
     group: u32,
     binding: u32,
     name: String,
-    kind: What,
+    kind: BufferKind,
     /// The size of an output or of scratch space.
     bytes: Option<u64>,
     /// Instead of `bytes`: the size of the buffer with this name, times `times`, divided by `over`.
     like: Option<String>,
     times: Option<u32>,
     over: Option<u32>,
+    /// The content of an input: this file, or one of the lists of numbers below. Without any, it
+    /// must be given on the command line.
     file: Option<String>,
     u32: Option<Vec<u32>>,
     i32: Option<Vec<i32>>,
@@ -43,34 +49,37 @@ struct Buffer {
 
 #[derive(Deserialize, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
-enum What {
+enum BufferKind {
     Input,
     Output,
     InOut,
     Scratch,
 }
 
-/// A table `[[stage]]`.
+/// A table `[[stage]]`: dispatches that run in order, `repeat` times.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Part {
+struct StageTable {
     repeat: Option<u32>,
     #[serde(rename = "dispatch")]
-    dispatches: Vec<Step>,
+    dispatches: Vec<DispatchTable>,
 }
 
 /// An element of `dispatch`: one call of the shader.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Step {
+struct DispatchTable {
     entry: String,
+    /// The number of workgroups in x, y and z.
     groups: Option<Vec<u32>>,
+    /// Instead of `groups`: enough workgroups for one invocation per `stride` bytes of the buffer
+    /// with this name.
     cover: Option<String>,
     stride: Option<u32>,
 }
 
 /// Reads a manifest, its shader, and the inputs that it names.
-pub(super) fn read(path: &Path) -> Result<(GpuProgram, Inputs, WantedClass), Failure> {
+pub(super) fn read(path: &Path) -> Result<(GpuProgram, Inputs, ClassArg), Failure> {
     let malformed = |why: String| {
         Failure::new(
             exit::INPUT,
@@ -79,102 +88,104 @@ pub(super) fn read(path: &Path) -> Result<(GpuProgram, Inputs, WantedClass), Fai
         )
     };
     let manifest: Manifest =
-        toml::from_str(&text(path)?).map_err(|error| malformed(error.message().to_owned()))?;
+        toml::from_str(&read_text(path)?).map_err(|error| malformed(error.message().to_owned()))?;
     // The parent of a bare file name is `""`, which `canonicalize` does not accept.
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let folder = folder.unwrap_or(Path::new("."));
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    let dir = dir.unwrap_or(Path::new("."));
     let class = match manifest.class.as_deref() {
-        None => WantedClass::Portable,
+        None => ClassArg::Portable,
         Some(class) => class.parse().map_err(malformed)?,
     };
-    let bound = manifest
+    let specs = manifest
         .bindings
         .into_iter()
-        .map(|buffer| buffer.bound(folder))
+        .map(|buffer| buffer.into_spec(dir))
         .collect::<Result<Vec<_>, Failure>>()?;
-    let (bindings, inputs) = bindings(bound)?;
-    let stage = |part: Part| {
-        let dispatches = part
+    let (bindings, inputs) = resolve_buffers(specs)?;
+    let stage = |table: StageTable| {
+        let dispatches = table
             .dispatches
             .into_iter()
-            .map(|step| step.dispatch(&bindings))
+            .map(|table| table.into_dispatch(&bindings))
             .collect::<Result<Vec<_>, Failure>>()?;
-        Ok(Stage { repeat: part.repeat.unwrap_or(1), dispatches })
+        Ok(Stage { repeat: table.repeat.unwrap_or(1), dispatches })
     };
     let stages = manifest.stages.into_iter().map(stage).collect::<Result<Vec<_>, Failure>>()?;
     let program = GpuProgram {
-        shader: text(&inside(folder, &manifest.shader)?)?,
+        shader: read_text(&resolve_inside(dir, &manifest.shader)?)?,
         bindings: bindings.clone(),
         stages,
     };
     Ok((program, inputs, class))
 }
 
-/// The path of a file in the manifest's folder. The file becomes a part of an answer that others
-/// can read, and a stranger may have written the manifest. So it cannot name files outside of its
-/// folder: not by `..`, and not by a link.
-fn inside(folder: &Path, name: &str) -> Result<PathBuf, Failure> {
-    let whole =
+/// Resolves a file name of the manifest. Fails if it leads out of the manifest's directory, by `..`
+/// or by a symlink. Otherwise an untrusted manifest could copy a private file into a result that
+/// other machines can fetch.
+fn resolve_inside(dir: &Path, name: &str) -> Result<PathBuf, Failure> {
+    let canonical =
         |path: &Path| path.canonicalize().map_err(|error| Failure::unreadable(path, &error));
-    let path = whole(&folder.join(name))?;
-    if path.starts_with(whole(folder)?) {
+    let path = canonical(&dir.join(name))?;
+    if path.starts_with(canonical(dir)?) {
         return Ok(path);
     }
     Err(Failure::new(
         exit::INPUT,
-        format!("the manifest names `{name}`, which is outside of its folder"),
+        format!("the manifest names `{name}`, which is outside of its directory"),
         "copy it there, or pass an input with --file NAME=PATH",
     ))
 }
 
-impl Buffer {
-    fn bound(self, folder: &Path) -> Result<Bound, Failure> {
-        let wrong = |why: &str| usage(&format!("binding `{}`: {why}", self.name));
-        let mut bytes = Vec::new();
+impl BindingTable {
+    fn into_spec(self, dir: &Path) -> Result<BufferSpec, Failure> {
+        let malformed = |why: &str| usage_error(&format!("binding `{}`: {why}", self.name));
+        let mut sources = Vec::new();
         if let Some(file) = &self.file {
-            bytes.push(files::read(&inside(folder, file)?)?);
+            sources.push(files::read(&resolve_inside(dir, file)?)?);
         }
-        bytes.extend(self.u32.iter().map(|numbers| {
+        sources.extend(self.u32.iter().map(|numbers| {
             numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>()
         }));
-        bytes.extend(self.i32.iter().map(|numbers| {
+        sources.extend(self.i32.iter().map(|numbers| {
             numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>()
         }));
-        bytes.extend(self.f32.iter().map(|numbers| {
+        sources.extend(self.f32.iter().map(|numbers| {
             numbers.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>()
         }));
-        let is_input = matches!(self.kind, What::Input | What::InOut);
+        let is_input = matches!(self.kind, BufferKind::Input | BufferKind::InOut);
         // An input has at most one source, and other buffers have none.
-        if bytes.len() > usize::from(is_input) {
-            return Err(wrong(
+        if sources.len() > usize::from(is_input) {
+            return Err(malformed(
                 "an input needs one of file, u32, i32 and f32, and other buffers none",
             ));
         }
         let size = match (self.bytes, &self.like) {
+            // Unused: an input has the size of its content.
             _ if is_input => Size::Bytes(0),
             (Some(bytes), None) => Size::Bytes(bytes),
+            // `resolve_buffers` fills in the index of the other buffer.
             (None, Some(_)) => Size::Of {
                 binding: 0,
                 times: self.times.unwrap_or(1),
                 over: self.over.unwrap_or(1),
             },
-            _ => return Err(wrong("it needs either `bytes` or `like`")),
+            _ => return Err(malformed("it needs either `bytes` or `like`")),
         };
         let kind = match self.kind {
-            What::Input => Kind::Input,
-            What::InOut => Kind::InOut,
-            What::Output => Kind::Output(size),
-            What::Scratch => Kind::Scratch(size),
+            BufferKind::Input => Kind::Input,
+            BufferKind::InOut => Kind::InOut,
+            BufferKind::Output => Kind::Output(size),
+            BufferKind::Scratch => Kind::Scratch(size),
         };
         let name = self.name.parse().map_err(crate::error::EvalError::from)?;
         let binding = Binding { group: self.group, binding: self.binding, name, kind };
-        Ok(Bound { binding, bytes: bytes.pop(), like: self.like.filter(|_| !is_input) })
+        Ok(BufferSpec { binding, bytes: sources.pop(), size_from: self.like.filter(|_| !is_input) })
     }
 }
 
-impl Step {
-    fn dispatch(self, bindings: &[Binding]) -> Result<Dispatch, Failure> {
-        let wrong = |why: &str| usage(&format!("dispatch of `{}`: {why}", self.entry));
+impl DispatchTable {
+    fn into_dispatch(self, bindings: &[Binding]) -> Result<Dispatch, Failure> {
+        let malformed = |why: &str| usage_error(&format!("dispatch of `{}`: {why}", self.entry));
         let groups = match (&self.groups, &self.cover) {
             (Some(counts), None) if (1..=3).contains(&counts.len()) => {
                 let mut groups = [1; 3];
@@ -182,17 +193,21 @@ impl Step {
                 Groups::Fixed(groups)
             }
             (None, Some(name)) => {
-                let place = bindings
+                let index = bindings
                     .iter()
                     .position(|binding| binding.name.as_str() == name)
-                    .and_then(|place| u32::try_from(place).ok());
+                    .and_then(|index| u32::try_from(index).ok());
                 Groups::Cover {
-                    binding: place
-                        .ok_or_else(|| wrong("there is no buffer with the name in `cover`"))?,
-                    stride: self.stride.unwrap_or(4),
+                    binding: index
+                        .ok_or_else(|| malformed("there is no buffer with the name in `cover`"))?,
+                    stride: self.stride.unwrap_or(DEFAULT_STRIDE),
                 }
             }
-            _ => return Err(wrong("it needs either `groups`, one to three numbers, or `cover`")),
+            _ => {
+                return Err(malformed(
+                    "it needs either `groups`, one to three numbers, or `cover`",
+                ));
+            }
         };
         Ok(Dispatch { entry: self.entry, groups })
     }
@@ -205,18 +220,19 @@ mod tests {
     #[test]
     fn a_manifest_names_only_files_in_its_folder() {
         let all = tempfile::tempdir().unwrap();
-        let folder = all.path().join("checkout");
-        fs::create_dir_all(folder.join("data")).unwrap();
+        let dir = all.path().join("checkout");
+        fs::create_dir_all(dir.join("data")).unwrap();
         fs::write(all.path().join("secret"), "secret").unwrap();
-        fs::write(folder.join("data/table"), "1234").unwrap();
-        fs::write(folder.join("kernel.wgsl"), "").unwrap();
-        std::os::unix::fs::symlink(all.path().join("secret"), folder.join("link")).unwrap();
-        std::os::unix::fs::symlink("data/table", folder.join("near")).unwrap();
+        fs::write(dir.join("data/table"), "1234").unwrap();
+        fs::write(dir.join("kernel.wgsl"), "").unwrap();
+        std::os::unix::fs::symlink(all.path().join("secret"), dir.join("link")).unwrap();
+        std::os::unix::fs::symlink("data/table", dir.join("near")).unwrap();
         let read = |shader: &str, file: &str| {
             let manifest = format!(
-                "shader = '{shader}'\nstage = []\n[[binding]]\nbinding = 0\nname = 'table'\nkind = 'input'\nfile = '{file}'"
+                "shader = '{shader}'\nstage = []\n[[binding]]\nbinding = 0\n\
+                 name = 'table'\nkind = 'input'\nfile = '{file}'"
             );
-            let path = folder.join("program.toml");
+            let path = dir.join("program.toml");
             fs::write(&path, manifest).unwrap();
             super::read(&path).map(|(_, inputs, _)| inputs[0].1.clone())
         };
@@ -226,7 +242,7 @@ mod tests {
         for outside in ["../secret", "data/../../secret", "link", absolute.as_str()] {
             for refused in [read("kernel.wgsl", outside), read(outside, "near")] {
                 let refused = refused.unwrap_err().to_string();
-                assert!(refused.contains("outside of its folder"), "{refused}");
+                assert!(refused.contains("outside of its directory"), "{refused}");
             }
         }
     }

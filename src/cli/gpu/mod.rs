@@ -1,5 +1,8 @@
-//! Makes the request for a GPU program, from a shader with `--bind` options or from a manifest. A
-//! binding is a buffer of a shader.
+//! Builds the request that `evalmesh run` sends to the node for a GPU program: from a WGSL shader
+//! with `--bind` options, or from a TOML manifest.
+//!
+//! GPUs differ in their results, for example for floats, so a request has a class. It says which
+//! devices may share a cached answer: all of them (portable), or those of one device class.
 
 mod bind;
 pub(super) mod devices;
@@ -14,7 +17,10 @@ use crate::evaluator::gpu::{Binding, Devices, Dispatch, GpuProgram, Groups, Kind
 use crate::request::{Class, Name, RelPath, Request};
 
 /// The heading of these options in the help. clap needs it at each of them.
-const GPU: &str = "GPU programs";
+const HEADING: &str = "GPU programs";
+
+/// By default a shader is invoked once for each element of this many bytes: a `u32` or `f32`.
+const DEFAULT_STRIDE: u32 = 4;
 
 /// The options for GPU programs.
 #[derive(Debug, clap::Args)]
@@ -22,35 +28,35 @@ pub(super) struct GpuArgs {
     /// A buffer of a shader: `[GROUP.]BINDING[:NAME]=KIND:VALUE`. KIND is `in` or `inout` with a
     /// file, `out` or `scratch` with a size or the name of a buffer of the same size, or `u32`,
     /// `i32` or `f32` with numbers. May be repeated.
-    #[arg(help_heading = GPU, long = "bind", value_name = "BINDING")]
+    #[arg(help_heading = HEADING, long = "bind", value_name = "BINDING")]
     binds: Vec<String>,
     /// Workgroups in x, y and z, for example `16,16` [default: one invocation for every four bytes
     /// of the first output].
-    #[arg(help_heading = GPU, long, value_name = "X[,Y[,Z]]")]
+    #[arg(help_heading = HEADING, long, value_name = "X[,Y[,Z]]")]
     groups: Option<String>,
     /// Which devices must give the same answer: `portable` for all, `device` for those like the
     /// best one here, or a class that `evalmesh devices` lists [default: that of the manifest, else
     /// portable].
-    #[arg(help_heading = GPU, long, value_name = "CLASS")]
-    class: Option<WantedClass>,
+    #[arg(help_heading = HEADING, long, value_name = "CLASS")]
+    class: Option<ClassArg>,
     /// Loop iterations that each invocation may take.
-    #[arg(help_heading = GPU, long, value_name = "N")]
+    #[arg(help_heading = HEADING, long, value_name = "N")]
     steps: Option<u64>,
     /// Also accept an answer of another device class.
-    #[arg(help_heading = GPU, long)]
+    #[arg(help_heading = HEADING, long)]
     approximate: bool,
 }
 
 /// The value of `--class`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum WantedClass {
+pub(super) enum ClassArg {
     Portable,
     /// The class of the best device of the node that answers.
     BestDevice,
     Device(Name),
 }
 
-impl FromStr for WantedClass {
+impl FromStr for ClassArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -68,68 +74,74 @@ impl FromStr for WantedClass {
 
 /// Whether this file is a GPU program.
 pub(super) fn is_gpu(path: &Path) -> bool {
-    path.extension().is_some_and(|ending| ending == "wgsl" || ending == "toml")
+    path.extension().is_some_and(|extension| extension == "wgsl" || extension == "toml")
 }
 
-/// A buffer as a person describes it, with its bytes if it is an input.
-struct Bound {
+/// A buffer as `--bind` or a manifest describes it.
+struct BufferSpec {
     binding: Binding,
+    /// The content of an input.
     bytes: Option<Vec<u8>>,
-    /// The name of another buffer, from which this one has its size.
-    like: Option<String>,
+    /// The name of the buffer from whose size this one's is derived.
+    size_from: Option<String>,
 }
 
-/// The request for a program, and the class of the answer: the devices that must give the same one.
-pub(super) fn request(
+/// Builds the request. If the returned class is `BestDevice`, the caller must still pass the
+/// request to [`with_best_device_class`]. An empty `entry` means `main`.
+pub(super) fn build_request(
     path: &Path,
     entry: &str,
     args: &GpuArgs,
-) -> Result<(Request, WantedClass), Failure> {
-    let (program, inputs, class) = if path.extension().is_some_and(|ending| ending == "toml") {
+) -> Result<(Request, ClassArg), Failure> {
+    let (program, inputs, class) = if path.extension().is_some_and(|extension| extension == "toml")
+    {
         if !args.binds.is_empty() || args.groups.is_some() || !entry.is_empty() {
-            return Err(usage("a manifest replaces --bind, --groups and --entry"));
+            return Err(usage_error("a manifest replaces --bind, --groups and --entry"));
         }
         manifest::read(path)?
     } else {
-        let bound =
+        let specs =
             args.binds.iter().map(|text| bind::parse(text)).collect::<Result<Vec<_>, Failure>>()?;
-        let (bindings, inputs) = bindings(bound)?;
+        let (bindings, inputs) = resolve_buffers(specs)?;
         let groups = match &args.groups {
-            Some(text) => Groups::Fixed(bind::groups(text)?),
-            None => cover_output(&bindings)?,
+            Some(text) => Groups::Fixed(bind::parse_groups(text)?),
+            None => default_groups(&bindings)?,
         };
         let entry = if entry.is_empty() { "main" } else { entry }.to_owned();
         let stages = vec![Stage { repeat: 1, dispatches: vec![Dispatch { entry, groups }] }];
-        (GpuProgram { shader: text(path)?, bindings, stages }, inputs, WantedClass::Portable)
+        (GpuProgram { shader: read_text(path)?, bindings, stages }, inputs, ClassArg::Portable)
     };
     let mut request = program.request()?;
     for (name, bytes) in inputs {
-        request = fill(request, name.as_str(), bytes)?;
+        request = add_input(request, name.as_str(), bytes)?;
     }
     let class = args.class.clone().unwrap_or(class);
     match &class {
-        // The caller must ask the node for its best device; see `on_best`.
-        WantedClass::Portable | WantedClass::BestDevice => {}
-        WantedClass::Device(name) => request.class = Class::Device(name.clone()),
+        ClassArg::Portable | ClassArg::BestDevice => {}
+        ClassArg::Device(name) => request.class = Class::Device(name.clone()),
     }
     (request.options.approximate, request.options.steps) = (args.approximate, args.steps);
     Ok((request, class))
 }
 
 /// Sets the class of a request to that of the node's best device.
-pub(super) fn on_best(request: Request, devices: &Devices) -> Result<Request, Failure> {
-    let none = || {
+pub(super) fn with_best_device_class(
+    request: Request,
+    devices: &Devices,
+) -> Result<Request, Failure> {
+    let no_device = || {
         EvalError::from(Refusal::NoDevice {
             wanted: "any device".to_owned(),
             why: devices.summary(),
         })
     };
-    let class = devices.best_class().cloned().ok_or_else(none)?;
+    let class = devices.best_class().cloned().ok_or_else(no_device)?;
     Ok(request.class(Class::Device(class)))
 }
 
-/// Adds an input to a request.
-fn fill(request: Request, name: &str, bytes: Vec<u8>) -> Result<Request, Failure> {
+/// Adds the content of an input buffer. Requests carry it as a file with the buffer's name, or as
+/// standard input if that name is `stdin`.
+fn add_input(request: Request, name: &str, bytes: Vec<u8>) -> Result<Request, Failure> {
     if name == "stdin" {
         return Ok(request.stdin(bytes));
     }
@@ -139,23 +151,23 @@ fn fill(request: Request, name: &str, bytes: Vec<u8>) -> Result<Request, Failure
 /// The names and bytes of input buffers.
 type Inputs = Vec<(RelPath, Vec<u8>)>;
 
-/// Replaces names of buffers in sizes by their numbers, and separates the bytes of inputs.
-fn bindings(bound: Vec<Bound>) -> Result<(Vec<Binding>, Inputs), Failure> {
-    let names: Vec<_> = bound.iter().map(|one| one.binding.name.clone()).collect();
+/// Splits buffers into bindings and input contents, and resolves each `size_from` to an index.
+fn resolve_buffers(specs: Vec<BufferSpec>) -> Result<(Vec<Binding>, Inputs), Failure> {
+    let names: Vec<_> = specs.iter().map(|spec| spec.binding.name.clone()).collect();
     let (mut bindings, mut inputs) = (Vec::new(), Vec::new());
-    for Bound { mut binding, bytes, like } in bound {
-        if let Some(like) = like {
-            let other = names.iter().position(|name| name.as_str() == like);
-            let place = other.and_then(|place| u32::try_from(place).ok());
-            let place = place.ok_or_else(|| {
-                usage(&format!(
-                    "there is no buffer `{like}`, which gives the size of `{}`",
+    for BufferSpec { mut binding, bytes, size_from } in specs {
+        if let Some(size_from) = size_from {
+            let other = names.iter().position(|name| name.as_str() == size_from);
+            let index = other.and_then(|index| u32::try_from(index).ok());
+            let index = index.ok_or_else(|| {
+                usage_error(&format!(
+                    "there is no buffer `{size_from}`, which gives the size of `{}`",
                     binding.name.as_str()
                 ))
             })?;
             match &mut binding.kind {
                 Kind::Output(Size::Of { binding, .. })
-                | Kind::Scratch(Size::Of { binding, .. }) => *binding = place,
+                | Kind::Scratch(Size::Of { binding, .. }) => *binding = index,
                 Kind::Output(_) | Kind::Scratch(_) | Kind::Input | Kind::InOut => {}
             }
         }
@@ -166,19 +178,19 @@ fn bindings(bound: Vec<Bound>) -> Result<(Vec<Binding>, Inputs), Failure> {
 }
 
 /// As many workgroups as the first output needs, with one invocation for every four bytes.
-fn cover_output(bindings: &[Binding]) -> Result<Groups, Failure> {
+fn default_groups(bindings: &[Binding]) -> Result<Groups, Failure> {
     let output =
-        bindings.iter().position(Binding::is_output).and_then(|place| u32::try_from(place).ok());
+        bindings.iter().position(Binding::is_output).and_then(|index| u32::try_from(index).ok());
     let binding = output.ok_or_else(|| {
-        usage("there is no output buffer; add one, for example with --bind 1=out:4096")
+        usage_error("there is no output buffer; add one, for example with --bind 1=out:4096")
     })?;
-    Ok(Groups::Cover { binding, stride: 4 })
+    Ok(Groups::Cover { binding, stride: DEFAULT_STRIDE })
 }
 
-fn text(path: &Path) -> Result<String, Failure> {
+fn read_text(path: &Path) -> Result<String, Failure> {
     std::fs::read_to_string(path).map_err(|error| Failure::unreadable(path, &error))
 }
 
-fn usage(message: &str) -> Failure {
+fn usage_error(message: &str) -> Failure {
     Failure::new(exit::USAGE, message, "docs/gpu.md has examples")
 }

@@ -1,11 +1,14 @@
-//! `evalmesh ledger compact`: frees the disk space of retracted answers and unused files, and with
-//! a budget that of old answers.
+//! `evalmesh ledger compact`: frees disk space in the ledger of a stopped node.
+//!
+//! The ledger is the node's append-only log of answers (results of programs), split into segment
+//! files. Compaction deletes unused files, and the payloads (output bytes) of retracted answers.
+//! The options also evict valid answers.
 
 use std::sync::Arc;
 
-use super::{Place, failed, steps};
+use super::{LedgerDir, open_failure, segment_progress};
 use crate::cassette::{CassetteOptions, CassetteWriter};
-use crate::cli::{DataDir, Failure, exit, print_text, size};
+use crate::cli::{DataDir, Failure, exit, parse_size, print_text};
 use crate::id::EpochId;
 use crate::ledger::{FileStorage, Freed, LedgerError, OpenError, Opening};
 use crate::node::{random, unix_micros};
@@ -16,7 +19,7 @@ pub(in crate::cli) struct Args {
     data: DataDir,
     /// Also drop answers until the ledger has at most this size, for example `20GiB`: first those
     /// that can be computed again. Pinned ones stay (see `pin`).
-    #[arg(long, value_name = "SIZE", value_parser = size)]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     disk_budget: Option<u64>,
     /// Also drop all segments that end before this entry. Pinned answers stay (see `pin`).
     #[arg(long, value_name = "SEQ")]
@@ -24,34 +27,37 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
-    let place = Place::of(&args.data)?;
-    let node = place.inspect()?.node();
-    let storage = FileStorage::open(&place.directory).map_err(|error| match error {
+    let ledger = LedgerDir::open(&args.data)?;
+    let node = ledger.inspect()?.node();
+    let storage = FileStorage::open(&ledger.directory).map_err(|error| match error {
         OpenError::Locked { .. } => Failure::new(exit::LOCKED, error.to_string(), error.hint()),
-        error => failed(error),
+        error => open_failure(error),
     })?;
+    // Each opening of a ledger for writing starts a new epoch, with a random id.
     let epoch = random()
         .map_err(|error| Failure::new(exit::FAILED, format!("no randomness: {error}"), None))?;
     let now = unix_micros();
     let opening = Opening::new(node, EpochId::from_bytes(epoch), now);
+    // The cassette is the index over the ledger. It knows which payloads are still needed.
     let (mut writer, _) =
         CassetteWriter::open(Arc::new(storage), &opening, CassetteOptions::default())
-            .map_err(failed)?;
-    let refused = |error: LedgerError| Failure::new(exit::LEDGER, error.to_string(), error.hint());
-    let (bar, mut freed) = (steps(), Freed::default());
+            .map_err(open_failure)?;
+    let write_failure =
+        |error: LedgerError| Failure::new(exit::LEDGER, error.to_string(), error.hint());
+    let (bar, mut freed) = (segment_progress(), Freed::default());
     if let Some(below) = args.drop_segments {
-        freed += writer.drop_segments(below, now).map_err(refused)?;
+        freed += writer.drop_segments(below, now).map_err(write_failure)?;
     }
     freed += writer
-        .compact(&mut |done, all| {
-            bar.set_length(all as u64);
+        .compact(&mut |done, total| {
+            bar.set_length(total as u64);
             bar.set_position(done as u64);
         })
-        .map_err(refused)?;
+        .map_err(write_failure)?;
     if let Some(budget) = args.disk_budget {
-        freed += writer.evict(budget, now).map_err(refused)?;
+        freed += writer.evict(budget, now).map_err(write_failure)?;
     }
-    writer.close().map_err(refused)?;
+    writer.close().map_err(write_failure)?;
     bar.finish_and_clear();
     let text = format!(
         "{} bytes freed: {} payloads dropped, {} segments rewritten, {} segments dropped\n",

@@ -1,4 +1,13 @@
-//! Formats an entry of the ledger as a line or as JSON. The ledger is the node's log on disk.
+//! Formats an entry of the ledger, the node's append-only log on disk, as a line or as JSON.
+//!
+//! | entry | meaning |
+//! |---|---|
+//! | epoch | the ledger was opened for writing |
+//! | observed | the record of a result that this node produced |
+//! | adopted | another node's record, with a Merkle proof against the signed head of its log |
+//! | retracted | an answer to a request must not be served again |
+//! | checkpoint | the entries before `floor` were deleted |
+//! | unknown | written by a newer version |
 
 use std::fmt::Write;
 use std::time::{Duration, SystemTime};
@@ -8,6 +17,9 @@ use serde_json::{Value, json};
 use crate::ledger::{Entry, Stored};
 use crate::record::Record;
 use crate::reply::BlobRef;
+
+/// The first time that RFC 3339 cannot express, in microseconds since 1970.
+const YEAR_10000_MICROS: u64 = 253_402_300_800_000_000;
 
 /// The name of an entry's kind.
 pub(super) fn kind(entry: &Entry) -> &'static str {
@@ -22,18 +34,17 @@ pub(super) fn kind(entry: &Entry) -> &'static str {
 }
 
 /// Formats a time, in microseconds since 1970, by RFC 3339.
-pub(super) fn moment(micros: u64) -> String {
+pub(super) fn format_time(micros: u64) -> String {
     let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(micros));
-    // The formatter supports years up to 9999.
-    let known = time.filter(|_| micros < 253_402_300_800_000_000);
-    known.map_or_else(
+    let representable = time.filter(|_| micros < YEAR_10000_MICROS);
+    representable.map_or_else(
         || format!("{micros} us"),
         |time| humantime::format_rfc3339_micros(time).to_string(),
     )
 }
 
 /// When an entry was made, in microseconds since 1970, by the clock of the node that made it.
-pub(super) fn at(entry: &Entry) -> Option<u64> {
+pub(super) fn timestamp(entry: &Entry) -> Option<u64> {
     match entry {
         Entry::Epoch { opened_at, .. } => Some(*opened_at),
         Entry::Retracted { at, .. } | Entry::Checkpoint { at, .. } => Some(*at),
@@ -47,9 +58,9 @@ pub(super) fn line(stored: &Stored) -> String {
     let entry = &stored.entry;
     let details = match entry {
         Entry::Epoch { epoch, .. } => format!("{epoch}"),
-        Entry::Observed(record) => about(record),
+        Entry::Observed(record) => record_summary(record),
         Entry::Adopted(evidence) => {
-            let record = entry.record().map(|record| about(&record)).unwrap_or_default();
+            let record = entry.record().map(|record| record_summary(&record)).unwrap_or_default();
             format!("{record} from {}", evidence.head.node.short())
         }
         Entry::Retracted { request, answer, .. } => {
@@ -58,12 +69,12 @@ pub(super) fn line(stored: &Stored) -> String {
         Entry::Checkpoint { floor, .. } => format!("floor {floor}"),
         Entry::Unknown { kind, body } => format!("kind {kind}, {} bytes", body.len()),
     };
-    let when = at(entry).map(moment).unwrap_or_default();
+    let when = timestamp(entry).map(format_time).unwrap_or_default();
     format!("{:>8}  {when}  {:<10} {details}\n", stored.seq, kind(entry))
 }
 
 /// The question of a record, its program, its status, the length of its outputs, and its duration.
-fn about(record: &Record) -> String {
+fn record_summary(record: &Record) -> String {
     let bytes: u64 = record.blobs().map(|blob| blob.len).sum();
     let took = record.duration.as_secs_f64() * 1e3;
     format!(
@@ -74,12 +85,12 @@ fn about(record: &Record) -> String {
     )
 }
 
-/// An entry as JSON.
+/// An entry as JSON. `announced` says whether peers are told of it.
 pub(super) fn json(stored: &Stored) -> Value {
     let entry = &stored.entry;
     let mut value =
         json!({ "seq": stored.seq, "kind": kind(entry), "announced": stored.announced });
-    let more = match entry {
+    let details = match entry {
         Entry::Epoch { epoch, start, parent, node, .. } => json!({
             "epoch": epoch.to_string(),
             "start": start,
@@ -115,9 +126,9 @@ pub(super) fn json(stored: &Stored) -> Value {
         }),
         Entry::Unknown { kind, body } => json!({ "kind_byte": kind, "body": hex(body) }),
     };
-    if let (Some(fields), Value::Object(more)) = (value.as_object_mut(), more) {
-        fields.extend(at(entry).map(|micros| ("at".to_owned(), moment(micros).into())));
-        fields.extend(more);
+    if let (Some(fields), Value::Object(details)) = (value.as_object_mut(), details) {
+        fields.extend(timestamp(entry).map(|micros| ("at".to_owned(), format_time(micros).into())));
+        fields.extend(details);
     }
     value
 }
@@ -139,7 +150,7 @@ fn record_json(record: &Record) -> Value {
             "bytes": file.data.len,
         })).collect::<Vec<_>>(),
         "duration_us": u64::try_from(record.duration.as_micros()).unwrap_or(u64::MAX),
-        "observed_at": moment(record.observed_at),
+        "observed_at": format_time(record.observed_at),
         "producer": record.producer.to_string(),
         "host": record.host,
         "evaluator": record.evaluator,

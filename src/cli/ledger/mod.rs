@@ -45,37 +45,39 @@ pub(super) fn run(command: &Command) -> Result<u8, Failure> {
     }
 }
 
-/// The ledger that a command is about, and the data directory that contains it.
-struct Place {
+/// A node's data directory, opened read-only and without its lock.
+struct LedgerDir {
     directory: PathBuf,
     storage: FileStorage,
 }
 
-impl Place {
-    fn of(data: &DataDir) -> Result<Self, Failure> {
+impl LedgerDir {
+    fn open(data: &DataDir) -> Result<Self, Failure> {
         let directory = data.resolve()?;
         Ok(Self { storage: FileStorage::read_only(&directory), directory })
     }
 
     /// Opens the ledger to read it. Fails if there is none.
     fn inspect(&self) -> Result<Inspector<'_>, Failure> {
-        Inspector::open(&self.storage).map_err(failed)?.ok_or_else(|| none(&self.directory))
+        Inspector::open(&self.storage)
+            .map_err(open_failure)?
+            .ok_or_else(|| no_ledger(&self.directory))
     }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "the shape that map_err wants")]
-fn failed(error: OpenError) -> Failure {
+fn open_failure(error: OpenError) -> Failure {
     Failure::new(exit::DATA_DIR, error.to_string(), error.hint())
 }
 
 /// The error for a directory without a ledger.
-fn none(directory: &Path) -> Failure {
+fn no_ledger(directory: &Path) -> Failure {
     let message = format!("there is no ledger in {}", directory.display());
     Failure::new(exit::DATA_DIR, message, "name the data directory of a node with --data")
 }
 
 /// A progress bar for bytes. Hidden if stderr is not a terminal.
-fn progress(bytes: u64) -> ProgressBar {
+fn byte_progress(bytes: u64) -> ProgressBar {
     let target = if std::io::stderr().is_terminal() {
         ProgressDrawTarget::stderr()
     } else {
@@ -88,7 +90,7 @@ fn progress(bytes: u64) -> ProgressBar {
 }
 
 /// A progress bar for segments. Hidden if stderr is not a terminal.
-fn steps() -> ProgressBar {
+fn segment_progress() -> ProgressBar {
     let target = if std::io::stderr().is_terminal() {
         ProgressDrawTarget::stderr()
     } else {

@@ -1,6 +1,7 @@
-//! `evalmesh ledger show`: prints one entry in full.
+//! `evalmesh ledger show`: prints one entry of the node's log on disk as JSON, with its position in
+//! its segment file.
 
-use super::{Place, entry, failed};
+use super::{LedgerDir, entry, open_failure};
 use crate::cli::{DataDir, Failure, exit, print_text};
 use crate::ledger::{Finding, Visit};
 
@@ -13,11 +14,11 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
-    let place = Place::of(&args.data)?;
-    let (mut found, mut lost, mut length) = (None, None, 0);
+    let ledger = LedgerDir::open(&args.data)?;
+    let (mut found, mut lost, mut next_seq) = (None, None, 0);
     let visit = &mut |visited: Visit<'_>| match visited {
         Visit::Entry { stored, segment, place } => {
-            length = stored.seq + 1;
+            next_seq = stored.seq + 1;
             if stored.seq == args.seq {
                 let mut value = entry::json(stored);
                 value["segment"] = segment.into();
@@ -31,7 +32,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         }
         _ => {}
     };
-    place.inspect()?.walk(args.seq, visit).map_err(failed)?;
+    ledger.inspect()?.walk(args.seq, visit).map_err(open_failure)?;
     match (found, lost) {
         (Some(value), _) => print_text(&format!("{value:#}\n")).map(|()| exit::OK),
         (None, Some(finding)) => Err(Failure::new(
@@ -40,7 +41,8 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
             "`evalmesh ledger verify` lists the damage",
         )),
         (None, None) => {
-            let message = format!("there is no entry {}; the next one will be {length}", args.seq);
+            let message =
+                format!("there is no entry {}; the next one will be {next_seq}", args.seq);
             Err(Failure::new(
                 exit::NOT_HELD,
                 message,

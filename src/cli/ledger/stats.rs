@@ -1,11 +1,15 @@
-//! `evalmesh ledger stats`: reads the whole ledger, and counts its entries, bytes and damage.
+//! `evalmesh ledger stats`: reads the whole ledger (the node's log on disk, split into segment
+//! files), and counts its entries, bytes and damaged places.
+//!
+//! In the output, "payloads" are the outputs of the recorded programs, and "floor" is the first
+//! entry that has not been deleted.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use serde_json::json;
 
-use super::{Format, Place, entry, failed, progress};
+use super::{Format, LedgerDir, byte_progress, entry, open_failure};
 use crate::cli::{DataDir, Failure, exit, print_text};
 use crate::ledger::Visit;
 
@@ -19,12 +23,13 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
-    let place = Place::of(&args.data)?;
-    let inspector = place.inspect()?;
-    let bar = progress(inspector.bytes(0));
-    // Payloads are the outputs of replies.
-    let (mut kinds, mut damages, mut payload_bytes, mut newest) =
-        (BTreeMap::<_, u64>::new(), 0_u64, 0, None);
+    let ledger = LedgerDir::open(&args.data)?;
+    let inspector = ledger.inspect()?;
+    let segment_bytes = inspector.bytes(0);
+    let bar = byte_progress(segment_bytes);
+    let mut kinds = BTreeMap::<_, u64>::new();
+    let (mut damages, mut payload_bytes) = (0_u64, 0);
+    let mut newest = None;
     let visit = &mut |visited: Visit<'_>| match visited {
         Visit::Entry { stored, .. } => {
             *kinds.entry(entry::kind(&stored.entry)).or_default() += 1;
@@ -32,16 +37,16 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
                 .entry
                 .record()
                 .map_or(0, |record| record.blobs().map(|blob| blob.len).sum::<u64>());
-            newest = newest.max(entry::at(&stored.entry));
+            newest = newest.max(entry::timestamp(&stored.entry));
         }
         Visit::Progress(bytes) => bar.inc(bytes),
         Visit::Finding(finding) => damages += u64::from(finding.is_damage()),
     };
-    inspector.walk(0, visit).map_err(failed)?;
+    inspector.walk(0, visit).map_err(open_failure)?;
     bar.finish_and_clear();
     let segments = inspector.segments().len();
     let entries: u64 = kinds.values().sum();
-    let newest = newest.map(entry::moment);
+    let newest = newest.map(entry::format_time);
     let text = match args.format {
         Format::Json => {
             let value = json!({
@@ -50,7 +55,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
                 "floor": inspector.log_start(),
                 "kinds": kinds,
                 "segments": segments,
-                "segment_bytes": inspector.bytes(0),
+                "segment_bytes": segment_bytes,
                 "payload_bytes": payload_bytes,
                 "newest": newest,
                 "damaged": damages,
@@ -64,7 +69,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
                 let _ = writeln!(text, "{name:<11}{value}");
             };
             line("node", inspector.node().to_string());
-            line("data", place.directory.display().to_string());
+            line("data", ledger.directory.display().to_string());
             let kinds: Vec<_> =
                 kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
             line("entries", format!("{entries} ({})", kinds.join(", ")));
@@ -72,7 +77,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
                 let start = inspector.log_start();
                 line("floor", format!("entry {start}; older ones were dropped"));
             }
-            line("segments", format!("{segments}, {} bytes", inspector.bytes(0)));
+            line("segments", format!("{segments}, {segment_bytes} bytes"));
             line("payloads", format!("{payload_bytes} bytes, duplicates included"));
             line("newest", newest.unwrap_or_default());
             line("damaged", damages.to_string());

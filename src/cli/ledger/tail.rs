@@ -1,16 +1,17 @@
-//! `evalmesh ledger tail`: prints the newest entries, and with `--follow` new ones as they come.
+//! `evalmesh ledger tail`: prints the newest entries of the node's log on disk, and with `--follow`
+//! new ones as they are appended.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::thread::sleep;
 use std::time::Duration;
 
-use super::{Place, entry, failed};
+use super::{LedgerDir, entry, open_failure};
 use crate::cli::{DataDir, Failure, exit, print_text};
 use crate::ledger::Visit;
 
 /// How often `--follow` looks for new entries.
-const STEP: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Args {
@@ -25,23 +26,23 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
-    let place = Place::of(&args.data)?;
-    let mut next = print_newest(&place, args.lines)?;
+    let ledger = LedgerDir::open(&args.data)?;
+    let mut next_seq = print_newest(&ledger, args.lines)?;
     if !args.follow {
         return Ok(exit::OK);
     }
     loop {
-        sleep(STEP);
-        let (from, mut lines) = (next, Vec::new());
+        sleep(POLL_INTERVAL);
+        let (from, mut lines) = (next_seq, Vec::new());
         let visit = &mut |visited: Visit<'_>| {
             if let Visit::Entry { stored, .. } = visited
                 && stored.seq >= from
             {
-                next = stored.seq + 1;
+                next_seq = stored.seq + 1;
                 lines.push(entry::line(stored));
             }
         };
-        place.inspect()?.walk(from, visit).map_err(failed)?;
+        ledger.inspect()?.walk(from, visit).map_err(open_failure)?;
         let mut stdout = io::stdout().lock();
         match stdout.write_all(lines.concat().as_bytes()).and_then(|()| stdout.flush()) {
             Ok(()) => {}
@@ -59,27 +60,27 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
 }
 
 /// Prints the newest entries. Returns the sequence number that the next entry will have.
-fn print_newest(place: &Place, wanted: usize) -> Result<u64, Failure> {
-    let inspector = place.inspect()?;
-    let (mut lines, mut next) = (VecDeque::new(), 0);
-    // The ledger consists of segments. This reads from the start of the newest one to the end, then
-    // from the start of the one before it, until there are enough entries.
+fn print_newest(ledger: &LedgerDir, count: usize) -> Result<u64, Failure> {
+    let inspector = ledger.inspect()?;
+    let (mut lines, mut next_seq) = (VecDeque::new(), 0);
+    // The log can only be read forwards, from the start of a segment file. Start one segment
+    // earlier each time, until that yields enough entries.
     for from in inspector.segments().rev() {
         lines.clear();
         let visit = &mut |visited: Visit<'_>| {
             if let Visit::Entry { stored, .. } = visited {
-                next = stored.seq + 1;
+                next_seq = stored.seq + 1;
                 lines.push_back(entry::line(stored));
-                if lines.len() > wanted {
+                if lines.len() > count {
                     lines.pop_front();
                 }
             }
         };
-        inspector.walk(from, visit).map_err(failed)?;
-        if lines.len() >= wanted {
+        inspector.walk(from, visit).map_err(open_failure)?;
+        if lines.len() >= count {
             break;
         }
     }
     print_text(&lines.make_contiguous().concat())?;
-    Ok(next)
+    Ok(next_seq)
 }

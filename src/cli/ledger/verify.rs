@@ -1,8 +1,9 @@
-//! `evalmesh ledger verify`: checks the whole ledger and prints one line for each finding.
+//! `evalmesh ledger verify`: checks all checksums, hashes and signatures in the node's log on disk.
+//! Prints each finding, either as damage, which makes the command fail, or as a harmless remark.
 
 use std::time::Instant;
 
-use super::{Place, failed, progress};
+use super::{LedgerDir, byte_progress, open_failure};
 use crate::cli::{DataDir, Failure, exit, print_text};
 use crate::identity::{Ed25519, MemoVerifier};
 use crate::ledger::{Finding, Visit};
@@ -15,12 +16,12 @@ pub(in crate::cli) struct Args {
 
 #[expect(clippy::disallowed_methods, reason = "the summary shows the speed")]
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
-    let place = Place::of(&args.data)?;
-    let inspector = place.inspect()?;
-    let bar = progress(inspector.bytes(0));
+    let ledger = LedgerDir::open(&args.data)?;
+    let inspector = ledger.inspect()?;
+    let bar = byte_progress(inspector.bytes(0));
     let start = Instant::now();
     let (mut entries, mut bytes, mut missing, mut findings) = (0_u64, 0_u64, 0_u64, Vec::new());
-    // Remembers signatures, since many records share one.
+    // Caches verified signatures, since one signature covers many records.
     let verifier: MemoVerifier<Ed25519> = MemoVerifier::default();
     let visit = &mut |visited: Visit<'_>| match visited {
         Visit::Entry { .. } => entries += 1,
@@ -28,16 +29,17 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
             bytes += more;
             bar.inc(more);
         }
-        // There may be millions after an eviction.
+        // Eviction deletes payloads (program outputs) and keeps their entries. There may be
+        // millions, so they are only counted.
         Visit::Finding(Finding::PayloadMissing { .. }) => missing += 1,
         Visit::Finding(finding) => findings.push(finding),
     };
-    inspector.verify(&verifier, visit).map_err(failed)?;
+    inspector.verify(&verifier, visit).map_err(open_failure)?;
     bar.finish_and_clear();
     let took = start.elapsed();
     for finding in &findings {
-        let sort = if finding.is_damage() { "damage" } else { "remark" };
-        print_text(&format!("{sort}: {finding}\n"))?;
+        let severity = if finding.is_damage() { "damage" } else { "remark" };
+        print_text(&format!("{severity}: {finding}\n"))?;
     }
     if missing > 0 {
         let text = format!("remark: {missing} payloads are missing, as after an eviction\n");

@@ -1,0 +1,241 @@
+//! `evalmesh run` for native commands such as `cargo test`, as opposed to wasm and GPU programs.
+//!
+//! The command line, directory and environment make a [`Question`]. The command runs as a child of
+//! this process and is observed: its file accesses are traced. The node caches its answer (output,
+//! exit status and written files), and replays it as long as the files that it read are unchanged.
+//! [`crate::commands`] implements that; this file handles the options.
+//!
+//! If the command cannot be observed or the node is unavailable, the command runs uncached.
+
+pub(super) mod ran;
+pub(super) mod reports;
+mod text;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::text::{miss_reasons, summary};
+use super::command_node::NodeArgs;
+use super::{Failure, background, exit, print_text, printable, runtime};
+use crate::commands::{self, NESTED_RUN_VAR, Question, RunError, Verdict, find_program};
+use crate::error::EvalError;
+use crate::id::{ContentId, Digest};
+use crate::node::control::Client;
+use crate::observe;
+use crate::request::{Accept, Name};
+use crate::tools::{Host, NoAnswer, Policy};
+
+/// Older answers are not used by default. A command may depend on the date or on file times, which
+/// are not observed.
+const DEFAULT_MAX_AGE: Duration = Duration::from_hours(7 * 24);
+
+/// The options of `evalmesh run` that apply only to native commands.
+#[derive(Debug, Clone, clap::Args)]
+pub(super) struct Options {
+    /// Ignore cached answers of commands that are older than this, for example `12h` [default:
+    /// 7days].
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    max_age: Option<Duration>,
+    /// Run this percentage of cached commands again, to check that they end in the same way.
+    #[arg(long, value_name = "PERCENT", env = "EVALMESH_VERIFY", value_parser = parse_percent)]
+    verify: Option<f64>,
+    /// Keep the answer on this machine. Other machines cannot get it.
+    #[arg(long)]
+    local: bool,
+    /// Do not run the command: say what has changed since it ran.
+    #[arg(long)]
+    explain: bool,
+    /// Do not run the command: retract its cached answer.
+    #[arg(long, conflicts_with = "explain")]
+    forget: bool,
+}
+
+impl Options {
+    /// The first given option that is an error with a wasm or GPU program. `--max-age` and
+    /// `--verify` are ignored there.
+    pub(super) fn command_only_option(&self) -> Option<&'static str> {
+        let given =
+            [("--local", self.local), ("--explain", self.explain), ("--forget", self.forget)];
+        given.into_iter().find_map(|(name, is_given)| is_given.then_some(name))
+    }
+}
+
+fn parse_percent(text: &str) -> Result<f64, String> {
+    let number = text.trim_end_matches('%').parse::<f64>().map_err(|error| error.to_string())?;
+    if (0.0..=100.0).contains(&number) { Ok(number) } else { Err("0 to 100".to_owned()) }
+}
+
+/// The command line of `evalmesh run`.
+pub(super) struct Invocation<'a> {
+    /// The command and its arguments.
+    pub(super) argv: &'a [OsString],
+    /// `WriteOnly` for `--fresh`, `Replay` for `--cached-only`, and otherwise `Normal`.
+    pub(super) policy: Policy,
+    /// The nodes whose answers are trusted. `None` uses the node's setting.
+    pub(super) accept: Option<Accept>,
+    pub(super) timeout: Option<Duration>,
+    pub(super) options: &'a Options,
+    pub(super) node: &'a NodeArgs,
+    pub(super) is_verbose: bool,
+}
+
+/// Runs a command or replays its cached answer. Returns the command's exit status.
+pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
+    let Invocation { argv, mut policy, accept, timeout, options, node, is_verbose } = invocation;
+    let unobserved = || run_unobserved(argv, timeout);
+    let question = parse_question(argv)?;
+    // If an outer `evalmesh run` observes this process, it caches this command as part of its own.
+    let is_nested = std::env::var_os(NESTED_RUN_VAR).is_some();
+    // On systems that cannot observe commands, `evalmesh.toml` may declare their inputs.
+    let is_cacheable = |question: &Question| {
+        !is_nested && (observe::IS_POSSIBLE || question.declared_inputs().is_some())
+    };
+    let Some(mut question) = question.filter(is_cacheable) else {
+        return unobserved();
+    };
+    question.timeout = timeout;
+    // `--verify` skips the lookup at random. A different outcome shows up in `evalmesh flaky`.
+    if options.verify.is_some_and(with_probability) && policy == Policy::Normal {
+        policy = Policy::WriteOnly;
+    }
+    let data_dir = node.data.resolve()?;
+    runtime()?.block_on(async {
+        let client = match connect(node, &data_dir).await {
+            Ok(client) => Arc::new(client),
+            Err(error) if policy == Policy::Replay || options.explain || options.forget => {
+                return Err(error);
+            }
+            Err(_) => return unobserved(),
+        };
+        // The `Host` looks up and records answers through the node.
+        let host =
+            Host::from(Arc::clone(&client)).max_age(options.max_age.unwrap_or(DEFAULT_MAX_AGE));
+        let host = if let Some(accept) = accept { host.accept(accept) } else { host };
+        let host = if options.local { host.scope(local_scope(&data_dir)?) } else { host };
+        if options.explain {
+            return explain(commands::find_verdict(&host, &question).await);
+        }
+        if options.forget {
+            let existed = commands::forget(&host, &data_dir, &question).await?;
+            let text = if existed { "retracted\n" } else { "there was no answer\n" };
+            return print_text(text).map(|()| exit::OK);
+        }
+        let on_wait = if is_verbose { print_waiting } else { || () };
+        match commands::run(&host, &data_dir, question, policy, on_wait).await {
+            Ok(outcome) => {
+                if is_verbose {
+                    let record = match outcome.id {
+                        Some(id) => client.explain(id).await.ok(),
+                        None => None,
+                    };
+                    eprintln!("evalmesh: {}", printable(&summary(&outcome, record.as_ref())));
+                }
+                Ok(outcome.status)
+            }
+            Err(RunError::Node(_) | RunError::Unobservable) if policy != Policy::Replay => {
+                unobserved()
+            }
+            Err(RunError::Node(error)) => Err(lookup_failure(error)),
+            Err(RunError::Start(error)) => Err(Failure::no_program(Path::new(&argv[0]), &error)),
+            Err(error) => Err(Failure::new(exit::FAILED, error.to_string(), None)),
+        }
+    })
+}
+
+/// Connects to the node. Starts one if there is none, unless `--no-daemon` was given.
+async fn connect(node: &NodeArgs, data_dir: &Path) -> Result<Client, Failure> {
+    if node.may_start_daemon() {
+        background::connect(data_dir).await
+    } else {
+        Ok(Client::connect(data_dir).await?)
+    }
+}
+
+/// The namespace for `--local`, derived from the node's secret key. It is hashed into the id of
+/// each question, so other machines cannot compute the id to ask for the answer.
+fn local_scope(data_dir: &Path) -> Result<Name, Failure> {
+    // Changing this text would orphan all local answers.
+    let context = "evalmesh 2026-12-23 answers of one machine";
+    let key =
+        crate::node::secret(data_dir).map_err(|error| Failure::unreadable(data_dir, &error))?;
+    let secret = Digest::from_bytes(blake3::derive_key(context, &key));
+    Ok(format!("local-{secret}").parse().map_err(EvalError::from)?)
+}
+
+fn print_waiting() {
+    eprintln!("evalmesh: looking for the answer, or waiting for another run of this command");
+}
+
+/// Returns `true` with this probability.
+fn with_probability(percent: f64) -> bool {
+    let random = crate::node::random().map_or(0, u32::from_le_bytes);
+    f64::from(random) < percent / 100.0 * f64::from(u32::MAX)
+}
+
+/// The question that a command line asks. `None` if the line is not UTF-8.
+fn parse_question(argv: &[OsString]) -> Result<Option<Question>, Failure> {
+    let dir = std::env::current_dir()
+        .map_err(|error| Failure::unreadable(Path::new("the current directory"), &error))?;
+    let text = argv.iter().map(|arg| arg.to_str().map(str::to_owned)).collect::<Option<Vec<_>>>();
+    let Some(text) = text else { return Ok(None) };
+    let missing = || {
+        let program = Path::new(&argv[0]);
+        if program.components().count() > 1 && program.exists() {
+            let message = format!("{} is not executable", program.display());
+            return Failure::new(exit::NOT_RUNNABLE, message, "is it a file with `chmod +x`?");
+        }
+        let message = format!("there is no program {}", program.display());
+        Failure::new(
+            exit::NO_PROGRAM,
+            message,
+            "it is not on the PATH; name its file, as in `./program`",
+        )
+    };
+    let question = Question::new(text, dir)
+        .map_err(|error| Failure::unreadable(Path::new("evalmesh.toml"), &error))?;
+    question.ok_or_else(missing).map(Some)
+}
+
+fn lookup_failure(error: NoAnswer) -> Failure {
+    match error {
+        NoAnswer::Node(error) => error.into(),
+        NoAnswer::Missing(_) => Failure::new(
+            exit::NOT_HELD,
+            miss_reasons(&error).join(", "),
+            "run it without --cached-only",
+        ),
+    }
+}
+
+/// Prints whether the inputs are the same as when the command last ran, or what differs.
+fn explain(found: Result<(Verdict, ContentId), NoAnswer>) -> Result<u8, Failure> {
+    let lines = match found {
+        Ok((verdict, _)) => vec![format!("its inputs are the same as for {}", verdict.output)],
+        Err(NoAnswer::Node(error)) => return Err(error.into()),
+        Err(error) => miss_reasons(&error),
+    };
+    print_text(&(lines.join("\n") + "\n")).map(|()| exit::OK)
+}
+
+/// Replaces this process with the command, uncached. Returns only on failure.
+fn run_unobserved(argv: &[OsString], timeout: Option<Duration>) -> Result<u8, Failure> {
+    if let Some(timeout) = timeout {
+        // After `exec` nothing of evalmesh is left to enforce the timeout, so `timeout(1)` does.
+        let time = format!("{}s", timeout.as_secs_f64());
+        let argv: Vec<_> =
+            ["timeout".into(), time.into()].into_iter().chain(argv.to_vec()).collect();
+        return run_unobserved(&argv, None);
+    }
+    let program = find_program(Path::new(&argv[0])).unwrap_or_else(|| PathBuf::from(&argv[0]));
+    exec(&program, argv)
+}
+
+/// Replaces this process with `program`. Returns only on failure.
+pub(super) fn exec(program: &Path, argv: &[OsString]) -> Result<u8, Failure> {
+    use std::os::unix::process::CommandExt;
+
+    let error = std::process::Command::new(program).arg0(&argv[0]).args(&argv[1..]).exec();
+    Err(Failure::no_program(program, &error))
+}

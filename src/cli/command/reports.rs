@@ -1,0 +1,58 @@
+//! `evalmesh saved` and `evalmesh flaky`: reports on the commands that `evalmesh run` has cached.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::connect;
+use super::text::{age_and_node, format_duration};
+use crate::cassette::Selection;
+use crate::cli::command_node::NodeArgs;
+use crate::cli::{Failure, exit, print_text, runtime};
+use crate::commands::{self, saved};
+use crate::error::EvalError;
+use crate::record::{Record, RootKind};
+use crate::tools::FLAKY;
+
+/// Maximum number of entries that `flaky` lists.
+const MAX_FLAKY: usize = 100;
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Args {
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// `evalmesh saved`: prints the time saved and the number of cache hits for each command on this
+/// machine.
+pub(in crate::cli) fn saved(args: &Args) -> Result<u8, Failure> {
+    let data_dir: PathBuf = args.node.data.resolve()?;
+    let saved = saved::read(&data_dir).map_err(|error| Failure::unreadable(&data_dir, &error))?;
+    let mut rows: Vec<_> = saved.into_iter().collect();
+    rows.sort_by_key(|(_, saved)| std::cmp::Reverse(saved.time));
+    let total: Duration = rows.iter().map(|(_, saved)| saved.time).sum();
+    let row = |(command, saved): &(String, saved::Saved)| {
+        format!("{:>12}  {:>6} x  {command}\n", format_duration(saved.time), saved.answers)
+    };
+    let rows: String = rows.iter().map(row).collect();
+    print_text(&format!("{rows}{:>12}  in all\n", format_duration(total))).map(|()| exit::OK)
+}
+
+/// `evalmesh flaky`: lists commands that ended differently with the same inputs, and keys of the
+/// build cache that got two values. The node stores each case as a record of the kind [`FLAKY`].
+pub(in crate::cli) fn flaky(args: &Args) -> Result<u8, Failure> {
+    let data_dir = args.node.data.resolve()?;
+    let kind = FLAKY.parse().map_err(EvalError::from)?;
+    let records = runtime()?.block_on(async {
+        let client = connect(&args.node, &data_dir).await?;
+        Ok::<_, Failure>(client.select(Selection::Kind(kind), MAX_FLAKY).await?)
+    })?;
+    let row = |record: &Record| {
+        // A trace lists the inputs (roots) of a record. Its `Question` root names the command or
+        // key.
+        let mut roots = record.trace.iter().flat_map(|trace| &trace.roots);
+        let title = roots.find(|root| root.kind == RootKind::Question);
+        let title = title.map_or(String::new(), |root| commands::display_command(&root.name));
+        format!("{}  {title}\n    evalmesh get {}\n", age_and_node(record), record.request)
+    };
+    print_text(&records.iter().map(row).collect::<String>()).map(|()| exit::OK)
+}
