@@ -55,7 +55,7 @@ struct Plan {
 /// The rename of one output from the staging directory into the workspace.
 struct Move {
     staged: PathBuf,
-    destination: PathBuf,
+    name: String,
 }
 
 /// Puts the outputs of `result` into the workspace. Files whose content is in `local` are copied
@@ -76,12 +76,13 @@ pub(super) async fn restore(
         .map(|(path, entry)| create_file(client, path, entry, &local))
         .buffer_unordered(CONCURRENT_TRANSFERS);
     files.try_collect::<()>().await?;
+    let workspace = workspace.to_owned();
     super::blocking(move || {
         plan.create_symlinks_and_set_modes()?;
         let backup = staging.path().join("old");
         fs::create_dir(&backup).map_err(TaskError::io("create", &backup))?;
         // The old outputs are deleted with the staging directory.
-        let moved = move_all(&plan.moves, &backup);
+        let moved = move_all(&workspace, &plan.moves, &backup);
         if moved.is_err() && fs::remove_dir(&backup).is_err() {
             // An old output could not be moved back, so it must not be deleted.
             let kept = staging.keep();
@@ -162,8 +163,9 @@ impl Plan {
         name: &str,
     ) -> Result<PathBuf, TaskError> {
         let path = staging.join(self.moves.len().to_string());
-        self.moves
-            .push(Move { staged: path.clone(), destination: outputs::resolve(workspace, name)? });
+        // Reject a bad name before anything is downloaded.
+        outputs::resolve(workspace, name)?;
+        self.moves.push(Move { staged: path.clone(), name: name.to_owned() });
         Ok(path)
     }
 
@@ -289,14 +291,16 @@ async fn create_file(
 
 /// Moves each output to its destination, and what was there into `backup`. Undoes all moves if one
 /// fails.
-fn move_all(moves: &[Move], backup: &Path) -> Result<(), TaskError> {
+fn move_all(workspace: &Path, moves: &[Move], backup: &Path) -> Result<(), TaskError> {
     let mut undo = Vec::new();
     let mut rename = |from: &Path, to: &Path| {
         fs::rename(from, to).map_err(TaskError::io("write", to))?;
         undo.push((to.to_owned(), from.to_owned()));
         Ok(())
     };
-    let done = moves.iter().enumerate().try_for_each(|(number, Move { staged, destination })| {
+    let done = moves.iter().enumerate().try_for_each(|(number, Move { staged, name })| {
+        // Check the name again: an earlier move may have turned one of its parents into a symlink.
+        let destination = &outputs::resolve(workspace, name)?;
         if let Some(parent) = destination.parent() {
             fs::create_dir_all(parent).map_err(TaskError::io("create", parent))?;
         }

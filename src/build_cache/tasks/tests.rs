@@ -110,3 +110,21 @@ async fn a_result_is_restored_whole_and_in_the_workspace_or_not_at_all() {
     assert!(cache.find(TASK).await.unwrap().is_none());
     node.shutdown();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_output_is_not_restored_through_a_symlink_of_the_same_result() {
+    let (node, dir) = (Node::builder().start().expect("a node"), tempfile::tempdir().unwrap());
+    let workspace = dir.path().join("workspace");
+    fs::create_dir(&workspace).unwrap();
+    let cache = TaskCache::new(&node, Rights::new("main", &[]).unwrap(), &workspace);
+    let (tree, mut result) = of_folder("file");
+    // Judged by its name alone, each symlink stays in the workspace.
+    result.output_symlinks = vec![link("here", "."), link("here/up", "..")];
+    result.output_directories[0].path = "up/escaped".to_owned();
+
+    let outcome = restored(&cache, &[b"new", &tree], result).await;
+    assert!(!dir.path().join("escaped").exists());
+    assert!(matches!(outcome, Err(TaskError::Outside(_))), "{outcome:?}");
+    assert_eq!(fs::read_dir(&workspace).unwrap().count(), 0);
+    node.shutdown();
+}
