@@ -48,7 +48,6 @@ impl Key {
 
     /// The key of the content with this BLAKE3 hash. Only gRPC clients can use it, since a colon is
     /// not allowed in HTTP paths.
-    #[cfg(feature = "remote-api")]
     pub(super) fn from_blake3(hash: &str) -> Self {
         Self { name: format!("blake3:{hash}"), kind: KeyKind::Content }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::key::{HASH_DIGITS, Key, is_hex};
+use super::key::{HASH_DIGITS, is_hex};
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::reply::{OutputFile, Payload, Reply};
@@ -22,7 +22,8 @@ const TAG_FILE: &str = "tag";
 /// The length of every chunk but the last. Small enough that each connection can buffer a few.
 pub(super) const CHUNK_BYTES: usize = 4 * 1024 * 1024;
 
-/// Maximum number of keys that [`Value::referenced_keys`] returns. Each costs its caller a lookup.
+/// Maximum number of hashes that [`Value::referenced_hashes`] returns. Each costs its caller a
+/// lookup.
 const MAX_REFERENCES: usize = 100;
 
 /// What a build tool stores under a key.
@@ -112,16 +113,12 @@ impl Value {
             if bytes.starts_with(&CCACHE_MAGIC) && bytes.get(ENTRY_TYPE_OFFSET) == Some(&MANIFEST))
     }
 
-    /// The keys of the files that this value refers to, given that it is the result of a build
+    /// The hashes of the files that this value refers to, given that it is the result of a build
     /// action. Tools encode results differently, so this scans for anything that looks like a hash.
-    pub(super) fn referenced_keys(&self) -> Vec<Key> {
+    pub(super) fn referenced_hashes(&self) -> Vec<&str> {
         let Body::Inline(bytes) = &self.body else { return Vec::new() };
         let texts = bytes.split(|byte| !byte.is_ascii_hexdigit());
         let texts = texts.filter_map(|text| std::str::from_utf8(text).ok());
-        texts
-            .filter(|text| is_hex(text, HASH_DIGITS))
-            .take(MAX_REFERENCES)
-            .map(Key::from_sha256)
-            .collect()
+        texts.filter(|text| is_hex(text, HASH_DIGITS)).take(MAX_REFERENCES).collect()
     }
 }

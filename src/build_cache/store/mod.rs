@@ -186,13 +186,24 @@ impl Store {
             return Ok(false);
         }
         if key.kind == KeyKind::Action {
-            for output in existing.referenced_keys() {
-                if !output.is_empty_content() && self.find(rights, &output).await?.is_none() {
+            for hash in existing.referenced_hashes() {
+                if !self.has_content(rights, hash).await? {
                     return Ok(false);
                 }
             }
         }
         Ok(true)
+    }
+
+    /// Whether content with this hash exists. An action's result does not name its hash function,
+    /// so both are tried.
+    async fn has_content(&self, rights: &Rights, hash: &str) -> Result<bool, EvalError> {
+        for key in [Key::from_sha256(hash), Key::from_blake3(hash)] {
+            if key.is_empty_content() || self.find(rights, &key).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Records a report that a key was given two different values, for `evalmesh flaky` to list.
@@ -263,5 +274,27 @@ impl Store {
         let bytes = reply.stdout.as_ref().and_then(Payload::bytes);
         let bytes = bytes.filter(|bytes| Digest::of(bytes) == digest).cloned();
         bytes.ok_or_else(|| failed("a chunk of a value does not match its digest"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_first_result_of_an_action_with_blake3_outputs_wins() {
+        let node = Node::builder().start().expect("a node");
+        let (store, rights) = (Store::new(node.clone()), Rights::new("main", &[]).unwrap());
+        let write = async |key: &Key, text: &str| {
+            let mut upload = Upload::new(store.clone(), key);
+            upload.add(text.as_bytes()).await.unwrap();
+            store.write(&rights, key, &upload.finish().await.unwrap()).await.unwrap()
+        };
+        let hash = blake3::hash(b"output").to_string();
+        write(&Key::from_blake3(&hash), "output").await;
+        let action = Key { name: "ac/1".to_owned(), kind: KeyKind::Action };
+        assert_eq!(write(&action, &hash).await, WriteOutcome::Stored);
+        assert_eq!(write(&action, "another result").await, WriteOutcome::Conflict);
+        node.shutdown();
     }
 }
