@@ -92,7 +92,12 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     let is_cacheable = |question: &Question| {
         !is_nested && (observe::IS_POSSIBLE || question.declared_inputs().is_some())
     };
+    let must_not_run = policy == Policy::Replay || options.explain || options.forget;
     let Some(mut question) = question.filter(is_cacheable) else {
+        if must_not_run {
+            let message = "this command cannot be cached here, so it has no answer";
+            return Err(Failure::new(exit::NOT_HELD, message, None));
+        }
         return unobserved();
     };
     question.timeout = timeout;
@@ -104,9 +109,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     runtime()?.block_on(async {
         let client = match connect(node, &data_dir).await {
             Ok(client) => Arc::new(client),
-            Err(error) if policy == Policy::Replay || options.explain || options.forget => {
-                return Err(error);
-            }
+            Err(error) if must_not_run => return Err(error),
             Err(_) => return unobserved(),
         };
         // The `Host` looks up and records answers through the node.
@@ -238,4 +241,25 @@ pub(super) fn exec(program: &Path, argv: &[OsString]) -> Result<u8, Failure> {
 
     let error = std::process::Command::new(program).arg0(&argv[0]).args(&argv[1..]).exec();
     Err(Failure::no_program(program, &error))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::ffi::OsStringExt;
+
+    use clap::Parser;
+
+    use super::*;
+    use crate::cli::{Cli, dispatch};
+
+    #[test]
+    fn options_that_forbid_running_also_apply_to_uncacheable_commands() {
+        for option in ["--cached-only", "--explain", "--forget"] {
+            let words = ["evalmesh", "run", option, "no-such-program"].map(OsString::from);
+            let not_utf8 = OsString::from_vec(vec![0xff]);
+            let cli = Cli::parse_from(words.into_iter().chain([not_utf8]));
+            // An attempt to run it would end with `NO_PROGRAM`.
+            assert_eq!(dispatch(cli.command).unwrap_err().code, exit::NO_ANSWER, "{option}");
+        }
+    }
 }
