@@ -241,7 +241,9 @@ fn startup_failure(directory: &Path, code: Option<i32>) -> Failure {
         Some(logged) => logged.to_owned(),
         None => format!("the background node ended at once; see {}", path.display()),
     };
-    let code = code.and_then(|code| u8::try_from(code).ok()).unwrap_or(exit::FAILED);
+    let code = code.and_then(|code| u8::try_from(code).ok());
+    // A node that was stopped right after its start exits with 0, but this command has failed.
+    let code = code.filter(|code| *code != exit::OK).unwrap_or(exit::FAILED);
     Failure::new(code, message, None)
 }
 
@@ -276,6 +278,12 @@ pub(super) fn detach() {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_exits_cleanly_while_it_starts_is_still_a_failure() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(startup_failure(directory.path(), Some(0)).code, exit::FAILED);
+    }
 
     #[test]
     fn a_node_gives_way_to_a_newer_build_and_to_more_rights() {
