@@ -24,7 +24,7 @@ use crate::evaluator::wasm::{Fetch, Folder, RemoteConfig};
 #[cfg(feature = "wasm")]
 use crate::id::NodeId;
 use crate::ledger::{DirLock, OpenError};
-use crate::net::{Carrier, PeerAddr};
+use crate::net::{PeerAddr, TransportKind};
 use crate::node::control::{Client, ClientError};
 use crate::node::{Network, Node, NodeBuilder};
 use crate::request::{Accept, Name};
@@ -149,10 +149,10 @@ fn configure(args: &Args, directory: &Path, peers: Vec<PeerAddr>) -> Result<Node
     #[cfg(feature = "wasm")]
     let artifact_sources =
         artifact_sources(&args.artifacts, &args.artifact_signers, args.artifact_source.as_ref())?;
-    let carrier = Carrier::default();
+    let transport = TransportKind::default();
     #[cfg(feature = "quic")]
-    let carrier = if args.quic { Carrier::Quic } else { carrier };
-    let mut network = Network { peers, mdns: !args.no_mdns, carrier, ..Network::default() };
+    let transport = if args.quic { TransportKind::Quic } else { transport };
+    let mut network = Network { peers, mdns: !args.no_mdns, transport, ..Network::default() };
     if !args.listen.is_empty() {
         network.listen.clone_from(&args.listen);
         // An explicit address must not fall back to another port.

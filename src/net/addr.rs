@@ -35,7 +35,7 @@ pub(super) fn node_id(peer: PeerId) -> Option<NodeId> {
 
 /// The transport between nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Carrier {
+pub enum TransportKind {
     /// TCP with noise and yamux.
     #[default]
     Tcp,
@@ -45,31 +45,33 @@ pub enum Carrier {
 }
 
 /// The libp2p form of an address.
-pub(super) fn multiaddr(addr: SocketAddr, carrier: Carrier) -> Multiaddr {
+pub(super) fn multiaddr(addr: SocketAddr, transport: TransportKind) -> Multiaddr {
     let host = Multiaddr::from(addr.ip());
-    match carrier {
-        Carrier::Tcp => host.with(Protocol::Tcp(addr.port())),
+    match transport {
+        TransportKind::Tcp => host.with(Protocol::Tcp(addr.port())),
         #[cfg(feature = "quic")]
-        Carrier::Quic => host.with(Protocol::Udp(addr.port())).with(Protocol::QuicV1),
+        TransportKind::Quic => host.with(Protocol::Udp(addr.port())).with(Protocol::QuicV1),
     }
 }
 
 /// The address and transport of a `Multiaddr`. `None` if it is neither TCP nor QUIC.
-pub(super) fn socket_addr(address: &Multiaddr) -> Option<(SocketAddr, Carrier)> {
+pub(super) fn socket_addr(address: &Multiaddr) -> Option<(SocketAddr, TransportKind)> {
     let mut parts = address.iter();
     let ip: IpAddr = match parts.next()? {
         Protocol::Ip4(ip) => ip.into(),
         Protocol::Ip6(ip) => ip.into(),
         _ => return None,
     };
-    let (port, carrier) = match parts.next()? {
-        Protocol::Tcp(port) => (port, Carrier::Tcp),
+    let (port, transport) = match parts.next()? {
+        Protocol::Tcp(port) => (port, TransportKind::Tcp),
         #[cfg(feature = "quic")]
-        Protocol::Udp(port) if parts.next() == Some(Protocol::QuicV1) => (port, Carrier::Quic),
+        Protocol::Udp(port) if parts.next() == Some(Protocol::QuicV1) => {
+            (port, TransportKind::Quic)
+        }
         _ => return None,
     };
     match parts.next() {
-        None | Some(Protocol::P2p(_)) => Some((SocketAddr::new(ip, port), carrier)),
+        None | Some(Protocol::P2p(_)) => Some((SocketAddr::new(ip, port), transport)),
         Some(_) => None,
     }
 }
@@ -211,22 +213,22 @@ mod tests {
         assert_eq!(node_id(PeerId::random()), None);
     }
 
-    const CARRIERS: &[Carrier] = &[
-        Carrier::Tcp,
+    const TRANSPORTS: &[TransportKind] = &[
+        TransportKind::Tcp,
         #[cfg(feature = "quic")]
-        Carrier::Quic,
+        TransportKind::Quic,
     ];
 
     #[test]
     fn socket_addresses_convert_both_ways() {
         for text in ["127.0.0.1:7117", "[::1]:7117", "[2001:db8::5]:1"] {
             let addr: SocketAddr = text.parse().unwrap();
-            for carrier in CARRIERS.iter().copied() {
-                let long = multiaddr(addr, carrier);
-                assert_eq!(socket_addr(&long), Some((addr, carrier)));
+            for transport in TRANSPORTS.iter().copied() {
+                let long = multiaddr(addr, transport);
+                assert_eq!(socket_addr(&long), Some((addr, transport)));
                 assert_eq!(
                     socket_addr(&long.with(Protocol::P2p(PeerId::random()))),
-                    Some((addr, carrier))
+                    Some((addr, transport))
                 );
             }
         }

@@ -19,7 +19,7 @@ use libp2p::{Multiaddr, PeerId, connection_limits};
 use tokio::sync::mpsc::Sender;
 
 use super::NetEvent;
-use super::addr::{Carrier, node_id, peer_id, socket_addr};
+use super::addr::{TransportKind, node_id, peer_id, socket_addr};
 use super::connections::{ConnectionChange, Connections, Decision};
 use super::error::DownReason;
 use super::handler::{Accept, Handler};
@@ -182,8 +182,8 @@ impl NetworkBehaviour for Behaviour {
             }) => {
                 let Some(node) = node_id(peer_id) else { return };
                 let unknown = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
-                let remote =
-                    socket_addr(endpoint.get_remote_address()).unwrap_or((unknown, Carrier::Tcp));
+                let remote = socket_addr(endpoint.get_remote_address())
+                    .unwrap_or((unknown, TransportKind::Tcp));
                 self.connections.connected(node, connection_id, endpoint.is_dialer(), remote);
             }
             FromSwarm::ConnectionClosed(ConnectionClosed {

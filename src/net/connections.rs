@@ -35,8 +35,8 @@ use std::sync::Arc;
 
 use libp2p::swarm::ConnectionId;
 
-use super::addr::Carrier;
-use super::error::{DownReason, Refusal};
+use super::addr::TransportKind;
+use super::error::{DialFailure, DownReason};
 use super::handler::Report;
 use super::limits::MAX_BULK;
 use super::stream::{Kind, PeerStream};
@@ -57,7 +57,7 @@ pub(super) enum Decision {
 #[derive(Debug)]
 pub(super) enum ConnectionChange {
     /// The peer's stream is open.
-    Up { stream: Arc<PeerStream>, addr: SocketAddr, carrier: Carrier, outbound: bool },
+    Up { stream: Arc<PeerStream>, addr: SocketAddr, transport: TransportKind, outbound: bool },
     /// The peer's stream has ended.
     Down { stream: Arc<PeerStream>, reason: DownReason },
     /// The stream of the second connection is open.
@@ -65,7 +65,7 @@ pub(super) enum ConnectionChange {
     /// The stream of the second connection has ended.
     BulkDown(Arc<PeerStream>),
     /// This node dialed a connection and got no stream.
-    Failed { conn: ConnectionId, refusal: Refusal },
+    Failed { conn: ConnectionId, failure: DialFailure },
     /// A connection is closed. Nothing more is said about it.
     Closed(ConnectionId),
 }
@@ -77,7 +77,7 @@ struct Conn {
     dialed: bool,
     addr: SocketAddr,
     /// TCP or QUIC.
-    carrier: Carrier,
+    transport: TransportKind,
     /// Whether this node dialed it for bulk.
     for_bulk: bool,
     /// Whether it is being closed. Then its reports are ignored.
@@ -172,12 +172,12 @@ impl Connections {
         node: NodeId,
         id: ConnectionId,
         dialed: bool,
-        (addr, carrier): (SocketAddr, Carrier),
+        (addr, transport): (SocketAddr, TransportKind),
     ) {
         let has_lower_id = self.me < node;
         let for_bulk = self.bulk_dials.remove(&id);
         let peer = self.peers.entry(node).or_default();
-        peer.conns.insert(id, Conn { dialed, addr, carrier, for_bulk, closing: false });
+        peer.conns.insert(id, Conn { dialed, addr, transport, for_bulk, closing: false });
         if for_bulk {
             if peer.stream.is_some() && peer.bulk.is_none() {
                 peer.bulk = Some((id, None));
@@ -201,7 +201,7 @@ impl Connections {
                 peer.chosen = None;
             }
             if is_main_dial && peer.stream.is_none() {
-                let failed = ConnectionChange::Failed { conn: id, refusal: Refusal::HungUp };
+                let failed = ConnectionChange::Failed { conn: id, failure: DialFailure::HungUp };
                 self.decisions.push_back(Decision::Tell(failed));
             }
         }
@@ -232,9 +232,9 @@ impl Connections {
                 }
             }
             Report::Ended(reason) => self.close(node, id, reason),
-            Report::Failed(refusal) => {
+            Report::Failed(failure) => {
                 if conn.dialed {
-                    let failed = ConnectionChange::Failed { conn: id, refusal };
+                    let failed = ConnectionChange::Failed { conn: id, failure };
                     self.decisions.push_back(Decision::Tell(failed));
                 }
                 self.close(node, id, DownReason::Closed);
@@ -283,9 +283,9 @@ impl Connections {
     fn opened(&mut self, node: NodeId, id: ConnectionId, stream: Arc<PeerStream>) {
         self.choose(node, id);
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        let Conn { addr, carrier, dialed: outbound, .. } = peer.conns[&id];
+        let Conn { addr, transport, dialed: outbound, .. } = peer.conns[&id];
         peer.stream = Some(Arc::clone(&stream));
-        let up = ConnectionChange::Up { stream, addr, carrier, outbound };
+        let up = ConnectionChange::Up { stream, addr, transport, outbound };
         self.decisions.push_back(Decision::Tell(up));
         let others: Vec<_> = peer.conns.keys().copied().filter(|other| *other != id).collect();
         for other in others {

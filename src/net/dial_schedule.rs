@@ -32,7 +32,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::addr::{HostAddr, PeerAddr};
-use super::error::Refusal;
+use super::error::DialFailure;
 use super::limits::{
     ENOUGH_PEERS, LOST_DIALS_IN_ITS_TIME, MAX_DIALS, MAX_LEARNED, MAX_LEARNED_ATTEMPTS,
     MAX_LEARNED_PER_NODE, MAX_LOST_DIALS, Timings,
@@ -253,31 +253,31 @@ impl DialSchedule {
     /// attempt, since two crossing dials may explain it; a learned address that leads to another
     /// node is never reported.
     #[must_use]
-    pub(super) fn failed(&mut self, id: TargetId, refusal: &Refusal, now: Instant) -> bool {
+    pub(super) fn failed(&mut self, id: TargetId, failure: &DialFailure, now: Instant) -> bool {
         let Some(target) = self.targets.get_mut(&id) else { return false };
-        let elsewhere =
-            target.learned && matches!(refusal, Refusal::Itself | Refusal::OtherNode { .. });
+        let elsewhere = target.learned
+            && matches!(failure, DialFailure::Itself | DialFailure::OtherNode { .. });
         if target.node == Some(self.me) {
             // It was dialed only to find another machine with this node's key.
             self.targets.remove(&id);
-            return *refusal == Refusal::SameKey;
+            return *failure == DialFailure::SameKey;
         }
         // An event `Down` has already reported that the node is gone.
         let gone = target.learned && target.seen.is_some();
         target.failures += 1;
-        target.hung_up = *refusal == Refusal::HungUp;
+        target.hung_up = *failure == DialFailure::HungUp;
         // A name may lead to all nodes in turn, and this time led to this one.
-        let is_own = *refusal == Refusal::Itself && matches!(target.addr, HostAddr::Ip(_));
+        let is_own = *failure == DialFailure::Itself && matches!(target.addr, HostAddr::Ip(_));
         let given_up = !gone && target.failures >= MAX_LEARNED_ATTEMPTS;
-        if target.learned && (refusal.is_final() && !gone || given_up) {
+        if target.learned && (failure.is_final() && !gone || given_up) {
             self.targets.remove(&id);
         } else if is_own || target.node.is_some_and(|node| self.connected.contains_key(&node)) {
             target.state = State::Resting;
         } else {
             self.schedule_redial(id, now);
         }
-        let is_own_name = *refusal == Refusal::Itself && !is_own;
-        !elsewhere && !is_own_name && !gone && *refusal != Refusal::HungUp
+        let is_own_name = *failure == DialFailure::Itself && !is_own;
+        !elsewhere && !is_own_name && !gone && *failure != DialFailure::HungUp
     }
 
     /// A node is connected.
@@ -425,7 +425,7 @@ mod tests {
             now = due;
             let dial = schedule.next_dial(now).unwrap();
             assert_eq!((schedule.next_dial(now), schedule.next_due()), (None, None));
-            assert!(schedule.failed(dial.id, &Refusal::OtherSecret, now));
+            assert!(schedule.failed(dial.id, &DialFailure::OtherSecret, now));
         }
         assert_eq!(waits[0], Duration::ZERO);
         assert!(waits[1] < Duration::from_millis(300) && waits[2] > waits[1]);
@@ -482,10 +482,10 @@ mod tests {
         let mut schedule = schedule(now, &[1]);
         let dial = schedule.next_dial(now).unwrap();
         schedule.reached(dial.id, LOWER);
-        assert!(!schedule.failed(dial.id, &Refusal::HungUp, now));
+        assert!(!schedule.failed(dial.id, &DialFailure::HungUp, now));
         let dial = schedule.next_dial(schedule.next_due().unwrap()).unwrap();
         assert!(dial.hung_up);
-        assert!(!schedule.failed(dial.id, &Refusal::HungUp, now));
+        assert!(!schedule.failed(dial.id, &DialFailure::HungUp, now));
         schedule.up(LOWER, now);
         schedule.down(LOWER, now);
         assert!(!schedule.next_dial(schedule.next_due().unwrap()).unwrap().hung_up);
@@ -498,7 +498,7 @@ mod tests {
         for _ in 0..10 {
             now = schedule.next_due().unwrap();
             let dial = schedule.next_dial(now).unwrap();
-            assert!(schedule.failed(dial.id, &Refusal::TimedOut, now));
+            assert!(schedule.failed(dial.id, &DialFailure::TimedOut, now));
         }
         now = schedule.next_due().unwrap();
         let dial = schedule.next_dial(now).unwrap();
@@ -534,7 +534,7 @@ mod tests {
         for _ in 0..MAX_LEARNED_ATTEMPTS {
             now = schedule.next_due().unwrap();
             let dial = schedule.next_dial(now).unwrap();
-            assert!(schedule.failed(dial.id, &Refusal::TimedOut, now));
+            assert!(schedule.failed(dial.id, &DialFailure::TimedOut, now));
         }
         assert_eq!((schedule.next_due(), schedule.targets.len()), (None, 0));
         for port in 1..2000 {
@@ -554,7 +554,7 @@ mod tests {
         let mut dials = 0;
         while let Some(due) = schedule.next_due().filter(|due| *due <= end) {
             let dial = schedule.next_dial(due).unwrap();
-            assert!(!schedule.failed(dial.id, &Refusal::TimedOut, due), "`Down` said it");
+            assert!(!schedule.failed(dial.id, &DialFailure::TimedOut, due), "`Down` said it");
             dials += 1;
         }
         dials
@@ -586,7 +586,7 @@ mod tests {
         let dial = schedule.next_dial(now).unwrap();
         assert_eq!((dial.addr, dial.node), (addr(1).into(), Some(HIGHER)));
         // Somebody repeats its announcement.
-        assert!(!schedule.failed(dial.id, &Refusal::TimedOut, now));
+        assert!(!schedule.failed(dial.id, &DialFailure::TimedOut, now));
         assert!(!schedule.discovered(HIGHER, addr(1), now));
         assert_eq!(schedule.next_due(), Some(now + Timings::DEFAULT.redial_most));
     }
@@ -606,7 +606,7 @@ mod tests {
         let later = now + Duration::from_hours(2);
         for _ in 0..3 {
             for dial in std::iter::from_fn(|| schedule.next_dial(later)).collect::<Vec<_>>() {
-                assert!(!schedule.failed(dial.id, &Refusal::TimedOut, later));
+                assert!(!schedule.failed(dial.id, &DialFailure::TimedOut, later));
             }
             for target in schedule.targets.values_mut() {
                 (target.failures, target.state) = (3, State::Waiting(later));
@@ -624,10 +624,10 @@ mod tests {
         let now = Instant::now();
         let mut schedule = schedule(now, &[]);
         // The second refusal is what a former address of this node gives.
-        for (refusal, told) in [(Refusal::SameKey, true), (Refusal::TimedOut, false)] {
+        for (failure, told) in [(DialFailure::SameKey, true), (DialFailure::TimedOut, false)] {
             schedule.told(ME, addr(1), now);
             let dial = schedule.next_dial(now).unwrap();
-            assert_eq!(schedule.failed(dial.id, &refusal, now), told);
+            assert_eq!(schedule.failed(dial.id, &failure, now), told);
             assert_eq!(schedule.next_due(), None);
         }
     }
@@ -650,11 +650,11 @@ mod tests {
         let now = Instant::now();
         let mut schedule = schedule(now, &[1]);
         let dial = schedule.next_dial(now).unwrap();
-        assert!(schedule.failed(dial.id, &Refusal::Itself, now), "it was configured");
+        assert!(schedule.failed(dial.id, &DialFailure::Itself, now), "it was configured");
         assert_eq!(schedule.next_due(), None);
         assert!(schedule.discovered(HIGHER, addr(2), now));
         let dial = schedule.next_dial(now).unwrap();
-        assert!(!schedule.failed(dial.id, &Refusal::Itself, now), "it was learned");
+        assert!(!schedule.failed(dial.id, &DialFailure::Itself, now), "it was learned");
         assert_eq!(schedule.targets.len(), 1);
     }
 }

@@ -30,12 +30,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use self::failures::{dial_failure, inbound_failure};
-use super::addr::{Carrier, HostAddr, multiaddr, node_id, peer_id, socket_addr};
+use super::addr::{HostAddr, TransportKind, multiaddr, node_id, peer_id, socket_addr};
 use super::behaviour::{AlreadyConnected, Behaviour};
 use super::bulk_dials::BulkDials;
 use super::connections::ConnectionChange;
 use super::dial_schedule::{Dial, DialSchedule, TargetId};
-use super::error::{DownReason, NetError, Refusal};
+use super::error::{DialFailure, DownReason, NetError};
 use super::event_queue::EventQueue;
 use super::known_peers::KnownPeers;
 use super::limits::{LISTEN_WAIT, MAX_STREAMS, Timings};
@@ -94,7 +94,7 @@ pub(super) struct Driver {
     bulk_dials: BulkDials,
     timings: Timings,
     /// The preferred transport.
-    carrier: Carrier,
+    transport: TransportKind,
     /// Limits how often the same failure of inbound connections is logged.
     warnings: Warnings,
 }
@@ -110,7 +110,7 @@ impl Driver {
     ) -> Result<(Self, Vec<SocketAddr>), NetError> {
         let me = config.identity.node();
         let key = transport::keypair(&config.identity).map_err(NetError::Key)?;
-        let transport = transport::build(&key, &config.secret, config.carrier, &timings)
+        let transport = transport::build(&key, &config.secret, config.transport, &timings)
             .map_err(NetError::Key)?;
         let behaviour = Behaviour::new(me, events.clone(), timings);
         let runtime = Handle::current();
@@ -130,7 +130,7 @@ impl Driver {
             lookups: JoinSet::new(),
             bulk_dials: BulkDials::new(timings),
             timings,
-            carrier: config.carrier,
+            transport: config.transport,
             warnings: Warnings::default(),
         };
         let bound = driver.listen(&config.listen).await?;
@@ -229,7 +229,7 @@ impl Driver {
             Ok(_) => "none is known".to_owned(),
             Err(error) => error.to_string(),
         };
-        self.dial_failed(dial.id, dial.addr, Refusal::Unresolved(why));
+        self.dial_failed(dial.id, dial.addr, DialFailure::Unresolved(why));
     }
 
     fn dial(&mut self, dial: Dial, addr: SocketAddr) {
@@ -237,12 +237,12 @@ impl Driver {
         // that happens to one of the two connections and is no failure. So it is reported only
         // here, when the peer must be dialed again.
         if dial.hung_up {
-            let reason = Refusal::HungUp;
-            self.event_queue.push(NetEvent::Refused { addr: addr.into(), reason });
+            let reason = DialFailure::HungUp;
+            self.event_queue.push(NetEvent::DialFailed { addr: addr.into(), reason });
         }
         let peer = dial.node.and_then(peer_id);
         if dial.node.is_some() && peer.is_none() {
-            let reason = Refusal::Unreachable("no node can have this id".to_owned());
+            let reason = DialFailure::Unreachable("no node can have this id".to_owned());
             return self.dial_failed(dial.id, addr.into(), reason);
         }
         // Peers may tell this node an address for its own id: it listened there before, or another
@@ -250,8 +250,9 @@ impl Driver {
         // now is accepted as a peer, so no id is expected.
         let expected = peer.filter(|peer| peer != self.swarm.local_peer_id());
         // Attempts alternate between the preferred transport and TCP, which every node speaks.
-        let carrier = if dial.failures.is_multiple_of(2) { self.carrier } else { Carrier::Tcp };
-        let opts = dial_opts(expected, multiaddr(addr, carrier));
+        let transport =
+            if dial.failures.is_multiple_of(2) { self.transport } else { TransportKind::Tcp };
+        let opts = dial_opts(expected, multiaddr(addr, transport));
         let conn = opts.connection_id();
         self.dialed.insert(conn, (dial, addr));
         if let Err(error) = self.swarm.dial(opts) {
@@ -286,10 +287,10 @@ impl Driver {
     }
 
     /// Tells the schedule that a dial failed. The schedule decides whether there is an event.
-    fn dial_failed(&mut self, id: TargetId, addr: HostAddr, reason: Refusal) {
+    fn dial_failed(&mut self, id: TargetId, addr: HostAddr, reason: DialFailure) {
         tracing::debug!(%addr, %reason, "a dial failed");
         if self.schedule.failed(id, &reason, Instant::now()) {
-            self.event_queue.push(NetEvent::Refused { addr, reason });
+            self.event_queue.push(NetEvent::DialFailed { addr, reason });
         }
     }
 
@@ -351,15 +352,15 @@ impl Driver {
     /// Notes that a stream is open or has ended, or that a connection failed or is closed.
     fn on_connection_change(&mut self, change: ConnectionChange, now: Instant) {
         match change {
-            ConnectionChange::Up { stream, addr, carrier, outbound } => {
+            ConnectionChange::Up { stream, addr, transport, outbound } => {
                 let peer = stream.peer();
                 tracing::debug!(%peer, %addr, outbound, "connected");
                 self.schedule.up(peer, now);
                 if outbound {
-                    self.bulk_dials.peer_up(peer, multiaddr(addr, carrier));
+                    self.bulk_dials.peer_up(peer, multiaddr(addr, transport));
                 }
                 self.routes.up(&stream, outbound);
-                self.event_queue.up(NetEvent::Up { peer, addr, carrier, outbound }, stream);
+                self.event_queue.up(NetEvent::Up { peer, addr, transport, outbound }, stream);
             }
             ConnectionChange::Down { stream, reason } => {
                 let peer = stream.peer();
@@ -383,11 +384,11 @@ impl Driver {
                 self.routes.bulk_down(&bulk);
                 self.event_queue.bulk_down(&bulk);
             }
-            ConnectionChange::Failed { conn, refusal } => {
+            ConnectionChange::Failed { conn, failure } => {
                 // This does nothing unless the connection was dialed for bulk.
                 self.bulk_dials.dial_ended(conn, now);
                 if let Some((dial, addr)) = self.dialed.remove(&conn) {
-                    self.dial_failed(dial.id, addr.into(), refusal);
+                    self.dial_failed(dial.id, addr.into(), failure);
                 }
             }
             ConnectionChange::Closed(conn) => {
@@ -445,10 +446,10 @@ impl Driver {
     async fn listen(&mut self, wanted: &[SocketAddr]) -> Result<Vec<SocketAddr>, NetError> {
         let mut bound = Vec::new();
         for addr in wanted {
-            let port = self.listen_with(Carrier::Tcp, *addr).await?;
+            let port = self.listen_with(TransportKind::Tcp, *addr).await?;
             let addr = SocketAddr::new(addr.ip(), port);
-            if self.carrier != Carrier::Tcp {
-                self.listen_with(self.carrier, addr).await?;
+            if self.transport != TransportKind::Tcp {
+                self.listen_with(self.transport, addr).await?;
             }
             bound.push(addr);
         }
@@ -456,8 +457,12 @@ impl Driver {
     }
 
     /// Listens on an address with one transport. Returns the port.
-    async fn listen_with(&mut self, carrier: Carrier, addr: SocketAddr) -> Result<u16, NetError> {
-        let listener = bind(&mut self.swarm, addr, carrier)?;
+    async fn listen_with(
+        &mut self,
+        transport: TransportKind,
+        addr: SocketAddr,
+    ) -> Result<u16, NetError> {
+        let listener = bind(&mut self.swarm, addr, transport)?;
         timeout(LISTEN_WAIT, self.port_of(listener)).await.map_err(|_| NetError::Bind {
             addr,
             source: std::io::Error::new(
@@ -488,14 +493,14 @@ impl Driver {
 fn bind(
     swarm: &mut Swarm<Behaviour>,
     addr: SocketAddr,
-    carrier: Carrier,
+    transport: TransportKind,
 ) -> Result<ListenerId, NetError> {
     // libp2p lets two nodes listen on the same TCP port, and each would get half of the
     // connections. The standard library does not, so it finds out whether the port is free.
-    if addr.port() != 0 && carrier == Carrier::Tcp {
+    if addr.port() != 0 && transport == TransportKind::Tcp {
         drop(TcpListener::bind(addr).map_err(|source| bind_error(addr, source))?);
     }
-    swarm.listen_on(multiaddr(addr, carrier)).map_err(|error| match error {
+    swarm.listen_on(multiaddr(addr, transport)).map_err(|error| match error {
         // The transport wraps all its errors in a `HandshakeError`, also those of listening.
         TransportError::Other(error) => match handshake_error(&error) {
             Some(HandshakeError::Connect(error)) => bind_error(addr, error.kind().into()),

@@ -107,7 +107,7 @@ pub enum DownReason {
 /// Why a dialed address gave no connection. A configured address is dialed again, unless the
 /// variant says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum DialFailure {
     /// The node there is in another fleet.
     #[error("it is in another fleet")]
     OtherSecret,
@@ -149,7 +149,7 @@ pub enum Refusal {
     TooManyConnections,
 }
 
-impl Refusal {
+impl DialFailure {
     /// One line that tells a person what to do next, if anything.
     #[must_use]
     pub fn hint(&self) -> Option<&'static str> {

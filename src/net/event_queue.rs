@@ -103,7 +103,7 @@ mod tests {
 
     use super::*;
     use crate::id::NodeId;
-    use crate::net::Carrier;
+    use crate::net::TransportKind;
     use crate::net::stream::Kind;
 
     fn stream() -> Arc<PeerStream> {
@@ -114,7 +114,7 @@ mod tests {
         NetEvent::Up {
             peer: stream.peer(),
             addr: "127.0.0.1:1".parse().unwrap(),
-            carrier: Carrier::Tcp,
+            transport: TransportKind::Tcp,
             outbound: true,
         }
     }

@@ -26,7 +26,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::time::Sleep;
 
 use super::NetEvent;
-use super::error::{DownReason, Refusal};
+use super::error::{DialFailure, DownReason};
 use super::limits::Timings;
 use super::stream::{Kind, PeerStream, StreamIo};
 use super::unfinished_frames::{UnfinishedFrame, UnfinishedFrames};
@@ -49,7 +49,7 @@ pub(super) enum Report {
     /// The stream has ended.
     Ended(DownReason),
     /// There will be no stream.
-    Failed(Refusal),
+    Failed(DialFailure),
 }
 
 enum State {
@@ -115,9 +115,9 @@ impl Handler {
         self.state = State::Open(Box::new(io));
     }
 
-    fn fail(&mut self, refusal: Refusal) {
+    fn fail(&mut self, failure: DialFailure) {
         self.state = State::Ended;
-        self.reports.push_back(Report::Failed(refusal));
+        self.reports.push_back(Report::Failed(failure));
     }
 
     fn poll_state(&mut self, cx: &mut Context<'_>) {
@@ -126,7 +126,7 @@ impl Handler {
         {
             match accepted {
                 Ok(stream) => self.open(stream, kind, &[]),
-                Err(_) => self.fail(Refusal::HungUp),
+                Err(_) => self.fail(DialFailure::HungUp),
             }
         }
         match &mut self.state {
@@ -140,7 +140,7 @@ impl Handler {
             State::Open(_) | State::Ended => {}
             _ => {
                 if self.deadline.poll_unpin(cx).is_ready() {
-                    self.fail(Refusal::TimedOut);
+                    self.fail(DialFailure::TimedOut);
                 }
             }
         }
@@ -225,9 +225,9 @@ impl ConnectionHandler for Handler {
             }
             ConnectionEvent::DialUpgradeError(DialUpgradeError { error, .. }) => {
                 self.fail(match error {
-                    StreamUpgradeError::Timeout => Refusal::TimedOut,
-                    StreamUpgradeError::NegotiationFailed => Refusal::OtherVersion,
-                    StreamUpgradeError::Io(_) => Refusal::HungUp,
+                    StreamUpgradeError::Timeout => DialFailure::TimedOut,
+                    StreamUpgradeError::NegotiationFailed => DialFailure::OtherVersion,
+                    StreamUpgradeError::Io(_) => DialFailure::HungUp,
                     StreamUpgradeError::Apply(never) => match never {},
                 })
             }

@@ -60,9 +60,9 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio::sync::oneshot;
 
-pub use self::addr::{Carrier, HostAddr, ParsePeerError, PeerAddr};
+pub use self::addr::{HostAddr, ParsePeerError, PeerAddr, TransportKind};
 use self::driver::{Command, Driver};
-pub use self::error::{DownReason, NetError, Refusal, SendError};
+pub use self::error::{DialFailure, DownReason, NetError, SendError};
 use self::limits::{MAX_LEARNED, SHUTDOWN_WAIT, Timings};
 use self::routes::Routes;
 pub use self::secret::FleetSecret;
@@ -87,7 +87,7 @@ pub struct NetConfig {
     /// interface are not announced.
     pub mdns: bool,
     /// The transport.
-    pub carrier: Carrier,
+    pub transport: TransportKind,
 }
 
 /// Something that happened on the network.
@@ -110,7 +110,7 @@ pub enum NetEvent {
         /// The other end of the connection. The peer listens there only if `outbound`.
         addr: SocketAddr,
         /// The transport.
-        carrier: Carrier,
+        transport: TransportKind,
         /// Whether this node dialed.
         outbound: bool,
     },
@@ -136,11 +136,11 @@ pub enum NetEvent {
         addr: SocketAddr,
     },
     /// A dial failed. One event for each attempt.
-    Refused {
+    DialFailed {
         /// The address, or the name of the host if no address was found for it.
         addr: HostAddr,
         /// Why.
-        reason: Refusal,
+        reason: DialFailure,
     },
 }
 
@@ -269,7 +269,7 @@ impl Net {
 
     /// Dials a node at an address that another peer told, unless it is connected. The address is
     /// forgotten after a few failures, or if too many come at once.
-    pub fn learn(&self, node: NodeId, addr: SocketAddr) {
+    pub fn add_address(&self, node: NodeId, addr: SocketAddr) {
         let _ = self.commands.try_send(Command::Learn(node, addr));
     }
 

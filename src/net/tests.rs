@@ -21,8 +21,8 @@ use tokio::time::{Instant, timeout};
 
 use super::limits::{MAX_FRAME, MAX_QUEUED_BYTES, MAX_QUEUED_FRAMES, MAX_UNFINISHED, Timings};
 use super::{
-    Carrier, DownReason, FleetSecret, Net, NetConfig, NetError, NetEvent, PeerAddr, Refusal,
-    SendError,
+    DialFailure, DownReason, FleetSecret, Net, NetConfig, NetError, NetEvent, PeerAddr, SendError,
+    TransportKind,
 };
 use crate::id::NodeId;
 use crate::identity::{Identity, Signer};
@@ -69,7 +69,7 @@ fn config(seed: u8, listen: SocketAddr, peers: &[SocketAddr]) -> NetConfig {
         peers,
         known_peers: None,
         mdns: false,
-        carrier: Carrier::Tcp,
+        transport: TransportKind::Tcp,
     }
 }
 
@@ -103,7 +103,7 @@ impl Node {
     async fn up(&mut self, expected: NodeId) {
         loop {
             match self.next().await {
-                NetEvent::Refused { .. } => {}
+                NetEvent::DialFailed { .. } => {}
                 NetEvent::Up { peer, .. } if peer == expected => return,
                 other => panic!("{other:?}"),
             }
@@ -124,9 +124,9 @@ impl Node {
         }
     }
 
-    async fn refused(&mut self) -> Refusal {
+    async fn refused(&mut self) -> DialFailure {
         match self.next().await {
-            NetEvent::Refused { reason, .. } => reason,
+            NetEvent::DialFailed { reason, .. } => reason,
             other => panic!("{other:?}"),
         }
     }
@@ -209,8 +209,8 @@ async fn another_secret_is_refused() {
     let stranger =
         NetConfig { secret: FleetSecret::from_bytes([8; 32]), ..config(2, local(), &[a.addr]) };
     let mut stranger = Node::with(stranger, QUICK, 64);
-    assert_eq!(stranger.refused().await, Refusal::OtherSecret);
-    assert_eq!(stranger.refused().await, Refusal::OtherSecret);
+    assert_eq!(stranger.refused().await, DialFailure::OtherSecret);
+    assert_eq!(stranger.refused().await, DialFailure::OtherSecret);
     let mut b = Node::start(3, local(), &[a.addr]);
     a.up(b.id).await;
     b.up(a.id).await;
@@ -236,7 +236,7 @@ async fn a_pinned_address_accepts_no_other_node() {
     let mut wrong = config(2, local(), &[]);
     wrong.peers.push(PeerAddr { addr: a.addr.into(), node: Some(expected) });
     let mut b = Node::with(wrong, QUICK, 64);
-    assert_eq!(b.refused().await, Refusal::OtherNode { expected, found: a.id });
+    assert_eq!(b.refused().await, DialFailure::OtherNode { expected, found: a.id });
     let mut right = config(3, local(), &[]);
     right.peers.push(PeerAddr { addr: a.addr.into(), node: Some(a.id) });
     let mut c = Node::with(right, QUICK, 64);
@@ -274,7 +274,7 @@ async fn the_name_of_a_peer_is_looked_up_for_every_dial() {
             match b.next().await {
                 NetEvent::Resolved { name: found, .. } if *found == *name => looked_up += 1,
                 NetEvent::Up { peer, .. } if peer == a.id => break,
-                NetEvent::Refused { .. } => {}
+                NetEvent::DialFailed { .. } => {}
                 other => panic!("{other:?}"),
             }
         }
@@ -288,7 +288,7 @@ async fn the_name_of_a_peer_is_looked_up_for_every_dial() {
     lost.peers.push("no-such-host.invalid:7".parse().unwrap());
     let mut c = Node::with(lost, QUICK, 1024);
     for _ in 0..2 {
-        assert!(matches!(c.refused().await, Refusal::Unresolved(_)), "it is tried again");
+        assert!(matches!(c.refused().await, DialFailure::Unresolved(_)), "it is tried again");
     }
 }
 
@@ -296,11 +296,11 @@ async fn the_name_of_a_peer_is_looked_up_for_every_dial() {
 async fn two_nodes_with_one_key_say_so() {
     let mut a = Node::start(1, local(), &[]);
     let mut copy = Node::start(1, local(), &[]);
-    a.net.learn(a.id, copy.addr);
-    copy.net.learn(a.id, a.addr);
-    assert_eq!(a.refused().await, Refusal::SameKey);
-    assert_eq!(copy.refused().await, Refusal::SameKey);
-    a.net.learn(a.id, a.addr);
+    a.net.add_address(a.id, copy.addr);
+    copy.net.add_address(a.id, a.addr);
+    assert_eq!(a.refused().await, DialFailure::SameKey);
+    assert_eq!(copy.refused().await, DialFailure::SameKey);
+    a.net.add_address(a.id, a.addr);
     a.quiet(Duration::from_millis(300)).await;
 }
 
@@ -308,12 +308,12 @@ async fn two_nodes_with_one_key_say_so() {
 async fn every_failed_dial_has_its_reason() {
     // Nobody there.
     let mut node = Node::start(1, local(), &[free_port()]);
-    assert!(matches!(node.refused().await, Refusal::Unreachable(_)));
+    assert!(matches!(node.refused().await, DialFailure::Unreachable(_)));
     // Somebody who says nothing.
     let silent = TcpListener::bind(local()).await.unwrap();
     let hasty = Timings { handshake: Duration::from_millis(300), ..QUICK };
     let mut node = Node::with(config(2, local(), &[silent.local_addr().unwrap()]), hasty, 64);
-    assert_eq!(node.refused().await, Refusal::TimedOut);
+    assert_eq!(node.refused().await, DialFailure::TimedOut);
     // Somebody who speaks of something else.
     let other = TcpListener::bind(local()).await.unwrap();
     let mut node = Node::start(3, local(), &[other.local_addr().unwrap()]);
@@ -322,20 +322,20 @@ async fn every_failed_dial_has_its_reason() {
         .write_all(b"220 mail.example ESMTP ready; in this protocol the server is the one who speaks first\r\n")
         .await
         .unwrap();
-    assert_eq!(node.refused().await, Refusal::NotEvalmesh);
+    assert_eq!(node.refused().await, DialFailure::NotEvalmesh);
     // Somebody who hangs up, every time.
     let rude = TcpListener::bind(local()).await.unwrap();
     let mut node = Node::start(4, local(), &[rude.local_addr().unwrap()]);
     for _ in 0..2 {
         drop(rude.accept().await.unwrap());
     }
-    assert_eq!(node.refused().await, Refusal::HungUp);
+    assert_eq!(node.refused().await, DialFailure::HungUp);
     // The node itself, which is tried once.
     let mut itself = config(5, local(), &[]);
     itself.listen = vec![free_port()];
     itself.peers.push(PeerAddr { addr: itself.listen[0].into(), node: None });
     let mut node = Node::with(itself, QUICK, 64);
-    assert_eq!(node.refused().await, Refusal::Itself);
+    assert_eq!(node.refused().await, DialFailure::Itself);
     node.quiet(Duration::from_millis(300)).await;
 }
 
@@ -364,10 +364,13 @@ const MULTISTREAM: &[u8] = b"\x13/multistream/1.0.0\n";
 /// bytes of the answer.
 async fn dial_by_hand(seed: u8, to: SocketAddr, protocol: &[u8], raw: &[u8]) -> [u8; 4] {
     let key = super::transport::keypair(&Identity::from_seed([seed; 32])).unwrap();
-    let mut transport = super::transport::build(&key, &SECRET, Carrier::Tcp, &QUICK).unwrap();
+    let mut transport = super::transport::build(&key, &SECRET, TransportKind::Tcp, &QUICK).unwrap();
     let opts = DialOpts { role: Endpoint::Dialer, port_use: PortUse::New };
-    let (_, mut muxer) =
-        transport.dial(super::addr::multiaddr(to, Carrier::Tcp), opts).unwrap().await.unwrap();
+    let (_, mut muxer) = transport
+        .dial(super::addr::multiaddr(to, TransportKind::Tcp), opts)
+        .unwrap()
+        .await
+        .unwrap();
     let mut stream = std::future::poll_fn(|cx| muxer.poll_outbound_unpin(cx)).await.unwrap();
     let run = std::future::poll_fn(|cx| muxer.poll_unpin(cx).map(drop));
     let mut answer = [0; MULTISTREAM.len() + 4];
@@ -396,8 +399,10 @@ async fn a_peer_of_another_version_gets_no_stream_and_does_no_harm() {
 /// know the protocol.
 async fn listen_by_hand(address: tokio::sync::oneshot::Sender<SocketAddr>, negotiates: bool) {
     let key = super::transport::keypair(&Identity::from_seed([1; 32])).unwrap();
-    let mut transport = super::transport::build(&key, &SECRET, Carrier::Tcp, &QUICK).unwrap();
-    transport.listen_on(ListenerId::next(), super::addr::multiaddr(local(), Carrier::Tcp)).unwrap();
+    let mut transport = super::transport::build(&key, &SECRET, TransportKind::Tcp, &QUICK).unwrap();
+    transport
+        .listen_on(ListenerId::next(), super::addr::multiaddr(local(), TransportKind::Tcp))
+        .unwrap();
     let mut address = Some(address);
     loop {
         match transport.next().await.unwrap() {
@@ -429,7 +434,7 @@ async fn a_node_of_another_version_is_refused() {
     let (send, addr) = tokio::sync::oneshot::channel();
     let talk = async {
         let mut node = Node::start(2, local(), &[addr.await.unwrap()]);
-        assert_eq!(node.refused().await, Refusal::OtherVersion);
+        assert_eq!(node.refused().await, DialFailure::OtherVersion);
     };
     tokio::select! { () = listen_by_hand(send, true) => {}, () = talk => {} }
 }
@@ -440,7 +445,7 @@ async fn a_peer_that_closes_the_connection_is_dialed_again() {
     let talk = async {
         let mut node = Node::start(2, local(), &[addr.await.unwrap()]);
         for _ in 0..3 {
-            assert_eq!(node.refused().await, Refusal::HungUp);
+            assert_eq!(node.refused().await, DialFailure::HungUp);
         }
     };
     tokio::select! { () = listen_by_hand(send, false) => {}, () = talk => {} }
@@ -566,7 +571,7 @@ async fn a_peer_that_restarts_is_found_again() {
     let (id, addr) = (a.id, a.addr);
     a.net.shutdown();
     assert_eq!(b.down(id).await, DownReason::Closed);
-    assert!(matches!(b.refused().await, Refusal::Unreachable(_)));
+    assert!(matches!(b.refused().await, DialFailure::Unreachable(_)));
     assert_eq!(b.net.send(id, bytes(1, 1)), Err(SendError::NotConnected));
     let mut a = Node::start(1, addr, &[]);
     b.up(id).await;
@@ -643,7 +648,7 @@ async fn ten_nodes_form_a_full_mesh() {
         while !missing.is_empty() {
             match node.next().await {
                 NetEvent::Up { peer, .. } => assert!(missing.remove(&peer), "twice"),
-                NetEvent::Refused { .. } => {}
+                NetEvent::DialFailed { .. } => {}
                 other => panic!("{other:?}"),
             }
         }

@@ -19,7 +19,7 @@ use libp2p::identity::Keypair;
 use libp2p::swarm::derive_prelude::Either;
 use libp2p::{PeerId, Transport, noise, tcp, yamux};
 
-use super::addr::Carrier;
+use super::addr::TransportKind;
 use super::limits::{MAX_STREAMS, Timings};
 use super::secret::FleetSecret;
 use crate::identity::Identity;
@@ -110,14 +110,14 @@ pub(super) fn handshake_error(error: &io::Error) -> Option<&HandshakeError> {
 pub(super) fn build(
     key: &Keypair,
     secret: &FleetSecret,
-    carrier: Carrier,
+    transport: TransportKind,
     timings: &Timings,
 ) -> Result<NetTransport, String> {
     let over_tcp = tcp(key, secret, timings)?;
-    match carrier {
-        Carrier::Tcp => Ok(over_tcp),
+    match transport {
+        TransportKind::Tcp => Ok(over_tcp),
         #[cfg(feature = "quic")]
-        Carrier::Quic => Ok(over_tcp
+        TransportKind::Quic => Ok(over_tcp
             .or_transport(quic(key, secret, timings))
             .map(|either, _| either.into_inner())
             .map_err(|error| match error {

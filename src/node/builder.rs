@@ -130,7 +130,7 @@ pub struct Network {
     /// Whether to look for peers on the local network.
     pub mdns: bool,
     /// The transport protocol between nodes.
-    pub carrier: crate::net::Carrier,
+    pub transport: crate::net::TransportKind,
 }
 
 #[cfg(feature = "net")]
@@ -141,7 +141,7 @@ impl Default for Network {
             any_port: true,
             peers: Vec::new(),
             mdns: true,
-            carrier: crate::net::Carrier::default(),
+            transport: crate::net::TransportKind::default(),
         }
     }
 }

@@ -309,7 +309,7 @@ pub(super) fn start_network(
         peers: network.peers.iter().cloned().chain(inviter).collect(),
         known_peers,
         mdns: network.mdns,
-        carrier: network.carrier,
+        transport: network.transport,
     };
     let bootstrap: Vec<_> = config.peers.iter().map(|peer| peer.addr.clone()).collect();
     let (peers, peer_events) = match PeerStreams::start(config.clone()) {

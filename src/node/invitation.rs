@@ -22,7 +22,7 @@ use crate::id::{Digest, NodeId, Token};
 use crate::identity::{Ed25519, Identity, Signer};
 use crate::membership::{Grant, Members};
 use crate::message::{Membership, Message};
-use crate::net::{Carrier, FleetSecret, HostAddr, Net, NetConfig, NetEvent, PeerAddr};
+use crate::net::{FleetSecret, HostAddr, Net, NetConfig, NetEvent, PeerAddr, TransportKind};
 use crate::wire;
 
 /// How long the node that made an invitation may take to answer.
@@ -108,7 +108,7 @@ impl Invitation {
             peers: self.addresses.iter().map(peer).collect(),
             known_peers: None,
             mdns: false,
-            carrier: Carrier::Tcp,
+            transport: TransportKind::Tcp,
         };
         let net =
             Net::start(config, sender).map_err(|error| FleetError::Network(error.to_string()))?;
@@ -160,7 +160,7 @@ impl Invitation {
                         _ => {}
                     }
                 }
-                NetEvent::Refused { addr, reason } => {
+                NetEvent::DialFailed { addr, reason } => {
                     let why = format!("{addr}: {reason}");
                     refused.insert(addr);
                     if refused.len() >= self.addresses.len() && reached.is_none() {

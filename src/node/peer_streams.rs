@@ -41,7 +41,7 @@ mod network {
     use tokio::sync::mpsc;
 
     use super::{Bytes, NodeId, PeerEvent, RefusedPeer, SocketAddr};
-    use crate::net::{Net, NetConfig, NetError, NetEvent, Refusal};
+    use crate::net::{DialFailure, Net, NetConfig, NetError, NetEvent};
 
     /// Capacity of the queue of [`PeerEvents`]. While it is full, nothing is read from peers.
     const PEER_EVENTS: usize = 4096;
@@ -100,7 +100,7 @@ mod network {
         /// Dials a node at an address that another peer told.
         pub(in crate::node) fn learn(&self, node: NodeId, address: SocketAddr) {
             if let Some(net) = &self.0 {
-                net.learn(node, address);
+                net.add_address(node, address);
             }
         }
 
@@ -135,9 +135,9 @@ mod network {
                 Some(NetEvent::Resolved { name, addr }) => {
                     PeerEvent::Resolved(name.to_string(), addr)
                 }
-                Some(NetEvent::Refused { addr, reason }) => PeerEvent::Refused(RefusedPeer {
+                Some(NetEvent::DialFailed { addr, reason }) => PeerEvent::Refused(RefusedPeer {
                     address: addr.to_string(),
-                    other_secret: matches!(reason, Refusal::OtherSecret),
+                    other_secret: matches!(reason, DialFailure::OtherSecret),
                     reason: match reason.hint() {
                         Some(hint) => format!("{reason}; {hint}"),
                         None => reason.to_string(),

@@ -4,8 +4,8 @@ use super::*;
 
 pub(super) const LOW: NodeId = NodeId::from_bytes([1; 32]);
 pub(super) const HIGH: NodeId = NodeId::from_bytes([2; 32]);
-pub(super) const AT: (SocketAddr, Carrier) =
-    (SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1), Carrier::Tcp);
+pub(super) const AT: (SocketAddr, TransportKind) =
+    (SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1), TransportKind::Tcp);
 
 pub(super) fn conn(id: usize) -> ConnectionId {
     ConnectionId::new_unchecked(id)
@@ -36,7 +36,7 @@ fn decisions(node: &mut Connections) -> Vec<String> {
                 ConnectionChange::Down { reason, .. } => format!("down {reason:?}"),
                 ConnectionChange::BulkUp(_) => "bulk up".to_owned(),
                 ConnectionChange::BulkDown(_) => "bulk down".to_owned(),
-                ConnectionChange::Failed { conn, refusal } => format!("failed {conn} {refusal:?}"),
+                ConnectionChange::Failed { conn, failure } => format!("failed {conn} {failure:?}"),
                 ConnectionChange::Closed(id) => format!("closed {id}"),
             },
         })
@@ -184,7 +184,7 @@ fn the_end_is_reported_once() {
 #[test]
 fn a_failed_dial_is_reported_once() {
     let mut low = connections(LOW, HIGH, &[(1, true)]);
-    low.reported(HIGH, conn(1), Report::Failed(Refusal::OtherVersion));
+    low.reported(HIGH, conn(1), Report::Failed(DialFailure::OtherVersion));
     low.disconnected(HIGH, conn(1), DownReason::Closed);
     assert_eq!(decisions(&mut low), ["failed 1 OtherVersion", "close 1", "closed 1"]);
     for (me, peer) in [(HIGH, LOW), (LOW, HIGH)] {

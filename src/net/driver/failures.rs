@@ -6,46 +6,46 @@ use libp2p::{TransportError, connection_limits};
 use crate::id::NodeId;
 use crate::net::addr::node_id;
 use crate::net::behaviour::{AlreadyConnected, NotEd25519};
-use crate::net::error::Refusal;
+use crate::net::error::DialFailure;
 use crate::net::transport::{HandshakeError, handshake_error};
 
 /// Why a dial failed. `expected` is the node whose address was dialed, if that is known.
-pub(super) fn dial_failure(error: &DialError, expected: Option<NodeId>) -> Refusal {
+pub(super) fn dial_failure(error: &DialError, expected: Option<NodeId>) -> DialFailure {
     match error {
         // If another node is expected, libp2p reports `WrongPeerId`. So `expected` is this node's
         // own id here, and whoever answers has the same key.
-        DialError::LocalPeerId { .. } if expected.is_some() => Refusal::SameKey,
+        DialError::LocalPeerId { .. } if expected.is_some() => DialFailure::SameKey,
         // The swarm leaves out addresses on which this node listens. If none remains, this node was
         // told to dial itself.
-        DialError::LocalPeerId { .. } | DialError::NoAddresses => Refusal::Itself,
+        DialError::LocalPeerId { .. } | DialError::NoAddresses => DialFailure::Itself,
         DialError::WrongPeerId { obtained, .. } => match (expected, node_id(*obtained)) {
-            (Some(expected), Some(found)) => Refusal::OtherNode { expected, found },
-            _ => Refusal::NotEvalmesh,
+            (Some(expected), Some(found)) => DialFailure::OtherNode { expected, found },
+            _ => DialFailure::NotEvalmesh,
         },
         DialError::Denied { cause } => {
             if cause.downcast_ref::<connection_limits::Exceeded>().is_some() {
-                Refusal::TooManyConnections
+                DialFailure::TooManyConnections
             } else if cause.downcast_ref::<NotEd25519>().is_some() {
-                Refusal::NotEvalmesh
+                DialFailure::NotEvalmesh
             } else {
-                Refusal::Unreachable(error.to_string())
+                DialFailure::Unreachable(error.to_string())
             }
         }
         // There is one attempt, because each dial has one address.
         DialError::Transport(attempts) => match attempts.first() {
             Some((_, TransportError::Other(error))) => match handshake_error(error) {
-                Some(HandshakeError::TimedOut) => Refusal::TimedOut,
-                Some(HandshakeError::OtherSecret) => Refusal::OtherSecret,
-                Some(HandshakeError::OtherProtocol) => Refusal::NotEvalmesh,
-                Some(HandshakeError::HungUp) => Refusal::HungUp,
-                Some(HandshakeError::Connect(error)) => Refusal::Unreachable(error.to_string()),
-                Some(HandshakeError::Failed(text)) => Refusal::Unreachable(text.clone()),
-                None => Refusal::Unreachable(error.to_string()),
+                Some(HandshakeError::TimedOut) => DialFailure::TimedOut,
+                Some(HandshakeError::OtherSecret) => DialFailure::OtherSecret,
+                Some(HandshakeError::OtherProtocol) => DialFailure::NotEvalmesh,
+                Some(HandshakeError::HungUp) => DialFailure::HungUp,
+                Some(HandshakeError::Connect(error)) => DialFailure::Unreachable(error.to_string()),
+                Some(HandshakeError::Failed(text)) => DialFailure::Unreachable(text.clone()),
+                None => DialFailure::Unreachable(error.to_string()),
             },
-            Some((_, error)) => Refusal::Unreachable(error.to_string()),
-            None => Refusal::Unreachable("no address".to_owned()),
+            Some((_, error)) => DialFailure::Unreachable(error.to_string()),
+            None => DialFailure::Unreachable("no address".to_owned()),
         },
-        error => Refusal::Unreachable(error.to_string()),
+        error => DialFailure::Unreachable(error.to_string()),
     }
 }
 
