@@ -1,7 +1,8 @@
-//! Conversions between our ids and addresses and those of libp2p, and the text form of a peer's
-//! address. Nothing here looks up the name of a host.
+//! Peer addresses: their text form (`host:port` or `NODEID@host:port`), and conversions between
+//! this crate's ids and addresses and those of libp2p. Nothing here resolves host names.
 //!
-//! A node's id is its Ed25519 key, and its `PeerId` contains that key, so each gives the other.
+//! A [`NodeId`] is a node's Ed25519 public key. Its `PeerId` embeds the same key, so the two
+//! convert into each other without a lookup.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -81,7 +82,7 @@ pub(super) fn socket_addr(address: &Multiaddr) -> Option<(SocketAddr, TransportK
 pub enum HostAddr {
     /// An IP address and a port.
     Ip(SocketAddr),
-    /// `name:port`. The name is looked up anew for each dial, since its address may change.
+    /// `hostname:port`. The name is resolved again for each dial, since its address may change.
     Name(Arc<str>),
 }
 
@@ -119,12 +120,12 @@ impl FromStr for HostAddr {
     }
 }
 
-/// Where a peer listens and, if it is known, which node has to answer there.
+/// The address at which a peer listens, and optionally the id that the peer must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerAddr {
     /// The address to dial.
     pub addr: HostAddr,
-    /// The only node that is accepted there. Any node of the fleet if `None`.
+    /// The expected node. If `None`, any node that knows the shared fleet secret is accepted.
     pub node: Option<NodeId>,
 }
 
@@ -142,7 +143,7 @@ pub enum ParsePeerError {
     /// The part after `@` is not an address.
     #[error("`{text}` is not an address")]
     Address {
-        /// That part.
+        /// The text after `@`, or the whole text if it has no `@`.
         text: String,
     },
 }

@@ -1,8 +1,10 @@
-//! The swarm's behaviour: connection limits, and the streams that carry frames.
+//! The libp2p `NetworkBehaviour` of a node: it enforces connection limits and connects the swarm to
+//! the [`Connections`] state machine.
 //!
-//! Each peer has one main stream, and perhaps a second connection with a bulk stream for large
-//! frames. `connections` decides which connections stay, and this module carries it out.
-//! `dial_schedule` decides which addresses are dialed.
+//! Each connection carries one stream of frames (length-prefixed messages), run by a [`Handler`].
+//! Each peer has one *main* connection, and optionally a *bulk* connection for large frames.
+//! [`Connections`] decides which connections to keep; this module feeds it swarm events and turns
+//! its decisions into swarm actions. Dialing is up to `driver`, which polls the swarm.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -23,10 +25,12 @@ use super::addr::{TransportKind, node_id, peer_id, socket_addr};
 use super::connections::{ConnectionChange, Connections, Decision};
 use super::error::DownReason;
 use super::handler::{Accept, Handler};
-use super::handshakes::Handshakes;
-use super::limits::{MAX_BULK, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_PEER, MAX_DIALS, Timings};
-use super::stream::Kind;
-use super::unfinished_frames::UnfinishedFrames;
+use super::handshakes::HandshakeLimiter;
+use super::limits::{
+    MAX_BULK_CONNECTIONS, MAX_CONNECTIONS, MAX_CONNECTIONS_PER_PEER, MAX_DIALS, Timings,
+};
+use super::partial_frames::PartialFrameUsage;
+use super::stream::StreamKind;
 use crate::id::NodeId;
 
 /// A connection is refused because this node does not need another one with the same peer.
@@ -36,19 +40,20 @@ pub(super) struct AlreadyConnected {
     pub(super) node: NodeId,
 }
 
-/// A connection is refused because the peer's key is of another kind than those of nodes.
+/// A connection is denied because the peer's key cannot be a node id, which is an Ed25519 key.
 #[derive(Debug, thiserror::Error)]
 #[error("the peer's key is not an Ed25519 key")]
 pub(super) struct NotEd25519;
 
-/// See the module.
+/// Admits connections, and reports every [`ConnectionChange`] to the driver.
 pub(super) struct Behaviour {
     limits: connection_limits::Behaviour,
-    /// Inbound connections whose peer is not known yet.
-    handshakes: Handshakes,
-    /// The memory that frames take of which only a part has arrived.
-    unfinished: UnfinishedFrames,
+    /// Limits the inbound handshakes in progress for each IP address.
+    handshakes: HandshakeLimiter,
+    /// Limits the memory of partly received frames. Shared by all handlers.
+    partial_frames: PartialFrameUsage,
     connections: Connections,
+    /// The channel into which handlers put received frames.
     events: Sender<NetEvent>,
     timings: Timings,
 }
@@ -56,47 +61,48 @@ pub(super) struct Behaviour {
 impl Behaviour {
     pub(super) fn new(me: NodeId, events: Sender<NetEvent>, timings: Timings) -> Self {
         let limits = connection_limits::ConnectionLimits::default()
-            .with_max_pending_outgoing(u32::try_from(MAX_DIALS + MAX_BULK).ok())
+            .with_max_pending_outgoing(u32::try_from(MAX_DIALS + MAX_BULK_CONNECTIONS).ok())
             .with_max_established(Some(MAX_CONNECTIONS))
             .with_max_established_per_peer(Some(MAX_CONNECTIONS_PER_PEER));
         Self {
             limits: connection_limits::Behaviour::new(limits),
-            handshakes: Handshakes::default(),
-            unfinished: UnfinishedFrames::default(),
+            handshakes: HandshakeLimiter::default(),
+            partial_frames: PartialFrameUsage::default(),
             connections: Connections::new(me),
             events,
             timings,
         }
     }
 
-    /// This node is about to dial a second connection, for bulk.
-    pub(super) fn dialing_for_bulk(&mut self, id: ConnectionId) {
-        self.connections.dialing_for_bulk(id);
+    /// Marks the dial `id`, which is about to start, as one for a bulk connection.
+    pub(super) fn register_bulk_dial(&mut self, id: ConnectionId) {
+        self.connections.register_bulk_dial(id);
     }
 
-    /// Accepts or refuses a connection whose peer is known now. `dialed` says what this node dialed
-    /// it for. It is `None` if the peer dialed.
+    /// Creates the handler for an authenticated connection, or denies the connection. `dialed_for`
+    /// is the kind of stream that this node dialed for, or `None` if the connection is inbound.
     fn admit(
         &self,
         peer: PeerId,
         remote: &Multiaddr,
-        dialed: Option<Kind>,
+        dialed_for: Option<StreamKind>,
     ) -> Result<Handler, ConnectionDenied> {
         let node = node_id(peer).ok_or_else(|| ConnectionDenied::new(NotEd25519))?;
-        if !self.connections.wants(node, dialed) {
+        if !self.connections.admits(node, dialed_for) {
             return Err(ConnectionDenied::new(AlreadyConnected { node }));
         }
-        let unfinished = (ip(remote), Arc::clone(&self.unfinished));
-        Ok(Handler::new(node, dialed, self.events.clone(), unfinished, self.timings))
+        let (events, partial_frames) = (self.events.clone(), Arc::clone(&self.partial_frames));
+        Ok(Handler::new(node, ip_of(remote), dialed_for, events, partial_frames, self.timings))
     }
 }
 
-/// The IP address. An address that is neither TCP nor QUIC counts as `0.0.0.0`.
-fn ip(addr: &Multiaddr) -> IpAddr {
+/// The IP address in `addr`. The fallback `0.0.0.0` is for transports that this crate never builds.
+fn ip_of(addr: &Multiaddr) -> IpAddr {
     socket_addr(addr).map_or(Ipv4Addr::UNSPECIFIED.into(), |(addr, _)| addr.ip())
 }
 
-/// What the swarm has to do for a decision.
+/// The swarm action for a decision. `None` only if the node id is not a valid key, which cannot
+/// happen for a connected node.
 fn to_swarm(decision: Decision) -> Option<ToSwarm<ConnectionChange, Accept>> {
     match decision {
         Decision::Accept(node, conn) => {
@@ -107,12 +113,12 @@ fn to_swarm(decision: Decision) -> Option<ToSwarm<ConnectionChange, Accept>> {
             let (peer_id, connection) = (peer_id(node)?, CloseConnection::One(conn));
             Some(ToSwarm::CloseConnection { peer_id, connection })
         }
-        Decision::Tell(change) => Some(ToSwarm::GenerateEvent(change)),
+        Decision::Notify(change) => Some(ToSwarm::GenerateEvent(change)),
     }
 }
 
-/// Why a connection ended. An orderly end and the end of the peer's process look the same. yamux
-/// reports them as an error, which can be recognised only by its text.
+/// Why a connection ended. yamux reports both an orderly close by the peer and the exit of the
+/// peer's process as an I/O error, which can be recognised only by its text.
 fn down_reason(cause: Option<&ConnectionError>) -> DownReason {
     match cause {
         None | Some(ConnectionError::KeepAliveTimeout) => DownReason::Closed,
@@ -134,7 +140,7 @@ impl NetworkBehaviour for Behaviour {
         remote: &Multiaddr,
     ) -> Result<(), ConnectionDenied> {
         self.limits.handle_pending_inbound_connection(id, local, remote)?;
-        self.handshakes.begin(id, ip(remote)).map_err(ConnectionDenied::new)
+        self.handshakes.begin(id, ip_of(remote)).map_err(ConnectionDenied::new)
     }
 
     fn handle_established_inbound_connection(
@@ -168,7 +174,7 @@ impl NetworkBehaviour for Behaviour {
         port_use: PortUse,
     ) -> Result<THandler<Self>, ConnectionDenied> {
         self.limits.handle_established_outbound_connection(id, peer, addr, role, port_use)?;
-        self.admit(peer, addr, Some(self.connections.purpose(id)))
+        self.admit(peer, addr, Some(self.connections.dial_kind(id)))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
@@ -184,13 +190,13 @@ impl NetworkBehaviour for Behaviour {
                 let unknown = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
                 let remote = socket_addr(endpoint.get_remote_address())
                     .unwrap_or((unknown, TransportKind::Tcp));
-                self.connections.connected(node, connection_id, endpoint.is_dialer(), remote);
+                self.connections.on_established(node, connection_id, endpoint.is_dialer(), remote);
             }
             FromSwarm::ConnectionClosed(ConnectionClosed {
                 peer_id, connection_id, cause, ..
             }) => {
                 let Some(node) = node_id(peer_id) else { return };
-                self.connections.disconnected(node, connection_id, down_reason(cause));
+                self.connections.on_closed(node, connection_id, down_reason(cause));
             }
             FromSwarm::ListenFailure(failure) => self.handshakes.end(failure.connection_id),
             FromSwarm::DialFailure(failure) => self.connections.dial_failed(failure.connection_id),
@@ -205,13 +211,13 @@ impl NetworkBehaviour for Behaviour {
         report: THandlerOutEvent<Self>,
     ) {
         if let Some(node) = node_id(peer) {
-            self.connections.reported(node, id, report);
+            self.connections.on_handler_report(node, id, report);
         }
     }
 
     // The swarm polls again after every call above, so no waker is kept. `limits` has no events.
     fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<Self::ToSwarm, THandlerInEvent<Self>>> {
-        while let Some(decision) = self.connections.next() {
+        while let Some(decision) = self.connections.next_decision() {
             if let Some(action) = to_swarm(decision) {
                 return Poll::Ready(action);
             }

@@ -1,11 +1,12 @@
-//! When this node dials a second connection to a peer, for bulk: large frames, so that small ones
-//! do not wait for them.
+//! Decides whether this node may dial a *bulk connection* to a peer: a second connection that
+//! carries only large frames, so that they do not delay small frames on the main connection.
 //!
-//! Only the node that dialed the first connection dials a second one, to the same address. After a
-//! failure it waits a while. Meanwhile large frames use the first connection. Invariant: at most
-//! `MAX_BULK` second connections of this kind are being dialed or open.
+//! Only the node that dialed the main connection dials the bulk connection, to the same address.
+//! After a failure it waits for `Timings::bulk_retry`; meanwhile large frames use the main
+//! connection. The network driver does the dialing and reports the results here. This module has no
+//! I/O and no clock.
 //!
-//! Time is an argument. This module has no I/O.
+//! Invariant: at most [`MAX_BULK_CONNECTIONS`] outbound bulk connections are being dialed or open.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +14,10 @@ use libp2p::Multiaddr;
 use libp2p::swarm::ConnectionId;
 use tokio::time::Instant;
 
-use super::limits::{MAX_BULK, Timings};
+use super::limits::{MAX_BULK_CONNECTIONS, Timings};
 use crate::id::NodeId;
 
-/// The state of a second connection.
+/// The state of the bulk connection to one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Closed,
@@ -26,7 +27,7 @@ enum State {
     Failed(Instant),
 }
 
-/// See the module.
+/// The state of all outbound bulk connections.
 #[derive(Debug)]
 pub(super) struct BulkDials {
     timings: Timings,
@@ -39,40 +40,42 @@ impl BulkDials {
         Self { timings, peers: BTreeMap::new() }
     }
 
-    /// This node dialed a peer at this address, and is connected.
+    /// Records that the main connection, which this node dialed at `addr`, is open.
     pub(super) fn peer_up(&mut self, node: NodeId, addr: Multiaddr) {
         self.peers.insert(node, (addr, State::Closed));
     }
 
+    /// Records that the main connection has ended. The bulk connection ends with it.
     pub(super) fn peer_down(&mut self, node: NodeId) {
         self.peers.remove(&node);
     }
 
-    /// The address to dial a second time, if that is possible now.
-    pub(super) fn address(&self, node: NodeId, now: Instant) -> Option<Multiaddr> {
-        let busy = |state: &State| matches!(state, State::Dialing(_) | State::Open);
+    /// The address at which to dial a bulk connection. `None` if none may be dialed now.
+    pub(super) fn dialable_address(&self, node: NodeId, now: Instant) -> Option<Multiaddr> {
+        let is_active = |state: &State| matches!(state, State::Dialing(_) | State::Open);
         let (addr, state) = self.peers.get(&node)?;
         let must_wait = matches!(state, State::Failed(until) if *until > now);
-        let all_busy = self.peers.values().filter(|(_, state)| busy(state)).count();
-        (!busy(state) && !must_wait && all_busy < MAX_BULK).then(|| addr.clone())
+        let active_count = self.peers.values().filter(|(_, state)| is_active(state)).count();
+        (!is_active(state) && !must_wait && active_count < MAX_BULK_CONNECTIONS)
+            .then(|| addr.clone())
     }
 
-    /// A second connection is being dialed.
+    /// Records that the bulk connection is being dialed.
     pub(super) fn dialing(&mut self, node: NodeId, conn: ConnectionId) {
-        self.set(node, State::Dialing(conn));
+        self.set_state(node, State::Dialing(conn));
     }
 
-    /// The second connection is open.
+    /// Records that the bulk connection is open.
     pub(super) fn bulk_up(&mut self, node: NodeId) {
-        self.set(node, State::Open);
+        self.set_state(node, State::Open);
     }
 
     pub(super) fn bulk_down(&mut self, node: NodeId) {
-        self.set(node, State::Closed);
+        self.set_state(node, State::Closed);
     }
 
-    /// A dial failed, or a connection was closed. If it was dialed for bulk and gave no stream, the
-    /// next dial has to wait.
+    /// Called for every failed dial and closed connection. If `conn` is a bulk dial that never
+    /// reached [`State::Open`], starts the retry delay.
     pub(super) fn dial_ended(&mut self, conn: ConnectionId, now: Instant) {
         let dialed = |(_, state): &&mut (Multiaddr, State)| *state == State::Dialing(conn);
         if let Some((_, state)) = self.peers.values_mut().find(dialed) {
@@ -80,7 +83,7 @@ impl BulkDials {
         }
     }
 
-    fn set(&mut self, node: NodeId, to: State) {
+    fn set_state(&mut self, node: NodeId, to: State) {
         if let Some((_, state)) = self.peers.get_mut(&node) {
             *state = to;
         }
@@ -106,16 +109,20 @@ mod tests {
     #[test]
     fn a_peer_that_this_node_dialed_gets_one_second_connection() {
         let (mut dials, now) = (connected_to(1), Instant::now());
-        assert_eq!(dials.address(node(1), now), None, "not connected, or not dialed from here");
-        assert!(dials.address(node(0), now).is_some());
+        assert_eq!(
+            dials.dialable_address(node(1), now),
+            None,
+            "not connected, or not dialed from here"
+        );
+        assert!(dials.dialable_address(node(0), now).is_some());
         dials.dialing(node(0), ConnectionId::new_unchecked(1));
-        assert_eq!(dials.address(node(0), now), None);
+        assert_eq!(dials.dialable_address(node(0), now), None);
         dials.bulk_up(node(0));
-        assert_eq!(dials.address(node(0), now), None);
+        assert_eq!(dials.dialable_address(node(0), now), None);
         dials.bulk_down(node(0));
-        assert!(dials.address(node(0), now).is_some());
+        assert!(dials.dialable_address(node(0), now).is_some());
         dials.peer_down(node(0));
-        assert_eq!(dials.address(node(0), now), None);
+        assert_eq!(dials.dialable_address(node(0), now), None);
     }
 
     #[test]
@@ -124,21 +131,21 @@ mod tests {
         dials.dialing(node(0), ConnectionId::new_unchecked(1));
         dials.dial_ended(ConnectionId::new_unchecked(2), now);
         dials.dial_ended(ConnectionId::new_unchecked(1), now);
-        assert_eq!(dials.address(node(0), now), None);
-        assert!(dials.address(node(0), now + Timings::DEFAULT.bulk_retry).is_some());
+        assert_eq!(dials.dialable_address(node(0), now), None);
+        assert!(dials.dialable_address(node(0), now + Timings::DEFAULT.bulk_retry).is_some());
     }
 
     #[test]
     fn second_connections_are_bounded_in_number() {
-        let (mut dials, now) = (connected_to(MAX_BULK + 1), Instant::now());
-        for n in 0..MAX_BULK {
-            assert!(dials.address(node(n), now).is_some());
+        let (mut dials, now) = (connected_to(MAX_BULK_CONNECTIONS + 1), Instant::now());
+        for n in 0..MAX_BULK_CONNECTIONS {
+            assert!(dials.dialable_address(node(n), now).is_some());
             dials.dialing(node(n), ConnectionId::new_unchecked(n));
         }
-        assert_eq!(dials.address(node(MAX_BULK), now), None);
+        assert_eq!(dials.dialable_address(node(MAX_BULK_CONNECTIONS), now), None);
         dials.bulk_up(node(0));
-        assert_eq!(dials.address(node(MAX_BULK), now), None);
+        assert_eq!(dials.dialable_address(node(MAX_BULK_CONNECTIONS), now), None);
         dials.bulk_down(node(0));
-        assert!(dials.address(node(MAX_BULK), now).is_some());
+        assert!(dials.dialable_address(node(MAX_BULK_CONNECTIONS), now).is_some());
     }
 }

@@ -1,28 +1,29 @@
-//! All connections by peer, and which of them carries the peer's stream of frames.
+//! Tracks the connections with each peer, and decides which ones to keep.
 //!
-//! The node that dialed a connection offers a stream on it, and the other node accepts the stream
-//! or closes the connection.
+//! Two connected nodes exchange frames (messages) over one *main* stream. They may also have a
+//! *bulk* stream for large frames, so that those do not delay small ones. Each stream has a
+//! connection of its own. The dialer of a connection *offers* a stream by opening it, and the
+//! listener accepts the stream or closes the connection. The bulk connection is dialed by the
+//! dialer of the main connection, and is closed with the main connection.
 //!
-//! Two nodes may dial each other at the same time, and must agree on one connection. The node with
-//! the lower id decides: it keeps the first connection that it dialed, or the first on which it was
-//! offered a stream, and closes the others. The node with the higher id accepts whatever it is
-//! offered. So both end with the same connection, and it never goes down on the way.
+//! Two nodes may dial each other simultaneously, and must agree on one main connection. The lower
+//! node id breaks the tie:
+//! - The lower node keeps whichever comes first: its own established dial, or an inbound offer. If
+//!   it kept its own dial, it rejects all offers.
+//! - The higher node accepts every offer, since the lower node offers only on the connection that
+//!   it has kept.
 //!
-//! A newer stream replaces an older one if the older one must be dead. For the node with the higher
-//! id that is always so, since the other node would not have opened a second stream. For the node
-//! with the lower id it is so if the peer dialed both connections, since it would not have dialed
-//! again.
+//! An accepted offer replaces an existing main stream. A peer offers only when it has no main
+//! stream, for example after a restart, so the existing one is dead.
 //!
-//! A second connection, for bulk, carries large frames, so that small ones do not wait for them. It
-//! is dialed by the node that dialed the first one, to the address that worked. It ends with the
-//! first one.
+//! Invariants, for each [`Peer`]:
+//! 1. `main_conn` and `bulk` are different connections, and both are in `conns`.
+//! 2. Of the connections that are not closing, this node has dialed at most one for the main stream
+//!    and one for the bulk stream.
+//! 3. `bulk` exists only while `main_stream` does.
 //!
-//! Invariants, for each peer:
-//! 1. `chosen` and `bulk` are different connections, and both are in `conns`.
-//! 2. This node has dialed at most one of `conns` for the main stream, and at most one for bulk.
-//! 3. `bulk` exists only while `stream` does.
-//!
-//! This module has no I/O and no clock. `behaviour` carries out what it decides.
+//! This module has no I/O and no clock. `behaviour`, the libp2p `NetworkBehaviour`, feeds it events
+//! and executes its [`Decision`]s.
 
 #[cfg(test)]
 mod crossing;
@@ -37,9 +38,9 @@ use libp2p::swarm::ConnectionId;
 
 use super::addr::TransportKind;
 use super::error::{DialFailure, DownReason};
-use super::handler::Report;
-use super::limits::MAX_BULK;
-use super::stream::{Kind, PeerStream};
+use super::handler::HandlerReport;
+use super::limits::MAX_BULK_CONNECTIONS;
+use super::stream::{PeerStream, StreamKind};
 use crate::id::NodeId;
 
 /// What `behaviour` has to do.
@@ -49,69 +50,80 @@ pub(super) enum Decision {
     Accept(NodeId, ConnectionId),
     /// Close this connection.
     Close(NodeId, ConnectionId),
-    /// Tell the driver what has changed.
-    Tell(ConnectionChange),
+    /// Report a change to the driver, the event loop that polls the swarm.
+    Notify(ConnectionChange),
 }
 
 /// What has changed about a connection or its stream.
 #[derive(Debug)]
 pub(super) enum ConnectionChange {
-    /// The peer's stream is open.
+    /// The main stream is open. `outbound` says whether this node dialed.
     Up { stream: Arc<PeerStream>, addr: SocketAddr, transport: TransportKind, outbound: bool },
-    /// The peer's stream has ended.
+    /// The main stream has ended.
     Down { stream: Arc<PeerStream>, reason: DownReason },
-    /// The stream of the second connection is open.
+    /// The bulk stream is open.
     BulkUp(Arc<PeerStream>),
-    /// The stream of the second connection has ended.
+    /// The bulk stream has ended.
     BulkDown(Arc<PeerStream>),
-    /// This node dialed a connection and got no stream.
+    /// An outbound connection was established, but failed before its stream was open.
     Failed { conn: ConnectionId, failure: DialFailure },
-    /// A connection is closed. Nothing more is said about it.
+    /// A connection is closed. This is the last change reported for it.
     Closed(ConnectionId),
 }
 
-/// A connection.
+/// An established connection.
 #[derive(Debug, Clone, Copy)]
 struct Conn {
     /// Whether this node dialed it.
-    dialed: bool,
+    outbound: bool,
     addr: SocketAddr,
     /// TCP or QUIC.
     transport: TransportKind,
     /// Whether this node dialed it for bulk.
     for_bulk: bool,
-    /// Whether it is being closed. Then its reports are ignored.
+    /// Whether [`Decision::Close`] was issued for it. Later reports of its handler are ignored.
     closing: bool,
 }
 
 impl Conn {
-    /// Whether this node dialed it for the main stream, and still wants it.
+    /// Whether this node dialed it for the main stream, and it is not closing.
     fn is_main_dial(&self) -> bool {
-        self.dialed && !self.for_bulk && !self.closing
+        self.outbound && !self.for_bulk && !self.closing
     }
 }
 
+/// The connections with one peer.
 #[derive(Debug, Default)]
 struct Peer {
     conns: BTreeMap<ConnectionId, Conn>,
     /// The connection that carries the main stream, or will carry it.
-    chosen: Option<ConnectionId>,
+    main_conn: Option<ConnectionId>,
+    /// The main stream, once it is open.
+    main_stream: Option<Arc<PeerStream>>,
+    bulk: Option<BulkConn>,
+}
+
+/// The bulk connection with a peer.
+#[derive(Debug)]
+struct BulkConn {
+    id: ConnectionId,
+    /// `None` until the stream is open.
     stream: Option<Arc<PeerStream>>,
-    /// The second connection, and its stream once that is open.
-    bulk: Option<(ConnectionId, Option<Arc<PeerStream>>)>,
 }
 
 impl Peer {
-    fn chosen_was_dialed(&self) -> bool {
-        self.chosen.and_then(|chosen| self.conns.get(&chosen)).is_some_and(|conn| conn.dialed)
+    fn main_is_outbound(&self) -> bool {
+        self.main_conn
+            .and_then(|main_conn| self.conns.get(&main_conn))
+            .is_some_and(|conn| conn.outbound)
     }
 
     fn is_bulk(&self, id: ConnectionId) -> bool {
-        self.bulk.as_ref().is_some_and(|(bulk, _)| *bulk == id)
+        self.bulk.as_ref().is_some_and(|bulk| bulk.id == id)
     }
 }
 
-/// See the module.
+/// The connections with all peers, and the decisions that are yet to be executed.
 #[derive(Debug)]
 pub(super) struct Connections {
     me: NodeId,
@@ -127,13 +139,13 @@ impl Connections {
         Self { me, peers, bulk_dials, decisions }
     }
 
-    /// The next thing to do.
-    pub(super) fn next(&mut self) -> Option<Decision> {
+    /// Takes the oldest pending decision.
+    pub(super) fn next_decision(&mut self) -> Option<Decision> {
         self.decisions.pop_front()
     }
 
-    /// This node is about to dial a second connection, for bulk.
-    pub(super) fn dialing_for_bulk(&mut self, id: ConnectionId) {
+    /// Marks the dial `id`, which is about to start, as one for a bulk connection.
+    pub(super) fn register_bulk_dial(&mut self, id: ConnectionId) {
         self.bulk_dials.insert(id);
     }
 
@@ -142,67 +154,67 @@ impl Connections {
         self.bulk_dials.remove(&id);
     }
 
-    /// What a dial is for.
-    pub(super) fn purpose(&self, id: ConnectionId) -> Kind {
-        if self.bulk_dials.contains(&id) { Kind::Bulk } else { Kind::Main }
+    /// The kind of stream that the pending dial `id` is for.
+    pub(super) fn dial_kind(&self, id: ConnectionId) -> StreamKind {
+        if self.bulk_dials.contains(&id) { StreamKind::Bulk } else { StreamKind::Main }
     }
 
-    /// Whether a new connection with `node` is of any use. `dialed` says what this node dialed it
-    /// for. It is `None` if the peer dialed.
-    pub(super) fn wants(&self, node: NodeId, dialed: Option<Kind>) -> bool {
-        let Some(peer) = self.peers.get(&node) else { return dialed != Some(Kind::Bulk) };
-        match dialed {
-            Some(Kind::Bulk) => {
-                peer.stream.is_some() && peer.chosen_was_dialed() && peer.bulk.is_none()
+    /// Whether to admit a new connection with `node`. `dialed_for` is the kind of stream that this
+    /// node dialed for, or `None` if the connection is inbound.
+    pub(super) fn admits(&self, node: NodeId, dialed_for: Option<StreamKind>) -> bool {
+        let Some(peer) = self.peers.get(&node) else { return dialed_for != Some(StreamKind::Bulk) };
+        match dialed_for {
+            Some(StreamKind::Bulk) => {
+                peer.main_stream.is_some() && peer.main_is_outbound() && peer.bulk.is_none()
             }
-            Some(Kind::Main) => {
-                peer.stream.is_none()
-                    && peer.chosen.is_none()
+            Some(StreamKind::Main) => {
+                peer.main_stream.is_none()
+                    && peer.main_conn.is_none()
                     && !peer.conns.values().any(Conn::is_main_dial)
             }
-            // The peer dialed. The node with the higher id takes whatever it is offered. The other
-            // one refuses if it has chosen a connection that it dialed itself.
-            None => self.me > node || !peer.chosen_was_dialed(),
+            // Inbound: only the lower node rejects, and only if it has kept its own dial.
+            None => self.me > node || !peer.main_is_outbound(),
         }
     }
 
     /// A connection was established.
-    pub(super) fn connected(
+    pub(super) fn on_established(
         &mut self,
         node: NodeId,
         id: ConnectionId,
-        dialed: bool,
+        outbound: bool,
         (addr, transport): (SocketAddr, TransportKind),
     ) {
         let has_lower_id = self.me < node;
         let for_bulk = self.bulk_dials.remove(&id);
         let peer = self.peers.entry(node).or_default();
-        peer.conns.insert(id, Conn { dialed, addr, transport, for_bulk, closing: false });
+        peer.conns.insert(id, Conn { outbound, addr, transport, for_bulk, closing: false });
         if for_bulk {
-            if peer.stream.is_some() && peer.bulk.is_none() {
-                peer.bulk = Some((id, None));
+            if peer.main_stream.is_some() && peer.bulk.is_none() {
+                peer.bulk = Some(BulkConn { id, stream: None });
             } else {
                 // The main stream ended while this connection was being dialed.
                 self.close(node, id, DownReason::Closed);
             }
-        } else if has_lower_id && dialed && peer.chosen.is_none() {
-            peer.chosen = Some(id);
+        } else if has_lower_id && outbound && peer.main_conn.is_none() {
+            peer.main_conn = Some(id);
         }
     }
 
     /// A connection was closed.
-    pub(super) fn disconnected(&mut self, node: NodeId, id: ConnectionId, reason: DownReason) {
+    pub(super) fn on_closed(&mut self, node: NodeId, id: ConnectionId, reason: DownReason) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         let is_main_dial = peer.conns.get(&id).is_some_and(Conn::is_main_dial);
-        if peer.chosen == Some(id) && peer.stream.is_some() || peer.is_bulk(id) {
+        let has_main_stream = peer.main_conn == Some(id) && peer.main_stream.is_some();
+        if has_main_stream || peer.is_bulk(id) {
             self.end_stream(node, id, reason);
         } else {
-            if peer.chosen == Some(id) {
-                peer.chosen = None;
+            if peer.main_conn == Some(id) {
+                peer.main_conn = None;
             }
-            if is_main_dial && peer.stream.is_none() {
+            if is_main_dial && peer.main_stream.is_none() {
                 let failed = ConnectionChange::Failed { conn: id, failure: DialFailure::HungUp };
-                self.decisions.push_back(Decision::Tell(failed));
+                self.decisions.push_back(Decision::Notify(failed));
             }
         }
         if let Some(peer) = self.peers.get_mut(&node) {
@@ -211,31 +223,36 @@ impl Connections {
                 self.peers.remove(&node);
             }
         }
-        self.decisions.push_back(Decision::Tell(ConnectionChange::Closed(id)));
+        self.decisions.push_back(Decision::Notify(ConnectionChange::Closed(id)));
     }
 
-    /// A connection reported something.
-    pub(super) fn reported(&mut self, node: NodeId, id: ConnectionId, report: Report) {
+    /// Handles a report from the handler that runs the stream of connection `id`.
+    pub(super) fn on_handler_report(
+        &mut self,
+        node: NodeId,
+        id: ConnectionId,
+        report: HandlerReport,
+    ) {
         let Some(peer) = self.peers.get(&node) else { return };
         let Some(conn) = peer.conns.get(&id).copied().filter(|conn| !conn.closing) else { return };
         match report {
-            Report::Offered(Kind::Main) => self.offered(node, id),
-            Report::Offered(Kind::Bulk) => self.offered_bulk(node, id),
-            Report::Open(stream) if stream.kind() == Kind::Bulk => {
-                self.opened_bulk(node, id, stream);
+            HandlerReport::Offered(StreamKind::Main) => self.on_main_offered(node, id),
+            HandlerReport::Offered(StreamKind::Bulk) => self.on_bulk_offered(node, id),
+            HandlerReport::Open(stream) if stream.kind() == StreamKind::Bulk => {
+                self.on_bulk_opened(node, id, stream);
             }
-            Report::Open(stream) => self.opened(node, id, stream),
-            Report::Ended(DownReason::BadFrame) if peer.is_bulk(id) => {
+            HandlerReport::Open(stream) => self.on_main_opened(node, id, stream),
+            HandlerReport::Ended(DownReason::BadFrame) if peer.is_bulk(id) => {
                 // A peer that sends garbage on one connection loses both.
-                if let Some(chosen) = peer.chosen {
-                    self.close(node, chosen, DownReason::BadFrame);
+                if let Some(main_conn) = peer.main_conn {
+                    self.close(node, main_conn, DownReason::BadFrame);
                 }
             }
-            Report::Ended(reason) => self.close(node, id, reason),
-            Report::Failed(failure) => {
-                if conn.dialed {
+            HandlerReport::Ended(reason) => self.close(node, id, reason),
+            HandlerReport::Failed(failure) => {
+                if conn.outbound {
                     let failed = ConnectionChange::Failed { conn: id, failure };
-                    self.decisions.push_back(Decision::Tell(failed));
+                    self.decisions.push_back(Decision::Notify(failed));
                 }
                 self.close(node, id, DownReason::Closed);
             }
@@ -243,66 +260,72 @@ impl Connections {
     }
 
     /// The peer offers its main stream on this connection.
-    fn offered(&mut self, node: NodeId, id: ConnectionId) {
-        if self.me < node && self.peers[&node].chosen_was_dialed() {
+    fn on_main_offered(&mut self, node: NodeId, id: ConnectionId) {
+        if self.me < node && self.peers[&node].main_is_outbound() {
             return self.close(node, id, DownReason::Closed);
         }
-        self.choose(node, id);
+        self.set_main_conn(node, id);
         self.decisions.push_back(Decision::Accept(node, id));
     }
 
     /// The peer offers a bulk stream on this connection.
-    fn offered_bulk(&mut self, node: NodeId, id: ConnectionId) {
+    fn on_bulk_offered(&mut self, node: NodeId, id: ConnectionId) {
         let with_bulk = |(other, peer): &(&NodeId, &Peer)| **other != node && peer.bulk.is_some();
-        let others = self.peers.iter().filter(with_bulk).count();
+        let other_bulk_conns = self.peers.iter().filter(with_bulk).count();
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        if peer.stream.is_none() || peer.chosen_was_dialed() || others >= MAX_BULK {
+        // Only the dialer of an open main stream may add a bulk stream.
+        if peer.main_stream.is_none()
+            || peer.main_is_outbound()
+            || other_bulk_conns >= MAX_BULK_CONNECTIONS
+        {
             return self.close(node, id, DownReason::Closed);
         }
-        // The peer would not dial another one if the one before were alive.
-        if let Some((before, _)) = peer.bulk {
-            self.close(node, before, DownReason::Replaced);
+        // The peer dials a new bulk connection only if it has lost the previous one.
+        if let Some(BulkConn { id: previous, .. }) = peer.bulk {
+            self.close(node, previous, DownReason::Replaced);
         }
         if let Some(peer) = self.peers.get_mut(&node) {
-            peer.bulk = Some((id, None));
+            peer.bulk = Some(BulkConn { id, stream: None });
         }
         self.decisions.push_back(Decision::Accept(node, id));
     }
 
-    fn opened_bulk(&mut self, node: NodeId, id: ConnectionId, stream: Arc<PeerStream>) {
+    /// The bulk stream is open on this connection.
+    fn on_bulk_opened(&mut self, node: NodeId, id: ConnectionId, stream: Arc<PeerStream>) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         match &mut peer.bulk {
-            Some((bulk, open)) if *bulk == id => {
-                *open = Some(Arc::clone(&stream));
-                self.decisions.push_back(Decision::Tell(ConnectionChange::BulkUp(stream)));
+            Some(bulk) if bulk.id == id => {
+                bulk.stream = Some(Arc::clone(&stream));
+                self.decisions.push_back(Decision::Notify(ConnectionChange::BulkUp(stream)));
             }
             _ => self.close(node, id, DownReason::Closed),
         }
     }
 
-    fn opened(&mut self, node: NodeId, id: ConnectionId, stream: Arc<PeerStream>) {
-        self.choose(node, id);
+    /// The main stream is open on this connection. All other connections with the peer are closed.
+    fn on_main_opened(&mut self, node: NodeId, id: ConnectionId, stream: Arc<PeerStream>) {
+        self.set_main_conn(node, id);
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        let Conn { addr, transport, dialed: outbound, .. } = peer.conns[&id];
-        peer.stream = Some(Arc::clone(&stream));
+        let Conn { addr, transport, outbound, .. } = peer.conns[&id];
+        peer.main_stream = Some(Arc::clone(&stream));
         let up = ConnectionChange::Up { stream, addr, transport, outbound };
-        self.decisions.push_back(Decision::Tell(up));
+        self.decisions.push_back(Decision::Notify(up));
         let others: Vec<_> = peer.conns.keys().copied().filter(|other| *other != id).collect();
         for other in others {
             self.close(node, other, DownReason::Replaced);
         }
     }
 
-    /// This connection carries the main stream from now on. One that carried it before is dead.
-    fn choose(&mut self, node: NodeId, id: ConnectionId) {
+    /// Makes `id` the main connection, and closes the previous one.
+    fn set_main_conn(&mut self, node: NodeId, id: ConnectionId) {
         let Some(peer) = self.peers.get(&node) else { return };
-        match peer.chosen {
-            Some(chosen) if chosen == id => return,
-            Some(chosen) => self.close(node, chosen, DownReason::Replaced),
+        match peer.main_conn {
+            Some(main_conn) if main_conn == id => return,
+            Some(main_conn) => self.close(node, main_conn, DownReason::Replaced),
             None => {}
         }
         if let Some(peer) = self.peers.get_mut(&node) {
-            peer.chosen = Some(id);
+            peer.main_conn = Some(id);
         }
     }
 
@@ -317,20 +340,21 @@ impl Connections {
         self.decisions.push_back(Decision::Close(node, id));
     }
 
-    /// Ends the stream of a connection. With the main stream the second connection ends, too.
+    /// Reports the stream of a connection as down, if it has one. Ending the main stream also
+    /// closes the bulk connection.
     fn end_stream(&mut self, node: NodeId, id: ConnectionId, reason: DownReason) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         if peer.is_bulk(id) {
-            let stream = peer.bulk.take().and_then(|(_, stream)| stream);
-            self.decisions.extend(stream.map(ConnectionChange::BulkDown).map(Decision::Tell));
-        } else if peer.chosen == Some(id) {
-            peer.chosen = None;
-            let (stream, bulk) = (peer.stream.take(), peer.bulk.as_ref().map(|(bulk, _)| *bulk));
+            let stream = peer.bulk.take().and_then(|bulk| bulk.stream);
+            self.decisions.extend(stream.map(ConnectionChange::BulkDown).map(Decision::Notify));
+        } else if peer.main_conn == Some(id) {
+            peer.main_conn = None;
+            let (stream, bulk) = (peer.main_stream.take(), peer.bulk.as_ref().map(|bulk| bulk.id));
             if let Some(bulk) = bulk {
                 self.close(node, bulk, DownReason::Closed);
             }
             let down = stream.map(|stream| ConnectionChange::Down { stream, reason });
-            self.decisions.extend(down.map(Decision::Tell));
+            self.decisions.extend(down.map(Decision::Notify));
         }
     }
 }

@@ -1,28 +1,27 @@
-//! The network thread: one loop that dials peers, handles what libp2p reports, and delivers events
-//! to the layer above.
+//! The event loop of the network thread. It polls the libp2p swarm, dials peers, and delivers
+//! [`NetEvent`]s to the owner of the [`Net`](super::Net).
 //!
-//! - A stream carries frames of bytes between this node and a peer. Each peer has one.
-//! - A bulk stream carries only large frames, on a second connection with the peer, so that small
-//!   frames do not wait for them.
-//! - The schedule says which addresses are dialed, and when.
-//! - A carrier is a transport: TCP or QUIC.
-//! - The behaviour, a part of the libp2p swarm, decides which connections stay, and tells the loop
-//!   of every [`ConnectionChange`].
+//! The driver does the I/O and leaves decisions to its parts: [`DialSchedule`] says which address
+//! to dial when, and the swarm's [`Behaviour`] picks the connections to keep and reports each
+//! [`ConnectionChange`].
 //!
-//! Invariant: the loop never waits for a peer or for the consumer of events, so a slow one delays
-//! nobody else.
+//! Each peer has a *main* stream of frames (messages), and optionally a *bulk* stream on a second
+//! connection, which keeps large frames from delaying small ones. Frames bypass this loop: senders
+//! queue them through [`Routes`], and streams put received ones into the event channel.
+//!
+//! Invariant: the loop never blocks on a peer or on a full event channel.
 
 mod failures;
+mod listen;
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use libp2p::core::transport::ListenerId;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, ListenError, Swarm, SwarmEvent};
-use libp2p::{Multiaddr, PeerId, TransportError};
+use libp2p::{Multiaddr, PeerId};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::sync::oneshot;
@@ -38,12 +37,12 @@ use super::dial_schedule::{Dial, DialSchedule, TargetId};
 use super::error::{DialFailure, DownReason, NetError};
 use super::event_queue::EventQueue;
 use super::known_peers::KnownPeers;
-use super::limits::{LISTEN_WAIT, MAX_STREAMS, Timings};
-use super::local_network::LocalNetwork;
+use super::limits::{MAX_STREAMS, Timings};
+use super::local_network::LocalDiscovery;
 use super::routes::Routes;
 use super::secret::FleetSecret;
-use super::transport::{self, HandshakeError, handshake_error};
-use super::warnings::Warnings;
+use super::transport;
+use super::warnings::WarningLimiter;
 use super::{NetConfig, NetEvent};
 use crate::id::NodeId;
 use crate::identity::Signer;
@@ -51,24 +50,24 @@ use crate::identity::Signer;
 /// What other threads ask of the driver.
 #[derive(Debug)]
 pub(super) enum Command {
-    /// Dial a node at an address that another peer told.
-    Learn(NodeId, SocketAddr),
-    /// Dial a second connection to a peer, because large frames are sent or expected.
+    /// Dial a node at an address that was learned from another peer.
+    AddAddress(NodeId, SocketAddr),
+    /// Dial a bulk connection to a peer, because large frames are being sent or expected.
     DialForBulk(NodeId),
 }
 
-/// What the loop has to do next. Only `Stop`, which ends it, may wait.
+/// What the loop has to do next.
 enum Action {
     /// Handle what libp2p reports.
     Swarm(Box<SwarmEvent<ConnectionChange>>),
     /// Note that a node announced itself on the local network.
     Announced(NodeId, SocketAddr),
-    /// Dial one of the addresses that were found for the name of a host.
+    /// A DNS lookup has finished: dial one of its addresses.
     Resolved(Dial, std::io::Result<Vec<SocketAddr>>),
     /// Dial the addresses that are due, and start to save the known peers if that is due.
     Timer,
     Command(Command),
-    /// Shut down: somebody asked for it, or nobody listens to events.
+    /// Shut down: it was requested, or the receiver of events was dropped.
     Stop,
 }
 
@@ -76,32 +75,33 @@ enum Action {
 pub(super) struct Driver {
     swarm: Swarm<Behaviour>,
     schedule: DialSchedule,
-    /// Discovery on the local network, if it is wanted and possible.
-    local_network: Option<LocalNetwork>,
+    /// Multicast discovery. `None` if it is disabled or unavailable.
+    discovery: Option<LocalDiscovery>,
     /// The file with the addresses of known nodes, if there is one.
     known_peers: Option<KnownPeers>,
     /// The open streams, through which other threads send.
     routes: Arc<Routes>,
-    /// The channel to the layer above. Streams put received frames into it themselves.
+    /// The bounded channel to the owner of the `Net`.
     events: Sender<NetEvent>,
-    /// All other events, which wait here for room in `events`.
+    /// Events other than frames, waiting for capacity in `events`.
     event_queue: EventQueue,
-    /// Connections that the schedule dialed, until they fail or are closed.
-    dialed: BTreeMap<ConnectionId, (Dial, SocketAddr)>,
-    /// Dials that wait until the name of their host is looked up.
+    /// The connections dialed for `schedule`, with their resolved addresses, until they fail or
+    /// close.
+    scheduled_dials: BTreeMap<ConnectionId, (Dial, SocketAddr)>,
+    /// DNS lookups in progress, each with the dial that waits for it.
     lookups: JoinSet<(Dial, std::io::Result<Vec<SocketAddr>>)>,
-    /// When to dial second connections. They are not in `dialed`.
+    /// The state of outbound bulk connections, which `schedule` does not manage.
     bulk_dials: BulkDials,
     timings: Timings,
     /// The preferred transport.
     transport: TransportKind,
     /// Limits how often the same failure of inbound connections is logged.
-    warnings: Warnings,
+    warnings: WarningLimiter,
 }
 
 impl Driver {
-    /// Binds every listener, and returns their addresses too. Must be called inside the runtime
-    /// that runs the driver.
+    /// Builds the swarm and binds every listener. Returns the driver and the bound addresses. Must
+    /// be called inside the runtime that runs the driver.
     pub(super) async fn start(
         config: &NetConfig,
         timings: Timings,
@@ -121,33 +121,33 @@ impl Driver {
         let mut driver = Self {
             swarm: Swarm::new(transport, behaviour, key.public().to_peer_id(), settings),
             schedule: DialSchedule::new(me, timings),
-            local_network: config.mdns.then(|| open_local_network(&config.secret, me)).flatten(),
+            discovery: config.mdns.then(|| start_discovery(&config.secret, me)).flatten(),
             known_peers: None,
             routes,
             events,
             event_queue: EventQueue::default(),
-            dialed: BTreeMap::new(),
+            scheduled_dials: BTreeMap::new(),
             lookups: JoinSet::new(),
             bulk_dials: BulkDials::new(timings),
             timings,
             transport: config.transport,
-            warnings: Warnings::default(),
+            warnings: WarningLimiter::default(),
         };
         let bound = driver.listen(&config.listen).await?;
         let now = Instant::now();
-        config.peers.iter().for_each(|peer| driver.schedule.configure(peer, now));
+        config.peers.iter().for_each(|peer| driver.schedule.add_configured(peer, now));
         if let Some(path) = &config.known_peers {
             let (file, known) = KnownPeers::load(path.clone(), now);
             driver.known_peers = Some(file);
             for (node, addr) in known {
-                driver.schedule.remember(node, addr, now);
+                driver.schedule.add_saved(node, addr, now);
             }
         }
         Ok((driver, bound))
     }
 
-    /// Runs until `stop` is sent or dropped, or nobody listens to events. Then closes every
-    /// connection.
+    /// Runs until `stop` fires or is dropped, or the receiver of events is dropped. Then closes
+    /// every connection.
     pub(super) async fn run(
         mut self,
         mut stop: oneshot::Receiver<()>,
@@ -160,8 +160,8 @@ impl Driver {
                     self.dial_due();
                     self.start_saving_known_peers();
                 }
-                Action::Command(Command::Learn(node, addr)) => {
-                    self.schedule.told(node, addr, Instant::now());
+                Action::Command(Command::AddAddress(node, addr)) => {
+                    self.schedule.add_requested(node, addr, Instant::now());
                 }
                 Action::Command(Command::DialForBulk(node)) => self.dial_for_bulk(node),
                 Action::Resolved(dial, addresses) => self.on_resolved(dial, addresses),
@@ -179,7 +179,7 @@ impl Driver {
         commands: &mut Receiver<Command>,
     ) -> Action {
         loop {
-            let next_save = self.known_peers.as_ref().map(|file| file.due);
+            let next_save = self.known_peers.as_ref().map(|file| file.next_save);
             let due = self.schedule.next_due().into_iter().chain(next_save).min();
             let timer = tokio::time::sleep_until(due.unwrap_or_else(Instant::now));
             tokio::select! {
@@ -189,7 +189,7 @@ impl Driver {
                     Ok(permit) => self.event_queue.deliver(permit),
                     Err(_) => return Action::Stop,
                 },
-                (node, addr) = next_announcement(&mut self.local_network) => {
+                (node, addr) = next_announcement(&mut self.discovery) => {
                     return Action::Announced(node, addr);
                 }
                 event = self.swarm.select_next_some() => return Action::Swarm(Box::new(event)),
@@ -202,7 +202,7 @@ impl Driver {
         }
     }
 
-    /// Dials every address that is due, or first looks up the name of its host.
+    /// Starts every dial that is due. A host name is resolved first.
     fn dial_due(&mut self) {
         while let Some(dial) = self.schedule.next_dial(Instant::now()) {
             match dial.addr.clone() {
@@ -215,14 +215,15 @@ impl Driver {
         }
     }
 
-    /// The name of a host was looked up. Dials one of its addresses.
+    /// Dials one of the addresses that a host name resolved to.
     fn on_resolved(&mut self, dial: Dial, addresses: std::io::Result<Vec<SocketAddr>>) {
         let HostAddr::Name(name) = dial.addr.clone() else { return };
         let why = match addresses {
             Ok(found) if !found.is_empty() => {
-                // Two attempts in a row take the same address, since `dial` alternates transports.
-                let turn = dial.failures as usize / 2;
-                let addr = found[turn % found.len()];
+                // Retries rotate through the addresses. Each address gets two attempts in a row,
+                // because `Self::dial` alternates between two transports.
+                let rotation = dial.failures as usize / 2;
+                let addr = found[rotation % found.len()];
                 self.event_queue.push(NetEvent::Resolved { name, addr });
                 return self.dial(dial, addr);
             }
@@ -232,11 +233,11 @@ impl Driver {
         self.dial_failed(dial.id, dial.addr, DialFailure::Unresolved(why));
     }
 
+    /// Starts a scheduled dial at its resolved address.
     fn dial(&mut self, dial: Dial, addr: SocketAddr) {
-        // The peer closed the last connection early. If two nodes dial each other at the same time,
-        // that happens to one of the two connections and is no failure. So it is reported only
-        // here, when the peer must be dialed again.
-        if dial.hung_up {
+        // The peer hung up on the previous attempt. That is harmless if both nodes dialed
+        // simultaneously and the other connection survived. A retry shows that it was a failure.
+        if dial.unreported_hangup {
             let reason = DialFailure::HungUp;
             self.event_queue.push(NetEvent::DialFailed { addr: addr.into(), reason });
         }
@@ -245,51 +246,51 @@ impl Driver {
             let reason = DialFailure::Unreachable("no node can have this id".to_owned());
             return self.dial_failed(dial.id, addr.into(), reason);
         }
-        // Peers may tell this node an address for its own id: it listened there before, or another
-        // machine has the same key, which `dial_failure` notices. Any other node that listens there
-        // now is accepted as a peer, so no id is expected.
+        // An address may be listed under this node's own id: it is a former address, or another
+        // machine has a copy of the key. It is dialed without an expected id. A copied key then
+        // fails as `SameKey`, and any other node that listens there becomes a peer.
         let expected = peer.filter(|peer| peer != self.swarm.local_peer_id());
         // Attempts alternate between the preferred transport and TCP, which every node speaks.
         let transport =
             if dial.failures.is_multiple_of(2) { self.transport } else { TransportKind::Tcp };
         let opts = dial_opts(expected, multiaddr(addr, transport));
         let conn = opts.connection_id();
-        self.dialed.insert(conn, (dial, addr));
+        self.scheduled_dials.insert(conn, (dial, addr));
         if let Err(error) = self.swarm.dial(opts) {
             self.on_dial_error(conn, &error);
         }
     }
 
-    /// Dials a second connection to a peer, for a bulk stream, if that is possible now.
+    /// Dials a bulk connection to a peer, if `bulk_dials` allows it.
     fn dial_for_bulk(&mut self, node: NodeId) {
-        let Some(addr) = self.bulk_dials.address(node, Instant::now()) else { return };
+        let Some(addr) = self.bulk_dials.dialable_address(node, Instant::now()) else { return };
         let Some(peer) = peer_id(node) else { return };
         let opts = dial_opts(Some(peer), addr);
         let conn = opts.connection_id();
         self.bulk_dials.dialing(node, conn);
-        self.swarm.behaviour_mut().dialing_for_bulk(conn);
+        self.swarm.behaviour_mut().register_bulk_dial(conn);
         if let Err(error) = self.swarm.dial(opts) {
             self.on_dial_error(conn, &error);
         }
     }
 
-    /// A dial gave no connection. It may be one of the schedule, or one for bulk.
+    /// Handles a scheduled dial or a bulk dial that failed before a connection was established.
     fn on_dial_error(&mut self, conn: ConnectionId, error: &DialError) {
         self.bulk_dials.dial_ended(conn, Instant::now());
-        let Some((dial, addr)) = self.dialed.remove(&conn) else { return };
+        let Some((dial, addr)) = self.scheduled_dials.remove(&conn) else { return };
         if let DialError::Denied { cause } = error
             && let Some(AlreadyConnected { node }) = cause.downcast_ref()
         {
-            self.schedule.already_connected(dial.id, *node, Instant::now());
+            self.schedule.on_duplicate(dial.id, *node, Instant::now());
             return;
         }
         self.dial_failed(dial.id, addr.into(), dial_failure(error, dial.node));
     }
 
-    /// Tells the schedule that a dial failed. The schedule decides whether there is an event.
+    /// Records a failed dial, and emits an event unless the schedule considers the failure routine.
     fn dial_failed(&mut self, id: TargetId, addr: HostAddr, reason: DialFailure) {
         tracing::debug!(%addr, %reason, "a dial failed");
-        if self.schedule.failed(id, &reason, Instant::now()) {
+        if self.schedule.on_failed(id, &reason, Instant::now()) {
             self.event_queue.push(NetEvent::DialFailed { addr, reason });
         }
     }
@@ -297,16 +298,17 @@ impl Driver {
     /// Starts to write the addresses of known nodes to their file, if that is due.
     fn start_saving_known_peers(&mut self) {
         let now = Instant::now();
-        if let Some(file) = self.known_peers.as_mut().filter(|file| file.due <= now) {
-            file.start_saving(&self.schedule.remembered(), now);
+        if let Some(file) = self.known_peers.as_mut().filter(|file| file.next_save <= now) {
+            file.start_saving(&self.schedule.addresses_to_save(), now);
         }
     }
 
-    /// A node announced itself. If it is new to this node, it may not know this node either.
+    /// Handles a multicast announcement. A newly discovered node may not know this node yet, so
+    /// this node announces itself in response.
     fn on_announced(&mut self, node: NodeId, addr: SocketAddr) {
-        let is_new = self.schedule.discovered(node, addr, Instant::now());
-        if is_new && let Some(network) = &mut self.local_network {
-            network.answer();
+        let is_new = self.schedule.add_discovered(node, addr, Instant::now());
+        if is_new && let Some(discovery) = &mut self.discovery {
+            discovery.announce_soon();
         }
     }
 
@@ -316,9 +318,9 @@ impl Driver {
             SwarmEvent::Behaviour(change) => self.on_connection_change(change, now),
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, .. } => {
                 if let (Some((dial, _)), Some(node)) =
-                    (self.dialed.get(&connection_id), node_id(peer_id))
+                    (self.scheduled_dials.get(&connection_id), node_id(peer_id))
                 {
-                    self.schedule.reached(dial.id, node);
+                    self.schedule.on_reached(dial.id, node);
                 }
             }
             SwarmEvent::OutgoingConnectionError { connection_id, error, .. } => {
@@ -329,15 +331,15 @@ impl Driver {
             }
             SwarmEvent::NewListenAddr { address, .. } => {
                 let Some((addr, _)) = socket_addr(&address) else { return };
-                if let Some(network) = &mut self.local_network {
-                    network.on_listening(addr);
+                if let Some(discovery) = &mut self.discovery {
+                    discovery.on_listening(addr);
                 }
                 self.event_queue.push(NetEvent::Listening { addr });
             }
             SwarmEvent::ExpiredListenAddr { address, .. } => {
                 let Some((addr, _)) = socket_addr(&address) else { return };
-                if let Some(network) = &mut self.local_network {
-                    network.on_closed(addr);
+                if let Some(discovery) = &mut self.discovery {
+                    discovery.on_closed(addr);
                 }
                 self.event_queue.push(NetEvent::NotListening { addr });
             }
@@ -349,13 +351,13 @@ impl Driver {
         }
     }
 
-    /// Notes that a stream is open or has ended, or that a connection failed or is closed.
+    /// Applies a change to the dial state and the routes, and queues its event.
     fn on_connection_change(&mut self, change: ConnectionChange, now: Instant) {
         match change {
             ConnectionChange::Up { stream, addr, transport, outbound } => {
                 let peer = stream.peer();
                 tracing::debug!(%peer, %addr, outbound, "connected");
-                self.schedule.up(peer, now);
+                self.schedule.on_connected(peer, now);
                 if outbound {
                     self.bulk_dials.peer_up(peer, multiaddr(addr, transport));
                 }
@@ -366,19 +368,19 @@ impl Driver {
                 let peer = stream.peer();
                 tracing::debug!(%peer, %reason, "disconnected");
                 stream.close();
-                self.schedule.down(peer, now);
+                self.schedule.on_disconnected(peer, now);
                 self.bulk_dials.peer_down(peer);
                 self.routes.down(&stream);
                 self.event_queue.down(&stream, reason);
             }
             ConnectionChange::BulkUp(bulk) => {
-                tracing::debug!(peer = %bulk.peer(), "second connection open");
+                tracing::debug!(peer = %bulk.peer(), "bulk connection open");
                 self.bulk_dials.bulk_up(bulk.peer());
                 self.routes.bulk_up(&bulk);
                 self.event_queue.bulk_up(bulk);
             }
             ConnectionChange::BulkDown(bulk) => {
-                tracing::debug!(peer = %bulk.peer(), "second connection closed");
+                tracing::debug!(peer = %bulk.peer(), "bulk connection closed");
                 bulk.close();
                 self.bulk_dials.bulk_down(bulk.peer());
                 self.routes.bulk_down(&bulk);
@@ -387,21 +389,21 @@ impl Driver {
             ConnectionChange::Failed { conn, failure } => {
                 // This does nothing unless the connection was dialed for bulk.
                 self.bulk_dials.dial_ended(conn, now);
-                if let Some((dial, addr)) = self.dialed.remove(&conn) {
+                if let Some((dial, addr)) = self.scheduled_dials.remove(&conn) {
                     self.dial_failed(dial.id, addr.into(), failure);
                 }
             }
             ConnectionChange::Closed(conn) => {
                 self.bulk_dials.dial_ended(conn, now);
-                self.dialed.remove(&conn);
+                self.scheduled_dials.remove(&conn);
             }
         }
     }
 
-    /// Logs why an inbound connection failed: as a warning, but not often for the same reason.
+    /// Logs why an inbound connection failed. Repeats of one reason are demoted to debug level.
     fn log_inbound_failure(&mut self, from: &Multiaddr, error: &ListenError, now: Instant) {
         let Some(reason) = inbound_failure(error) else { return };
-        if let Some(suppressed) = self.warnings.due(&reason, now) {
+        if let Some(suppressed) = self.warnings.check(&reason, now) {
             tracing::warn!(%from, reason, suppressed, "an inbound connection failed");
         } else {
             tracing::debug!(%from, reason, "an inbound connection failed");
@@ -411,7 +413,7 @@ impl Driver {
     /// Closes all connections. Those that peers do not close in time are dropped.
     async fn close(mut self) {
         if let Some(file) = self.known_peers.take() {
-            file.save_last(&self.schedule.remembered()).await;
+            file.save_at_shutdown(&self.schedule.addresses_to_save()).await;
         }
         for (stream, bulk) in self.routes.clear() {
             if let Some(bulk) = bulk {
@@ -441,105 +443,29 @@ impl Driver {
             tracing::debug!("some peers did not close their connections in time");
         }
     }
-
-    /// Listens on these addresses. Returns them with their actual ports.
-    async fn listen(&mut self, wanted: &[SocketAddr]) -> Result<Vec<SocketAddr>, NetError> {
-        let mut bound = Vec::new();
-        for addr in wanted {
-            let port = self.listen_with(TransportKind::Tcp, *addr).await?;
-            let addr = SocketAddr::new(addr.ip(), port);
-            if self.transport != TransportKind::Tcp {
-                self.listen_with(self.transport, addr).await?;
-            }
-            bound.push(addr);
-        }
-        Ok(bound)
-    }
-
-    /// Listens on an address with one transport. Returns the port.
-    async fn listen_with(
-        &mut self,
-        transport: TransportKind,
-        addr: SocketAddr,
-    ) -> Result<u16, NetError> {
-        let listener = bind(&mut self.swarm, addr, transport)?;
-        timeout(LISTEN_WAIT, self.port_of(listener)).await.map_err(|_| NetError::Bind {
-            addr,
-            source: std::io::Error::new(
-                std::io::ErrorKind::TimedOut,
-                "the listener got no address",
-            ),
-        })
-    }
-
-    /// Waits until the swarm reports the port of a listener. Handles other events meanwhile.
-    async fn port_of(&mut self, listener: ListenerId) -> u16 {
-        loop {
-            let event = self.swarm.select_next_some().await;
-            let found = match &event {
-                SwarmEvent::NewListenAddr { listener_id, address } if *listener_id == listener => {
-                    socket_addr(address)
-                }
-                _ => None,
-            };
-            self.on_swarm_event(event);
-            if let Some((addr, _)) = found {
-                return addr.port();
-            }
-        }
-    }
-}
-
-fn bind(
-    swarm: &mut Swarm<Behaviour>,
-    addr: SocketAddr,
-    transport: TransportKind,
-) -> Result<ListenerId, NetError> {
-    // libp2p lets two nodes listen on the same TCP port, and each would get half of the
-    // connections. The standard library does not, so it finds out whether the port is free.
-    if addr.port() != 0 && transport == TransportKind::Tcp {
-        drop(TcpListener::bind(addr).map_err(|source| bind_error(addr, source))?);
-    }
-    swarm.listen_on(multiaddr(addr, transport)).map_err(|error| match error {
-        // The transport wraps all its errors in a `HandshakeError`, also those of listening.
-        TransportError::Other(error) => match handshake_error(&error) {
-            Some(HandshakeError::Connect(error)) => bind_error(addr, error.kind().into()),
-            _ => bind_error(addr, error),
-        },
-        error @ TransportError::MultiaddrNotSupported(_) => {
-            bind_error(addr, std::io::Error::other(error.to_string()))
-        }
-    })
-}
-
-fn bind_error(addr: SocketAddr, source: std::io::Error) -> NetError {
-    match source.kind() {
-        std::io::ErrorKind::AddrInUse => NetError::AddressInUse { addr },
-        _ => NetError::Bind { addr, source },
-    }
 }
 
 /// Starts discovery. A machine without multicast runs without it.
-fn open_local_network(secret: &FleetSecret, me: NodeId) -> Option<LocalNetwork> {
-    LocalNetwork::open(secret, me)
+fn start_discovery(secret: &FleetSecret, me: NodeId) -> Option<LocalDiscovery> {
+    LocalDiscovery::open(secret, me)
         .inspect_err(|error| tracing::warn!(%error, "no discovery on the local network"))
         .ok()
 }
 
 /// Waits for a node to announce itself on the local network. Without discovery it waits for ever.
-async fn next_announcement(network: &mut Option<LocalNetwork>) -> (NodeId, SocketAddr) {
-    match network {
-        Some(network) => network.heard().await,
+async fn next_announcement(discovery: &mut Option<LocalDiscovery>) -> (NodeId, SocketAddr) {
+    match discovery {
+        Some(discovery) => discovery.next_announcement().await,
         None => std::future::pending().await,
     }
 }
 
 /// Options to dial one address. If `expected` is given, no other peer is accepted there.
 fn dial_opts(expected: Option<PeerId>, addr: Multiaddr) -> DialOpts {
-    // Each dial has a new local port. From the ports of their listeners, two nodes that dial each
-    // other could open one TCP connection in which both are the client.
+    // Ports are not reused: if two nodes dialed each other from their listen ports, a TCP
+    // simultaneous open could make both the initiator of one connection.
     match expected {
-        // The peer may be connected already: a second connection is dialed like this, too.
+        // `Always`, because a bulk connection goes to a peer that is connected already.
         Some(peer) => DialOpts::peer_id(peer)
             .condition(PeerCondition::Always)
             .addresses(vec![addr])

@@ -1,5 +1,8 @@
-//! What can go wrong on the network: starting it, sending a frame, staying connected, and dialing a
-//! peer. Each of the four has its own type.
+//! The errors of the network layer: starting it ([`NetError`]), sending a frame ([`SendError`]),
+//! losing a peer ([`DownReason`]) and dialing one ([`DialFailure`]).
+//!
+//! A *frame* is one length-prefixed message. A *fleet* is a cluster of nodes that share a secret,
+//! without which the handshake fails.
 
 use std::net::SocketAddr;
 
@@ -54,7 +57,7 @@ pub enum SendError {
     /// That node is not connected.
     #[error("that node is not connected")]
     NotConnected,
-    /// Too much waits for that peer already. What was queued before stays queued.
+    /// The peer's send queue is full. Frames that were queued earlier stay queued.
     #[error("the peer's queue is full")]
     QueueFull,
     /// The frame is longer than `MAX_FRAME`.
@@ -86,14 +89,14 @@ pub enum DownReason {
     /// The peer sent a frame that is empty or longer than `MAX_FRAME`.
     #[error("the peer sent a malformed frame")]
     BadFrame,
-    /// The peer, or others at its address, left too many long frames unfinished.
-    #[error("its address sends too many frames of which the end is missing")]
-    Unfinished,
+    /// Partly received frames from the peer's IP address exceed their memory budget.
+    #[error("too many incomplete frames from the peer's address")]
+    TooManyPartialFrames,
     /// Another connection with the same node replaced this one.
     #[error("another connection replaced this one")]
     Replaced,
-    /// A second connection, for large frames, was no longer needed. The peer stays connected, so
-    /// this is never the reason of a `Down` event.
+    /// The extra connection for large frames was idle. The peer stays connected through its main
+    /// connection, so this is never the reason of a `NetEvent::Down`.
     #[error("the second connection was idle")]
     Idle,
     /// This node disconnected the peer, for this reason.
@@ -104,31 +107,31 @@ pub enum DownReason {
     Shutdown,
 }
 
-/// Why a dialed address gave no connection. A configured address is dialed again, unless the
-/// variant says otherwise.
+/// Why a dial failed. An address from the node's configuration is retried, unless the variant says
+/// otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DialFailure {
-    /// The node there is in another fleet.
+    /// The remote node has a different fleet secret.
     #[error("it is in another fleet")]
     OtherSecret,
-    /// Something answers there that speaks another protocol.
+    /// The remote end speaks another protocol.
     #[error("not an evalmesh node")]
     NotEvalmesh,
     /// The node there is of the same fleet, but its protocol has another version.
     #[error("another version of evalmesh")]
     OtherVersion,
-    /// Another node answers there than the one that was named.
+    /// The address was given as `NODEID@host:port`, and a different node listens there.
     #[error("node {} answers, not {}", found.short(), expected.short())]
     OtherNode {
-        /// The node that was named.
+        /// The expected node.
         expected: NodeId,
-        /// The node that answers.
+        /// The node that listens there.
         found: NodeId,
     },
     /// The address is this node's own. It is not dialed again.
     #[error("this node itself")]
     Itself,
-    /// The name of the host has no address now. It is looked up again for each attempt.
+    /// The DNS lookup failed. It is repeated for each attempt.
     #[error("the name has no address: {0}")]
     Unresolved(String),
     /// Another machine runs with this node's key, or the address leads back to this node. Peers
@@ -138,13 +141,14 @@ pub enum DialFailure {
     /// No connection was possible.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// Something accepts connections there and does not answer.
+    /// Connecting, the handshake, or opening the stream timed out.
     #[error("no answer in time")]
     TimedOut,
-    /// The other side closed the connection early. It may be full or shutting down.
+    /// The remote end closed the connection during setup. It may be at its connection limit, or
+    /// shutting down.
     #[error("the other side closed the connection early")]
     HungUp,
-    /// This node has as many connections as it may have.
+    /// This node has reached its connection limit.
     #[error("too many connections on this node")]
     TooManyConnections,
 }
@@ -163,8 +167,8 @@ impl DialFailure {
             Self::Itself => Some("remove this node's own address from its list of peers"),
             Self::Unresolved(_) => Some("check the name; it is looked up again for each attempt"),
             Self::SameKey => Some(
-                "two machines with one key push each other out; was one copied from the other? On one \
-                 of them stop the node, move its data directory away and start it again",
+                "two machines with one key push each other out; was one copied from the other? \
+                 On one of them stop the node, move its data directory away and start it again",
             ),
             Self::Unreachable(_) | Self::TimedOut => {
                 Some("check that the node runs and that no firewall is in between")
@@ -173,8 +177,9 @@ impl DialFailure {
         }
     }
 
-    /// Whether it is pointless to dial a learned address again, one that was not configured.
-    pub(super) fn is_final(&self) -> bool {
+    /// Whether a retry would fail in the same way. Discovered addresses may then be dropped;
+    /// configured ones are kept.
+    pub(super) fn is_permanent(&self) -> bool {
         matches!(
             self,
             Self::OtherSecret

@@ -1,12 +1,15 @@
-//! Events that wait for room in the channel to the layer above.
+//! Buffers [`NetEvent`]s while the bounded event channel is full, so that the network driver never
+//! blocks on it.
 //!
-//! Each peer has a stream of frames, and perhaps a bulk stream for large ones.
+//! Received frames do not pass through this queue: each [`PeerStream`] sends them to the channel
+//! directly, but only after [`PeerStream::start`]. This queue makes that call, which orders frames
+//! after their peer's `Up` event. A peer has one main stream, and optionally a *bulk* stream for
+//! large frames.
 //!
 //! Invariants:
-//! 1. For each peer `Up` and `Down` alternate. A stream that ends before its `Up` was delivered
-//!    leaves no event. So at most two of them wait per peer.
-//! 2. A stream starts to deliver frames when its `Up` is delivered. A bulk stream starts after the
-//!    main stream of its peer.
+//! 1. For each peer, `Up` and `Down` alternate. A stream that ends before its `Up` was delivered
+//!    produces no event. So at most one `Down` and one `Up` are queued per peer.
+//! 2. A main stream is started when its `Up` is delivered, and a bulk stream after its main stream.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,21 +22,22 @@ use super::limits::MAX_WAITING_EVENTS;
 use super::stream::PeerStream;
 
 #[derive(Debug)]
-enum Waiting {
+enum Entry {
     /// The stream starts when the event is delivered.
     Up(NetEvent, Arc<PeerStream>),
     Down(NetEvent),
     /// A bulk stream to start. It has no event of its own.
     StartBulk(Arc<PeerStream>),
+    /// An event such as `Listening` or `DialFailed`. Only these need a bound.
     Other(NetEvent),
 }
 
-/// See the module.
+/// Undelivered events, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct EventQueue {
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<Entry>,
     /// How many of the waiting events are `Other`.
-    others: usize,
+    other_count: usize,
 }
 
 impl EventQueue {
@@ -41,55 +45,55 @@ impl EventQueue {
         self.waiting.is_empty()
     }
 
-    /// A stream is open. `event` is its `Up`.
+    /// Queues the `Up` event of a main stream that has opened.
     pub(super) fn up(&mut self, event: NetEvent, stream: Arc<PeerStream>) {
-        self.waiting.push_back(Waiting::Up(event, stream));
+        self.waiting.push_back(Entry::Up(event, stream));
     }
 
-    /// A stream has ended. If its `Up` still waits, both events are left out.
+    /// Queues the `Down` event of a main stream, or cancels its `Up` if that is still queued.
     pub(super) fn down(&mut self, stream: &Arc<PeerStream>, reason: DownReason) {
         let undelivered =
-            |waiting: &Waiting| matches!(waiting, Waiting::Up(_, up) if Arc::ptr_eq(up, stream));
+            |waiting: &Entry| matches!(waiting, Entry::Up(_, up) if Arc::ptr_eq(up, stream));
         if let Some(at) = self.waiting.iter().position(undelivered) {
             self.waiting.remove(at);
         } else {
-            self.waiting.push_back(Waiting::Down(NetEvent::Down { peer: stream.peer(), reason }));
+            self.waiting.push_back(Entry::Down(NetEvent::Down { peer: stream.peer(), reason }));
         }
     }
 
-    /// A bulk stream is open.
+    /// Queues the start of a bulk stream, behind its peer's `Up`.
     pub(super) fn bulk_up(&mut self, bulk: Arc<PeerStream>) {
-        self.waiting.push_back(Waiting::StartBulk(bulk));
+        self.waiting.push_back(Entry::StartBulk(bulk));
     }
 
-    /// A bulk stream has ended.
+    /// Cancels the start of a bulk stream that has ended, if it is still queued.
     pub(super) fn bulk_down(&mut self, bulk: &Arc<PeerStream>) {
         self.waiting.retain(
-            |waiting| !matches!(waiting, Waiting::StartBulk(other) if Arc::ptr_eq(other, bulk)),
+            |waiting| !matches!(waiting, Entry::StartBulk(other) if Arc::ptr_eq(other, bulk)),
         );
     }
 
     /// Adds an event that is not about a stream. It is dropped if too many such events wait.
     pub(super) fn push(&mut self, event: NetEvent) {
-        if self.others >= MAX_WAITING_EVENTS {
+        if self.other_count >= MAX_WAITING_EVENTS {
             tracing::warn!(?event, "the events channel is full, an event is dropped");
             return;
         }
-        self.others += 1;
-        self.waiting.push_back(Waiting::Other(event));
+        self.other_count += 1;
+        self.waiting.push_back(Entry::Other(event));
     }
 
-    /// Delivers the first event.
+    /// Processes the oldest entry. Starting a bulk stream releases `permit` unused.
     pub(super) fn deliver(&mut self, permit: Permit<'_, NetEvent>) {
         match self.waiting.pop_front() {
-            Some(Waiting::Up(event, stream)) => {
+            Some(Entry::Up(event, stream)) => {
                 permit.send(event);
                 stream.start();
             }
-            Some(Waiting::Down(event)) => permit.send(event),
-            Some(Waiting::StartBulk(bulk)) => bulk.start(),
-            Some(Waiting::Other(event)) => {
-                self.others -= 1;
+            Some(Entry::Down(event)) => permit.send(event),
+            Some(Entry::StartBulk(bulk)) => bulk.start(),
+            Some(Entry::Other(event)) => {
+                self.other_count -= 1;
                 permit.send(event);
             }
             None => {}
@@ -104,10 +108,10 @@ mod tests {
     use super::*;
     use crate::id::NodeId;
     use crate::net::TransportKind;
-    use crate::net::stream::Kind;
+    use crate::net::stream::StreamKind;
 
     fn stream() -> Arc<PeerStream> {
-        Arc::new(PeerStream::new(NodeId::from_bytes([1; 32]), Kind::Main))
+        Arc::new(PeerStream::new(NodeId::from_bytes([1; 32]), StreamKind::Main))
     }
 
     fn up(stream: &PeerStream) -> NetEvent {

@@ -1,9 +1,15 @@
-//! One connection: opens its stream, runs it, and reports what happens to it.
+//! The libp2p `ConnectionHandler`: opens the single stream of a connection, polls it, and reports
+//! its state to the behaviour.
 //!
-//! The dialer requests a stream, whose protocol name says what it is for. The listener asks the
-//! behaviour, which accepts it or closes the connection; one byte tells the dialer that it was
-//! accepted. Invariant: a connection has at most one stream, and is reported as failed if its
-//! stream is not open in time.
+//! The stream carries frames (length-prefixed messages). It is set up in three steps:
+//! 1. The dialer opens a stream. The protocol name tells its [`StreamKind`]: the peer's main
+//!    stream, or an extra one for large frames.
+//! 2. The listener reports [`HandlerReport::Offered`]. Its behaviour responds with [`Accept`], or
+//!    closes the connection, for example because it duplicates another one.
+//! 3. The listener sends [`ACCEPTED`], and frames can flow.
+//!
+//! Invariant: a connection has at most one stream, and is reported as failed if that stream is not
+//! open in time.
 
 use std::collections::VecDeque;
 use std::io;
@@ -28,11 +34,11 @@ use tokio::time::Sleep;
 use super::NetEvent;
 use super::error::{DialFailure, DownReason};
 use super::limits::Timings;
-use super::stream::{Kind, PeerStream, StreamIo};
-use super::unfinished_frames::{UnfinishedFrame, UnfinishedFrames};
+use super::partial_frames::{PartialFrame, PartialFrameUsage};
+use super::stream::{PeerStream, StreamIo, StreamKind};
 use crate::id::NodeId;
 
-/// The byte that the listener sends ahead of all frames.
+/// The byte that the listener sends ahead of all frames. Only its arrival matters, not its value.
 const ACCEPTED: [u8; 1] = [1];
 
 /// The behaviour accepts the stream that was offered.
@@ -41,14 +47,14 @@ pub(super) struct Accept;
 
 /// What a connection reports to the behaviour.
 #[derive(Debug)]
-pub(super) enum Report {
+pub(super) enum HandlerReport {
     /// The peer, which dialed, offers a stream of this kind.
-    Offered(Kind),
+    Offered(StreamKind),
     /// The stream is open.
     Open(Arc<PeerStream>),
     /// The stream has ended.
     Ended(DownReason),
-    /// There will be no stream.
+    /// The stream could not be opened.
     Failed(DialFailure),
 }
 
@@ -58,27 +64,28 @@ enum State {
     /// The protocol of the stream is being negotiated.
     Negotiating,
     /// Dialer: waiting for the listener to accept the stream.
-    Requested(BoxFuture<'static, io::Result<Stream>>),
+    AwaitingAccept(BoxFuture<'static, io::Result<Stream>>),
     /// Listener: waiting for the behaviour to accept the stream.
-    Offered(Stream, Kind),
+    Offered(Stream, StreamKind),
     Open(Box<StreamIo<Stream>>),
     Ended,
 }
 
-/// One connection.
+/// The handler of one connection.
 pub(super) struct Handler {
     peer: NodeId,
     /// Where received frames go.
     events: Sender<NetEvent>,
     /// The address of the peer.
-    remote: IpAddr,
-    /// Counts the bytes of frames of which only a part has arrived, for all connections.
-    unfinished: UnfinishedFrames,
+    remote_ip: IpAddr,
+    /// The memory used by partly received frames, which is limited for each IP address.
+    partial_frames: PartialFrameUsage,
     timings: Timings,
-    /// The stream for which this node dialed. `None` if the peer dialed.
-    dialed: Option<Kind>,
+    /// The kind of stream that this node dialed for. `None` if the connection is inbound.
+    dialed_for: Option<StreamKind>,
     state: State,
-    reports: VecDeque<Report>,
+    /// Reports that the behaviour has not received yet.
+    reports: VecDeque<HandlerReport>,
     /// When the stream must be open.
     deadline: Pin<Box<Sleep>>,
 }
@@ -86,42 +93,44 @@ pub(super) struct Handler {
 impl Handler {
     pub(super) fn new(
         peer: NodeId,
-        dialed: Option<Kind>,
+        remote_ip: IpAddr,
+        dialed_for: Option<StreamKind>,
         events: Sender<NetEvent>,
-        (remote, unfinished): (IpAddr, UnfinishedFrames),
+        partial_frames: PartialFrameUsage,
         timings: Timings,
     ) -> Self {
         Self {
             peer,
             events,
-            remote,
-            unfinished,
+            remote_ip,
+            partial_frames,
             timings,
-            dialed,
-            state: if dialed.is_some() { State::Connected } else { State::Negotiating },
+            dialed_for,
+            state: if dialed_for.is_some() { State::Connected } else { State::Negotiating },
             reports: VecDeque::new(),
             deadline: Box::pin(tokio::time::sleep(timings.open_stream)),
         }
     }
 
-    /// Starts to carry frames. `first` is sent ahead of them.
-    fn open(&mut self, io: Stream, kind: Kind, first: &[u8]) {
+    /// Enters [`State::Open`]. `preamble` is sent ahead of all frames.
+    fn open(&mut self, io: Stream, kind: StreamKind, preamble: &[u8]) {
         let stream = Arc::new(PeerStream::new(self.peer, kind));
-        self.reports.push_back(Report::Open(Arc::clone(&stream)));
-        let unfinished = UnfinishedFrame::new(Arc::clone(&self.unfinished), self.remote);
-        let received = (self.events.clone(), unfinished);
-        let dialed = self.dialed.is_some();
-        let io = StreamIo::new(io, stream, received, &self.timings, (dialed, first));
+        self.reports.push_back(HandlerReport::Open(Arc::clone(&stream)));
+        let partial_frame = PartialFrame::new(Arc::clone(&self.partial_frames), self.remote_ip);
+        let (events, outbound) = (self.events.clone(), self.dialed_for.is_some());
+        let io =
+            StreamIo::new(io, stream, events, partial_frame, &self.timings, outbound, preamble);
         self.state = State::Open(Box::new(io));
     }
 
     fn fail(&mut self, failure: DialFailure) {
         self.state = State::Ended;
-        self.reports.push_back(Report::Failed(failure));
+        self.reports.push_back(HandlerReport::Failed(failure));
     }
 
+    /// Polls whatever the current state waits for: acceptance, the open stream, or the deadline.
     fn poll_state(&mut self, cx: &mut Context<'_>) {
-        if let (State::Requested(accepted), Some(kind)) = (&mut self.state, self.dialed)
+        if let (State::AwaitingAccept(accepted), Some(kind)) = (&mut self.state, self.dialed_for)
             && let Poll::Ready(accepted) = accepted.poll_unpin(cx)
         {
             match accepted {
@@ -134,7 +143,7 @@ impl Handler {
             State::Open(io) if self.reports.is_empty() => {
                 if let Poll::Ready(reason) = io.poll(cx) {
                     self.state = State::Ended;
-                    self.reports.push_back(Report::Ended(reason));
+                    self.reports.push_back(HandlerReport::Ended(reason));
                 }
             }
             State::Open(_) | State::Ended => {}
@@ -149,7 +158,7 @@ impl Handler {
 
 impl ConnectionHandler for Handler {
     type FromBehaviour = Accept;
-    type ToBehaviour = Report;
+    type ToBehaviour = HandlerReport;
     type InboundProtocol =
         SelectUpgrade<ReadyUpgrade<StreamProtocol>, ReadyUpgrade<StreamProtocol>>;
     type OutboundProtocol = ReadyUpgrade<StreamProtocol>;
@@ -157,7 +166,8 @@ impl ConnectionHandler for Handler {
     type OutboundOpenInfo = ();
 
     fn listen_protocol(&self) -> SubstreamProtocol<Self::InboundProtocol> {
-        let [main, bulk] = [Kind::Main, Kind::Bulk].map(|kind| ReadyUpgrade::new(kind.protocol()));
+        let [main, bulk] =
+            [StreamKind::Main, StreamKind::Bulk].map(|kind| ReadyUpgrade::new(kind.protocol()));
         SubstreamProtocol::new(SelectUpgrade::new(main, bulk), ())
             .with_timeout(self.timings.open_stream)
     }
@@ -166,7 +176,7 @@ impl ConnectionHandler for Handler {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<ConnectionHandlerEvent<Self::OutboundProtocol, (), Self::ToBehaviour>> {
-        if let (State::Connected, Some(kind)) = (&self.state, self.dialed) {
+        if let (State::Connected, Some(kind)) = (&self.state, self.dialed_for) {
             self.state = State::Negotiating;
             let protocol = SubstreamProtocol::new(ReadyUpgrade::new(kind.protocol()), ())
                 .with_timeout(self.timings.open_stream);
@@ -207,20 +217,20 @@ impl ConnectionHandler for Handler {
                     stream.read_exact(&mut [0; ACCEPTED.len()]).await?;
                     Ok(stream)
                 };
-                self.state = State::Requested(accepted.boxed());
+                self.state = State::AwaitingAccept(accepted.boxed());
             }
             // Only the dialer opens a stream, and only one. Any other stream is dropped, which
             // resets it.
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound {
                 protocol, ..
             }) => {
-                if let (State::Negotiating, None) = (&self.state, self.dialed) {
+                if let (State::Negotiating, None) = (&self.state, self.dialed_for) {
                     let (stream, kind) = match protocol {
-                        Either::Left(stream) => (stream, Kind::Main),
-                        Either::Right(stream) => (stream, Kind::Bulk),
+                        Either::Left(stream) => (stream, StreamKind::Main),
+                        Either::Right(stream) => (stream, StreamKind::Bulk),
                     };
                     self.state = State::Offered(stream, kind);
-                    self.reports.push_back(Report::Offered(kind));
+                    self.reports.push_back(HandlerReport::Offered(kind));
                 }
             }
             ConnectionEvent::DialUpgradeError(DialUpgradeError { error, .. }) => {

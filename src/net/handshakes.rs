@@ -1,10 +1,9 @@
-//! Which inbound connections may begin a handshake.
+//! Limits the inbound handshakes in progress, so that one host cannot lock others out by opening
+//! connections and staying silent.
 //!
-//! Until a handshake ends, nobody knows who the other side is, so they are counted by address. Each
-//! address may have half as many as are left for all. Invariant: however many one address holds
-//! open, another one can begin.
-//!
-//! This module has no I/O.
+//! A peer's identity is unknown until its handshake ends, so handshakes are counted by source IP
+//! address. A host may start one only while it has fewer than half as many as there are free slots.
+//! A single host therefore gets about a third of [`MAX_INBOUND_HANDSHAKES`] at most.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -18,33 +17,36 @@ use super::limits::MAX_INBOUND_HANDSHAKES;
 #[error("too many connections from this address without a handshake")]
 pub(super) struct TooManyHandshakes;
 
-/// See the module.
+/// The handshakes in progress, each with the [`host_prefix`] of its source.
 #[derive(Debug, Default)]
-pub(super) struct Handshakes(BTreeMap<ConnectionId, IpAddr>);
+pub(super) struct HandshakeLimiter(BTreeMap<ConnectionId, IpAddr>);
 
-impl Handshakes {
+impl HandshakeLimiter {
+    /// Takes a slot for a new inbound connection, unless its host has used up its share.
     pub(super) fn begin(
         &mut self,
         id: ConnectionId,
         from: IpAddr,
     ) -> Result<(), TooManyHandshakes> {
-        let from = host(from);
-        let same = self.0.values().filter(|other| **other == from).count();
-        if same >= MAX_INBOUND_HANDSHAKES.saturating_sub(self.0.len()) / 2 {
+        let from = host_prefix(from);
+        let from_same_host = self.0.values().filter(|other| **other == from).count();
+        let free_slots = MAX_INBOUND_HANDSHAKES.saturating_sub(self.0.len());
+        if from_same_host >= free_slots / 2 {
             return Err(TooManyHandshakes);
         }
         self.0.insert(id, from);
         Ok(())
     }
 
-    /// A handshake succeeded or failed.
+    /// Frees the slot of a handshake that succeeded or failed.
     pub(super) fn end(&mut self, id: ConnectionId) {
         self.0.remove(&id);
     }
 }
 
-/// The part of an address that a machine cannot choose: of IPv6 it has 2^64.
-pub(super) fn host(addr: IpAddr) -> IpAddr {
+/// The part of an address that identifies a host: all of an IPv4 address, or the /64 prefix of an
+/// IPv6 address, since a host can pick any address within its /64.
+pub(super) fn host_prefix(addr: IpAddr) -> IpAddr {
     match addr.to_canonical() {
         IpAddr::V4(addr) => addr.into(),
         IpAddr::V6(addr) => Ipv6Addr::from_bits(addr.to_bits() >> 64 << 64).into(),
@@ -57,9 +59,9 @@ mod tests {
 
     #[test]
     fn an_address_that_holds_connections_open_shuts_out_only_itself() {
-        let mut handshakes = Handshakes::default();
+        let mut handshakes = HandshakeLimiter::default();
         let mut next = 0;
-        let mut begin = |handshakes: &mut Handshakes, from: &str| {
+        let mut begin = |handshakes: &mut HandshakeLimiter, from: &str| {
             next += 1;
             handshakes.begin(ConnectionId::new_unchecked(next), from.parse().unwrap()).is_ok()
         };

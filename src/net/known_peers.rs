@@ -1,8 +1,8 @@
-//! The file with the addresses of nodes that were connected, so that a restarted node finds its
-//! fleet again. Each line is `NODE@IP:PORT`. The nodes that were connected last come first.
+//! Saves the addresses of peers to a file, so that a restarted node can reconnect to them. Each
+//! line is `NODEID@IP:PORT`, the most recently connected peer first.
 //!
-//! Invariant: the file is replaced as a whole, at most every [`REMEMBER_EVERY`], and only if the
-//! addresses changed.
+//! The network driver saves every [`SAVE_PEERS_INTERVAL`] and at shutdown. The file is replaced
+//! atomically, and only if the set of addresses has changed. I/O errors are only logged.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -15,46 +15,46 @@ use futures::FutureExt;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
 
-use super::limits::{MAX_LEARNED, REMEMBER_EVERY};
+use super::limits::{MAX_LEARNED_ADDRS, SAVE_PEERS_INTERVAL};
 use crate::id::NodeId;
 use crate::private_files;
 
-/// Bytes that are read of the file. A line, with a node id, an IPv6 address and a port, has fewer
-/// than 128.
-const MAX_FILE: u64 = 128 * MAX_LEARNED as u64;
+/// The maximum number of bytes read from the file: 128 per address, more than the longest line.
+const MAX_FILE_BYTES: u64 = 128 * MAX_LEARNED_ADDRS as u64;
 
-/// See the module.
+/// The file, and the state of writes to it.
 #[derive(Debug)]
 pub(super) struct KnownPeers {
     path: PathBuf,
-    /// What the file holds.
+    /// The addresses in the file, assuming that a write in progress succeeds. Cleared after a
+    /// failed write to force a retry.
     written: BTreeSet<(NodeId, SocketAddr)>,
-    /// The earliest time of the next write.
-    pub(super) due: Instant,
+    /// When the driver should next call [`Self::start_saving`].
+    pub(super) next_save: Instant,
     /// The write in the background, if there is one. It returns whether the file was written.
     writing: Option<JoinHandle<bool>>,
 }
 
 impl KnownPeers {
-    /// Reads the file, and returns its peers too. A missing file holds nobody. Lines that are no
-    /// addresses are ignored.
+    /// Reads the file and returns its peers too. A missing file counts as empty, and malformed
+    /// lines are skipped.
     pub(super) fn load(path: PathBuf, now: Instant) -> (Self, Vec<(NodeId, SocketAddr)>) {
         let mut text = String::new();
-        let read =
-            fs::File::open(&path).and_then(|file| file.take(MAX_FILE).read_to_string(&mut text));
+        let read = fs::File::open(&path)
+            .and_then(|file| file.take(MAX_FILE_BYTES).read_to_string(&mut text));
         if let Err(error) = read
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(path = %path.display(), %error, "cannot read the known peers");
         }
-        let known: Vec<_> = text.lines().filter_map(parse).take(MAX_LEARNED).collect();
+        let known: Vec<_> = text.lines().filter_map(parse).take(MAX_LEARNED_ADDRS).collect();
         let written = known.iter().copied().collect();
-        (Self { path, written, due: now + REMEMBER_EVERY, writing: None }, known)
+        (Self { path, written, next_save: now + SAVE_PEERS_INTERVAL, writing: None }, known)
     }
 
     /// Writes the file in the background if the addresses changed.
     pub(super) fn start_saving(&mut self, known: &[(NodeId, SocketAddr)], now: Instant) {
-        self.due = now + REMEMBER_EVERY;
+        self.next_save = now + SAVE_PEERS_INTERVAL;
         if let Some(ended) = self.writing.take_if(|writing| writing.is_finished())
             && !matches!(ended.now_or_never(), Some(Ok(true)))
         {
@@ -69,8 +69,8 @@ impl KnownPeers {
         }
     }
 
-    /// Writes the file when the network ends, if the addresses changed. Blocks.
-    pub(super) async fn save_last(mut self, known: &[(NodeId, SocketAddr)]) {
+    /// Waits for a background write, then writes the file on this thread if the addresses changed.
+    pub(super) async fn save_at_shutdown(mut self, known: &[(NodeId, SocketAddr)]) {
         if let Some(writing) = self.writing.take()
             && !writing.await.unwrap_or(false)
         {
@@ -83,21 +83,21 @@ impl KnownPeers {
 
     /// The new text of the file, if the addresses changed. They then count as written.
     fn changed_text(&mut self, known: &[(NodeId, SocketAddr)]) -> Option<String> {
-        let now: BTreeSet<_> = known.iter().copied().collect();
-        if now == self.written {
+        let current: BTreeSet<_> = known.iter().copied().collect();
+        if current == self.written {
             return None;
         }
-        self.written = now;
+        self.written = current;
         let mut text = String::new();
         for (node, addr) in known {
-            writeln!(text, "{node}@{addr}").expect("a string has room");
+            writeln!(text, "{node}@{addr}").expect("writing to a string cannot fail");
         }
         Some(text)
     }
 }
 
-/// Replaces the file by this one peer: a node that has just joined a fleet must find it again, even
-/// if it is killed at once. Blocks.
+/// Overwrites the file with a single peer. Used when this node joins a cluster through that peer,
+/// so that it can reconnect even if it is killed before the first periodic save. Blocks.
 pub(crate) fn remember_only(path: &Path, node: NodeId, addr: SocketAddr) {
     replace(path, &format!("{node}@{addr}\n"));
 }
@@ -107,16 +107,16 @@ fn parse(line: &str) -> Option<(NodeId, SocketAddr)> {
     Some((node.parse().ok()?, addr.parse().ok()?))
 }
 
-/// Replaces the file as a whole. Returns whether that succeeded.
+/// Replaces the file atomically. Returns whether that succeeded.
 fn replace(path: &Path, text: &str) -> bool {
-    let unfinished = path.with_extension("unfinished");
+    let temp_path = path.with_extension("unfinished");
     let mut options = private_files::options();
-    let file = options.write(true).create(true).truncate(true).open(&unfinished);
+    let file = options.write(true).create(true).truncate(true).open(&temp_path);
     let written = file.and_then(|mut file| {
         file.write_all(text.as_bytes())?;
         file.sync_all()
     });
-    let written = written.and_then(|()| fs::rename(&unfinished, path));
+    let written = written.and_then(|()| fs::rename(&temp_path, path));
     if let Err(error) = &written {
         tracing::warn!(path = %path.display(), %error, "cannot write the known peers");
     }
@@ -136,14 +136,14 @@ mod tests {
         assert_eq!(known, []);
         let peer = |n: u8| (NodeId::from_bytes([n; 32]), SocketAddr::from(([10, 0, 0, n], 7)));
         file.start_saving(&[peer(2), peer(1)], now);
-        assert_eq!(file.due, now + REMEMBER_EVERY);
+        assert_eq!(file.next_save, now + SAVE_PEERS_INTERVAL);
         while !file.writing.as_ref().unwrap().is_finished() {
             tokio::task::yield_now().await;
         }
         file.start_saving(&[peer(1), peer(2)], now);
         assert!(file.writing.is_none(), "only their order changed");
         assert_eq!(KnownPeers::load(path.clone(), now).1, [peer(2), peer(1)]);
-        file.save_last(&[peer(3)]).await;
+        file.save_at_shutdown(&[peer(3)]).await;
         assert_eq!(KnownPeers::load(path.clone(), now).1, [peer(3)]);
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, format!("garbage\n@\n{text}7@1.2.3.4:5\n")).unwrap();

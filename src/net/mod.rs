@@ -1,5 +1,5 @@
-//! Frames of bytes between this node and its peers, over libp2p. A frame carries one message of the
-//! layer above, which this module does not read.
+//! Sends frames between this node and its peers, over libp2p. A *frame* is one opaque message. The
+//! nodes that share a secret, and so can connect to each other, form a *fleet*.
 //!
 //! A [`Net`] runs a swarm on its own thread. It keeps one connection with each peer that it was
 //! given ([`NetConfig::peers`]), that it discovered on the local network, or that dialed it. If a
@@ -9,7 +9,7 @@
 //! [`Net::send`] queues a frame and never waits. Everything that happens is a [`NetEvent`] in a
 //! channel.
 //!
-//! Large frames go through [`Net::send_bulk`]. After the first mebibyte they get a second
+//! Large frames go through [`Net::send_bulk`]. After the first mebibyte they get a second, *bulk*
 //! connection, so that small frames do not wait for them. It is closed when it is idle. A frame on
 //! one connection may overtake an earlier one on the other.
 //!
@@ -18,11 +18,11 @@
 //!    key that is its [`NodeId`].
 //! 2. For each peer the events are `Up`, any number of `Frame`s, `Down`, then `Up` again, and so
 //!    on.
-//! 3. Every queue is bounded; see [`limits`]. A slow peer, or a slow consumer of events, delays
-//!    nobody else.
+//! 3. Every queue is bounded; see [`limits`]. A slow peer delays no other peer, and a full event
+//!    channel never blocks senders.
 //!
 //! Frames are not acknowledged: those that were queued when a connection broke may or may not have
-//! arrived. A peer that sends nothing for ten seconds is disconnected, so the layer above must send
+//! arrived. A peer that sends nothing for ten seconds is disconnected, so the caller must send
 //! heartbeats. `docs/network.md` describes the bytes on the wire.
 
 mod addr;
@@ -39,15 +39,13 @@ mod handshakes;
 pub(crate) mod known_peers;
 pub mod limits;
 mod local_network;
+mod partial_frames;
 mod routes;
 mod secret;
-#[cfg(feature = "quic")]
-mod secret_proof;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod transport;
-mod unfinished_frames;
 mod warnings;
 
 use std::net::SocketAddr;
@@ -63,7 +61,7 @@ use tokio::sync::oneshot;
 pub use self::addr::{HostAddr, ParsePeerError, PeerAddr, TransportKind};
 use self::driver::{Command, Driver};
 pub use self::error::{DialFailure, DownReason, NetError, SendError};
-use self::limits::{MAX_LEARNED, SHUTDOWN_WAIT, Timings};
+use self::limits::{MAX_LEARNED_ADDRS, SHUTDOWN_TIMEOUT, Timings};
 use self::routes::Routes;
 pub use self::secret::FleetSecret;
 use crate::id::NodeId;
@@ -78,15 +76,14 @@ pub struct NetConfig {
     pub secret: FleetSecret,
     /// Where to listen. Port 0 takes a free one. Without an address this node only dials.
     pub listen: Vec<SocketAddr>,
-    /// Peers to connect with. They are dialed again for ever.
+    /// Peers to connect to. Failed dials are retried for ever.
     pub peers: Vec<PeerAddr>,
-    /// The file with the addresses of nodes that were connected before. They are dialed too. A
-    /// missing file is made.
+    /// The file in which peer addresses are saved across restarts. It is created if it is missing.
     pub known_peers: Option<PathBuf>,
     /// Whether to find other nodes on the local network, and to be found. Listeners on the loopback
     /// interface are not announced.
     pub mdns: bool,
-    /// The transport.
+    /// The preferred transport. TCP is always available as a fallback.
     pub transport: TransportKind,
 }
 
@@ -135,7 +132,8 @@ pub enum NetEvent {
         /// The address.
         addr: SocketAddr,
     },
-    /// A dial failed. One event for each attempt.
+    /// A dial failed. Routine failures, such as redials of a discovered peer that went offline, are
+    /// not reported.
     DialFailed {
         /// The address, or the name of the host if no address was found for it.
         addr: HostAddr,
@@ -147,9 +145,11 @@ pub enum NetEvent {
 /// A running network. Dropping it shuts it down.
 #[derive(Debug)]
 pub struct Net {
+    /// The send queue of each connected peer.
     routes: Arc<Routes>,
+    /// Requests to the event loop on the network thread.
     commands: Sender<Command>,
-    local: Vec<SocketAddr>,
+    local_addrs: Vec<SocketAddr>,
     runtime: Handle,
     /// `None` after shutdown.
     thread: Mutex<Option<Thread>>,
@@ -174,13 +174,15 @@ impl Net {
         Self::start_with(config, Timings::DEFAULT, events)
     }
 
+    /// Like [`Self::start`], with timeouts that tests can shorten.
     fn start_with(
         config: NetConfig,
         timings: Timings,
         events: Sender<NetEvent>,
     ) -> Result<Self, NetError> {
         let routes = Arc::new(Routes::default());
-        let (commands, received_commands) = channel(MAX_LEARNED);
+        // There is no use in queueing more addresses than the dial schedule can keep.
+        let (commands, received_commands) = channel(MAX_LEARNED_ADDRS);
         let (stop, stopped) = oneshot::channel();
         // Carries the addresses of the listeners, or why the start failed.
         let (ready, started) = sync_channel(1);
@@ -196,8 +198,8 @@ impl Net {
             let _alive: SyncSender<()> = alive;
             runtime.block_on(async move {
                 match Driver::start(&config, timings, thread_routes, events).await {
-                    Ok((driver, local)) => {
-                        drop(ready.send(Ok(local)));
+                    Ok((driver, local_addrs)) => {
+                        drop(ready.send(Ok(local_addrs)));
                         drop(config);
                         Box::pin(driver.run(stopped, received_commands)).await;
                     }
@@ -212,15 +214,15 @@ impl Net {
             .map_err(NetError::Thread)?;
         let died = |_| NetError::Thread(std::io::Error::other("the network thread died"));
         match started.recv().map_err(died).flatten() {
-            Ok(local) => Ok(Self {
+            Ok(local_addrs) => Ok(Self {
                 routes,
                 commands,
-                local,
+                local_addrs,
                 runtime: runtime_handle,
                 thread: Mutex::new(Some(Thread { handle, stop, done })),
             }),
             Err(error) => {
-                // Afterwards the ports that were bound are free again.
+                // Joining ensures that the ports bound so far are free again.
                 drop(handle.join());
                 Err(error)
             }
@@ -231,7 +233,7 @@ impl Net {
     /// ports.
     #[must_use]
     pub fn local_addrs(&self) -> Vec<SocketAddr> {
-        self.local.clone()
+        self.local_addrs.clone()
     }
 
     /// Queues a frame for a connected peer. Never waits.
@@ -239,15 +241,16 @@ impl Net {
         self.routes.send(to, frame)
     }
 
-    /// Queues a large frame for a connected peer. Never waits. It uses the second connection if
-    /// there is one.
+    /// Queues a large frame for a connected peer, on the bulk connection if there is one. Never
+    /// waits.
     pub fn send_bulk(&self, to: NodeId, frame: Bytes) -> Result<(), SendError> {
         self.expect_bulk(to, frame.len());
         self.routes.send_bulk(to, frame)
     }
 
-    /// Says that a peer was asked for large frames of so many bytes. If this node dialed that peer,
-    /// it opens the second connection after the first mebibyte.
+    /// Hints that `bytes` of large frames will be exchanged with a peer, for example because they
+    /// were just requested. Once the total reaches a mebibyte, the bulk connection is opened,
+    /// provided that this node dialed the peer.
     pub fn expect_bulk(&self, from: NodeId, bytes: usize) {
         if self.routes.expect_bulk(from, bytes) {
             // If the channel is full, the next large frame tries again.
@@ -260,17 +263,18 @@ impl Net {
         self.routes.has_bulk(peer)
     }
 
-    /// The runtime of the network thread. A task on it handles events without a switch of threads,
-    /// which would take half of the CPU time. The task must not block, and ends with the network.
+    /// The runtime of the network thread. A task spawned on it receives events without a thread
+    /// switch, which saves about half of the CPU time. The task must not block, and ends with the
+    /// network.
     #[must_use]
     pub fn runtime(&self) -> Handle {
         self.runtime.clone()
     }
 
-    /// Dials a node at an address that another peer told, unless it is connected. The address is
-    /// forgotten after a few failures, or if too many come at once.
+    /// Dials a node at an address learned from another peer, unless it is connected. This is best
+    /// effort: the address is dropped if the command queue is full, or after a few failures.
     pub fn add_address(&self, node: NodeId, addr: SocketAddr) {
-        let _ = self.commands.try_send(Command::Learn(node, addr));
+        let _ = self.commands.try_send(Command::AddAddress(node, addr));
     }
 
     /// Disconnects a peer. The `Down` event has this reason. Queued frames may be lost. If its
@@ -279,14 +283,14 @@ impl Net {
         self.routes.disconnect(peer, DownReason::Disconnected(reason.into()));
     }
 
-    /// Disconnects all peers and ends the thread. Blocks for at most [`SHUTDOWN_WAIT`]. A second
+    /// Disconnects all peers and ends the thread. Blocks for at most [`SHUTDOWN_TIMEOUT`]. A second
     /// call does nothing.
     pub fn shutdown(&self) {
         let Some(thread) = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take() else {
             return;
         };
         drop(thread.stop);
-        if thread.done.recv_timeout(SHUTDOWN_WAIT) == Err(RecvTimeoutError::Timeout) {
+        if thread.done.recv_timeout(SHUTDOWN_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             tracing::warn!("the network thread is still busy; it ends in the background");
         } else if thread.handle.join().is_err() {
             tracing::error!("the network thread panicked");

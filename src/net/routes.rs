@@ -1,4 +1,8 @@
-//! The open streams by peer, for senders on any thread.
+//! Maps each connected peer to its open streams, so that any thread can queue a frame (a message)
+//! for it. The network driver updates the map as streams open and end.
+//!
+//! A peer has one *main* stream. When many large frames are exchanged, it also gets a *bulk* stream
+//! on a second connection, so that they do not delay small frames.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -7,74 +11,76 @@ use std::sync::{Arc, PoisonError, RwLock};
 use bytes::Bytes;
 
 use super::error::{DownReason, SendError};
-use super::limits::BULK_FROM;
+use super::limits::BULK_THRESHOLD_BYTES;
 use super::stream::PeerStream;
 use crate::id::NodeId;
 
 /// How frames reach a peer.
 #[derive(Debug)]
 struct Route {
-    /// The stream of the first connection. It may carry any frame.
+    /// The main stream. It may carry any frame.
     stream: Arc<PeerStream>,
-    /// The stream of the second connection, if there is one. It carries only large frames.
+    /// The bulk stream, if there is one.
     bulk: Option<Arc<PeerStream>>,
-    /// Whether this node dialed. Then it also dials the second connection.
+    /// Whether this node dialed the main connection. Only then may it dial the bulk connection.
     outbound: bool,
-    /// Bytes of large frames that were sent or requested without a second connection.
+    /// Bytes of large frames that were sent or requested while there was no bulk stream.
     bulk_bytes: AtomicUsize,
 }
 
-/// See the module.
+/// The route of each connected peer.
 #[derive(Debug, Default)]
 pub(super) struct Routes(RwLock<BTreeMap<NodeId, Route>>);
 
 impl Routes {
+    /// Queues a frame on the main stream.
     pub(super) fn send(&self, to: NodeId, frame: Bytes) -> Result<(), SendError> {
-        self.with(to, |route| route.stream.send(frame)).unwrap_or(Err(SendError::NotConnected))
+        self.with_route(to, |route| route.stream.send(frame))
+            .unwrap_or(Err(SendError::NotConnected))
     }
 
-    /// Sends over the second connection if there is one, else over the first.
+    /// Queues a frame on the bulk stream if it is open, else on the main stream.
     pub(super) fn send_bulk(&self, to: NodeId, frame: Bytes) -> Result<(), SendError> {
         let send_over = |route: &Route| match &route.bulk {
             Some(bulk) if !bulk.is_closed() => bulk.send(frame),
             _ => route.stream.send(frame),
         };
-        self.with(to, send_over).unwrap_or(Err(SendError::NotConnected))
+        self.with_route(to, send_over).unwrap_or(Err(SendError::NotConnected))
     }
 
-    /// Counts bytes of large frames to or from a peer. Returns whether to dial a second connection
-    /// for them. If there is one already, it stays open for longer.
+    /// Counts bytes of large frames to or from a peer. Returns whether to dial a bulk connection
+    /// now. If there is one already, resets its idle timeout instead.
     pub(super) fn expect_bulk(&self, peer: NodeId, bytes: usize) -> bool {
         let count = |route: &Route| {
             if let Some(bulk) = &route.bulk {
-                bulk.keep_open();
+                bulk.reset_idle_timeout();
                 return false;
             }
             let before = route.bulk_bytes.fetch_add(bytes, Ordering::Relaxed);
-            route.outbound && before.saturating_add(bytes) >= BULK_FROM
+            route.outbound && before.saturating_add(bytes) >= BULK_THRESHOLD_BYTES
         };
-        self.with(peer, count).unwrap_or(false)
+        self.with_route(peer, count).unwrap_or(false)
     }
 
     #[cfg(test)]
     pub(super) fn has_bulk(&self, peer: NodeId) -> bool {
-        self.with(peer, |route| route.bulk.is_some()).unwrap_or(false)
+        self.with_route(peer, |route| route.bulk.is_some()).unwrap_or(false)
     }
 
     pub(super) fn disconnect(&self, peer: NodeId, reason: DownReason) {
-        self.with(peer, |route| route.stream.disconnect(reason));
+        self.with_route(peer, |route| route.stream.disconnect(reason));
     }
 
-    /// A peer is connected.
+    /// Adds the route for a main stream that has opened.
     pub(super) fn up(&self, stream: &Arc<PeerStream>, outbound: bool) {
         let (peer, stream) = (stream.peer(), Arc::clone(stream));
         let route = Route { stream, bulk: None, outbound, bulk_bytes: AtomicUsize::new(0) };
-        self.change(|routes| drop(routes.insert(peer, route)));
+        self.update(|routes| drop(routes.insert(peer, route)));
     }
 
-    /// A stream has ended. If the peer is connected again already, its new stream stays.
+    /// Removes the route of a main stream that has ended, unless the peer has reconnected already.
     pub(super) fn down(&self, stream: &Arc<PeerStream>) {
-        self.change(|routes| {
+        self.update(|routes| {
             let is_this = |route: &Route| Arc::ptr_eq(&route.stream, stream);
             if routes.get(&stream.peer()).is_some_and(is_this) {
                 routes.remove(&stream.peer());
@@ -82,16 +88,18 @@ impl Routes {
         });
     }
 
+    /// Adds a bulk stream to its peer's route.
     pub(super) fn bulk_up(&self, bulk: &Arc<PeerStream>) {
-        self.change(|routes| {
+        self.update(|routes| {
             if let Some(route) = routes.get_mut(&bulk.peer()) {
                 route.bulk = Some(Arc::clone(bulk));
             }
         });
     }
 
+    /// Removes a bulk stream that has ended, unless a newer one has replaced it.
     pub(super) fn bulk_down(&self, bulk: &Arc<PeerStream>) {
-        self.change(|routes| {
+        self.update(|routes| {
             let Some(route) = routes.get_mut(&bulk.peer()) else { return };
             if route.bulk.as_ref().is_some_and(|other| Arc::ptr_eq(other, bulk)) {
                 route.bulk = None;
@@ -100,17 +108,17 @@ impl Routes {
         });
     }
 
-    /// Removes all routes. Returns the streams of the first and the second connection of each peer.
+    /// Removes all routes. Returns the main and the bulk stream of each peer.
     pub(super) fn clear(&self) -> Vec<(Arc<PeerStream>, Option<Arc<PeerStream>>)> {
-        let routes = self.change(std::mem::take);
+        let routes = self.update(std::mem::take);
         routes.into_values().map(|route| (route.stream, route.bulk)).collect()
     }
 
-    fn with<T>(&self, peer: NodeId, read: impl FnOnce(&Route) -> T) -> Option<T> {
+    fn with_route<T>(&self, peer: NodeId, read: impl FnOnce(&Route) -> T) -> Option<T> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).get(&peer).map(read)
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut BTreeMap<NodeId, Route>) -> T) -> T {
-        change(&mut self.0.write().unwrap_or_else(PoisonError::into_inner))
+    fn update<T>(&self, update: impl FnOnce(&mut BTreeMap<NodeId, Route>) -> T) -> T {
+        update(&mut self.0.write().unwrap_or_else(PoisonError::into_inner))
     }
 }

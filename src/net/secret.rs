@@ -1,23 +1,23 @@
-//! The fleet secret: 32 bytes that all nodes of a fleet share. It keeps strangers out at the
-//! handshake. What a node may do in the fleet depends on its key, not on this.
+//! The fleet secret: 32 bytes shared by all nodes of a fleet (a cluster). A node without it fails
+//! the connection handshake. The secret grants nothing else: a node's permissions depend on its own
+//! identity key.
 //!
-//! Invariant: the bytes leave this module only as derived keys, and no message or `Debug` output
-//! shows them.
+//! Invariant: the bytes leave this module only as derived keys, and `Debug` output hides them.
 
 use std::fmt;
 
-/// What opens connections in a fleet.
+/// The pre-shared key that nodes need to connect to each other.
 #[derive(Clone, PartialEq, Eq)]
 pub struct FleetSecret([u8; 32]);
 
 impl FleetSecret {
-    /// Wraps bytes that already are a secret.
+    /// Wraps 32 secret, random bytes.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    /// Derives the key for one purpose. It says nothing about keys for other purposes.
+    /// Derives a key for one purpose. Keys for different purposes are independent.
     pub(super) fn derive(&self, purpose: &str) -> [u8; 32] {
         blake3::derive_key(purpose, &self.0)
     }

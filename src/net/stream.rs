@@ -1,4 +1,4 @@
-//! The stream that carries frames between two nodes.
+//! The stream that carries frames (opaque messages) between two nodes.
 //!
 //! [`PeerStream`] is the half that any thread may hold: a bounded send queue and a way to
 //! disconnect. [`StreamIo`] is the half in the connection's task: it writes queued frames, and
@@ -7,7 +7,8 @@
 //!
 //! Invariants:
 //! 1. No frame reaches the events channel before [`PeerStream::start`] or after
-//!    [`PeerStream::close`], so that `Up` comes first and `Down` last.
+//!    [`PeerStream::close`], so that a peer's frames come between its [`NetEvent::Up`] and its
+//!    [`NetEvent::Down`].
 //! 2. A stream reads only while the events channel has room. Otherwise flow control stops the peer.
 //! 3. A peer that sends nothing, or reads nothing, for too long is disconnected.
 
@@ -32,22 +33,22 @@ use tokio_util::sync::PollSender;
 use super::NetEvent;
 use super::error::{DownReason, SendError};
 use super::limits::{
-    COUNTED_FROM, MAX_FRAME, MAX_QUEUED_BYTES, MAX_QUEUED_FRAMES, READ_BUFFER, Timings,
+    MAX_FRAME, MAX_QUEUED_BYTES, MAX_QUEUED_FRAMES, PARTIAL_FRAME_THRESHOLD, READ_BUFFER, Timings,
     WRITE_BUFFER,
 };
-use super::unfinished_frames::UnfinishedFrame;
+use super::partial_frames::PartialFrame;
 use crate::id::NodeId;
 
 /// What a stream is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum StreamKind {
     /// Frames of any size, in order. Two connected nodes have exactly one such stream.
     Main,
     /// Large frames, on a second connection, so that small ones do not wait for them.
     Bulk,
 }
 
-impl Kind {
+impl StreamKind {
     /// The protocol that the dialer asks for. Its last part is the version.
     pub(super) const fn protocol(self) -> StreamProtocol {
         StreamProtocol::new(match self {
@@ -85,21 +86,22 @@ impl SendQueue {
 #[derive(Debug)]
 pub(super) struct PeerStream {
     peer: NodeId,
-    kind: Kind,
+    kind: StreamKind,
     queue: Mutex<SendQueue>,
-    /// See [`PeerStream::start`].
+    /// Whether received frames may be delivered yet. See [`PeerStream::start`].
     started: AtomicBool,
     /// See [`PeerStream::close`].
     closed: AtomicBool,
     /// Why this node wants the stream to end, if it does.
     disconnect: Mutex<Option<DownReason>>,
     /// Whether frames were sent or are expected since the last tick. Keeps a bulk stream open.
-    used: AtomicBool,
+    recently_used: AtomicBool,
+    /// Wakes the task that polls the [`StreamIo`].
     waker: AtomicWaker,
 }
 
 impl PeerStream {
-    pub(super) fn new(peer: NodeId, kind: Kind) -> Self {
+    pub(super) fn new(peer: NodeId, kind: StreamKind) -> Self {
         Self {
             peer,
             kind,
@@ -107,7 +109,7 @@ impl PeerStream {
             started: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             disconnect: Mutex::default(),
-            used: AtomicBool::new(false),
+            recently_used: AtomicBool::new(false),
             waker: AtomicWaker::new(),
         }
     }
@@ -116,7 +118,7 @@ impl PeerStream {
         self.peer
     }
 
-    pub(super) fn kind(&self) -> Kind {
+    pub(super) fn kind(&self) -> StreamKind {
         self.kind
     }
 
@@ -128,23 +130,24 @@ impl PeerStream {
             _ if self.is_closed() => return Err(SendError::NotConnected),
             _ => lock(&self.queue).push(frame)?,
         }
-        self.keep_open();
+        self.reset_idle_timeout();
         self.waker.wake();
         Ok(())
     }
 
-    /// Keeps an idle bulk stream open for another while.
-    pub(super) fn keep_open(&self) {
-        self.used.store(true, Ordering::Relaxed);
+    /// Resets the idle timeout of a bulk stream.
+    pub(super) fn reset_idle_timeout(&self) {
+        self.recently_used.store(true, Ordering::Relaxed);
     }
 
-    /// Allows received frames into the events channel. Called when `Up` is in it.
+    /// Starts the delivery of received frames. Called once the peer's `Up` event is in the channel.
     pub(super) fn start(&self) {
         self.started.store(true, Ordering::Release);
         self.waker.wake();
     }
 
-    /// Allows no further frame, in either direction. Called before `Down` is delivered.
+    /// Stops accepting and delivering frames. Called when the stream has ended, before its `Down`
+    /// event is delivered.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.waker.wake();
@@ -154,20 +157,20 @@ impl PeerStream {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Asks the stream to end. The first reason counts.
+    /// Asks the [`StreamIo`] to end the stream. If called twice, the first reason is kept.
     pub(super) fn disconnect(&self, reason: DownReason) {
         lock(&self.disconnect).get_or_insert(reason);
         self.waker.wake();
     }
 }
 
-/// A panic leaves nothing half-done behind these locks: every change is a single step.
+/// Locks a mutex and ignores poisoning: no update under these locks can panic halfway.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Counts ticks without progress. It does not measure time, since all peers would then seem to have
-/// been silent while this machine was suspended.
+/// A timeout that counts timer ticks without progress. Elapsed time would not do: after this
+/// machine was suspended, all peers would time out at once.
 #[derive(Debug)]
 struct Watchdog {
     ticks: u32,
@@ -181,10 +184,10 @@ impl Watchdog {
         Self { ticks: 0, limit: u32::try_from(ticks).unwrap_or(u32::MAX).saturating_add(1) }
     }
 
-    /// Counts a tick if progress is expected, else starts again. Returns whether the limit is
-    /// reached.
-    fn tick(&mut self, expected: bool) -> bool {
-        self.ticks = if expected { self.ticks + 1 } else { 0 };
+    /// Counts a tick if progress is expected, else resets the count. Returns whether the timeout
+    /// has expired.
+    fn tick(&mut self, expects_progress: bool) -> bool {
+        self.ticks = if expects_progress { self.ticks + 1 } else { 0 };
         self.ticks >= self.limit
     }
 }
@@ -194,24 +197,29 @@ pub(super) struct StreamIo<S> {
     framed: Framed<Compat<S>, LengthDelimitedCodec>,
     stream: Arc<PeerStream>,
     events: PollSender<NetEvent>,
-    unfinished: UnfinishedFrame,
-    /// The events channel is full, so nothing is read.
-    blocked: bool,
-    clock: Interval,
+    /// Charges the partly received frame to the memory budget of the peer's IP address.
+    partial_frame: PartialFrame,
+    /// Whether reading is paused because the events channel is full. The peer's silence is not
+    /// counted meanwhile.
+    read_paused: bool,
+    ticker: Interval,
     /// Counts ticks in which nothing is received.
-    silence: Watchdog,
+    receive_watchdog: Watchdog,
     /// Counts ticks in which frames wait and nothing can be written.
-    stall: Watchdog,
+    send_watchdog: Watchdog,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
-    /// Sends `first` ahead of all frames.
+    /// Wraps a negotiated stream. `outbound` says whether this node dialed the connection.
+    /// `preamble` is written as raw bytes ahead of all frames.
     pub(super) fn new(
         io: S,
         stream: Arc<PeerStream>,
-        (events, unfinished): (Sender<NetEvent>, UnfinishedFrame),
+        events: Sender<NetEvent>,
+        partial_frame: PartialFrame,
         timings: &Timings,
-        (dialed, first): (bool, &[u8]),
+        outbound: bool,
+        preamble: &[u8],
     ) -> Self {
         let codec = LengthDelimitedCodec::builder()
             .little_endian()
@@ -219,26 +227,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
             .max_frame_length(MAX_FRAME)
             .new_codec();
         let mut framed = Framed::new(io.compat(), codec);
-        framed.write_buffer_mut().extend_from_slice(first);
+        framed.write_buffer_mut().extend_from_slice(preamble);
         let tick = timings.tick();
-        let mut clock = tokio::time::interval_at(Instant::now() + tick, tick);
-        clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let silent = match (stream.kind, dialed) {
-            (Kind::Main, _) => timings.silent,
-            (Kind::Bulk, true) => timings.bulk_idle,
-            // The dialer knows what is still to come, and closes an idle stream. The listener waits
-            // longer, and closes it only if the dialer does not.
-            (Kind::Bulk, false) => timings.bulk_idle * 4,
+        let mut ticker = tokio::time::interval_at(Instant::now() + tick, tick);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let receive_timeout = match (stream.kind, outbound) {
+            (StreamKind::Main, _) => timings.receive_timeout,
+            (StreamKind::Bulk, true) => timings.bulk_idle,
+            // Closing an idle bulk stream is up to the dialer, which can also reopen it. The
+            // listener's longer timeout is only a fallback.
+            (StreamKind::Bulk, false) => timings.bulk_idle * 4,
         };
         Self {
             framed,
             stream,
             events: PollSender::new(events),
-            unfinished,
-            blocked: false,
-            clock,
-            silence: Watchdog::new(silent, tick),
-            stall: Watchdog::new(timings.stalled, tick),
+            partial_frame,
+            read_paused: false,
+            ticker,
+            receive_watchdog: Watchdog::new(receive_timeout, tick),
+            send_watchdog: Watchdog::new(timings.send_timeout, tick),
         }
     }
 
@@ -255,7 +263,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
         if let Poll::Ready(reason) = self.poll_read(cx) {
             return Poll::Ready(reason);
         }
-        while self.clock.poll_tick(cx).is_ready() {
+        while self.ticker.poll_tick(cx).is_ready() {
             if let Some(reason) = self.tick() {
                 return Poll::Ready(reason);
             }
@@ -263,7 +271,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
         Poll::Pending
     }
 
-    /// Moves what can still be moved without waiting, before the connection closes.
+    /// Writes and reads what is possible without waiting. Called just before the connection closes.
     pub(super) fn finish(&mut self, cx: &mut Context<'_>) {
         if self.poll_write(cx).is_ready() {
             // Pending is fine: the connection closes in either case.
@@ -272,7 +280,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
         let _ = self.poll_read(cx);
     }
 
-    /// Ready when every queued frame was written. Frames that wait together leave in one write.
+    /// Ready when every queued frame was written. Queued frames are batched into large writes.
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             while self.framed.write_buffer().len() < WRITE_BUFFER
@@ -280,45 +288,47 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
             {
                 self.framed.start_send_unpin(frame)?;
             }
-            let waiting = self.framed.write_buffer().len();
+            let unflushed = self.framed.write_buffer().len();
             let flushed = SinkExt::<Bytes>::poll_flush_unpin(&mut self.framed, cx);
-            if self.framed.write_buffer().len() < waiting {
-                self.stall.ticks = 0;
+            if self.framed.write_buffer().len() < unflushed {
+                self.send_watchdog.ticks = 0;
             }
             ready!(flushed)?;
-            if waiting == 0 {
+            if unflushed == 0 {
                 return Poll::Ready(Ok(()));
             }
         }
     }
 
-    /// Moves received frames to the events channel. Each reservation in that channel takes from the
-    /// budget that tokio gives a task, so a busy stream leaves the thread to others in time.
+    /// Moves received frames to the events channel. Reserving a slot there consumes tokio's
+    /// cooperative budget, so a busy stream eventually yields to other tasks.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<DownReason> {
         if !self.stream.started.load(Ordering::Acquire) {
             return Poll::Pending;
         }
         loop {
-            self.blocked = true;
-            // An error says that nobody listens to events: the network is about to end.
+            // Stays set if `poll_reserve` returns `Pending`.
+            self.read_paused = true;
+            // An error means that the receiver was dropped, so the network is shutting down. As
+            // with a closed stream, the connection is about to be closed from outside.
             if ready!(self.events.poll_reserve(cx)).is_err() || self.stream.is_closed() {
                 self.events.abort_send();
                 return Poll::Pending;
             }
-            self.blocked = false;
-            let had = self.framed.read_buffer().len();
+            self.read_paused = false;
+            let buffered_before = self.framed.read_buffer().len();
             let next = self.framed.poll_next_unpin(cx);
-            if next.is_ready() || self.framed.read_buffer().len() > had {
-                self.silence.ticks = 0;
+            if next.is_ready() || self.framed.read_buffer().len() > buffered_before {
+                self.receive_watchdog.ticks = 0;
             }
             let reason = match next {
                 Poll::Ready(Some(Ok(frame))) if !frame.is_empty() => {
-                    // A copy, since whoever keeps a small frame would keep the whole read buffer.
+                    // Copied, because a slice would keep the whole read buffer alive.
                     let bytes = Bytes::copy_from_slice(&frame);
-                    if frame.len() >= COUNTED_FROM {
+                    if frame.len() >= PARTIAL_FRAME_THRESHOLD {
                         self.shrink_buffer();
                     }
-                    // A place in the channel is reserved, so this does not fail.
+                    // A slot in the channel is reserved, so this does not fail.
                     let _ =
                         self.events.send_item(NetEvent::Frame { from: self.stream.peer, bytes });
                     continue;
@@ -326,8 +336,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
                 Poll::Ready(Some(Ok(_))) => Poll::Ready(DownReason::BadFrame),
                 Poll::Ready(Some(Err(error))) => Poll::Ready(end_reason(&error)),
                 Poll::Ready(None) => Poll::Ready(DownReason::Closed),
-                Poll::Pending if !self.unfinished.note(self.framed.read_buffer().len()) => {
-                    Poll::Ready(DownReason::Unfinished)
+                Poll::Pending if !self.partial_frame.set_len(self.framed.read_buffer().len()) => {
+                    Poll::Ready(DownReason::TooManyPartialFrames)
                 }
                 Poll::Pending => Poll::Pending,
             };
@@ -336,7 +346,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
         }
     }
 
-    /// Gives back the memory of a long frame, which the read buffer would keep.
+    /// Frees the capacity that the read buffer has grown to for a large frame.
     fn shrink_buffer(&mut self) {
         let mut buffer = BytesMut::with_capacity(READ_BUFFER);
         buffer.extend_from_slice(self.framed.read_buffer());
@@ -345,17 +355,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
 
     /// Counts a tick for both watchdogs. Returns why the stream must end, if it must.
     fn tick(&mut self) -> Option<DownReason> {
-        let reading = self.stream.started.load(Ordering::Acquire) && !self.blocked;
-        let used = self.stream.used.swap(false, Ordering::Relaxed);
-        let (needed, silent) = match self.stream.kind {
-            Kind::Main => (false, DownReason::Silent),
-            Kind::Bulk => (used, DownReason::Idle),
+        let reading = self.stream.started.load(Ordering::Acquire) && !self.read_paused;
+        let recently_used = self.stream.recently_used.swap(false, Ordering::Relaxed);
+        let (expects_data, timeout_reason) = match self.stream.kind {
+            StreamKind::Main => (reading, DownReason::Silent),
+            // A bulk stream has no heartbeats. It times out only while this node does not use it
+            // either.
+            StreamKind::Bulk => (reading && !recently_used, DownReason::Idle),
         };
-        if self.silence.tick(reading && !needed) {
-            return Some(silent);
+        if self.receive_watchdog.tick(expects_data) {
+            return Some(timeout_reason);
         }
         let unsent = !self.framed.write_buffer().is_empty();
-        self.stall.tick(unsent).then_some(DownReason::Stalled)
+        self.send_watchdog.tick(unsent).then_some(DownReason::Stalled)
     }
 }
 
@@ -377,7 +389,7 @@ mod tests {
 
     #[test]
     fn the_send_queue_is_bounded_in_frames_and_in_bytes() {
-        let stream = PeerStream::new(NodeId::from_bytes([1; 32]), Kind::Main);
+        let stream = PeerStream::new(NodeId::from_bytes([1; 32]), StreamKind::Main);
         for _ in 0..MAX_QUEUED_FRAMES {
             stream.send(Bytes::from_static(b"x")).unwrap();
         }

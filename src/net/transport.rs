@@ -1,8 +1,14 @@
-//! The libp2p transport: TCP, noise with the fleet secret in its prologue, and yamux; or QUIC,
-//! where both sides prove the secret first (see `secret_proof`).
+//! Builds the libp2p transport, which connects only nodes that know the same fleet secret (the
+//! pre-shared key of their cluster).
 //!
-//! Two nodes with different secrets cannot read each other's first encrypted message. Invariant: a
-//! handshake that fails does so in bounded time, with one [`HandshakeError`].
+//! - TCP uses noise and yamux. A key derived from the secret is the noise prologue, so with
+//!   different secrets the first encrypted message fails to decrypt.
+//! - QUIC has no prologue, so both sides prove the secret after the handshake (`secret_proof`).
+//!
+//! Invariant: a handshake that fails does so in bounded time, with one [`HandshakeError`].
+
+#[cfg(feature = "quic")]
+mod secret_proof;
 
 use std::error::Error;
 use std::io;
@@ -24,10 +30,10 @@ use super::limits::{MAX_STREAMS, Timings};
 use super::secret::FleetSecret;
 use crate::identity::Identity;
 
-/// Purpose of the key in the prologue. Nodes that use another text here cannot connect.
+/// Context for deriving the prologue. Changing it breaks compatibility with other nodes.
 const PROLOGUE_CONTEXT: &str = "evalmesh 2026-11-21 noise prologue v1";
 
-/// Why there is no authenticated connection.
+/// Why connecting or the handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
     #[error("no answer in time")]
@@ -45,21 +51,21 @@ pub(super) enum HandshakeError {
 }
 
 impl HandshakeError {
-    /// The reason inside an error of libp2p's handshake. The type of that error is private to
-    /// libp2p, but its source has one of three public types.
-    fn in_upgrade(error: &dyn Error) -> Self {
+    /// Classifies the error of a connection upgrade. Its type is private to libp2p, but its source
+    /// is a `NegotiationError`, a `noise::Error` or an `io::Error`.
+    fn from_upgrade(error: &dyn Error) -> Self {
         let Some(source) = error.source() else { return Self::Failed(error.to_string()) };
         match (source.downcast_ref(), source.downcast_ref(), source.downcast_ref()) {
-            (Some(error), _, _) => Self::in_negotiation(error),
-            (_, Some(error), _) => Self::in_noise(error),
-            (_, _, Some(error)) => Self::in_io(error),
+            (Some(error), _, _) => Self::from_negotiation(error),
+            (_, Some(error), _) => Self::from_noise(error),
+            (_, _, Some(error)) => Self::from_io(error),
             _ => Self::Failed(source.to_string()),
         }
     }
 
-    fn in_negotiation(error: &NegotiationError) -> Self {
+    fn from_negotiation(error: &NegotiationError) -> Self {
         match error {
-            NegotiationError::ProtocolError(ProtocolError::IoError(error)) => Self::in_io(error),
+            NegotiationError::ProtocolError(ProtocolError::IoError(error)) => Self::from_io(error),
             NegotiationError::ProtocolError(_) => Self::OtherProtocol,
             // The other side speaks libp2p without noise, or closed the connection without an
             // answer. The latter is far more common.
@@ -67,19 +73,19 @@ impl HandshakeError {
         }
     }
 
-    fn in_noise(error: &noise::Error) -> Self {
+    fn from_noise(error: &noise::Error) -> Self {
         match error {
             // The first encrypted message authenticates the prologue. With another secret it cannot
             // be decrypted.
             noise::Error::Io(error) if error.kind() == io::ErrorKind::InvalidData => {
                 Self::OtherSecret
             }
-            noise::Error::Io(error) => Self::in_io(error),
+            noise::Error::Io(error) => Self::from_io(error),
             error => Self::Failed(error.to_string()),
         }
     }
 
-    pub(super) fn in_io(error: &io::Error) -> Self {
+    fn from_io(error: &io::Error) -> Self {
         use io::ErrorKind::{
             BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof, WriteZero,
         };
@@ -100,13 +106,14 @@ pub(super) fn keypair(identity: &Identity) -> Result<Keypair, String> {
 /// The transport. Its errors hold a [`HandshakeError`]; see [`handshake_error`].
 pub(super) type NetTransport = Boxed<(PeerId, StreamMuxerBox)>;
 
-/// The [`HandshakeError`] inside an error of the transport. Several errors may be around it.
+/// Finds the [`HandshakeError`] in a transport error. Each `boxed()` wraps it in another
+/// `io::Error`.
 pub(super) fn handshake_error(error: &io::Error) -> Option<&HandshakeError> {
     let inner = error.get_ref()?;
     inner.downcast_ref().or_else(|| handshake_error(inner.downcast_ref()?))
 }
 
-/// Makes the transport for TCP, and for QUIC too if that is the preferred one (the carrier).
+/// Builds a transport that speaks TCP, and also QUIC if `transport` asks for it.
 pub(super) fn build(
     key: &Keypair,
     secret: &FleetSecret,
@@ -127,18 +134,18 @@ pub(super) fn build(
     }
 }
 
-/// QUIC. A connection ends here if the other side does not prove the secret.
+/// The QUIC transport. It drops a connection whose peer does not prove the secret.
 #[cfg(feature = "quic")]
 fn quic(key: &Keypair, secret: &FleetSecret, timings: &Timings) -> NetTransport {
     use libp2p::core::connection::ConnectedPoint;
     use libp2p::core::transport::timeout::TransportTimeout;
     use libp2p::quic;
 
+    use self::secret_proof::{SecretProof, Side};
     use super::addr::node_id;
-    use super::secret_proof::{SecretProof, Side};
 
     let mut config = quic::Config::new(key);
-    config.handshake_timeout = timings.handshake.min(super::limits::QUIC_HANDSHAKE);
+    config.handshake_timeout = timings.handshake.min(super::limits::QUIC_HANDSHAKE_TIMEOUT);
     config.max_concurrent_stream_limit = u32::try_from(MAX_STREAMS).unwrap_or(u32::MAX);
     let secret = secret.clone();
     let me = node_id(key.public().to_peer_id());
@@ -172,6 +179,7 @@ fn quic(key: &Keypair, secret: &FleetSecret, timings: &Timings) -> NetTransport 
         .boxed()
 }
 
+/// The TCP transport.
 fn tcp(key: &Keypair, secret: &FleetSecret, timings: &Timings) -> Result<NetTransport, String> {
     let prologue = secret.derive(PROLOGUE_CONTEXT).to_vec();
     let noise = noise::Config::new(key).map_err(|error| error.to_string())?.with_prologue(prologue);
@@ -180,10 +188,12 @@ fn tcp(key: &Keypair, secret: &FleetSecret, timings: &Timings) -> Result<NetTran
     let close = timings.close;
     Ok(tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
         .map(|stream, _| {
+            // Caps the retransmission timeout, so that a connection recovers quickly after an
+            // outage.
             crate::sys::limit_tcp_backoff(&stream.0);
             stream
         })
-        // With `V1Lazy`, an answer in another protocol would look like a failure of noise.
+        // With `V1Lazy`, a response in another protocol would look like a failure of noise.
         .upgrade(Version::V1)
         .authenticate(noise)
         .multiplex(yamux)
@@ -191,14 +201,16 @@ fn tcp(key: &Keypair, secret: &FleetSecret, timings: &Timings) -> Result<NetTran
         .map_err(|error| match error {
             TransportTimeoutError::Timeout => HandshakeError::TimedOut,
             TransportTimeoutError::TimerError(error) => HandshakeError::Failed(error.to_string()),
+            // Each layer adds an `Either`. These are the errors of TCP, noise and yamux, in this
+            // order.
             TransportTimeoutError::Other(Either::Left(Either::Left(error))) => {
                 HandshakeError::Connect(error)
             }
             TransportTimeoutError::Other(Either::Left(Either::Right(error))) => {
-                HandshakeError::in_upgrade(&error)
+                HandshakeError::from_upgrade(&error)
             }
             TransportTimeoutError::Other(Either::Right(error)) => {
-                HandshakeError::in_upgrade(&error)
+                HandshakeError::from_upgrade(&error)
             }
         })
         .map(move |(peer, muxer), _| (peer, StreamMuxerBox::new(BoundedClose::new(muxer, close))))

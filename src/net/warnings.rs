@@ -1,33 +1,39 @@
-//! Which warnings about strangers are logged: one a minute for each cause. The others are counted.
-//!
-//! This module has no I/O.
+//! Rate-limits log warnings about failed inbound connections, so that a port scanner cannot flood
+//! the log. Each cause (an error text) is logged at most once per [`WARNING_INTERVAL`].
 
 use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use super::limits::{MAX_CAUSES, WARN_EVERY};
+use super::limits::{MAX_WARNING_CAUSES, WARNING_INTERVAL};
 
-/// For each cause, when it was logged last, and how often it came since.
+/// For each cause: when it was last logged, and how many warnings were suppressed since.
 #[derive(Debug, Default)]
-pub(super) struct Warnings(BTreeMap<String, (Instant, u64)>);
+pub(super) struct WarningLimiter(BTreeMap<String, (Instant, u64)>);
 
-impl Warnings {
-    /// Whether to log a warning with this cause now. If so, returns how many were left out before.
-    pub(super) fn due(&mut self, cause: &str, now: Instant) -> Option<u64> {
-        if let Some((last, left_out)) = self.0.get_mut(cause) {
-            if now - *last < WARN_EVERY {
-                *left_out += 1;
+impl WarningLimiter {
+    /// Returns `None` if the warning must be suppressed. Otherwise returns how many warnings with
+    /// this cause were suppressed since it was last logged.
+    ///
+    /// A new cause is suppressed, without being counted, while [`MAX_WARNING_CAUSES`] others are
+    /// recent.
+    pub(super) fn check(&mut self, cause: &str, now: Instant) -> Option<u64> {
+        if let Some((last_logged, suppressed)) = self.0.get_mut(cause) {
+            if now - *last_logged < WARNING_INTERVAL {
+                *suppressed += 1;
                 return None;
             }
-            *last = now;
-            return Some(std::mem::take(left_out));
+            *last_logged = now;
+            return Some(std::mem::take(suppressed));
         }
-        if self.0.len() >= MAX_CAUSES {
-            self.0.retain(|_, (last, _)| now - *last < WARN_EVERY);
+        if self.0.len() >= MAX_WARNING_CAUSES {
+            self.0.retain(|_, (last_logged, _)| now - *last_logged < WARNING_INTERVAL);
         }
-        let room = self.0.len() < MAX_CAUSES;
-        room.then(|| self.0.insert(cause.to_owned(), (now, 0))).map(|_| 0)
+        if self.0.len() >= MAX_WARNING_CAUSES {
+            return None;
+        }
+        self.0.insert(cause.to_owned(), (now, 0));
+        Some(0)
     }
 }
 
@@ -37,13 +43,13 @@ mod tests {
 
     #[test]
     fn each_cause_is_logged_once_a_minute() {
-        let (mut warnings, now) = (Warnings::default(), Instant::now());
-        assert_eq!(warnings.due("a", now), Some(0));
-        assert_eq!((warnings.due("a", now), warnings.due("a", now)), (None, None));
-        assert_eq!(warnings.due("b", now), Some(0), "another cause");
-        assert_eq!(warnings.due("a", now + WARN_EVERY), Some(2));
-        let logged = (0..1000).filter(|n| warnings.due(&n.to_string(), now).is_some()).count();
-        assert_eq!(logged, MAX_CAUSES - 2);
-        assert_eq!(warnings.due("c", now + 2 * WARN_EVERY), Some(0), "old ones make room");
+        let (mut warnings, now) = (WarningLimiter::default(), Instant::now());
+        assert_eq!(warnings.check("a", now), Some(0));
+        assert_eq!((warnings.check("a", now), warnings.check("a", now)), (None, None));
+        assert_eq!(warnings.check("b", now), Some(0), "another cause");
+        assert_eq!(warnings.check("a", now + WARNING_INTERVAL), Some(2));
+        let logged = (0..1000).filter(|n| warnings.check(&n.to_string(), now).is_some()).count();
+        assert_eq!(logged, MAX_WARNING_CAUSES - 2);
+        assert_eq!(warnings.check("c", now + 2 * WARNING_INTERVAL), Some(0), "old ones make room");
     }
 }

@@ -12,14 +12,14 @@ use super::*;
 enum Message {
     /// The dialer has authenticated the connection.
     Hello,
-    Offer(Kind),
+    Offer(StreamKind),
     Accepted,
     Bye,
 }
 
 struct Link {
     dialer: usize,
-    kind: Kind,
+    kind: StreamKind,
     /// The messages on their way to node 0 and to node 1.
     queues: [VecDeque<Message>; 2],
 }
@@ -44,12 +44,12 @@ impl Pair {
     fn dial_for_bulk(&mut self, node: usize) {
         let dialed = self.main[node].is_some_and(|id| self.links[id].dialer == node);
         if dialed && self.bulk[node].is_none() {
-            self.nodes[node].dialing_for_bulk(conn(self.links.len()));
-            self.dial(node, Kind::Bulk);
+            self.nodes[node].register_bulk_dial(conn(self.links.len()));
+            self.dial(node, StreamKind::Bulk);
         }
     }
 
-    fn dial(&mut self, node: usize, kind: Kind) {
+    fn dial(&mut self, node: usize, kind: StreamKind) {
         let id = self.links.len();
         self.links.push(Link { dialer: node, kind, queues: Default::default() });
         // The handshake ends here first. The other side learns of it later.
@@ -66,9 +66,9 @@ impl Pair {
     /// One end of a connection is authenticated. Returns whether this node wants the connection.
     fn authenticated(&mut self, node: usize, id: usize) -> bool {
         let (other, dialed) = (Self::NODES[1 - node], self.links[id].dialer == node);
-        let wanted = self.nodes[node].wants(other, dialed.then_some(self.links[id].kind));
+        let wanted = self.nodes[node].admits(other, dialed.then_some(self.links[id].kind));
         if wanted {
-            self.nodes[node].connected(other, conn(id), dialed, AT);
+            self.nodes[node].on_established(other, conn(id), dialed, AT);
             self.ends.insert((node, id));
         } else {
             self.tell(1 - node, id, Message::Bye);
@@ -84,9 +84,11 @@ impl Pair {
             self.authenticated(node, id);
         } else if self.ends.contains(&(node, id)) {
             match message {
-                Message::Offer(kind) => {
-                    self.nodes[node].reported(other, conn(id), Report::Offered(kind))
-                }
+                Message::Offer(kind) => self.nodes[node].on_handler_report(
+                    other,
+                    conn(id),
+                    HandlerReport::Offered(kind),
+                ),
                 Message::Accepted => self.open(node, id),
                 Message::Bye | Message::Hello => self.disconnect(node, id),
             }
@@ -98,21 +100,21 @@ impl Pair {
     fn open(&mut self, node: usize, id: usize) {
         let (other, kind) = (Self::NODES[1 - node], self.links[id].kind);
         let stream = Arc::new(PeerStream::new(other, kind));
-        self.nodes[node].reported(other, conn(id), Report::Open(stream));
+        self.nodes[node].on_handler_report(other, conn(id), HandlerReport::Open(stream));
         match kind {
-            Kind::Main => self.main[node] = Some(id),
-            Kind::Bulk => self.bulk[node] = Some(id),
+            StreamKind::Main => self.main[node] = Some(id),
+            StreamKind::Bulk => self.bulk[node] = Some(id),
         }
     }
 
     fn disconnect(&mut self, node: usize, id: usize) {
         if self.ends.remove(&(node, id)) {
-            self.nodes[node].disconnected(Self::NODES[1 - node], conn(id), DownReason::Closed);
+            self.nodes[node].on_closed(Self::NODES[1 - node], conn(id), DownReason::Closed);
         }
     }
 
     fn carry_out_decisions(&mut self, node: usize) {
-        while let Some(decision) = self.nodes[node].next() {
+        while let Some(decision) = self.nodes[node].next_decision() {
             match decision {
                 Decision::Accept(_, id) => {
                     let id = (0..self.links.len()).find(|number| conn(*number) == id).unwrap();
@@ -124,14 +126,14 @@ impl Pair {
                     self.tell(1 - node, id, Message::Bye);
                     self.disconnect(node, id);
                 }
-                Decision::Tell(ConnectionChange::Up { .. }) => {
+                Decision::Notify(ConnectionChange::Up { .. }) => {
                     self.events[node].push("up".to_owned());
                 }
-                Decision::Tell(ConnectionChange::Down { reason, .. }) => {
+                Decision::Notify(ConnectionChange::Down { reason, .. }) => {
                     self.events[node].push(format!("down {reason:?}"));
                 }
-                Decision::Tell(ConnectionChange::BulkDown(_)) => self.bulk[node] = None,
-                Decision::Tell(_) => {}
+                Decision::Notify(ConnectionChange::BulkDown(_)) => self.bulk[node] = None,
+                Decision::Notify(_) => {}
             }
         }
     }
@@ -155,7 +157,7 @@ proptest! {
             main: [None; 2],
             bulk: [None; 2],
         };
-        pair.dial(first, Kind::Main);
+        pair.dial(first, StreamKind::Main);
         let (mut dials, mut order) = (dials.into_iter(), order.into_iter().map(usize::from));
         loop {
             // The ends for which a message is on its way.
@@ -167,7 +169,7 @@ proptest! {
             match (busy.get(pick), dials.len()) {
                 (Some((node, id)), _) => pair.arrive(*node, *id),
                 (None, 1..) => match dials.next().unwrap() {
-                    node @ 0..2 => pair.dial(node, Kind::Main),
+                    node @ 0..2 => pair.dial(node, StreamKind::Main),
                     node => pair.dial_for_bulk(node - 2),
                 },
                 (None, 0) if busy.is_empty() => break,

@@ -1,4 +1,7 @@
-//! Why a connection with a peer failed, worked out from the errors of libp2p.
+//! Classifies libp2p's nested connection errors, so that the network driver can tell the user why a
+//! dial or an inbound connection failed.
+//!
+//! Nodes can connect only within one *fleet*, a cluster whose nodes share a secret.
 
 use libp2p::swarm::{DialError, ListenError};
 use libp2p::{TransportError, connection_limits};
@@ -12,8 +15,9 @@ use crate::net::transport::{HandshakeError, handshake_error};
 /// Why a dial failed. `expected` is the node whose address was dialed, if that is known.
 pub(super) fn dial_failure(error: &DialError, expected: Option<NodeId>) -> DialFailure {
     match error {
-        // If another node is expected, libp2p reports `WrongPeerId`. So `expected` is this node's
-        // own id here, and whoever answers has the same key.
+        // The remote has this node's key. Had another node been expected, libp2p would report
+        // `WrongPeerId`. So this was a deliberate dial of an address listed under our own id, and
+        // it found a machine with a copy of the key.
         DialError::LocalPeerId { .. } if expected.is_some() => DialFailure::SameKey,
         // The swarm leaves out addresses on which this node listens. If none remains, this node was
         // told to dial itself.

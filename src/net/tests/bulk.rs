@@ -1,7 +1,7 @@
 //! The second connection of a pair, which carries large frames while there are any.
 
 use super::*;
-use crate::net::limits::BULK_FROM;
+use crate::net::limits::BULK_THRESHOLD_BYTES;
 
 const CHUNK: usize = 256 << 10;
 
@@ -10,7 +10,7 @@ impl Node {
     async fn bulk(&self, peer: NodeId, there: bool) {
         let start = Instant::now();
         while self.net.has_bulk(peer) != there {
-            assert!(start.elapsed() < PATIENCE, "second connection: {there}");
+            assert!(start.elapsed() < TIMEOUT, "second connection: {there}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -31,12 +31,12 @@ async fn carry(from: &Node, to: &mut Node, frames: u8) {
 #[tokio::test]
 async fn large_frames_get_a_second_connection_until_it_is_idle() {
     let (mut a, mut b) = pair().await;
-    carry(&b, &mut a, u8::try_from(BULK_FROM / CHUNK - 1).unwrap()).await;
+    carry(&b, &mut a, u8::try_from(BULK_THRESHOLD_BYTES / CHUNK - 1).unwrap()).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(!a.net.has_bulk(b.id) && !b.net.has_bulk(a.id), "too little for a second connection");
     for round in 0..2 {
         // `b` dialed, so it opens the second connection, and must know what it will receive.
-        b.net.expect_bulk(a.id, BULK_FROM);
+        b.net.expect_bulk(a.id, BULK_THRESHOLD_BYTES);
         a.bulk(b.id, true).await;
         b.bulk(a.id, true).await;
         carry(&a, &mut b, 20).await;
@@ -59,7 +59,7 @@ async fn large_frames_get_a_second_connection_until_it_is_idle() {
 #[tokio::test]
 async fn a_second_connection_that_will_be_used_stays_open() {
     let (a, b) = pair().await;
-    b.net.expect_bulk(a.id, BULK_FROM);
+    b.net.expect_bulk(a.id, BULK_THRESHOLD_BYTES);
     b.bulk(a.id, true).await;
     for _ in 0..15 {
         tokio::time::sleep(QUICK.bulk_idle / 5).await;
@@ -72,7 +72,7 @@ async fn a_second_connection_that_will_be_used_stays_open() {
 #[tokio::test]
 async fn small_frames_overtake_large_ones() {
     let (a, mut b) = pair().await;
-    b.net.expect_bulk(a.id, BULK_FROM);
+    b.net.expect_bulk(a.id, BULK_THRESHOLD_BYTES);
     a.bulk(b.id, true).await;
     for n in 0..60 {
         a.net.send_bulk(b.id, bytes(CHUNK, n)).unwrap();
@@ -96,7 +96,8 @@ async fn only_one(to: SocketAddr, addr: tokio::sync::oneshot::Sender<SocketAddr>
             drop(listener.accept().await.unwrap());
         }
     };
-    tokio::select! { () = refuse => {}, _ = tokio::io::copy_bidirectional(&mut inbound, &mut outbound) => {} }
+    let relay = tokio::io::copy_bidirectional(&mut inbound, &mut outbound);
+    tokio::select! { () = refuse => {}, _ = relay => {} }
 }
 
 #[tokio::test]
@@ -121,7 +122,7 @@ async fn large_frames_use_the_first_connection_if_there_is_no_second_one() {
 #[tokio::test]
 async fn the_second_connection_ends_with_the_first() {
     let (mut a, mut b) = pair().await;
-    b.net.expect_bulk(a.id, BULK_FROM);
+    b.net.expect_bulk(a.id, BULK_THRESHOLD_BYTES);
     a.bulk(b.id, true).await;
     a.net.disconnect(b.id, "it misbehaved");
     assert_eq!(a.down(b.id).await, DownReason::Disconnected("it misbehaved".to_owned()));
@@ -138,7 +139,7 @@ async fn large_frames_for_a_slow_peer_are_bounded() {
     let mut b = Node::with(config(2, local(), &[a.addr]), QUICK, 1);
     a.up(b.id).await;
     b.up(a.id).await;
-    b.net.expect_bulk(a.id, BULK_FROM);
+    b.net.expect_bulk(a.id, BULK_THRESHOLD_BYTES);
     a.bulk(b.id, true).await;
     let mut queued = 0;
     while a.net.send_bulk(b.id, bytes(CHUNK, 1)).is_ok() {

@@ -1,7 +1,7 @@
 //! Connections over QUIC, and over TCP with peers that do not speak it.
 
 use super::*;
-use crate::net::limits::BULK_FROM;
+use crate::net::limits::BULK_THRESHOLD_BYTES;
 
 fn by(transport: TransportKind, seed: u8, listen: SocketAddr, peers: &[SocketAddr]) -> Node {
     Node::with(NetConfig { transport, ..config(seed, listen, peers) }, QUICK, 1024)
@@ -33,10 +33,10 @@ async fn quic_works_over_ipv4_and_ipv6() {
             assert!(a.frame(b.id).await == bytes(len, 4), "{len}");
         }
         // The second connection is a QUIC one too.
-        b.net.expect_bulk(a.id, BULK_FROM);
+        b.net.expect_bulk(a.id, BULK_THRESHOLD_BYTES);
         let start = Instant::now();
         while !a.net.has_bulk(b.id) {
-            assert!(start.elapsed() < PATIENCE, "no second connection");
+            assert!(start.elapsed() < TIMEOUT, "no second connection");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         a.net.send_bulk(b.id, bytes(1 << 20, 5)).unwrap();

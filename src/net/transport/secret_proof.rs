@@ -1,5 +1,6 @@
-//! Proof over QUIC that both nodes have the fleet secret. Over TCP the secret is part of the noise
-//! handshake, but that of QUIC has no place for it.
+//! A challenge-response exchange by which both ends of a QUIC connection prove that they know the
+//! fleet secret, the pre-shared key of their cluster. Over TCP the secret is mixed into the noise
+//! handshake, but libp2p's QUIC handshake cannot carry one.
 //!
 //! Nothing else of a connection is read before the proof is complete. The dialer opens a stream and
 //! sends `b"EVMQ"`, a version byte and a nonce. The listener sends its own nonce and its proof: a
@@ -7,7 +8,7 @@
 //! own proof.
 //!
 //! Fresh nonces prevent replay. The node ids, which TLS has proven, bind the proof to this pair of
-//! nodes. The side is hashed too, so a proof cannot be sent back to its maker. Invariant: a
+//! nodes. The side is hashed too, so a proof cannot be reflected to its sender. Invariant: a
 //! connection without a valid proof is never returned.
 
 use std::io;
@@ -18,15 +19,15 @@ use futures::future::{Either, poll_fn, select};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use libp2p::core::muxing::{StreamMuxer, StreamMuxerBox};
 
-use super::secret::FleetSecret;
-use super::transport::HandshakeError;
+use super::HandshakeError;
 use crate::id::NodeId;
+use crate::net::secret::FleetSecret;
 
 const MAGIC: [u8; 5] = *b"EVMQ\x01";
-/// Purpose of the derived key. Nodes that use another text here cannot connect.
+/// Context for deriving the proof key. Changing it breaks compatibility with other nodes.
 const KEY_CONTEXT: &str = "evalmesh 2026-11-21 membership proof v1";
 /// Bytes of a hash, of a key and of a nonce.
-const HASH: usize = 32;
+const HASH_LEN: usize = 32;
 
 /// One side of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +38,7 @@ pub(super) enum Side {
 
 /// Makes and checks the proofs of this node's connections.
 pub(super) struct SecretProof {
-    key: [u8; HASH],
+    key: [u8; HASH_LEN],
     me: NodeId,
 }
 
@@ -57,7 +58,7 @@ impl SecretProof {
             Side::Dialer => poll_fn(|cx| Pin::new(&mut muxer).poll_outbound(cx)).await,
             Side::Listener => poll_fn(|cx| Pin::new(&mut muxer).poll_inbound(cx)).await,
         };
-        let stream = opened.map_err(|error| HandshakeError::in_io(&error))?;
+        let stream = opened.map_err(|error| HandshakeError::from_io(&error))?;
         // The stream makes progress only while the muxer is polled.
         let drive = poll_fn(|cx| match Pin::new(&mut muxer).poll(cx) {
             Poll::Ready(Err(error)) => Poll::Ready(error),
@@ -70,7 +71,7 @@ impl SecretProof {
         let proving = Box::pin(self.exchange(stream, peer, side, fresh_nonce()?));
         let proved = match select(proving, drive).await {
             Either::Left((proved, _)) => proved,
-            Either::Right((error, _)) => Err(HandshakeError::in_io(&error)),
+            Either::Right((error, _)) => Err(HandshakeError::from_io(&error)),
         };
         proved.map(|()| muxer)
     }
@@ -81,47 +82,48 @@ impl SecretProof {
         mut stream: S,
         peer: NodeId,
         side: Side,
-        nonce: [u8; HASH],
+        nonce: [u8; HASH_LEN],
     ) -> Result<(), HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let io = |error: io::Error| HandshakeError::in_io(&error);
-        let mut frame = [0; 2 * HASH];
+        let io = |error: io::Error| HandshakeError::from_io(&error);
+        let mut frame = [0; 2 * HASH_LEN];
         match side {
             Side::Dialer => {
                 stream.write_all(&[&MAGIC[..], &nonce].concat()).await.map_err(io)?;
                 stream.flush().await.map_err(io)?;
                 stream.read_exact(&mut frame).await.map_err(io)?;
-                let (theirs, proof) = frame.split_at(HASH);
+                let (peer_nonce, proof) = frame.split_at(HASH_LEN);
                 let ids = (self.me, peer);
-                check(&self.proof(Side::Listener, ids, (&nonce, theirs)), proof)?;
-                let mine = self.proof(Side::Dialer, ids, (&nonce, theirs));
-                stream.write_all(mine.as_bytes()).await.map_err(io)?;
+                verify(&self.proof(Side::Listener, ids, (&nonce, peer_nonce)), proof)?;
+                let own_proof = self.proof(Side::Dialer, ids, (&nonce, peer_nonce));
+                stream.write_all(own_proof.as_bytes()).await.map_err(io)?;
                 stream.close().await.map_err(io)
             }
             Side::Listener => {
-                let mut first = [0; MAGIC.len() + HASH];
-                stream.read_exact(&mut first).await.map_err(io)?;
-                let (magic, theirs) = first.split_at(MAGIC.len());
+                let mut hello = [0; MAGIC.len() + HASH_LEN];
+                stream.read_exact(&mut hello).await.map_err(io)?;
+                let (magic, peer_nonce) = hello.split_at(MAGIC.len());
                 if magic != MAGIC {
                     return Err(HandshakeError::OtherProtocol);
                 }
                 let ids = (peer, self.me);
-                let mine = self.proof(Side::Listener, ids, (theirs, &nonce));
-                stream.write_all(&[&nonce[..], mine.as_bytes()].concat()).await.map_err(io)?;
+                let own_proof = self.proof(Side::Listener, ids, (peer_nonce, &nonce));
+                stream.write_all(&[&nonce[..], own_proof.as_bytes()].concat()).await.map_err(io)?;
                 stream.flush().await.map_err(io)?;
-                let mut proof = [0; HASH];
+                let mut proof = [0; HASH_LEN];
                 stream.read_exact(&mut proof).await.map_err(io)?;
-                check(&self.proof(Side::Dialer, ids, (theirs, &nonce)), &proof)
+                verify(&self.proof(Side::Dialer, ids, (peer_nonce, &nonce)), &proof)
             }
         }
     }
 
     /// The proof of one side. Ids and nonces are those of the dialer and the listener, in this
     /// order.
-    fn proof(&self, of: Side, ids: (NodeId, NodeId), nonces: (&[u8], &[u8])) -> blake3::Hash {
-        let side = match of {
+    fn proof(&self, prover: Side, ids: (NodeId, NodeId), nonces: (&[u8], &[u8])) -> blake3::Hash {
+        // Both labels are padded to the same length.
+        let side = match prover {
             Side::Dialer => b"dialer..",
             Side::Listener => b"listener",
         };
@@ -133,17 +135,17 @@ impl SecretProof {
 }
 
 /// Compares a proof with the expected one, in constant time.
-fn check(expected: &blake3::Hash, found: &[u8]) -> Result<(), HandshakeError> {
+fn verify(expected: &blake3::Hash, found: &[u8]) -> Result<(), HandshakeError> {
     let found = blake3::Hash::from_slice(found).map_err(|_| HandshakeError::OtherProtocol)?;
     if *expected == found { Ok(()) } else { Err(HandshakeError::OtherSecret) }
 }
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "a nonce is made where a socket is, never in the core"
+    reason = "a nonce needs real randomness, and this code is never simulated"
 )]
-fn fresh_nonce() -> Result<[u8; HASH], HandshakeError> {
-    let mut nonce = [0; HASH];
+fn fresh_nonce() -> Result<[u8; HASH_LEN], HandshakeError> {
+    let mut nonce = [0; HASH_LEN];
     getrandom::fill(&mut nonce).map_err(|error| HandshakeError::Failed(error.to_string()))?;
     Ok(nonce)
 }
@@ -158,13 +160,14 @@ mod tests {
     const A: NodeId = NodeId::from_bytes([1; 32]);
     const B: NodeId = NodeId::from_bytes([2; 32]);
 
-    fn of(secret: u8, me: NodeId) -> SecretProof {
+    fn with_secret(secret: u8, me: NodeId) -> SecretProof {
         SecretProof::new(&FleetSecret::from_bytes([secret; 32]), me)
     }
 
-    /// Two pipes, so that a test can see and change what is under way: `tamper` gets every frame of
-    /// the dialer (0, 1) and of the listener (2).
-    fn talk(
+    /// Runs both sides through a relay. `ids` are the peers that the dialer and the listener
+    /// believe they talk to. `tamper` may change each message: 0 is the dialer's nonce, 1 the
+    /// dialer's proof, and 2 the listener's response.
+    fn run_exchange(
         dialer: &SecretProof,
         listener: &SecretProof,
         ids: (NodeId, NodeId),
@@ -175,7 +178,8 @@ mod tests {
             let (two, far) = tokio::io::duplex(1024);
             let middle = async {
                 let (mut near, mut far) = (Pipe(near), Pipe(far));
-                for (number, len) in [(0, MAGIC.len() + HASH), (2, 2 * HASH), (1, HASH)] {
+                for (number, len) in [(0, MAGIC.len() + HASH_LEN), (2, 2 * HASH_LEN), (1, HASH_LEN)]
+                {
                     let mut frame = vec![0; len];
                     let (from, to) =
                         if number == 2 { (&mut far, &mut near) } else { (&mut near, &mut far) };
@@ -187,8 +191,8 @@ mod tests {
                 }
             };
             let both = join(
-                dialer.exchange(Pipe(one), ids.0, Side::Dialer, [3; HASH]),
-                listener.exchange(Pipe(two), ids.1, Side::Listener, [4; HASH]),
+                dialer.exchange(Pipe(one), ids.0, Side::Dialer, [3; HASH_LEN]),
+                listener.exchange(Pipe(two), ids.1, Side::Listener, [4; HASH_LEN]),
             );
             join(both, middle).await.0
         })
@@ -238,38 +242,46 @@ mod tests {
     }
 
     #[test]
-    fn who_has_the_secret_is_believed_on_both_sides() {
-        let (dialed, heard) = talk(&of(7, A), &of(7, B), (B, A), |_, _| {});
-        assert!(dialed.is_ok() && heard.is_ok());
+    fn both_sides_accept_the_same_secret() {
+        let (dialer_result, listener_result) =
+            run_exchange(&with_secret(7, A), &with_secret(7, B), (B, A), |_, _| {});
+        assert!(dialer_result.is_ok() && listener_result.is_ok());
     }
 
     #[test]
-    fn another_secret_and_another_name_are_refused_by_both() {
-        for (listener, ids) in [(of(8, B), (B, A)), (of(7, B), (A, A)), (of(7, B), (B, B))] {
-            let (dialed, heard) = talk(&of(7, A), &listener, ids, |_, _| {});
-            assert!(matches!(dialed, Err(HandshakeError::OtherSecret)), "{dialed:?}");
-            assert!(heard.is_err(), "the dialer hung up");
+    fn a_wrong_secret_or_node_id_fails_on_both_sides() {
+        for (listener, ids) in
+            [(with_secret(8, B), (B, A)), (with_secret(7, B), (A, A)), (with_secret(7, B), (B, B))]
+        {
+            let (dialer_result, listener_result) =
+                run_exchange(&with_secret(7, A), &listener, ids, |_, _| {});
+            assert!(matches!(dialer_result, Err(HandshakeError::OtherSecret)), "{dialer_result:?}");
+            assert!(listener_result.is_err(), "the dialer hung up");
         }
     }
 
     #[test]
     fn no_byte_of_the_exchange_may_change() {
-        for (number, len) in [(0, MAGIC.len() + HASH), (1, HASH), (2, 2 * HASH)] {
+        for (number, len) in [(0, MAGIC.len() + HASH_LEN), (1, HASH_LEN), (2, 2 * HASH_LEN)] {
             for at in 0..len {
-                let (dialed, heard) = talk(&of(7, A), &of(7, B), (B, A), |n, frame| {
-                    if n == number {
-                        frame[at] ^= 1;
-                    }
-                });
-                assert!(dialed.is_err() || heard.is_err(), "byte {at} of frame {number}");
+                let (dialer_result, listener_result) =
+                    run_exchange(&with_secret(7, A), &with_secret(7, B), (B, A), |n, frame| {
+                        if n == number {
+                            frame[at] ^= 1;
+                        }
+                    });
+                assert!(
+                    dialer_result.is_err() || listener_result.is_err(),
+                    "byte {at} of frame {number}"
+                );
             }
         }
     }
 
     #[test]
-    fn a_proof_sent_back_to_its_maker_is_none() {
-        let one = of(7, A);
-        let nonces = (&[3; HASH][..], &[4; HASH][..]);
+    fn a_reflected_proof_is_invalid() {
+        let one = with_secret(7, A);
+        let nonces = (&[3; HASH_LEN][..], &[4; HASH_LEN][..]);
         assert_ne!(
             one.proof(Side::Dialer, (A, B), nonces),
             one.proof(Side::Listener, (A, B), nonces)
