@@ -1,45 +1,61 @@
-//! Commands whose inputs the project's settings name, for where they cannot be observed: on other systems
-//! than Linux, and in some sandboxes.
+//! Fingerprints the inputs that `evalmesh.toml` declares for a command. This is the fallback where
+//! file accesses cannot be observed: outside Linux, and in some sandboxes.
 //!
-//! This works only for checks, whose answer is their output alone, since nobody sees which files a
-//! command writes here. [`Question::declared_inputs`] makes sure of that.
+//! Written files go unnoticed too, so [`Question::declared_inputs`] allows the fallback only for
+//! tests and linters, which are run just for their output and exit status.
 
 use super::history::{self, Input};
 use super::question::Question;
-use super::unkept::Unkept;
+use super::unrecordable::Unrecordable;
 use super::watcher::Observed;
 use crate::record::RootKind;
-use crate::tools::{Look, Workspace};
+use crate::tools::{Dependency, Workspace};
 
-/// The declared files as they are now. `None` if there are none for this command.
+/// Fingerprints the declared files and the executable. Returns `None` if no declaration applies.
 pub(super) fn inputs(question: &Question) -> Option<Vec<Input>> {
     let patterns = question.declared_inputs()?;
-    let workspace = Workspace::new(question.places.workspace.clone());
-    let mut looks = Vec::new();
+    let workspace = Workspace::new(question.dirs.workspace.clone());
+    let mut dependencies = Vec::new();
     for pattern in patterns {
         let names = workspace.glob(pattern).unwrap_or_default();
-        // `State` is what a path contains, and `Glob` which names match. It notices new files.
-        looks.extend(names.into_iter().map(|name| Look { kind: RootKind::State, name }));
-        looks.push(Look { kind: RootKind::Glob, name: pattern.clone() });
+        // `State` covers each file's content and mode. `Glob` covers the set of matching names.
+        dependencies
+            .extend(names.into_iter().map(|name| Dependency { kind: RootKind::State, name }));
+        dependencies.push(Dependency { kind: RootKind::Glob, name: pattern.clone() });
     }
-    let program = question.places.name(&question.program);
-    looks.extend(program.map(|name| Look { kind: RootKind::State, name }));
-    looks.sort();
-    looks.dedup();
-    let input = |look| {
-        let (look, found) = workspace.look(look);
-        Input { look, found, at: history::now(), modified: 0, only_for_answer: true }
+    let program = question.dirs.portable_name(&question.program);
+    dependencies.extend(program.map(|name| Dependency { kind: RootKind::State, name }));
+    dependencies.sort();
+    dependencies.dedup();
+    let input = |dependency| {
+        let fingerprint = workspace.fingerprint(&dependency);
+        // The times only serve to pass inputs on to users of written files, of which none are
+        // known.
+        Input {
+            dependency,
+            fingerprint,
+            accessed_at: history::now(),
+            modified: 0,
+            skip_history: true,
+        }
     };
-    Some(looks.into_iter().map(input).collect())
+    Some(dependencies.into_iter().map(input).collect())
 }
 
-/// What a command did that had these inputs when it began. Fails if one changed while it ran.
-pub(super) fn unless_changed(question: &Question, before: Vec<Input>) -> Result<Observed, Unkept> {
+/// Checks after the run that the inputs are still as `before`, and returns them in place of an
+/// observation.
+pub(super) fn verify_unchanged(
+    question: &Question,
+    before: Vec<Input>,
+) -> Result<Observed, Unrecordable> {
     let after = inputs(question).unwrap_or_default();
-    // A new or deleted file also changes the names that match, so the shorter list is enough.
-    let differs = before.iter().zip(&after).find(|(a, b)| (&a.look, a.found) != (&b.look, b.found));
+    // `zip` may truncate: a new or deleted file also changes its `Glob` input, which sorts first.
+    let differs = before
+        .iter()
+        .zip(&after)
+        .find(|(a, b)| (&a.dependency, a.fingerprint) != (&b.dependency, b.fingerprint));
     if let Some((input, _)) = differs {
-        return Err(Unkept::ChangedMeanwhile(question.places.path(&input.look.name)));
+        return Err(Unrecordable::ChangedDuringRun(question.dirs.path(&input.dependency.name)));
     }
     Ok(Observed { inputs: before, ..Observed::default() })
 }

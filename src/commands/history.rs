@@ -1,11 +1,14 @@
-//! Remembers from which inputs earlier commands made the files of a workspace.
+//! A machine-local file per workspace that says which inputs earlier commands built its files from.
 //!
-//! A tool that finds a fresh object file does not look at the headers from which it was made. Its
-//! answer depends on these headers all the same. So for each file that a command wrote, the history
-//! says what the command had looked at until then.
+//! A build tool that finds an up-to-date object file may never open the headers behind it, yet its
+//! result depends on them. So for each file that an observed command wrote, the history keeps the
+//! inputs that the command had accessed until then. Later commands that use the file inherit them.
 //!
-//! Invariant: an entry counts only while the file is exactly as the command left it. If entries are
-//! lost or damaged, more commands run, but no answer is wrong.
+//! The history also lists the commands that observation breaks, and the files that must be in tool
+//! caches (such as `target/`) for a recorded answer to be replayed.
+//!
+//! Invariant: an entry is valid only while its file has the same [`Stamp`] (inode, size and
+//! modification time). Losing entries causes extra runs, but no wrong answers.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -17,68 +20,70 @@ use serde::{Deserialize, Serialize};
 use crate::id::Digest;
 use crate::node::unix_micros;
 use crate::private_files;
-use crate::tools::Look;
+use crate::tools::Dependency;
 use crate::tools::contents::Stamp;
 
-/// The length of a history's file name. There is one file for each workspace.
-pub(super) const NAME: usize = 16;
-/// At most so many workspaces are remembered.
+/// A history file is named by this many characters of the digest of its workspace's path.
+pub(super) const FILE_NAME_LEN: usize = 16;
+/// Limit on history files. The least recently written one is evicted.
 const MAX_WORKSPACES: usize = 200;
-/// At most so many files of one workspace are remembered.
+/// Limit on file entries in one history. Exceeding it clears them all.
 const MAX_FILES: usize = 100_000;
-/// When the number of files has doubled and grown by this, deleted and changed ones are forgotten.
-const MIN_GROWTH: usize = 500;
-/// At most so many answers are remembered with the files that they need in caches.
-const MAX_PRODUCTS: usize = 64;
+/// Stale file entries are pruned when the count exceeds twice that after the last pruning, plus
+/// this.
+const PRUNE_SLACK: usize = 500;
+/// Limit on answers with required cache files. Exceeding it clears them all.
+const MAX_ANSWERS: usize = 64;
 
-/// Something that a command looked at, and the fingerprint of what it found.
+/// A path or directory listing that a command accessed, with its fingerprint at that time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Input {
-    pub(super) look: Look,
-    pub(super) found: Digest,
-    /// When the command first looked, in microseconds since 1970.
-    pub(super) at: i64,
-    /// When the file was last modified at that time.
+    pub(super) dependency: Dependency,
+    pub(super) fingerprint: Digest,
+    /// The time of the first access, in microseconds since the Unix epoch.
+    pub(super) accessed_at: i64,
+    /// The file's modification time in the same unit. 0 for missing files and listings.
     pub(super) modified: i64,
-    /// Whether the command's answer depends on this, but the files that it made do not: the command
-    /// replaced this, or its tool looks at it each time.
+    /// Whether later commands need not inherit this input, so that it is not saved: the command
+    /// overwrote the path without reading it, or its tool rechecks it in every run.
     #[serde(skip)]
-    pub(super) only_for_answer: bool,
+    pub(super) skip_history: bool,
 }
 
-/// What is saved of a file that a command wrote. [`Origin`] is what others get to see of it.
+/// The stored form of a file's [`Origin`].
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct Made {
+struct FileEntry {
     stamp: Stamp,
     /// The number of the command in [`History::commands`].
     command: u32,
-    /// How many of its inputs the command had looked at before it wrote the file.
-    inputs: u32,
+    /// See [`Origin::input_count`].
+    input_count: u32,
 }
 
 /// The origin of a file.
 pub(super) struct Origin {
     /// The number of the command that wrote it.
     pub(super) command: u32,
-    /// How many of its inputs the command had looked at before.
-    pub(super) inputs: usize,
+    /// How many of its inputs the command had accessed when it wrote the file.
+    pub(super) input_count: usize,
 }
 
-/// See the module's documentation.
+/// The history of one workspace.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct History {
     /// The inputs of each command, by its number.
     commands: HashMap<u32, Vec<Input>>,
-    files: HashMap<PathBuf, Made>,
-    /// The number of `files` after deleted and changed ones were last forgotten.
-    cleaned: usize,
-    /// Commands that do not work while they are observed.
-    unobserved: BTreeSet<Digest>,
-    /// By the id of a question: the files in caches that its answer needs, as they were left.
-    products: HashMap<String, Vec<(PathBuf, Stamp)>>,
+    files: HashMap<PathBuf, FileEntry>,
+    /// The length of `files` after the last pruning.
+    len_after_prune: usize,
+    /// The key digests of commands that fail under observation, such as setuid programs.
+    unobservable: BTreeSet<Digest>,
+    /// For each answer id, the files in tool caches that must be unchanged for a replay.
+    required_cache_files: HashMap<String, Vec<(PathBuf, Stamp)>>,
 }
 
 impl History {
+    /// Loads a history. A missing or corrupt file yields an empty one.
     pub(super) fn read(path: &Path) -> Self {
         let saved = fs::read(path).ok().and_then(|bytes| postcard::from_bytes(&bytes).ok());
         saved.unwrap_or_default()
@@ -86,88 +91,97 @@ impl History {
 
     pub(super) fn save(&self, path: &Path) -> io::Result<()> {
         if !path.exists() {
-            path.parent().map_or(Ok(()), make_room)?;
+            path.parent().map_or(Ok(()), evict_oldest)?;
         }
         private_files::replace(path, &postcard::to_stdvec(self).map_err(io::Error::other)?)
     }
 
-    /// Which command made a file. `None` if nobody knows, or if the file was changed since.
+    /// Which command wrote a file. `None` if that is unknown or the file has changed since.
     pub(super) fn origin(&self, path: &Path) -> Option<Origin> {
-        let is_as_left = |made: &&Made| stamp(path) == Some(made.stamp);
-        let made = self.files.get(path).filter(is_as_left)?;
-        self.commands.get(&made.command)?;
-        Some(Origin { command: made.command, inputs: made.inputs as usize })
+        let is_unchanged = |entry: &&FileEntry| stamp(path) == Some(entry.stamp);
+        let entry = self.files.get(path).filter(is_unchanged)?;
+        self.commands.get(&entry.command)?;
+        Some(Origin { command: entry.command, input_count: entry.input_count as usize })
     }
 
-    /// The first inputs of a command.
+    /// The first `count` inputs of a command, in order of access.
     pub(super) fn inputs(&self, command: u32, count: usize) -> &[Input] {
         let all = self.commands.get(&command).map_or(&[][..], Vec::as_slice);
         &all[..count.min(all.len())]
     }
 
-    /// Adds what a command wrote. Its inputs are in the order in which it looked at them.
+    /// Adds a command and the files that it wrote or removed. `inputs` must be sorted by access
+    /// time.
     pub(super) fn add(&mut self, mut inputs: Vec<Input>, written: impl Iterator<Item = PathBuf>) {
-        inputs.retain(|input| !input.only_for_answer);
+        inputs.retain(|input| !input.skip_history);
         let command = self.commands.keys().max().map_or(0, |last| last.wrapping_add(1));
         for path in written {
             let (Some(stamp), Ok(metadata)) = (stamp(&path), fs::symlink_metadata(&path)) else {
                 self.files.remove(&path);
                 continue;
             };
-            // The file cannot depend on what the command looked at later. But if its time is from
-            // before the command, the time was copied, and says nothing.
+            // A file cannot depend on inputs accessed after it was written. A modification time
+            // from before the run was copied, as by `cp -p`, so assume that all inputs apply.
             let modified = modified(&metadata);
-            let began = inputs.first().map_or(i64::MAX, |input| input.at);
-            let until = modified.saturating_add(CLOCK_STEP);
-            let known = if modified < began {
+            let began = inputs.first().map_or(i64::MAX, |input| input.accessed_at);
+            let until = modified.saturating_add(MTIME_LAG_MICROS);
+            let preceding = if modified < began {
                 inputs.len()
             } else {
-                inputs.partition_point(|input| input.at <= until)
+                inputs.partition_point(|input| input.accessed_at <= until)
             };
-            let inputs = u32::try_from(known).unwrap_or(u32::MAX);
-            self.files.insert(path, Made { stamp, command, inputs });
+            let input_count = u32::try_from(preceding).unwrap_or(u32::MAX);
+            self.files.insert(path, FileEntry { stamp, command, input_count });
         }
         self.commands.insert(command, inputs);
-        if self.files.len() > 2 * self.cleaned + MIN_GROWTH {
-            self.files.retain(|path, made| stamp(path) == Some(made.stamp));
-            self.cleaned = self.files.len();
+        if self.files.len() > 2 * self.len_after_prune + PRUNE_SLACK {
+            self.files.retain(|path, entry| stamp(path) == Some(entry.stamp));
+            self.len_after_prune = self.files.len();
         }
         if self.files.len() > MAX_FILES {
             self.files.clear();
         }
-        let alive: BTreeSet<u32> = self.files.values().map(|made| made.command).collect();
-        self.commands.retain(|command, _| alive.contains(command));
+        let referenced: BTreeSet<u32> = self.files.values().map(|entry| entry.command).collect();
+        self.commands.retain(|command, _| referenced.contains(command));
     }
 
     /// Whether a command does not work while it is observed.
-    pub(super) fn is_unobserved(&self, key: Digest) -> bool {
-        self.unobserved.contains(&key)
+    pub(super) fn is_unobservable(&self, key: Digest) -> bool {
+        self.unobservable.contains(&key)
     }
 
-    pub(super) fn add_unobserved(&mut self, key: Digest) {
-        self.unobserved.insert(key);
+    pub(super) fn mark_unobservable(&mut self, key: Digest) {
+        self.unobservable.insert(key);
     }
 
-    /// Remembers what the answer to a question needs to find in caches.
-    pub(super) fn add_products(&mut self, question: String, paths: impl Iterator<Item = PathBuf>) {
-        if self.products.len() >= MAX_PRODUCTS {
-            self.products.clear();
+    /// Stores the current stamps of the cache files that an answer requires.
+    pub(super) fn require_cache_files(
+        &mut self,
+        answer_id: String,
+        paths: impl Iterator<Item = PathBuf>,
+    ) {
+        if self.required_cache_files.len() >= MAX_ANSWERS {
+            self.required_cache_files.clear();
         }
-        let products = paths.filter_map(|path| stamp(&path).map(|stamp| (path, stamp)));
-        self.products.insert(question, products.collect());
+        let required_cache_files = paths.filter_map(|path| stamp(&path).map(|stamp| (path, stamp)));
+        self.required_cache_files.insert(answer_id, required_cache_files.collect());
     }
 
-    /// Whether all that the answer to a question needs is there.
-    pub(super) fn has_products(&self, question: &str) -> bool {
-        let as_left = |(path, left): &(PathBuf, Stamp)| stamp(path) == Some(*left);
-        self.products.get(question).is_some_and(|products| products.iter().all(as_left))
+    /// Whether the cache files that an answer requires are known here and unchanged.
+    pub(super) fn has_required_cache_files(&self, answer_id: &str) -> bool {
+        let is_unchanged = |(path, saved): &(PathBuf, Stamp)| stamp(path) == Some(*saved);
+        self.required_cache_files
+            .get(answer_id)
+            .is_some_and(|required_cache_files| required_cache_files.iter().all(is_unchanged))
     }
 }
 
-/// If there are too many workspaces, forgets the one in which no command ran for longest.
-fn make_room(folder: &Path) -> io::Result<()> {
+/// Deletes the least recently written history if the directory is at its limit.
+fn evict_oldest(dir: &Path) -> io::Result<()> {
     let mut saved = Vec::new();
-    for entry in fs::read_dir(folder)?.flatten().filter(|entry| entry.file_name().len() == NAME) {
+    for entry in
+        fs::read_dir(dir)?.flatten().filter(|entry| entry.file_name().len() == FILE_NAME_LEN)
+    {
         saved.push((entry.metadata()?.modified()?, entry.path()));
     }
     match saved.iter().min() {
@@ -176,18 +190,18 @@ fn make_room(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// The times that the system gives to files are behind its clock by up to so many microseconds.
-const CLOCK_STEP: i64 = 10_000;
+/// File timestamps come from a coarse clock, which lags the system clock by up to one kernel tick.
+const MTIME_LAG_MICROS: i64 = 10_000;
 
 /// The time in microseconds since 1970.
 pub(super) fn now() -> i64 {
     i64::try_from(unix_micros()).unwrap_or(i64::MAX)
 }
 
-/// Tells one content of a file from another. A new name for the same file changes nothing.
+/// The stamp of a regular file, without its ctime, so that a new hard link does not invalidate it.
 fn stamp(path: &Path) -> Option<Stamp> {
     let metadata = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file)?;
-    Stamp::of(&metadata).map(Stamp::of_content)
+    Stamp::of(&metadata).map(Stamp::without_ctime)
 }
 
 /// When a file was last modified, in microseconds since 1970.

@@ -1,12 +1,17 @@
-//! Commands of the system that are remembered: `evalmesh run cargo test`.
+//! Caches the results of system commands: `evalmesh run cargo test`.
 //!
-//! A command runs as a child process that is observed. Its answer is its output, its exit status
-//! and the files that it made. The answer is recorded together with everything that the command
-//! looked at, as for the tools of [`crate::tools`]. When all of that is the same, in any copy of
-//! the project and on any machine of the fleet, the answer is given again.
+//! A [`Question`] is a command line with its environment. Its *answer* is the command's output,
+//! exit status and changed files. The command runs under [`crate::observe`], and its answer is
+//! recorded on a node together with its *inputs*: fingerprints of all paths that it accessed.
+//! Wherever these match again, in any copy of the project and on any machine, the answer is
+//! *replayed*: the output is printed and the files are restored. Lookup and recording are those of
+//! [`crate::tools`].
 //!
-//! Invariant: an answer is given only for inputs with which the command was seen to give it. Where
-//! that cannot be known, the command simply runs, as without evalmesh.
+//! A *check* is a command that is run only for its output and status, such as a test or linter. A
+//! *verdict* is a second, small record of the exit status, which `evalmesh ran` queries.
+//!
+//! Invariant: an answer is replayed only for inputs with which the command was observed to produce
+//! it. In case of doubt the command runs, as it would without evalmesh.
 
 mod declared;
 mod history;
@@ -17,7 +22,7 @@ mod replay;
 mod rules;
 pub(crate) mod saved;
 mod timer;
-mod unkept;
+mod unrecordable;
 mod verdict;
 mod watcher;
 
@@ -37,42 +42,44 @@ use self::output::Output;
 pub(crate) use self::question::{
     NESTED_RUN_VAR, Question, WRAPPER_DIR_MARKER, display_command, find_program,
 };
-use self::replay::About;
+
 use self::rules::Rules;
 pub(crate) use self::rules::is_check;
 use self::timer::Timer;
-pub(crate) use self::unkept::Unkept;
+pub(crate) use self::unrecordable::Unrecordable;
 pub(crate) use self::verdict::{Verdict, find as find_verdict};
 use self::watcher::{Observed, Watcher};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
-use crate::observe::{self, Looks, Unseen, Watch};
+use crate::observe::{self, Access, EventSink, Untracked};
 use crate::private_files;
 use crate::reply::{Payload, Reply, Status};
-use crate::tools::{Answered, COMMAND, Call, Forget, Host, Look, NoAnswer, Policy, contents};
+use crate::tools::{
+    Answered, COMMAND_ENTRY, Call, Dependency, Forget, Host, NoAnswer, Policy, contents,
+};
 
 /// How long a node may take to record an answer after its command has ended.
-const RECORDING: Duration = Duration::from_secs(10);
-/// If a command has not started after this time, its user is told that it waits.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// The exit status of a command that ran longer than it may, as `timeout` has it.
-const TIMED_OUT: u8 = 124;
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a lookup may take before the user is told about the wait.
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
+/// The exit status after `--timeout` expires, the same as that of `timeout(1)`.
+const TIMEOUT_STATUS: u8 = 124;
 
-/// The folder in the data directory for what this machine knows of commands and their files.
-const FOLDER: &str = "workspaces";
+/// The subdirectory of the data directory that holds this module's machine-local files.
+const STATE_DIR: &str = "workspaces";
 
-/// Why there is no outcome. "It" is the command.
+/// Why a command was neither run nor replayed. In the messages, "it" is the command.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
     /// The node has no answer.
     #[error(transparent)]
     Node(#[from] NoAnswer),
-    /// It does not work while it is observed.
+    /// An earlier run needed setuid or `io_uring`, which observation disables.
     #[error("it does not work while it is observed, so it is not remembered")]
     Unobservable,
-    /// There is an answer, but what it needs in caches is not there.
+    /// The policy forbids running, and the recorded answer cannot be replayed in this workspace.
     #[error("there is an answer, but not what the command left in caches")]
-    NotHere,
+    NotReplayable,
     /// The command cannot be started.
     #[error("cannot start it: {0}")]
     Start(io::Error),
@@ -96,89 +103,94 @@ pub(crate) struct Outcome {
 
 /// Where the command's answer came from.
 pub(crate) enum Provenance {
-    /// It ran, and its answer was recorded or not.
-    Ran(Result<(), Unkept>),
-    /// It ran earlier with the same inputs, and took this long.
+    /// The command ran now. An error says why its answer was not recorded.
+    Ran(Result<(), Unrecordable>),
+    /// The answer of an earlier run with the same inputs was replayed.
     Replayed { original_duration: Duration },
 }
 
-/// The files that this module keeps in [`FOLDER`].
-struct Files {
-    /// See [`contents`].
-    contents: PathBuf,
-    /// See [`history`].
+/// The paths of the machine-local files that a command uses. They are only caches, so failures to
+/// save them are ignored.
+struct StateFiles {
+    /// Content hashes of files, shared by all workspaces.
+    file_hashes: PathBuf,
+    /// The workspace's [`History`]: which earlier command wrote which file.
     history: PathBuf,
 }
 
-impl Files {
-    fn new(data: &Path, question: &Question) -> Self {
-        let workspace = question.places.workspace.as_os_str().as_encoded_bytes();
+impl StateFiles {
+    fn new(data_dir: &Path, question: &Question) -> Self {
+        let workspace = question.dirs.workspace.as_os_str().as_encoded_bytes();
         let workspace = Digest::of(workspace).to_string();
-        let folder = data.join(FOLDER);
+        let dir = data_dir.join(STATE_DIR);
         Self {
-            contents: folder.join("contents"),
-            history: folder.join(&workspace[..history::NAME]),
+            file_hashes: dir.join("contents"),
+            history: dir.join(&workspace[..history::FILE_NAME_LEN]),
         }
     }
 }
 
-/// A command that was asked for. It runs at most once, however often the node asks for its answer.
+/// One invocation of a command. It runs at most once, even if the lookup is retried.
 struct Job {
     question: Question,
-    files: Files,
+    files: StateFiles,
     /// Whether the command was started.
     is_started: AtomicBool,
-    ran: OnceCell<io::Result<Ran>>,
+    execution: OnceCell<io::Result<Execution>>,
     /// Notified when the command has ended.
     ended: Notify,
 }
 
-/// How a command ended that ran in this process.
-struct Ran {
+/// The result of actually running the command.
+struct Execution {
     status: ExitStatus,
-    /// Whether it was ended because it ran longer than it may.
-    is_late: bool,
+    timed_out: bool,
     took: Duration,
     /// What to record, or why nothing is recorded.
-    answer: Result<Answer, Unkept>,
+    answer: Result<Answer, Unrecordable>,
 }
 
-/// What is recorded.
+/// An answer that is ready to be recorded.
 struct Answer {
-    inputs: Vec<(Look, Digest)>,
-    /// Looks at the folders whose paths are in the files that the command made.
-    places: BTreeSet<Look>,
+    inputs: Vec<(Dependency, Digest)>,
+    /// Dependencies on the location of the workspace or home directory, if an output file contains
+    /// that absolute path.
+    embedded_dirs: BTreeSet<Dependency>,
     reply: Reply,
-    /// The files in caches without which the answer does not count.
-    products: Vec<PathBuf>,
+    /// Files in tool caches, such as `target/`, that must be unchanged for a replay.
+    required_cache_files: Vec<PathBuf>,
 }
 
-/// Answers a command from memory or runs it, as the policy says. If this fails, the command has not
-/// run. `on_wait` is called if there is no answer after a second, and the command has not started.
+/// Replays a command's recorded answer or runs the command, as the policy allows. An error means
+/// that the command has not run. `on_wait` is called if the lookup is slow, typically because
+/// another process is running the same command.
 pub(crate) async fn run(
     host: &Host,
-    data: &Path,
+    data_dir: &Path,
     question: Question,
     policy: Policy,
     on_wait: fn(),
 ) -> Result<Outcome, RunError> {
-    let files = Files::new(data, &question);
-    // Without these files the command is answered all the same, more slowly.
-    let _ = private_files::create_dir_all(&data.join(FOLDER));
-    contents::load(&files.contents);
-    let (key, workspace) = (question.key(), question.places.workspace.clone());
-    if History::read(&files.history).is_unobserved(key.digest()) {
+    let files = StateFiles::new(data_dir, &question);
+    // The state files are optional: without them, answering is only slower.
+    let _ = private_files::create_dir_all(&data_dir.join(STATE_DIR));
+    contents::load(&files.file_hashes);
+    let (key, workspace) = (question.key(), question.dirs.workspace.clone());
+    if History::read(&files.history).is_unobservable(key.digest()) {
         return Err(RunError::Unobservable);
     }
-    // Other commands than checks may be servers, which never end. Nobody waits for their end.
+    // Only a check waits for an identical run elsewhere. Other commands may be servers that never
+    // exit.
     let may_wait_for_others = question.is_check();
-    let (is_started, ran, ended) = (AtomicBool::new(false), OnceCell::new(), Notify::new());
-    let job = Arc::new(Job { question, files, is_started, ran, ended });
+    let job = Arc::new(Job::new(question, files));
+    // To the node, the command is a memoized function (a "tool") of `key`.
     let running = Arc::clone(&job);
-    let tool = host.command(COMMAND, workspace, move |call| Arc::clone(&running).answer(call));
-    let began = now();
+    let tool =
+        host.command(COMMAND_ENTRY, workspace, move |call| Arc::clone(&running).evaluate(call));
+    let started = now();
     let ask = async {
-        // With `Normal`, `answer` waits if another process runs the same command now.
+        // `Normal` joins a run in progress. To avoid that, split it into a lookup (`Replay`) and an
+        // unconditional run (`WriteOnly`).
         if may_wait_for_others || policy != Policy::Normal {
             return tool.answer(policy, &key).await;
         }
@@ -188,29 +200,35 @@ pub(crate) async fn run(
         }
     };
     let mut answered = job.until_recorded(ask, on_wait).await;
-    let mut may_have_answer = policy == Policy::WriteOnly;
-    if job.ran.get().is_none() {
-        if let Some(outcome) = job.replay(answered?, began)? {
+    let mut may_have_old_answer = policy == Policy::WriteOnly;
+    // If the command did not run, the lookup found an answer or failed.
+    if job.execution.get().is_none() {
+        if let Some(outcome) = job.replay(answered?, started)? {
             // The next comparison need not read the same files again.
-            let _ = contents::save(&job.files.contents);
+            let _ = contents::save(&job.files.file_hashes);
             if let Provenance::Replayed { original_duration } = outcome.provenance {
-                let line = job.question.line.join(" ");
-                let _ = saved::add(data, line, original_duration.saturating_sub(outcome.took));
+                let line = job.question.argv.join(" ");
+                let _ = saved::add(data_dir, line, original_duration.saturating_sub(outcome.took));
             }
             return Ok(outcome);
         }
         if policy == Policy::Replay {
-            return Err(RunError::NotHere);
+            return Err(RunError::NotReplayable);
         }
-        may_have_answer = true;
+        // The recorded answer cannot be replayed here, so run the command after all.
+        may_have_old_answer = true;
         answered = job.until_recorded(tool.answer(Policy::WriteOnly, &key), on_wait).await;
     }
     let outcome = job.outcome(answered)?;
     job.record_verdict(host, &outcome).await;
-    let _ = contents::save(&job.files.contents);
-    if matches!(outcome.provenance, Provenance::Ran(Err(Unkept::FirstFailure | Unkept::Flaky))) {
-        // Earlier answers are in doubt. An error must not be returned: it says that nothing ran.
-        if may_have_answer {
+    let _ = contents::save(&job.files.file_hashes);
+    if matches!(
+        outcome.provenance,
+        Provenance::Ran(Err(Unrecordable::FirstFailure | Unrecordable::Flaky))
+    ) {
+        // An unconfirmed failure or a flaky result casts doubt on any earlier answer, so retract
+        // it. Errors are ignored: the caller would take one to mean that the command has not run.
+        if may_have_old_answer {
             let _ = tool.forget(&key).await;
         }
         let _ = verdict::forget(host, &job.question).await;
@@ -218,125 +236,146 @@ pub(crate) async fn run(
     Ok(outcome)
 }
 
-/// Takes back the answers that are recorded for a command with the files as they are now. Returns
+/// Retracts the answers recorded for a command with the current state of its inputs. Returns
 /// whether there were any.
 pub(crate) async fn forget(
     host: &Host,
-    data: &Path,
+    data_dir: &Path,
     question: &Question,
 ) -> Result<bool, EvalError> {
-    contents::load(&Files::new(data, question).contents);
-    let tool = host
-        .command(COMMAND, question.places.workspace.clone(), async |_| Err(EvalError::Cancelled));
-    // Whoever ran it last may have had other variables, or another terminal.
+    contents::load(&StateFiles::new(data_dir, question).file_hashes);
+    // Retracting never calls the function.
+    let tool = host.command(COMMAND_ENTRY, question.dirs.workspace.clone(), async |_| {
+        Err(EvalError::Cancelled)
+    });
+    // The last run may have had another environment, and so another key. Its verdict has its id.
     let last = find_verdict(host, question).await.ok();
-    let mut was_there = tool.forget(&question.key()).await?;
+    let mut retracted_any = tool.forget(&question.key()).await?;
     if let Some(id) = last.and_then(|(verdict, _)| verdict.output.parse().ok()) {
-        was_there |= !host.forget(Forget::Answer(id)).await?.is_empty();
+        retracted_any |= !host.forget(Forget::Answer(id)).await?.is_empty();
     }
     verdict::forget(host, question).await?;
-    Ok(was_there)
+    Ok(retracted_any)
 }
 
 impl Job {
-    /// Runs the command because the node asks for its answer, and tells the node what it looked at.
-    async fn answer(self: Arc<Self>, call: Call) -> Result<Reply, EvalError> {
+    fn new(question: Question, files: StateFiles) -> Self {
+        let is_started = AtomicBool::new(false);
+        Self { question, files, is_started, execution: OnceCell::new(), ended: Notify::new() }
+    }
+
+    /// The callback for a cache miss: runs the command and registers its inputs with `call`.
+    /// Returns `Cancelled` if there is nothing to record. [`Self::outcome`] then has the reason.
+    async fn evaluate(self: Arc<Self>, call: Call) -> Result<Reply, EvalError> {
         let job = Arc::clone(&self);
         self.is_started.store(true, Ordering::Relaxed);
         let run = || async {
-            let ran = tokio::task::spawn_blocking(move || job.run()).await;
-            ran.unwrap_or_else(|error| Err(io::Error::other(error)))
+            let execution = tokio::task::spawn_blocking(move || job.run()).await;
+            execution.unwrap_or_else(|error| Err(io::Error::other(error)))
         };
-        let ran = self.ran.get_or_init(run).await;
+        let execution = self.execution.get_or_init(run).await;
         self.ended.notify_one();
-        match ran {
-            Ok(Ran { answer: Ok(answer), .. }) => {
-                answer.inputs.iter().for_each(|(look, found)| call.note(look.clone(), *found));
-                answer.places.iter().for_each(|look| call.note_now(look.clone()));
+        match execution {
+            Ok(Execution { answer: Ok(answer), .. }) => {
+                answer.inputs.iter().for_each(|(dependency, fingerprint)| {
+                    call.add_dependency(dependency.clone(), *fingerprint)
+                });
+                answer
+                    .embedded_dirs
+                    .iter()
+                    .for_each(|dependency| call.add_current_dependency(dependency.clone()));
                 Ok(answer.reply.clone())
             }
             _ => Err(EvalError::Cancelled),
         }
     }
 
-    /// Runs the command. Its output is passed on while it runs.
-    fn run(&self) -> io::Result<Ran> {
-        let Question { places, line, project, .. } = &self.question;
+    /// Runs the command under observation, forwarding its output. Blocks until it exits.
+    fn run(&self) -> io::Result<Execution> {
+        let Question { dirs, argv, project, .. } = &self.question;
         let declared = declared::inputs(&self.question);
-        let rules = Rules::new(places, line, project, |name| self.question.variable(name));
+        let rules = Rules::new(dirs, argv, project, |name| self.question.env_path(name));
         let history = History::read(&self.files.history);
         let mut output = Output::default();
-        let mut watcher = Watcher::new(places, &rules, &history, &mut output);
-        // Looking for the program is part of running it.
-        self.question.missed.iter().for_each(|path| watcher.looks(path, Looks::Stat));
-        watcher.looks(&self.question.program, Looks::Execute);
-        let began = now();
+        let mut watcher = Watcher::new(dirs, &rules, &history, &mut output);
+        // We searched the `PATH` on the command's behalf, so report those accesses too.
+        self.question.path_misses.iter().for_each(|path| watcher.on_access(path, Access::Stat));
+        watcher.on_access(&self.question.program, Access::Execute);
+        let started = now();
         let timer = self.question.timeout.map(Timer::start);
         let ended = observe::run(&self.question.command(), &mut watcher)?;
-        let is_late = timer.is_some_and(Timer::stop);
-        let took = began.elapsed();
-        if let Some(Unkept::Unseen(Unseen::Setuid | Unseen::IoUring)) = watcher.unkept() {
+        let timed_out = timer.is_some_and(Timer::stop);
+        let took = started.elapsed();
+        // Observation breaks this command. Remember to run it unobserved from now on.
+        if let Some(Unrecordable::Untracked(Untracked::Setuid | Untracked::IoUring)) =
+            watcher.unrecordable()
+        {
             let mut history = History::read(&self.files.history);
-            history.add_unobserved(self.question.key().digest());
+            history.mark_unobservable(self.question.key().digest());
             // If this cannot be saved, the next run finds out the same.
             let _ = history.save(&self.files.history);
         }
         let answer = match ended.status.code() {
-            _ if is_late => Err(Unkept::TimedOut),
-            _ if !ended.is_observed && declared.is_none() => Err(Unkept::NotObserved),
-            _ if ended.left_running => Err(Unkept::LeftRunning),
-            None => Err(Unkept::Signal),
+            _ if timed_out => Err(Unrecordable::TimedOut),
+            _ if !ended.is_observed && declared.is_none() => Err(Unrecordable::NotObserved),
+            _ if ended.left_running => Err(Unrecordable::LeftRunning),
+            None => Err(Unrecordable::Signal),
             Some(code) => {
+                // Without observation, fall back on the inputs declared in `evalmesh.toml`.
                 let observed = match declared {
                     Some(inputs) if !ended.is_observed => {
-                        declared::unless_changed(&self.question, inputs)
+                        declared::verify_unchanged(&self.question, inputs)
                     }
                     _ => watcher.finish(),
                 };
-                observed.and_then(|observed| self.answer_of(code, took, observed, &mut output))
+                observed.and_then(|observed| self.build_answer(code, took, observed, &mut output))
             }
         };
-        Ok(Ran { status: ended.status, is_late, took, answer })
+        Ok(Execution { status: ended.status, timed_out, took, answer })
     }
 
-    /// What to record of a command that has ended.
-    fn answer_of(
+    /// Builds the answer of a finished run, and adds the files that it wrote to the history.
+    fn build_answer(
         &self,
         code: i32,
         took: Duration,
         observed: Observed,
         output: &mut Output,
-    ) -> Result<Answer, Unkept> {
-        let Question { places, line, .. } = &self.question;
-        let Observed { inputs, changes, written, cached, unknown } = observed;
-        let looks = inputs.iter().map(|input| (input.look.clone(), input.found)).collect();
+    ) -> Result<Answer, Unrecordable> {
+        let Question { dirs, argv, .. } = &self.question;
+        let Observed { inputs, changes, written, cache_files, unattributed_cache_files } = observed;
+        let fingerprints =
+            inputs.iter().map(|input| (input.dependency.clone(), input.fingerprint)).collect();
         let mut history = History::read(&self.files.history);
         history.add(inputs, written.into_iter());
-        // If this cannot be saved, nobody knows later from what the files in caches were made.
+        // If saving fails, later commands treat the written files as being of unknown origin.
         let _ = history.save(&self.files.history);
-        // People run a build for what it leaves in caches. A check needs there only files of which
-        // nobody knows from what they were made.
-        let products = if self.question.is_check() { unknown } else { cached };
-        let about = About::new(!products.is_empty());
-        let pieces = output.take(places)?;
-        let (reply, named) = replay::reply(about, code, &pieces, &changes, places, took)?;
+        // A build is run for what it leaves in tool caches, so all of that must still be there. A
+        // check needs only the cache files whose sources are unknown, and so missing from `inputs`.
+        let required_cache_files =
+            if self.question.is_check() { unattributed_cache_files } else { cache_files };
+        let needs_local_cache = !required_cache_files.is_empty();
+        let chunks = output.take(dirs)?;
+        let (reply, embedded_dirs) =
+            replay::build_reply(needs_local_cache, code, &chunks, &changes, dirs, took)?;
         let secrets = self.question.secrets();
-        output::check(line.join(" ").as_bytes(), &secrets)?;
+        output::reject_secrets(argv.join(" ").as_bytes(), &secrets)?;
         for bytes in reply.payloads().filter_map(Payload::bytes) {
-            output::check(bytes, &secrets)?;
+            output::reject_secrets(bytes, &secrets)?;
         }
-        let products = products.into_iter().collect();
-        Ok(Answer { inputs: looks, places: named, reply, products })
+        let required_cache_files = required_cache_files.into_iter().collect();
+        Ok(Answer { inputs: fingerprints, embedded_dirs, reply, required_cache_files })
     }
 
-    /// Waits for an answer, but after the end of the command not longer than [`RECORDING`].
+    /// Awaits `answer`, but for at most [`RECORD_TIMEOUT`] after the command has exited. Calls
+    /// `on_wait` if the command has not started after [`WAIT_NOTICE_DELAY`].
     async fn until_recorded(
         &self,
         answer: impl Future<Output = Result<Answered, NoAnswer>>,
         on_wait: fn(),
     ) -> Result<Answered, NoAnswer> {
         let notice = async {
-            tokio::time::sleep(PATIENCE).await;
+            tokio::time::sleep(WAIT_NOTICE_DELAY).await;
             if !self.is_started.load(Ordering::Relaxed) {
                 on_wait();
             }
@@ -344,33 +383,35 @@ impl Job {
         };
         let ended = async {
             self.ended.notified().await;
-            tokio::time::sleep(RECORDING).await;
+            tokio::time::sleep(RECORD_TIMEOUT).await;
         };
         let answered = tokio::select! {
             answer = answer => answer,
-            () = ended => Err(EvalError::Failed("the node does not answer".to_owned()).into()),
+            () = ended => Err(EvalError::Failed("the node does not respond".to_owned()).into()),
             answer = notice => answer,
         };
-        // If the node has gone, the command still runs here. It must not be run a second time.
-        if self.is_started.load(Ordering::Relaxed) && self.ran.get().is_none() {
+        // If the node died, the command may still be running. Wait, or the caller would start it
+        // again.
+        if self.is_started.load(Ordering::Relaxed) && self.execution.get().is_none() {
             self.ended.notified().await;
         }
         answered
     }
 
-    /// Gives an answer that was remembered. `None` if that is not possible here.
-    fn replay(&self, (reply, id): Answered, began: Instant) -> Result<Option<Outcome>, RunError> {
-        let Some(about) = replay::about(&reply) else { return Ok(None) };
-        let places = &self.question.places;
+    /// Restores the files and prints the output of a recorded answer. Returns `None` if cache files
+    /// that it requires are missing, or if its files cannot be restored safely.
+    fn replay(&self, (reply, id): Answered, started: Instant) -> Result<Option<Outcome>, RunError> {
+        let Some(manifest) = replay::manifest(&reply) else { return Ok(None) };
+        let dirs = &self.question.dirs;
         let history = History::read(&self.files.history);
-        let question = id.map(|id| id.to_string()).unwrap_or_default();
-        if about.needs_products && !history.has_products(&question) {
+        let answer_id = id.map(|id| id.to_string()).unwrap_or_default();
+        if manifest.needs_local_cache && !history.has_required_cache_files(&answer_id) {
             return Ok(None);
         }
-        if !replay::restore(&reply, &about, places, &history).map_err(RunError::Restore)? {
+        if !replay::restore(&reply, &manifest, dirs, &history).map_err(RunError::Restore)? {
             return Ok(None);
         }
-        match replay::print(&reply, &about, places) {
+        match replay::print(&reply, &manifest, dirs) {
             // Whoever reads the output has closed the pipe, and wants no more.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
             printed => printed.map_err(RunError::Print)?,
@@ -380,48 +421,53 @@ impl Job {
             Status::Exit(code) => u8::try_from(code).unwrap_or(u8::MAX),
             Status::Trap(_) => u8::MAX,
         };
-        Ok(Some(Outcome { status, took: began.elapsed(), provenance, id }))
+        Ok(Some(Outcome { status, took: started.elapsed(), provenance, id }))
     }
 
     /// Records how the command ended, for `evalmesh ran`.
     async fn record_verdict(&self, host: &Host, outcome: &Outcome) {
-        let (Some(Ok(Ran { status, answer: Ok(answer), .. })), Some(id)) =
-            (self.ran.get(), outcome.id)
+        let (Some(Ok(Execution { status, answer: Ok(answer), .. })), Some(id)) =
+            (self.execution.get(), outcome.id)
         else {
             return;
         };
         let (inputs, status) = (answer.inputs.clone(), status.code().unwrap_or(1));
         let recorded = verdict::record(host, &self.question, inputs, status, id);
         // If this fails, `evalmesh ran` does not know the answer.
-        let _ = tokio::time::timeout(RECORDING, recorded).await;
+        let _ = tokio::time::timeout(RECORD_TIMEOUT, recorded).await;
     }
 
     /// The outcome of the command after it ran in this process.
     fn outcome(&self, answered: Result<Answered, NoAnswer>) -> Result<Outcome, RunError> {
-        let ran = match self.ran.get() {
-            Some(Ok(ran)) => ran,
+        let execution = match self.execution.get() {
+            Some(Ok(execution)) => execution,
             Some(Err(error)) => {
                 return Err(RunError::Start(io::Error::new(error.kind(), error.to_string())));
             }
             None => return Err(answered.err().unwrap_or(EvalError::Cancelled.into()).into()),
         };
         let id = answered.as_ref().ok().and_then(|(_, id)| *id);
-        let kept = match (&ran.answer, id, answered) {
-            (Err(why), ..) => Err(why.clone()),
+        let recorded = match (&execution.answer, id, answered) {
+            (Err(reason), ..) => Err(reason.clone()),
             (Ok(answer), Some(id), _) => {
-                if !answer.products.is_empty() {
+                if !answer.required_cache_files.is_empty() {
                     let mut history = History::read(&self.files.history);
-                    history.add_products(id.to_string(), answer.products.iter().cloned());
+                    history.require_cache_files(
+                        id.to_string(),
+                        answer.required_cache_files.iter().cloned(),
+                    );
                     let _ = history.save(&self.files.history);
                 }
                 Ok(())
             }
-            (Ok(_), None, Err(error)) => Err(Unkept::Node(error.to_string())),
-            (Ok(_), None, Ok(_)) if !ran.status.success() => Err(Unkept::FirstFailure),
-            (Ok(_), None, Ok(_)) => Err(Unkept::Flaky),
+            (Ok(_), None, Err(error)) => Err(Unrecordable::Node(error.to_string())),
+            // No id and no error: the flakiness check in `tools` declined to record the answer.
+            (Ok(_), None, Ok(_)) if !execution.status.success() => Err(Unrecordable::FirstFailure),
+            (Ok(_), None, Ok(_)) => Err(Unrecordable::Flaky),
         };
-        let status = if ran.is_late { TIMED_OUT } else { code(ran.status) };
-        Ok(Outcome { status, took: ran.took, provenance: Provenance::Ran(kept), id })
+        let status =
+            if execution.timed_out { TIMEOUT_STATUS } else { shell_status(execution.status) };
+        Ok(Outcome { status, took: execution.took, provenance: Provenance::Ran(recorded), id })
     }
 }
 
@@ -431,7 +477,7 @@ fn now() -> Instant {
 }
 
 /// The exit status as a shell reports it.
-pub(crate) fn code(status: ExitStatus) -> u8 {
+fn shell_status(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }

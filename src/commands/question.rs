@@ -1,7 +1,9 @@
-//! The question that a command is: everything that the command gets from whoever runs it.
+//! A [`Question`] is one invocation of a command: its arguments, environment, working directory,
+//! umask and kind of standard streams. Its [`Key`] is the cache key under which answers are looked
+//! up. The files that the command reads are not in the key: they are discovered while it runs.
 //!
-//! Nobody can see which environment variables a program reads. So the question contains all that
-//! the command gets, and the command gets no others.
+//! Reads of environment variables cannot be observed. Every variable is therefore either part of
+//! the key or withheld from the command.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -14,15 +16,16 @@ use std::time::Duration;
 use rustix::fs::Mode;
 use serde::{Deserialize, Serialize};
 
+use super::output::insert_placeholders;
 use super::project::{self, Project};
 use super::rules::is_check;
 use crate::id::Digest;
 use crate::observe;
-use crate::tools::state::Places;
+use crate::tools::state::BaseDirs;
 
-/// Variables about the login and the terminal, which differ between users of one project. The
-/// command does not get them. A `*` stands for any ending.
-pub(crate) const LEFT_OUT: [&str; 26] = [
+/// Variables that describe the login or terminal. They are withheld so that different users get the
+/// same key. A trailing `*` matches any suffix.
+pub(crate) const WITHHELD_VARS: [&str; 26] = [
     "_",
     "COLUMNS",
     "DISPLAY",
@@ -51,47 +54,49 @@ pub(crate) const LEFT_OUT: [&str; 26] = [
     "VSCODE_*",
 ];
 
-/// Observed commands get this variable. If they use `evalmesh run` themselves, it sees the variable
-/// and only runs its command, which is observed as a part of them.
+/// Set for observed commands. A nested `evalmesh run` sees it and just executes its command, which
+/// the outer one already observes.
 pub(crate) const NESTED_RUN_VAR: &str = "EVALMESH_INSIDE";
 
 /// Variables with one of these in their name are secret. Their values must not be recorded.
-const SECRET: [&str; 7] =
+const SECRET_NAME_PARTS: [&str; 7] =
     ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "API_KEY", "PRIVATE", "CREDENTIAL"];
 
-/// See the module's documentation.
+/// An invocation of a command.
 #[derive(Debug)]
 pub(crate) struct Question {
-    /// The file of the program.
+    /// The executable.
     pub(crate) program: PathBuf,
-    /// The name under which the program is called, and its arguments.
-    pub(crate) line: Vec<String>,
+    /// The program name as typed, and its arguments.
+    pub(crate) argv: Vec<String>,
     pub(crate) env: Vec<(OsString, OsString)>,
-    pub(crate) folder: PathBuf,
-    /// Where this machine has the workspace and the home folder.
-    pub(crate) places: Places,
-    /// The paths at which the program was looked for in vain.
-    pub(crate) missed: Vec<PathBuf>,
-    /// The permissions that new files do not get.
+    pub(crate) cwd: PathBuf,
+    /// The locations of the workspace (the project's root) and the home directory.
+    pub(crate) dirs: BaseDirs,
+    /// The candidates on the `PATH` that were tried before `program`. They are inputs too: an
+    /// executable that appears there would take precedence.
+    pub(crate) path_misses: Vec<PathBuf>,
     umask: Mode,
     streams: Streams,
+    /// The settings from `evalmesh.toml`.
     pub(crate) project: Project,
-    /// How long it may run. This is no part of what is asked.
+    /// The time limit. It is not part of the key.
     pub(crate) timeout: Option<Duration>,
 }
 
-/// What the question's id is made from. Placeholders stand for this machine's folders.
+/// The cache key of a [`Question`]. Placeholders replace the paths of the workspace and home
+/// directory, so that machines can share it. The names of the type and its fields are hashed too.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Key {
-    /// The command, for people.
+    /// The command line, kept readable for listings.
     line: Vec<String>,
-    /// The folder in the workspace.
+    /// The working directory, relative to the workspace.
     folder: String,
     /// A digest of everything else.
     rest: String,
 }
 
-/// The command in a question's text, for people. A question about something else stays as it is.
+/// Extracts the command line from the JSON form of a [`Key`]. Returns any other text unchanged.
 pub(crate) fn display_command(question: &str) -> String {
     let key = serde_json::from_str::<Key>(question);
     key.map_or_else(|_| question.to_owned(), |key| key.line.join(" "))
@@ -105,28 +110,29 @@ impl Key {
 }
 
 impl Question {
-    /// A command in a folder of this process. `None` if there is no such program.
-    pub(crate) fn new(line: Vec<String>, folder: PathBuf) -> io::Result<Option<Self>> {
-        let workspace = workspace(&folder);
-        let (places, project) = (Places::new(&workspace), Project::read(&workspace)?);
+    /// Describes running `argv` in `cwd` with this process's environment. Returns `None` if the
+    /// program is not found, and fails if `evalmesh.toml` is unreadable or invalid.
+    pub(crate) fn new(argv: Vec<String>, cwd: PathBuf) -> io::Result<Option<Self>> {
+        let workspace = find_workspace(&cwd);
+        let (dirs, project) = (BaseDirs::new(&workspace), Project::read(&workspace)?);
         let mut env: Vec<_> =
             std::env::vars_os().filter(|(name, _)| is_passed_on(name, &project)).collect();
         env.push((NESTED_RUN_VAR.into(), "1".into()));
         if let Some((_, value)) = env.iter_mut().find(|(name, _)| name == "PATH") {
-            *value = std::env::join_paths(path()).unwrap_or_default();
+            *value = std::env::join_paths(search_path()).unwrap_or_default();
         }
         env.sort();
-        let found = line.first().and_then(|program| find(Path::new(program), &folder));
-        let Some((program, missed)) = found else { return Ok(None) };
+        let located = argv.first().and_then(|program| find(Path::new(program), &cwd));
+        let Some((program, path_misses)) = located else { return Ok(None) };
         Ok(Some(Self {
             program,
-            line,
+            argv,
             env,
-            folder,
-            places,
-            missed,
+            cwd,
+            dirs,
+            path_misses,
             umask: umask(),
-            streams: Streams::ours(),
+            streams: Streams::current(),
             project,
             timeout: None,
         }))
@@ -135,48 +141,49 @@ impl Question {
     pub(crate) fn command(&self) -> observe::Command {
         observe::Command {
             program: self.program.clone(),
-            args: self.line.iter().map(OsString::from).collect(),
+            args: self.argv.iter().map(OsString::from).collect(),
             env: self.env.clone(),
-            folder: self.folder.clone(),
+            cwd: self.cwd.clone(),
         }
     }
 
-    /// Whether its answer is its output alone.
+    /// Whether the command is a *check*: a test or linter, run only for its output and exit status.
     pub(crate) fn is_check(&self) -> bool {
-        is_check(&self.line) || self.project.is_check(&self.line)
+        is_check(&self.argv) || self.project.is_check(&self.argv)
     }
 
-    /// Patterns of all files on which the command depends, if the project's settings name them.
-    /// Only checks have them, and only where commands cannot be observed. An answer with declared inputs
-    /// answers no question of those who can observe: see [`Self::key`].
+    /// The glob patterns that `evalmesh.toml` declares as the command's inputs. They apply only to
+    /// checks, and only where observation is unavailable. Their use is part of the key, so a
+    /// machine that can observe never gets an answer that relies on them.
     pub(crate) fn declared_inputs(&self) -> Option<&[String]> {
-        let inputs = self.project.inputs(&self.line).filter(|_| self.is_check())?;
+        let inputs = self.project.inputs(&self.argv).filter(|_| self.is_check())?;
         (!observe::is_allowed()).then_some(inputs)
     }
 
-    /// The path in this variable. `None` if the command does not get the variable.
-    pub(crate) fn variable(&self, name: &str) -> Option<PathBuf> {
+    /// The value of one of the command's variables, as a path resolved against its working
+    /// directory.
+    pub(crate) fn env_path(&self, name: &str) -> Option<PathBuf> {
         let (_, value) = self.env.iter().find(|(known, _)| known == name)?;
-        Some(self.folder.join(value))
+        Some(self.cwd.join(value))
     }
 
     /// The names and values of secret variables.
     pub(crate) fn secrets(&self) -> Vec<(String, String)> {
         let secret = |(name, value): &(OsString, OsString)| {
             let (name, value) = (name.to_str()?, value.to_str()?);
-            let is_secret = SECRET.iter().any(|part| name.to_uppercase().contains(part));
+            let is_secret = SECRET_NAME_PARTS.iter().any(|part| name.to_uppercase().contains(part));
             is_secret.then(|| (name.to_owned(), value.to_owned()))
         };
         self.env.iter().filter_map(secret).collect()
     }
 
-    /// The question of `evalmesh ran`: only the command line and the folder.
-    pub(crate) fn asked(&self) -> (Vec<String>, String) {
-        let Key { line, folder, .. } = self.key();
-        (line, folder)
+    /// The looser key that `evalmesh ran` uses: only the command line and the working directory.
+    pub(crate) fn verdict_key(&self) -> (Vec<String>, String) {
+        let Key { line: argv, folder: cwd, .. } = self.key();
+        (argv, cwd)
     }
 
-    /// What the question's id is made from.
+    /// Computes the cache key.
     pub(crate) fn key(&self) -> Key {
         let mut hasher = blake3::Hasher::new_derive_key("evalmesh 2026-12-22 a command v1");
         let mut add = |bytes: &[u8]| {
@@ -184,10 +191,10 @@ impl Question {
         };
         for (name, value) in &self.env {
             add(name.as_encoded_bytes());
-            add(&super::output::portable(value.as_encoded_bytes(), &self.places));
+            add(&insert_placeholders(value.as_encoded_bytes(), &self.dirs));
         }
-        for arg in &self.line {
-            add(&super::output::portable(arg.as_bytes(), &self.places));
+        for arg in &self.argv {
+            add(&insert_placeholders(arg.as_bytes(), &self.dirs));
         }
         add(format!("{:?}", self.project).as_bytes());
         add(&[u8::from(self.declared_inputs().is_some())]);
@@ -198,12 +205,10 @@ impl Question {
         add(&[u8::from(is_root)]);
         add(&self.streams.to_bytes());
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let line = self.line.iter();
+        let argv = self.argv.iter();
         Key {
-            line: line
-                .map(|arg| text(&super::output::portable(arg.as_bytes(), &self.places)))
-                .collect(),
-            folder: self.places.name(&self.folder).unwrap_or_default(),
+            line: argv.map(|arg| text(&insert_placeholders(arg.as_bytes(), &self.dirs))).collect(),
+            folder: self.dirs.portable_name(&self.cwd).unwrap_or_default(),
             rest: Digest::from_bytes(*hasher.finalize().as_bytes()).to_string(),
         }
     }
@@ -213,97 +218,96 @@ impl Question {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Streams {
     /// The file type of standard input.
-    input: u32,
-    /// Whether standard output and error are the same.
-    is_one: bool,
-    /// The widths of their terminals; 0 for none.
+    stdin_type: u32,
+    /// Whether stdout and stderr are the same file, as after `2>&1`.
+    is_merged: bool,
+    /// The terminal widths of stdout and stderr, or 0 for a stream that is not a terminal.
     columns: [u16; 2],
 }
 
 impl Streams {
-    fn ours() -> Self {
+    fn current() -> Self {
         let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
         let [stdin, stdout, stderr] = [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()];
         let file = |fd| rustix::fs::fstat(fd).map_or((0, 0), |stat| (stat.st_dev, stat.st_ino));
         let columns = |fd| rustix::termios::tcgetwinsize(fd).map_or(0, |size| size.ws_col);
         Self {
-            input: stdin
+            stdin_type: stdin
                 .try_clone_to_owned()
                 .and_then(|fd| File::from(fd).metadata())
-                .map_or(0, |metadata| metadata.mode() & FILE_TYPE),
-            is_one: file(stdout) == file(stderr),
+                .map_or(0, |metadata| metadata.mode() & FILE_TYPE_MASK),
+            is_merged: file(stdout) == file(stderr),
             columns: [columns(stdout), columns(stderr)],
         }
     }
 
     fn to_bytes(self) -> Vec<u8> {
-        let Self { input, is_one, columns: [stdout, stderr] } = self;
-        let facts = [input, u32::from(is_one), stdout.into(), stderr.into()];
-        facts.iter().flat_map(|fact| fact.to_le_bytes()).collect()
+        let Self { stdin_type, is_merged, columns: [stdout, stderr] } = self;
+        let fields = [stdin_type, u32::from(is_merged), stdout.into(), stderr.into()];
+        fields.iter().flat_map(|field| field.to_le_bytes()).collect()
     }
 }
 
-/// The part of a mode that says what type of file it is.
-const FILE_TYPE: u32 = 0o170_000;
+/// `S_IFMT`: the file type bits of a mode.
+const FILE_TYPE_MASK: u32 = 0o170_000;
 
-/// The project's folder: the nearest one upwards that has a `.git` or an `evalmesh.toml`.
-fn workspace(folder: &Path) -> PathBuf {
+/// The nearest ancestor with a `.git` or an `evalmesh.toml`, or else `cwd` itself.
+fn find_workspace(cwd: &Path) -> PathBuf {
     let is_project =
-        |above: &&Path| above.join(".git").exists() || above.join(project::FILE).exists();
-    folder.ancestors().find(is_project).unwrap_or(folder).to_owned()
+        |ancestor: &&Path| ancestor.join(".git").exists() || ancestor.join(project::FILE).exists();
+    cwd.ancestors().find(is_project).unwrap_or(cwd).to_owned()
 }
 
-/// The system tells the umask only in exchange for another one. So it is set twice.
+/// Reads the umask, which is only possible by setting it and restoring it.
 fn umask() -> Mode {
-    let now = rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    rustix::process::umask(now);
-    now
+    let current = rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    rustix::process::umask(current);
+    current
 }
 
 /// Whether the command gets the variable with this name.
 fn is_passed_on(name: &OsString, project: &Project) -> bool {
     let Some(name) = name.to_str() else { return true };
-    // Agents and terminals number their sessions.
+    // Coding agents and terminals export session ids, which would make every key unique.
     !name.contains("SESSION")
         && !project.without_variables.iter().any(|without| without == name)
-        && !LEFT_OUT.iter().any(|left_out| match left_out.strip_suffix('*') {
-            Some(beginning) => name.starts_with(beginning),
-            None => name == *left_out,
+        && !WITHHELD_VARS.iter().any(|pattern| match pattern.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => name == *pattern,
         })
 }
 
-/// The file that marks a folder of `evalmesh wrap`, whose links lead to this program.
+/// Marks a directory in which `evalmesh wrap` has put symlinks to evalmesh under the names of
+/// tools.
 pub(crate) const WRAPPER_DIR_MARKER: &str = ".evalmesh-wrap";
 
-/// The folders on the `PATH`, without those of wrapped tools.
-fn path() -> Vec<PathBuf> {
+/// The directories on the `PATH`, except wrapper directories, which would lead back to evalmesh.
+fn search_path() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .filter(|folder| !folder.join(WRAPPER_DIR_MARKER).exists())
-        .collect()
+    std::env::split_paths(&path).filter(|dir| !dir.join(WRAPPER_DIR_MARKER).exists()).collect()
 }
 
-/// The file of the real tool that is called by this name.
+/// Looks a program up on the `PATH`, skipping wrappers.
 pub(crate) fn find_program(program: &Path) -> Option<PathBuf> {
     find(program, Path::new(".")).map(|(path, _)| path)
 }
 
-/// The file of a program as a shell finds it, and the paths at which it was looked for before.
-fn find(program: &Path, folder: &Path) -> Option<(PathBuf, Vec<PathBuf>)> {
+/// Looks a program up as a shell does. Returns the executable and the candidates tried before it.
+fn find(program: &Path, cwd: &Path) -> Option<(PathBuf, Vec<PathBuf>)> {
     let is_program = |path: &Path| {
         path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
     };
     if program.components().count() > 1 || program.is_absolute() {
-        let path = folder.join(program);
+        let path = cwd.join(program);
         return is_program(&path).then_some((path, Vec::new()));
     }
-    let mut missed = Vec::new();
-    for on_path in path() {
-        let path = folder.join(on_path).join(program);
+    let mut path_misses = Vec::new();
+    for dir in search_path() {
+        let path = cwd.join(dir).join(program);
         if is_program(&path) {
-            return Some((path, missed));
+            return Some((path, path_misses));
         }
-        missed.push(path);
+        path_misses.push(path);
     }
     None
 }

@@ -1,7 +1,12 @@
-//! Which files count as inputs of a command, on which its answer depends.
+//! Knowledge about common build tools: which paths are inputs of a command, and which are tool
+//! caches, temporary files or noise.
 //!
-//! Invariant: a file that does not count cannot change the answer, or belongs to a cache whose tool
-//! checks it itself.
+//! A command's *answer* (output, exit status and changed files) is replayed as long as its inputs
+//! are unchanged. If every accessed path were an input, few commands would ever be replayed,
+//! because tools update their caches, locks and logs in each run.
+//!
+//! Invariant: a path that is not an input either cannot affect the answer, or is in a cache that
+//! its own tool validates.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -9,24 +14,24 @@ use std::path::{Component, Path, PathBuf};
 use globset::GlobSet;
 
 use super::project::Project;
-use crate::tools::state::Places;
+use crate::tools::state::BaseDirs;
 
-/// How a path counts for the answer of a command.
+/// The role of a path for a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
-    /// An input, if the command looks at it.
+pub(super) enum PathKind {
+    /// An input if the command accesses it, and an output if the command changes it.
     Ordinary,
-    /// In a folder for temporary files. What a command makes there does not come with its answer.
+    /// In a temporary directory. Can be an input, but is not restored by a replay.
     Temporary,
-    /// In the cache of a tool that the command runs. The tool itself checks what is in it.
+    /// In the cache of a tool that the command runs. Neither an input nor restored.
     Cache,
-    /// No input: for example devices, locks, and lists of what was used when.
+    /// Not tracked at all: devices, locks and usage logs, for example.
     Ignored,
 }
 
-/// Caches in a project: the name of the folder, and how the names of its tools begin.
-const SCRATCH: [(&str, &[&str]); 9] = [
-    // The cache is `Testing/Temporary`, but projects have other folders that are named `Testing`.
+/// Names of cache directories, each with the name prefixes of the programs that own it.
+const CACHE_DIR_NAMES: [(&str, &[&str]); 9] = [
+    // The cache is `Testing/Temporary`, but projects have other directories named `Testing`.
     ("Temporary", &["ctest"]),
     ("target", &["cargo"]),
     ("__pycache__", &["python", "pytest", "pypy"]),
@@ -38,22 +43,21 @@ const SCRATCH: [(&str, &[&str]); 9] = [
     (".ruff_cache", &["python", "ruff"]),
 ];
 
-/// Tools that look for tests in all folders, also in `.git`.
-const SEARCHES_ALL: [&str; 1] = ["node"];
+/// Programs that search all directories for tests, including `.git`.
+const TREE_WALKERS: [&str; 1] = ["node"];
 
-/// Commands of cargo that depend on git: they refuse to work on changes, or name the commit.
-const READS_GIT: [&str; 4] = ["--fix", "fix", "package", "publish"];
+/// Arguments that make cargo depend on git: it refuses a dirty tree, or embeds the commit id.
+const GIT_DEPENDENT_ARGS: [&str; 4] = ["--fix", "fix", "package", "publish"];
 
-/// Tools that look at their old products, but always write the same new ones. This is not so for a
-/// shell script: what it does can depend on an old file.
-const REPLACE: [&str; 14] = [
+/// Build tools, which `stat` or delete their old outputs but produce the same new ones regardless.
+/// An arbitrary script, in contrast, may branch on an old output.
+const BUILD_TOOLS: [&str; 14] = [
     "make", "gmake", "ninja", "cmake", "cc", "c++", "gcc", "g++", "clang", "clang++", "rustc",
     "javac", "tsc", "go",
 ];
 
-/// How the names begin of temporary folders in which tools number their runs:
-/// `pytest-of-me/pytest-7`.
-const COUNTED: [&str; 2] = ["pytest-of-", "hsperfdata_"];
+/// Name prefixes of temporary directories with an entry per run, such as `pytest-of-me/pytest-7`.
+const PER_RUN_DIR_PREFIXES: [&str; 2] = ["pytest-of-", "hsperfdata_"];
 
 /// Options with which the outcome of pytest depends on its cache.
 const READS_PYTEST_CACHE: [&str; 10] = [
@@ -69,12 +73,12 @@ const READS_PYTEST_CACHE: [&str; 10] = [
     "--cache-show",
 ];
 
-/// Caches in the user's home folder, where tools may write.
-const CACHES: [&str; 5] =
+/// Download caches, relative to the home directory. See [`Rules::is_home_cache`].
+const HOME_CACHES: [&str; 5] =
     [".cache", ".cargo/git", ".cargo/registry", ".npm/_cacache", "go/pkg/mod/cache"];
 
-/// Locks, and lists of what was used when, in the home folder: how their paths begin.
-const NOTES: [&str; 7] = [
+/// Path prefixes of locks, logs and usage statistics, relative to the home directory.
+const HOME_BOOKKEEPING: [&str; 7] = [
     ".cargo/.package-cache",
     ".cargo/.global-cache",
     ".cargo/registry/CACHEDIR.TAG",
@@ -84,163 +88,172 @@ const NOTES: [&str; 7] = [
     ".rustup/settings.toml.lock",
 ];
 
-/// What belongs to this machine and says nothing about a project: devices, facts of the system, and
-/// the dynamic loader's list of libraries, whose files are looked at themselves.
-const MACHINE: [&str; 4] = ["/dev", "/proc", "/sys", "/etc/ld.so.cache"];
+/// Devices, system information and the dynamic loader's index. They differ between machines. The
+/// libraries that the loader opens are still inputs.
+const SYSTEM_PATHS: [&str; 4] = ["/dev", "/proc", "/sys", "/etc/ld.so.cache"];
 
-/// Folders in which an answer changes nothing: histories, and settings of editors and agents.
-const UNTOUCHED: [&str; 7] = [".git", ".hg", ".jj", ".vscode", ".idea", ".claude", ".cursor"];
+/// Directories that a replay never writes to: version control data, and settings of editors and
+/// agents.
+const PROTECTED_DIRS: [&str; 7] = [".git", ".hg", ".jj", ".vscode", ".idea", ".claude", ".cursor"];
 
-/// See the module's documentation.
+/// Classifies paths for one command.
 #[derive(Debug)]
 pub(super) struct Rules {
     workspace: PathBuf,
     home: Option<PathBuf>,
-    temporary: Vec<PathBuf>,
-    /// Folders that the environment names as a tool's cache.
-    caches: Vec<(PathBuf, &'static str)>,
-    /// Folders that the project names as caches.
-    scratch: Vec<PathBuf>,
-    /// Files of the workspace that do not matter.
+    temp_dirs: Vec<PathBuf>,
+    /// Cache directories located through environment variables, each with the program that owns it.
+    env_caches: Vec<(PathBuf, &'static str)>,
+    /// The `scratch` directories of `evalmesh.toml`.
+    declared_caches: Vec<PathBuf>,
+    /// The `ignore` patterns of `evalmesh.toml`.
     ignored: GlobSet,
     /// Whether the cache of pytest is an input.
     reads_pytest_cache: bool,
-    /// Whether files in `.git` are inputs if cargo looks at them.
+    /// Whether files in `.git` are inputs if cargo accesses them.
     reads_git: bool,
-    /// Whether the command's answer is its output alone.
+    /// Whether the command is a test or linter, by [`is_check`] or by `evalmesh.toml`.
     pub(super) is_check: bool,
-    /// Whether the command is one of [`REPLACE`].
-    pub(super) replaces_products: bool,
+    /// Whether the command is one of [`BUILD_TOOLS`].
+    pub(super) is_build_tool: bool,
 }
 
 impl Rules {
+    /// `env_path` returns the path in one of the command's environment variables.
     pub(super) fn new(
-        places: &Places,
-        line: &[String],
+        dirs: &BaseDirs,
+        argv: &[String],
         project: &Project,
-        variable: impl Fn(&str) -> Option<PathBuf>,
+        env_path: impl Fn(&str) -> Option<PathBuf>,
     ) -> Self {
-        let real = |path: PathBuf| std::fs::canonicalize(&path).unwrap_or(path);
-        let temporary = ["/tmp", "/var/tmp", "/dev/shm"].map(PathBuf::from);
-        let temporary = temporary.into_iter().chain(variable("TMPDIR")).map(real).collect();
-        let go = || Some(places.home.as_ref()?.join(".cache/go-build"));
-        let caches =
-            [(variable("CARGO_TARGET_DIR"), "cargo"), (variable("GOCACHE").or_else(go), "go")];
-        let caches = caches.into_iter().filter_map(|(path, tool)| Some((real(path?), tool)));
-        let program = line.first().and_then(|program| program.rsplit('/').next());
+        let canonical = |path: PathBuf| std::fs::canonicalize(&path).unwrap_or(path);
+        let temp_dirs = ["/tmp", "/var/tmp", "/dev/shm"].map(PathBuf::from);
+        let temp_dirs = temp_dirs.into_iter().chain(env_path("TMPDIR")).map(canonical).collect();
+        let default_go_cache = || Some(dirs.home.as_ref()?.join(".cache/go-build"));
+        let env_caches = [
+            (env_path("CARGO_TARGET_DIR"), "cargo"),
+            (env_path("GOCACHE").or_else(default_go_cache), "go"),
+        ];
+        let env_caches =
+            env_caches.into_iter().filter_map(|(path, tool)| Some((canonical(path?), tool)));
+        let program = argv.first().and_then(|program| program.rsplit('/').next());
         Self {
-            workspace: places.workspace.clone(),
-            home: places.home.clone(),
-            temporary,
-            caches: caches.collect(),
-            scratch: project.scratch.iter().map(|path| places.workspace.join(path)).collect(),
+            workspace: dirs.workspace.clone(),
+            home: dirs.home.clone(),
+            temp_dirs,
+            env_caches: env_caches.collect(),
+            declared_caches: project.scratch.iter().map(|path| dirs.workspace.join(path)).collect(),
             // The patterns were checked when the settings were read.
             ignored: project.ignored().unwrap_or_default(),
-            reads_pytest_cache: line.iter().any(|arg| READS_PYTEST_CACHE.contains(&&**arg)),
-            reads_git: line.iter().any(|arg| READS_GIT.contains(&&**arg)),
-            is_check: is_check(line) || project.is_check(line),
-            replaces_products: program.is_some_and(|program| REPLACE.contains(&program)),
+            reads_pytest_cache: argv.iter().any(|arg| READS_PYTEST_CACHE.contains(&&**arg)),
+            reads_git: argv.iter().any(|arg| GIT_DEPENDENT_ARGS.contains(&&**arg)),
+            is_check: is_check(argv) || project.is_check(argv),
+            is_build_tool: program.is_some_and(|program| BUILD_TOOLS.contains(&program)),
         }
     }
 
-    /// How a path counts, after the command has run these programs. The path contains no links.
-    pub(super) fn kind(&self, path: &Path, ran: &BTreeSet<String>) -> Kind {
-        if MACHINE.iter().any(|machine| path.starts_with(machine)) && !self.is_temporary(path) {
-            return Kind::Ignored;
+    /// Classifies a path that is free of symlinks. `programs` has the file names of the programs
+    /// that the command has executed so far.
+    pub(super) fn kind(&self, path: &Path, programs: &BTreeSet<String>) -> PathKind {
+        if SYSTEM_PATHS.iter().any(|prefix| path.starts_with(prefix)) && !self.is_temporary(path) {
+            return PathKind::Ignored;
         }
         if path.strip_prefix(&self.workspace).is_ok_and(|name| self.ignored.is_match(name)) {
-            return Kind::Ignored;
+            return PathKind::Ignored;
         }
-        if self.is_temporary(path) && path.components().any(|part| is_counted(part.as_os_str())) {
-            return Kind::Ignored;
+        if self.is_temporary(path) && path.components().any(|part| is_per_run_dir(part.as_os_str()))
+        {
+            return PathKind::Ignored;
         }
         let below_home = self.home.as_ref().and_then(|home| path.strip_prefix(home).ok());
         let below_home = below_home.and_then(Path::to_str).unwrap_or_default();
-        if NOTES.iter().any(|note| below_home.starts_with(note)) {
-            return Kind::Ignored;
+        if HOME_BOOKKEEPING.iter().any(|prefix| below_home.starts_with(prefix)) {
+            return PathKind::Ignored;
         }
-        let is_cache =
-            |(cache, tool): &(PathBuf, &str)| path.starts_with(cache) && has_run(ran, &[tool]);
-        let scratch: Vec<_> = self.cache_names(ran).collect();
-        let in_scratch = path.components().any(|part| match part {
-            Component::Normal(name) => name.to_str().is_some_and(|name| scratch.contains(&name)),
+        let in_env_cache =
+            |(cache, tool): &(PathBuf, &str)| path.starts_with(cache) && has_run(programs, &[tool]);
+        let cache_names: Vec<_> = self.cache_names(programs).collect();
+        let in_named_cache = path.components().any(|part| match part {
+            Component::Normal(name) => {
+                name.to_str().is_some_and(|name| cache_names.contains(&name))
+            }
             _ => false,
         });
-        let is_named = self.scratch.iter().any(|folder| path.starts_with(folder));
-        if in_scratch || is_named || self.caches.iter().any(is_cache) {
-            Kind::Cache
+        let in_declared_cache = self.declared_caches.iter().any(|dir| path.starts_with(dir));
+        if in_named_cache || in_declared_cache || self.env_caches.iter().any(in_env_cache) {
+            PathKind::Cache
         } else if self.is_temporary(path) {
-            Kind::Temporary
+            PathKind::Temporary
         } else {
-            Kind::Ordinary
+            PathKind::Ordinary
         }
     }
 
-    /// The names of folders that are caches of these programs.
+    /// The names of the cache directories that these programs own.
     pub(super) fn cache_names<'a>(
         &'a self,
-        ran: &'a BTreeSet<String>,
+        programs: &'a BTreeSet<String>,
     ) -> impl Iterator<Item = &'static str> + 'a {
         let is_input = |name: &str| name == ".pytest_cache" && self.reads_pytest_cache;
-        SCRATCH
+        CACHE_DIR_NAMES
             .into_iter()
-            .filter(move |(name, tools)| has_run(ran, tools) && !is_input(name))
+            .filter(move |(name, tools)| has_run(programs, tools) && !is_input(name))
             .map(|(name, _)| name)
     }
 
-    /// Whether a tool looks at this path in `.git` only to find other files. It looks at those
-    /// next, so this path is no input. `reads` is for a look at the content.
-    pub(super) fn is_only_searched(
+    /// Whether an access in `.git` is only part of a search for source files, and so not an input.
+    /// Node's test runners walk through it, and cargo reads it to list a package's files. The files
+    /// that they find become inputs anyway. `is_cargo` says whether cargo makes the access.
+    pub(super) fn is_incidental_git_access(
         &self,
         path: &Path,
-        reads: bool,
-        ran: &BTreeSet<String>,
+        reads_content: bool,
+        programs: &BTreeSet<String>,
         is_cargo: impl Fn() -> bool,
     ) -> bool {
         let below = path.strip_prefix(&self.workspace);
         below.is_ok_and(|below| below.starts_with(".git"))
-            && (!reads && has_run(ran, &SEARCHES_ALL) || !self.reads_git && is_cargo())
+            && (!reads_content && has_run(programs, &TREE_WALKERS) || !self.reads_git && is_cargo())
     }
 
-    /// Whether this is the lock file of a running cargo, which would make the same one again.
-    pub(super) fn is_lock(path: &Path, ran: &BTreeSet<String>) -> bool {
-        is_lock(path) && has_run(ran, &["cargo"])
+    /// Whether `path` is a `Cargo.lock` and the command runs cargo, which generates it if missing.
+    pub(super) fn is_cargo_managed_lock(path: &Path, programs: &BTreeSet<String>) -> bool {
+        is_cargo_lock(path) && has_run(programs, &["cargo"])
     }
 
     fn is_temporary(&self, path: &Path) -> bool {
         !path.starts_with(&self.workspace)
-            && self.temporary.iter().any(|folder| path.starts_with(folder) && path != folder)
+            && self.temp_dirs.iter().any(|dir| path.starts_with(dir) && path != dir)
     }
 
-    /// Whether this is in a cache outside of the workspace, which a command may change.
-    pub(super) fn is_tool_cache(&self, path: &Path) -> bool {
+    /// Whether `path` is in a download cache. Unlike with [`PathKind::Cache`], files read there are
+    /// inputs. Writes there are tolerated, although outside the workspace, and are not replayed.
+    pub(super) fn is_home_cache(&self, path: &Path) -> bool {
         let home = self.home.as_ref();
-        CACHES.iter().any(|cache| home.is_some_and(|home| path.starts_with(home.join(cache))))
+        HOME_CACHES.iter().any(|cache| home.is_some_and(|home| path.starts_with(home.join(cache))))
     }
 }
 
-/// Whether an answer from memory may write to this path in the workspace.
+/// Whether a replay may write to this workspace-relative path.
 pub(super) fn may_be_written(name: &str) -> bool {
-    !name.split('/').any(|part| UNTOUCHED.iter().any(|folder| part.eq_ignore_ascii_case(folder)))
+    !name.split('/').any(|part| PROTECTED_DIRS.iter().any(|dir| part.eq_ignore_ascii_case(dir)))
 }
 
-/// Whether this file says which versions of packages were chosen.
-pub(super) fn is_lock(path: &Path) -> bool {
+pub(super) fn is_cargo_lock(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name == "Cargo.lock")
 }
 
-/// Whether this is the name of a folder in which a tool numbers its runs.
-fn is_counted(name: &std::ffi::OsStr) -> bool {
+fn is_per_run_dir(name: &std::ffi::OsStr) -> bool {
     let name = name.to_str().unwrap_or_default();
-    COUNTED.iter().any(|counted| name.starts_with(counted))
+    PER_RUN_DIR_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Whether one of the programs is such a tool. The tool `python` is also `python3.11`.
-fn has_run(ran: &BTreeSet<String>, tools: &[&str]) -> bool {
-    tools.iter().any(|tool| ran.iter().any(|name| name.starts_with(tool)))
+/// Whether any program's name starts with one of `tools`, so that `python` matches `python3.11`.
+fn has_run(programs: &BTreeSet<String>, tools: &[&str]) -> bool {
+    tools.iter().any(|tool| programs.iter().any(|name| name.starts_with(tool)))
 }
 
-/// Commands that only say whether something is right: tools, and with which verbs they do so.
+/// Programs with the subcommands that make them a check. An empty list matches every invocation.
 const CHECKS: [(&str, &[&str]); 16] = [
     ("cargo", &["test", "t", "clippy", "check", "c", "fmt", "nextest", "tree"]),
     ("pytest", &[]),
@@ -260,20 +273,22 @@ const CHECKS: [(&str, &[&str]); 16] = [
     ("ctest", &[]),
 ];
 
-/// Whether a command only says whether something is right. Then its output is all that matters.
-/// After other commands, people also need what is left in caches.
-pub(crate) fn is_check(line: &[String]) -> bool {
-    let Some((program, rest)) = line.split_first() else { return false };
+/// Whether a command is a known *check*: a test or linter, which is run for its output and exit
+/// status. Other commands are also run for what they leave in tool caches.
+pub(crate) fn is_check(argv: &[String]) -> bool {
+    let Some((program, rest)) = argv.split_first() else { return false };
     let program = program.rsplit('/').next().unwrap_or(program);
+    // Treat `python -m pytest` like `pytest`.
     let is_module = program.starts_with("python") && rest.first().is_some_and(|arg| arg == "-m");
     let (program, rest) = match rest.get(1) {
         Some(module) if is_module => (&**module, &rest[2..]),
         _ => (program, rest),
     };
-    let verb = rest.iter().find(|arg| !arg.starts_with(['-', '+'])).map_or("", String::as_str);
-    CHECKS
-        .iter()
-        .any(|(name, verbs)| *name == program && (verbs.is_empty() || verbs.contains(&verb)))
+    let subcommand =
+        rest.iter().find(|arg| !arg.starts_with(['-', '+'])).map_or("", String::as_str);
+    CHECKS.iter().any(|(name, subcommands)| {
+        *name == program && (subcommands.is_empty() || subcommands.contains(&subcommand))
+    })
 }
 
 #[cfg(test)]
@@ -282,30 +297,31 @@ mod tests {
 
     #[test]
     fn a_folder_is_a_cache_only_for_its_tool() {
-        let line = ["cargo".to_owned(), "test".to_owned()];
-        let places = Places { workspace: "/tmp/p".into(), home: Some("/home/me".into()) };
-        let rules = Rules::new(&places, &line, &Project::default(), |_| None);
-        let kind = |path: &str, ran: &str| rules.kind(Path::new(path), &[ran.to_owned()].into());
-        assert_eq!(kind("/tmp/p/target/debug/a", "cargo"), Kind::Cache);
-        assert_eq!(kind("/tmp/p/target/debug/a", "bash"), Kind::Ordinary);
-        assert_eq!(kind("/tmp/p/a/__pycache__/a.pyc", "python3.11"), Kind::Cache);
-        assert_eq!(kind("/tmp/p/src/target.rs", "cargo"), Kind::Ordinary);
-        assert_eq!(kind("/tmp/a", "bash"), Kind::Temporary);
-        assert_eq!(kind("/tmp/pytest-of-me/pytest-0/a", "python3"), Kind::Ignored);
-        assert_eq!(kind("/dev/null", "bash"), Kind::Ignored);
-        assert_eq!(kind("/home/me/.cargo/.package-cache", "cargo"), Kind::Ignored);
-        assert_eq!(kind("/home/me/.cargo/config.toml", "cargo"), Kind::Ordinary);
+        let argv = ["cargo".to_owned(), "test".to_owned()];
+        let dirs = BaseDirs { workspace: "/tmp/p".into(), home: Some("/home/me".into()) };
+        let rules = Rules::new(&dirs, &argv, &Project::default(), |_| None);
+        let kind =
+            |path: &str, programs: &str| rules.kind(Path::new(path), &[programs.to_owned()].into());
+        assert_eq!(kind("/tmp/p/target/debug/a", "cargo"), PathKind::Cache);
+        assert_eq!(kind("/tmp/p/target/debug/a", "bash"), PathKind::Ordinary);
+        assert_eq!(kind("/tmp/p/a/__pycache__/a.pyc", "python3.11"), PathKind::Cache);
+        assert_eq!(kind("/tmp/p/src/target.rs", "cargo"), PathKind::Ordinary);
+        assert_eq!(kind("/tmp/a", "bash"), PathKind::Temporary);
+        assert_eq!(kind("/tmp/pytest-of-me/pytest-0/a", "python3"), PathKind::Ignored);
+        assert_eq!(kind("/dev/null", "bash"), PathKind::Ignored);
+        assert_eq!(kind("/home/me/.cargo/.package-cache", "cargo"), PathKind::Ignored);
+        assert_eq!(kind("/home/me/.cargo/config.toml", "cargo"), PathKind::Ordinary);
     }
 
     #[test]
     fn checks_are_known_by_their_verbs() {
         let is_check =
-            |line: &str| super::is_check(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
-        for line in ["cargo test", "cargo +nightly -q test x", "/usr/bin/pytest -x", "make check"] {
-            assert!(is_check(line), "{line}");
+            |argv: &str| super::is_check(&argv.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        for argv in ["cargo test", "cargo +nightly -q test x", "/usr/bin/pytest -x", "make check"] {
+            assert!(is_check(argv), "{argv}");
         }
-        for line in ["cargo build", "make", "python3 -m build", "sh test"] {
-            assert!(!is_check(line), "{line}");
+        for argv in ["cargo build", "make", "python3 -m build", "sh test"] {
+            assert!(!is_check(argv), "{argv}");
         }
         assert!(is_check("python3 -m pytest"));
     }

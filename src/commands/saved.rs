@@ -1,4 +1,7 @@
-//! How much time remembered answers have saved on this machine, by command.
+//! Statistics for `evalmesh saved`: how much time replaying commands has saved on this machine.
+//!
+//! They are kept as JSON lines in the data directory. Each replay appends one line, so that
+//! concurrent processes need no lock. A line that is appended during compaction may be lost.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -8,19 +11,21 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::FOLDER;
+use super::STATE_DIR;
 use crate::private_files;
 
-/// A file that is longer is summed up when it is read.
-const LONG: u64 = 1024 * 1024;
+/// [`read`] compacts a larger file to one line per command.
+const COMPACT_ABOVE_BYTES: u64 = 1024 * 1024;
 
-/// Answers that were remembered.
+/// The totals for one command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Saved {
+    /// How many runs were replaced by a replay.
     pub(crate) answers: u64,
     pub(crate) time: Duration,
 }
 
+/// One line of the file: `answers` replays of `command` saved `ms` milliseconds in total.
 #[derive(Serialize, Deserialize)]
 struct Line {
     command: String,
@@ -28,22 +33,22 @@ struct Line {
     ms: u64,
 }
 
-fn path(data: &Path) -> PathBuf {
-    data.join(FOLDER).join("saved")
+fn path(data_dir: &Path) -> PathBuf {
+    data_dir.join(STATE_DIR).join("saved")
 }
 
-/// Notes one remembered answer. Each is a line, so that several processes can add some at once.
-pub(super) fn add(data: &Path, command: String, time: Duration) -> io::Result<()> {
+/// Logs one replay that saved `time`.
+pub(super) fn add(data_dir: &Path, command: String, time: Duration) -> io::Result<()> {
     let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let mut line = serde_json::to_string(&Line { command, answers: 1, ms })?;
     line.push('\n');
     let mut options: OpenOptions = private_files::options();
-    options.append(true).create(true).open(path(data))?.write_all(line.as_bytes())
+    options.append(true).create(true).open(path(data_dir))?.write_all(line.as_bytes())
 }
 
-/// What was saved, by command.
-pub(crate) fn read(data: &Path) -> io::Result<BTreeMap<String, Saved>> {
-    let path = path(data);
+/// Returns the totals by command line. Skips malformed lines.
+pub(crate) fn read(data_dir: &Path) -> io::Result<BTreeMap<String, Saved>> {
+    let path = path(data_dir);
     let text = match fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         text => text?,
@@ -54,7 +59,7 @@ pub(crate) fn read(data: &Path) -> io::Result<BTreeMap<String, Saved>> {
         sum.answers += line.answers;
         sum.time = sum.time.saturating_add(Duration::from_millis(line.ms));
     }
-    if text.len() as u64 > LONG {
+    if text.len() as u64 > COMPACT_ABOVE_BYTES {
         let line = |(command, saved): (&String, &Saved)| {
             let ms = u64::try_from(saved.time.as_millis()).unwrap_or(u64::MAX);
             serde_json::to_string(&Line { command: command.clone(), answers: saved.answers, ms })

@@ -1,4 +1,4 @@
-//! Ends a command that runs too long.
+//! Enforces `evalmesh run --timeout`.
 
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
@@ -6,26 +6,27 @@ use std::time::Duration;
 
 use rustix::process::{Signal, getpid, kill_process};
 
-/// While it lives, a thread waits for the end of the time. It then asks this process to end, which passes
-/// that on to its command.
+/// A thread that sends `SIGTERM` to this process when the timeout expires. While a command runs,
+/// [`crate::observe`] catches the signal on Linux and forwards it to the command.
 pub(super) struct Timer {
-    end: SyncSender<()>,
+    /// Dropping it cancels the timer. Nothing is ever sent.
+    cancel: SyncSender<()>,
     thread: JoinHandle<bool>,
 }
 
 impl Timer {
-    pub(super) fn start(time: Duration) -> Self {
-        let (end, ended) = sync_channel(1);
+    pub(super) fn start(timeout: Duration) -> Self {
+        let (cancel, cancelled) = sync_channel(1);
         let thread = thread::spawn(move || {
-            let is_late = ended.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
-            is_late && kill_process(getpid(), Signal::TERM).is_ok()
+            let expired = cancelled.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout);
+            expired && kill_process(getpid(), Signal::TERM).is_ok()
         });
-        Self { end, thread }
+        Self { cancel, thread }
     }
 
-    /// Returns whether the time was over.
+    /// Cancels the timer. Returns whether it had already fired.
     pub(super) fn stop(self) -> bool {
-        drop(self.end);
+        drop(self.cancel);
         self.thread.join().unwrap_or(false)
     }
 }

@@ -1,8 +1,9 @@
-//! How commands ended. `evalmesh ran` says so for a command and the files as they are now.
+//! Verdicts let `evalmesh ran` tell whether a command has passed on the current files.
 //!
-//! `evalmesh run` gives an answer again only with the same environment variables and the same kind
-//! of terminal. Whoever uses `evalmesh ran` may have others. So this is a separate question: it
-//! contains only the command and its inputs, and its answer is a [`Verdict`].
+//! The full result of `evalmesh run` is keyed by environment variables and terminal too, which may
+//! differ for whoever asks later. Each recorded run therefore also stores a small [`Verdict`],
+//! keyed only by command line, working directory and input files. It is stored as the result of a
+//! [`CommandTool`], a memoized function whose cache key includes the files it depends on.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,15 +11,15 @@ use super::question::Question;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::reply::{Payload, Reply};
-use crate::tools::{CommandTool, Host, Look, NoAnswer, Policy};
+use crate::tools::{CommandTool, Dependency, Host, NoAnswer, Policy};
 
-/// Tells these questions from those of `evalmesh run`.
-const PLACE: &str = "evalmesh ran";
-/// The same for commands whose inputs are declared. They count only where nothing can be observed.
-const PLACE_DECLARED: &str = "evalmesh ran, declared inputs";
+/// The entry point name in a verdict's key, which separates it from the results of `evalmesh run`.
+const ENTRY: &str = "evalmesh ran";
+/// Separates verdicts whose inputs were only declared in `evalmesh.toml` from observed ones.
+const DECLARED_INPUTS_ENTRY: &str = "evalmesh ran, declared inputs";
 
-fn place(question: &Question) -> &'static str {
-    if question.declared_inputs().is_some() { PLACE_DECLARED } else { PLACE }
+fn entry(question: &Question) -> &'static str {
+    if question.declared_inputs().is_some() { DECLARED_INPUTS_ENTRY } else { ENTRY }
 }
 
 /// How a command ended.
@@ -27,7 +28,7 @@ pub(crate) struct Verdict {
     pub(crate) status: i32,
     /// The id under which `evalmesh run` recorded its output.
     pub(crate) output: String,
-    /// A digest of the variables and the terminal that it had.
+    /// The digest of the run's full key, which includes its environment variables and terminal.
     surroundings: String,
 }
 
@@ -38,34 +39,36 @@ impl Verdict {
     }
 }
 
-/// Records how a command ended. This replaces an earlier verdict with the same inputs.
+/// Records the exit status of the run whose full result has the id `id`. Replaces an earlier
+/// verdict with the same inputs.
 pub(super) async fn record(
     host: &Host,
     question: &Question,
-    inputs: Vec<(Look, Digest)>,
+    inputs: Vec<(Dependency, Digest)>,
     status: i32,
     id: ContentId,
 ) -> Result<(), NoAnswer> {
     let surroundings = question.key().digest().to_string();
     let verdict = Verdict { status, output: id.to_string(), surroundings };
     let verdict = serde_json::to_vec(&verdict).map_err(|error| json_error(&error))?;
-    let tool = host.command(place(question), question.places.workspace.clone(), move |call| {
-        for (look, found) in &inputs {
-            call.note(look.clone(), *found);
+    let tool = host.command(entry(question), question.dirs.workspace.clone(), move |call| {
+        for (dependency, fingerprint) in &inputs {
+            call.add_dependency(dependency.clone(), *fingerprint);
         }
         let reply = Reply::ok(verdict.clone());
         async move { Ok(reply) }
     });
-    tool.answer(Policy::WriteOnly, &question.asked()).await?;
+    tool.answer(Policy::WriteOnly, &question.verdict_key()).await?;
     Ok(())
 }
 
-/// How a command last ended with the files as they are now, and the id of that record.
+/// Returns the verdict that matches the current files, and the id of its record.
 pub(crate) async fn find(
     host: &Host,
     question: &Question,
 ) -> Result<(Verdict, ContentId), NoAnswer> {
-    let (reply, id) = tool(host, question).answer(Policy::Replay, &question.asked()).await?;
+    let (reply, id) =
+        lookup_tool(host, question).answer(Policy::Replay, &question.verdict_key()).await?;
     let bytes = reply.stdout.as_ref().and_then(Payload::bytes).map_or(&[][..], |bytes| bytes);
     Ok((
         serde_json::from_slice(bytes).map_err(|error| json_error(&error))?,
@@ -73,18 +76,18 @@ pub(crate) async fn find(
     ))
 }
 
-/// Takes back how a command ended with the files as they are now.
+/// Retracts the verdict that matches the current files. Returns whether there was one.
 pub(super) async fn forget(host: &Host, question: &Question) -> Result<bool, EvalError> {
-    tool(host, question).forget(&question.asked()).await
+    lookup_tool(host, question).forget(&question.verdict_key()).await
 }
 
-/// Asks for a recorded verdict. If there is none, nothing runs.
-fn tool(host: &Host, question: &Question) -> CommandTool<(Vec<String>, String)> {
-    host.command(place(question), question.places.workspace.clone(), async |_| {
+/// A tool for lookups and retractions only. Its function is never called.
+fn lookup_tool(host: &Host, question: &Question) -> CommandTool<(Vec<String>, String)> {
+    host.command(entry(question), question.dirs.workspace.clone(), async |_| {
         Err(EvalError::Cancelled)
     })
 }
 
 fn json_error(error: &serde_json::Error) -> EvalError {
-    EvalError::Failed(format!("how a command ended: {error}"))
+    EvalError::Failed(format!("invalid record of a command's exit status: {error}"))
 }

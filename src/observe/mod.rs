@@ -1,25 +1,24 @@
-//! Runs a command as a child and tells, in order, what its process tree looks at and changes.
+//! Runs a command as a child process and reports, in order, which paths its process tree accesses
+//! and changes. [`crate::commands`] derives the command's inputs and outputs from these events.
 //!
-//! On Linux the kernel stops each process of the tree at system calls that name a path or reach
-//! another process (seccomp user notification). [`Watch`] is told of the call, and then the kernel
-//! performs it, so the command behaves as if it was not observed. Only `io_uring` is refused. Other
-//! systems have nothing like it: there the command only runs, and its output is passed on.
-//!
-//! This module knows nothing of nodes, ledgers, or whether an answer is worth keeping.
+//! On Linux, seccomp user notification suspends a process at every system call that names a path or
+//! reaches another process. The call is reported to an [`EventSink`] and then performed unchanged,
+//! so the command behaves as it would unobserved. Only `io_uring` is refused, because it bypasses
+//! seccomp. On other systems the command just runs, and only its output is reported.
 
 #![cfg_attr(
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))),
-    expect(dead_code, reason = "nothing is told where nothing can be observed")
+    expect(dead_code, reason = "the fallback reports only output")
 )]
 
 #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
-#[expect(clippy::disallowed_methods, reason = "what a command leaves behind gets a little time")]
+#[expect(clippy::disallowed_methods, reason = "the grace period for background processes")]
 #[path = "linux/mod.rs"]
 mod system;
 #[cfg(not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))))]
 #[path = "plain.rs"]
 mod system;
-// Linux does not need it, and tests it.
+// The fallback is unused on Linux, but is tested there.
 #[cfg(all(test, target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod plain;
 
@@ -28,101 +27,100 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
-/// Whether this system can observe at all. A sandbox may still forbid it: see
-/// [`Ended::is_observed`].
+/// Whether observation is implemented for this target. A sandbox may still forbid it at run time:
+/// see [`is_allowed`].
 pub(crate) const IS_POSSIBLE: bool =
     cfg!(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")));
 
 /// What to run.
 pub(crate) struct Command {
-    /// The file of the program, already looked up on the `PATH`.
+    /// The executable, already looked up on the `PATH`.
     pub(crate) program: PathBuf,
-    /// The arguments. The first one is the name under which the program is called.
+    /// The arguments, including `argv[0]`.
     pub(crate) args: Vec<OsString>,
     /// All environment variables.
     pub(crate) env: Vec<(OsString, OsString)>,
     /// The working directory, as an absolute path.
-    pub(crate) folder: PathBuf,
+    pub(crate) cwd: PathBuf,
 }
 
-/// How a process looks at a path.
+/// A read-only access to a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Looks {
-    /// Asks whether it exists, what it is, for its size, mode or times. Follows a symbolic link.
+pub(crate) enum Access {
+    /// Queries existence or metadata, following symlinks (`stat`, `access`).
     Stat,
-    /// The same, of a symbolic link itself.
+    /// Queries metadata without following a final symlink (`lstat`).
     LinkStat,
     /// Opens it for reading.
     Read,
-    /// Runs it, or it is the interpreter of what is run.
+    /// Executes it, directly or as the interpreter or dynamic loader of another program.
     Execute,
-    /// Reads the names in a folder.
+    /// Lists a directory.
     List,
-    /// Reads where a symbolic link points to.
+    /// Reads the target of a symlink.
     ReadLink,
 }
 
-/// How a process changes what is at a path. Told before it does so, and also if it will fail.
+/// An attempt to change a path. It is reported beforehand, so it may still fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Changes<'a> {
-    /// Opens a file for writing and empties it, or makes it: old content cannot matter.
+pub(crate) enum Change<'a> {
+    /// Opens a file with `O_TRUNC`: its old content cannot matter.
     Truncate,
-    /// Makes a new file (`O_EXCL`), symbolic link, pipe or socket. Does not follow a symbolic link.
-    /// Fails if the path exists, so the outcome depends on that.
+    /// Creates a file (`O_EXCL`), symlink, FIFO or socket. Fails if the path exists, even as a
+    /// dangling symlink.
     CreateNew,
-    /// Opens a file for writing as it is: its old content matters.
+    /// Opens a file for writing without truncating it: its old content matters.
     Write,
-    /// Makes a folder. Fails if the path exists.
-    MakeFolder,
-    /// Removes a file, symbolic link or empty folder. Does not follow a symbolic link.
+    /// Creates a directory. Fails if the path exists.
+    CreateDir,
+    /// Removes a file, symlink or empty directory. Does not follow a symlink.
     Remove,
-    /// Moves it to another path, and replaces what is there. Does not follow symbolic links.
+    /// Moves it to another path, and replaces what is there. Does not follow symlinks.
     Rename {
         /// The new path.
         to: &'a Path,
     },
-    /// Makes this path another name of an existing file. Fails if this path exists.
+    /// Creates a hard link at this path. Fails if the path exists.
     Link {
         /// The existing path.
         from: &'a Path,
     },
     /// Changes the permissions, owner, times or extended attributes of what is there.
-    Mode,
+    SetAttributes,
 }
 
-/// Something on which the outcome may depend and that cannot be known.
+/// An action whose influence on the command's result cannot be expressed as accesses to paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) enum Unseen {
+pub(crate) enum Untracked {
     /// A connection to another machine, or to a server here that is not part of the command.
     Network,
     /// A Unix socket of a process that is not part of the command, such as a database or Docker.
     Socket,
     /// Shared memory, semaphores or message queues that other processes can reach.
     SharedMemory,
-    /// Namespaces, mounts or another root folder: paths mean something else from then on.
+    /// Namespaces, mounts or `chroot`, after which paths no longer mean what they mean to us.
     Namespaces,
-    /// The terminal itself was opened.
+    /// The terminal was opened directly, or its settings were changed.
     Terminal,
     /// Standard input was read.
     StandardInput,
-    /// The command used a descriptor that it inherited beside the standard streams.
+    /// The command opened an inherited descriptor other than the standard streams.
     Descriptor,
-    /// The output went to the end of a file, to which others may write too.
+    /// Output went to a file from which it cannot be read back reliably, as with `>>`.
     SharedOutput,
     /// A device whose content is not known.
     Device,
-    /// Processes that are not part of the command were looked at, traced or signalled.
+    /// Processes that are not part of the command were inspected, traced or signalled.
     Processes,
-    /// A call whose path could not be read.
+    /// A system call that is unknown, or whose arguments could not be read.
     Unreadable,
-    /// A program that needs more rights than an observed command can get (setuid, capabilities).
-    /// The command works only if it is not observed.
+    /// A setuid program or one with file capabilities. It gains its privileges only when
+    /// unobserved.
     Setuid,
-    /// The command failed after `io_uring` was refused, which cannot be observed.
-    /// It may work if it is not observed.
+    /// The command failed after we refused `io_uring`. It may succeed when unobserved.
     IoUring,
-    /// A program for another processor or of 32 bits.
-    Foreign,
+    /// A 32-bit program, or one for another CPU architecture.
+    ForeignArch,
 }
 
 /// An output stream of the command.
@@ -134,30 +132,30 @@ pub(crate) enum Channel {
     Stderr,
 }
 
-/// Is told what the command does. The process that does it is stopped until the method returns,
-/// except for [`Watch::output`] and [`Watch::wrote`].
+/// Receives the events of a running command. A thread whose system call is being reported stays
+/// suspended until the method returns.
 ///
-/// Paths are absolute and without `.` and `..`. Symbolic links in them are not resolved. A call is
-/// told before it is performed, and also if it is going to fail. Before a method opens a path, it
-/// must check that this is no pipe: opening a pipe could wait for the very process that is stopped.
+/// Paths are absolute, and their symlinks are not resolved. A system call is reported before it is
+/// performed, even if it is going to fail. Implementations must not open a FIFO: that could block
+/// on the very process that is suspended.
 ///
-/// Facts about the machine (`/sys`, most of `/proc`), harmless devices and what the command's own
-/// processes say to each other are not told.
-pub(crate) trait Watch {
-    /// Gives the thread that does what is told next, up to the next call of this method.
-    fn turn(&mut self, _thread: u32) {}
-    /// A process looks at a path.
-    fn looks(&mut self, path: &Path, how: Looks);
+/// Not reported are system information (`/sys`, most of `/proc`), devices such as `/dev/null`, and
+/// communication among the command's own processes.
+pub(crate) trait EventSink {
+    /// Announces the id of the thread that causes the following events.
+    fn set_current_thread(&mut self, _thread: u32) {}
+    /// A process is about to access a path.
+    fn on_access(&mut self, path: &Path, how: Access);
     /// A process is about to change what is at a path.
-    fn changes(&mut self, path: &Path, how: Changes<'_>);
-    /// Something cannot be known. May be told more than once.
-    fn unseen(&mut self, what: Unseen);
-    /// The command wrote this, and this method has to pass it on. An error closes the channel, as
-    /// when the reader of a pipe goes away.
-    fn output(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()>;
-    /// The command wrote this directly to a file, so it need not be passed on. Told after the
-    /// command has ended. Returns false if the rest is not wanted.
-    fn wrote(&mut self, channel: Channel, bytes: &[u8]) -> bool;
+    fn on_change(&mut self, path: &Path, how: Change<'_>);
+    /// A process did something that cannot be tracked. May be reported repeatedly.
+    fn on_untracked(&mut self, what: Untracked);
+    /// Receives output captured from a pipe or pseudoterminal, which the sink must forward to the
+    /// user. An error closes the channel, so that the command sees a broken pipe.
+    fn forward_output(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()>;
+    /// Receives, after the command has exited, output that it wrote directly to a redirected file.
+    /// It needs no forwarding. Returns `false` to skip the rest.
+    fn on_file_output(&mut self, channel: Channel, bytes: &[u8]) -> bool;
 }
 
 /// How a command ended.
@@ -165,23 +163,23 @@ pub(crate) trait Watch {
 pub(crate) struct Ended {
     /// Its exit status or signal.
     pub(crate) status: ExitStatus,
-    /// Whether all that it did was told. A sandbox around us can prevent that.
+    /// Whether its system calls were reported. An enclosing sandbox can prevent that.
     pub(crate) is_observed: bool,
     /// Whether processes of the command are still running.
     pub(crate) left_running: bool,
 }
 
-/// Whether commands can be observed here: by this system, and in the sandbox around us.
+/// Whether the kernel and any enclosing sandbox let this process observe commands.
 pub(crate) fn is_allowed() -> bool {
     system::is_allowed()
 }
 
 /// Runs a command to its end. Fails if it could not be started.
-pub(crate) fn run(command: &Command, watch: &mut dyn Watch) -> io::Result<Ended> {
-    system::run(command, watch)
+pub(crate) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<Ended> {
+    system::run(command, sink)
 }
 
-impl std::fmt::Display for Unseen {
+impl std::fmt::Display for Untracked {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Network => "it used the network",
@@ -197,7 +195,7 @@ impl std::fmt::Display for Unseen {
             Self::Unreadable => "one of its calls could not be read",
             Self::Setuid => "it ran a program with more rights (setuid)",
             Self::IoUring => "it failed without io_uring",
-            Self::Foreign => "it ran a program for another processor",
+            Self::ForeignArch => "it ran a program for another processor",
         })
     }
 }

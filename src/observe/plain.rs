@@ -1,4 +1,7 @@
-//! Runs a command on systems where it cannot be observed. Only its output is passed on.
+//! The fallback for systems without seccomp: runs a command unobserved and reports only its output.
+//!
+//! Two threads read standard output and error, and a third waits for the exit. They send events to
+//! the calling thread, which owns the [`EventSink`].
 
 use std::io::{self, Read};
 use std::process::{ExitStatus, Stdio};
@@ -8,12 +11,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use super::{Channel, Command, Ended, Watch};
+use super::{Channel, Command, Ended, EventSink};
 
-/// How many pieces of output may wait for [`Watch::output`].
-const MOST_WAITING: usize = 4;
-/// How long to wait for more output of processes that go on after the command itself has ended.
-const GRACE: Duration = Duration::from_millis(200);
+/// Capacity of the event queue. A slow sink blocks the reader threads, and thereby the command.
+const MAX_QUEUED_EVENTS: usize = 4;
+/// How long to wait for more output from background processes after the command has exited.
+const GRACE_PERIOD: Duration = Duration::from_millis(200);
 
 enum Event {
     Written(Channel, Vec<u8>),
@@ -27,26 +30,26 @@ pub(super) fn is_allowed() -> bool {
     false
 }
 
-pub(super) fn run(command: &Command, watch: &mut dyn Watch) -> io::Result<Ended> {
+pub(super) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<Ended> {
     let mut child = std::process::Command::new(&command.program);
     #[cfg(unix)]
     if let Some(name) = command.args.first() {
         std::os::unix::process::CommandExt::arg0(&mut child, name);
     }
     child.args(command.args.iter().skip(1)).env_clear().envs(command.env.iter().cloned());
-    child.current_dir(&command.folder).stdout(Stdio::piped()).stderr(Stdio::piped());
+    child.current_dir(&command.cwd).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = child.spawn()?;
 
-    // Nothing joins these threads: a process that goes on may keep an output open for ever.
-    let (sender, events) = sync_channel(MOST_WAITING);
+    // The threads are detached: a background process may keep a pipe open indefinitely.
+    let (sender, events) = sync_channel(MAX_QUEUED_EVENTS);
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-    let (of_stdout, of_stderr) = (sender.clone(), sender.clone());
+    let (stdout_sender, stderr_sender) = (sender.clone(), sender.clone());
     let wanted = [(); 2].map(|()| Arc::new(AtomicBool::new(true)));
     let [wants_stdout, wants_stderr] = wanted.clone();
-    thread::spawn(move || forward(Channel::Stdout, stdout, &of_stdout, &wants_stdout));
-    thread::spawn(move || forward(Channel::Stderr, stderr, &of_stderr, &wants_stderr));
+    thread::spawn(move || forward(Channel::Stdout, stdout, &stdout_sender, &wants_stdout));
+    thread::spawn(move || forward(Channel::Stderr, stderr, &stderr_sender, &wants_stderr));
     thread::spawn(move || sender.send(Event::Ended(child.wait())));
-    until_end(&events, &wanted, watch)
+    until_end(&events, &wanted, sink)
 }
 
 /// Sends what is read from an output, until it ends or is no longer wanted. Then closes the output:
@@ -69,23 +72,23 @@ fn forward(
     let _ = to.send(Event::Closed);
 }
 
-/// Tells `watch` of the output until the command has ended and no more output comes. `wanted` says of
-/// standard output and of standard error whether anybody still reads it.
+/// Passes output to `sink` until the command has exited and its pipes are closed or idle. `wanted`
+/// has a flag for stdout and one for stderr, which is cleared when the sink rejects that channel.
 fn until_end(
     events: &Receiver<Event>,
     wanted: &[Arc<AtomicBool>; 2],
-    watch: &mut dyn Watch,
+    sink: &mut dyn EventSink,
 ) -> io::Result<Ended> {
     let mut status = None;
     let mut open_outputs = 2;
     while status.is_none() || open_outputs > 0 {
         let event = match status {
             None => events.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            Some(_) => events.recv_timeout(GRACE),
+            Some(_) => events.recv_timeout(GRACE_PERIOD),
         };
         match event {
             Ok(Event::Written(channel, bytes)) => {
-                if watch.output(channel, &bytes).is_err() {
+                if sink.forward_output(channel, &bytes).is_err() {
                     wanted[usize::from(channel == Channel::Stderr)].store(false, Ordering::Relaxed);
                 }
             }
@@ -103,7 +106,7 @@ mod tests {
     use std::ffi::OsString;
 
     use super::*;
-    use crate::observe::{Changes, Looks, Unseen};
+    use crate::observe::{Access, Change, Untracked};
 
     /// Reads one line of standard output, and all of standard error.
     #[derive(Default)]
@@ -112,11 +115,11 @@ mod tests {
         stderr: Vec<u8>,
     }
 
-    impl Watch for Reader {
-        fn looks(&mut self, _: &std::path::Path, _: Looks) {}
-        fn changes(&mut self, _: &std::path::Path, _: Changes<'_>) {}
-        fn unseen(&mut self, _: Unseen) {}
-        fn output(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()> {
+    impl EventSink for Reader {
+        fn on_access(&mut self, _: &std::path::Path, _: Access) {}
+        fn on_change(&mut self, _: &std::path::Path, _: Change<'_>) {}
+        fn on_untracked(&mut self, _: Untracked) {}
+        fn forward_output(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()> {
             if channel == Channel::Stderr {
                 self.stderr.extend(bytes);
                 return Ok(());
@@ -124,7 +127,7 @@ mod tests {
             self.stdout.extend(bytes);
             Err(io::ErrorKind::BrokenPipe.into())
         }
-        fn wrote(&mut self, _: Channel, _: &[u8]) -> bool {
+        fn on_file_output(&mut self, _: Channel, _: &[u8]) -> bool {
             true
         }
     }
@@ -136,7 +139,7 @@ mod tests {
             program: "/bin/sh".into(),
             args: ["sh", "-c", script].map(OsString::from).into(),
             env: Vec::new(),
-            folder: "/".into(),
+            cwd: "/".into(),
         };
         assert!(!is_allowed());
         let mut reader = Reader::default();

@@ -1,5 +1,7 @@
-//! [`Call`], through which a running tool reads files and other things. It notes everything that
-//! the tool was given.
+//! [`Call`], the handle through which a running tool (a memoized function) reads its inputs.
+//!
+//! Every read is tracked as a dependency, with a fingerprint of exactly what the tool got, errors
+//! included. The tool's result is reused only while all these fingerprints match.
 
 use std::fs;
 use std::io;
@@ -9,94 +11,70 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::dependency::{Dependency, Fingerprints};
 use super::host::Host;
-use super::workspace::{self, Fingerprints, Look, Workspace};
-use super::{Called, Question, Tool, ToolFailure, decode};
-use crate::error::{EvalError, LimitHit};
-use crate::id::{ContentId, Digest};
-use crate::limits::MAX_GRAPH_DEPTH;
+use super::question::CallStack;
+use super::workspace::{self, Workspace};
+use super::{Called, Tool, ToolFailure, decode, fingerprint};
+use crate::id::Digest;
 use crate::record::RootKind;
 
-/// What a tool was given.
+/// What a tool has read so far.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
-    /// Everything that the tool looked at, with the fingerprint of what it found.
+pub(super) struct Tracked {
+    /// Each dependency, with its fingerprint at the first read.
     pub(super) all: Fingerprints,
     /// Whether the tool's reply may differ the next time, although all fingerprints are the same.
     /// For example, the tool asked for the time, or a file changed while the tool ran.
     pub(super) is_volatile: bool,
 }
 
-impl Seen {
-    fn note(&mut self, look: Look, found: Digest) {
-        let known = *self.all.entry(look).or_insert(found);
-        self.is_volatile |= known != found;
+impl Tracked {
+    fn insert(&mut self, dependency: Dependency, fingerprint: Digest) {
+        let known = *self.all.entry(dependency).or_insert(fingerprint);
+        self.is_volatile |= known != fingerprint;
     }
 }
 
-/// One call of a tool. See [`Node::tool`](crate::Node::tool).
+/// Gives a running tool tracked access to files, variables and other tools. Paths must be inside
+/// the tool's directory. See [`Node::tool`](crate::Node::tool).
 #[derive(Clone)]
 pub struct Call {
     workspace: Arc<Workspace>,
-    node: Host,
-    seen: Arc<Mutex<Seen>>,
-    callers: Callers,
-}
-
-/// The running tools that wait for a tool. Each of them has asked the next one.
-#[derive(Clone, Default)]
-pub(super) struct Callers {
-    /// For each tool, the id of its first question: the one with its arguments only.
-    questions: Vec<ContentId>,
-    /// The id of the question for which the last tool runs.
-    last: Option<ContentId>,
-}
-
-impl Callers {
-    /// These callers and the tool that runs for this question.
-    pub(super) fn and(mut self, question: &Question) -> Self {
-        self.questions.push(question.first);
-        Self { last: Some(question.id), ..self }
-    }
-
-    /// Refuses `question` if one of these tools runs for it already, and so would wait for itself,
-    /// or if there are too many of them. Returns the question for which the last one runs.
-    pub(super) fn check(&self, question: ContentId) -> Result<Option<ContentId>, EvalError> {
-        if self.questions.len() > MAX_GRAPH_DEPTH || self.questions.contains(&question) {
-            return Err(LimitHit::Depth { bound: MAX_GRAPH_DEPTH as u64 }.into());
-        }
-        Ok(self.last)
-    }
+    host: Host,
+    tracked: Arc<Mutex<Tracked>>,
+    callers: CallStack,
 }
 
 impl Call {
     pub(super) fn new(
         workspace: Arc<Workspace>,
-        node: Host,
-        seen: Arc<Mutex<Seen>>,
-        callers: Callers,
+        host: Host,
+        tracked: Arc<Mutex<Tracked>>,
+        callers: CallStack,
     ) -> Self {
-        Self { workspace, node, seen, callers }
+        Self { workspace, host, tracked, callers }
     }
 
-    /// Notes what a command looked at.
+    /// Adds a dependency that the caller has fingerprinted. System commands read their files
+    /// directly.
     #[cfg(all(unix, feature = "cli"))]
-    pub(crate) fn note(&self, look: Look, found: Digest) {
-        self.seen().note(look, found);
+    pub(crate) fn add_dependency(&self, dependency: Dependency, fingerprint: Digest) {
+        self.tracked().insert(dependency, fingerprint);
     }
 
-    /// Notes something that a command looked at, as it is now.
+    /// Adds a dependency with its current fingerprint.
     #[cfg(all(unix, feature = "cli"))]
-    pub(crate) fn note_now(&self, look: Look) {
-        let (look, found) = self.workspace.look(look);
-        self.seen().note(look, found);
+    pub(crate) fn add_current_dependency(&self, dependency: Dependency) {
+        let fingerprint = self.workspace.fingerprint(&dependency);
+        self.tracked().insert(dependency, fingerprint);
     }
 
     /// The content of a file.
     pub async fn read(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
         let read = |path: &Path| fs::read(path);
-        self.look(RootKind::Content, path.as_ref(), read, |content| {
-            workspace::of_bytes(content.as_deref())
+        self.tracked_read(RootKind::Content, path.as_ref(), read, |content| {
+            fingerprint::of_bytes(content.as_deref())
         })
         .await
     }
@@ -107,31 +85,32 @@ impl Call {
         String::from_utf8(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
-    /// The sorted names in a folder. Those of folders end with a slash.
-    pub async fn list(&self, folder: impl AsRef<Path>) -> io::Result<Vec<String>> {
-        self.look(RootKind::Directory, folder.as_ref(), workspace::list, |listed| {
-            workspace::of_names(listed.as_deref())
+    /// The sorted names in a directory. Those of subdirectories end with a slash.
+    pub async fn list(&self, dir: impl AsRef<Path>) -> io::Result<Vec<String>> {
+        self.tracked_read(RootKind::Directory, dir.as_ref(), workspace::list, |listed| {
+            fingerprint::of_names(listed.as_deref())
         })
         .await
     }
 
-    /// The sorted paths in the tool's folder that match a pattern such as `src/**/*.rs`.
+    /// The sorted paths in the tool's directory that match a pattern such as `src/**/*.rs`.
     pub async fn glob(&self, pattern: &str) -> io::Result<Vec<String>> {
         let (workspace, name) = (Arc::clone(&self.workspace), pattern.to_owned());
-        let look = Look { kind: RootKind::Glob, name: name.clone() };
-        let found = self.blocking(move || workspace.glob(&name)).await?;
-        self.seen().note(look, workspace::of_names(found.as_deref()));
-        found
+        let dependency = Dependency { kind: RootKind::Glob, name: name.clone() };
+        let names = self.blocking(move || workspace.glob(&name)).await?;
+        self.tracked().insert(dependency, fingerprint::of_names(names.as_deref()));
+        names
     }
 
-    /// Whether there is a file or folder at a path.
+    /// Whether there is a file or directory at a path.
     pub async fn exists(&self, path: impl AsRef<Path>) -> io::Result<bool> {
         let read = |path: &Path| fs::metadata(path);
-        let found = self.look(RootKind::Type, path.as_ref(), read, |found| match found {
-            Ok(metadata) => workspace::of_type(Ok(metadata.clone())),
-            Err(error) => workspace::of_type(Err(error.kind().into())),
-        });
-        match found.await {
+        let metadata =
+            self.tracked_read(RootKind::Type, path.as_ref(), read, |result| match result {
+                Ok(metadata) => fingerprint::of_type(Ok(metadata.clone())),
+                Err(error) => fingerprint::of_type(Err(error.kind().into())),
+            });
+        match metadata.await {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),
@@ -142,8 +121,8 @@ impl Call {
     #[must_use]
     pub fn env(&self, name: &str) -> Option<String> {
         let value = std::env::var(name).ok();
-        let look = Look { kind: RootKind::External, name: name.to_owned() };
-        self.seen().note(look, workspace::of_variable(value.as_deref()));
+        let dependency = Dependency { kind: RootKind::External, name: name.to_owned() };
+        self.tracked().insert(dependency, fingerprint::of_variable(value.as_deref()));
         value
     }
 
@@ -151,17 +130,18 @@ impl Call {
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "the time of day for a tool")]
     pub fn now(&self) -> std::time::SystemTime {
-        self.seen().is_volatile = true;
+        self.tracked().is_volatile = true;
         std::time::SystemTime::now()
     }
 
     /// Random bytes. A tool that asks for them is run each time.
     pub fn random<const N: usize>(&self) -> io::Result<[u8; N]> {
-        self.seen().is_volatile = true;
+        self.tracked().is_volatile = true;
         crate::node::random()
     }
 
-    /// Calls another tool. This tool then depends on everything that the other one looked at.
+    /// Calls another tool. This tool then depends on the other's answer and on all its
+    /// dependencies.
     pub async fn ask<A, T, E>(
         &self,
         tool: &Tool<A, T, E>,
@@ -172,18 +152,21 @@ impl Call {
         T: DeserializeOwned,
         E: DeserializeOwned,
     {
-        let answer = tool.asked_by(&self.workspace, &self.callers).answer(arguments).await;
-        let mut seen = self.seen();
-        seen.is_volatile |= answer.is_err();
+        let answer = tool.nested_in(&self.workspace, &self.callers).answer(arguments).await;
+        let mut tracked = self.tracked();
+        tracked.is_volatile |= answer.is_err();
         let (reply, origin, question) = answer?;
         let Some(question) = question else {
-            // The other tool's reply is not recorded, so this one cannot name it as a source.
-            seen.is_volatile = true;
+            // The other tool's reply is not recorded, so a later lookup could not validate it.
+            tracked.is_volatile = true;
             return decode(&reply, origin, None);
         };
-        let look = Look { kind: RootKind::Reply, name: question.id.to_string() };
-        seen.note(look, reply.answer());
-        question.seen.iter().for_each(|(look, found)| seen.note(look.clone(), *found));
+        let dependency = Dependency { kind: RootKind::Reply, name: question.id.to_string() };
+        tracked.insert(dependency, reply.answer());
+        question
+            .fingerprints
+            .iter()
+            .for_each(|(dependency, fingerprint)| tracked.insert(dependency.clone(), *fingerprint));
         decode(&reply, origin, Some(question.id))
     }
 
@@ -193,8 +176,8 @@ impl Call {
         crate::node::block_on(future)
     }
 
-    /// Reads what is at a path, on a thread that may wait for the disk, and notes its fingerprint.
-    async fn look<T: Send + 'static>(
+    /// Runs `read` on a blocking thread, and tracks the path with the fingerprint of the result.
+    async fn tracked_read<T: Send + 'static>(
         &self,
         kind: RootKind,
         path: &Path,
@@ -202,15 +185,16 @@ impl Call {
         fingerprint: impl FnOnce(&io::Result<T>) -> Digest,
     ) -> io::Result<T> {
         if path.is_absolute() {
-            // The tool depends on where its folder is.
-            let (look, found) = self.workspace.place();
-            self.seen().note(look, found);
+            // An absolute path names the same file only if the tool's directory is at the same
+            // location.
+            let (dependency, fingerprint) = self.workspace.location();
+            self.tracked().insert(dependency, fingerprint);
         }
         let name = self.workspace.name(path)?;
         let path = self.workspace.path(&name);
-        let found = self.blocking(move || read(&path)).await?;
-        self.seen().note(Look { kind, name }, fingerprint(&found));
-        found
+        let result = self.blocking(move || read(&path)).await?;
+        self.tracked().insert(Dependency { kind, name }, fingerprint(&result));
+        result
     }
 
     /// Runs work that may wait for the disk. If this fails, the tool's reply must not be recorded.
@@ -218,12 +202,12 @@ impl Call {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        let done = self.node.blocking(work).await;
-        self.seen().is_volatile |= done.is_err();
+        let done = self.host.blocking(work).await;
+        self.tracked().is_volatile |= done.is_err();
         done.map_err(io::Error::other)
     }
 
-    fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn tracked(&self) -> std::sync::MutexGuard<'_, Tracked> {
+        self.tracked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,8 +1,7 @@
-//! Fingerprints of files' contents. They are remembered, so that a file is read again only if its
-//! size or times have changed.
+//! A process-wide cache of file content hashes, keyed by `stat` data, much like git's index. The
+//! CLI saves it between runs.
 //!
-//! Invariant: a fingerprint is remembered only if the next change of the file will change its
-//! [`Stamp`].
+//! Invariant: a hash is cached only if the next change to the file is sure to change its [`Stamp`].
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
@@ -12,19 +11,18 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use super::workspace::{hasher, of_error};
+use super::fingerprint::{hasher, of_error};
 use crate::id::Digest;
 
-/// What the system says about a file. It tells one state of the file from another without reading
-/// it.
+/// The `stat` fields that identify one version of a file without reading it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Stamp {
     /// Device and inode.
     file: (u64, u64),
     len: u64,
-    /// When the content was last changed, in seconds and nanoseconds since 1970.
+    /// The mtime, as seconds and nanoseconds.
     modified: (i64, i64),
-    /// When the content, a name or the mode was last changed.
+    /// The ctime, which programs cannot set back.
     changed: (i64, i64),
 }
 
@@ -42,45 +40,45 @@ impl Stamp {
         })
     }
 
-    /// The times of other systems are not trusted: files are read each time.
+    /// Other systems have no ctime, so their files are hashed every time.
     #[cfg(not(unix))]
     pub(crate) fn of(_: &Metadata) -> Option<Self> {
         None
     }
 
-    /// The same stamp without `changed`, which a new name or mode changes, too.
+    /// Clears the ctime, so that the stamp survives `chmod`, renames and new hard links.
     #[cfg(feature = "cli")]
-    pub(crate) fn of_content(self) -> Self {
+    pub(crate) fn without_ctime(self) -> Self {
         Self { changed: (0, 0), ..self }
     }
 
-    /// Whether the last change is so long ago that the next one will have another time.
+    /// Whether the last change is older than [`RACY_WINDOW`].
     #[expect(clippy::disallowed_methods, reason = "compared with the times of files")]
-    fn is_old(self) -> bool {
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    fn is_settled(self) -> bool {
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         u64::try_from(self.modified.max(self.changed).0)
-            .is_ok_and(|seconds| seconds + RACY.as_secs() < since.as_secs())
+            .is_ok_and(|seconds| seconds + RACY_WINDOW.as_secs() < now.as_secs())
     }
 }
 
 /// Fingerprints of files' contents, by stamp.
 #[derive(Default)]
-struct Known {
+struct HashCache {
     files: HashMap<Stamp, Digest, foldhash::fast::RandomState>,
     has_unsaved: bool,
 }
 
-static KNOWN: LazyLock<Mutex<Known>> = LazyLock::new(Mutex::default);
-/// A file that was changed so recently may be changed again without a new time.
-const RACY: Duration = Duration::from_secs(2);
-/// Stamps that are remembered: some 20 MB.
-const MAX_KNOWN: usize = 200_000;
-/// Stamps that are saved: some 4 MB.
+static CACHE: LazyLock<Mutex<HashCache>> = LazyLock::new(Mutex::default);
+/// The coarsest timestamp granularity. Within it, a file can change again and keep its stamp.
+const RACY_WINDOW: Duration = Duration::from_secs(2);
+/// Limit on entries in memory, about 20 MB. The cache is cleared when it is full.
+const MAX_CACHED: usize = 200_000;
+/// Limit on entries on disk, about 4 MB. An arbitrary subset is saved.
 #[cfg(feature = "cli")]
 const MAX_SAVED: usize = 40_000;
 
-fn known() -> MutexGuard<'static, Known> {
-    KNOWN.lock().unwrap_or_else(PoisonError::into_inner)
+fn cache() -> MutexGuard<'static, HashCache> {
+    CACHE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The fingerprint of a file's content, or of the reason why it cannot be read. A file that has not
@@ -90,47 +88,47 @@ pub fn file_hash(path: impl AsRef<Path>) -> Digest {
     let path = path.as_ref();
     let stamp = || {
         let metadata = fs::metadata(path).ok().filter(Metadata::is_file)?;
-        Stamp::of(&metadata).filter(|stamp| stamp.is_old())
+        Stamp::of(&metadata).filter(|stamp| stamp.is_settled())
     };
     let before = stamp();
-    if let Some(found) = before.and_then(|stamp| known().files.get(&stamp).copied()) {
-        return found;
+    if let Some(hash) = before.and_then(|stamp| cache().files.get(&stamp).copied()) {
+        return hash;
     }
     let read = File::open(path).and_then(|file| {
         let mut hasher = hasher(b"bytes");
         hasher.update_reader(file)?;
         Ok(Digest::from_bytes(*hasher.finalize().as_bytes()))
     });
-    let found = read.as_ref().map_or_else(of_error, |found| *found);
+    let hash = read.as_ref().map_or_else(of_error, |hash| *hash);
     // If the stamp has changed, the file was edited while it was read.
     if let Some(stamp) = before.filter(|before| read.is_ok() && stamp() == Some(*before)) {
-        let mut known = known();
-        if known.files.len() >= MAX_KNOWN {
-            known.files.clear();
+        let mut cache = cache();
+        if cache.files.len() >= MAX_CACHED {
+            cache.files.clear();
         }
-        known.files.insert(stamp, found);
-        known.has_unsaved = true;
+        cache.files.insert(stamp, hash);
+        cache.has_unsaved = true;
     }
-    found
+    hash
 }
 
-/// Loads what an earlier process saved. Without it, files are only read once more.
+/// Loads the cache that an earlier process saved. A missing or corrupt file is ignored.
 #[cfg(feature = "cli")]
 pub(crate) fn load(path: &Path) {
     let saved = fs::read(path).ok().and_then(|bytes| postcard::from_bytes(&bytes).ok());
     let saved: Vec<(Stamp, Digest)> = saved.unwrap_or_default();
-    known().files.extend(saved);
+    cache().files.extend(saved);
 }
 
 /// Saves the fingerprints for later processes. Replaces what another process has saved.
 #[cfg(feature = "cli")]
 pub(crate) fn save(path: &Path) -> std::io::Result<()> {
     let saved: Vec<(Stamp, Digest)> = {
-        let mut known = known();
-        if !std::mem::take(&mut known.has_unsaved) {
+        let mut cache = cache();
+        if !std::mem::take(&mut cache.has_unsaved) {
             return Ok(());
         }
-        let all = known.files.iter().map(|(stamp, found)| (*stamp, *found));
+        let all = cache.files.iter().map(|(stamp, hash)| (*stamp, *hash));
         all.take(MAX_SAVED).collect()
     };
     let bytes = postcard::to_stdvec(&saved).map_err(std::io::Error::other)?;

@@ -1,5 +1,10 @@
-//! The node that remembers the answers of tools. It runs in this process, or in another one that
-//! uses the same directory.
+//! [`Host`], the handle through which tools (memoized functions) reach the node that stores their
+//! answers. A *question* is a request, identified by its hash, and an *answer* is its result.
+//!
+//! Only one process can run the node of a data directory. The first to open it runs the node
+//! in-process, and the others connect to its control socket. When the owner exits, they fail over:
+//! one starts a new node and the rest reconnect. Most methods here just dispatch on that
+//! difference.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +15,7 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use super::policy::{Plan, Policy, Rules};
+use super::policy::{Plan, Policy, Settings};
 use crate::error::EvalError;
 use crate::eval::{Answer, Eval};
 use crate::evaluator::{Done, Evaluated};
@@ -20,48 +25,47 @@ use crate::node::{CostlyCallGuard, CostlyCalls, Forget, Node, Selection, StartEr
 use crate::record::Record;
 use crate::request::{Accept, AnswerFrom, Class, Name, Request};
 
-/// How often to wait for another process that starts or stops its node, or for a node that writes
-/// an answer.
-const MAX_WAITS: u32 = 2000;
-/// The length of one such wait.
-const WAIT: Duration = Duration::from_millis(5);
+/// Limit on polls, ten seconds in total, for the data directory's lock or for a record to be
+/// written.
+const MAX_POLLS: u32 = 2000;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Records that are compared to explain why there is no answer.
-const SELECTED: usize = 32;
+/// How many recent records are examined to explain a cache miss.
+const MAX_SELECTED: usize = 32;
 
 /// A node for the tools of this process; see [`Node::open`].
 #[derive(Clone)]
 pub struct Host {
     inner: Arc<Inner>,
-    rules: Rules,
+    settings: Settings,
 }
 
 struct Inner {
     /// The async runtime for callers who have none.
     runtime: Handle,
-    /// Where to find the next node when this one has ended. `None` if the caller chose the node.
+    /// The data directory, for failover. `None` if the caller supplied a specific node.
     directory: Option<PathBuf>,
-    current: Mutex<Current>,
-    /// How many nodes were used before `current`. Locked while the next one is looked for.
-    earlier: tokio::sync::Mutex<u64>,
-    /// Counts running tools that must finish even if their callers give up, since a run may have
-    /// cost money.
-    paid: CostlyCalls,
+    backend: Mutex<Backend>,
+    /// The number of failovers so far. Locked during a failover, so that only one caller performs
+    /// it.
+    generation: tokio::sync::Mutex<u64>,
+    /// Counts the running tools that must finish even if their callers are cancelled, such as a
+    /// paid model call. Shutdown waits for them.
+    costly_calls: CostlyCalls,
 }
 
-/// The node that is used now.
+/// Where the node runs.
 #[derive(Clone)]
-enum Current {
+enum Backend {
     /// A node of this process.
-    Own(Node),
+    InProcess(Node),
     /// The node of another process.
-    Other(Arc<Client>),
+    OtherProcess(Arc<Client>),
 }
 
 impl Node {
-    /// The node of a directory, for tools. If another process runs it already, its node is used,
-    /// else this process starts it. When the other process ends, one of those that used its node
-    /// starts the next one.
+    /// Opens the node of a data directory for use by tools. Connects to it if another process runs
+    /// it, and otherwise starts it. If that process exits, one of its clients starts a new node.
     pub async fn open(directory: impl Into<PathBuf>) -> Result<Host, StartError> {
         let (runtime, directory) = (Handle::current(), directory.into());
         Ok(Host::new(runtime, Some(directory.clone()), connect_or_start(&directory).await?))
@@ -69,11 +73,11 @@ impl Node {
 }
 
 /// Connects with the node of a directory, or starts it.
-async fn connect_or_start(directory: &Path) -> Result<Current, StartError> {
-    let mut waited = 0;
+async fn connect_or_start(directory: &Path) -> Result<Backend, StartError> {
+    let mut polls = 0;
     loop {
         match Client::connect(directory).await {
-            Ok(client) => return Ok(Current::Other(Arc::new(client))),
+            Ok(client) => return Ok(Backend::OtherProcess(Arc::new(client))),
             Err(ClientError::NotRunning(_)) => {}
             Err(error) => {
                 let source = std::io::Error::other(error.to_string());
@@ -84,11 +88,11 @@ async fn connect_or_start(directory: &Path) -> Result<Current, StartError> {
         #[cfg(feature = "net")]
         let builder = builder.network(crate::node::Network::default());
         match builder.start() {
-            Ok(node) => return Ok(Current::Own(node)),
-            // Another process starts or stops its node.
-            Err(error) if error.is_locked() && waited < MAX_WAITS => {
-                waited += 1;
-                tokio::time::sleep(WAIT).await;
+            Ok(node) => return Ok(Backend::InProcess(node)),
+            // Another process holds the lock but is not listening: it is starting or stopping.
+            Err(error) if error.is_locked() && polls < MAX_POLLS => {
+                polls += 1;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Err(error) => return Err(error),
         }
@@ -99,59 +103,59 @@ async fn connect_or_start(directory: &Path) -> Result<Current, StartError> {
 impl From<Arc<Client>> for Host {
     /// The node of another process. When it has ended, calls fail.
     fn from(client: Arc<Client>) -> Self {
-        Self::new(Handle::current(), None, Current::Other(client))
+        Self::new(Handle::current(), None, Backend::OtherProcess(client))
     }
 }
 
 impl From<Node> for Host {
     fn from(node: Node) -> Self {
-        Self::new(node.runtime(), None, Current::Own(node))
+        Self::new(node.runtime(), None, Backend::InProcess(node))
     }
 }
 
-/// A question to the node of another process. If the caller gives up, the question is cancelled,
-/// unless a tool that must finish runs for it.
-struct Calling {
+/// A request to another process's node. Dropping it cancels the request, unless a tool that must
+/// finish has started for it.
+struct PendingRequest {
     task: JoinHandle<Result<Answer, EvalError>>,
-    /// Set when such a tool has started.
-    paid: Arc<OnceLock<CostlyCallGuard>>,
+    /// Set when a tool that must finish has started.
+    guard: Arc<OnceLock<CostlyCallGuard>>,
 }
 
-impl Drop for Calling {
+impl Drop for PendingRequest {
     fn drop(&mut self) {
-        if self.paid.get().is_none() {
+        if self.guard.get().is_none() {
             self.task.abort();
         }
     }
 }
 
 impl Host {
-    fn new(runtime: Handle, directory: Option<PathBuf>, current: Current) -> Self {
-        let paid = match &current {
-            Current::Own(node) => node.costly_calls(),
-            Current::Other(_) => CostlyCalls::default(),
+    fn new(runtime: Handle, directory: Option<PathBuf>, backend: Backend) -> Self {
+        let costly_calls = match &backend {
+            Backend::InProcess(node) => node.costly_calls(),
+            Backend::OtherProcess(_) => CostlyCalls::default(),
         };
         let inner = Inner {
             runtime,
             directory,
-            current: Mutex::new(current),
-            earlier: tokio::sync::Mutex::default(),
-            paid,
+            backend: Mutex::new(backend),
+            generation: tokio::sync::Mutex::default(),
+            costly_calls,
         };
-        Self { inner: Arc::new(inner), rules: Rules::default() }
+        Self { inner: Arc::new(inner), settings: Settings::default() }
     }
 
     /// The same node, with another policy for its tools and notes.
     #[must_use]
     pub fn with(&self, policy: Policy) -> Self {
-        Self { inner: Arc::clone(&self.inner), rules: self.rules.clone().with(policy) }
+        Self { inner: Arc::clone(&self.inner), settings: self.settings.clone().with(policy) }
     }
 
     /// The same node, whose tools use no recorded answer that is older than this.
     #[must_use]
     pub fn max_age(&self, age: Duration) -> Self {
         let mut host = self.clone();
-        host.rules.max_age = Some(age);
+        host.settings.max_age = Some(age);
         host
     }
 
@@ -159,7 +163,7 @@ impl Host {
     #[must_use]
     pub fn accept(&self, accept: Accept) -> Self {
         let mut host = self.clone();
-        host.rules.accept = Some(accept);
+        host.settings.accept = Some(accept);
         host
     }
 
@@ -168,91 +172,95 @@ impl Host {
     #[must_use]
     pub fn scope(&self, scope: Name) -> Self {
         let mut host = self.clone();
-        host.rules.scope = Some(scope);
+        host.settings.scope = Some(scope);
         host
     }
 
     pub(super) fn scope_of_questions(&self) -> Option<Name> {
-        self.rules.scope.clone()
+        self.settings.scope.clone()
     }
 
-    /// Ends the node if it runs in this process. Recorded answers are on disk then. Tools that must
-    /// finish, such as observations, have ten seconds to end.
+    /// Shuts the node down if it runs in this process, after which recorded answers are on disk.
+    /// Running observed and effectful tools get ten seconds to finish.
     pub async fn close(self) {
-        let (runtime, paid) = (self.runtime(), self.inner.paid.clone());
-        drop(runtime.spawn(async move { paid.drain().await }).await);
-        if let Current::Own(node) = self.current() {
+        let (runtime, costly_calls) = (self.runtime(), self.inner.costly_calls.clone());
+        drop(runtime.spawn(async move { costly_calls.drain().await }).await);
+        if let Backend::InProcess(node) = self.backend() {
             drop(runtime.spawn_blocking(move || node.shutdown_blocking()).await);
         }
     }
 
-    /// Takes answers back; see [`Node::forget`].
+    /// Retracts answers; see [`Node::forget`].
     pub async fn forget(&self, what: Forget) -> Result<Vec<ContentId>, EvalError> {
-        match self.current() {
-            Current::Own(node) => node.forget(what).await,
-            Current::Other(client) => Ok(client.forget(what).await?),
+        match self.backend() {
+            Backend::InProcess(node) => node.forget(what).await,
+            Backend::OtherProcess(client) => Ok(client.forget(what).await?),
         }
     }
 
     /// How many answers there are of each kind; see [`Node::kinds`].
     pub async fn kinds(&self) -> Result<BTreeMap<Name, u64>, EvalError> {
-        match self.current() {
-            Current::Own(node) => node.kinds().await,
-            Current::Other(client) => Ok(client.kinds().await?),
+        match self.backend() {
+            Backend::InProcess(node) => node.kinds().await,
+            Backend::OtherProcess(client) => Ok(client.kinds().await?),
         }
     }
 
-    /// What the policy says about a call: whether it may use recorded answers, and so on.
+    /// Resolves the policy for one call. [`Policy::Once`] needs to know whether any answer is
+    /// recorded.
     pub(super) async fn plan(&self) -> Plan {
         let answers = async {
-            match self.current() {
-                Current::Own(node) => node.status().await.ledger.answers,
-                // Without a node there is nothing to return.
-                Current::Other(client) => client.status().await.map_or(0, |it| it.ledger.answers),
+            match self.backend() {
+                Backend::InProcess(node) => node.status().await.ledger.answers,
+                // An unreachable node counts as empty.
+                Backend::OtherProcess(client) => {
+                    client.status().await.map_or(0, |it| it.ledger.answers)
+                }
             }
         };
-        self.rules.plan(async { answers.await == 0 }).await
+        self.settings.plan(async { answers.await == 0 }).await
     }
 
-    /// Whether an answer is as young as [`Self::max_age`] demands.
+    /// Whether the answer with this digest to question `id` is within [`Self::max_age`].
     pub(super) async fn is_fresh(&self, id: ContentId, answer: Digest) -> Result<bool, EvalError> {
-        let Some(age) = self.rules.max_age else { return Ok(true) };
-        let now = match self.current() {
-            Current::Own(node) => node.unix_micros(),
-            Current::Other(_) => crate::node::unix_micros(),
+        let Some(age) = self.settings.max_age else { return Ok(true) };
+        let now = match self.backend() {
+            Backend::InProcess(node) => node.unix_micros(),
+            Backend::OtherProcess(_) => crate::node::unix_micros(),
         };
-        for _ in 0..MAX_WAITS {
-            if let Some(record) = self.explain(id).await? {
+        for _ in 0..MAX_POLLS {
+            if let Some(record) = self.record_of(id).await? {
                 let since = Duration::from_micros(now.saturating_sub(record.observed_at));
                 return Ok(since <= age && record.answer() == answer);
             }
-            // The answer came from a peer, and is not written yet.
-            self.blocking(|| std::thread::sleep(WAIT)).await?;
+            // The answer came from a peer, and its record is not yet written locally.
+            self.blocking(|| std::thread::sleep(POLL_INTERVAL)).await?;
         }
         Ok(false)
     }
 
     /// The newest records of a selection.
     pub(super) async fn select(&self, selection: Selection) -> Result<Vec<Record>, EvalError> {
-        match self.current() {
-            Current::Own(node) => node.select(selection, SELECTED).await,
-            Current::Other(client) => Ok(client.select(selection, SELECTED).await?),
+        match self.backend() {
+            Backend::InProcess(node) => node.select(selection, MAX_SELECTED).await,
+            Backend::OtherProcess(client) => Ok(client.select(selection, MAX_SELECTED).await?),
         }
     }
 
-    /// The newest record that answers a question. For the first question of a tool or note, this
-    /// may be an answer for other contents of the files.
+    /// The newest record for `id`. If `id` names just a tool and its arguments, this is the call's
+    /// newest result, for whatever state of its files.
     pub(super) async fn newest(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
         if let Some(record) = self.select(Selection::Of(id)).await?.into_iter().next() {
             return Ok(Some(record));
         }
-        self.explain(id).await
+        self.record_of(id).await
     }
 
-    async fn explain(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
-        let record = match self.current() {
-            Current::Own(node) => node.explain(id).await,
-            Current::Other(client) => client.explain(id).await.map_err(EvalError::from),
+    /// The record that answers exactly this question, if there is one.
+    async fn record_of(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
+        let record = match self.backend() {
+            Backend::InProcess(node) => node.explain(id).await,
+            Backend::OtherProcess(client) => client.explain(id).await.map_err(EvalError::from),
         };
         match record {
             Err(EvalError::NotHeld { .. }) => Ok(None),
@@ -261,99 +269,102 @@ impl Host {
     }
 
     pub(super) async fn get(&self, id: ContentId) -> Result<Answer, EvalError> {
-        match self.current() {
-            Current::Own(node) => node.get(id).await,
-            Current::Other(client) => Ok(client.get(id).await?),
+        match self.backend() {
+            Backend::InProcess(node) => node.get(id).await,
+            Backend::OtherProcess(client) => Ok(client.get(id).await?),
         }
     }
 
-    /// Counts a running tool that must finish, until the result is dropped. A node that ends waits
-    /// a while for that.
-    pub(super) fn keep_open(&self) -> CostlyCallGuard {
-        self.inner.paid.begin()
+    /// Returns a guard that delays the node's shutdown, up to a timeout, while a tool finishes.
+    pub(super) fn delay_shutdown(&self) -> CostlyCallGuard {
+        self.inner.costly_calls.begin()
     }
 
-    fn current(&self) -> Current {
-        self.inner.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn backend(&self) -> Backend {
+        self.inner.backend.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Finds or starts another node after one has ended that had so many before it. Returns whether
-    /// there is one.
-    async fn find_next(&self, had_earlier: u64) -> bool {
+    /// Replaces the closed node of generation `failed_generation`. Returns whether a node is
+    /// available.
+    async fn fail_over(&self, failed_generation: u64) -> bool {
         let Some(directory) = &self.inner.directory else { return false };
-        let mut earlier = self.inner.earlier.lock().await;
-        if *earlier != had_earlier {
-            // Another caller has found it.
+        let mut generation = self.inner.generation.lock().await;
+        if *generation != failed_generation {
+            // Another caller has already failed over.
             return true;
         }
         let Ok(next) = connect_or_start(directory).await else { return false };
-        *self.inner.current.lock().unwrap_or_else(PoisonError::into_inner) = next;
-        *earlier += 1;
+        *self.inner.backend.lock().unwrap_or_else(PoisonError::into_inner) = next;
+        *generation += 1;
         true
     }
 
-    /// As [`Eval::eval`]. If nobody holds an answer and nobody is computing it, `run` does.
+    /// Like [`Eval::eval`], but on a miss the node calls `run` with the request's input and a
+    /// completion callback. Concurrent callers share one run.
     pub(super) async fn eval_by(
         &self,
         request: Request,
         run: impl FnOnce(Bytes, Done) + Send + 'static,
     ) -> Result<Answer, EvalError> {
-        let request = self.accepting(request);
-        let earlier = *self.inner.earlier.lock().await;
-        let answer = match self.current() {
-            Current::Own(node) => node.eval_by(request, run).await,
-            Current::Other(client) => self.call_by(client, request, run).await,
+        let request = self.apply_accept(request);
+        let generation = *self.inner.generation.lock().await;
+        let answer = match self.backend() {
+            Backend::InProcess(node) => node.eval_by(request, run).await,
+            Backend::OtherProcess(client) => self.eval_via_client(client, request, run).await,
         };
         match answer {
-            // This error makes the caller ask again.
-            Err(EvalError::Closed) if self.find_next(earlier).await => Err(EvalError::Cancelled),
+            // The caller retries after `Cancelled`, and then reaches the new node.
+            Err(EvalError::Closed) if self.fail_over(generation).await => Err(EvalError::Cancelled),
             answer => answer,
         }
     }
 
-    /// Asks the node of another process. If `run` makes an observation, this goes on until its
-    /// answer is recorded, even if the caller gives up.
-    async fn call_by(
+    /// Sends the request to another process's node. Once `run` has started an observed tool, the
+    /// request continues until its answer is recorded, even if this future is dropped.
+    async fn eval_via_client(
         &self,
         client: Arc<Client>,
         request: Request,
         run: impl FnOnce(Bytes, Done) + Send + 'static,
     ) -> Result<Answer, EvalError> {
-        let paid = Arc::<OnceLock<CostlyCallGuard>>::default();
-        let counted = (request.class == Class::Observed).then(|| (Arc::clone(&paid), self.clone()));
+        let guard = Arc::<OnceLock<CostlyCallGuard>>::default();
+        let guard_slot =
+            (request.class == Class::Observed).then(|| (Arc::clone(&guard), self.clone()));
         let run = move |input, done| {
-            if let Some((paid, host)) = counted {
-                paid.get_or_init(|| host.keep_open());
+            if let Some((guard, host)) = guard_slot {
+                guard.get_or_init(|| host.delay_shutdown());
             }
             run(input, done);
         };
-        let until_recorded = Arc::clone(&paid);
+        // The task keeps the guard alive after the caller has gone.
+        let until_recorded = Arc::clone(&guard);
         let task = self.runtime().spawn(async move {
             let answer = client.eval_by(request, run).await;
             drop(until_recorded);
             answer
         });
-        let mut calling = Calling { task, paid };
-        (&mut calling.task).await.unwrap_or(Err(EvalError::Cancelled))
+        let mut pending = PendingRequest { task, guard };
+        (&mut pending.task).await.unwrap_or(Err(EvalError::Cancelled))
     }
 
-    fn accepting(&self, request: Request) -> Request {
-        match &self.rules.accept {
+    /// Applies [`Self::accept`] to a request.
+    fn apply_accept(&self, request: Request) -> Request {
+        match &self.settings.accept {
             Some(accept) => request.accept(accept.clone()),
             None => request,
         }
     }
 
     /// The recorded answer of this node or another one. Nothing is computed.
-    pub(super) async fn held(&self, request: Request) -> Result<Answer, EvalError> {
-        let request = self.accepting(request).answer_from(AnswerFrom::HeldOnly);
-        match self.current() {
-            Current::Own(node) => node.eval(request).await,
-            Current::Other(client) => client.eval(request).await,
+    pub(super) async fn lookup(&self, request: Request) -> Result<Answer, EvalError> {
+        let request = self.apply_accept(request).answer_from(AnswerFrom::HeldOnly);
+        match self.backend() {
+            Backend::InProcess(node) => node.eval(request).await,
+            Backend::OtherProcess(client) => client.eval(request).await,
         }
     }
 
-    /// The digest of the answer to a question, if it was not taken back.
+    /// The digest of the answer to a question, if it is recorded and not retracted.
     pub(super) async fn answer_of(&self, id: ContentId) -> Result<Option<Digest>, EvalError> {
         match self.get(id).await {
             Ok(answer) => Ok(Some(answer.reply.answer())),
@@ -363,9 +374,9 @@ impl Host {
     }
 
     pub(super) async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), EvalError> {
-        match self.current() {
-            Current::Own(node) => node.retract(id, answer).await,
-            Current::Other(client) => Ok(client.retract(id, answer).await?),
+        match self.backend() {
+            Backend::InProcess(node) => node.retract(id, answer).await,
+            Backend::OtherProcess(client) => Ok(client.retract(id, answer).await?),
         }
     }
 
@@ -374,9 +385,11 @@ impl Host {
         request: Request,
         evaluated: Evaluated,
     ) -> Result<ContentId, EvalError> {
-        match self.current() {
-            Current::Own(node) => node.record_evaluated(request, evaluated).await,
-            Current::Other(client) => Ok(client.record_evaluated(request, evaluated).await?),
+        match self.backend() {
+            Backend::InProcess(node) => node.record_evaluated(request, evaluated).await,
+            Backend::OtherProcess(client) => {
+                Ok(client.record_evaluated(request, evaluated).await?)
+            }
         }
     }
 

@@ -1,11 +1,15 @@
-//! Explains why a question has no recorded answer: finds the recorded question that is most like
-//! it, and says what differs.
+//! Explains a cache miss of a tool (a memoized function): finds the most similar recorded call, and
+//! says what differs.
+//!
+//! A *question* is a call's cache key, and an *answer* its result. The record of an answer lists
+//! its *roots*: the files and variables that the tool read, with their fingerprints at the time.
 
 use std::fmt;
 use std::sync::Arc;
 
-use super::workspace::{Look, Workspace};
-use super::{Question, Tool};
+use super::dependency::Dependency;
+use super::question::Question;
+use super::{Tool, Workspace};
 use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
 use crate::node::Selection;
@@ -20,8 +24,8 @@ pub enum Miss {
     /// There is an answer, but a file or something else that it was made from is different now.
     #[error("seen, but its roots differ{}", describe(Some(.0)))]
     RootsDiffer(Nearest),
-    /// The answer was taken back.
-    #[error("its answer was taken back")]
+    /// The answer was retracted.
+    #[error("its answer was retracted")]
     Retracted,
 }
 
@@ -64,8 +68,9 @@ impl From<crate::error::RequestError> for NoAnswer {
 }
 
 impl<A, T, E> Tool<A, T, E> {
-    /// Explains why a question has no recorded answer. `why` is what the node said about it.
-    pub(super) async fn miss(
+    /// Explains a miss. `why` is the node's reason, or `None` if there is an answer that is too
+    /// old.
+    pub(super) async fn explain_miss(
         &self,
         question: &Question,
         why: Option<NotHeld>,
@@ -73,20 +78,21 @@ impl<A, T, E> Tool<A, T, E> {
         if why == Some(NotHeld::Retracted) {
             return Ok(Miss::Retracted);
         }
-        let same_arguments = self.node.select(Selection::Of(question.first)).await?;
+        // Prefer the call with the same arguments and the fewest changed roots.
+        let same_arguments = self.host.select(Selection::Of(question.first)).await?;
         let (workspace, kind) = (Arc::clone(&self.workspace), question.request.kind());
         let find_nearest = move || {
             let records = same_arguments.into_iter().filter(|record| record.kind == kind);
             let candidates = records.map(|record| {
                 let roots = compare_in(&record, &workspace);
                 let differs = roots.into_iter().filter(|root| root.is_same == Some(false));
-                let shown = |root: Compared| match root.kind {
+                let label = |root: Compared| match root.kind {
                     RootKind::External => format!("variable {}", root.name),
                     _ => root.name,
                 };
-                let mut differs: Vec<_> = differs.map(shown).collect();
+                let mut differs: Vec<_> = differs.map(label).collect();
                 if differs.is_empty() {
-                    // Another answer that this one was made from was taken back or replaced.
+                    // All roots match, so the answer of a nested tool was retracted or replaced.
                     let upstream = record.upstream.iter();
                     differs.extend(upstream.map(|it| format!("answer {}", it.request)));
                 }
@@ -97,12 +103,14 @@ impl<A, T, E> Tool<A, T, E> {
             });
             candidates.min_by_key(|nearest| nearest.differs.len())
         };
-        if let Some(nearest) = self.node.blocking(find_nearest).await? {
+        if let Some(nearest) = self.host.blocking(find_nearest).await? {
             return Ok(Miss::RootsDiffer(nearest));
         }
+        // Otherwise take the call of the same tool with the most similar arguments.
         let wanted = question.root().name;
-        let others = self.node.select(Selection::Kind(question.request.kind())).await?;
-        let nearest = others.into_iter().max_by_key(|record| likeness(&arguments(record), &wanted));
+        let others = self.host.select(Selection::Kind(question.request.kind())).await?;
+        let nearest =
+            others.into_iter().max_by_key(|record| similarity(&arguments(record), &wanted));
         Ok(Miss::NeverSeen(nearest.map(|record| Nearest {
             id: record.request,
             arguments: arguments(&record),
@@ -119,33 +127,38 @@ fn arguments(record: &Record) -> String {
         .map_or_else(String::new, |it| it.name.clone())
 }
 
-/// How many characters two texts share at the beginning, and at the end.
-fn likeness(one: &str, other: &str) -> usize {
-    let begin = one.chars().zip(other.chars()).take_while(|(a, b)| a == b).count();
-    begin + one.chars().rev().zip(other.chars().rev()).take_while(|(a, b)| a == b).count()
+/// The length of the common prefix plus that of the common suffix.
+fn similarity(one: &str, other: &str) -> usize {
+    let prefix = one.chars().zip(other.chars()).take_while(|(a, b)| a == b).count();
+    prefix + one.chars().rev().zip(other.chars().rev()).take_while(|(a, b)| a == b).count()
 }
 
-/// Something that a tool looked at, compared with how it is now.
+/// A recorded root, compared with its current state.
 pub(crate) struct Compared {
     pub(crate) kind: RootKind,
     pub(crate) name: String,
-    /// Whether it is still the same. `None` if only a node could tell.
+    /// Whether it is unchanged. `None` for kinds that cannot be checked against local files.
     pub(crate) is_same: Option<bool>,
 }
 
-/// Compares what a tool looked at for a recorded answer with how it is now in `folder`.
+/// Compares the roots of a record with their current state in `dir`.
 #[cfg(feature = "cli")]
-pub(crate) fn compare(record: &Record, folder: &std::path::Path) -> Vec<Compared> {
-    compare_in(record, &Workspace::new(folder.to_owned()))
+pub(crate) fn compare(record: &Record, dir: &std::path::Path) -> Vec<Compared> {
+    compare_in(record, &Workspace::new(dir.to_owned()))
 }
 
 fn compare_in(record: &Record, workspace: &Workspace) -> Vec<Compared> {
     let roots = record.trace.iter().flat_map(|trace| &trace.roots);
     let compared = |root: &Root| {
-        let look = Look { kind: root.kind, name: root.name.clone() };
-        let is_same = || workspace.look(look).1 == root.fingerprint;
-        let needs_node = matches!(root.kind, RootKind::Reply | RootKind::Question | RootKind::Tree);
-        Compared { kind: root.kind, name: root.name.clone(), is_same: (!needs_node).then(is_same) }
+        let dependency = Dependency { kind: root.kind, name: root.name.clone() };
+        let is_same = || workspace.fingerprint(&dependency) == root.fingerprint;
+        let is_uncheckable =
+            matches!(root.kind, RootKind::Reply | RootKind::Question | RootKind::Tree);
+        Compared {
+            kind: root.kind,
+            name: root.name.clone(),
+            is_same: (!is_uncheckable).then(is_same),
+        }
     };
     roots.map(compared).collect()
 }

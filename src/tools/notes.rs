@@ -1,17 +1,21 @@
-//! Notes: values that a program records under a key. A note is found as long as the files and
-//! answers that it was made from are the same.
+//! Notes: values that a program stores under a key by hand, together with the files and other
+//! recorded results that they were derived from. A lookup hits only while these sources are
+//! unchanged.
 //!
-//! A note is recorded like the answer of a tool, with the key as its argument, but without a
-//! function to run. So it is shared, compared and taken back like such an answer. Invariant: a note
-//! is never taken for a tool's answer, because `Tool::place` is empty for notes only.
+//! A note is stored like the result of a [`Tool`] whose argument is the key and whose function
+//! never runs. It uses the same chain of [`Question`]s: the key alone leads to a list of
+//! dependencies, and the key with their fingerprints leads to the value.
+//!
+//! Invariant: notes never collide with tools, because only notes have an empty `Tool::entry`.
 
 use std::path::PathBuf;
 
 use bytes::Bytes;
 
+use super::dependency::{Dependency, Fingerprints};
+use super::question::{MAX_CHAIN_LEN, Question};
 use super::run::record;
-use super::workspace::{Fingerprints, Look};
-use super::{Host, NoAnswer, Question, STEPS, Tool, Workspace};
+use super::{Host, NoAnswer, Tool, Workspace};
 use crate::error::{EvalError, NotHeld};
 use crate::id::{ContentId, Digest};
 use crate::node::Node;
@@ -28,7 +32,7 @@ pub struct Sources {
 }
 
 impl Sources {
-    /// No sources: such a note stays valid until it is taken back.
+    /// No sources: such a note stays valid until it is retracted.
     #[must_use]
     pub fn none() -> Self {
         Self::default()
@@ -73,22 +77,22 @@ impl Host {
     /// As [`Node::notes`].
     #[must_use]
     pub fn notes(&self, kind: &str) -> Notes {
-        let nobody = |_, ()| std::future::ready(Ok::<(), ()>(()));
-        Notes(Tool { place: "", class: Class::Observed, ..self.tool(kind, 0, nobody) })
+        let never_called = |_, ()| std::future::ready(Ok::<(), ()>(()));
+        Notes(Tool { entry: "", class: Class::Observed, ..self.tool(kind, 0, never_called) })
     }
 }
 
 impl Notes {
-    /// The same notes, but the paths of their sources are in another folder.
+    /// The same notes, but the paths of their sources are in another directory.
     #[must_use]
-    pub fn in_dir(&self, folder: impl Into<PathBuf>) -> Self {
-        Self(self.0.in_dir(folder))
+    pub fn in_dir(&self, dir: impl Into<PathBuf>) -> Self {
+        Self(self.0.in_dir(dir))
     }
 
     /// The id of the notes with this key, whatever they were made from. For [`Sources::answer`] and
     /// [`Forget`](super::Forget).
     pub fn id(&self, key: impl AsRef<[u8]>) -> Result<ContentId, EvalError> {
-        Ok(self.first(key.as_ref())?.id)
+        Ok(self.first_question(key.as_ref())?.id)
     }
 
     /// Records a note, and returns its id when it is on disk. It replaces an earlier note with this
@@ -99,92 +103,111 @@ impl Notes {
         value: impl Into<Bytes>,
         sources: Sources,
     ) -> Result<ContentId, EvalError> {
-        let (node, mut question) = (&self.0.node, self.first(key.as_ref())?);
-        let seen = self.seen(sources).await?;
-        // Earlier notes with this key have left lists of what to compare. Follow these lists while
-        // the sources contain all that is in them. Take back any other answer on the way.
-        for _ in 0..STEPS {
-            let answer = match node.held(question.request.clone()).await {
+        let (host, mut question) = (&self.0.host, self.first_question(key.as_ref())?);
+        let fingerprints = self.fingerprint_sources(sources).await?;
+        // Follow the dependency lists of earlier notes with this key, as long as our sources
+        // include all their entries. Anything else in the chain, be it an old value or an
+        // incompatible list, would hide the new note and is retracted.
+        for _ in 0..MAX_CHAIN_LEN {
+            let answer = match host.lookup(question.request.clone()).await {
                 Err(EvalError::NotHeld { .. }) => break,
                 answer => answer?,
             };
-            let looks = Look::of_reply(&answer.reply).unwrap_or_default();
-            let known = looks.iter().map(|look| Some((look.clone(), *seen.get(look)?)));
-            match known.collect::<Option<Fingerprints>>().filter(|known| !known.is_empty()) {
-                Some(known) => question = question.with(known)?,
-                None => node.retract(question.id, answer.reply.answer()).await?,
+            let dependencies = Dependency::decode_list(&answer.reply).unwrap_or_default();
+            let covered = dependencies
+                .iter()
+                .map(|dependency| Some((dependency.clone(), *fingerprints.get(dependency)?)));
+            match covered.collect::<Option<Fingerprints>>().filter(|covered| !covered.is_empty()) {
+                Some(covered) => question = question.extended(covered)?,
+                None => host.retract(question.id, answer.reply.answer()).await?,
             }
         }
-        let is_new = |(look, _): &(&Look, &Digest)| !question.seen.contains_key(look);
-        let more = seen.iter().filter(is_new).map(|(look, found)| (look.clone(), *found)).collect();
-        let (evaluated, full) = record(node, &question, more, seen, Reply::ok(value)).await?;
-        node.record(question.request, evaluated).await?;
+        let is_new = |(dependency, _): &(&Dependency, &Digest)| {
+            !question.fingerprints.contains_key(dependency)
+        };
+        let more = fingerprints
+            .iter()
+            .filter(is_new)
+            .map(|(dependency, fingerprint)| (dependency.clone(), *fingerprint))
+            .collect();
+        // Store the value under the question with all sources, and link the chain's end to it.
+        let (evaluated, full) =
+            record(host, &question, more, fingerprints, Reply::ok(value)).await?;
+        host.record(question.request, evaluated).await?;
         Ok(full.id)
     }
 
     /// The note with this key, if what it was made from is the same. Otherwise the error says what
-    /// differs, that there never was a note, or that it was taken back.
+    /// differs, that there never was a note, or that it was retracted.
     pub async fn lookup(&self, key: impl AsRef<[u8]>) -> Result<Bytes, NoAnswer> {
-        let (question, held) = self.0.walk(&Bytes::copy_from_slice(key.as_ref()), None).await?;
-        match held {
-            Ok(answer) => Ok(bytes(&answer.reply)),
-            Err(why) => Err(self.0.miss(&question, Some(why)).await?.into()),
+        let (question, recorded) = self.0.walk(&Bytes::copy_from_slice(key.as_ref()), None).await?;
+        match recorded {
+            Ok(answer) => Ok(value_of(&answer.reply)),
+            Err(why) => Err(self.0.explain_miss(&question, Some(why)).await?.into()),
         }
     }
 
     /// The newest note with this key, whatever has happened to its sources. `None` if there is
     /// none.
     pub async fn newest(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, EvalError> {
-        let Some(record) = self.0.node.newest(self.id(key)?).await? else { return Ok(None) };
-        Ok(Some(bytes(&self.0.node.get(record.request).await?.reply)))
+        let Some(record) = self.0.host.newest(self.id(key)?).await? else { return Ok(None) };
+        Ok(Some(value_of(&self.0.host.get(record.request).await?.reply)))
     }
 
     /// The question that contains only the key.
-    fn first(&self, key: &[u8]) -> Result<Question, EvalError> {
+    fn first_question(&self, key: &[u8]) -> Result<Question, EvalError> {
         Question::first(&self.0, &Bytes::copy_from_slice(key))
     }
 
-    /// All sources with their fingerprints, also what other answers among them were made from.
-    async fn seen(&self, Sources { files, answers }: Sources) -> Result<Fingerprints, EvalError> {
+    /// Fingerprints all sources, including the dependencies of the answers among them.
+    async fn fingerprint_sources(
+        &self,
+        Sources { files, answers }: Sources,
+    ) -> Result<Fingerprints, EvalError> {
         let workspace: &Workspace = &self.0.workspace;
-        let (mut seen, mut now) = (Fingerprints::new(), Vec::new());
+        let (mut fingerprints, mut unhashed) = (Fingerprints::new(), Vec::new());
         for (path, hash) in files {
             let name =
                 workspace.name(&path).map_err(|error| EvalError::Failed(error.to_string()))?;
-            let look = Look { kind: RootKind::Content, name };
+            let dependency = Dependency { kind: RootKind::Content, name };
             match hash {
-                Some(hash) => drop(seen.insert(look, hash)),
-                None => now.push(look),
+                Some(hash) => drop(fingerprints.insert(dependency, hash)),
+                None => unhashed.push(dependency),
             }
         }
-        seen.extend(self.0.look(now).await?);
+        fingerprints.extend(self.0.current_fingerprints(unhashed).await?);
         for id in answers {
-            let record = self.0.node.newest(id).await?;
+            let record = self.0.host.newest(id).await?;
             let record = record.ok_or(EvalError::NotHeld { id, why: NotHeld::NeverSeen })?;
-            for (look, found) in made_from(&record) {
-                if *seen.entry(look.clone()).or_insert(found) != found {
-                    let what =
-                        format!("the sources of a note saw different states of {}", look.name);
+            for (dependency, fingerprint) in dependencies_of(&record) {
+                if *fingerprints.entry(dependency.clone()).or_insert(fingerprint) != fingerprint {
+                    let what = format!(
+                        "the sources of a note saw different states of {}",
+                        dependency.name
+                    );
                     return Err(EvalError::Failed(what));
                 }
             }
         }
-        Ok(seen)
+        Ok(fingerprints)
     }
 }
 
-/// An answer, and all that it was made from, with fingerprints.
-fn made_from(record: &Record) -> Fingerprints {
+/// The dependencies that using a recorded answer brings: what it read (its trace), the answers that
+/// it used (its upstream), and the answer itself.
+fn dependencies_of(record: &Record) -> Fingerprints {
     let roots = record.trace.iter().flat_map(|trace| &trace.roots);
+    // This entry only holds the call's arguments.
     let roots = roots.filter(|root| root.kind != RootKind::Question);
-    let roots =
-        roots.map(|root| (Look { kind: root.kind, name: root.name.clone() }, root.fingerprint));
-    let reply =
-        |id: ContentId, answer| (Look { kind: RootKind::Reply, name: id.to_string() }, answer);
+    let roots = roots
+        .map(|root| (Dependency { kind: root.kind, name: root.name.clone() }, root.fingerprint));
+    let reply = |id: ContentId, answer| {
+        (Dependency { kind: RootKind::Reply, name: id.to_string() }, answer)
+    };
     let upstream = record.upstream.iter().map(|upstream| reply(upstream.request, upstream.answer));
     roots.chain(upstream).chain([reply(record.request, record.answer())]).collect()
 }
 
-fn bytes(reply: &Reply) -> Bytes {
+fn value_of(reply: &Reply) -> Bytes {
     reply.stdout.as_ref().and_then(Payload::bytes).cloned().unwrap_or_default()
 }

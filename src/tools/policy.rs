@@ -1,5 +1,5 @@
-//! Which remembered answers a call of a tool may use, whether the tool runs, and whether it is
-//! recorded.
+//! Cache policies: whether a call of a tool (a memoized function) may use a recorded result, may
+//! run, and records its result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,22 +8,23 @@ use tokio::sync::OnceCell;
 
 use crate::request::{Accept, Name};
 
-/// How calls use the memory. `docs/agents.md` has a table of what each does.
+/// How calls use recorded results. `docs/agents.md` compares the policies in a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Policy {
-    /// What is recorded is returned. What is missing runs, and is recorded.
+    /// Returns the recorded result. On a miss, runs the tool and records the result.
     #[default]
     Normal,
     /// As `Normal`, but nothing is recorded.
     ReadOnly,
-    /// Everything runs, and replaces what was recorded.
+    /// Always runs the tool, and replaces the recorded result.
     WriteOnly,
-    /// Everything runs, and the memory is neither read nor written.
+    /// Always runs the tool, and records nothing.
     Disabled,
-    /// What is recorded is returned. What is missing is an error.
+    /// Returns the recorded result. A miss is an error.
     Replay,
-    /// As `Normal` if nothing was recorded at the first call, else as `Replay`. That is decided
-    /// once for each [`Host::with`](super::Host::with) or [`Tool::with`](super::Tool::with).
+    /// Records one session and replays it afterwards: `Normal` if the node has no answers at the
+    /// first call, otherwise `Replay`. Decided once per [`Host::with`](super::Host::with) or
+    /// [`Tool::with`](super::Tool::with).
     Once,
 }
 
@@ -31,7 +32,7 @@ pub enum Policy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Plan {
     /// Whether a recorded answer is returned.
-    pub(super) looks: bool,
+    pub(super) reads_cache: bool,
     /// Whether the tool runs if there is none.
     pub(super) runs: bool,
     pub(super) records: bool,
@@ -39,7 +40,7 @@ pub(super) struct Plan {
 
 impl Policy {
     fn plan(self, was_empty: bool) -> Plan {
-        let (looks, runs, records) = match self {
+        let (reads_cache, runs, records) = match self {
             Self::Normal => (true, true, true),
             Self::ReadOnly => (true, true, false),
             Self::WriteOnly => (false, true, true),
@@ -47,30 +48,30 @@ impl Policy {
             Self::Replay => (true, false, false),
             Self::Once => (true, was_empty, was_empty),
         };
-        Plan { looks, runs, records }
+        Plan { reads_cache, runs, records }
     }
 }
 
 /// The policy of a node or tool, and which recorded answers it accepts.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Rules {
+pub(super) struct Settings {
     policy: Policy,
-    /// Whether the memory was empty at the first call.
+    /// For [`Policy::Once`]: whether the node had no answers at the first call. Shared by clones.
     was_empty: Arc<OnceCell<bool>>,
     /// Older answers are not used.
     pub(super) max_age: Option<Duration>,
-    /// Whose answers are used. `None` for what the node accepts.
+    /// The nodes whose answers are trusted. `None` uses the node's default.
     pub(super) accept: Option<Accept>,
-    /// The namespace of all questions.
+    /// A namespace that becomes part of every cache key.
     pub(super) scope: Option<Name>,
 }
 
-impl Rules {
+impl Settings {
     pub(super) fn with(self, policy: Policy) -> Self {
         Self { policy, was_empty: Arc::default(), ..self }
     }
 
-    /// `is_empty` finds out whether nothing is recorded yet.
+    /// Resolves the policy for a call. `is_empty` is awaited only at the first call with `Once`.
     pub(super) async fn plan(&self, is_empty: impl Future<Output = bool>) -> Plan {
         let was_empty =
             self.policy == Policy::Once && *self.was_empty.get_or_init(|| is_empty).await;

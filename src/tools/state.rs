@@ -1,8 +1,8 @@
-//! Fingerprints of what a command sees at a path. A command sees more than a tool: modes, links,
-//! and files outside of its folder.
+//! Fingerprints for the inputs of system commands (`evalmesh run`). The *state* of a path is its
+//! file type, mode, and content or symlink target. Timestamps are not included.
 //!
-//! Machines can share these fingerprints, since a path has the same name on all of them. It is
-//! relative to the workspace, begins with `~/` in the user's home folder, or is absolute.
+//! So that machines can share results, paths are recorded under *portable names*: relative to the
+//! workspace if inside it, starting with `~/` in the home directory, and otherwise absolute.
 
 use std::ffi::OsString;
 use std::fs;
@@ -13,39 +13,41 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use super::contents::file_hash;
+use super::dependency::Dependency;
 #[cfg(feature = "cli")]
-use super::workspace::FOLDER;
-use super::workspace::{Look, of_error, tagged};
+use super::dependency::WORKSPACE_LOCATION;
+use super::fingerprint::{of_error, tagged};
 use crate::id::Digest;
 use crate::record::RootKind;
 
-/// Separates the path of a folder from the names in it that do not count; see [`listing`]. No path
-/// contains this character.
+/// The separator in [`encode_listing`]. It cannot occur in a path.
 const SEPARATOR: char = '\0';
 
-/// The names under which a record says where the workspace and the home folder are.
+/// The names of the dependencies on the location of the workspace and of the home directory.
 #[cfg(feature = "cli")]
-pub(crate) const PLACES: [&str; 2] = [FOLDER, "HOME"];
+pub(crate) const LOCATION_NAMES: [&str; 2] = [WORKSPACE_LOCATION, "HOME"];
 
-/// The folders that have other paths on other machines. These paths contain no links.
+/// The canonical paths of the directories whose location differs between machines.
 #[derive(Debug, Clone)]
-pub(crate) struct Places {
+pub(crate) struct BaseDirs {
     pub(crate) workspace: PathBuf,
+    /// `None` if it is unknown or `/`.
     pub(crate) home: Option<PathBuf>,
 }
 
-impl Places {
+impl BaseDirs {
     pub(crate) fn new(workspace: &Path) -> Self {
-        let real = |path: PathBuf| fs::canonicalize(&path).unwrap_or(path);
-        let home = std::env::home_dir().map(real).filter(|home| home.parent().is_some());
-        Self { workspace: real(workspace.to_owned()), home }
+        let canonical = |path: PathBuf| fs::canonicalize(&path).unwrap_or(path);
+        let home = std::env::home_dir().map(canonical).filter(|home| home.parent().is_some());
+        Self { workspace: canonical(workspace.to_owned()), home }
     }
 
-    /// The name of an absolute path. `None` if it is not UTF-8.
+    /// The portable name of an absolute path. `None` if it is not UTF-8.
     #[cfg(any(test, feature = "cli"))]
-    pub(crate) fn name(&self, path: &Path) -> Option<String> {
+    pub(crate) fn portable_name(&self, path: &Path) -> Option<String> {
         if let Ok(inside) = path.strip_prefix(&self.workspace) {
             let name = inside.to_str()?;
+            // Keep a workspace entry called `~` apart from the home directory.
             return Some(if name.starts_with('~') { format!("./{name}") } else { name.to_owned() });
         }
         let home = self.home.as_ref().and_then(|home| path.strip_prefix(home).ok());
@@ -55,56 +57,57 @@ impl Places {
         }
     }
 
-    /// The path with this name.
+    /// The local path for a portable name.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         match (name.strip_prefix("~/"), &self.home) {
             (Some(below), Some(home)) => home.join(below),
-            // An absolute path replaces the workspace.
+            // `join` returns an absolute name unchanged.
             _ => self.workspace.join(name),
         }
     }
 
-    /// Looks at something as it is now, and returns its fingerprint.
-    pub(crate) fn look(&self, look: &Look) -> Digest {
-        match look.kind {
-            RootKind::Names => self.list(&look.name),
-            RootKind::Absent => whether(state(&self.path(&look.name))),
-            _ => state(&self.path(&look.name)),
+    /// The current fingerprint of a directory listing, a path's existence, or a path's state.
+    pub(crate) fn fingerprint(&self, dependency: &Dependency) -> Digest {
+        match dependency.kind {
+            RootKind::Names => self.of_listing(&dependency.name),
+            RootKind::Absent => existence(of_path(&self.path(&dependency.name))),
+            _ => of_path(&self.path(&dependency.name)),
         }
     }
 
-    /// The fingerprint for a name that [`listing`] made.
-    fn list(&self, name: &str) -> Digest {
+    /// Fingerprints the listing described by a name from [`encode_listing`].
+    fn of_listing(&self, name: &str) -> Digest {
         let mut parts = name.split(SEPARATOR);
-        let folder = self.path(parts.next().unwrap_or_default());
-        let without: Vec<&str> = parts.collect();
-        names(&folder, |name| without.contains(&name))
+        let dir = self.path(parts.next().unwrap_or_default());
+        let excluded: Vec<&str> = parts.collect();
+        of_directory(&dir, |name| excluded.contains(&name))
     }
 }
 
-/// The name of a look at the names in a folder, without some that do not count.
+/// The dependency name for a directory listing: the directory's portable name, followed by the
+/// entries to exclude.
 #[cfg(feature = "cli")]
-pub(crate) fn listing<'a>(folder: &str, without: impl IntoIterator<Item = &'a str>) -> String {
-    without.into_iter().fold(folder.to_owned(), |mut name, without| {
+pub(crate) fn encode_listing<'a>(dir: &str, excluded: impl IntoIterator<Item = &'a str>) -> String {
+    excluded.into_iter().fold(dir.to_owned(), |mut name, excluded| {
         name.push(SEPARATOR);
-        name.push_str(without);
+        name.push_str(excluded);
         name
     })
 }
 
-/// The path in the name of a look, as people are shown it.
+/// The path in a dependency name, for messages.
 #[cfg(feature = "cli")]
 pub(crate) fn display_path(name: &str) -> &str {
     let path = name.split(SEPARATOR).next().unwrap_or(name);
     match path {
         "" => ".",
-        FOLDER => "the project's folder",
+        WORKSPACE_LOCATION => "the project's folder",
         path => path,
     }
 }
 
-/// The fingerprint of what is at a path: its state. A link is not followed.
-pub(crate) fn state(path: &Path) -> Digest {
+/// Fingerprints the state of a path, without following a final symlink.
+pub(crate) fn of_path(path: &Path) -> Digest {
     let metadata = match fs::symlink_metadata(path) {
         Ok(metadata) => metadata,
         Err(error) => return of_error(&error),
@@ -133,21 +136,21 @@ pub(crate) fn absent() -> Digest {
     *ABSENT
 }
 
-/// Reduces the state of a path to whether there is something.
-pub(crate) fn whether(state: Digest) -> Digest {
+/// Reduces a state to whether the path exists.
+pub(crate) fn existence(state: Digest) -> Digest {
     if state == absent() { state } else { tagged(b"something", b"") }
 }
 
-/// The fingerprint of the names in a folder, without the ignored ones.
-fn names(folder: &Path, is_ignored: impl Fn(&str) -> bool) -> Digest {
-    let list = || fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name())).collect();
+/// Lists a directory and fingerprints the entry names.
+fn of_directory(dir: &Path, is_ignored: impl Fn(&str) -> bool) -> Digest {
+    let list = || fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect();
     match list() {
         Ok(names) => of_names(names, is_ignored),
         Err(error) => of_error(&error),
     }
 }
 
-/// The fingerprint of these names in a folder, without the ignored ones.
+/// Fingerprints entry names regardless of their order, leaving out the ignored ones.
 pub(crate) fn of_names(mut names: Vec<OsString>, is_ignored: impl Fn(&str) -> bool) -> Digest {
     names.retain(|name| !name.to_str().is_some_and(&is_ignored));
     names.sort();
@@ -162,7 +165,7 @@ mod tests {
     #[test]
     fn names_lead_back_to_their_paths() {
         let home = Some(PathBuf::from("/home/me"));
-        let places = Places { workspace: PathBuf::from("/home/me/project"), home };
+        let dirs = BaseDirs { workspace: PathBuf::from("/home/me/project"), home };
         for (path, name) in [
             ("/home/me/project", ""),
             ("/home/me/project/src/lib.rs", "src/lib.rs"),
@@ -170,30 +173,30 @@ mod tests {
             ("/home/me/.cargo/config.toml", "~/.cargo/config.toml"),
             ("/usr/bin/cc", "/usr/bin/cc"),
         ] {
-            assert_eq!(places.name(Path::new(path)).as_deref(), Some(name));
-            assert_eq!(places.path(name), Path::new(path));
+            assert_eq!(dirs.portable_name(Path::new(path)).as_deref(), Some(name));
+            assert_eq!(dirs.path(name), Path::new(path));
         }
     }
 
     #[test]
     fn a_state_covers_content_mode_and_links() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
-        let mut states = vec![state(&path)];
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let mut states = vec![of_path(&path)];
         fs::write(&path, "one").unwrap();
-        states.push(state(&path));
+        states.push(of_path(&path));
         fs::write(&path, "two").unwrap();
-        states.push(state(&path));
+        states.push(of_path(&path));
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-        states.push(state(&path));
-        std::os::unix::fs::symlink("file", folder.path().join("link")).unwrap();
-        states.push(state(&folder.path().join("link")));
-        states.push(state(folder.path()));
+        states.push(of_path(&path));
+        std::os::unix::fs::symlink("file", dir.path().join("link")).unwrap();
+        states.push(of_path(&dir.path().join("link")));
+        states.push(of_path(dir.path()));
         let different: std::collections::BTreeSet<_> = states.iter().collect();
         assert_eq!(different.len(), states.len());
-        let listed = |without: &[&str]| names(folder.path(), |name| without.contains(&name));
+        let listed = |excluded: &[&str]| of_directory(dir.path(), |name| excluded.contains(&name));
         assert_ne!(listed(&[]), listed(&["link"]));
-        fs::remove_file(folder.path().join("link")).unwrap();
+        fs::remove_file(dir.path().join("link")).unwrap();
         assert_eq!(listed(&[]), listed(&["link"]));
     }
 }

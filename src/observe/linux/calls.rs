@@ -1,19 +1,19 @@
-//! The system calls at which a process is stopped, and what each of them means.
+//! The table of system calls that are intercepted while a command is observed.
 //!
-//! The table has every call that names a path, makes something visible outside of the process, or
-//! reaches another process. Such a call is told: the kernel stops the process until the observer
-//! has read the call. The filter lets all other calls pass at full speed.
+//! It lists the calls that name a path, have an effect outside the process, or reach another
+//! process. [`super::filter`] compiles each row's [`When`] into the seccomp filter, and
+//! [`super::observer`] uses its [`Syscall`] to decode the arguments. Unlisted calls run at full
+//! speed.
 
 use libc::c_long;
 
-use crate::observe::{Changes, Looks, Unseen};
+use crate::observe::{Access, Change, Untracked};
 
-/// The highest number of a call that was considered for the table. What newer calls do is not
-/// known.
-pub(super) const LAST_KNOWN: u32 = 469;
+/// The highest system call number reviewed for the table. Higher ones are reported as untracked.
+pub(super) const LAST_KNOWN_SYSCALL: u32 = 469;
 
-/// Numbers that all processors share and that the `libc` crate does not have everywhere.
-mod new {
+/// Recent calls that the `libc` crate lacks on some targets. All architectures share these numbers.
+mod recent {
     use libc::c_long;
     pub(super) const FCHMODAT2: c_long = 452;
     pub(super) const SETXATTRAT: c_long = 463;
@@ -25,50 +25,52 @@ mod new {
     pub(super) const FILE_SETATTR: c_long = 469;
 }
 
-/// What a call does. The numbers say which argument has something: 0 is the first one.
+/// The zero-based position of an argument of a system call.
+type ArgIndex = usize;
+
+/// What a system call does, and which of its arguments hold the details.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Call {
-    /// Looks at a path.
-    Look(Looks, Place),
-    /// Looks at a path. With `AT_SYMLINK_NOFOLLOW` in these flags, it looks at a symbolic link
-    /// itself.
-    LookWith { flags: usize, at: Place },
+pub(super) enum Syscall {
+    /// Accesses a path without changing it.
+    Access(Access, PathArg),
+    /// Queries metadata. Follows a final symlink unless `flags` has `AT_SYMLINK_NOFOLLOW`.
+    StatAt { flags: ArgIndex, path: PathArg },
     /// Opens a path with these flags.
-    Open { flags: usize, at: Place },
-    /// Opens a path. The argument `how` is the address of the flags.
-    OpenHow { how: usize, at: Place },
+    Open { flags: ArgIndex, path: PathArg },
+    /// Opens a path. `how` points to a `struct open_how`, which starts with the flags.
+    Openat2 { how: ArgIndex, path: PathArg },
     /// Runs a program.
-    Execute(Place),
-    /// Lists the folder that this descriptor is.
-    List { folder: usize },
+    Execute(PathArg),
+    /// Lists an open directory.
+    List { dirfd: ArgIndex },
     /// Changes what is at a path.
-    Change(Changes<'static>, Place),
+    Change(Change<'static>, PathArg),
     /// Changes the permissions, owner or times of a file by its descriptor.
-    ChangeOpen { file: usize },
+    SetFdAttributes { fd: ArgIndex },
     /// Moves the first path to the second one.
-    Rename { from: Place, to: Place, flags: Option<usize> },
-    /// Makes the second path a name of the first one.
-    Link { from: Place, to: Place },
+    Rename { from: PathArg, to: PathArg, flags: Option<ArgIndex> },
+    /// Creates `to` as a hard link to `from`.
+    HardLink { from: PathArg, to: PathArg },
     /// Uses a socket.
     Socket(Socket),
-    /// Reaches the process with this number.
-    Process { pid: usize },
+    /// Signals, traces or inspects another process.
+    Process { pid: ArgIndex },
     /// Starts a thread or process. The first argument is the address of the flags.
     Clone3,
     /// Changes how a terminal behaves.
-    SetTerminal { terminal: usize },
+    SetTerminal { terminal: ArgIndex },
     /// Reads from descriptor 0.
-    ReadInput,
-    /// Asks for `io_uring`, which would hide calls.
+    ReadStdin,
+    /// Sets up `io_uring`, whose operations would bypass the filter.
     IoUring,
-    /// Does something that cannot be known.
-    Unseen(Unseen),
+    /// Has an effect that cannot be tracked, so the command's result cannot be cached.
+    Untracked(Untracked),
 }
 
 /// What a call does with a socket.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Socket {
-    Make,
+    Create,
     Connect,
     Bind,
     /// Sends to an address.
@@ -79,27 +81,27 @@ pub(super) enum Socket {
     SendMessages,
 }
 
-/// Where a call has its path.
+/// The arguments that make up a path.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
-    /// The descriptor of the folder from which a relative path starts, else the working directory.
-    pub(super) folder: Option<usize>,
-    pub(super) path: usize,
+pub(super) struct PathArg {
+    /// The directory descriptor of an `*at` call. `None` means the working directory.
+    pub(super) dirfd: Option<ArgIndex>,
+    pub(super) path: ArgIndex,
 }
 
-/// Whether a call is told. The filter can read its arguments, but not the memory to which they
-/// point.
+/// The condition under which a call is intercepted. A filter can read arguments, but not the memory
+/// that they point to.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum When {
     Always,
     /// If this argument is not zero.
-    Given(usize),
-    /// If this argument is descriptor 0, and standard input has something to read.
-    Input(usize),
+    NonZero(ArgIndex),
+    /// If this argument is descriptor 0, unless the command's standard input is `/dev/null`.
+    Stdin(ArgIndex),
     /// If one of these bits is set in this argument.
-    Bits(usize, i32),
+    AnyBit(ArgIndex, i32),
     /// If this argument is one of these values.
-    OneOf(usize, &'static [u32]),
+    OneOf(ArgIndex, &'static [u32]),
 }
 
 /// Flags of `clone` and `unshare` that make a namespace.
@@ -114,7 +116,7 @@ const NAMESPACES: i32 = libc::CLONE_NEWNS
 /// `PTRACE_ATTACH` and `PTRACE_SEIZE`, which begin to trace another process.
 const ATTACH: &[u32] = &[16, 0x4206];
 
-/// `TCSETS` and its variants, as all processors have them for which there is an observer.
+/// `TCSETS`, `TCSETSW`, `TCSETSF` and their `termios2` variants, on both x86-64 and ARM64.
 const SET_TERMINAL: &[u32] = &[0x5402, 0x5403, 0x5404, 0x402c_542b, 0x402c_542c, 0x402c_542d];
 
 /// Whether flags of `clone` make a namespace.
@@ -122,159 +124,162 @@ pub(super) fn makes_namespace(flags: u64) -> bool {
     flags & u64::from(NAMESPACES.cast_unsigned()) != 0
 }
 
-/// The argument with a path that starts from the working directory.
-const fn path(path: usize) -> Place {
-    Place { folder: None, path }
+/// A path argument that is relative to the working directory.
+const fn path(path: ArgIndex) -> PathArg {
+    PathArg { dirfd: None, path }
 }
 
-/// The argument with the descriptor of a folder. The next one has a path that starts from there.
-const fn at(folder: usize) -> Place {
-    Place { folder: Some(folder), path: folder + 1 }
+/// A directory descriptor, followed by a path argument that is relative to it.
+const fn at(dirfd: ArgIndex) -> PathArg {
+    PathArg { dirfd: Some(dirfd), path: dirfd + 1 }
 }
 
-/// A row of the table: the number of a call, whether it is told, and what it does.
-type Row = (c_long, When, Call);
+/// A system call's number, when it is intercepted, and what it does.
+type Row = (c_long, When, Syscall);
 
-/// The row of a call that is always told.
-const fn row(number: c_long, call: Call) -> Row {
+/// The row of a call that is always intercepted.
+const fn always(number: c_long, call: Syscall) -> Row {
     (number, When::Always, call)
 }
 
-/// All calls that are told, the most frequent ones first.
+/// All rows. The filter searches them linearly, so frequent calls come first.
 pub(super) fn table() -> impl Iterator<Item = &'static Row> {
-    INPUT.iter().chain(OLD).chain(LOOKS).chain(CHANGES).chain(PROCESSES)
+    STDIN_READS.iter().chain(LEGACY).chain(ACCESSES).chain(CHANGES).chain(EXTERNAL)
 }
 
 /// Calls that read from a descriptor.
-const INPUT: &[Row] = &[
-    (libc::SYS_read, When::Input(0), Call::ReadInput),
-    (libc::SYS_readv, When::Input(0), Call::ReadInput),
-    (libc::SYS_pread64, When::Input(0), Call::ReadInput),
-    (libc::SYS_preadv, When::Input(0), Call::ReadInput),
-    (libc::SYS_preadv2, When::Input(0), Call::ReadInput),
-    (libc::SYS_recvfrom, When::Input(0), Call::ReadInput),
-    (libc::SYS_recvmsg, When::Input(0), Call::ReadInput),
-    (libc::SYS_splice, When::Input(0), Call::ReadInput),
-    (libc::SYS_tee, When::Input(0), Call::ReadInput),
-    (libc::SYS_copy_file_range, When::Input(0), Call::ReadInput),
-    (libc::SYS_sendfile, When::Input(1), Call::ReadInput),
+const STDIN_READS: &[Row] = &[
+    (libc::SYS_read, When::Stdin(0), Syscall::ReadStdin),
+    (libc::SYS_readv, When::Stdin(0), Syscall::ReadStdin),
+    (libc::SYS_pread64, When::Stdin(0), Syscall::ReadStdin),
+    (libc::SYS_preadv, When::Stdin(0), Syscall::ReadStdin),
+    (libc::SYS_preadv2, When::Stdin(0), Syscall::ReadStdin),
+    (libc::SYS_recvfrom, When::Stdin(0), Syscall::ReadStdin),
+    (libc::SYS_recvmsg, When::Stdin(0), Syscall::ReadStdin),
+    (libc::SYS_splice, When::Stdin(0), Syscall::ReadStdin),
+    (libc::SYS_tee, When::Stdin(0), Syscall::ReadStdin),
+    (libc::SYS_copy_file_range, When::Stdin(0), Syscall::ReadStdin),
+    (libc::SYS_sendfile, When::Stdin(1), Syscall::ReadStdin),
 ];
 
-/// Calls that newer processors no longer have.
+/// Calls that ARM64 has only in their `*at` or 64-bit form.
 #[cfg(target_arch = "x86_64")]
-const OLD: &[Row] = &[
-    row(libc::SYS_stat, Call::Look(Looks::Stat, path(0))),
-    row(libc::SYS_lstat, Call::Look(Looks::LinkStat, path(0))),
-    row(libc::SYS_open, Call::Open { flags: 1, at: path(0) }),
-    row(libc::SYS_access, Call::Look(Looks::Stat, path(0))),
-    row(libc::SYS_readlink, Call::Look(Looks::ReadLink, path(0))),
-    row(libc::SYS_getdents, Call::List { folder: 0 }),
-    row(libc::SYS_creat, Call::Change(Changes::Truncate, path(0))),
-    row(libc::SYS_mkdir, Call::Change(Changes::MakeFolder, path(0))),
-    row(libc::SYS_mknod, Call::Change(Changes::CreateNew, path(0))),
-    row(libc::SYS_symlink, Call::Change(Changes::CreateNew, path(1))),
-    row(libc::SYS_unlink, Call::Change(Changes::Remove, path(0))),
-    row(libc::SYS_rmdir, Call::Change(Changes::Remove, path(0))),
-    row(libc::SYS_chmod, Call::Change(Changes::Mode, path(0))),
-    row(libc::SYS_chown, Call::Change(Changes::Mode, path(0))),
-    row(libc::SYS_lchown, Call::Change(Changes::Mode, path(0))),
-    row(libc::SYS_utime, Call::Change(Changes::Mode, path(0))),
-    row(libc::SYS_utimes, Call::Change(Changes::Mode, path(0))),
-    row(libc::SYS_futimesat, Call::Change(Changes::Mode, at(0))),
-    row(libc::SYS_rename, Call::Rename { from: path(0), to: path(1), flags: None }),
-    row(libc::SYS_link, Call::Link { from: path(0), to: path(1) }),
+const LEGACY: &[Row] = &[
+    always(libc::SYS_stat, Syscall::Access(Access::Stat, path(0))),
+    always(libc::SYS_lstat, Syscall::Access(Access::LinkStat, path(0))),
+    always(libc::SYS_open, Syscall::Open { flags: 1, path: path(0) }),
+    always(libc::SYS_access, Syscall::Access(Access::Stat, path(0))),
+    always(libc::SYS_readlink, Syscall::Access(Access::ReadLink, path(0))),
+    always(libc::SYS_getdents, Syscall::List { dirfd: 0 }),
+    always(libc::SYS_creat, Syscall::Change(Change::Truncate, path(0))),
+    always(libc::SYS_mkdir, Syscall::Change(Change::CreateDir, path(0))),
+    always(libc::SYS_mknod, Syscall::Change(Change::CreateNew, path(0))),
+    always(libc::SYS_symlink, Syscall::Change(Change::CreateNew, path(1))),
+    always(libc::SYS_unlink, Syscall::Change(Change::Remove, path(0))),
+    always(libc::SYS_rmdir, Syscall::Change(Change::Remove, path(0))),
+    always(libc::SYS_chmod, Syscall::Change(Change::SetAttributes, path(0))),
+    always(libc::SYS_chown, Syscall::Change(Change::SetAttributes, path(0))),
+    always(libc::SYS_lchown, Syscall::Change(Change::SetAttributes, path(0))),
+    always(libc::SYS_utime, Syscall::Change(Change::SetAttributes, path(0))),
+    always(libc::SYS_utimes, Syscall::Change(Change::SetAttributes, path(0))),
+    always(libc::SYS_futimesat, Syscall::Change(Change::SetAttributes, at(0))),
+    always(libc::SYS_rename, Syscall::Rename { from: path(0), to: path(1), flags: None }),
+    always(libc::SYS_link, Syscall::HardLink { from: path(0), to: path(1) }),
 ];
 #[cfg(not(target_arch = "x86_64"))]
-const OLD: &[Row] = &[];
+const LEGACY: &[Row] = &[];
 
-const LOOKS: &[Row] = &[
-    row(libc::SYS_newfstatat, Call::LookWith { flags: 3, at: at(0) }),
-    row(libc::SYS_statx, Call::LookWith { flags: 2, at: at(0) }),
-    row(libc::SYS_openat, Call::Open { flags: 2, at: at(0) }),
-    row(libc::SYS_openat2, Call::OpenHow { how: 2, at: at(0) }),
-    row(libc::SYS_faccessat, Call::Look(Looks::Stat, at(0))),
-    row(libc::SYS_faccessat2, Call::LookWith { flags: 3, at: at(0) }),
-    row(libc::SYS_readlinkat, Call::Look(Looks::ReadLink, at(0))),
-    row(libc::SYS_getdents64, Call::List { folder: 0 }),
-    row(libc::SYS_execve, Call::Execute(path(0))),
-    row(libc::SYS_execveat, Call::Execute(at(0))),
-    row(libc::SYS_chdir, Call::Look(Looks::Stat, path(0))),
-    row(libc::SYS_statfs, Call::Look(Looks::Stat, path(0))),
-    row(libc::SYS_getxattr, Call::Look(Looks::Stat, path(0))),
-    row(libc::SYS_lgetxattr, Call::Look(Looks::LinkStat, path(0))),
-    row(libc::SYS_listxattr, Call::Look(Looks::Stat, path(0))),
-    row(libc::SYS_llistxattr, Call::Look(Looks::LinkStat, path(0))),
-    row(new::GETXATTRAT, Call::LookWith { flags: 2, at: at(0) }),
-    row(new::LISTXATTRAT, Call::LookWith { flags: 2, at: at(0) }),
-    row(new::FILE_GETATTR, Call::LookWith { flags: 4, at: at(0) }),
-    row(libc::SYS_name_to_handle_at, Call::Look(Looks::Stat, at(0))),
-    row(libc::SYS_inotify_add_watch, Call::Look(Looks::Stat, path(1))),
+const ACCESSES: &[Row] = &[
+    always(libc::SYS_newfstatat, Syscall::StatAt { flags: 3, path: at(0) }),
+    always(libc::SYS_statx, Syscall::StatAt { flags: 2, path: at(0) }),
+    always(libc::SYS_openat, Syscall::Open { flags: 2, path: at(0) }),
+    always(libc::SYS_openat2, Syscall::Openat2 { how: 2, path: at(0) }),
+    always(libc::SYS_faccessat, Syscall::Access(Access::Stat, at(0))),
+    always(libc::SYS_faccessat2, Syscall::StatAt { flags: 3, path: at(0) }),
+    always(libc::SYS_readlinkat, Syscall::Access(Access::ReadLink, at(0))),
+    always(libc::SYS_getdents64, Syscall::List { dirfd: 0 }),
+    always(libc::SYS_execve, Syscall::Execute(path(0))),
+    always(libc::SYS_execveat, Syscall::Execute(at(0))),
+    always(libc::SYS_chdir, Syscall::Access(Access::Stat, path(0))),
+    always(libc::SYS_statfs, Syscall::Access(Access::Stat, path(0))),
+    always(libc::SYS_getxattr, Syscall::Access(Access::Stat, path(0))),
+    always(libc::SYS_lgetxattr, Syscall::Access(Access::LinkStat, path(0))),
+    always(libc::SYS_listxattr, Syscall::Access(Access::Stat, path(0))),
+    always(libc::SYS_llistxattr, Syscall::Access(Access::LinkStat, path(0))),
+    always(recent::GETXATTRAT, Syscall::StatAt { flags: 2, path: at(0) }),
+    always(recent::LISTXATTRAT, Syscall::StatAt { flags: 2, path: at(0) }),
+    always(recent::FILE_GETATTR, Syscall::StatAt { flags: 4, path: at(0) }),
+    always(libc::SYS_name_to_handle_at, Syscall::Access(Access::Stat, at(0))),
+    always(libc::SYS_inotify_add_watch, Syscall::Access(Access::Stat, path(1))),
 ];
 
 const CHANGES: &[Row] = &[
-    row(libc::SYS_mkdirat, Call::Change(Changes::MakeFolder, at(0))),
-    row(libc::SYS_mknodat, Call::Change(Changes::CreateNew, at(0))),
-    row(libc::SYS_symlinkat, Call::Change(Changes::CreateNew, at(1))),
-    row(libc::SYS_unlinkat, Call::Change(Changes::Remove, at(0))),
-    row(libc::SYS_truncate, Call::Change(Changes::Write, path(0))),
-    row(libc::SYS_fchmodat, Call::Change(Changes::Mode, at(0))),
-    row(new::FCHMODAT2, Call::Change(Changes::Mode, at(0))),
-    row(libc::SYS_fchownat, Call::Change(Changes::Mode, at(0))),
-    row(libc::SYS_utimensat, Call::Change(Changes::Mode, at(0))),
-    row(libc::SYS_setxattr, Call::Change(Changes::Mode, path(0))),
-    row(libc::SYS_lsetxattr, Call::Change(Changes::Mode, path(0))),
-    row(libc::SYS_removexattr, Call::Change(Changes::Mode, path(0))),
-    row(libc::SYS_lremovexattr, Call::Change(Changes::Mode, path(0))),
-    row(new::SETXATTRAT, Call::Change(Changes::Mode, at(0))),
-    row(new::REMOVEXATTRAT, Call::Change(Changes::Mode, at(0))),
-    row(new::FILE_SETATTR, Call::Change(Changes::Mode, at(0))),
-    row(libc::SYS_fchmod, Call::ChangeOpen { file: 0 }),
-    row(libc::SYS_fchown, Call::ChangeOpen { file: 0 }),
-    row(libc::SYS_fsetxattr, Call::ChangeOpen { file: 0 }),
-    row(libc::SYS_fremovexattr, Call::ChangeOpen { file: 0 }),
-    row(libc::SYS_renameat, Call::Rename { from: at(0), to: at(2), flags: None }),
-    row(libc::SYS_renameat2, Call::Rename { from: at(0), to: at(2), flags: Some(4) }),
-    row(libc::SYS_linkat, Call::Link { from: at(0), to: at(2) }),
+    always(libc::SYS_mkdirat, Syscall::Change(Change::CreateDir, at(0))),
+    always(libc::SYS_mknodat, Syscall::Change(Change::CreateNew, at(0))),
+    always(libc::SYS_symlinkat, Syscall::Change(Change::CreateNew, at(1))),
+    always(libc::SYS_unlinkat, Syscall::Change(Change::Remove, at(0))),
+    always(libc::SYS_truncate, Syscall::Change(Change::Write, path(0))),
+    always(libc::SYS_fchmodat, Syscall::Change(Change::SetAttributes, at(0))),
+    always(recent::FCHMODAT2, Syscall::Change(Change::SetAttributes, at(0))),
+    always(libc::SYS_fchownat, Syscall::Change(Change::SetAttributes, at(0))),
+    always(libc::SYS_utimensat, Syscall::Change(Change::SetAttributes, at(0))),
+    always(libc::SYS_setxattr, Syscall::Change(Change::SetAttributes, path(0))),
+    always(libc::SYS_lsetxattr, Syscall::Change(Change::SetAttributes, path(0))),
+    always(libc::SYS_removexattr, Syscall::Change(Change::SetAttributes, path(0))),
+    always(libc::SYS_lremovexattr, Syscall::Change(Change::SetAttributes, path(0))),
+    always(recent::SETXATTRAT, Syscall::Change(Change::SetAttributes, at(0))),
+    always(recent::REMOVEXATTRAT, Syscall::Change(Change::SetAttributes, at(0))),
+    always(recent::FILE_SETATTR, Syscall::Change(Change::SetAttributes, at(0))),
+    always(libc::SYS_fchmod, Syscall::SetFdAttributes { fd: 0 }),
+    always(libc::SYS_fchown, Syscall::SetFdAttributes { fd: 0 }),
+    always(libc::SYS_fsetxattr, Syscall::SetFdAttributes { fd: 0 }),
+    always(libc::SYS_fremovexattr, Syscall::SetFdAttributes { fd: 0 }),
+    always(libc::SYS_renameat, Syscall::Rename { from: at(0), to: at(2), flags: None }),
+    always(libc::SYS_renameat2, Syscall::Rename { from: at(0), to: at(2), flags: Some(4) }),
+    always(libc::SYS_linkat, Syscall::HardLink { from: at(0), to: at(2) }),
 ];
 
-const PROCESSES: &[Row] = &[
-    (libc::SYS_clone, When::Bits(0, NAMESPACES), Call::Unseen(Unseen::Namespaces)),
-    (libc::SYS_unshare, When::Bits(0, NAMESPACES), Call::Unseen(Unseen::Namespaces)),
-    row(libc::SYS_clone3, Call::Clone3),
-    row(libc::SYS_setns, Call::Unseen(Unseen::Namespaces)),
-    row(libc::SYS_chroot, Call::Unseen(Unseen::Namespaces)),
-    row(libc::SYS_pivot_root, Call::Unseen(Unseen::Namespaces)),
-    row(libc::SYS_mount, Call::Unseen(Unseen::Namespaces)),
-    row(libc::SYS_umount2, Call::Unseen(Unseen::Namespaces)),
-    row(libc::SYS_open_tree, Call::Unseen(Unseen::Namespaces)),
-    row(new::OPEN_TREE_ATTR, Call::Unseen(Unseen::Namespaces)),
-    row(libc::SYS_move_mount, Call::Unseen(Unseen::Namespaces)),
-    row(libc::SYS_fsopen, Call::Unseen(Unseen::Namespaces)),
-    row(libc::SYS_fspick, Call::Unseen(Unseen::Namespaces)),
-    row(libc::SYS_mount_setattr, Call::Unseen(Unseen::Namespaces)),
-    row(libc::SYS_open_by_handle_at, Call::Unseen(Unseen::Unreadable)),
-    row(libc::SYS_fanotify_mark, Call::Unseen(Unseen::Unreadable)),
-    row(libc::SYS_socket, Call::Socket(Socket::Make)),
-    row(libc::SYS_connect, Call::Socket(Socket::Connect)),
-    row(libc::SYS_bind, Call::Socket(Socket::Bind)),
-    (libc::SYS_sendto, When::Given(4), Call::Socket(Socket::SendTo)),
-    row(libc::SYS_sendmsg, Call::Socket(Socket::SendMessage)),
-    row(libc::SYS_sendmmsg, Call::Socket(Socket::SendMessages)),
-    (libc::SYS_shmget, When::Given(0), Call::Unseen(Unseen::SharedMemory)),
-    (libc::SYS_semget, When::Given(0), Call::Unseen(Unseen::SharedMemory)),
-    (libc::SYS_msgget, When::Given(0), Call::Unseen(Unseen::SharedMemory)),
-    row(libc::SYS_mq_open, Call::Unseen(Unseen::SharedMemory)),
-    row(libc::SYS_mq_unlink, Call::Unseen(Unseen::SharedMemory)),
-    row(libc::SYS_add_key, Call::Unseen(Unseen::SharedMemory)),
-    row(libc::SYS_request_key, Call::Unseen(Unseen::SharedMemory)),
-    row(libc::SYS_keyctl, Call::Unseen(Unseen::SharedMemory)),
-    row(libc::SYS_syslog, Call::Unseen(Unseen::Device)),
-    row(libc::SYS_bpf, Call::Unseen(Unseen::Device)),
-    row(libc::SYS_kill, Call::Process { pid: 0 }),
-    row(libc::SYS_pidfd_open, Call::Process { pid: 0 }),
-    row(libc::SYS_process_vm_readv, Call::Process { pid: 0 }),
-    row(libc::SYS_process_vm_writev, Call::Process { pid: 0 }),
-    (libc::SYS_ptrace, When::OneOf(0, ATTACH), Call::Process { pid: 1 }),
-    (libc::SYS_ioctl, When::OneOf(1, SET_TERMINAL), Call::SetTerminal { terminal: 0 }),
-    row(libc::SYS_io_uring_setup, Call::IoUring),
+/// Calls that can reach beyond the command: namespaces, sockets, IPC and other processes.
+const EXTERNAL: &[Row] = &[
+    (libc::SYS_clone, When::AnyBit(0, NAMESPACES), Syscall::Untracked(Untracked::Namespaces)),
+    (libc::SYS_unshare, When::AnyBit(0, NAMESPACES), Syscall::Untracked(Untracked::Namespaces)),
+    always(libc::SYS_clone3, Syscall::Clone3),
+    always(libc::SYS_setns, Syscall::Untracked(Untracked::Namespaces)),
+    always(libc::SYS_chroot, Syscall::Untracked(Untracked::Namespaces)),
+    always(libc::SYS_pivot_root, Syscall::Untracked(Untracked::Namespaces)),
+    always(libc::SYS_mount, Syscall::Untracked(Untracked::Namespaces)),
+    always(libc::SYS_umount2, Syscall::Untracked(Untracked::Namespaces)),
+    always(libc::SYS_open_tree, Syscall::Untracked(Untracked::Namespaces)),
+    always(recent::OPEN_TREE_ATTR, Syscall::Untracked(Untracked::Namespaces)),
+    always(libc::SYS_move_mount, Syscall::Untracked(Untracked::Namespaces)),
+    always(libc::SYS_fsopen, Syscall::Untracked(Untracked::Namespaces)),
+    always(libc::SYS_fspick, Syscall::Untracked(Untracked::Namespaces)),
+    always(libc::SYS_mount_setattr, Syscall::Untracked(Untracked::Namespaces)),
+    always(libc::SYS_open_by_handle_at, Syscall::Untracked(Untracked::Unreadable)),
+    always(libc::SYS_fanotify_mark, Syscall::Untracked(Untracked::Unreadable)),
+    always(libc::SYS_socket, Syscall::Socket(Socket::Create)),
+    always(libc::SYS_connect, Syscall::Socket(Socket::Connect)),
+    always(libc::SYS_bind, Syscall::Socket(Socket::Bind)),
+    // Without a destination address, the peer was already checked at `connect`.
+    (libc::SYS_sendto, When::NonZero(4), Syscall::Socket(Socket::SendTo)),
+    always(libc::SYS_sendmsg, Syscall::Socket(Socket::SendMessage)),
+    always(libc::SYS_sendmmsg, Syscall::Socket(Socket::SendMessages)),
+    // Key 0 is `IPC_PRIVATE`, which other processes cannot look up.
+    (libc::SYS_shmget, When::NonZero(0), Syscall::Untracked(Untracked::SharedMemory)),
+    (libc::SYS_semget, When::NonZero(0), Syscall::Untracked(Untracked::SharedMemory)),
+    (libc::SYS_msgget, When::NonZero(0), Syscall::Untracked(Untracked::SharedMemory)),
+    always(libc::SYS_mq_open, Syscall::Untracked(Untracked::SharedMemory)),
+    always(libc::SYS_mq_unlink, Syscall::Untracked(Untracked::SharedMemory)),
+    always(libc::SYS_add_key, Syscall::Untracked(Untracked::SharedMemory)),
+    always(libc::SYS_request_key, Syscall::Untracked(Untracked::SharedMemory)),
+    always(libc::SYS_keyctl, Syscall::Untracked(Untracked::SharedMemory)),
+    always(libc::SYS_syslog, Syscall::Untracked(Untracked::Device)),
+    always(libc::SYS_bpf, Syscall::Untracked(Untracked::Device)),
+    always(libc::SYS_kill, Syscall::Process { pid: 0 }),
+    always(libc::SYS_pidfd_open, Syscall::Process { pid: 0 }),
+    always(libc::SYS_process_vm_readv, Syscall::Process { pid: 0 }),
+    always(libc::SYS_process_vm_writev, Syscall::Process { pid: 0 }),
+    (libc::SYS_ptrace, When::OneOf(0, ATTACH), Syscall::Process { pid: 1 }),
+    (libc::SYS_ioctl, When::OneOf(1, SET_TERMINAL), Syscall::SetTerminal { terminal: 0 }),
+    always(libc::SYS_io_uring_setup, Syscall::IoUring),
 ];

@@ -1,5 +1,5 @@
-//! The program with which the kernel decides, at each system call, whether to stop the process and
-//! tell the observer of the call. It is a BPF program for seccomp: a list of instructions.
+//! Compiles the table in [`super::calls`] into a seccomp filter: a classic BPF program that decides
+//! for each system call whether to allow it, or to suspend the thread and notify us.
 
 use std::mem::offset_of;
 
@@ -8,104 +8,115 @@ use libc::{
     SECCOMP_RET_USER_NOTIF, seccomp_data, sock_filter,
 };
 
-use super::calls::{LAST_KNOWN, When, table};
+use super::calls::{LAST_KNOWN_SYSCALL, When, table};
 
-/// How the kernel names this processor (`AUDIT_ARCH`). A program for another one has other call
-/// numbers.
+/// The `AUDIT_ARCH_*` value of this target. Other architectures number their calls differently.
 #[cfg(target_arch = "x86_64")]
-pub(super) const NATIVE: u32 = 0xc000_003e;
+pub(super) const NATIVE_ARCH: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
-pub(super) const NATIVE: u32 = 0xc000_00b7;
+pub(super) const NATIVE_ARCH: u32 = 0xc000_00b7;
 
-/// The numbers of `open`, `execve` and `openat` for programs of 32 bits on this processor.
+/// The numbers of `open`, `execve` and `openat` in this CPU's 32-bit ABI.
 #[cfg(target_arch = "x86_64")]
-const FOREIGN: [u32; 3] = [5, 11, 295];
+const COMPAT_SYSCALLS: [u32; 3] = [5, 11, 295];
 #[cfg(target_arch = "aarch64")]
-const FOREIGN: [u32; 3] = [5, 11, 322];
+const COMPAT_SYSCALLS: [u32; 3] = [5, 11, 322];
 
-/// The filter. Reads of descriptor 0 are told only if `input` is set.
+/// Byte offsets of the halves of a little-endian 64-bit argument. BPF loads 32 bits at a time.
+const LOW_HALF: usize = 0;
+const HIGH_HALF: usize = 4;
+
+/// Builds the filter. Reads of descriptor 0 are intercepted only if `intercept_stdin` is set.
 ///
-/// Each call of the table has a block of instructions that ends with an answer, so no jump is far.
-pub(super) fn program(input: bool) -> Vec<sock_filter> {
-    let mut all = vec![
+/// Each row of the table becomes a block that ends in a return, so all jumps fit into BPF's 8 bits.
+pub(super) fn program(intercept_stdin: bool) -> Vec<sock_filter> {
+    let mut program = vec![
         load(offset_of!(seccomp_data, arch)),
-        compare(BPF_JEQ, NATIVE, 6, 0),
-        // A program of 32 bits: these three calls are enough to notice it.
+        // Native calls skip the six instructions for 32-bit programs.
+        jump(BPF_JEQ, NATIVE_ARCH, 6, 0),
+        // A 32-bit program only has to be detected, for which three common calls are enough.
         load(offset_of!(seccomp_data, nr)),
-        compare(BPF_JEQ, FOREIGN[0], 2, 0),
-        compare(BPF_JEQ, FOREIGN[1], 1, 0),
-        compare(BPF_JEQ, FOREIGN[2], 0, 1),
-        TELL,
+        jump(BPF_JEQ, COMPAT_SYSCALLS[0], 2, 0),
+        jump(BPF_JEQ, COMPAT_SYSCALLS[1], 1, 0),
+        jump(BPF_JEQ, COMPAT_SYSCALLS[2], 0, 1),
+        NOTIFY,
         ALLOW,
         // Unknown calls, and those of x32 programs, which have very high numbers.
         load(offset_of!(seccomp_data, nr)),
-        compare(BPF_JGT, LAST_KNOWN, 0, 1),
-        TELL,
+        jump(BPF_JGT, LAST_KNOWN_SYSCALL, 0, 1),
+        NOTIFY,
     ];
     for (call, when, _) in table() {
-        if matches!(when, When::Input(_)) && !input {
+        if matches!(when, When::Stdin(_)) && !intercept_stdin {
             continue;
         }
-        let block = decide(*when);
+        let block = compile_condition(*when);
         let len = u8::try_from(block.len()).expect("a short block");
-        all.push(compare(BPF_JEQ, u32::try_from(*call).expect("a small number"), 0, len));
-        all.extend(block);
+        program.push(jump(BPF_JEQ, u32::try_from(*call).expect("a small number"), 0, len));
+        program.extend(block);
     }
-    all.push(ALLOW);
-    all
+    program.push(ALLOW);
+    program
 }
 
-/// The instructions for a call of the table, which decide by its arguments.
-fn decide(when: When) -> Vec<sock_filter> {
+/// The block that returns [`NOTIFY`] if the call's arguments meet the condition, else [`ALLOW`].
+fn compile_condition(when: When) -> Vec<sock_filter> {
     match when {
-        When::Always => vec![TELL],
-        When::Input(index) => vec![argument(index, 0), compare(BPF_JEQ, 0, 0, 1), TELL, ALLOW],
-        When::Given(index) => vec![
-            argument(index, 0),
-            compare(BPF_JEQ, 0, 0, 2),
-            argument(index, 4),
-            compare(BPF_JEQ, 0, 1, 0),
-            TELL,
+        When::Always => vec![NOTIFY],
+        When::Stdin(index) => {
+            vec![load_argument(index, LOW_HALF), jump(BPF_JEQ, 0, 0, 1), NOTIFY, ALLOW]
+        }
+        When::NonZero(index) => vec![
+            load_argument(index, LOW_HALF),
+            jump(BPF_JEQ, 0, 0, 2),
+            load_argument(index, HIGH_HALF),
+            jump(BPF_JEQ, 0, 1, 0),
+            NOTIFY,
             ALLOW,
         ],
-        When::Bits(index, bits) => {
-            vec![argument(index, 0), compare(BPF_JSET, bits.cast_unsigned(), 0, 1), TELL, ALLOW]
+        When::AnyBit(index, bits) => {
+            vec![
+                load_argument(index, LOW_HALF),
+                jump(BPF_JSET, bits.cast_unsigned(), 0, 1),
+                NOTIFY,
+                ALLOW,
+            ]
         }
         When::OneOf(index, values) => {
-            let mut block = vec![argument(index, 0)];
-            for (left, value) in (1..=values.len()).rev().zip(values) {
-                let to_tell = u8::try_from(left).expect("a short list");
-                block.push(compare(BPF_JEQ, *value, to_tell, 0));
+            let mut block = vec![load_argument(index, LOW_HALF)];
+            for (remaining, value) in (1..=values.len()).rev().zip(values) {
+                let skip_to_notify = u8::try_from(remaining).expect("a short list");
+                block.push(jump(BPF_JEQ, *value, skip_to_notify, 0));
             }
-            block.extend([ALLOW, TELL]);
+            block.extend([ALLOW, NOTIFY]);
             block
         }
     }
 }
 
-/// Stops the process and tells the observer.
-const TELL: sock_filter = answer(SECCOMP_RET_USER_NOTIF);
+/// Suspends the thread and notifies the listener.
+const NOTIFY: sock_filter = ret(SECCOMP_RET_USER_NOTIF);
 /// Lets the call pass.
-const ALLOW: sock_filter = answer(SECCOMP_RET_ALLOW);
+const ALLOW: sock_filter = ret(SECCOMP_RET_ALLOW);
 
-const fn answer(action: u32) -> sock_filter {
+const fn ret(action: u32) -> sock_filter {
     instruction(BPF_RET | BPF_K, action, 0, 0)
 }
 
-/// Loads four bytes of what the kernel says about the call.
+/// Loads 32 bits at an offset in `seccomp_data`.
 fn load(offset: usize) -> sock_filter {
     instruction(BPF_LD | BPF_W | BPF_ABS, u32::try_from(offset).expect("a small offset"), 0, 0)
 }
 
-/// Loads the lower half of an argument, or the upper one with `half` 4.
-fn argument(index: usize, half: usize) -> sock_filter {
+/// Loads the [`LOW_HALF`] or [`HIGH_HALF`] of an argument.
+fn load_argument(index: usize, half: usize) -> sock_filter {
     load(offset_of!(seccomp_data, args) + 8 * index + half)
 }
 
-/// Compares what was loaded with a value. If the comparison is true, skips `yes` instructions, else
-/// `no`.
-const fn compare(how: u32, value: u32, yes: u8, no: u8) -> sock_filter {
-    instruction(BPF_JMP | how | BPF_K, value, yes, no)
+/// Compares the loaded word with `value`, and skips a number of instructions depending on the
+/// result.
+const fn jump(comparison: u32, value: u32, skip_if_true: u8, skip_if_false: u8) -> sock_filter {
+    instruction(BPF_JMP | comparison | BPF_K, value, skip_if_true, skip_if_false)
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "all codes are below 256")]
@@ -116,30 +127,29 @@ const fn instruction(code: u32, k: u32, jt: u8, jf: u8) -> sock_filter {
 /// A filter that refuses these calls.
 #[cfg(test)]
 pub(super) fn refusing(calls: &[libc::c_long]) -> Vec<sock_filter> {
-    let refuse = answer(libc::SECCOMP_RET_ERRNO | libc::EPERM.cast_unsigned());
-    let mut all = vec![load(offset_of!(seccomp_data, nr))];
+    let refuse = ret(libc::SECCOMP_RET_ERRNO | libc::EPERM.cast_unsigned());
+    let mut program = vec![load(offset_of!(seccomp_data, nr))];
     for call in calls {
-        all.extend([compare(BPF_JEQ, u32::try_from(*call).expect("a number"), 0, 1), refuse]);
+        program.extend([jump(BPF_JEQ, u32::try_from(*call).expect("a number"), 0, 1), refuse]);
     }
-    all.push(ALLOW);
-    all
+    program.push(ALLOW);
+    program
 }
 
-/// A filter like those that coding agents put around their shells: no network, and no look into
-/// other processes.
+/// A filter like the sandboxes of coding agents: no network and no access to other processes.
 #[cfg(test)]
 pub(super) fn sandbox() -> Vec<sock_filter> {
-    let refuse = answer(libc::SECCOMP_RET_ERRNO | libc::EPERM.cast_unsigned());
+    let refuse = ret(libc::SECCOMP_RET_ERRNO | libc::EPERM.cast_unsigned());
     let socket = u32::try_from(libc::SYS_socket).expect("a number");
-    let mut all = vec![
+    let mut program = vec![
         load(offset_of!(seccomp_data, nr)),
-        compare(BPF_JEQ, socket, 0, 4),
-        argument(0, 0),
-        compare(BPF_JEQ, libc::AF_UNIX.cast_unsigned(), 0, 1),
+        jump(BPF_JEQ, socket, 0, 4),
+        load_argument(0, LOW_HALF),
+        jump(BPF_JEQ, libc::AF_UNIX.cast_unsigned(), 0, 1),
         ALLOW,
         refuse,
     ];
-    all.extend(refusing(&[
+    program.extend(refusing(&[
         libc::SYS_ptrace,
         libc::SYS_process_vm_readv,
         libc::SYS_process_vm_writev,
@@ -158,5 +168,5 @@ pub(super) fn sandbox() -> Vec<sock_filter> {
         libc::SYS_getpeername,
         libc::SYS_shutdown,
     ]));
-    all
+    program
 }

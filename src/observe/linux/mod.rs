@@ -1,21 +1,25 @@
-//! Observes a command with the help of the kernel.
+//! Observes a command with seccomp user notification.
 //!
-//! A filter makes the kernel stop processes at some system calls, and tell us of each such call at
-//! a descriptor. A thread puts the filter on itself and starts the command, which inherits it. So
-//! this process has the descriptor from the beginning. One loop then waits for calls, for output,
-//! and for the end of the command.
+//! A seccomp filter suspends the command's processes at selected system calls and announces each
+//! call on a descriptor, the *listener*. A short-lived thread installs the filter on itself and
+//! spawns the command, which inherits it. This leaves the listener in our process and our other
+//! threads unfiltered.
+//!
+//! Between this process and the command sits a forked [`Supervisor`] process, which adopts orphans,
+//! forwards signals and reports the exit status. The calling thread runs an [`EventLoop`] that
+//! polls the listener, the command's output and the supervisor's status pipe.
 
 mod calls;
 mod filter;
-mod network;
+
+mod inherited;
 mod observer;
 mod output;
-mod outside;
-mod parent;
 mod paths;
 mod process;
 mod programs;
 mod sockets;
+mod supervisor;
 mod sys;
 #[cfg(test)]
 mod tests;
@@ -32,253 +36,262 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::pipe::{PipeFlags, pipe_with};
 
+use self::inherited::InheritedFiles;
 use self::observer::Observer;
 use self::output::{Captured, Outputs, Streams};
-use self::outside::Outside;
-use self::parent::{CLOSE, Parent, Report};
-use super::{Command, Ended, Watch};
+use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};
+use self::sys::Listener;
+use super::{Command, Ended, EventSink};
 
-/// How long processes may go on after the command itself has ended.
-const GRACE: Duration = Duration::from_millis(200);
+/// How long to wait for background processes after the command itself has exited.
+const GRACE_PERIOD: Duration = Duration::from_millis(200);
 
-/// How much output is read for longer than [`GRACE`]: more than waits in a pipe when the command
-/// ends. What comes after that is of processes that go on.
-const MOST_LATE: usize = 1024 * 1024;
-
-/// Where the kernel tells of calls.
-struct Listener {
-    fd: Arc<OwnedFd>,
-    /// Whether the filter prevents that programs get more rights (setuid).
-    is_limited: bool,
-}
+/// After the grace period, pending output is drained until this many bytes were read since the
+/// command exited. That exceeds a pipe's buffer, so any more must come from background processes.
+const MAX_BYTES_AFTER_EXIT: usize = 1024 * 1024;
 
 /// See [`super::run`].
-pub(super) fn run(command: &Command, watch: &mut dyn Watch) -> io::Result<Ended> {
+pub(super) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<Ended> {
     let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
-    run_with(command, [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()], watch)
+    run_with(command, [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()], sink)
 }
 
-fn run_with(command: &Command, streams: Streams<'_>, watch: &mut dyn Watch) -> io::Result<Ended> {
+/// Runs the command with `streams` in place of our standard streams, which tests replace.
+fn run_with(
+    command: &Command,
+    streams: Streams<'_>,
+    sink: &mut dyn EventSink,
+) -> io::Result<Ended> {
+    // The command must not inherit stray descriptors. `spawn` exempts those that it needs.
     crate::sys::close_on_exec();
-    let Outputs { ours, copied, theirs, files } = Outputs::open(streams)?;
-    // To the parent of the command go signals, and from it comes how the command ended.
-    let (control, to_parent) = pipe_with(PipeFlags::CLOEXEC)?;
-    let (reports, report) = pipe_with(PipeFlags::CLOEXEC)?;
-    let _signals = sys::Forwarding::start(to_parent.as_fd());
-    let outside = Outside::of(command, streams, &theirs);
-    let is_input_watched = outside.has_input();
+    let Outputs { captured, relays, child_fds, files } = Outputs::open(streams)?;
+    // The control pipe carries signals to the supervisor. The status pipe returns the wait status.
+    let (control_reader, control_writer) = pipe_with(PipeFlags::CLOEXEC)?;
+    let (status_reader, status_writer) = pipe_with(PipeFlags::CLOEXEC)?;
+    let _signals = sys::SignalForwarding::start(control_writer.as_fd());
+    let inherited = InheritedFiles::new(command, streams, &child_fds);
+    let intercept_stdin = inherited.has_stdin();
     thread::scope(|scope| {
         let (send_listener, listeners) = sync_channel(1);
-        let starter =
+        let spawner =
             thread::Builder::new().name("start".into()).spawn_scoped(scope, move || {
-                let listener = listen(is_input_watched, &send_listener);
-                let parent = Parent { control, report, listener, outputs: copied };
-                start(command, streams[0], theirs, parent)
+                let listener = install_listener(intercept_stdin, &send_listener);
+                let supervisor =
+                    Supervisor { control_reader, status_writer, listener, outputs: relays };
+                spawn(command, streams[0], child_fds, supervisor)
             })?;
         let listener = listeners.recv().ok().flatten();
-        let observer = listener.map(|listener| Observer::new(command, listener, outside));
-        let parent = &to_parent;
-        let run = Run {
-            outputs: ours,
-            parent,
-            reports,
+        let observer = listener.map(|listener| Observer::new(command, listener, inherited));
+
+        let event_loop = EventLoop {
+            outputs: captured,
+            control_writer: &control_writer,
+            status_reader,
             observer,
-            report: None,
+            wait_status: None,
             has_processes: true,
-            watch: &mut *watch,
+            sink: &mut *sink,
         };
-        let ended = run.until_end();
-        files.iter().flatten().for_each(|file| file.tell_written(watch));
-        let mut parent = starter.join().map_err(|_| io::Error::other("the start panicked"))??;
-        let ended = ended.ok_or_else(|| io::Error::other("the command's parent was killed"))?;
+        let ended = event_loop.run();
+        files.iter().flatten().for_each(|file| file.read_back(sink));
+        let mut supervisor =
+            spawner.join().map_err(|_| io::Error::other("spawning the command panicked"))??;
+        let ended = ended.ok_or_else(|| io::Error::other("the command's supervisor was killed"))?;
         if !ended.left_running {
-            let _ = parent.wait(); // fails if the system does not keep the status of our children
+            let _ = supervisor.wait(); // fails if `SIGCHLD` is ignored
         }
         Ok(ended)
     })
 }
 
-/// Whether the system lets this process observe commands. Some sandboxes do not, and an observer around us.
+/// Whether a filter with a listener can be installed. Some sandboxes forbid it, and the kernel
+/// refuses a second listener if this process is itself observed.
 pub(super) fn is_allowed() -> bool {
     static IS_ALLOWED: LazyLock<bool> = LazyLock::new(|| {
         let (sender, _listener) = sync_channel(1);
-        // The filter ends with its thread.
-        let thread = thread::spawn(move || listen(false, &sender).is_some());
+        // A filter cannot be removed, so try it on a throwaway thread.
+        let thread = thread::spawn(move || install_listener(false, &sender).is_some());
         thread.join().unwrap_or(false)
     });
     *IS_ALLOWED
 }
 
-/// Puts the filter on this thread, if that is possible. Sends and returns where the kernel tells of
-/// calls.
-fn listen(is_input_watched: bool, sender: &SyncSender<Option<Listener>>) -> Option<Arc<OwnedFd>> {
+/// Installs the filter on the current thread. Sends the listener to the event loop's thread, and
+/// returns its descriptor for the supervisor. Both get `None` if the installation fails.
+fn install_listener(
+    intercept_stdin: bool,
+    sender: &SyncSender<Option<Listener>>,
+) -> Option<Arc<OwnedFd>> {
     // This fails in some sandboxes, and if this process is itself observed.
-    let listener = is_possible()
-        .then(|| sys::install_filter(&filter::program(is_input_watched)).ok())
-        .flatten()
-        .map(|(fd, is_limited)| Listener { fd: Arc::new(fd), is_limited });
+    let listener = is_supported()
+        .then(|| sys::install_filter(&filter::program(intercept_stdin)).ok())
+        .flatten();
     let fd = listener.as_ref().map(|listener| Arc::clone(&listener.fd));
     sender.send(listener).ok()?;
     fd
 }
 
-/// Whether calls can be told without harm.
-fn is_possible() -> bool {
-    /// The first Linux that performs a call after it was told.
-    const OLDEST: [u32; 2] = [5, 5];
+/// Whether the kernel is recent enough, and no tracer is attached to this thread.
+fn is_supported() -> bool {
+    /// The first version that can resume a suspended call (`SECCOMP_USER_NOTIF_FLAG_CONTINUE`).
+    const MIN_KERNEL: [u32; 2] = [5, 5];
     let release = rustix::system::uname();
     let release = release.release().to_string_lossy();
     let mut numbers = release.split(['.', '-']).map_while(|number| number.parse().ok());
     let version = [numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)];
-    // A sandbox that traces its processes (`proot`) would not see the calls at which we stop them.
+    // A sandbox based on ptrace, such as `proot`, would miss the calls that our filter intercepts.
     let status = std::fs::read_to_string("/proc/thread-self/status").unwrap_or_default();
-    version >= OLDEST && status.lines().any(|line| line == "TracerPid:\t0")
+    version >= MIN_KERNEL && status.lines().any(|line| line == "TracerPid:\t0")
 }
 
-/// Starts the command below its [`Parent`], which is returned.
-fn start(
+/// Spawns the supervisor, which forks the command before `exec`. The returned child is the
+/// supervisor.
+fn spawn(
     command: &Command,
     stdin: BorrowedFd<'_>,
     [stdout, stderr]: [OwnedFd; 2],
-    mut parent: Parent,
+    mut supervisor: Supervisor,
 ) -> io::Result<Child> {
-    let kept = outside::inherited(command);
-    let mut new = std::process::Command::new(command.folder.join(&command.program));
+    let inherited_fds = inherited::extra_fds(command);
+    let mut builder = std::process::Command::new(command.cwd.join(&command.program));
     if let Some(name) = command.args.first() {
-        new.arg0(name);
+        builder.arg0(name);
     }
-    new.args(command.args.iter().skip(1)).env_clear().envs(command.env.iter().cloned());
-    new.current_dir(&command.folder);
-    new.stdin(stdin.try_clone_to_owned()?).stdout(stdout).stderr(stderr);
-    sys::before_exec(&mut new, move || {
-        parent.split()?;
-        kept.iter().copied().for_each(sys::keep_on_exec);
+    builder.args(command.args.iter().skip(1)).env_clear().envs(command.env.iter().cloned());
+    builder.current_dir(&command.cwd);
+    builder.stdin(stdin.try_clone_to_owned()?).stdout(stdout).stderr(stderr);
+    sys::before_exec(&mut builder, move || {
+        supervisor.fork_command()?;
+        inherited_fds.iter().copied().for_each(sys::keep_on_exec);
         Ok(())
     });
-    new.spawn()
+    builder.spawn()
 }
 
-/// A command that runs.
-struct Run<'a> {
+/// Serves the system calls and output of a running command.
+struct EventLoop<'a> {
     /// Standard output and error, as long as they are open.
     outputs: [Option<Captured>; 2],
-    /// Where to send something to the command's parent.
-    parent: &'a OwnedFd,
-    /// Where the parent says how the command ended.
-    reports: OwnedFd,
+    /// The control pipe to the supervisor.
+    control_writer: &'a OwnedFd,
+    /// The status pipe from the supervisor. Reaches EOF when the command's last process has exited.
+    status_reader: OwnedFd,
     /// `None` if the command cannot be observed.
     observer: Option<Observer>,
     /// How the command ended, once it has.
-    report: Option<Report>,
+    wait_status: Option<WaitStatus>,
     /// Whether any process of the command still runs.
     has_processes: bool,
-    watch: &'a mut dyn Watch,
+    sink: &'a mut dyn EventSink,
 }
 
-/// What there is to read.
+/// Which descriptors `poll` found readable.
 struct Ready {
-    call: bool,
-    report: bool,
+    syscall: bool,
+    status: bool,
     outputs: [bool; 2],
     /// Whether any process still has the filter.
     has_processes: bool,
 }
 
-impl Run<'_> {
-    /// Answers calls and passes output on until the command and its processes have ended, and all
-    /// was read. Returns `None` if the command was not started, or its parent did not say how it
-    /// ended.
-    fn until_end(mut self) -> Option<Ended> {
+impl EventLoop<'_> {
+    /// Runs until all processes have exited or the grace period is over, and the output is drained.
+    /// Returns `None` if the supervisor never reported a wait status.
+    fn run(mut self) -> Option<Ended> {
         let mut buffer = vec![0; 64 * 1024];
-        // When to leave the processes that go on after the command, and how much was written since.
-        let mut until = None;
-        let mut late = 0;
+        // The end of the grace period, set when the command exits.
+        let mut deadline = None;
+        let mut bytes_after_exit = 0;
         loop {
-            let ready = self.wait(until);
+            let ready = self.wait(deadline);
             for index in (0..2).filter(|index| ready.outputs[*index]) {
-                let len = self.pass_output(index, &mut buffer);
-                late += if until.is_some() { len } else { 0 };
+                let len = self.forward_output(index, &mut buffer);
+                bytes_after_exit += if deadline.is_some() { len } else { 0 };
             }
-            if ready.call
+            if ready.syscall
                 && let Some(observer) = &mut self.observer
             {
-                observer.answer(self.watch);
+                observer.handle_next_syscall(self.sink);
             }
-            if ready.report {
-                self.read_report();
-                until = until.or_else(|| Some(Instant::now() + GRACE));
+            if ready.status {
+                self.read_wait_status();
+                deadline = deadline.or_else(|| Some(Instant::now() + GRACE_PERIOD));
             }
             self.has_processes &= ready.has_processes;
-            let is_read = ready.outputs == [false; 2];
-            let is_late = until.is_some_and(|until| until <= Instant::now());
-            // What the command itself wrote is read, also if that takes long.
-            if is_read && (is_late || !self.has_processes) || is_late && late > MOST_LATE {
+            let is_drained = ready.outputs == [false; 2];
+            let is_past_deadline = deadline.is_some_and(|deadline| deadline <= Instant::now());
+            // Drain the command's own output even if a slow sink makes that outlast the deadline.
+            if is_drained && (is_past_deadline || !self.has_processes)
+                || is_past_deadline && bytes_after_exit > MAX_BYTES_AFTER_EXIT
+            {
                 return self.ended();
             }
         }
     }
 
-    /// Passes on what can be read of an output. Returns how many bytes that were.
-    fn pass_output(&mut self, index: usize, buffer: &mut [u8]) -> usize {
+    /// Forwards one read from stdout (`index` 0) or stderr (1). Returns the number of bytes.
+    fn forward_output(&mut self, index: usize, buffer: &mut [u8]) -> usize {
         let bytes = self.outputs[index].as_ref().and_then(|output| output.read(buffer));
         if let Some((channel, bytes)) = bytes
-            && self.watch.output(channel, bytes).is_ok()
+            && self.sink.forward_output(channel, bytes).is_ok()
         {
             return bytes.len();
         }
-        // The output has ended, or nobody reads it any more. Closing it tells the command.
+        // EOF, or the sink failed. The command sees a broken pipe only once the supervisor has
+        // closed its copy of the read end too.
         self.outputs[index] = None;
-        let close = [CLOSE + u8::try_from(index).expect("one of two")];
-        let _ = rustix::io::write(self.parent, &close);
+        let close = [CLOSE_OUTPUT + u8::try_from(index).expect("one of two")];
+        let _ = rustix::io::write(self.control_writer, &close);
         0
     }
 
-    /// Waits until something can be read, but not longer than `until`.
-    fn wait(&self, until: Option<Instant>) -> Ready {
-        let left = match until {
+    /// Waits until a descriptor is readable or the deadline passes.
+    fn wait(&self, deadline: Option<Instant>) -> Ready {
+        let remaining = match deadline {
             _ if !self.has_processes => Some(Duration::ZERO),
-            until => until.map(|until| until.saturating_duration_since(Instant::now())),
+            deadline => deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())),
         };
-        let timeout = left.and_then(|left| Timespec::try_from(left).ok());
-        let [first, second] = self.outputs.each_ref().map(Option::as_ref);
+        let timeout = remaining.and_then(|remaining| Timespec::try_from(remaining).ok());
+        let [stdout, stderr] = self.outputs.each_ref().map(Option::as_ref);
         let wanted = [
-            self.has_processes.then(|| self.reports.as_fd()),
+            self.has_processes.then(|| self.status_reader.as_fd()),
             self.observer.as_ref().map(Observer::listener),
-            first.map(Captured::fd),
-            second.map(Captured::fd),
+            stdout.map(Captured::fd),
+            stderr.map(Captured::fd),
         ];
+        // An absent descriptor gets a placeholder that requests no events.
         let mut fds = wanted.map(|fd| match fd {
             Some(fd) => PollFd::from_borrowed_fd(fd, PollFlags::IN),
-            None => PollFd::new(&self.reports, PollFlags::empty()),
+            None => PollFd::new(&self.status_reader, PollFlags::empty()),
         });
         let _ = poll(&mut fds, timeout.as_ref()); // a signal ends it early
         let is_ready = |index: usize| wanted[index].is_some() && !fds[index].revents().is_empty();
-        let calls = fds[1].revents();
+        let listener_events = fds[1].revents();
         Ready {
-            report: is_ready(0),
-            call: is_ready(1) && calls.contains(PollFlags::IN),
-            has_processes: !(is_ready(1) && calls.contains(PollFlags::HUP)),
+            status: is_ready(0),
+            syscall: is_ready(1) && listener_events.contains(PollFlags::IN),
+            has_processes: !(is_ready(1) && listener_events.contains(PollFlags::HUP)),
             outputs: [is_ready(2), is_ready(3)],
         }
     }
 
     /// Reads how the command ended, or notes that its last process has ended.
-    fn read_report(&mut self) {
-        let mut report = Report::default();
-        match rustix::io::read(&self.reports, &mut report) {
-            Ok(read) if read == report.len() => self.report = Some(report),
+    fn read_wait_status(&mut self) {
+        let mut wait_status = WaitStatus::default();
+        match rustix::io::read(&self.status_reader, &mut wait_status) {
+            Ok(read) if read == wait_status.len() => self.wait_status = Some(wait_status),
             Err(rustix::io::Errno::INTR) => {}
             _ => self.has_processes = false,
         }
     }
 
     fn ended(mut self) -> Option<Ended> {
-        if self.report.is_none() {
-            self.read_report(); // it came after the last look at what is ready
+        if self.wait_status.is_none() {
+            self.read_wait_status(); // it may have arrived since the last poll
         }
-        let status = ExitStatus::from_raw(i32::from_le_bytes(self.report?));
+        let status = ExitStatus::from_raw(i32::from_le_bytes(self.wait_status?));
         let observer = self.observer.as_ref();
-        let is_observed = observer.is_some_and(|observer| observer.finish(status, self.watch));
+        let is_observed = observer.is_some_and(|observer| observer.finish(status, self.sink));
         Some(Ended { status, is_observed, left_running: self.has_processes })
     }
 }

@@ -1,5 +1,11 @@
-//! Reads each call at which a process was stopped, tells [`Watch`] what it means, and lets it
-//! go on.
+//! Decodes the system calls that seccomp intercepts, and reports them to an [`EventSink`].
+//!
+//! For each notification the observer looks the call up in [`calls::table`], reads its path
+//! arguments from the suspended process's memory, makes them absolute, reports an access or a
+//! change, and resumes the call. Whatever cannot be described that way is reported as
+//! [`Untracked`], which keeps the command's result from being cached.
+
+mod network;
 
 use std::ffi::{OsString, c_int};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -7,65 +13,64 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
-use super::calls::{self, Call, LAST_KNOWN, Place};
-use super::filter::NATIVE;
-use super::outside::Outside;
-use super::paths::{Absolute, Kind, is_named, join, judge};
-use super::process::{Memory, Tree, link};
+use super::calls::{self, LAST_KNOWN_SYSCALL, PathArg, Syscall};
+use super::filter::NATIVE_ARCH;
+use super::inherited::InheritedFiles;
+use super::paths::{Normalized, Target, classify, has_path, join};
+use super::process::{MemoryReader, ProcessTree, read_proc_link};
+use super::programs;
 use super::sockets::Sockets;
-use super::sys::{self, Notice};
-use super::{Listener, programs};
-use crate::observe::{Changes, Command, Looks, Unseen, Watch};
+use super::sys::{self, Listener, Notification};
+use crate::observe::{Access, Change, Command, EventSink, Untracked};
 
-/// What is known of a command that runs.
+/// The decoding state for one running command.
 pub(super) struct Observer {
     listener: Listener,
-    /// What each call does, by its number.
-    calls: Vec<Option<Call>>,
-    /// The file of the command itself.
+    /// The table of intercepted calls, indexed by system call number.
+    calls: Vec<Option<Syscall>>,
+    /// The command's executable.
     program: PathBuf,
-    /// The process that runs the command. `None` until it does.
-    command: Option<u32>,
-    /// How many calls were told since the command started.
-    count: u64,
-    /// Whether the `chdir` before the start of the command was told. If not, the kernel tells no
-    /// calls.
-    was_look_seen: bool,
+    /// The command's first process. `None` until it calls `exec`.
+    root_pid: Option<u32>,
+    syscalls_since_exec: u64,
+    /// Whether we intercepted the `chdir` that our own spawning code makes before `exec`. It serves
+    /// as a self-test: without it, accesses to paths are evidently not reaching us.
+    saw_initial_chdir: bool,
     was_io_uring_refused: bool,
     /// Files and terminals that the command gets from whoever runs it.
-    outside: Outside,
+    inherited: InheritedFiles,
     /// The processes of the command.
-    tree: Tree,
-    pub(super) memory: Memory,
-    pub(super) sockets: Sockets,
+    tree: ProcessTree,
+    memory: MemoryReader,
+    sockets: Sockets,
 }
 
-/// A path as the process gave it to a call.
-pub(super) struct Given {
-    /// The descriptor of the folder from which a relative path starts, or `AT_FDCWD`.
-    folder: c_int,
-    /// If this is empty, the call is about the file that `folder` is.
-    text: Vec<u8>,
+/// An unresolved path argument.
+struct RawPath {
+    /// The directory that a relative path starts from, or `AT_FDCWD`.
+    dirfd: c_int,
+    /// Empty if the call refers to `dirfd` itself, which may then be any open file.
+    bytes: Vec<u8>,
 }
 
 impl Observer {
-    pub(super) fn new(command: &Command, listener: Listener, outside: Outside) -> Self {
-        let mut calls = vec![None; LAST_KNOWN as usize + 1];
+    pub(super) fn new(command: &Command, listener: Listener, inherited: InheritedFiles) -> Self {
+        let mut calls = vec![None; LAST_KNOWN_SYSCALL as usize + 1];
         for (number, _, call) in calls::table() {
             calls[usize::try_from(*number).expect("a small number")] = Some(*call);
         }
-        sys::wake_nearby(listener.fd.as_fd());
+        sys::enable_sync_wakeup(listener.fd.as_fd());
         Self {
             listener,
             calls,
-            program: join(command.folder.clone(), command.program.as_os_str().as_bytes()).path,
-            command: None,
-            count: 0,
-            was_look_seen: false,
+            program: join(command.cwd.clone(), command.program.as_os_str().as_bytes()).path,
+            root_pid: None,
+            syscalls_since_exec: 0,
+            saw_initial_chdir: false,
             was_io_uring_refused: false,
-            outside,
-            tree: Tree::default(),
-            memory: Memory::default(),
+            inherited,
+            tree: ProcessTree::default(),
+            memory: MemoryReader::default(),
             sockets: Sockets::default(),
         }
     }
@@ -74,327 +79,402 @@ impl Observer {
         self.listener.fd.as_fd()
     }
 
-    /// Reads the next call, tells what it means, and has the kernel perform it.
-    pub(super) fn answer(&mut self, watch: &mut dyn Watch) {
+    /// Receives one intercepted call, reports it, and resumes it.
+    pub(super) fn handle_next_syscall(&mut self, sink: &mut dyn EventSink) {
         // This fails if the process was killed in the meantime.
         let Ok(call) = sys::receive(self.listener()) else { return };
-        watch.turn(call.pid);
-        let error = self.tell(&call, watch);
-        sys::answer(self.listener(), call.id, error);
+        sink.set_current_thread(call.pid);
+        let errno = self.dispatch(&call, sink);
+        sys::respond(self.listener(), call.id, errno);
     }
 
-    /// Whether everything was told, now that the command has ended.
-    pub(super) fn finish(&self, status: ExitStatus, watch: &mut dyn Watch) -> bool {
-        if self.sockets.has_missed() {
-            watch.unseen(Unseen::Network);
+    /// Reports what can only be judged after the command has exited. Returns whether interception
+    /// worked.
+    pub(super) fn finish(&self, status: ExitStatus, sink: &mut dyn EventSink) -> bool {
+        if self.sockets.has_refused_connections() {
+            sink.on_untracked(Untracked::Network);
         }
         if self.was_io_uring_refused && !status.success() {
-            watch.unseen(Unseen::IoUring);
+            sink.on_untracked(Untracked::IoUring);
         }
-        self.was_look_seen && self.command.is_some()
+        self.saw_initial_chdir && self.root_pid.is_some()
     }
 
-    /// Tells what a call means. Returns an error if the kernel must not perform the call, but let
-    /// it fail.
-    fn tell(&mut self, notice: &Notice, watch: &mut dyn Watch) -> Option<c_int> {
-        let number = usize::try_from(notice.number).ok();
+    /// Reports a call. Returns the errno with which it must fail, or `None` to let it proceed.
+    fn dispatch(&mut self, notification: &Notification, sink: &mut dyn EventSink) -> Option<c_int> {
+        let number = usize::try_from(notification.number).ok();
         let call = number.and_then(|number| self.calls.get(number)).copied().flatten();
-        if self.command.is_none() {
-            // The call is made between `fork` and `exec`, so it is ours.
+        if self.root_pid.is_none() {
+            // Until the first `exec`, calls come from our own spawning code.
             match call {
-                Some(Call::Execute(_)) => self.start(notice, watch),
-                _ => self.was_look_seen = true,
+                Some(Syscall::Execute(_)) => self.on_first_exec(notification, sink),
+                _ => self.saw_initial_chdir = true,
             }
             return None;
         }
-        self.count += 1;
-        self.tree.add(notice.pid);
+        self.syscalls_since_exec += 1;
+        self.tree.add(notification.pid);
         match call {
-            _ if notice.arch != NATIVE => watch.unseen(Unseen::Foreign),
-            _ if notice.pid == 0 => watch.unseen(Unseen::Namespaces),
-            Some(Call::IoUring) => {
+            _ if notification.arch != NATIVE_ARCH => sink.on_untracked(Untracked::ForeignArch),
+            // The thread is not visible in our PID namespace.
+            _ if notification.pid == 0 => sink.on_untracked(Untracked::Namespaces),
+            Some(Syscall::IoUring) => {
                 self.was_io_uring_refused = true;
                 return Some(libc::ENOSYS);
             }
-            Some(call) => self.tell_call(notice, call, watch),
-            None => watch.unseen(Unseen::Unreadable),
+            Some(call) => self.report_syscall(notification, call, sink),
+            None => sink.on_untracked(Untracked::Unreadable),
         }
         None
     }
 
-    /// The command starts. The path is taken from its settings: the process still is a copy of this
-    /// one, whose memory may be closed to others.
-    fn start(&mut self, notice: &Notice, watch: &mut dyn Watch) {
-        self.command = Some(notice.pid);
-        self.tree.add(notice.pid);
-        self.execute(notice, &self.program.clone(), watch);
+    /// Handles the `exec` that starts the command. Its path argument is not read: the process is
+    /// still a fork of ours, which may be non-dumpable and thus unreadable.
+    fn on_first_exec(&mut self, notification: &Notification, sink: &mut dyn EventSink) {
+        self.root_pid = Some(notification.pid);
+        self.tree.add(notification.pid);
+        self.report_exec(notification, &self.program.clone(), sink);
     }
 
-    fn tell_call(&mut self, notice: &Notice, call: Call, watch: &mut dyn Watch) {
-        let args = &notice.args;
+    fn report_syscall(
+        &mut self,
+        notification: &Notification,
+        call: Syscall,
+        sink: &mut dyn EventSink,
+    ) {
+        let args = &notification.args;
         match call {
-            Call::Look(how, at) => self.look(notice, at, how, watch),
-            Call::LookWith { flags, at } => {
-                let is_link = has(args[flags], libc::AT_SYMLINK_NOFOLLOW);
-                let how = if is_link { Looks::LinkStat } else { Looks::Stat };
-                self.look(notice, at, how, watch);
+            Syscall::Access(how, arg) => self.report_access_arg(notification, arg, how, sink),
+            Syscall::StatAt { flags, path: arg } => {
+                let no_follow = has_flag(args[flags], libc::AT_SYMLINK_NOFOLLOW);
+                let how = if no_follow { Access::LinkStat } else { Access::Stat };
+                self.report_access_arg(notification, arg, how, sink);
             }
-            Call::Open { flags, at } => self.open(notice, at, args[flags], watch),
-            Call::OpenHow { how, at } => match self.memory.number(notice.pid, args[how]) {
-                Ok(Some(flags)) => self.open(notice, at, flags, watch),
-                Ok(None) => {}
-                Err(_) => self.unreadable(notice, watch),
-            },
-            Call::Execute(at) => {
-                if let Some(path) = self.file(notice, at, watch) {
-                    self.execute(notice, &path, watch);
+            Syscall::Open { flags, path: arg } => {
+                self.report_open(notification, arg, args[flags], sink)
+            }
+            Syscall::Openat2 { how, path: arg } => {
+                match self.memory.read_u64(notification.pid, args[how]) {
+                    Ok(Some(flags)) => self.report_open(notification, arg, flags, sink),
+                    Ok(None) => {}
+                    Err(_) => self.report_unreadable(notification, sink),
                 }
             }
-            Call::List { folder } => {
-                self.tell_look(notice, Given::open_file(args[folder]), Looks::List, watch);
-            }
-            Call::Change(how, at) => {
-                if let Some(path) = self.file(notice, at, watch) {
-                    watch.changes(&path, how);
+            Syscall::Execute(arg) => {
+                if let Some(path) = self.file_path(notification, arg, sink) {
+                    self.report_exec(notification, &path, sink);
                 }
             }
-            Call::ChangeOpen { file } => {
-                let file = self.resolve(notice, Given::open_file(args[file]), watch);
-                if let Some(path) = file.told(watch) {
-                    watch.changes(&path, Changes::Mode);
+            Syscall::List { dirfd } => {
+                self.report_access(notification, RawPath::from_fd(args[dirfd]), Access::List, sink);
+            }
+            Syscall::Change(how, arg) => {
+                if let Some(path) = self.file_path(notification, arg, sink) {
+                    sink.on_change(&path, how);
                 }
             }
-            Call::Rename { from, to, flags } => {
+            Syscall::SetFdAttributes { fd } => {
+                let file = self.resolve(notification, RawPath::from_fd(args[fd]), sink);
+                if let Some(path) = file.path_or_report(sink) {
+                    sink.on_change(&path, Change::SetAttributes);
+                }
+            }
+            Syscall::Rename { from, to, flags } => {
                 let flags = flags.map_or(0, |flags| args[flags]);
-                self.rename(notice, [from, to], flags, watch);
+                self.report_rename(notification, [from, to], flags, sink);
             }
-            Call::Link { from, to } => {
-                let from = self.file(notice, from, watch);
-                let Some(to) = self.file(notice, to, watch) else { return };
-                // The file may have no name before: the command opened it with `O_TMPFILE`.
-                let how = from.as_deref().map_or(Changes::CreateNew, |from| Changes::Link { from });
-                watch.changes(&to, how);
+            Syscall::HardLink { from, to } => {
+                let from = self.file_path(notification, from, sink);
+                let Some(to) = self.file_path(notification, to, sink) else { return };
+                // A source opened with `O_TMPFILE` has no path, so the link creates a new file.
+                let how = from.as_deref().map_or(Change::CreateNew, |from| Change::Link { from });
+                sink.on_change(&to, how);
             }
-            Call::Socket(call) => self.use_socket(notice, call, watch),
-            Call::Unseen(what) => watch.unseen(what),
-            _ => self.tell_reach(notice, call, watch),
+            Syscall::Socket(call) => self.report_socket_call(notification, call, sink),
+            Syscall::Untracked(what) => sink.on_untracked(what),
+            _ => self.report_pathless(notification, call, sink),
         }
     }
 
-    /// Tells of calls that may reach beyond the command and have no path.
-    fn tell_reach(&mut self, notice: &Notice, call: Call, watch: &mut dyn Watch) {
-        let args = &notice.args;
-        let open = |file: c_int| link(notice.pid, &format!("fd/{file}"));
+    /// Reports calls without a path that may involve other processes, the terminal or standard
+    /// input.
+    fn report_pathless(
+        &mut self,
+        notification: &Notification,
+        call: Syscall,
+        sink: &mut dyn EventSink,
+    ) {
+        let args = &notification.args;
+        let fd_target = |fd: c_int| read_proc_link(notification.pid, &format!("fd/{fd}"));
         match call {
-            Call::Process { pid } => {
+            Syscall::Process { pid } => {
                 // Zero is the process group of the caller, and a negative number another group.
-                let pid = descriptor(args[pid]).unsigned_abs();
-                if pid != 0 && !self.tree.has(pid) {
-                    watch.unseen(Unseen::Processes);
+                let pid = int_arg(args[pid]).unsigned_abs();
+                if pid != 0 && !self.tree.contains(pid) {
+                    sink.on_untracked(Untracked::Processes);
                 }
             }
-            Call::Clone3 => match self.memory.number(notice.pid, args[0]) {
+            Syscall::Clone3 => match self.memory.read_u64(notification.pid, args[0]) {
                 Ok(flags) if !flags.is_some_and(calls::makes_namespace) => {}
-                Ok(_) => watch.unseen(Unseen::Namespaces),
-                Err(_) => self.unreadable(notice, watch),
+                Ok(_) => sink.on_untracked(Untracked::Namespaces),
+                Err(_) => self.report_unreadable(notification, sink),
             },
-            // The program draws its own screen. Its output is not the real terminal, which would
-            // not get these settings.
-            Call::SetTerminal { terminal }
-                if open(descriptor(args[terminal]))
-                    .is_ok_and(|name| self.outside.is_output(&name)) =>
+            // An interactive program, such as an editor. Its settings apply only to the
+            // pseudoterminal that captures its output, not to the user's terminal.
+            Syscall::SetTerminal { terminal }
+                if fd_target(int_arg(args[terminal]))
+                    .is_ok_and(|name| self.inherited.is_output(&name)) =>
             {
-                watch.unseen(Unseen::Terminal);
+                sink.on_untracked(Untracked::Terminal);
             }
-            Call::ReadInput if open(0).is_ok_and(|name| self.outside.is_unread_input(&name)) => {
-                watch.unseen(Unseen::StandardInput);
+            Syscall::ReadStdin
+                if fd_target(0).is_ok_and(|name| self.inherited.is_live_stdin(&name)) =>
+            {
+                sink.on_untracked(Untracked::StandardInput);
             }
             _ => {}
         }
     }
 
-    /// Tells of a look at a path.
-    fn look(&mut self, notice: &Notice, at: Place, how: Looks, watch: &mut dyn Watch) {
-        let Some(given) = self.given(notice, at, watch) else { return };
+    /// Reads a path argument and reports a read-only access to it.
+    fn report_access_arg(
+        &mut self,
+        notification: &Notification,
+        arg: PathArg,
+        how: Access,
+        sink: &mut dyn EventSink,
+    ) {
+        let Some(raw) = self.read_path(notification, arg, sink) else { return };
         match how {
-            // The call is about an open file. That it was opened was told.
-            Looks::Stat | Looks::LinkStat if given.text.is_empty() => {}
-            Looks::LinkStat if given.text.ends_with(b"/") => {
-                self.tell_look(notice, given, Looks::Stat, watch);
+            // Equivalent to `fstat`. The file was reported when it was opened.
+            Access::Stat | Access::LinkStat if raw.bytes.is_empty() => {}
+            // A trailing slash makes even `lstat` follow a symlink.
+            Access::LinkStat if raw.bytes.ends_with(b"/") => {
+                self.report_access(notification, raw, Access::Stat, sink);
             }
-            _ => self.tell_look(notice, given, how, watch),
+            _ => self.report_access(notification, raw, how, sink),
         }
     }
 
-    fn tell_look(&mut self, notice: &Notice, given: Given, how: Looks, watch: &mut dyn Watch) {
-        let is_opened = matches!(how, Looks::Read | Looks::Execute | Looks::List);
-        match self.resolve(notice, given, watch) {
-            Kind::File(path) => watch.looks(&path, how),
-            Kind::Device(path) if !is_opened => watch.looks(&path, how),
-            Kind::Device(_) => watch.unseen(Unseen::Device),
-            // That there is a terminal does not matter.
-            Kind::Unseen(Unseen::Terminal) if !is_opened => {}
-            Kind::Processes if how != Looks::List => {}
-            Kind::Processes => watch.unseen(Unseen::Processes),
-            Kind::Unseen(what) => watch.unseen(what),
-            Kind::Harmless => {}
+    fn report_access(
+        &mut self,
+        notification: &Notification,
+        raw: RawPath,
+        how: Access,
+        sink: &mut dyn EventSink,
+    ) {
+        let is_opened = matches!(how, Access::Read | Access::Execute | Access::List);
+        match self.resolve(notification, raw, sink) {
+            Target::File(path) => sink.on_access(&path, how),
+            Target::Device(path) if !is_opened => sink.on_access(&path, how),
+            Target::Device(_) => sink.on_untracked(Untracked::Device),
+            // A mere `stat` of the terminal reads nothing from it.
+            Target::Untracked(Untracked::Terminal) if !is_opened => {}
+            Target::ProcRoot if how != Access::List => {}
+            Target::ProcRoot => sink.on_untracked(Untracked::Processes),
+            Target::Untracked(what) => sink.on_untracked(what),
+            Target::Harmless => {}
         }
     }
 
-    fn open(&mut self, notice: &Notice, at: Place, flags: u64, watch: &mut dyn Watch) {
-        let how = match opening(flags) {
-            Ok(how) => how,
-            Err(how) => return self.look(notice, at, how, watch),
+    fn report_open(
+        &mut self,
+        notification: &Notification,
+        arg: PathArg,
+        flags: u64,
+        sink: &mut dyn EventSink,
+    ) {
+        let how = match open_effect(flags) {
+            OpenEffect::Modifies(how) => how,
+            OpenEffect::ReadOnly(how) => {
+                return self.report_access_arg(notification, arg, how, sink);
+            }
         };
-        let Some(given) = self.given(notice, at, watch) else { return };
-        match self.resolve(notice, given, watch) {
-            // Each bash opens it like this, only to see whether there is a terminal.
-            Kind::Unseen(Unseen::Terminal) if has(flags, libc::O_NONBLOCK) => {}
-            kind => {
-                if let Some(path) = kind.told(watch) {
-                    watch.changes(&path, how);
+        let Some(raw) = self.read_path(notification, arg, sink) else { return };
+        match self.resolve(notification, raw, sink) {
+            // At startup, bash opens `/dev/tty` with `O_NONBLOCK` just to see whether it exists.
+            Target::Untracked(Untracked::Terminal) if has_flag(flags, libc::O_NONBLOCK) => {}
+            target => {
+                if let Some(path) = target.path_or_report(sink) {
+                    sink.on_change(&path, how);
                 }
             }
         }
     }
 
-    fn rename(&mut self, notice: &Notice, at: [Place; 2], flags: u64, watch: &mut dyn Watch) {
-        let [Some(from), Some(to)] = at.map(|at| self.file(notice, at, watch)) else { return };
+    fn report_rename(
+        &mut self,
+        notification: &Notification,
+        arg: [PathArg; 2],
+        flags: u64,
+        sink: &mut dyn EventSink,
+    ) {
+        let [Some(from), Some(to)] = arg.map(|arg| self.file_path(notification, arg, sink)) else {
+            return;
+        };
+        // A swap changes both paths and depends on both old contents, like two writes.
         if flags & u64::from(libc::RENAME_EXCHANGE) != 0 {
-            watch.changes(&from, Changes::Write);
-            watch.changes(&to, Changes::Write);
+            sink.on_change(&from, Change::Write);
+            sink.on_change(&to, Change::Write);
             return;
         }
         if flags & u64::from(libc::RENAME_NOREPLACE) != 0 {
-            watch.looks(&to, Looks::LinkStat);
+            sink.on_access(&to, Access::LinkStat);
         }
-        watch.changes(&from, Changes::Rename { to: &to });
+        sink.on_change(&from, Change::Rename { to: &to });
     }
 
-    fn execute(&mut self, notice: &Notice, path: &Path, watch: &mut dyn Watch) {
-        watch.looks(path, Looks::Execute);
-        let folder = || OsString::from_vec(link(notice.pid, "cwd").unwrap_or_default()).into();
-        let program = programs::inspect(path, folder);
+    /// Reports an executable, and the interpreters that the kernel opens for it without a system
+    /// call.
+    fn report_exec(&mut self, notification: &Notification, path: &Path, sink: &mut dyn EventSink) {
+        sink.on_access(path, Access::Execute);
+        let cwd = || {
+            OsString::from_vec(read_proc_link(notification.pid, "cwd").unwrap_or_default()).into()
+        };
+        let program = programs::inspect(path, cwd);
         for interpreter in &program.interpreters {
-            watch.looks(interpreter, Looks::Execute);
+            sink.on_access(interpreter, Access::Execute);
         }
         if program.is_foreign {
-            watch.unseen(Unseen::Foreign);
+            sink.on_untracked(Untracked::ForeignArch);
         }
-        if program.gains_rights && self.listener.is_limited {
-            watch.unseen(Unseen::Setuid);
+        if program.gains_privileges && self.listener.blocks_setuid {
+            sink.on_untracked(Untracked::Setuid);
         }
     }
 
-    /// The file that a call is about. `None` if there is nothing to tell about it.
-    pub(super) fn file(
+    /// Reads and resolves a path argument. Returns `None` unless it leads to an ordinary path.
+    fn file_path(
         &mut self,
-        notice: &Notice,
-        at: Place,
-        watch: &mut dyn Watch,
+        notification: &Notification,
+        arg: PathArg,
+        sink: &mut dyn EventSink,
     ) -> Option<PathBuf> {
-        let given = self.given(notice, at, watch)?;
-        self.resolve(notice, given, watch).told(watch)
+        let raw = self.read_path(notification, arg, sink)?;
+        self.resolve(notification, raw, sink).path_or_report(sink)
     }
 
-    /// Reads the path of a call. `None` if the call is going to fail.
-    fn given(&mut self, notice: &Notice, at: Place, watch: &mut dyn Watch) -> Option<Given> {
-        let address = notice.args[at.path];
-        let folder = at.folder.map_or(libc::AT_FDCWD, |folder| descriptor(notice.args[folder]));
-        let text = match self.memory.text(notice.pid, address) {
-            Ok(Some(text)) => text,
+    /// Reads a path argument from the process's memory. Returns `None` if the pointer is invalid,
+    /// so that the call will fail, or if the memory is unreadable, which is reported.
+    fn read_path(
+        &mut self,
+        notification: &Notification,
+        arg: PathArg,
+        sink: &mut dyn EventSink,
+    ) -> Option<RawPath> {
+        let address = notification.args[arg.path];
+        let dirfd = arg.dirfd.map_or(libc::AT_FDCWD, |dirfd| int_arg(notification.args[dirfd]));
+        let bytes = match self.memory.read_c_string(notification.pid, address) {
+            Ok(Some(bytes)) => bytes,
             // Some calls take a null pointer for an empty path.
-            Ok(None) if address == 0 && at.folder.is_some() => Vec::new(),
+            Ok(None) if address == 0 && arg.dirfd.is_some() => Vec::new(),
             Ok(None) => return None,
-            // The command is a script without `#!`. The process now tries to run it with the shell.
-            Err(_) if self.command == Some(notice.pid) && self.count == 1 => b"/bin/sh".into(),
+            // The first `exec` failed on a script without `#!`, and libc retries with `/bin/sh`.
+            // The process is still our unreadable fork: see `on_first_exec`.
+            Err(_) if self.root_pid == Some(notification.pid) && self.syscalls_since_exec == 1 => {
+                b"/bin/sh".into()
+            }
             Err(_) => {
-                self.unreadable(notice, watch);
+                self.report_unreadable(notification, sink);
                 return None;
             }
         };
-        Some(Given { folder, text })
+        Some(RawPath { dirfd, bytes })
     }
 
-    /// Finds out what a path leads to for the process. Tells of symbolic links on the way there.
-    pub(super) fn resolve(&mut self, notice: &Notice, given: Given, watch: &mut dyn Watch) -> Kind {
-        let Given { folder, text } = given;
-        let mut start = Vec::new();
-        if !text.starts_with(b"/") {
-            let entry = match folder {
+    /// Makes a path absolute and classifies it. Also reports the components that a `..` cancels,
+    /// since the sink cannot see them in the result.
+    fn resolve(
+        &mut self,
+        notification: &Notification,
+        raw: RawPath,
+        sink: &mut dyn EventSink,
+    ) -> Target {
+        let RawPath { dirfd, bytes } = raw;
+        let mut base = Vec::new();
+        if !bytes.starts_with(b"/") {
+            let entry = match dirfd {
                 libc::AT_FDCWD => "cwd".to_owned(),
-                folder => format!("fd/{folder}"),
+                dirfd => format!("fd/{dirfd}"),
             };
-            start = match link(notice.pid, &entry) {
-                Ok(start) if is_named(&start) => start,
-                Ok(_) => return Kind::Harmless, // no folder, or one that the command removed
-                // There is no such descriptor.
-                Err(_) if link(notice.pid, "cwd").is_ok() => return Kind::Harmless,
+            base = match read_proc_link(notification.pid, &entry) {
+                Ok(base) if has_path(&base) => base,
+                // A pipe, a socket or a deleted directory.
+                Ok(_) => return Target::Harmless,
+                // `/proc/PID` is readable, so the descriptor is invalid and the call will fail.
+                Err(_) if read_proc_link(notification.pid, "cwd").is_ok() => {
+                    return Target::Harmless;
+                }
                 Err(_) => {
-                    self.unreadable(notice, watch);
-                    return Kind::Harmless;
+                    self.report_unreadable(notification, sink);
+                    return Target::Harmless;
                 }
             };
         }
-        let Absolute { path, passed, is_broken } =
-            join(PathBuf::from(OsString::from_vec(start)), &text);
-        for link in &passed {
-            watch.looks(link, Looks::ReadLink);
+        let Normalized { path, cancelled, is_dead_end } =
+            join(PathBuf::from(OsString::from_vec(base)), &bytes);
+        for component in &cancelled {
+            sink.on_access(component, Access::ReadLink);
         }
-        if is_broken {
-            watch.looks(&path, Looks::Stat);
-            return Kind::Harmless;
+        if is_dead_end {
+            sink.on_access(&path, Access::Stat);
+            return Target::Harmless;
         }
-        judge(path, notice.pid, &self.tree, &self.outside)
+        classify(path, notification.pid, &self.tree, &self.inherited)
     }
 
-    /// Tells that something about a call could not be read, unless the process was killed.
-    pub(super) fn unreadable(&self, notice: &Notice, watch: &mut dyn Watch) {
-        if sys::is_waiting(self.listener(), notice.id) {
-            watch.unseen(Unseen::Unreadable);
+    /// Reports that a call's arguments could not be read, unless its process was killed meanwhile.
+    fn report_unreadable(&self, notification: &Notification, sink: &mut dyn EventSink) {
+        if sys::is_waiting(self.listener(), notification.id) {
+            sink.on_untracked(Untracked::Unreadable);
         }
     }
 }
 
-impl Given {
-    /// An open file or folder itself.
-    fn open_file(argument: u64) -> Self {
-        Self { folder: descriptor(argument), text: Vec::new() }
+impl RawPath {
+    /// Refers to an open descriptor itself.
+    fn from_fd(argument: u64) -> Self {
+        Self { dirfd: int_arg(argument), bytes: Vec::new() }
     }
 
     /// A path from the working directory.
-    pub(super) fn path(text: Vec<u8>) -> Self {
-        Self { folder: libc::AT_FDCWD, text }
+    fn from_cwd(bytes: Vec<u8>) -> Self {
+        Self { dirfd: libc::AT_FDCWD, bytes }
     }
 }
 
-/// What opening a path with these flags means: `Ok` if it changes something, `Err` if it only
-/// looks.
-fn opening(flags: u64) -> Result<Changes<'static>, Looks> {
-    let has = |flag| has(flags, flag);
-    if has(libc::O_PATH | libc::O_NOFOLLOW) {
-        Err(Looks::LinkStat)
-    } else if has(libc::O_PATH) || has(libc::O_TMPFILE) || has(libc::O_DIRECTORY) {
-        Err(Looks::Stat)
-    } else if has(libc::O_CREAT | libc::O_EXCL) {
-        Ok(Changes::CreateNew)
-    } else if has(libc::O_TRUNC) {
-        Ok(Changes::Truncate)
-    } else if has(libc::O_CREAT) || has(libc::O_WRONLY) || has(libc::O_RDWR) {
-        Ok(Changes::Write)
+/// What an `open` call does to its path.
+enum OpenEffect {
+    ReadOnly(Access),
+    Modifies(Change<'static>),
+}
+
+fn open_effect(flags: u64) -> OpenEffect {
+    let has_flag = |flag| has_flag(flags, flag);
+    if has_flag(libc::O_PATH | libc::O_NOFOLLOW) {
+        OpenEffect::ReadOnly(Access::LinkStat)
+    } else if has_flag(libc::O_PATH) || has_flag(libc::O_TMPFILE) || has_flag(libc::O_DIRECTORY) {
+        // No content is read. Listing a directory is a separate call.
+        OpenEffect::ReadOnly(Access::Stat)
+    } else if has_flag(libc::O_CREAT | libc::O_EXCL) {
+        OpenEffect::Modifies(Change::CreateNew)
+    } else if has_flag(libc::O_TRUNC) {
+        OpenEffect::Modifies(Change::Truncate)
+    } else if has_flag(libc::O_CREAT) || has_flag(libc::O_WRONLY) || has_flag(libc::O_RDWR) {
+        OpenEffect::Modifies(Change::Write)
     } else {
-        Err(Looks::Read)
+        OpenEffect::ReadOnly(Access::Read)
     }
 }
 
 /// Whether all bits of a flag are set.
-fn has(flags: u64, flag: c_int) -> bool {
+fn has_flag(flags: u64, flag: c_int) -> bool {
     let flag = u64::from(flag.cast_unsigned());
     flags & flag == flag
 }
 
-/// An argument that is a descriptor or the number of a process. The kernel ignores its upper half.
+/// Truncates an argument register to a C `int`, as the kernel does.
 #[expect(clippy::cast_possible_truncation, reason = "as the kernel does it")]
-pub(super) fn descriptor(argument: u64) -> c_int {
+fn int_arg(argument: u64) -> c_int {
     (argument as u32).cast_signed()
 }

@@ -1,8 +1,8 @@
-//! The standard output and error of the command.
+//! Captures the standard output and error of an observed command.
 //!
-//! Instead of our own streams, the command gets pipes or terminals from which we read. Only files
-//! are given to it directly: programs such as `grep -r` must know the file to which they write, to
-//! skip it.
+//! In place of each of our own ("real") streams, the command gets a pipe or pseudoterminal from
+//! which we read. A regular file is passed to it directly and read back after it exits, because
+//! programs such as `grep -r` must recognize their output file in order to skip it.
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
@@ -12,9 +12,9 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::{FileType, OFlags, fcntl_getfl, fstat, tell as position};
 use rustix::pipe::{PipeFlags, pipe_with};
 
-use super::parent::Copied;
+use super::supervisor::Relay;
 use super::sys;
-use crate::observe::{Channel, Unseen, Watch};
+use crate::observe::{Channel, EventSink, Untracked};
 
 /// Our standard input, output and error.
 pub(super) type Streams<'a> = [BorrowedFd<'a>; 3];
@@ -30,31 +30,33 @@ impl Captured {
         self.from.as_fd()
     }
 
-    /// Reads what is there. `None` at the end.
+    /// Reads once. Returns `None` at EOF.
     pub(super) fn read<'a>(&self, buffer: &'a mut [u8]) -> Option<(Channel, &'a [u8])> {
         match rustix::io::read(&self.from, &mut *buffer) {
-            // A terminal ends with an error.
+            // A pseudoterminal signals EOF with `EIO`.
             Ok(0) | Err(_) => None,
             Ok(read) => Some((self.channel, &buffer[..read])),
         }
     }
 }
 
-/// The outputs of a command that is about to start.
+/// The output streams of a command that is about to start. Each array is `[stdout, stderr]`. A
+/// stream is either captured and relayed, or a file. A stderr that shares stdout is neither.
 pub(super) struct Outputs {
     /// The pipes and terminals from which we read.
-    pub(super) ours: [Option<Captured>; 2],
-    /// The same ones with our real streams, for the [parent](super::parent) of the command. If this
-    /// process ends early, the parent copies from one to the other.
-    pub(super) copied: [Option<Copied>; 2],
+    pub(super) captured: [Option<Captured>; 2],
+    /// Duplicates of `captured`, paired with the real streams. The command's
+    /// [supervisor](super::supervisor) process copies between them if background processes outlive
+    /// us.
+    pub(super) relays: [Option<Relay>; 2],
     /// What the command gets as standard output and error.
-    pub(super) theirs: [OwnedFd; 2],
+    pub(super) child_fds: [OwnedFd; 2],
     /// The files to which the command writes directly.
-    pub(super) files: [Option<Written>; 2],
+    pub(super) files: [Option<OutputFile>; 2],
 }
 
 /// A file to which the command writes directly.
-pub(super) struct Written {
+pub(super) struct OutputFile {
     channel: Channel,
     file: OwnedFd,
     /// The offset at which the command begins to write. `None` if the file is open for appending:
@@ -62,43 +64,46 @@ pub(super) struct Written {
     start: Option<u64>,
 }
 
-impl Written {
-    /// `None` if this stream is no file.
-    fn of(channel: Channel, real: BorrowedFd<'_>) -> io::Result<Option<Self>> {
+impl OutputFile {
+    /// Returns `None` unless `real` is a regular file.
+    fn new(channel: Channel, real: BorrowedFd<'_>) -> io::Result<Option<Self>> {
         if FileType::from_raw_mode(fstat(real)?.st_mode) != FileType::RegularFile {
             return Ok(None);
         }
-        let is_shared = fcntl_getfl(real)?.contains(OFlags::APPEND);
-        let start = (!is_shared).then(|| position(real)).transpose()?;
+        let is_append = fcntl_getfl(real)?.contains(OFlags::APPEND);
+        let start = (!is_append).then(|| position(real)).transpose()?;
         Ok(Some(Self { channel, file: real.try_clone_to_owned()?, start }))
     }
 
-    /// Tells `watch` what the command wrote. Called after its end.
-    pub(super) fn tell_written(&self, watch: &mut dyn Watch) {
-        let Some(mut offset) = self.start else { return watch.unseen(Unseen::SharedOutput) };
+    /// Reads back what the exited command wrote and passes it to `sink`. Reports
+    /// [`Untracked::SharedOutput`] if its output cannot be told from the rest of the file.
+    pub(super) fn read_back(&self, sink: &mut dyn EventSink) {
+        let Some(mut offset) = self.start else {
+            return sink.on_untracked(Untracked::SharedOutput);
+        };
         // Our descriptor may be for writing only, so the file is opened again to read it.
         let file = File::open(format!("/proc/self/fd/{}", self.file.as_raw_fd()));
-        // The command shares the position of our descriptor. So this is where it stopped.
+        // The command shares our descriptor's file offset, which therefore marks where it stopped.
         let (Ok(file), Ok(end)) = (file, position(&self.file)) else {
-            return watch.unseen(Unseen::SharedOutput);
+            return sink.on_untracked(Untracked::SharedOutput);
         };
-        // Otherwise it went back in the file, or somebody else wrote there, too.
-        let is_all = file.metadata().is_ok_and(|metadata| metadata.len() == end);
+        // If that is not the end of the file, the command seeked back or another process wrote too.
+        let stopped_at_eof = file.metadata().is_ok_and(|metadata| metadata.len() == end);
         let mut buffer = vec![0; 64 * 1024];
-        while is_all && offset < end {
-            let most = usize::try_from(end - offset).unwrap_or(usize::MAX).min(buffer.len());
-            let read = file.read_at(&mut buffer[..most], offset).unwrap_or(0);
+        while stopped_at_eof && offset < end {
+            let len = usize::try_from(end - offset).unwrap_or(usize::MAX).min(buffer.len());
+            let read = file.read_at(&mut buffer[..len], offset).unwrap_or(0);
             if read == 0 {
                 break;
             }
             // This returns false if the rest is not wanted.
-            if !watch.wrote(self.channel, &buffer[..read]) {
+            if !sink.on_file_output(self.channel, &buffer[..read]) {
                 return;
             }
             offset += read as u64;
         }
-        if !is_all || offset < end {
-            watch.unseen(Unseen::SharedOutput);
+        if !stopped_at_eof || offset < end {
+            sink.on_untracked(Untracked::SharedOutput);
         }
     }
 }
@@ -109,14 +114,14 @@ impl Outputs {
     pub(super) fn open([_, stdout, stderr]: Streams<'_>) -> io::Result<Self> {
         let out = Stream::open(Channel::Stdout, stdout)?;
         let err = if is_same_file(stdout, stderr) {
-            Stream { theirs: out.theirs.try_clone()?, ours: None, copied: None, file: None }
+            Stream { child_fd: out.child_fd.try_clone()?, captured: None, relay: None, file: None }
         } else {
             Stream::open(Channel::Stderr, stderr)?
         };
         Ok(Self {
-            ours: [out.ours, err.ours],
-            copied: [out.copied, err.copied],
-            theirs: [out.theirs, err.theirs],
+            captured: [out.captured, err.captured],
+            relays: [out.relay, err.relay],
+            child_fds: [out.child_fd, err.child_fd],
             files: [out.file, err.file],
         })
     }
@@ -124,21 +129,21 @@ impl Outputs {
 
 /// One of the two [`Outputs`], with the same fields.
 struct Stream {
-    ours: Option<Captured>,
-    copied: Option<Copied>,
-    theirs: OwnedFd,
-    file: Option<Written>,
+    captured: Option<Captured>,
+    relay: Option<Relay>,
+    child_fd: OwnedFd,
+    file: Option<OutputFile>,
 }
 
 impl Stream {
     fn open(channel: Channel, real: BorrowedFd<'_>) -> io::Result<Self> {
-        if let Some(file) = Written::of(channel, real)? {
-            let theirs = real.try_clone_to_owned()?;
-            return Ok(Self { ours: None, copied: None, theirs, file: Some(file) });
+        if let Some(file) = OutputFile::new(channel, real)? {
+            let child_fd = real.try_clone_to_owned()?;
+            return Ok(Self { captured: None, relay: None, child_fd, file: Some(file) });
         }
-        let (copied, theirs) = stand_in(real)?;
-        let ours = Captured { channel, from: copied.from.try_clone()? };
-        Ok(Self { ours: Some(ours), copied: Some(copied), theirs, file: None })
+        let (relay, child_fd) = open_capture(real)?;
+        let captured = Captured { channel, from: relay.from.try_clone()? };
+        Ok(Self { captured: Some(captured), relay: Some(relay), child_fd, file: None })
     }
 }
 
@@ -147,10 +152,11 @@ fn is_same_file(one: BorrowedFd<'_>, other: BorrowedFd<'_>) -> bool {
     matches!((file(one), file(other)), (Ok(one), Ok(other)) if one == other)
 }
 
-/// Opens a terminal in place of a terminal, else a pipe. Returns our side and the command's side.
-fn stand_in(real: BorrowedFd<'_>) -> io::Result<(Copied, OwnedFd)> {
+/// Opens a pseudoterminal if `real` is a terminal, otherwise a pipe. Returns our end and the
+/// command's end.
+fn open_capture(real: BorrowedFd<'_>) -> io::Result<(Relay, OwnedFd)> {
     let is_terminal = real.is_terminal();
-    let (from, theirs) =
-        if is_terminal { sys::terminal_like(real)? } else { pipe_with(PipeFlags::CLOEXEC)? };
-    Ok((Copied { from, to: real.try_clone_to_owned()?, is_terminal }, theirs))
+    let (from, child_fd) =
+        if is_terminal { sys::open_pty_like(real)? } else { pipe_with(PipeFlags::CLOEXEC)? };
+    Ok((Relay { from, to: real.try_clone_to_owned()?, is_terminal }, child_fd))
 }

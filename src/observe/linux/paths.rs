@@ -1,190 +1,213 @@
-//! Makes the path that a call names absolute, and decides whether [`Watch`] has to be told of it.
+//! Resolves the path arguments of an observed command's system calls.
+//!
+//! [`join`] makes a path absolute. [`classify`] then separates ordinary paths, which are reported
+//! as the command's inputs and outputs, from the special files in `/dev`, `/proc` and `/sys`. Links
+//! such as `/dev/stdin` or `/proc/self/cwd` are followed as the observed process would see them.
 
 use std::ffi::{OsStr, OsString, c_int};
 use std::fs;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use super::outside::Outside;
-use super::process::{Tree, link};
-use crate::observe::{Unseen, Watch};
+use super::inherited::InheritedFiles;
+use super::process::{ProcessTree, read_proc_link};
+use crate::observe::{EventSink, Untracked};
 
 /// An absolute path without `.`, `..` and double slashes.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Absolute {
+pub(super) struct Normalized {
     pub(super) path: PathBuf,
     /// Symbolic links that a `..` follows, such as `a` in `a/../b`. They are not part of `path`.
-    pub(super) passed: Vec<PathBuf>,
-    /// Whether a `..` comes after something that is no folder. Then the call fails, and `path` ends
-    /// with what is no folder.
-    pub(super) is_broken: bool,
+    pub(super) cancelled: Vec<PathBuf>,
+    /// Whether a `..` follows a component that is not a directory. The system call will fail, and
+    /// `path` ends at that component.
+    pub(super) is_dead_end: bool,
 }
 
-/// Joins a path to the folder from which it starts. There are no symbolic links in `folder`.
-pub(super) fn join(folder: PathBuf, path: &[u8]) -> Absolute {
+/// Joins `path` to the directory `base`, which must be free of symlinks. Consults the file system
+/// for `..`, because after a symlink it leads to the parent of the link's target.
+pub(super) fn join(base: PathBuf, path: &[u8]) -> Normalized {
     let is_absolute = path.first() == Some(&b'/');
-    let mut joined = if is_absolute { PathBuf::from("/") } else { folder };
-    let mut passed = Vec::new();
-    // How many parts at the end of `joined` may be symbolic links.
-    let mut added = 0_usize;
-    for part in path.split(|byte| *byte == b'/') {
-        match part {
+    let mut joined = if is_absolute { PathBuf::from("/") } else { base };
+    let mut cancelled = Vec::new();
+    // How many trailing components of `joined` may be symlinks.
+    let mut unresolved = 0_usize;
+    for component in path.split(|byte| *byte == b'/') {
+        match component {
             b"" | b"." => {}
-            b".." if added == 0 => _ = joined.pop(),
+            b".." if unresolved == 0 => _ = joined.pop(),
             b".." => match fs::symlink_metadata(&joined) {
-                Ok(about) if about.is_dir() => {
+                Ok(metadata) if metadata.is_dir() => {
                     joined.pop();
-                    added -= 1;
+                    unresolved -= 1;
                 }
-                Ok(about) if about.is_symlink() && joined.is_dir() => {
+                Ok(metadata) if metadata.is_symlink() && joined.is_dir() => {
                     let target = fs::canonicalize(&joined).unwrap_or_default();
-                    passed.push(std::mem::replace(&mut joined, target));
+                    cancelled.push(std::mem::replace(&mut joined, target));
                     joined.pop();
-                    added = 0;
+                    unresolved = 0;
                 }
-                _ => return Absolute { path: joined, passed, is_broken: true },
+                _ => return Normalized { path: joined, cancelled, is_dead_end: true },
             },
             name => {
                 joined.push(OsStr::from_bytes(name));
-                added += 1;
+                unresolved += 1;
             }
         }
     }
-    Absolute { path: joined, passed, is_broken: false }
+    Normalized { path: joined, cancelled, is_dead_end: false }
 }
 
-/// What a process gets at a path.
+/// What a path refers to.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    /// A file that has to be told. The path differs if the process used a link in `/proc`.
+pub(super) enum Target {
+    /// An ordinary path, which need not exist. Links in `/dev` and `/proc` have been followed.
     File(PathBuf),
-    /// A device. Its content cannot be known, but whether it exists can.
+    /// A device. Its existence can be tracked, but not its content.
     Device(PathBuf),
     /// `/proc` itself, which lists all processes.
-    Processes,
+    ProcRoot,
     /// Nothing on which the outcome depends, such as `/dev/null`.
     Harmless,
-    /// Something that cannot be known.
-    Unseen(Unseen),
+    /// Something whose use keeps the command's result from being cached.
+    Untracked(Untracked),
 }
 
-impl Kind {
-    /// Returns the path if this is a file, which is about to be changed or run. Tells `watch` if it
-    /// is something that cannot be known.
-    pub(super) fn told(self, watch: &mut dyn Watch) -> Option<PathBuf> {
+impl Target {
+    /// For a target that is about to be changed, executed or connected to: returns its path if it
+    /// is ordinary, and reports it to `sink` if it cannot be tracked.
+    pub(super) fn path_or_report(self, sink: &mut dyn EventSink) -> Option<PathBuf> {
         match self {
             Self::File(path) => return Some(path),
-            Self::Device(_) => watch.unseen(Unseen::Device),
-            Self::Unseen(what) => watch.unseen(what),
-            Self::Harmless | Self::Processes => {}
+            Self::Device(_) => sink.on_untracked(Untracked::Device),
+            Self::Untracked(what) => sink.on_untracked(what),
+            Self::Harmless | Self::ProcRoot => {}
         }
         None
     }
 }
 
-/// How many links below `/dev` and `/proc` are followed, such as `/dev/stdin`.
-const MOST_LINKS: usize = 8;
-
-/// Says what a process gets at an absolute path.
-pub(super) fn judge(mut path: PathBuf, pid: u32, tree: &Tree, outside: &Outside) -> Kind {
-    for _ in 0..MOST_LINKS {
-        let (top, rest) = split(path.as_os_str().as_bytes());
-        // Either the path to which a link leads, or the answer.
-        let next = match top {
-            b"dev" if outside.is_terminal(path.as_os_str().as_bytes()) => {
-                Err(Kind::Unseen(Unseen::Terminal))
-            }
-            b"dev" => match split(rest) {
-                (b"stdin", b"") => open_file(pid, b"0", outside),
-                (b"stdout", b"") => open_file(pid, b"1", outside),
-                (b"stderr", b"") => open_file(pid, b"2", outside),
-                (b"fd", fd) => open_file(pid, fd, outside),
-                (b"tty", _) if !outside.has_controlling_terminal() => return Kind::Harmless,
-                (b"" | b"shm", _) => return Kind::File(path),
-                (name, _) => return device(name).unwrap_or(Kind::Device(path)),
-            },
-            b"proc" => proc_file(rest, pid, tree, outside),
-            b"sys" => return Kind::Harmless, // facts about the machine
-            _ => return Kind::File(path),
-        };
-        match next {
-            Ok(next) => path = next,
-            Err(kind) => return kind,
-        }
-    }
-    Kind::Unseen(Unseen::Unreadable)
+/// One step of [`classify`].
+enum Step {
+    /// The path is a link that leads here.
+    Follow(PathBuf),
+    Done(Target),
 }
 
-/// The first part of a path, and the rest.
-fn split(path: &[u8]) -> (&[u8], &[u8]) {
+/// How many links below `/dev` and `/proc` are followed, such as `/dev/stdin`.
+const MAX_LINKS: usize = 8;
+
+/// Determines what an absolute path refers to for the process `pid`.
+pub(super) fn classify(
+    mut path: PathBuf,
+    pid: u32,
+    tree: &ProcessTree,
+    inherited: &InheritedFiles,
+) -> Target {
+    for _ in 0..MAX_LINKS {
+        let (top, rest) = split_first(path.as_os_str().as_bytes());
+        let next = match top {
+            b"dev" if inherited.is_terminal(path.as_os_str().as_bytes()) => {
+                Step::Done(Target::Untracked(Untracked::Terminal))
+            }
+            b"dev" => match split_first(rest) {
+                (b"stdin", b"") => classify_fd(pid, b"0", inherited),
+                (b"stdout", b"") => classify_fd(pid, b"1", inherited),
+                (b"stderr", b"") => classify_fd(pid, b"2", inherited),
+                (b"fd", fd) => classify_fd(pid, fd, inherited),
+                // Opening it will fail.
+                (b"tty", _) if !inherited.has_controlling_terminal() => return Target::Harmless,
+                // `/dev` itself and `/dev/shm` are ordinary directories.
+                (b"" | b"shm", _) => return Target::File(path),
+                (name, _) => return classify_device(name).unwrap_or(Target::Device(path)),
+            },
+            b"proc" => classify_proc(rest, pid, tree, inherited),
+            b"sys" => return Target::Harmless, // system information
+            _ => return Target::File(path),
+        };
+        match next {
+            Step::Follow(next) => path = next,
+            Step::Done(target) => return target,
+        }
+    }
+    Target::Untracked(Untracked::Unreadable)
+}
+
+/// Splits off the first component of a path.
+fn split_first(path: &[u8]) -> (&[u8], &[u8]) {
     let path = path.strip_prefix(b"/").unwrap_or(path);
     let end = path.iter().position(|byte| *byte == b'/');
     end.map_or((path, b""), |end| (&path[..end], &path[end + 1..]))
 }
 
-/// The kind of a device by its name. `None` for a [`Kind::Device`].
-fn device(name: &[u8]) -> Option<Kind> {
+/// Classifies the well-known entries of `/dev`. Returns `None` for all others.
+fn classify_device(name: &[u8]) -> Option<Target> {
     match name {
         // `ptmx` and `pts` are for terminals that the command makes itself.
         b"null" | b"zero" | b"full" | b"random" | b"urandom" | b"ptmx" | b"pts" => {
-            Some(Kind::Harmless)
+            Some(Target::Harmless)
         }
-        b"tty" | b"console" => Some(Kind::Unseen(Unseen::Terminal)),
-        b"mqueue" => Some(Kind::Unseen(Unseen::SharedMemory)),
+        b"tty" | b"console" => Some(Target::Untracked(Untracked::Terminal)),
+        b"mqueue" => Some(Target::Untracked(Untracked::SharedMemory)),
         _ => None,
     }
 }
 
-/// Where a path below `/proc` leads to, or its kind if it is no link.
-fn proc_file(path: &[u8], pid: u32, tree: &Tree, outside: &Outside) -> Result<PathBuf, Kind> {
-    let (name, mut rest) = split(path);
+/// Classifies a path relative to `/proc`.
+fn classify_proc(path: &[u8], pid: u32, tree: &ProcessTree, inherited: &InheritedFiles) -> Step {
+    let (name, mut rest) = split_first(path);
     let number = || std::str::from_utf8(name).ok()?.parse().ok();
     let owner = match name {
-        b"" => return Err(Kind::Processes),
+        b"" => return Step::Done(Target::ProcRoot),
         b"self" | b"thread-self" => pid,
         _ => match number() {
-            Some(other) if other == pid || tree.has(other) => other,
-            Some(_) => return Err(Kind::Unseen(Unseen::Processes)),
-            None => return Err(Kind::Harmless), // facts about the machine
+            Some(other) if other == pid || tree.contains(other) => other,
+            Some(_) => return Step::Done(Target::Untracked(Untracked::Processes)),
+            None => return Step::Done(Target::Harmless), // system information
         },
     };
-    if let (b"task", thread) = split(rest) {
-        rest = split(thread).1;
+    // Treat `PID/task/TID/x` like `PID/x`.
+    if let (b"task", thread) = split_first(rest) {
+        rest = split_first(thread).1;
     }
-    match split(rest) {
-        (b"fd", fd) => open_file(owner, fd, outside),
+    match split_first(rest) {
+        (b"fd", fd) => classify_fd(owner, fd, inherited),
         (entry @ (b"cwd" | b"root" | b"exe"), rest) => {
             let entry = std::str::from_utf8(entry).expect("one of three names");
-            let target = link(owner, entry).map_err(|_| Kind::Unseen(Unseen::Unreadable))?;
-            Ok(below(target, rest))
+            match read_proc_link(owner, entry) {
+                Ok(target) => Step::Follow(append(target, rest)),
+                Err(_) => Step::Done(Target::Untracked(Untracked::Unreadable)),
+            }
         }
-        _ => Err(Kind::Harmless),
+        _ => Step::Done(Target::Harmless),
     }
 }
 
-/// Where a path below `/proc/PID/fd` leads to, or its kind if the open file has no path.
-fn open_file(pid: u32, path: &[u8], outside: &Outside) -> Result<PathBuf, Kind> {
-    let (fd, rest) = split(path);
+/// Classifies a path relative to `/proc/PID/fd`.
+fn classify_fd(pid: u32, path: &[u8], inherited: &InheritedFiles) -> Step {
+    let (fd, rest) = split_first(path);
     let number = std::str::from_utf8(fd).ok().and_then(|fd| fd.parse::<c_int>().ok());
-    let target = number.and_then(|fd| link(pid, &format!("fd/{fd}")).ok());
+    let target = number.and_then(|fd| read_proc_link(pid, &format!("fd/{fd}")).ok());
     match target {
-        Some(target) if outside.is_unread_input(&target) => {
-            Err(Kind::Unseen(Unseen::StandardInput))
+        Some(target) if inherited.is_live_stdin(&target) => {
+            Step::Done(Target::Untracked(Untracked::StandardInput))
         }
-        Some(target) if outside.is_in_argument(&target) => Err(Kind::Unseen(Unseen::Descriptor)),
-        Some(target) if is_named(&target) => Ok(below(target, rest)),
+        Some(target) if inherited.is_named_in_arguments(&target) => {
+            Step::Done(Target::Untracked(Untracked::Descriptor))
+        }
+        Some(target) if has_path(&target) => Step::Follow(append(target, rest)),
         // A pipe or socket of the command, or nothing.
-        _ => Err(Kind::Harmless),
+        _ => Step::Done(Target::Harmless),
     }
 }
 
-/// Whether an open file has a path. It has none if it was removed, or was made without a name.
-pub(super) fn is_named(target: &[u8]) -> bool {
+/// Whether the target of a link in `/proc` is a path, rather than a pipe, socket or deleted file.
+pub(super) fn has_path(target: &[u8]) -> bool {
     let path = Path::new(OsStr::from_bytes(target));
     target.starts_with(b"/") && (!target.ends_with(b" (deleted)") || path.exists())
 }
 
-fn below(folder: Vec<u8>, path: &[u8]) -> PathBuf {
-    let folder = PathBuf::from(OsString::from_vec(folder));
-    if path.is_empty() { folder } else { folder.join(OsStr::from_bytes(path)) }
+fn append(base: Vec<u8>, path: &[u8]) -> PathBuf {
+    let base = PathBuf::from(OsString::from_vec(base));
+    if path.is_empty() { base } else { base.join(OsStr::from_bytes(path)) }
 }

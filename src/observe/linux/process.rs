@@ -1,5 +1,5 @@
-//! Reads the memory and the open files of a stopped process, and knows which processes belong to
-//! the command.
+//! Inspects the processes of an observed command: reads system call arguments from their memory and
+//! links from `/proc`, and tracks which processes belong to the command.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -11,42 +11,43 @@ use super::sys;
 
 /// Reads memory of processes of the command.
 #[derive(Default)]
-pub(super) struct Memory {
-    /// Whether memory is read from `/proc`, because the faster system call is refused. Sandboxes of
-    /// coding agents do that.
-    needs_file: bool,
+pub(super) struct MemoryReader {
+    /// Set once the faster `process_vm_readv` has failed, as it does in some sandboxes.
+    /// `/proc/PID/mem` is used from then on.
+    use_proc_mem: bool,
 }
 
-/// The longest path that the kernel takes, with the zero at its end.
+/// The longest path that the kernel accepts, including the final NUL.
 const PATH_MAX: usize = 4096;
-/// How many bytes are read at once. Most paths are shorter. The size of a page is a multiple of it.
-const PIECE: usize = 256;
+/// Bytes of a string that are read at once. Covers most paths, and divides the page size.
+const CHUNK_SIZE: usize = 256;
 
-impl Memory {
-    /// Reads a text that ends with a zero. `None` if there is none: then the process's call fails.
-    pub(super) fn text(&mut self, pid: u32, address: u64) -> io::Result<Option<Vec<u8>>> {
+impl MemoryReader {
+    /// Reads a NUL-terminated string. Returns `None` if it is unmapped or too long, in which case
+    /// the system call that got it fails too.
+    pub(super) fn read_c_string(&mut self, pid: u32, address: u64) -> io::Result<Option<Vec<u8>>> {
         let mut text = Vec::new();
         while text.len() < PATH_MAX {
-            let mut piece = [0; PIECE];
+            let mut chunk = [0; CHUNK_SIZE];
             let from = address.wrapping_add(text.len() as u64);
-            // Reads up to a multiple of `PIECE`, never into the next page: there may be none.
-            let piece =
-                &mut piece[usize::try_from(from % PIECE as u64).expect("less than a piece")..];
-            if !self.read(pid, from, piece)? {
+            // Stop at a multiple of `CHUNK_SIZE`, because the next page may be unmapped.
+            let chunk =
+                &mut chunk[usize::try_from(from % CHUNK_SIZE as u64).expect("less than a chunk")..];
+            if !self.read(pid, from, chunk)? {
                 return Ok(None);
             }
-            if let Some(end) = piece.iter().position(|byte| *byte == 0) {
-                text.extend_from_slice(&piece[..end]);
+            if let Some(end) = chunk.iter().position(|byte| *byte == 0) {
+                text.extend_from_slice(&chunk[..end]);
                 return Ok(Some(text));
             }
-            text.extend_from_slice(piece);
+            text.extend_from_slice(chunk);
         }
         Ok(None)
     }
 
     /// Fills `into`. Returns false if the process has no memory at this address.
     pub(super) fn read(&mut self, pid: u32, address: u64, into: &mut [u8]) -> io::Result<bool> {
-        if !self.needs_file {
+        if !self.use_proc_mem {
             match sys::read_memory(pid, address, into) {
                 Ok(read) if read == into.len() => return Ok(true),
                 // The rest is on the next page.
@@ -57,7 +58,7 @@ impl Memory {
             }
         }
         let memory = File::open(format!("/proc/{pid}/mem"))?;
-        self.needs_file = true;
+        self.use_proc_mem = true;
         match memory.read_exact_at(into, address) {
             Ok(()) => Ok(true),
             Err(error) if error.raw_os_error() == Some(libc::EIO) => Ok(false),
@@ -66,46 +67,46 @@ impl Memory {
         }
     }
 
-    /// Reads a number of eight bytes.
-    pub(super) fn number(&mut self, pid: u32, address: u64) -> io::Result<Option<u64>> {
+    /// Returns `None` if the address is unmapped.
+    pub(super) fn read_u64(&mut self, pid: u32, address: u64) -> io::Result<Option<u64>> {
         let mut bytes = [0; 8];
         Ok(self.read(pid, address, &mut bytes)?.then(|| u64::from_ne_bytes(bytes)))
     }
 }
 
 /// What an entry of `/proc/PID` points to, such as `cwd` or `fd/3`.
-pub(super) fn link(pid: u32, entry: &str) -> io::Result<Vec<u8>> {
+pub(super) fn read_proc_link(pid: u32, entry: &str) -> io::Result<Vec<u8>> {
     let target = fs::read_link(format!("/proc/{pid}/{entry}"))?;
     Ok(target.into_os_string().into_vec())
 }
 
 /// Which processes belong to the command.
 #[derive(Default)]
-pub(super) struct Tree {
-    /// Threads that made a call of which the kernel told us. They may have ended.
-    known: BTreeSet<u32>,
-    /// The thread that was added last. It often makes the next call too.
+pub(super) struct ProcessTree {
+    /// The threads that made an intercepted call. They may have exited since.
+    threads: BTreeSet<u32>,
+    /// The most recently added thread. Saves a set lookup for consecutive calls.
     last: u32,
 }
 
-/// The most threads that are remembered. No system has more at one time.
-const MOST_KNOWN: usize = 1 << 22;
+/// Linux's upper limit on thread ids (`PID_MAX_LIMIT`).
+const MAX_THREADS: usize = 1 << 22;
 
-impl Tree {
+impl ProcessTree {
     /// Remembers a thread of the command, which made a call.
     pub(super) fn add(&mut self, pid: u32) {
-        if pid != self.last && self.known.len() < MOST_KNOWN {
+        if pid != self.last && self.threads.len() < MAX_THREADS {
             self.last = pid;
-            self.known.insert(pid);
+            self.threads.insert(pid);
         }
     }
 
-    /// Whether a process belongs to the command, or did so before it ended.
-    pub(super) fn has(&self, pid: u32) -> bool {
-        let us = std::process::id();
+    /// Whether `pid` or one of its ancestors is a known thread of the command.
+    pub(super) fn contains(&self, pid: u32) -> bool {
+        let own_pid = std::process::id();
         let mut next = Some(pid);
-        while let Some(pid) = next.filter(|pid| *pid > 1 && *pid != us) {
-            if self.known.contains(&pid) {
+        while let Some(pid) = next.filter(|pid| *pid > 1 && *pid != own_pid) {
+            if self.threads.contains(&pid) {
                 return true;
             }
             next = parent(pid);
@@ -117,7 +118,7 @@ impl Tree {
 /// The parent of a process.
 fn parent(pid: u32) -> Option<u32> {
     let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    // The name comes before these fields, in brackets. It may have spaces and brackets itself.
+    // The format is `pid (name) state ppid ...`, and the name may contain spaces and parentheses.
     let after_name = stat.iter().rposition(|byte| *byte == b')')? + 1;
     let fields = String::from_utf8_lossy(&stat[after_name..]).into_owned();
     fields.split_ascii_whitespace().nth(1)?.parse().ok()

@@ -1,39 +1,41 @@
-//! Finds out whether a socket reaches a process of the same command, or somebody else.
+//! Tracks the sockets of an observed command, to tell connections among its own processes from
+//! connections to others. Only the latter keep its result from being cached.
 
 use std::collections::BTreeSet;
 use std::ffi::c_int;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::process::link;
+use super::process::read_proc_link;
 
-/// The address of a socket, as a process gives it to the kernel.
+/// A parsed `sockaddr`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Address {
     Internet(IpAddr, u16),
     /// A socket in the file system.
     Path(Vec<u8>),
-    /// A Unix socket with an abstract name, which is no path.
-    Name(Vec<u8>),
-    /// No address. With this, `connect` removes an earlier one.
+    /// A Unix socket in the abstract namespace.
+    Abstract(Vec<u8>),
+    /// `AF_UNSPEC` or an unnamed Unix socket. Names no peer.
     None,
-    /// The kernel itself. Programs ask it for network interfaces before they listen.
-    System,
+    /// The kernel, which programs ask for the list of network interfaces.
+    Netlink,
+    /// Another family, or a malformed address.
     Other,
 }
 
-/// The length of the longest address that the kernel takes.
-pub(super) const LONGEST: usize = 128;
+/// The size of `sockaddr_storage`.
+pub(super) const MAX_ADDRESS_LEN: usize = 128;
 
 impl Address {
     pub(super) fn parse(bytes: &[u8]) -> Self {
         let Some((family, rest)) = bytes.split_first_chunk() else { return Self::Other };
         match i32::from(u16::from_ne_bytes(*family)) {
             libc::AF_UNSPEC => Self::None,
-            libc::AF_NETLINK => Self::System,
+            libc::AF_NETLINK => Self::Netlink,
             libc::AF_UNIX => match rest {
                 [] => Self::None,
-                [0, name @ ..] => Self::Name(name.to_vec()),
+                [0, name @ ..] => Self::Abstract(name.to_vec()),
                 path => Self::Path(path.split(|byte| *byte == 0).next().unwrap_or(path).to_vec()),
             },
             libc::AF_INET => match rest {
@@ -43,6 +45,7 @@ impl Address {
                 }
                 _ => Self::Other,
             },
+            // Two bytes of port, four of flow information, sixteen of address.
             libc::AF_INET6 => match (rest, rest.get(6..22).map(<[u8; 16]>::try_from)) {
                 ([high, low, ..], Some(Ok(address))) => {
                     let address = IpAddr::V6(Ipv6Addr::from(address)).to_canonical();
@@ -59,31 +62,31 @@ impl Address {
 #[derive(Default)]
 pub(super) struct Sockets {
     /// The inode numbers of sockets that the command uses. The tables in `/proc/net` have them too.
-    known: BTreeSet<u64>,
-    /// Names and paths at which the command waits for connections.
+    own_inodes: BTreeSet<u64>,
+    /// The paths and abstract names of the Unix sockets that the command has bound.
     bound: BTreeSet<Vec<u8>>,
-    /// Ports of this machine to which the command connected while nobody listened. Tests often do
-    /// that until their own server is up. If none is ever up, another server could change the
-    /// result.
-    missed: BTreeSet<u16>,
+    /// Local TCP ports that had no listener when the command connected. Tests often poll until
+    /// their own server is up, which removes the port again. A port that remains means that the
+    /// result depends on an outside server being down.
+    refused_ports: BTreeSet<u16>,
 }
 
-/// How many sockets are remembered. No command has more.
-const MOST: usize = 1 << 16;
+/// Bounds the sets of sockets. Further sockets are treated as belonging to other processes.
+const MAX_SOCKETS: usize = 1 << 16;
 
 impl Sockets {
-    /// A process of the command uses this socket.
+    /// Registers descriptor `fd` of process `pid` as one of the command's sockets.
     pub(super) fn add(&mut self, pid: u32, fd: c_int) {
         if let Some(inode) = inode_of(pid, fd)
-            && self.known.len() < MOST
+            && self.own_inodes.len() < MAX_SOCKETS
         {
-            self.known.insert(inode);
+            self.own_inodes.insert(inode);
         }
     }
 
-    /// The command waits for connections at this name or path.
+    /// Registers the path or abstract name of a Unix socket that the command binds.
     pub(super) fn bind(&mut self, name: Vec<u8>) {
-        if self.bound.len() < MOST {
+        if self.bound.len() < MAX_SOCKETS {
             self.bound.insert(name);
         }
     }
@@ -92,50 +95,58 @@ impl Sockets {
         self.bound.contains(name)
     }
 
-    /// Whether only processes of the command can be reached at this address. Notes the port if
-    /// nobody listens there: see [`Self::has_missed`].
-    pub(super) fn is_ours(&mut self, pid: u32, fd: c_int, address: IpAddr, port: u16) -> bool {
+    /// Whether socket `fd` can reach only the command's own processes at this address. That
+    /// includes a local port without a listener, which is remembered for
+    /// [`Self::has_refused_connections`].
+    pub(super) fn is_internal_peer(
+        &mut self,
+        pid: u32,
+        fd: c_int,
+        address: IpAddr,
+        port: u16,
+    ) -> bool {
         if !address.is_loopback() && !address.is_unspecified() {
             return false;
         }
-        let is_datagram = is_datagram(pid, fd);
-        let there = sockets_at(port, is_datagram);
-        if there.iter().any(|inode| !self.known.contains(inode)) {
+        let is_udp = is_udp(pid, fd);
+        let listeners = listeners_on(port, is_udp);
+        if listeners.iter().any(|inode| !self.own_inodes.contains(inode)) {
             return false;
         }
-        if !there.is_empty() {
-            self.missed.remove(&port);
-        } else if !is_datagram {
-            // Not for datagrams: to look up a host, programs connect such sockets and send nothing.
-            self.missed.insert(port);
+        if !listeners.is_empty() {
+            self.refused_ports.remove(&port);
+        } else if !is_udp {
+            // UDP is exempt: `getaddrinfo` connects UDP sockets to rank addresses, and sends
+            // nothing.
+            self.refused_ports.insert(port);
         }
         true
     }
 
-    /// Whether the command found nobody at a port, and did not reach its own server there later.
-    pub(super) fn has_missed(&self) -> bool {
-        !self.missed.is_empty()
+    /// Whether the command connected to a closed port and never reached its own server there later.
+    pub(super) fn has_refused_connections(&self) -> bool {
+        !self.refused_ports.is_empty()
     }
 }
 
 /// The inode number of a socket.
 fn inode_of(pid: u32, fd: c_int) -> Option<u64> {
-    let link = String::from_utf8(link(pid, &format!("fd/{fd}")).ok()?).ok()?;
+    let link = String::from_utf8(read_proc_link(pid, &format!("fd/{fd}")).ok()?).ok()?;
     link.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
 }
 
-fn is_datagram(pid: u32, fd: c_int) -> bool {
+fn is_udp(pid: u32, fd: c_int) -> bool {
     let mut name = [0_u8; 16];
     let socket = format!("/proc/{pid}/fd/{fd}");
     rustix::fs::getxattr(socket, c"system.sockprotoname", &mut name).is_ok()
         && name.starts_with(b"UDP")
 }
 
-/// The inode numbers of all sockets of this machine that wait at a port.
-fn sockets_at(port: u16, is_datagram: bool) -> Vec<u64> {
+/// The inodes of all local sockets that listen on a TCP port or are bound to a UDP port.
+fn listeners_on(port: u16, is_udp: bool) -> Vec<u64> {
     /// The state of TCP sockets that wait for connections.
     const LISTEN: &str = "0A";
-    let tables = if is_datagram { ["udp", "udp6"] } else { ["tcp", "tcp6"] };
+    let tables = if is_udp { ["udp", "udp6"] } else { ["tcp", "tcp6"] };
     let port = format!(":{port:04X}");
     let mut found = Vec::new();
     for table in tables {
@@ -144,7 +155,7 @@ fn sockets_at(port: u16, is_datagram: bool) -> Vec<u64> {
             let fields: Vec<_> = line.split_ascii_whitespace().collect();
             if let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..]
                 && local.ends_with(&port)
-                && (is_datagram || state == LISTEN)
+                && (is_udp || state == LISTEN)
             {
                 found.extend(inode.parse::<u64>());
             }

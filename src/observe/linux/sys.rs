@@ -1,8 +1,10 @@
-//! System calls without a safe interface: seccomp notifications, memory of other processes, the
-//! steps between `fork` and `exec`, signals, and terminals.
+//! Wrappers for the system calls that observing a command needs and that have no safe interface:
+//! seccomp notifications, other processes' memory, `fork`, signals and pseudoterminals.
 //!
-//! Seccomp stops a process at a system call. It then notifies the observer, which reads the call
-//! from a descriptor, the listener, and answers it there.
+//! The *observer* is this process. It receives the system calls that the seccomp filter intercepts
+//! from a descriptor, the *listener*, and responds there. The *supervisor* is a forked helper
+//! process that is the command's direct parent. It must not allocate, and nor do the wrappers that
+//! it uses.
 
 #![expect(unsafe_code, reason = "these system calls have no safe interface")]
 
@@ -12,29 +14,37 @@ use std::mem::zeroed;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::ptr::{null, null_mut};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use libc::{iovec, sigset_t};
 
-/// A system call at which a process of the command was stopped.
+/// An intercepted system call. Its thread is suspended until [`respond`] is called.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Notice {
-    /// Names this call in [`answer`].
+pub(super) struct Notification {
+    /// Identifies the notification in [`respond`].
     pub(super) id: u64,
-    /// The thread that makes the call. 0 if it has no number in the observer's PID namespace.
+    /// The id of the calling thread, or 0 if it is not visible in the observer's PID namespace.
     pub(super) pid: u32,
+    /// The system call number.
     pub(super) number: c_int,
-    /// The processor for which the program was made.
+    /// The calling convention, as an `AUDIT_ARCH_*` value.
     pub(super) arch: u32,
     pub(super) args: [u64; 6],
 }
 
-/// Puts the filter on this thread, and on all that it starts from now on. Returns where the kernel
-/// tells of calls, and whether programs can no longer get more rights (setuid) because of it.
-pub(super) fn install_filter(filter: &[libc::sock_filter]) -> io::Result<(OwnedFd, bool)> {
+/// The receiving end of an installed filter.
+pub(super) struct Listener {
+    pub(super) fd: Arc<OwnedFd>,
+    /// Whether we had to set `no_new_privs`, which disables setuid and file capabilities.
+    pub(super) blocks_setuid: bool,
+}
+
+/// Installs a filter on the current thread. Threads and processes that it spawns inherit it.
+pub(super) fn install_filter(filter: &[libc::sock_filter]) -> io::Result<Listener> {
     let len = u16::try_from(filter.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     let program = libc::sock_fprog { len, filter: filter.as_ptr().cast_mut() };
-    // Once the observer has read a call, only deadly signals interrupt it.
+    // Once the observer has received a call, only fatal signals interrupt it.
     let killable = libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV;
     let install = |flags: c_ulong| {
         let flags = flags | libc::SECCOMP_FILTER_FLAG_NEW_LISTENER;
@@ -47,64 +57,68 @@ pub(super) fn install_filter(filter: &[libc::sock_filter]) -> io::Result<(OwnedF
                 &raw const program,
             )
         };
-        opened(fd)
+        check_fd(fd)
     };
     // SAFETY: these calls only read and set a flag of this thread.
-    let has_flag = unsafe { libc::prctl(libc::PR_GET_NO_NEW_PRIVS, 0, 0, 0, 0) } == 1;
-    let mut is_limited = false;
+    let had_no_new_privs = unsafe { libc::prctl(libc::PR_GET_NO_NEW_PRIVS, 0, 0, 0, 0) } == 1;
+    let mut blocks_setuid = false;
     let mut result = install(killable);
-    // If this thread has no special rights, the kernel takes a filter only with this flag.
-    if !has_flag && matches!(&result, Err(error) if error.raw_os_error() == Some(libc::EACCES)) {
+    // Without `CAP_SYS_ADMIN`, the kernel accepts a filter only if `no_new_privs` is set.
+    if !had_no_new_privs
+        && matches!(&result, Err(error) if error.raw_os_error() == Some(libc::EACCES))
+    {
         // SAFETY: as above.
         unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) };
-        is_limited = true;
+        blocks_setuid = true;
         result = install(killable);
     }
     if matches!(&result, Err(error) if error.raw_os_error() == Some(libc::EINVAL)) {
         result = install(0); // a kernel before 5.19
     }
-    Ok((result?, is_limited))
+    Ok(Listener { fd: Arc::new(result?), blocks_setuid })
 }
 
-/// Returns the next call at which a process was stopped. Waits for it.
-pub(super) fn receive(listener: BorrowedFd<'_>) -> io::Result<Notice> {
+/// Blocks until a system call is intercepted, and returns it.
+pub(super) fn receive(listener: BorrowedFd<'_>) -> io::Result<Notification> {
     /// A notification, with room for what newer kernels may add.
     #[repr(C)]
-    struct Notification {
+    struct Padded {
         known: libc::seccomp_notif,
-        _more: [u64; 16],
+        _padding: [u64; 16],
     }
     // SAFETY: all fields are numbers, for which zero is valid; the kernel asks for zeros.
-    let mut notification: Notification = unsafe { zeroed() };
-    let to = &raw mut notification;
+    let mut padded: Padded = unsafe { zeroed() };
+    let to = &raw mut padded;
     // SAFETY: the kernel writes one notification, for which there is room.
-    done(unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_RECV, to) })?;
-    let libc::seccomp_notif { id, pid, data, .. } = notification.known;
-    Ok(Notice { id, pid, number: data.nr, arch: data.arch, args: data.args })
+    check(unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_RECV, to) })?;
+    let libc::seccomp_notif { id, pid, data, .. } = padded.known;
+    Ok(Notification { id, pid, number: data.nr, arch: data.arch, args: data.args })
 }
 
-/// Whether the process still waits in this call. If not, it may have ended, and what was read may
-/// be about another process that now has its number.
+/// Whether the thread is still suspended in this call. If not, it may have been killed and its pid
+/// reused.
 pub(super) fn is_waiting(listener: BorrowedFd<'_>, id: u64) -> bool {
     let id = &raw const id;
     // SAFETY: the kernel reads one number.
     unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_ID_VALID, id) == 0 }
 }
 
-/// Has the kernel perform the call, or let it fail with `error` if there is one.
+/// Resumes a suspended call, or makes it fail with the errno `error`.
 ///
-/// The result is ignored: this only fails if the process was killed.
-pub(super) fn answer(listener: BorrowedFd<'_>, id: u64, error: Option<c_int>) {
+/// The result is ignored: responding fails only if the thread no longer waits.
+pub(super) fn respond(listener: BorrowedFd<'_>, id: u64, error: Option<c_int>) {
     let flags = if error.is_none() { libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE } else { 0 };
     let flags = u32::try_from(flags).expect("a small flag");
-    let answer =
+    let response =
         libc::seccomp_notif_resp { id, val: 0, error: error.map_or(0, |error| -error), flags };
-    // SAFETY: the kernel reads one answer.
-    unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND, &raw const answer) };
+    // SAFETY: the kernel reads one response.
+    unsafe {
+        libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND, &raw const response)
+    };
 }
 
-/// Asks the kernel to wake the observer on the processor where the call was made.
-pub(super) fn wake_nearby(listener: BorrowedFd<'_>) {
+/// Asks the kernel to wake the observer on the caller's CPU, which shortens each round trip.
+pub(super) fn enable_sync_wakeup(listener: BorrowedFd<'_>) {
     const SYNC_WAKE_UP: c_ulong = 1;
     // SAFETY: the flags are passed by value. Older kernels refuse this, which does no harm.
     unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SET_FLAGS, SYNC_WAKE_UP) };
@@ -121,18 +135,18 @@ pub(super) fn read_memory(pid: u32, address: u64, into: &mut [u8]) -> io::Result
     usize::try_from(read).map_err(|_| io::Error::last_os_error())
 }
 
-/// Has the new process call `steps` before it runs the program.
+/// Registers `hook` to run in the child between `fork` and `exec`.
 ///
-/// These may not allocate or lock: other threads may have held locks while the process was made.
+/// The hook must not allocate or lock: other threads may have held locks at the time of the fork.
 pub(super) fn before_exec(
     command: &mut std::process::Command,
-    steps: impl FnMut() -> io::Result<()> + Send + Sync + 'static,
+    hook: impl FnMut() -> io::Result<()> + Send + Sync + 'static,
 ) {
-    // SAFETY: the one caller, `parent.rs`, only makes system calls there.
-    unsafe { command.pre_exec(steps) };
+    // SAFETY: the only hook, which starts the supervisor, makes nothing but system calls.
+    unsafe { command.pre_exec(hook) };
 }
 
-/// Makes a copy of this process, which gets `None`.
+/// Forks. Returns the child's pid in the parent, and `None` in the child.
 pub(super) fn fork() -> io::Result<Option<c_int>> {
     // SAFETY: called in a process of a single thread that only makes system calls afterwards.
     match unsafe { libc::fork() } {
@@ -142,7 +156,7 @@ pub(super) fn fork() -> io::Result<Option<c_int>> {
     }
 }
 
-/// Ends this process without running the exit handlers of the program that it is a copy of.
+/// Exits a forked process without running the exit handlers that it inherited.
 pub(super) fn exit() -> ! {
     // SAFETY: ends the process.
     unsafe { libc::_exit(0) }
@@ -156,7 +170,7 @@ pub(super) fn close_all_but(kept: &[RawFd]) {
             let (from, to) = (c_long::from(first), c_long::from(kept - 1));
             // SAFETY: the caller does not use the descriptors that are closed.
             if unsafe { libc::syscall(libc::SYS_close_range, from, to, 0) } == -1 {
-                // A kernel before 5.9.
+                // Linux before 5.9 lacks `close_range`. Close a generous range one by one.
                 for fd in first..kept.min(64 * 1024) {
                     // SAFETY: as above.
                     unsafe { libc::close(fd) };
@@ -168,12 +182,12 @@ pub(super) fn close_all_but(kept: &[RawFd]) {
 }
 
 /// Makes `fd` a copy of another descriptor.
-pub(super) fn replace(fd: RawFd, with: BorrowedFd<'_>) {
+pub(super) fn dup_onto(fd: RawFd, with: BorrowedFd<'_>) {
     // SAFETY: the caller does not use what was at `fd`.
     unsafe { libc::dup2(with.as_raw_fd(), fd) };
 }
 
-/// Lets programs that are started from here have this descriptor.
+/// Clears the close-on-exec flag of a descriptor.
 pub(super) fn keep_on_exec(fd: RawFd) {
     // SAFETY: this only changes a flag. Fails if there is no such descriptor.
     unsafe { libc::fcntl(fd, libc::F_SETFD, 0) };
@@ -191,19 +205,19 @@ pub(super) fn block_signals() -> sigset_t {
 }
 
 /// Blocks these signals, and no others.
-pub(super) fn set_blocked(signals: &sigset_t) {
+pub(super) fn set_signal_mask(signals: &sigset_t) {
     // SAFETY: the set lives until the call returns.
     unsafe { libc::sigprocmask(libc::SIG_SETMASK, &raw const *signals, null_mut()) };
 }
 
 /// Restores the default for `SIGCHLD`. If this process inherited that it is ignored, the system
 /// would not keep the exit status of children.
-pub(super) fn notice_children() {
+pub(super) fn reset_sigchld() {
     // SAFETY: no handler is set.
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
 }
 
-fn set_of(signals: &[c_int]) -> sigset_t {
+fn signal_set(signals: &[c_int]) -> sigset_t {
     // SAFETY: the set is initialised before it is changed; unknown signals are not added.
     unsafe {
         let mut set = zeroed();
@@ -216,29 +230,29 @@ fn set_of(signals: &[c_int]) -> sigset_t {
 }
 
 /// A descriptor from which these signals can be read while they are blocked.
-pub(super) fn signals(signals: &[c_int]) -> io::Result<OwnedFd> {
-    let set = set_of(signals);
+pub(super) fn signalfd(signals: &[c_int]) -> io::Result<OwnedFd> {
+    let set = signal_set(signals);
     // SAFETY: the set lives until the call returns.
-    opened(c_long::from(unsafe {
+    check_fd(c_long::from(unsafe {
         libc::signalfd(-1, &raw const set, libc::SFD_NONBLOCK | libc::SFD_CLOEXEC)
     }))
 }
 
-/// How much [`signals`] gives for each signal. Its number comes first.
+/// The size of one entry read from a [`signalfd`]. It starts with the signal number.
 pub(super) const SIGNAL_SIZE: usize = size_of::<libc::signalfd_siginfo>();
 
-/// Whether this blocked signal was waiting. It no longer is.
+/// Consumes a blocked signal if it is pending. Returns whether it was.
 pub(super) fn take_pending(signal: c_int) -> bool {
-    let set = set_of(&[signal]);
+    let set = signal_set(&[signal]);
     let now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: set and time live until the call returns.
     unsafe { libc::sigtimedwait(&raw const set, null_mut(), &raw const now) == signal }
 }
 
-/// Sends a signal to a child that was not waited for.
+/// Sends a signal from the supervisor to a child that has not been reaped.
 ///
-/// Does so as `sigqueue`, not `kill`: the filter would stop this process at `kill`, and there may
-/// be nobody else to answer.
+/// Uses `sigqueue` because the filter intercepts `kill`. If the observer has left, the supervisor
+/// would wait for its own response.
 pub(super) fn send_signal(child: c_int, signal: c_int) {
     // SAFETY: all fields are numbers, and the kernel reads one such value.
     unsafe {
@@ -250,42 +264,42 @@ pub(super) fn send_signal(child: c_int, signal: c_int) {
 }
 
 /// What [`reap`] found.
-pub(super) enum Child {
-    /// The child with this number ended, with this status.
-    Ended(c_int, c_int),
+pub(super) enum Reaped {
+    /// A child exited, with this wait status.
+    Exited { pid: c_int, status: c_int },
     /// Children are running, and none has ended.
     Running,
     /// There are no children.
     None,
 }
 
-/// Collects one child that has ended, if there is one.
-pub(super) fn reap() -> Child {
+/// Reaps one exited child without blocking.
+pub(super) fn reap() -> Reaped {
     let mut status = 0;
     // SAFETY: the kernel writes one number.
     match unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG) } {
-        -1 => Child::None,
-        0 => Child::Running,
-        pid => Child::Ended(pid, status),
+        -1 => Reaped::None,
+        0 => Reaped::Running,
+        pid => Reaped::Exited { pid, status },
     }
 }
 
-/// Signals that are passed on to the command, because somebody may send them to this process alone.
+/// Signals that the observer forwards to the command, so that `kill` on evalmesh reaches it.
 const FORWARDED: [c_int; 6] =
     [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM, libc::SIGUSR1, libc::SIGUSR2];
 
-/// The descriptor to which [`note_signal`] writes. -1 while no command runs.
-static CONTROL: AtomicI32 = AtomicI32::new(-1);
+/// The pipe to the supervisor, for [`forward_signal`]. -1 while no command runs.
+static CONTROL_PIPE: AtomicI32 = AtomicI32::new(-1);
 
-/// While this value lives, the numbers of [`FORWARDED`] signals are written to a descriptor, and
-/// the signals do not end this process. It has the former handlers.
-pub(super) struct Forwarding([libc::sigaction; FORWARDED.len()]);
+/// A guard that catches the [`FORWARDED`] signals and writes their numbers to the supervisor's
+/// control pipe. Holds the previous handlers, and restores them on drop.
+pub(super) struct SignalForwarding([libc::sigaction; FORWARDED.len()]);
 
-impl Forwarding {
+impl SignalForwarding {
     /// `None` if the signals already go to another command of this process.
     pub(super) fn start(control: BorrowedFd<'_>) -> Option<Self> {
         let fd = control.as_raw_fd();
-        CONTROL.compare_exchange(-1, fd, Ordering::Relaxed, Ordering::Relaxed).ok()?;
+        CONTROL_PIPE.compare_exchange(-1, fd, Ordering::Relaxed, Ordering::Relaxed).ok()?;
         // SAFETY: the handler has the right type and only writes a byte; the values that the kernel
         // reads and writes live until the calls return. A signal that is ignored stays ignored,
         // also for the command.
@@ -294,7 +308,7 @@ impl Forwarding {
             libc::sigaction(signal, null(), &raw mut old);
             if old.sa_sigaction != libc::SIG_IGN {
                 let mut new: libc::sigaction = zeroed();
-                new.sa_sigaction = note_signal as extern "C" fn(c_int) as usize;
+                new.sa_sigaction = forward_signal as extern "C" fn(c_int) as usize;
                 new.sa_flags = libc::SA_RESTART;
                 libc::sigaction(signal, &raw const new, null_mut());
             }
@@ -303,63 +317,63 @@ impl Forwarding {
     }
 }
 
-impl Drop for Forwarding {
+impl Drop for SignalForwarding {
     fn drop(&mut self) {
         for (signal, old) in FORWARDED.iter().zip(&self.0) {
             // SAFETY: puts back what `start` read.
             unsafe { libc::sigaction(*signal, &raw const *old, null_mut()) };
         }
-        CONTROL.store(-1, Ordering::Relaxed);
+        CONTROL_PIPE.store(-1, Ordering::Relaxed);
     }
 }
 
-extern "C" fn note_signal(signal: c_int) {
+extern "C" fn forward_signal(signal: c_int) {
     let byte = signal.to_le_bytes()[0];
     // SAFETY: writes one byte. `errno` belongs to the code that is interrupted, so it is put back.
     unsafe {
         let errno = *libc::__errno_location();
-        libc::write(CONTROL.load(Ordering::Relaxed), (&raw const byte).cast(), 1);
+        libc::write(CONTROL_PIPE.load(Ordering::Relaxed), (&raw const byte).cast(), 1);
         *libc::__errno_location() = errno;
     }
 }
 
-/// Opens a new terminal with the size and settings of an existing one. It leaves output as it is:
-/// the real terminal processes that. Returns our side and the side for programs.
-pub(super) fn terminal_like(real: BorrowedFd<'_>) -> io::Result<(OwnedFd, OwnedFd)> {
+/// Opens a pseudoterminal with the size and settings of `real`. Output processing is off, because
+/// the real terminal applies it later. Returns master and slave.
+pub(super) fn open_pty_like(real: BorrowedFd<'_>) -> io::Result<(OwnedFd, OwnedFd)> {
     // SAFETY: all fields of both values are numbers; the kernel writes one of each.
     let (mut settings, size) = unsafe {
         let mut settings: libc::termios = zeroed();
         let mut size: libc::winsize = zeroed();
-        done(libc::tcgetattr(real.as_raw_fd(), &raw mut settings))?;
+        check(libc::tcgetattr(real.as_raw_fd(), &raw mut settings))?;
         libc::ioctl(real.as_raw_fd(), libc::TIOCGWINSZ, &raw mut size);
         (settings, size)
     };
     settings.c_oflag &= !libc::OPOST;
-    terminal(Some(&settings), Some(&size))
+    open_pty(Some(&settings), Some(&size))
 }
 
-/// Opens a new terminal. Returns our side and the side for programs.
-pub(super) fn terminal(
+/// Opens a pseudoterminal. Returns master and slave.
+pub(super) fn open_pty(
     settings: Option<&libc::termios>,
     size: Option<&libc::winsize>,
 ) -> io::Result<(OwnedFd, OwnedFd)> {
-    let (mut ours, mut theirs) = (-1, -1);
+    let (mut master, mut slave) = (-1, -1);
     let settings = settings.map_or(null(), |settings| &raw const *settings);
     let size = size.map_or(null(), |size| &raw const *size);
-    let (to_ours, to_theirs) = (&raw mut ours, &raw mut theirs);
+    let (master_ptr, slave_ptr) = (&raw mut master, &raw mut slave);
     // SAFETY: settings and size are only read, and both descriptors are new.
     unsafe {
         let (settings, size) = (settings.cast_mut(), size.cast_mut());
-        done(libc::openpty(to_ours, to_theirs, null_mut(), settings, size))?;
-        for fd in [ours, theirs] {
+        check(libc::openpty(master_ptr, slave_ptr, null_mut(), settings, size))?;
+        for fd in [master, slave] {
             libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC);
         }
-        Ok((OwnedFd::from_raw_fd(ours), OwnedFd::from_raw_fd(theirs)))
+        Ok((OwnedFd::from_raw_fd(master), OwnedFd::from_raw_fd(slave)))
     }
 }
 
 /// Gives a terminal the size of another one.
-pub(super) fn copy_size(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
+pub(super) fn copy_window_size(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
     // SAFETY: the kernel writes and reads one such value.
     unsafe {
         let mut size: libc::winsize = zeroed();
@@ -370,7 +384,7 @@ pub(super) fn copy_size(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
 }
 
 /// The descriptor that a system call returned, or its error.
-fn opened(result: c_long) -> io::Result<OwnedFd> {
+fn check_fd(result: c_long) -> io::Result<OwnedFd> {
     match RawFd::try_from(result) {
         // SAFETY: the kernel has just opened it for us.
         Ok(fd @ 0..) => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
@@ -379,13 +393,13 @@ fn opened(result: c_long) -> io::Result<OwnedFd> {
 }
 
 /// The error of a system call, if it failed.
-fn done(result: c_int) -> io::Result<()> {
+fn check(result: c_int) -> io::Result<()> {
     if result == -1 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Puts a filter on this thread that needs no observer.
+/// Installs a filter without a listener on the current thread, to imitate a sandbox.
 #[cfg(test)]
-pub(super) fn refuse(filter: &[libc::sock_filter]) {
+pub(super) fn install_sandbox(filter: &[libc::sock_filter]) {
     let len = u16::try_from(filter.len()).unwrap();
     let program = libc::sock_fprog { len, filter: filter.as_ptr().cast_mut() };
     // SAFETY: the kernel copies the program, which lives until the call returns.

@@ -14,64 +14,66 @@ use std::{env, io, thread};
 use tempfile::TempDir;
 
 use super::{filter, is_allowed, run_with, sys};
-use crate::observe::{Changes, Channel, Command, Ended, Looks, Unseen, Watch};
+use crate::observe::{Access, Change, Channel, Command, Ended, EventSink, Untracked};
 
-/// What was told, with the paths of a test folder below `@`.
+/// The reported events, with the paths of a test folder below `@`.
 #[derive(Default)]
 struct Log {
     folder: String,
-    told: Vec<String>,
-    unseen: BTreeSet<Unseen>,
+    events: Vec<String>,
+    untracked: BTreeSet<Untracked>,
     stdout: Vec<u8>,
     stderr: Vec<u8>,
     /// Refuse output after so many bytes.
-    most: Option<usize>,
+    max_output: Option<usize>,
     /// How long it takes to pass output on.
     delay: Duration,
 }
 
 impl Log {
-    fn tell(&mut self, what: &str, path: &Path) {
+    fn push(&mut self, what: &str, path: &Path) {
         let path = path.to_str().unwrap().replace(&self.folder, "@");
-        self.told.push(format!("{what} {path}"));
+        self.events.push(format!("{what} {path}"));
     }
 }
 
-impl Watch for Log {
-    fn looks(&mut self, path: &Path, how: Looks) {
-        self.tell(&format!("{how:?}"), path);
+impl EventSink for Log {
+    fn on_access(&mut self, path: &Path, how: Access) {
+        self.push(&format!("{how:?}"), path);
     }
 
-    fn changes(&mut self, path: &Path, how: Changes<'_>) {
+    fn on_change(&mut self, path: &Path, how: Change<'_>) {
         let what = match how {
-            Changes::Rename { to: other } | Changes::Link { from: other } => {
+            Change::Rename { to: other } | Change::Link { from: other } => {
                 let other = other.to_str().unwrap().replace(&self.folder, "@");
                 format!(
                     "{} {other}",
-                    if matches!(how, Changes::Link { .. }) { "Link" } else { "Rename" }
+                    if matches!(how, Change::Link { .. }) { "Link" } else { "Rename" }
                 )
             }
             how => format!("{how:?}"),
         };
-        self.tell(&what, path);
+        self.push(&what, path);
     }
 
-    fn unseen(&mut self, what: Unseen) {
-        self.unseen.insert(what);
+    fn on_untracked(&mut self, what: Untracked) {
+        self.untracked.insert(what);
     }
 
-    fn wrote(&mut self, channel: Channel, bytes: &[u8]) -> bool {
-        self.output(channel, bytes).is_ok()
+    fn on_file_output(&mut self, channel: Channel, bytes: &[u8]) -> bool {
+        self.forward_output(channel, bytes).is_ok()
     }
 
-    fn output(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()> {
+    fn forward_output(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()> {
         match channel {
             Channel::Stdout => self.stdout.extend(bytes),
             Channel::Stderr => self.stderr.extend(bytes),
         }
         thread::sleep(self.delay);
-        match self.most {
-            Some(most) if self.stdout.len() > most => Err(io::ErrorKind::BrokenPipe.into()),
+        match self.max_output {
+            Some(max_output) if self.stdout.len() > max_output => {
+                Err(io::ErrorKind::BrokenPipe.into())
+            }
             _ => Ok(()),
         }
     }
@@ -105,7 +107,7 @@ impl Test {
             program: program.into(),
             args: [program].iter().chain(args).map(Into::into).collect(),
             env: vec![("PATH".into(), env::var_os("PATH").unwrap())],
-            folder: self.folder.path().to_owned(),
+            cwd: self.folder.path().to_owned(),
         }
     }
 
@@ -129,77 +131,83 @@ impl Outcome {
         str::from_utf8(&self.log.stdout).unwrap()
     }
 
-    /// What was told about the test's own folder, without what was told just before.
-    fn told(&self) -> Vec<&str> {
-        let mut told: Vec<_> =
-            self.log.told.iter().map(String::as_str).filter(|line| line.contains('@')).collect();
-        told.dedup();
-        told
+    /// The events in the test's directory, without consecutive duplicates.
+    fn events(&self) -> Vec<&str> {
+        let mut events: Vec<_> =
+            self.log.events.iter().map(String::as_str).filter(|line| line.contains('@')).collect();
+        events.dedup();
+        events
     }
 
-    fn unseen(&self) -> Vec<Unseen> {
-        self.log.unseen.iter().copied().collect()
+    fn untracked(&self) -> Vec<Untracked> {
+        self.log.untracked.iter().copied().collect()
     }
 }
 
-/// These lines were told in this order, with others between them.
+/// These lines were reported in this order, with others between them.
 #[track_caller]
-fn assert_told(outcome: &Outcome, lines: &[&str]) {
+fn assert_events(outcome: &Outcome, lines: &[&str]) {
     assert_eq!(outcome.ended.is_observed, is_allowed());
     if !outcome.ended.is_observed {
         return;
     }
-    let told = outcome.told();
-    let mut rest = told.iter();
+    let events = outcome.events();
+    let mut rest = events.iter();
     for line in lines {
-        assert!(rest.any(|told| told == line), "{line:?} is missing, or too late, in {told:#?}");
+        assert!(
+            rest.any(|events| events == line),
+            "{line:?} is missing, or too late, in {events:#?}"
+        );
     }
 }
 
 #[track_caller]
-fn assert_unseen(outcome: &Outcome, what: &[Unseen]) {
+fn assert_untracked(outcome: &Outcome, what: &[Untracked]) {
     if outcome.ended.is_observed {
-        assert_eq!(outcome.unseen(), what, "{}", String::from_utf8_lossy(&outcome.log.stderr));
+        assert_eq!(outcome.untracked(), what, "{}", String::from_utf8_lossy(&outcome.log.stderr));
     }
 }
 
 #[test]
-fn reads_lists_and_missing_files_are_told() {
+fn reads_lists_and_missing_files_are_reported() {
     let test = Test::new().file("a", "1").file("b", "2");
     let outcome = test.sh("cat a; ls .; cat missing; [ -e b ]; readlink link; exit 3");
     assert_eq!(outcome.stdout(), "1a\nb\n");
     assert_eq!(outcome.ended.status.code(), Some(3));
     assert!(!outcome.ended.left_running);
-    assert_told(&outcome, &["Read @/a", "List @", "Read @/missing", "Stat @/b", "ReadLink @/link"]);
-    assert_unseen(&outcome, &[]);
-    assert!(!outcome.told().contains(&"Read @/b"));
+    assert_events(
+        &outcome,
+        &["Read @/a", "List @", "Read @/missing", "Stat @/b", "ReadLink @/link"],
+    );
+    assert_untracked(&outcome, &[]);
+    assert!(!outcome.events().contains(&"Read @/b"));
 }
 
 #[test]
-fn changes_are_told() {
+fn changes_are_reported() {
     let test = Test::new().file("a", "1");
     let outcome = test.sh(
         "echo 1 > new; echo 2 >> a; mkdir d; mv new d/new; ln a b; ln -s a c; chmod 600 a; rm b
          set -C; echo 3 > once; rmdir d; touch -d 2020-01-01 a",
     );
-    assert_told(
+    assert_events(
         &outcome,
         &[
             "Truncate @/new",
             "Write @/a",
-            "MakeFolder @/d",
+            "CreateDir @/d",
             "Rename @/d/new @/new",
             "Link @/a @/b",
             "CreateNew @/c",
-            "Mode @/a",
+            "SetAttributes @/a",
             "Remove @/b",
             "CreateNew @/once",
             "Remove @/d",
             "Write @/a",
-            "Mode @/a",
+            "SetAttributes @/a",
         ],
     );
-    assert_unseen(&outcome, &[]);
+    assert_untracked(&outcome, &[]);
 }
 
 #[test]
@@ -211,20 +219,20 @@ fn paths_are_absolute() {
         test.sh("cd d && cat ../a; cat .//e/../../b; cd ..; cat to_e/../x d/no/../y; cat d/e/");
     let lines =
         ["Stat @/d", "Read @/a", "Read @/b", "ReadLink @/to_e", "Read @/d/x", "Stat @/d/no"];
-    assert_told(&outcome, &lines);
-    assert_unseen(&outcome, &[]);
+    assert_events(&outcome, &lines);
+    assert_untracked(&outcome, &[]);
 }
 
 #[test]
-fn interpreters_are_told() {
+fn interpreters_are_reported() {
     let test = Test::new().file("run", "#!/bin/sh -e\ncat data\n").file("data", "1");
     let outcome = test.sh("chmod +x run; ./run");
     assert_eq!(outcome.stdout(), "1");
-    assert_told(&outcome, &["Execute @/run", "Read @/data"]);
+    assert_events(&outcome, &["Execute @/run", "Read @/data"]);
     if outcome.ended.is_observed {
-        let at = outcome.log.told.iter().position(|line| line == "Execute @/run").unwrap();
-        assert_eq!(outcome.log.told[at + 1], "Execute /bin/sh");
-        assert!(outcome.log.told[at + 2].starts_with("Execute /lib"), "its loader");
+        let at = outcome.log.events.iter().position(|line| line == "Execute @/run").unwrap();
+        assert_eq!(outcome.log.events[at + 1], "Execute /bin/sh");
+        assert!(outcome.log.events[at + 2].starts_with("Execute /lib"), "its loader");
     }
 }
 
@@ -235,8 +243,8 @@ fn scripts_without_interpreter_are_run_by_the_shell() {
     let null = File::open("/dev/null").unwrap();
     let outcome = test.run(&test.command("./run", &[]), null.as_fd()).unwrap();
     assert_eq!(outcome.stdout(), "1");
-    assert_told(&outcome, &["Execute @/run", "Read @/data"]);
-    assert_unseen(&outcome, &[]);
+    assert_events(&outcome, &["Execute @/run", "Read @/data"]);
+    assert_untracked(&outcome, &[]);
 }
 
 #[test]
@@ -253,7 +261,7 @@ fn missing_programs_are_an_error() {
 fn signals_end_a_command() {
     let outcome = Test::new().sh("kill -TERM $$; sleep 9");
     assert_eq!(outcome.ended.status.signal(), Some(libc::SIGTERM));
-    assert_unseen(&outcome, &[]);
+    assert_untracked(&outcome, &[]);
 }
 
 #[test]
@@ -261,9 +269,9 @@ fn many_short_processes_are_seen() {
     let test = Test::new().file("a", "1");
     let outcome = test.sh("for i in $(seq 200); do cat a & done; wait");
     assert_eq!(outcome.stdout(), "1".repeat(200));
-    let reads = outcome.log.told.iter().filter(|line| *line == "Read @/a").count();
+    let reads = outcome.log.events.iter().filter(|line| *line == "Read @/a").count();
     assert_eq!(reads, if is_allowed() { 200 } else { 0 });
-    assert_unseen(&outcome, &[]);
+    assert_untracked(&outcome, &[]);
 }
 
 #[test]
@@ -289,7 +297,7 @@ fn a_command_ends_when_nobody_wants_its_output() {
     let test = Test::new();
     let null = File::open("/dev/null").unwrap();
     let (_end, stdout) = pipe().unwrap();
-    let mut log = Log { most: Some(1000), ..Log::default() };
+    let mut log = Log { max_output: Some(1000), ..Log::default() };
     let command = test.command("/usr/bin/yes", &[]);
     let ended = run_with(&command, [null.as_fd(), stdout.as_fd(), null.as_fd()], &mut log).unwrap();
     assert_eq!(ended.status.signal(), Some(libc::SIGPIPE));
@@ -313,14 +321,14 @@ fn standard_input_is_noticed_when_it_is_read() {
     let (from, mut to) = pipe().unwrap();
     to.write_all(b"typed\n").unwrap();
     let run = |line: &str| test.run(&test.command("/bin/sh", &["-c", line]), from.as_fd()).unwrap();
-    assert_unseen(&run("echo a | cat; exec 5<&0 </dev/null; cat; exec 0<&5"), &[]);
+    assert_untracked(&run("echo a | cat; exec 5<&0 </dev/null; cat; exec 0<&5"), &[]);
     let outcome = run("head -n1");
     assert_eq!(outcome.stdout(), "typed\n");
-    assert_unseen(&outcome, &[Unseen::StandardInput]);
+    assert_untracked(&outcome, &[Untracked::StandardInput]);
     to.write_all(b"typed\n").unwrap();
-    assert_unseen(&run("exec 3< /dev/stdin; read a <&3"), &[Unseen::StandardInput]);
+    assert_untracked(&run("exec 3< /dev/stdin; read a <&3"), &[Untracked::StandardInput]);
     drop(to);
-    assert_unseen(&run("cat"), &[]);
+    assert_untracked(&run("cat"), &[]);
 }
 
 #[test]
@@ -339,10 +347,10 @@ fn processes_that_stay_behind_go_on() {
 #[test]
 fn other_processes_are_noticed() {
     let test = Test::new();
-    assert_unseen(&test.sh("ls /proc > /dev/null"), &[Unseen::Processes]);
-    assert_unseen(&test.sh("kill -0 1"), &[Unseen::Processes]);
-    assert_unseen(&test.sh("cat /proc/1/comm"), &[Unseen::Processes]);
-    assert_unseen(
+    assert_untracked(&test.sh("ls /proc > /dev/null"), &[Untracked::Processes]);
+    assert_untracked(&test.sh("kill -0 1"), &[Untracked::Processes]);
+    assert_untracked(&test.sh("cat /proc/1/comm"), &[Untracked::Processes]);
+    assert_untracked(
         &test.sh(
             "sleep 9 & kill $!; cat /proc/$$/comm /proc/self/status /proc/meminfo; ls /proc/self/fd
              wait; kill -0 0",
@@ -356,10 +364,14 @@ fn devices_are_harmless_or_noticed() {
     let test = Test::new();
     let harmless = "head -c9 /dev/urandom > /dev/null; echo a > /dev/stderr; : > /dev/stdout";
     let outcome = test.sh(harmless);
-    assert_unseen(&outcome, &[]);
+    assert_untracked(&outcome, &[]);
     assert_eq!(outcome.log.stderr, b"a\n");
-    assert!(!outcome.log.told.iter().any(|line| line.contains("/dev/")), "{:?}", outcome.log.told);
-    assert_unseen(&test.sh("cat /dev/kmsg_missing"), &[Unseen::Device]);
+    assert!(
+        !outcome.log.events.iter().any(|line| line.contains("/dev/")),
+        "{:?}",
+        outcome.log.events
+    );
+    assert_untracked(&test.sh("cat /dev/kmsg_missing"), &[Untracked::Device]);
 }
 
 #[test]
@@ -383,38 +395,38 @@ c.sendto(b\"b\", c.recvfrom(9)[1])
 s.if_nameindex()",
     );
     assert_eq!(own.ended.status.code(), Some(0), "{}", String::from_utf8_lossy(&own.log.stderr));
-    assert_told(&own, &["CreateNew @/own"]);
-    assert_unseen(&own, &[]);
+    assert_events(&own, &["CreateNew @/own"]);
+    assert_untracked(&own, &[]);
 
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = other.local_addr().unwrap().port();
     let connect = format!("import socket as s; s.create_connection((\"127.0.0.1\", {port}))");
-    assert_unseen(&python(&connect), &[Unseen::Network]);
+    assert_untracked(&python(&connect), &[Untracked::Network]);
     drop(other);
     let refused = python(&connect);
-    assert_unseen(&refused, &[Unseen::Network]);
+    assert_untracked(&refused, &[Untracked::Network]);
 
     let path = test.folder.path().join("other");
     let _other = UnixListener::bind(&path).unwrap();
     let connect = |name: &str| {
         python(&format!("import socket as s; s.socket(s.AF_UNIX).connect(\"{name}\")"))
     };
-    assert_unseen(&connect("other"), &[Unseen::Socket]);
+    assert_untracked(&connect("other"), &[Untracked::Socket]);
     let missing = connect("missing");
-    assert_unseen(&missing, &[]);
-    assert_told(&missing, &["Stat @/missing"]);
+    assert_untracked(&missing, &[]);
+    assert_events(&missing, &["Stat @/missing"]);
 }
 
 #[test]
 fn sandboxes_of_coding_agents_do_not_hinder() {
     // A filter is of one thread, and of all that it starts.
     let sandboxed = thread::spawn(|| {
-        sys::refuse(&filter::sandbox());
+        sys::install_sandbox(&filter::sandbox());
         let test = Test::new().file("a", "1");
         let outcome = test.sh("cat a");
         assert_eq!(outcome.stdout(), "1");
-        assert_told(&outcome, &["Read @/a"]);
-        assert_unseen(&outcome, &[]);
+        assert_events(&outcome, &["Read @/a"]);
+        assert_untracked(&outcome, &[]);
     });
     sandboxed.join().unwrap();
 }
@@ -422,13 +434,13 @@ fn sandboxes_of_coding_agents_do_not_hinder() {
 #[test]
 fn where_observing_is_refused_a_command_runs_plainly() {
     let sandboxed = thread::spawn(|| {
-        sys::refuse(&filter::refusing(&[libc::SYS_seccomp]));
+        sys::install_sandbox(&filter::refusing(&[libc::SYS_seccomp]));
         let outcome = Test::new().file("a", "1").sh("cat a; echo b >&2; exit 4");
         assert_eq!(outcome.stdout(), "1");
         assert_eq!(outcome.log.stderr, b"b\n");
         assert_eq!(outcome.ended.status.code(), Some(4));
         assert!(!outcome.ended.is_observed);
-        assert!(outcome.log.told.is_empty());
+        assert!(outcome.log.events.is_empty());
     });
     sandboxed.join().unwrap();
 }
@@ -443,13 +455,13 @@ fn an_observer_inside_leaves_it_to_the_one_around_it() {
     let outcome = test.run(&command, null.as_fd()).unwrap();
     let said = String::from_utf8_lossy(&outcome.log.stderr);
     assert!(said.contains("is_observed: false"), "{said}");
-    assert_told(&outcome, &["Read @/a"]);
+    assert_events(&outcome, &["Read @/a"]);
 }
 
 #[test]
 fn at_a_terminal_the_command_has_one_too() {
     let size = libc::winsize { ws_row: 12, ws_col: 34, ws_xpixel: 0, ws_ypixel: 0 };
-    let (_ours, real) = sys::terminal(None, Some(&size)).unwrap();
+    let (_ours, real) = sys::open_pty(None, Some(&size)).unwrap();
     let test = Test::new();
     let command = test.command("/bin/sh", &["-c", "[ -t 1 ] && stty size <&1; echo a >&2"]);
     let null = File::open("/dev/null").unwrap();
@@ -461,23 +473,23 @@ fn at_a_terminal_the_command_has_one_too() {
         "12 34\na\n",
         "lines end as they were written"
     );
-    assert!(log.unseen.is_empty(), "{:?}", log.unseen);
+    assert!(log.untracked.is_empty(), "{:?}", log.untracked);
     assert_eq!(ended.status.code(), Some(0));
 }
 
 #[test]
 fn programs_with_a_screen_of_their_own_are_noticed() {
-    let (_ours, real) = sys::terminal(None, None).unwrap();
+    let (_ours, real) = sys::open_pty(None, None).unwrap();
     let test = Test::new();
     let null = File::open("/dev/null").unwrap();
     let streams = [null.as_fd(), real.as_fd(), real.as_fd()];
     let run = |line: &str| {
         let mut log = Log::default();
         run_with(&test.command("/bin/sh", &["-c", line]), streams, &mut log).unwrap();
-        log.unseen
+        log.untracked
     };
     assert!(run("stty -a <&1").is_empty());
-    let expected = if is_allowed() { vec![Unseen::Terminal] } else { vec![] };
+    let expected = if is_allowed() { vec![Untracked::Terminal] } else { vec![] };
     assert_eq!(Vec::from_iter(run("stty -icanon <&1")), expected);
 }
 
@@ -485,12 +497,12 @@ fn programs_with_a_screen_of_their_own_are_noticed() {
 fn programs_that_cannot_be_followed_are_noticed() {
     // The start of a program file of 32 bits.
     let test = Test::new().file("small", "\x7fELF\x01\x01\x01").file("a", "");
-    assert_unseen(&test.sh("chmod +x small; ./small"), &[Unseen::Foreign]);
+    assert_untracked(&test.sh("chmod +x small; ./small"), &[Untracked::ForeignArch]);
     if rustix::process::geteuid().is_root() || !Path::new("/bin/su").exists() {
         eprintln!("programs with more rights are tested as another user than root");
         return;
     }
-    assert_unseen(&test.sh("/bin/su --version"), &[Unseen::Setuid]);
+    assert_untracked(&test.sh("/bin/su --version"), &[Untracked::Setuid]);
 }
 
 #[test]
@@ -538,17 +550,17 @@ fn what_cannot_be_followed_is_noticed() {
     let call = |number: libc::c_long, rest: &str| {
         python(&format!("c.CDLL(None).syscall({number}, {rest}); exit(0)"))
     };
-    assert_unseen(&call(libc::SYS_unshare, "0"), &[]);
-    assert_unseen(&call(libc::SYS_unshare, "0x10000000"), &[Unseen::Namespaces]);
-    assert_unseen(&call(libc::SYS_shmget, "0, 8, 0o1600"), &[]);
-    assert_unseen(&call(libc::SYS_shmget, "7, 8, 0"), &[Unseen::SharedMemory]);
-    assert_unseen(&call(9999, "0"), &[Unseen::Unreadable]);
-    assert_unseen(&call(libc::SYS_io_uring_setup, "1, 0"), &[]);
+    assert_untracked(&call(libc::SYS_unshare, "0"), &[]);
+    assert_untracked(&call(libc::SYS_unshare, "0x10000000"), &[Untracked::Namespaces]);
+    assert_untracked(&call(libc::SYS_shmget, "0, 8, 0o1600"), &[]);
+    assert_untracked(&call(libc::SYS_shmget, "7, 8, 0"), &[Untracked::SharedMemory]);
+    assert_untracked(&call(9999, "0"), &[Untracked::Unreadable]);
+    assert_untracked(&call(libc::SYS_io_uring_setup, "1, 0"), &[]);
     let ring = format!("exit(c.CDLL(None).syscall({}, 1, 0))", libc::SYS_io_uring_setup);
-    assert_unseen(&python(&ring), &[Unseen::IoUring]);
+    assert_untracked(&python(&ring), &[Untracked::IoUring]);
 }
 
-/// Prints all that is told about a line of shell:
+/// Prints all that is reported about a line of shell:
 /// `OBSERVE='cat /etc/hosts' cargo test --lib by_hand -- --ignored --nocapture`
 #[test]
 #[ignore = "a tool"]
@@ -563,7 +575,7 @@ fn by_hand() {
         program: "/bin/sh".into(),
         args: vec!["sh".into(), "-c".into(), line],
         env: env::vars_os().collect(),
-        folder: env::current_dir().unwrap(),
+        cwd: env::current_dir().unwrap(),
     };
     let mut log = Log { folder: "\0".into(), ..Log::default() };
     let start = Instant::now();
@@ -572,7 +584,7 @@ fn by_hand() {
     io::stdout().write_all(&log.stdout).unwrap();
     io::stderr().write_all(&log.stderr).unwrap();
     if env::var_os("QUIET").is_none() {
-        log.told.iter().for_each(|line| eprintln!("{line}"));
+        log.events.iter().for_each(|line| eprintln!("{line}"));
     }
-    eprintln!("{ended:?} in {took:?}, {} lines, {:?}", log.told.len(), log.unseen);
+    eprintln!("{ended:?} in {took:?}, {} lines, {:?}", log.events.len(), log.untracked);
 }

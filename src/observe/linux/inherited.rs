@@ -1,5 +1,8 @@
-//! The open files that a command gets from whoever runs it: standard input, terminals, and others
-//! beside the standard streams.
+//! The open files that an observed command inherits: standard streams, terminals and extra
+//! descriptors.
+//!
+//! Data that arrives through them cannot be fingerprinted like a file. The observer uses
+//! [`InheritedFiles`] to recognize their use, which keeps the command's result from being cached.
 
 use std::fs::File;
 use std::io::IsTerminal;
@@ -8,15 +11,16 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::output::Streams;
-use super::process::link;
+use super::process::read_proc_link;
 use crate::observe::Command;
 
-/// Files that were open before the command started. Their names are the targets of the links in
-/// `/proc/PID/fd`, such as `/dev/pts/0` or `pipe:[123]`.
+/// Files that were open before the command started. Each is identified by its *name*: the target of
+/// its link in `/proc/PID/fd`, such as `/dev/pts/0` or `pipe:[123]`, which survives `dup` and
+/// `fork`.
 #[derive(Debug, Default)]
-pub(super) struct Outside {
+pub(super) struct InheritedFiles {
     /// The name and descriptor of standard input, unless it is `/dev/null`.
-    input: Option<(Vec<u8>, OwnedFd)>,
+    stdin: Option<(Vec<u8>, OwnedFd)>,
     /// Files whose descriptors are named in an argument, as `/dev/fd/3`.
     in_arguments: Vec<Vec<u8>>,
     /// Our own standard streams that are terminals.
@@ -27,14 +31,14 @@ pub(super) struct Outside {
     outputs: Vec<Vec<u8>>,
 }
 
-impl Outside {
-    pub(super) fn of(command: &Command, streams: Streams<'_>, outputs: &[OwnedFd]) -> Self {
-        let name = |fd: RawFd| link(std::process::id(), &format!("fd/{fd}")).ok();
+impl InheritedFiles {
+    pub(super) fn new(command: &Command, streams: Streams<'_>, outputs: &[OwnedFd]) -> Self {
+        let name = |fd: RawFd| read_proc_link(std::process::id(), &format!("fd/{fd}")).ok();
         let terminals = streams.iter().filter(|stream| stream.is_terminal());
-        let input = name(streams[0].as_raw_fd()).filter(|name| name != b"/dev/null");
+        let stdin = name(streams[0].as_raw_fd()).filter(|name| name != b"/dev/null");
         Self {
-            // Without a descriptor for this copy, the command gets none either, and does not start.
-            input: input.zip(streams[0].try_clone_to_owned().ok()),
+            // Ignoring a failed `dup` is safe: spawning duplicates stdin too, and fails as well.
+            stdin: stdin.zip(streams[0].try_clone_to_owned().ok()),
             in_arguments: named_descriptors(command).filter_map(name).collect(),
             terminals: terminals.filter_map(|stream| name(stream.as_raw_fd())).collect(),
             has_controlling_terminal: File::open("/dev/tty").is_ok(),
@@ -43,19 +47,19 @@ impl Outside {
     }
 
     /// Whether reads of standard input have to be observed.
-    pub(super) fn has_input(&self) -> bool {
-        self.input.is_some()
+    pub(super) fn has_stdin(&self) -> bool {
+        self.stdin.is_some()
     }
 
-    /// Whether this is standard input, and there is or may come something to read. Ask this before
-    /// the read: after it, the input may be at its end.
-    pub(super) fn is_unread_input(&self, name: &[u8]) -> bool {
-        let Some((input, fd)) = &self.input else { return false };
-        input == name && !is_at_end(fd)
+    /// Whether `name` is standard input and may still deliver data. Must be called before the
+    /// command's read, which could drain it.
+    pub(super) fn is_live_stdin(&self, name: &[u8]) -> bool {
+        let Some((stdin, fd)) = &self.stdin else { return false };
+        stdin == name && !is_at_eof(fd)
     }
 
     /// Whether this is a file that an argument names by its descriptor.
-    pub(super) fn is_in_argument(&self, name: &[u8]) -> bool {
+    pub(super) fn is_named_in_arguments(&self, name: &[u8]) -> bool {
         self.in_arguments.iter().any(|other| other == name)
     }
 
@@ -75,7 +79,7 @@ impl Outside {
 }
 
 /// Whether a pipe or socket is empty and nobody can write to it any more.
-fn is_at_end(fd: &OwnedFd) -> bool {
+fn is_at_eof(fd: &OwnedFd) -> bool {
     let mut ready = [PollFd::new(fd, PollFlags::IN)];
     let now = Timespec { tv_sec: 0, tv_nsec: 0 };
     poll(&mut ready, Some(&now)).is_ok()
@@ -83,11 +87,10 @@ fn is_at_end(fd: &OwnedFd) -> bool {
         && rustix::io::ioctl_fionread(fd).is_ok_and(|waiting| waiting == 0)
 }
 
-/// The descriptors beside the standard streams that a command inherits: those that an argument
-/// names, as shells do for `<(..)`, and those of the job server with which `make` limits how much
-/// runs at the same time. It gets no others, because their contents could change its result
-/// unnoticed.
-pub(super) fn inherited(command: &Command) -> Vec<RawFd> {
+/// The descriptors above 2 that the command inherits: those named in an argument, as with the
+/// shell's `<(..)`, and those of `make`'s jobserver. All others are closed, because their contents
+/// could change the result unnoticed.
+pub(super) fn extra_fds(command: &Command) -> Vec<RawFd> {
     let variables =
         command.env.iter().filter(|(name, _)| name == "MAKEFLAGS" || name == "CARGO_MAKEFLAGS");
     let flags = variables.filter_map(|(_, value)| value.to_str());

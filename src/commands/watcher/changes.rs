@@ -1,0 +1,175 @@
+//! Tracks the changes that an observed command makes to the file system.
+//!
+//! A change has two consequences. Whatever it reveals about the old state (its [`Exposure`])
+//! becomes an *input*, which must match for the command's result to be replayed. And the path is
+//! marked as changed: it is an output now, and later reads of it are not inputs.
+//!
+//! Changes are reported before the kernel performs them, and their results are never seen. Failures
+//! must therefore be predicted: marking an untouched path as changed would hide later reads.
+
+use std::fs;
+use std::path::Path;
+
+use super::{ChangedPath, Exposure, Watcher, exists};
+use crate::commands::rules::PathKind;
+use crate::commands::unrecordable::Unrecordable;
+use crate::id::Digest;
+use crate::observe::Change;
+use crate::tools::state;
+
+impl Watcher<'_> {
+    /// Handles a change that the command is about to attempt.
+    pub(super) fn track_change(&mut self, path: &Path, how: Change<'_>) {
+        // Most changes can alter what a path resolves to, so repeated accesses must be handled
+        // again.
+        if !matches!(how, Change::Truncate | Change::SetAttributes) {
+            self.handled_accesses.clear();
+        }
+        let follows_last = matches!(how, Change::Truncate | Change::Write | Change::SetAttributes);
+        let Some(resolved) = self.resolve(path, follows_last) else { return };
+        if self.predict_failure(&resolved, how) {
+            return;
+        }
+        self.invalidate_non_symlinks(&resolved);
+        match how {
+            // The old content cannot matter.
+            Change::Truncate => {}
+            Change::Remove => self.track_access(&resolved, Exposure::Existence),
+            Change::Write | Change::SetAttributes => {
+                self.track_access(&resolved, Exposure::Content);
+            }
+            // Often a scratch file with a random name. If it is removed again, `finish` drops an
+            // `Existence` input, which would otherwise differ in every run.
+            Change::CreateNew => self.track_if_ordinary(&resolved, Exposure::Existence),
+            // A directory or hard link often serves as a lock. `Metadata` keeps it an input even if
+            // it is removed again.
+            Change::CreateDir => self.track_if_ordinary(&resolved, Exposure::Metadata),
+            Change::Link { from } => {
+                self.track_if_ordinary(&resolved, Exposure::Metadata);
+                if let Some(from) = self.resolve(from, false) {
+                    self.track_access(&from, Exposure::Content);
+                }
+            }
+            Change::Rename { to } => {
+                let Some(to) = self.resolve(to, false) else { return };
+                if !self.track_rename(&resolved, &to) {
+                    return;
+                }
+            }
+        }
+        self.mark_changed(&resolved);
+    }
+
+    /// Predicts whether the kernel will reject a change. If so, the cause becomes an input.
+    fn predict_failure(&mut self, path: &Path, how: Change<'_>) -> bool {
+        let exists = exists(path);
+        match how {
+            Change::Write | Change::Truncate if exists => {
+                let fails = !may_write(path);
+                if fails {
+                    self.track_access(path, Exposure::Metadata);
+                }
+                fails
+            }
+            // `EEXIST`, whatever the type or content of the existing entry.
+            Change::CreateNew | Change::CreateDir | Change::Link { .. } if exists => {
+                self.track_access(path, Exposure::Existence);
+                true
+            }
+            // Not an input: build tools delete their old output first, and produce the same new one
+            // whether or not it existed.
+            Change::Remove if !exists && self.rules.is_build_tool => true,
+            Change::Remove | Change::Rename { .. } | Change::SetAttributes if !exists => {
+                self.track_if_ordinary(path, Exposure::Existence);
+                true
+            }
+            Change::Remove if is_nonempty_dir(path) => {
+                self.track_listing(path);
+                true
+            }
+            Change::SetAttributes => false,
+            _ => self.is_parent_unwritable(path),
+        }
+    }
+
+    /// Whether the parent directory is missing or read-only. If so, it becomes an input.
+    fn is_parent_unwritable(&mut self, path: &Path) -> bool {
+        let Some(dir) = path.parent() else { return true };
+        let is_unwritable = !dir.is_dir() || !may_write(dir);
+        if is_unwritable {
+            self.track_access(dir, Exposure::Metadata);
+        }
+        is_unwritable
+    }
+
+    /// Tracks what a rename depends on, and marks `to` as changed. The caller marks `from`. Returns
+    /// `false` if the rename will fail.
+    fn track_rename(&mut self, from: &Path, to: &Path) -> bool {
+        if self.is_parent_unwritable(to) {
+            return false;
+        }
+        let is_dir = from.is_dir() && !from.is_symlink();
+        // `EISDIR` or `ENOTEMPTY`.
+        if to.is_dir() && !to.is_symlink() && (!is_dir || is_nonempty_dir(to)) {
+            self.track_listing(to);
+            return false;
+        }
+        // `ENOTDIR`.
+        if is_dir && exists(to) && !to.is_dir() {
+            self.track_access(to, Exposure::Metadata);
+            return false;
+        }
+        self.track_access(from, Exposure::Content);
+        // The contents of a pre-existing directory would become outputs without being inputs.
+        if is_dir && !self.is_changed(from) && self.kind(from) != PathKind::Ignored {
+            self.mark_unrecordable(Unrecordable::MovedDirectory(from.to_owned()));
+        }
+        self.invalidate_non_symlinks(to);
+        if is_dir {
+            self.moved_dirs.insert(to.to_owned());
+        }
+        self.mark_changed(to);
+        true
+    }
+
+    /// Marks a path as changed, and saves its original fingerprint.
+    fn mark_changed(&mut self, path: &Path) {
+        let kind = self.kind(path);
+        if self.is_changed(path) || kind == PathKind::Ignored {
+            return;
+        }
+        let changed = match self.accessed_index.get(path).map(|&index| &self.accessed[index]) {
+            Some(known) => ChangedPath { before: known.fingerprint, exposure: known.exposure },
+            // For a cache file, any value other than `absent()` will do. Avoid hashing it.
+            None if kind == PathKind::Cache && path.is_file() => {
+                ChangedPath { before: Digest::of(b"a file"), exposure: Exposure::Nothing }
+            }
+            None => ChangedPath { before: state::of_path(path), exposure: Exposure::Nothing },
+        };
+        self.changed.insert(path.to_owned(), changed);
+    }
+
+    /// Like [`Self::track_access`], but skips tool caches and temporary directories, where commands
+    /// pick arbitrary unused names.
+    fn track_if_ordinary(&mut self, path: &Path, exposure: Exposure) {
+        if self.kind(path) == PathKind::Ordinary {
+            self.track_access(path, exposure);
+        }
+    }
+
+    /// Invalidates `non_symlinks` before `path` changes. Paths below it may be affected too.
+    fn invalidate_non_symlinks(&mut self, path: &Path) {
+        if self.non_symlinks.contains(path) {
+            self.non_symlinks.clear();
+        }
+    }
+}
+
+/// Whether this process has write permission for a file or directory.
+fn may_write(path: &Path) -> bool {
+    rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
+}
+
+fn is_nonempty_dir(path: &Path) -> bool {
+    !path.is_symlink() && fs::read_dir(path).is_ok_and(|mut names| names.next().is_some())
+}

@@ -1,0 +1,249 @@
+//! Turns what a [`Watcher`] has collected into the inputs and outputs of the exited command.
+//!
+//! The command's *answer* (output, exit status and changed files) is replayed while its *inputs*
+//! keep their fingerprints. Inputs have three sources:
+//!
+//! - the paths that the command accessed, to the degree ([`Exposure`]) that it saw their original
+//!   state;
+//! - the directories that it listed;
+//! - the inputs of *producers*: earlier commands that generated files which this one used. A test
+//!   binary, for example, brings along the sources that it was compiled from.
+//!
+//! Inputs are fingerprinted again here. If another process changed one during the run, the answer
+//! is [`Unrecordable`].
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
+
+use walkdir::WalkDir;
+
+use super::{AccessedPath, ChangedPath, Exposure, Listing, Observed, Watcher, exists};
+use crate::commands::history::Input;
+use crate::commands::rules::{PathKind, Rules};
+use crate::commands::unrecordable::Unrecordable;
+use crate::id::Digest;
+use crate::record::RootKind;
+use crate::tools::Dependency;
+use crate::tools::state::{self, absent, encode_listing};
+
+/// What a command changed.
+struct Written {
+    /// The files that it wrote, and everything that it removed.
+    files: Vec<PathBuf>,
+    /// See [`Observed::changes`].
+    changes: Vec<(PathBuf, Digest)>,
+}
+
+impl Watcher<'_> {
+    /// Returns the inputs and outputs of the exited command, or why its answer cannot be recorded.
+    pub(in crate::commands) fn finish(mut self) -> Result<Observed, Unrecordable> {
+        if let Some(reason) = self.unrecordable.take() {
+            return Err(reason);
+        }
+        let Written { files: written, changes } = self.written_or_removed();
+        let mut inputs = self.accessed_inputs()?;
+        self.add_listings(&mut inputs)?;
+        self.add_inherited_inputs(&mut inputs)?;
+        inputs.sort_by_key(|input| input.accessed_at);
+        let is_leftover = |path: &&PathBuf| !self.is_restored_on_replay(path) && path.exists();
+        let leftovers = written.iter().filter(is_leftover).cloned();
+        let cache_files = self.cache_files.iter().cloned().chain(leftovers).collect();
+        let unattributed_cache_files = self
+            .unattributed_cache_files
+            .iter()
+            .filter(|path| !self.is_changed(path))
+            .cloned()
+            .collect();
+        Ok(Observed { inputs, changes, written, cache_files, unattributed_cache_files })
+    }
+
+    /// Whether a replay restores this path. It does not restore tool caches or temporary files.
+    fn is_restored_on_replay(&self, path: &Path) -> bool {
+        self.rules.kind(path, &self.programs) == PathKind::Ordinary
+            && !self.rules.is_home_cache(path)
+    }
+
+    /// Compares the changed paths with their current state.
+    fn written_or_removed(&self) -> Written {
+        let (mut files, mut changes) = (Vec::new(), Vec::new());
+        for (path, changed) in &self.changed {
+            // A directory that the command created or moved here has only new contents.
+            let is_all_new = changed.before == absent() || self.moved_dirs.contains(path);
+            let depth = if is_all_new { usize::MAX } else { 0 };
+            let entries = WalkDir::new(path).follow_root_links(false).max_depth(depth);
+            for entry in entries.into_iter().flatten() {
+                let is_inside = entry.path() != path;
+                // The outer loop visits this path separately.
+                if is_inside && self.changed.contains_key(entry.path()) {
+                    continue;
+                }
+                let before = if is_inside { absent() } else { changed.before };
+                if entry.file_type().is_file() {
+                    files.push(entry.path().to_owned());
+                }
+                if self.is_restored_on_replay(entry.path())
+                    && state::of_path(entry.path()) != before
+                {
+                    changes.push((entry.into_path(), before));
+                }
+            }
+            if !exists(path) && changed.before != absent() {
+                files.push(path.clone());
+                if self.is_restored_on_replay(path) {
+                    changes.push((path.clone(), changed.before));
+                }
+            }
+        }
+        Written { files, changes }
+    }
+
+    /// The inputs for the paths that the command accessed.
+    fn accessed_inputs(&self) -> Result<Vec<Input>, Unrecordable> {
+        let mut inputs = Vec::with_capacity(self.accessed.len());
+        for accessed in &self.accessed {
+            let AccessedPath { path, fingerprint, accessed_at, modified, is_cargo_only, .. } =
+                accessed;
+            // A path below a created or moved directory has changed too, but has no entry of its
+            // own in `self.changed`.
+            let implied_change = ChangedPath { before: *fingerprint, exposure: accessed.exposure };
+            let is_in_new_dir = || {
+                let is_moved = path.ancestors().any(|ancestor| self.moved_dirs.contains(ancestor));
+                is_moved || self.is_new(path)
+            };
+            let entry = self.changed.get(path);
+            let change = entry.or_else(|| is_in_new_dir().then_some(&implied_change));
+            if change.is_none() && state::of_path(path) != *fingerprint {
+                return Err(Unrecordable::ChangedDuringRun(path.clone()));
+            }
+            let exposure = change.map_or(accessed.exposure, |it| self.effective_exposure(path, it));
+            let (kind, fingerprint) = match exposure {
+                Exposure::Nothing => continue,
+                // Despite its name, `Absent` tracks existence either way.
+                Exposure::Existence => (RootKind::Absent, state::existence(*fingerprint)),
+                Exposure::Metadata | Exposure::Content => (RootKind::State, *fingerprint),
+            };
+            let dependency = Dependency { kind, name: self.portable_name(path)? };
+            let is_replaced = change.is_some() && exposure < Exposure::Content;
+            // Users of our output files need not inherit this input if cargo rechecks it in every
+            // run, or if it was overwritten without being read.
+            let skip_history = *is_cargo_only || is_replaced;
+            inputs.push(Input {
+                dependency,
+                fingerprint,
+                accessed_at: *accessed_at,
+                modified: *modified,
+                skip_history,
+            });
+        }
+        Ok(inputs)
+    }
+
+    /// How much of a changed path's original state the answer depends on.
+    fn effective_exposure(
+        &self,
+        path: &Path,
+        &ChangedPath { before, exposure }: &ChangedPath,
+    ) -> Exposure {
+        let (existed, exists) = (before != absent(), exists(path));
+        // Created and removed again, probably under a random name.
+        let is_temporary = exposure == Exposure::Existence && !existed && !exists;
+        // Build tools `stat` their old output, but produce the same new one regardless.
+        let is_rebuilt = exposure < Exposure::Content && exists && self.rules.is_build_tool;
+        // Cargo generated `Cargo.lock`. The answer stays valid for the next run, which finds it.
+        let is_new_cargo_lock =
+            !existed && exists && Rules::is_cargo_managed_lock(path, &self.programs);
+        match exposure {
+            _ if is_temporary || is_rebuilt || is_new_cargo_lock => Exposure::Nothing,
+            // A test or linter overwrote its last report without reading it.
+            Exposure::Metadata if exists && self.rules.is_check => Exposure::Existence,
+            _ => exposure,
+        }
+    }
+
+    /// Adds an input for each listed directory. Tool caches and entries that the command created or
+    /// removed are excluded, so that the listing is the same before and after the run.
+    fn add_listings(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
+        for (dir, Listing { accessed_at, names, is_cargo_only }) in &self.listed {
+            let own = self.changed.iter().filter(|(path, changed)| {
+                path.parent() == Some(dir) && (changed.before == absent() || !exists(path))
+            });
+            let own = own.filter_map(|(path, _)| path.file_name()?.to_str());
+            let mut excluded: BTreeSet<&str> = own.collect();
+            for name in self.rules.cache_names(&self.programs) {
+                excluded.insert(name);
+            }
+            let fingerprint = state::of_names(names.clone(), |name| excluded.contains(name));
+            let listing_name = encode_listing(&self.portable_name(dir)?, excluded.iter().copied());
+            let dependency = Dependency { kind: RootKind::Names, name: listing_name };
+            // The command may have removed the directory, or moved another one to this path.
+            let is_gone = self.is_changed(dir) && !dir.is_dir();
+            let is_replaced = is_gone || self.moved_dirs.contains(dir);
+            if !is_replaced && self.dirs.fingerprint(&dependency) != fingerprint {
+                return Err(Unrecordable::ChangedDuringRun(dir.clone()));
+            }
+            inputs.push(Input {
+                dependency,
+                fingerprint,
+                accessed_at: *accessed_at,
+                modified: 0,
+                skip_history: *is_cargo_only,
+            });
+        }
+        Ok(())
+    }
+
+    /// Adds the inputs inherited from producers. Fails if one has changed since its producer ran
+    /// and the command may have used a stale generated file.
+    fn add_inherited_inputs(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
+        let own: HashMap<&Dependency, &Input> =
+            inputs.iter().map(|input| (&input.dependency, input)).collect();
+        // Each distinct input, with the modification time of the newest file generated from it.
+        let mut inherited: HashMap<(&Dependency, Digest), (&Input, i64)> = HashMap::new();
+        for (command, producer) in &self.producers {
+            for input in self.history.inputs(*command, producer.input_count) {
+                let key = (&input.dependency, input.fingerprint);
+                let (_, newest_output_mtime) =
+                    inherited.entry(key).or_insert((input, producer.newest_output_mtime));
+                *newest_output_mtime = producer.newest_output_mtime.max(*newest_output_mtime);
+            }
+        }
+        let mut additional = Vec::new();
+        for (input, newest_output_mtime) in inherited.into_values() {
+            let path = self.dirs.path(state::display_path(&input.dependency.name));
+            if let Some(own) = own.get(&input.dependency) {
+                // The command accessed the source too, so it will have rebuilt if the timestamps
+                // showed the change. Those of generated sources are trusted.
+                let may_be_missed =
+                    own.fingerprint != input.fingerprint && !self.generated_files.contains(&path);
+                if may_be_missed && !is_change_noticed(input, own, newest_output_mtime) {
+                    return Err(Unrecordable::MtimeNotNewer(path));
+                }
+                continue;
+            }
+            // The command never accessed the source, so it cannot have noticed a change.
+            if self.dirs.fingerprint(&input.dependency) != input.fingerprint {
+                return Err(Unrecordable::UncheckedSource(path));
+            }
+            additional.push(input.clone());
+        }
+        inputs.extend(additional);
+        Ok(())
+    }
+
+    /// The machine-independent name under which a path is recorded.
+    fn portable_name(&self, path: &Path) -> Result<String, Unrecordable> {
+        self.dirs.portable_name(path).ok_or_else(|| Unrecordable::NonUtf8Path(path.to_owned()))
+    }
+}
+
+/// Whether tools that compare timestamps notice that a source changed from `old` to `new`. Times
+/// are in microseconds.
+///
+/// `make` needs the source to be newer than the outputs built from `old`. Python's bytecode cache
+/// stores whole seconds, so the new time must also fall into a later second than the old one.
+fn is_change_noticed(old: &Input, new: &Input, newest_output_mtime: i64) -> bool {
+    let second = |source: &Input| source.modified.div_euclid(1_000_000);
+    let is_later_second = old.modified == 0 || second(new) > second(old);
+    // Time 0 means a deleted file or a directory listing. Such changes need no timestamp.
+    new.modified == 0 || new.modified > newest_output_mtime && is_later_second
+}

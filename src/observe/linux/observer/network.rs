@@ -1,0 +1,151 @@
+//! Decodes the socket calls of an observed command.
+//!
+//! Traffic among the command's own processes, such as a test and its server, is ignored. Any other
+//! peer can influence the result, and is reported as [`Untracked`] so that the result is not
+//! cached.
+
+use std::fs;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::Path;
+
+use super::{Observer, RawPath, int_arg};
+use crate::observe::system::calls::Socket;
+use crate::observe::system::sockets::{Address, MAX_ADDRESS_LEN};
+use crate::observe::system::sys::Notification;
+use crate::observe::{Access, Change, EventSink, Untracked};
+
+/// The kernel's limit on messages in one `sendmmsg` (`UIO_MAXIOV`).
+const MAX_MESSAGES: u64 = 1024;
+/// The stride of the array that `sendmmsg` takes.
+const MMSGHDR_SIZE: u64 = size_of::<libc::mmsghdr>() as u64;
+
+impl Observer {
+    /// Reports an intercepted socket call. `args` are in the order of the call's man page.
+    pub(super) fn report_socket_call(
+        &mut self,
+        notification: &Notification,
+        call: Socket,
+        sink: &mut dyn EventSink,
+    ) {
+        let args = &notification.args;
+        match call {
+            Socket::Create => {
+                // By domain and protocol. Unix and IP sockets are checked when they get a peer. The
+                // crypto API and routing netlink talk only to the kernel.
+                let is_trackable = matches!(
+                    (int_arg(args[0]), int_arg(args[2])),
+                    (libc::AF_UNIX | libc::AF_INET | libc::AF_INET6 | libc::AF_ALG, _)
+                        | (libc::AF_NETLINK, libc::NETLINK_ROUTE)
+                );
+                if !is_trackable {
+                    sink.on_untracked(Untracked::Network);
+                }
+            }
+            Socket::Bind => self.report_bind(notification, sink),
+            Socket::Connect => self.check_peer(notification, args[1], args[2], sink),
+            Socket::SendTo => self.check_peer(notification, args[4], args[5], sink),
+            Socket::SendMessage => self.check_message(notification, args[1], sink),
+            Socket::SendMessages => {
+                for index in 0..args[2].min(MAX_MESSAGES) {
+                    self.check_message(notification, args[1] + index * MMSGHDR_SIZE, sink);
+                }
+            }
+        }
+    }
+
+    /// Checks the destination, if any, of the `struct msghdr` at `header_ptr`.
+    fn check_message(
+        &mut self,
+        notification: &Notification,
+        header_ptr: u64,
+        sink: &mut dyn EventSink,
+    ) {
+        // The first two fields: `msg_name`, and `msg_namelen` with its padding.
+        let mut name = [0; 16];
+        match self.memory.read(notification.pid, header_ptr, &mut name) {
+            Ok(true) => {
+                let [address_ptr, len] = [&name[..8], &name[8..]]
+                    .map(|half| u64::from_ne_bytes(half.try_into().expect("eight bytes")));
+                self.check_peer(notification, address_ptr, len, sink);
+            }
+            Ok(false) => {}
+            Err(_) => self.report_unreadable(notification, sink),
+        }
+    }
+
+    /// Checks whether the `sockaddr` at `address_ptr` belongs to one of the command's own sockets.
+    fn check_peer(
+        &mut self,
+        notification: &Notification,
+        address_ptr: u64,
+        len: u64,
+        sink: &mut dyn EventSink,
+    ) {
+        let (pid, fd) = (notification.pid, int_arg(notification.args[0]));
+        match self.read_address(notification, address_ptr, len, sink) {
+            None | Some(Address::None | Address::Netlink) => {}
+            Some(Address::Internet(ip, port)) => {
+                // Register the sending socket too: its peer may respond to it.
+                self.sockets.add(pid, fd);
+                if !self.sockets.is_internal_peer(pid, fd, ip, port) {
+                    sink.on_untracked(Untracked::Network);
+                }
+            }
+            Some(Address::Path(path)) => {
+                let target = self.resolve(notification, RawPath::from_cwd(path), sink);
+                let Some(path) = target.path_or_report(sink) else { return };
+                match fs::canonicalize(&path) {
+                    Ok(path) if self.sockets.is_bound(path.as_os_str().as_bytes()) => {}
+                    // glibc asks nscd about users and hosts. It is taken to mirror `/etc`.
+                    Ok(path) if path == Path::new("/run/nscd/socket") => {}
+                    Ok(_) => sink.on_untracked(Untracked::Socket),
+                    // The call will fail. The result depends on the socket being absent.
+                    Err(_) => sink.on_access(&path, Access::Stat),
+                }
+            }
+            Some(Address::Abstract(name)) if self.sockets.is_bound(&name) => {}
+            Some(Address::Abstract(_)) => sink.on_untracked(Untracked::Socket),
+            Some(Address::Other) => sink.on_untracked(Untracked::Network),
+        }
+    }
+
+    /// Registers a socket and its address as the command's own.
+    fn report_bind(&mut self, notification: &Notification, sink: &mut dyn EventSink) {
+        self.sockets.add(notification.pid, int_arg(notification.args[0]));
+        match self.read_address(notification, notification.args[1], notification.args[2], sink) {
+            Some(Address::Path(path)) => {
+                let target = self.resolve(notification, RawPath::from_cwd(path), sink);
+                let Some(path) = target.path_or_report(sink) else { return };
+                sink.on_change(&path, Change::CreateNew);
+                let dir = path.parent().and_then(|dir| fs::canonicalize(dir).ok());
+                if let (Some(dir), Some(name)) = (dir, path.file_name()) {
+                    self.sockets.bind(dir.join(name).into_os_string().into_vec());
+                }
+            }
+            Some(Address::Abstract(name)) => self.sockets.bind(name),
+            Some(Address::Other) => sink.on_untracked(Untracked::Network),
+            None | Some(Address::Internet(..) | Address::None | Address::Netlink) => {}
+        }
+    }
+
+    /// Reads a `sockaddr` from the process's memory. Returns `None` if it is null, invalid or
+    /// unreadable.
+    fn read_address(
+        &mut self,
+        notification: &Notification,
+        address_ptr: u64,
+        len: u64,
+        sink: &mut dyn EventSink,
+    ) -> Option<Address> {
+        let mut bytes = [0; MAX_ADDRESS_LEN];
+        let bytes = bytes.get_mut(..usize::try_from(int_arg(len)).ok()?)?;
+        if address_ptr == 0 || bytes.is_empty() {
+            return None;
+        }
+        let Ok(is_mapped) = self.memory.read(notification.pid, address_ptr, bytes) else {
+            self.report_unreadable(notification, sink);
+            return None;
+        };
+        is_mapped.then(|| Address::parse(bytes))
+    }
+}

@@ -1,0 +1,54 @@
+//! [`Dependency`] names something that a tool (a memoized function) or a system command read.
+//!
+//! Lists of dependencies are recorded as ordinary replies. A lookup that finds such a list
+//! fingerprints its entries to compute the next cache key; see [`super::question`].
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::error::EvalError;
+use crate::id::Digest;
+use crate::record::RootKind;
+use crate::reply::{Payload, Reply};
+
+/// The name of the only file in a reply that is a dependency list.
+const LIST_FILE: &str = "look";
+
+/// The name of the dependency on the workspace's absolute path. It has the same kind as environment
+/// variables, and the `=` keeps it from colliding with one.
+pub(crate) const WORKSPACE_LOCATION: &str = "=folder";
+
+/// Something that a tool or command read, such as a file's content or a directory listing.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(crate) struct Dependency {
+    pub(crate) kind: RootKind,
+    /// Depending on `kind`: a machine-independent path, a glob pattern, the name of an environment
+    /// variable, or the id of another tool's answer.
+    pub(crate) name: String,
+}
+
+/// Dependencies, each with a hash of what was read.
+pub(super) type Fingerprints = BTreeMap<Dependency, Digest>;
+
+impl Dependency {
+    /// Encodes a dependency list as a reply. Unlike a tool's reply, it has no stdout.
+    pub(super) fn encode_list(dependencies: &[Self]) -> Result<Reply, EvalError> {
+        let bytes = postcard::to_stdvec(dependencies)
+            .map_err(|error| EvalError::Failed(format!("cannot encode dependencies: {error}")))?;
+        let data = Payload::Inline(bytes.into());
+        let file = crate::reply::OutputFile { path: LIST_FILE.parse()?, executable: false, data };
+        Ok(Reply { stdout: None, files: vec![file], ..Reply::ok(Bytes::new()) })
+    }
+
+    /// Decodes a dependency list. Returns `None` for a tool's own reply.
+    pub(super) fn decode_list(reply: &Reply) -> Option<Vec<Self>> {
+        match (&reply.stdout, &reply.files[..]) {
+            (None, [file]) if file.path.as_str() == LIST_FILE => {
+                postcard::from_bytes(file.data.bytes()?).ok()
+            }
+            _ => None,
+        }
+    }
+}

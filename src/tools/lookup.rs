@@ -1,0 +1,164 @@
+//! Answers a call of a tool (a memoized function): looks for a recorded reply, and runs the tool on
+//! a miss if the policy allows.
+//!
+//! A lookup walks a chain of cache keys, called [`Question`]s. The first holds only the tool and
+//! its arguments. The *answer* recorded for a question is either the tool's reply or a list of
+//! dependencies. For a list, their current fingerprints are added to form the next question.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::Serialize;
+use tracing::Instrument;
+
+use super::dependency::{Dependency, Fingerprints};
+use super::question::{MAX_CHAIN_LEN, Question};
+use super::run::Run;
+use super::{NoAnswer, Tool, encode};
+use crate::error::{EvalError, LimitHit, NotHeld};
+use crate::eval::{Answer, Origin};
+use crate::id::Digest;
+use crate::record::RootKind;
+use crate::reply::Reply;
+use crate::request::{Class, Name};
+
+/// How often a caller tries to share a run with concurrent callers before it runs the tool alone.
+const MAX_SHARING_ATTEMPTS: usize = 2;
+
+impl<A: Serialize, T, E> Tool<A, T, E> {
+    /// Looks up or computes the reply, as the policy allows. Also returns its origin, and the
+    /// question under which it is recorded, if any.
+    pub(super) async fn answer(
+        &self,
+        arguments: &A,
+    ) -> Result<(Reply, Origin, Option<Question>), NoAnswer> {
+        let span = tracing::debug_span!("tool", name = self.name.as_ref().map_or("", Name::as_str));
+        let arguments = encode(arguments)?;
+        async {
+            let plan = self.host.plan().await;
+            let is_memoised = self.class.is_memoised();
+            if is_memoised && plan.reads_cache && plan.runs && plan.records {
+                return Ok(self.shared_answer(&arguments).await?);
+            }
+            // Even a write-only call walks the chain, to find the answer that it replaces.
+            let (question, recorded) = if is_memoised && (plan.reads_cache || plan.records) {
+                self.walk(&arguments, None).await?
+            } else {
+                (Question::first(self, &arguments)?, Err(NotHeld::NeverSeen))
+            };
+            if plan.reads_cache
+                && let Ok(Answer { reply, origin, .. }) = &recorded
+                && self.host.is_fresh(question.id, reply.answer()).await?
+            {
+                return Ok((reply.clone(), *origin, Some(question)));
+            }
+            if !plan.runs {
+                return Err(self.explain_miss(&question, recorded.err()).await?.into());
+            }
+            let run = Run::new(self, plan.records && self.class != Class::Volatile);
+            let replaced = recorded.ok().map(|answer| answer.reply.answer());
+            let (reply, question) =
+                run.run_unshared(&self.host, question, arguments, replaced).await?;
+            Ok((reply, Origin::Computed, question))
+        }
+        .instrument(span)
+        .await
+    }
+
+    /// The default policy: returns the recorded reply, or runs the tool once for all concurrent
+    /// callers.
+    async fn shared_answer(
+        &self,
+        arguments: &Bytes,
+    ) -> Result<(Reply, Origin, Option<Question>), EvalError> {
+        let run = Run::new(self, true);
+        let mut expired = None;
+        for _ in 0..MAX_SHARING_ATTEMPTS {
+            let walked = self.walk(arguments, Some(&run)).await;
+            if let Some((reply, question)) = run.take() {
+                return Ok((reply, Origin::Computed, question));
+            }
+            match walked {
+                Ok((question, Ok(Answer { reply, origin, .. }))) => {
+                    if origin == Origin::Computed
+                        || self.host.is_fresh(question.id, reply.answer()).await?
+                    {
+                        return Ok((reply, origin, Some(question)));
+                    }
+                    // The answer exceeds `max_age`. Retract it, so that the next attempt runs.
+                    self.host.retract(question.id, reply.answer()).await?;
+                    expired = Some(question);
+                }
+                // No usable answer, typically because we joined another caller's run whose reply
+                // was not recorded. Retry.
+                Ok((_, Err(_))) | Err(EvalError::Cancelled) => {}
+                // Joining would deadlock: the other run is waiting for this caller.
+                Err(EvalError::Limit(LimitHit::Depth { .. })) => break,
+                Err(error) => return Err(error),
+            }
+        }
+        // Sharing did not work, so run the tool for this caller alone.
+        let question = expired.map_or_else(|| Question::first(self, arguments), Ok)?;
+        let (reply, question) =
+            run.run_unshared(&self.host, question, arguments.clone(), None).await?;
+        Ok((reply, Origin::Computed, question))
+    }
+
+    /// Follows the chain of questions, and returns the last one with the tool's reply or the reason
+    /// for the miss. With `run`, a miss runs the tool instead.
+    pub(super) async fn walk(
+        &self,
+        arguments: &Bytes,
+        run: Option<&Run>,
+    ) -> Result<(Question, Result<Answer, NotHeld>), EvalError> {
+        let mut question = Question::first(self, arguments)?;
+        for _ in 0..MAX_CHAIN_LEN {
+            let answer = match run {
+                Some(run) => {
+                    let run = run.miss_callback(self.host.clone(), question.clone());
+                    self.host.eval_by(question.request.clone(), run).await?
+                }
+                None => match self.host.lookup(question.request.clone()).await {
+                    Err(EvalError::NotHeld { why, .. }) => return Ok((question, Err(why))),
+                    answer => answer?,
+                },
+            };
+            let Some(dependencies) = Dependency::decode_list(&answer.reply) else {
+                return Ok((question, Ok(answer)));
+            };
+            // The tool has just run for this caller, who takes the reply from `run`. Stop here.
+            if run.is_some_and(Run::has_returned) {
+                return Err(EvalError::Cancelled);
+            }
+            question = question.extended(self.current_fingerprints(dependencies).await?)?;
+        }
+        Ok((question, Err(NotHeld::NeverSeen)))
+    }
+
+    /// Fingerprints dependencies in their current state. Those on other tools' answers need the
+    /// node.
+    pub(super) async fn current_fingerprints(
+        &self,
+        dependencies: Vec<Dependency>,
+    ) -> Result<Fingerprints, EvalError> {
+        let (replies, dependencies): (Vec<_>, Vec<_>) =
+            dependencies.into_iter().partition(|dependency| dependency.kind == RootKind::Reply);
+        let workspace = Arc::clone(&self.workspace);
+        let with_fingerprint = move |dependency| {
+            let fingerprint = workspace.fingerprint(&dependency);
+            (dependency, fingerprint)
+        };
+        let read_all = move || dependencies.into_iter().map(with_fingerprint).collect();
+        let mut fingerprints: Fingerprints = self.host.blocking(read_all).await?;
+        for dependency in replies {
+            let fingerprint = match dependency.name.parse() {
+                Ok(id) => self.host.answer_of(id).await?,
+                Err(_) => None,
+            };
+            // A retracted answer gets a fingerprint that matches no real one.
+            fingerprints
+                .insert(dependency, fingerprint.unwrap_or_else(|| Digest::of(b"taken back")));
+        }
+        Ok(fingerprints)
+    }
+}

@@ -1,0 +1,137 @@
+//! The cache keys of tools (memoized functions).
+//!
+//! What a tool will read is unknown before it runs, so a lookup follows a *chain* of keys, called
+//! questions. The first holds only the tool and its arguments. Its recorded answer is a list of
+//! dependencies. The caller fingerprints them in its own directory and adds them to get the next
+//! question, whose answer is another list or the tool's reply. For example:
+//!
+//! - `count("a.txt")` is answered with "depends on the content of `a.txt`";
+//! - `count("a.txt")` plus the hash of that content is answered with `42`.
+//!
+//! Every question is an ordinary [`Request`], so nodes store and share its answer like any other.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Tool;
+use super::dependency::Fingerprints;
+use crate::error::{EvalError, LimitHit};
+use crate::id::{ContentId, Digest};
+use crate::limits::MAX_GRAPH_DEPTH;
+use crate::record::{Root, RootKind};
+use crate::reply::Payload;
+use crate::request::{Code, Engine, Program, Request, Slot, Source};
+
+/// Limit on the questions in a chain. Only a tool whose dependencies keep changing reaches it.
+pub(super) const MAX_CHAIN_LEN: usize = 32;
+
+/// How many characters of the arguments a record keeps for display.
+const ARGUMENT_PREVIEW_CHARS: usize = 200;
+
+/// A cache key: a tool, its arguments, and zero or more dependencies with their fingerprints.
+#[derive(Clone)]
+pub(super) struct Question {
+    pub(super) request: Request,
+    /// The hash of `request`.
+    pub(super) id: ContentId,
+    /// The id of the first question of the chain.
+    pub(super) first: ContentId,
+    /// All dependencies that were added since the first question.
+    pub(super) fingerprints: Arc<Fingerprints>,
+}
+
+impl Question {
+    /// The first question of a chain: a tool and its arguments.
+    pub(super) fn first<A, T, E>(
+        tool: &Tool<A, T, E>,
+        arguments: &Bytes,
+    ) -> Result<Self, EvalError> {
+        let kind = tool.name.clone()?;
+        // The node treats the code as opaque. `key` will accumulate the fingerprints.
+        let code = Code::Opaque { key: Bytes::new(), kind, version: tool.version };
+        let program = Program { engine: Engine::Tool, abi: 1, code, entry: tool.entry.to_owned() };
+        let mut request = Request::new(program).class(tool.class.clone()).stdin(arguments.clone());
+        request.scope = tool.host.scope_of_questions();
+        let id = request.id()?;
+        // Naming the enclosing question lets the node detect deadlocks between callers.
+        request.options.parent = tool.callers.check(id)?;
+        Ok(Self { id, first: id, request, fingerprints: Arc::default() })
+    }
+
+    /// The entry of a record's trace that identifies the call: the start of the arguments, and the
+    /// id of the first question. It lets a miss find the records of the same call with other files.
+    pub(super) fn root(&self) -> Root {
+        let arguments = match self.request.inputs.get(&Slot::Stdin) {
+            // A character has at most four bytes.
+            Some(Source::Payload(Payload::Inline(bytes))) => {
+                &bytes[..bytes.len().min(4 * ARGUMENT_PREVIEW_CHARS)]
+            }
+            _ => &[],
+        };
+        let name =
+            String::from_utf8_lossy(arguments).chars().take(ARGUMENT_PREVIEW_CHARS).collect();
+        let fingerprint = Digest::from_bytes(*self.first.as_bytes());
+        Root { kind: RootKind::Question, name, fingerprint }
+    }
+
+    /// The same request under another tool name, as the key for a marker record about this
+    /// question.
+    #[cfg(all(unix, feature = "cli"))]
+    pub(super) fn marker_request(&self, kind: &str) -> Request {
+        let mut request = self.request.clone();
+        if let (Code::Opaque { kind: old, .. }, Ok(kind)) =
+            (&mut request.program.code, kind.parse())
+        {
+            *old = kind;
+        }
+        request
+    }
+
+    /// The next question of the chain, whose key is the hash of this one's key and `more`.
+    pub(super) fn extended(&self, mut more: Fingerprints) -> Result<Self, EvalError> {
+        let mut next = self.clone();
+        if more.is_empty() {
+            return Ok(next);
+        }
+        let Code::Opaque { key, .. } = &mut next.request.program.code else { return Ok(next) };
+        let encoded = postcard::to_stdvec(&(&*key, &more))
+            .map_err(|error| EvalError::Failed(format!("cannot encode dependencies: {error}")))?;
+        *key = Bytes::copy_from_slice(Digest::of(&encoded).as_bytes());
+        next.id = next.request.id()?;
+        // `more` usually has more items than `self.seen`, which are therefore the ones to copy.
+        more.extend(
+            self.fingerprints
+                .iter()
+                .map(|(dependency, fingerprint)| (dependency.clone(), *fingerprint)),
+        );
+        next.fingerprints = Arc::new(more);
+        Ok(next)
+    }
+}
+
+/// The stack of tools that are waiting in nested calls, outermost first.
+#[derive(Clone, Default)]
+pub(super) struct CallStack {
+    /// For each tool, the id of its first question: the one with its arguments only.
+    questions: Vec<ContentId>,
+    /// The id of the question that the innermost tool is answering.
+    innermost: Option<ContentId>,
+}
+
+impl CallStack {
+    /// Adds the tool that runs to answer `question`.
+    pub(super) fn push(mut self, question: &Question) -> Self {
+        self.questions.push(question.first);
+        Self { innermost: Some(question.id), ..self }
+    }
+
+    /// Fails if a call with this first question would be recursive or nested too deeply. Otherwise
+    /// returns the question that the innermost tool is answering.
+    pub(super) fn check(&self, question: ContentId) -> Result<Option<ContentId>, EvalError> {
+        if self.questions.len() > MAX_GRAPH_DEPTH || self.questions.contains(&question) {
+            return Err(LimitHit::Depth { bound: MAX_GRAPH_DEPTH as u64 }.into());
+        }
+        Ok(self.innermost)
+    }
+}
