@@ -11,23 +11,22 @@
 //! Invariant: the loop never blocks. What may block runs on other threads, and its result comes
 //! back as an event.
 
+mod blocking_threads;
+mod effects;
+
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep_until;
 
+pub(super) use self::effects::NodeEffects;
 use crate::error::EvalError;
 use crate::eval::Origin;
 use crate::fabric::{CallerId, CallerQuestion, Delivery, Fabric, Input, Output, Time, perform};
 use crate::node::clock::Clock;
-use crate::node::effects::NodeEffects;
+use crate::node::limits::STOP_GRACE;
 use crate::node::peer_streams::PeerEvents;
 #[cfg(feature = "net")]
 use crate::node::peer_streams::PeerStreams;
-use crate::node::tool_calls::STOP_GRACE;
 use crate::request::AnswerFrom;
-
-/// Capacity of the loop's queue: events that wait, and places that are reserved for results. When
-/// it is full, callers are refused as busy.
-pub(super) const EVENTS: usize = if cfg!(test) { 256 } else { 16 * 1024 };
 
 /// How a caller's question ended.
 pub(super) type Outcome = Result<Delivery, EvalError>;

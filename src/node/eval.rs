@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use tokio::sync::{mpsc, oneshot};
 
 use super::blocking::block_on;
-use super::driver::{EVENTS, Event};
-use super::effects::HASHED_IN_PLACE;
+use super::driver::Event;
+use super::limits::{HASHED_IN_PLACE, busy};
 use super::{Node, inputs, records};
 use crate::cassette::{Lookup, Tier};
 use crate::error::{EvalError, NotHeld, Refusal};
@@ -219,11 +219,6 @@ impl Node {
             () = events.closed() => Err(EvalError::Closed),
         }
     }
-}
-
-/// The error of a caller while the loop's queue is full.
-pub(super) fn busy() -> EvalError {
-    EvalError::Busy { what: "the node's queue".to_owned(), bound: EVENTS as u64 }
 }
 
 /// Tells the loop when a caller stops waiting.

@@ -6,12 +6,10 @@
 //! event the loop lets the fabric, a state machine, decide what to do, and does it (`effects`).
 
 mod blocking;
-mod blocking_threads;
 mod builder;
 mod clock;
 pub mod control;
 mod driver;
-mod effects;
 mod eval;
 mod evaluators;
 #[cfg(feature = "net")]
@@ -25,6 +23,7 @@ mod inputs;
 mod inspect;
 #[cfg(feature = "net")]
 mod invitation;
+mod limits;
 mod nested;
 #[cfg(test)]
 #[cfg(feature = "wasm")]

@@ -14,10 +14,10 @@ use tracing::{error, info, warn};
 use super::builder::{DISK_BUDGET, NodeBuilder, StartError};
 use super::clock::{Clock, random, unix_micros};
 use super::control::ControlServer;
-use super::driver::{Driver, EVENTS, Event};
-use super::effects::NodeEffects;
+use super::driver::{Driver, Event, NodeEffects};
 use super::evaluators::Evaluators;
 use super::fleet_file::FleetFile;
+use super::limits::{BLOCKING_THREADS, EVENTS};
 #[cfg(feature = "wasm")]
 use super::slots::NodeSlots;
 use super::{Inner, Node, Running, StopOnDrop, node_key};
@@ -33,9 +33,6 @@ use crate::ledger::{
 };
 use crate::membership::{Members, Trust};
 
-/// Threads that read disks, write large payloads, hash and verify. They mostly wait for the disk.
-/// Several, so that a slow disk does not delay everything else.
-pub(super) const BLOCKING_THREADS: usize = 16;
 /// A disk budget has room for at least so many segments, the files of the ledger. The newest one
 /// cannot be deleted.
 const SEGMENTS_IN_BUDGET: u64 = 16;

@@ -11,7 +11,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use super::blocking::block_on;
-use super::driver::{Driver, EVENTS, Event};
+use super::driver::{Driver, Event};
+use super::limits::EVENTS;
 use super::{Node, StartError};
 use crate::error::{EvalError, NotHeld, Refusal};
 use crate::eval::{Answer, Eval, Origin};

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::Node;
+use super::limits::STOP_GRACE;
 use crate::error::EvalError;
 use crate::eval::{Answer, Eval};
 use crate::evaluator::{Done, Evaluated, Evaluator, Job};
@@ -18,9 +18,6 @@ use crate::request::{Engine, Request};
 /// The caller's function. Gets the standard input of the request, and what to call with the
 /// outcome.
 type Run = Box<dyn FnOnce(Bytes, Done) + Send>;
-
-/// How long a node that ends waits for observations that are being made.
-pub(super) const STOP_GRACE: Duration = Duration::from_secs(10);
 
 /// Counts running tools whose results may have cost money, so that a node that ends waits for them.
 #[derive(Clone, Default)]

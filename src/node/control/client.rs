@@ -1,24 +1,26 @@
 //! A client of a running node in another process.
 
+mod connection;
+mod error;
+
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use tokio::io::{AsyncRead, AsyncReadExt, ReadHalf};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use tokio_util::codec::FramedRead;
 
+use self::connection::{Connection, Running};
+pub use self::error::ClientError;
+use self::error::broken;
 use super::endpoint::{self, Stream};
 use super::protocol::{
-    self, AHEAD, Call, CallError, Greeting, MAX_CALLS, Response, ToClient, ToNode, VERSION,
+    self, AHEAD, Call, CallError, Greeting, Response, ToClient, ToNode, VERSION,
 };
-use super::write_frames;
 use crate::cassette::Selection;
 use crate::error::EvalError;
 use crate::eval::{Answer, AnswerFuture, Eval};
@@ -36,153 +38,12 @@ use crate::request::{Code, Name, Request, Slot, Source};
 /// Of payloads with more bytes only the name, which has their digest, is sent at first.
 const NAMED: usize = 64 * 1024;
 
-/// Why a node gave no answer.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ClientError {
-    /// No node runs on this data directory.
-    #[error("no node is running on {}", .0.display())]
-    NotRunning(PathBuf),
-    /// The node runs another version of evalmesh.
-    #[error("the node on {} runs another version of evalmesh", path.display())]
-    OtherVersion {
-        /// The data directory.
-        path: PathBuf,
-        /// Whether the node's version is the older one.
-        node_is_older: bool,
-    },
-    /// The connection broke.
-    #[error("the connection to the node on {} broke: {source}", path.display())]
-    Broken {
-        /// The data directory.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
-    /// The payload to be stored cannot be read.
-    #[error("cannot read the payload: {0}")]
-    Payload(#[source] io::Error),
-    /// The node answered with an error.
-    #[error(transparent)]
-    Call(#[from] CallError),
-}
-
-impl ClientError {
-    /// One line that tells a person what to do next.
-    #[must_use]
-    pub fn hint(&self) -> Option<&'static str> {
-        Some(match self {
-            Self::NotRunning(_) => {
-                "start one with `evalmesh up`, or name its data directory with --data"
-            }
-            Self::OtherVersion { node_is_older: true, .. } => {
-                "stop the node and start it again with this version"
-            }
-            Self::OtherVersion { node_is_older: false, .. } => {
-                "update this evalmesh to the version of the node"
-            }
-            Self::Broken { .. } => "is the node stopping? look at its log, or start it again",
-            Self::Call(CallError::Eval(error)) => return error.hint(),
-            Self::Call(CallError::Fleet(error)) => return error.hint(),
-            Self::Payload(_) | Self::Call(_) => return None,
-        })
-    }
-}
-
-impl From<ClientError> for EvalError {
-    fn from(error: ClientError) -> Self {
-        match error {
-            ClientError::Call(CallError::Eval(error)) => error,
-            ClientError::Broken { .. } | ClientError::NotRunning(_) => Self::Closed,
-            error => Self::Failed(error.to_string()),
-        }
-    }
-}
-
 /// A connection to a running node. It may have several calls in flight. Dropping the future of a
 /// call cancels it.
 pub struct Client {
     connection: Arc<Connection>,
     /// Reads and writes the connection. The task ends when the client is dropped.
     _task: JoinSet<()>,
-}
-
-/// What all calls of a client share.
-struct Connection {
-    data_dir: PathBuf,
-    /// Frames to the node. There is room for two frames of each call: one that it sends, and its
-    /// cancellation.
-    outgoing: mpsc::Sender<Bytes>,
-    /// Where messages about each call go.
-    calls: Mutex<BTreeMap<u32, mpsc::Sender<ToClient>>>,
-    next_number: AtomicU32,
-    /// Limits the calls in flight.
-    permits: Arc<Semaphore>,
-}
-
-impl Connection {
-    fn calls(&self) -> MutexGuard<'_, BTreeMap<u32, mpsc::Sender<ToClient>>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn closed(&self) -> ClientError {
-        broken(&self.data_dir, io::Error::new(io::ErrorKind::ConnectionReset, "the node closed it"))
-    }
-
-    /// Passes messages on to their calls until the node closes the connection.
-    async fn read(&self, stream: ReadHalf<Box<dyn Stream>>) -> io::Result<()> {
-        let mut frames = FramedRead::new(stream, protocol::codec());
-        while let Some(frame) = frames.next().await {
-            let (number, message) = protocol::decode(&frame?)?;
-            let call = self.calls().get(&number).cloned();
-            // A cancelled call is not there any more. Any other has room for all that the node may
-            // send.
-            if let Some(call) = call {
-                let _ = call.try_send(message);
-            }
-        }
-        Ok(())
-    }
-}
-
-/// A call in flight. Dropping it cancels the call.
-struct Running {
-    connection: Arc<Connection>,
-    number: u32,
-    messages: mpsc::Receiver<ToClient>,
-    /// A reserved place for the frame that cancels the call. `None` after the end of the call.
-    cancel: Option<mpsc::OwnedPermit<Bytes>>,
-    /// Counts it among the calls in flight.
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Running {
-    /// The next message of the node. Confirms `Data`.
-    async fn next(&mut self) -> Result<ToClient, ClientError> {
-        let message = self.messages.recv().await.ok_or_else(|| self.connection.closed())?;
-        match message {
-            ToClient::Data(_) => self.send(&ToNode::Taken).await?,
-            ToClient::Taken | ToClient::Evaluate => {}
-            ToClient::End(_) => self.cancel = None,
-        }
-        Ok(message)
-    }
-
-    async fn send(&self, message: &ToNode) -> Result<(), ClientError> {
-        let frame = protocol::encode(self.number, message).map_err(CallError::Eval)?;
-        self.connection.outgoing.send(frame).await.map_err(|_| self.connection.closed())
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.connection.calls().remove(&self.number);
-        if let (Some(cancel), Ok(frame)) =
-            (self.cancel.take(), protocol::encode(self.number, &ToNode::Cancel))
-        {
-            cancel.send(frame);
-        }
-    }
 }
 
 /// A payload that a node sends in pieces; see [`Client::read_payload`].
@@ -211,10 +72,6 @@ async fn connect(data_dir: &Path) -> Result<(Box<dyn Stream>, Option<[u8; 32]>),
     })
 }
 
-fn broken(data_dir: &Path, source: io::Error) -> ClientError {
-    ClientError::Broken { path: data_dir.to_owned(), source }
-}
-
 impl Client {
     /// Connects to the node that runs on this data directory.
     pub async fn connect(data_dir: &Path) -> Result<Self, ClientError> {
@@ -231,26 +88,7 @@ impl Client {
             }
             Greeting::Ending => return Err(ClientError::NotRunning(path)),
         }
-        let (read, write) = tokio::io::split(stream);
-        let (outgoing, queue) = mpsc::channel(2 * MAX_CALLS);
-        let connection = Arc::new(Connection {
-            data_dir: path,
-            outgoing,
-            calls: Mutex::default(),
-            next_number: AtomicU32::new(0),
-            permits: Arc::new(Semaphore::new(MAX_CALLS)),
-        });
-        let shared = Arc::clone(&connection);
-        let mut task = JoinSet::new();
-        task.spawn(async move {
-            let ended = tokio::select! {
-                ended = write_frames(write, queue) => ended,
-                ended = shared.read(read) => ended,
-            };
-            tracing::debug!(?ended, "the connection to the node ended");
-            // The queue is closed by now, so no call can begin after this.
-            shared.calls().clear();
-        });
+        let (connection, task) = Connection::spawn(path, stream);
         Ok(Self { connection, _task: task })
     }
 
@@ -348,7 +186,7 @@ impl Client {
             Some(Source::Payload(Payload::Inline(input))) => input.clone(),
             _ => Bytes::new(),
         };
-        let mut running = self.start(&ToNode::EvalBy(Box::new(request))).await?;
+        let mut running = self.connection.start(&ToNode::EvalBy(Box::new(request))).await?;
         // The node asks at most once for the evaluation, which takes `run` and `done`.
         let (mut run, (done, mut evaluated)) = (Some(run), oneshot::channel());
         let (mut done, mut is_sent) = (Some(done), false);
@@ -457,7 +295,7 @@ impl Client {
 
     /// Reads a payload that the node holds.
     pub async fn read_payload(&self, name: BlobRef) -> Result<ClientPayloadStream, ClientError> {
-        self.start(&ToNode::ReadPayload(name)).await.map(ClientPayloadStream)
+        self.connection.start(&ToNode::ReadPayload(name)).await.map(ClientPayloadStream)
     }
 
     /// Stores a payload of any length, and returns its name; as
@@ -466,7 +304,7 @@ impl Client {
         &self,
         mut payload: impl AsyncRead + Unpin + Send,
     ) -> Result<BlobRef, ClientError> {
-        let mut running = self.start(&ToNode::WritePayload).await?;
+        let mut running = self.connection.start(&ToNode::WritePayload).await?;
         // Pieces that were sent and not yet confirmed.
         let mut ahead = 0;
         loop {
@@ -497,27 +335,12 @@ impl Client {
 
     /// Makes a call with a single answer.
     pub(crate) async fn call(&self, call: Call) -> Result<Response, ClientError> {
-        let mut running = self.start(&ToNode::Call(call)).await?;
+        let mut running = self.connection.start(&ToNode::Call(call)).await?;
         loop {
             if let ToClient::End(result) = running.next().await? {
                 return Ok(result?);
             }
         }
-    }
-
-    /// Begins a call. Waits while too many are in flight.
-    async fn start(&self, begin: &ToNode) -> Result<Running, ClientError> {
-        let connection = Arc::clone(&self.connection);
-        let permit = Arc::clone(&connection.permits).acquire_owned().await;
-        let permit = permit.map_err(|_| connection.closed())?;
-        let cancel = connection.outgoing.clone().reserve_owned().await;
-        let cancel = Some(cancel.map_err(|_| connection.closed())?);
-        let number = connection.next_number.fetch_add(1, Ordering::Relaxed);
-        let (sender, messages) = mpsc::channel(AHEAD + 1);
-        connection.calls().insert(number, sender);
-        let running = Running { connection, number, messages, cancel, _permit: permit };
-        running.send(begin).await?;
-        Ok(running)
     }
 
     fn unexpected(&self, response: &Response) -> ClientError {

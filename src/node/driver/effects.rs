@@ -23,68 +23,54 @@
 //! Invariant: no method of [`Effects`] blocks or fails. What may block runs on other threads
 //! ([`BlockingThreads`]). Its result, or its error, comes back to the fabric as an input.
 
+mod peer_work;
+mod retractions;
+mod serve;
+mod verify;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::AbortHandle;
 use tracing::{debug, warn};
 
+use super::blocking_threads::BlockingThreads;
+use super::{Event, Outcome};
 use crate::bao::ProvenPrefix;
 use crate::cassette::limits::RECORDER_BYTES;
 use crate::cassette::{Cassette, RecorderHandle};
-use crate::error::EvalError;
-use crate::eval::Eval;
 use crate::evaluator::output::OutputSink;
 use crate::evaluator::{Asker, Cancel, Job, NESTING};
-use crate::fabric::{
-    CallerId, Disconnect, Effects, FlightId, Input, PeerEvalId, SignatureCheck, Time, segment,
-};
+use crate::fabric::{CallerId, Disconnect, Effects, FlightId, Input, PeerEvalId, Time};
 use crate::id::{ContentId, Digest, NodeId, Token};
 use crate::identity::{Ed25519, MemoVerifier, Signer};
 use crate::membership::{Grant, Members, NotAdmitted};
 use crate::message::{Announcement, AskId, Manifest, Message, SegmentName, Work};
 use crate::node::Node;
-use crate::node::blocking_threads::BlockingThreads;
-use crate::node::driver::{Event, Outcome};
 use crate::node::inputs::load;
+use crate::node::limits::HASHED_IN_PLACE;
 use crate::node::nested::NodeAsker;
 use crate::node::network_status::NetworkStatus;
 use crate::node::peer_streams::PeerStreams;
-use crate::node::records::ledger_error;
 use crate::proof::{Evidence, Hash};
 use crate::record::{Evaluated, Observation, Resolved};
 use crate::request::Request;
 use crate::verified::VerifiedReply;
 
-/// Up to this many bytes are hashed on the calling thread. That takes a few microseconds, less than
-/// waking another thread.
-pub(super) const HASHED_IN_PLACE: u64 = 16 * 1024;
-/// How long an answer that was computed for a peer may take to become durable.
-const DURABLE_WAIT: Duration = Duration::from_secs(5);
-
-/// When a peer takes answers back, this node searches for them several times, because some may be
-/// on their way to it or to its disk. These are the pauses before each search.
-const SEARCH_PAUSES: [Duration; 4] =
-    [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(10), Duration::from_mins(1)];
-/// How many messages that take answers back may have their search repeated at the same time. For
-/// the others this node searches once.
-const MAX_REPEATED: usize = 64;
-
 /// The node's implementation of [`Effects`].
-pub(super) struct NodeEffects {
-    pub(super) node: Node,
+pub(in crate::node) struct NodeEffects {
+    pub(in crate::node) node: Node,
     /// Signs with this node's key.
-    pub(super) signer: Arc<dyn Signer>,
+    signer: Arc<dyn Signer>,
     /// Verifies signatures of other nodes, and remembers the results.
     verifier: Arc<MemoVerifier<Ed25519>>,
     /// The connections to peers.
-    pub(super) peers: PeerStreams,
-    pub(super) network: NetworkStatus,
+    pub(in crate::node) peers: PeerStreams,
+    pub(in crate::node) network: NetworkStatus,
     pub(super) threads: BlockingThreads,
     /// The callers that wait for answers.
     pub(super) callers: BTreeMap<CallerId, oneshot::Sender<Outcome>>,
@@ -93,7 +79,7 @@ pub(super) struct NodeEffects {
     /// Tasks that evaluate requests of peers. Each waits for an evaluation like any other caller.
     work_for_peers: BTreeMap<PeerEvalId, AbortHandle>,
     /// Bytes of long replies that wait to be stored.
-    pub(super) storing: Arc<AtomicU64>,
+    pub(in crate::node) storing: Arc<AtomicU64>,
     /// [`MAX_REPEATED`] permits to repeat a search.
     repeat_permits: Arc<Semaphore>,
     /// When the fabric wants to be woken. At the start that is at once.
@@ -101,7 +87,7 @@ pub(super) struct NodeEffects {
 }
 
 impl NodeEffects {
-    pub(super) fn new(node: Node, signer: Arc<dyn Signer>) -> Self {
+    pub(in crate::node) fn new(node: Node, signer: Arc<dyn Signer>) -> Self {
         let threads = BlockingThreads::new(node.inner.runtime.clone(), node.inner.events.clone());
         Self {
             node,
@@ -114,7 +100,7 @@ impl NodeEffects {
             evaluations: BTreeMap::new(),
             work_for_peers: BTreeMap::new(),
             storing: Arc::default(),
-            repeat_permits: Arc::new(Semaphore::new(MAX_REPEATED)),
+            repeat_permits: Arc::new(Semaphore::new(retractions::MAX_REPEATED)),
             wake_at: Time::default(),
         }
     }
@@ -129,7 +115,7 @@ impl NodeEffects {
     }
 
     /// The handle that appends answers to the ledger.
-    pub(super) fn recorder(&self) -> RecorderHandle {
+    pub(in crate::node) fn recorder(&self) -> RecorderHandle {
         self.node.inner.recorder.clone()
     }
 
@@ -250,28 +236,13 @@ impl Effects for NodeEffects {
 
     /// Loads what a peer needs to do an evaluation for this node.
     fn load_for_placement(&mut self, flight: FlightId, resolved: Arc<Resolved>) {
-        let cassette = self.cassette();
-        self.threads.run(
-            move |_| Input::LoadedForPlacement(flight, None),
-            move || {
-                let loaded = load(&cassette, &resolved.request).ok();
-                let work = loaded.map(|(code, inputs)| Work::new(&resolved.request, code, inputs));
-                Input::LoadedForPlacement(flight, work)
-            },
-        );
+        peer_work::load_work(self, flight, resolved);
     }
 
     /// Does an evaluation for a peer. The fabric allows only a few at the same time, so they may
     /// reserve places in the queue like evaluations for callers.
     fn compute_for_peer(&mut self, id: PeerEvalId, work: Work) {
-        let if_failed = move |error| Input::ComputedForPeer(id, Err(error));
-        let Some(place) = self.threads.reserve(if_failed) else { return };
-        let (node, signer) = (self.node.clone(), Arc::clone(&self.signer));
-        let task = self.node.inner.runtime.spawn(async move {
-            let result = evaluate_for_peer(&node, signer, work).await;
-            place.send(Input::ComputedForPeer(id, result));
-        });
-        self.work_for_peers.insert(id, task.abort_handle());
+        peer_work::start(self, id, work);
     }
 
     /// Cancels an evaluation for a peer.
@@ -290,15 +261,7 @@ impl Effects for NodeEffects {
         evidence: Evidence,
         payloads: Vec<Bytes>,
     ) {
-        let (verifier, cassette) = (Arc::clone(&self.verifier), self.cassette());
-        self.threads.run(
-            // To the fabric it looks as if the peer were busy, so it asks the next one.
-            move |_| Input::Message(from, Message::Busy { ask }),
-            move || {
-                let checked = VerifiedReply::check(id, evidence, payloads, &*verifier);
-                Input::answer_checked(from, ask, checked, |record| cassette.accepts(record))
-            },
-        );
+        verify::answer(self, from, ask, id, evidence, payloads);
     }
 
     /// Like `check`, for an answer whose payloads came in chunks.
@@ -310,57 +273,22 @@ impl Effects for NodeEffects {
         evidence: Evidence,
         proven: Vec<ProvenPrefix>,
     ) {
-        let (verifier, cassette) = (Arc::clone(&self.verifier), self.cassette());
-        self.threads.run(
-            move |_| Input::Message(from, Message::Busy { ask }),
-            move || {
-                let checked = VerifiedReply::assemble(id, evidence, proven, &*verifier);
-                Input::answer_checked(from, ask, checked, |record| cassette.accepts(record))
-            },
-        );
+        verify::chunked_answer(self, from, ask, id, evidence, proven);
     }
 
     /// Verifies the latest entries of a peer's log, and finds answers that differ from those here.
     fn check_announcement(&mut self, from: NodeId, announcement: Arc<Announcement>) {
-        let (verifier, unchecked) = (Arc::clone(&self.verifier), Arc::clone(&announcement));
-        let cassette = self.cassette();
-        self.threads.run_for_peer(
-            // The fabric asks for it again after a later heartbeat.
-            move |_| {
-                Input::AnnouncementChecked(from, unchecked, SignatureCheck::Overloaded, Vec::new())
-            },
-            move || {
-                let verdict = SignatureCheck::of(&announcement, &*verifier);
-                let differing = match verdict {
-                    SignatureCheck::Valid(_) => cassette.observed_otherwise(&announcement.batch),
-                    _ => Vec::new(),
-                };
-                Input::AnnouncementChecked(from, announcement, verdict, differing)
-            },
-        );
+        verify::announcement(self, from, announcement);
     }
 
     /// Verifies a table of contents of a peer's log.
     fn check_manifest(&mut self, from: NodeId, manifest: Arc<Manifest>) {
-        let (verifier, unchecked) = (Arc::clone(&self.verifier), Arc::clone(&manifest));
-        self.threads.run_for_peer(
-            move |_| Input::ManifestChecked(from, unchecked, None),
-            move || {
-                let is_valid = manifest.verify(&*verifier);
-                Input::ManifestChecked(from, manifest, Some(is_valid))
-            },
-        );
+        verify::manifest(self, from, manifest);
     }
 
     /// Verifies a part of a peer's log: the list of questions that it has answers to.
     fn check_segment(&mut self, from: NodeId, ask: AskId, name: SegmentName, bytes: Bytes) {
-        self.threads.run_for_peer(
-            move |_| Input::SegmentChecked(from, ask, None),
-            move || {
-                let checked = segment::check(&name, &bytes).map(|keys| (keys, bytes));
-                Input::SegmentChecked(from, ask, Some(checked))
-            },
-        );
+        verify::log_segment(self, from, ask, name, bytes);
     }
 
     /// Appends an answer that was computed here to the ledger.
@@ -410,17 +338,7 @@ impl Effects for NodeEffects {
 
     /// Looks up an answer that a peer asked for.
     fn look_up(&mut self, peer: NodeId, ask: AskId, id: ContentId) {
-        let (cassette, signer) = (self.cassette(), Arc::clone(&self.signer));
-        self.threads.run_for_peer(
-            move |_| Input::TooBusyToServe(peer, ask),
-            move || {
-                let found = cassette.answer_for_peer(id, &*signer).unwrap_or_else(|error| {
-                    warn!(%error, id = %id.short(), "cannot serve an answer");
-                    None
-                });
-                Input::FoundAnswer(peer, ask, found)
-            },
-        );
+        serve::answer(self, peer, ask, id);
     }
 
     /// Reads a part of a large payload for a peer.
@@ -433,59 +351,27 @@ impl Effects for NodeEffects {
         offset: u64,
         len: u32,
     ) {
-        let cassette = self.cassette();
-        self.threads.run_for_peer(
-            move |_| Input::TooBusyToServe(peer, ask),
-            move || {
-                let chunk = cassette.payload_chunk(id, blob, offset, len).ok().flatten();
-                Input::FoundChunk(peer, ask, chunk)
-            },
-        );
+        serve::chunk(self, peer, ask, id, blob, offset, len);
     }
 
     /// Reads a part of this node's log for a peer, which checks it with `check_segment`.
     fn read_segment(&mut self, peer: NodeId, ask: AskId, number: u64, end: u64, digest: Digest) {
-        let ledger = self.cassette().ledger().clone();
-        self.threads.run_for_peer(
-            move |_| Input::TooBusyToServe(peer, ask),
-            move || {
-                let read = |at, max| ledger.batch(at, max);
-                Input::FoundSegment(peer, ask, segment::read_matching(number, end, digest, read))
-            },
-        );
+        serve::log_segment(self, peer, ask, number, end, digest);
     }
 
     /// Reads and signs new entries of this node's log, to announce them to peers.
     fn build_announcement(&mut self, from: u64, chain: Hash) {
-        let (ledger, signer) = (self.cassette().ledger().clone(), Arc::clone(&self.signer));
-        self.threads.run(
-            |_| Input::AnnouncementBuilt(None),
-            move || {
-                let read = |at, max| ledger.batch(at, max);
-                Input::AnnouncementBuilt(Announcement::sign_next(&*signer, &chain, from, read))
-            },
-        );
+        serve::announcement(self, from, chain);
     }
 
     /// Completes and signs a table of contents of this node's log, for peers that are far behind.
     fn build_manifest(&mut self, manifest: Manifest) {
-        let (ledger, signer) = (self.cassette().ledger().clone(), Arc::clone(&self.signer));
-        self.threads.run(
-            |_| Input::ManifestBuilt(None),
-            move || {
-                let read = |at, max| ledger.batch(at, max);
-                Input::ManifestBuilt(segment::complete_manifest(manifest, &*signer, read))
-            },
-        );
+        serve::manifest(self, manifest);
     }
 
     /// Verifies grants that a peer sent.
     fn check_grants(&mut self, from: NodeId, grants: Vec<Grant>, members: Arc<Members>) {
-        let verifier = Arc::clone(&self.verifier);
-        self.threads.run_for_peer(
-            move |_| Input::GrantsChecked(from, None),
-            move || Input::GrantsChecked(from, Some(members.check(grants, &*verifier))),
-        );
+        verify::grants(self, from, grants, members);
     }
 
     /// Lets a peer into the fleet that shows the token of an invitation.
@@ -523,22 +409,7 @@ impl Effects for NodeEffects {
     /// A peer took answers back. Those that it gave to this node are taken back here, too, also if
     /// they are still on their way.
     fn apply_retractions(&mut self, peer: NodeId, answers: Vec<(ContentId, Digest)>) {
-        let repeat_permit = Arc::clone(&self.repeat_permits).try_acquire_owned();
-        let (node, answers) = (self.node.clone(), Arc::new(answers));
-        let permits = self.threads.free_for_peers();
-        self.node.inner.runtime.spawn(async move {
-            for pause in SEARCH_PAUSES {
-                tokio::time::sleep(pause).await;
-                let permit = Arc::clone(&permits).acquire_owned().await;
-                let (node, answers) = (node.clone(), Arc::clone(&answers));
-                let search = move || take_back(&node, peer, &answers);
-                drop(tokio::task::spawn_blocking(search).await);
-                drop(permit);
-                if repeat_permit.is_err() {
-                    break;
-                }
-            }
-        });
+        retractions::apply(self, peer, answers);
     }
 
     /// Gives a caller its answer, or an error.
@@ -553,38 +424,4 @@ impl Effects for NodeEffects {
     fn wake_at(&mut self, at: Time) {
         self.wake_at = at;
     }
-}
-
-/// Takes back those of these answers that the peer gave to this node.
-fn take_back(node: &Node, peer: NodeId, answers: &[(ContentId, Digest)]) {
-    for &(id, answer) in answers {
-        if node.cassette().is_given_by(id, answer, peer) {
-            node.inner.recorder.retract(id, answer, node.unix_micros(), move |result| {
-                debug!(id = %id.short(), ?result, "a peer took its answer back");
-            });
-        }
-    }
-}
-
-/// Answers a peer's request as if a caller of this node had asked. Ends when peers can fetch the
-/// answer.
-async fn evaluate_for_peer(
-    node: &Node,
-    signer: Arc<dyn Signer>,
-    work: Work,
-) -> Result<(), EvalError> {
-    let id = node.eval(work.into_request()).await?.id;
-    let durable = async {
-        loop {
-            let (cassette, signer) = (node.cassette().clone(), Arc::clone(&signer));
-            let look_up = move || cassette.answer_for_peer(id, &*signer).map_err(ledger_error);
-            // Peers get only durable answers. This one becomes durable within some milliseconds.
-            if node.run_blocking(look_up).await?.is_some() {
-                return Ok(());
-            }
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    let too_late = EvalError::Ledger("the answer does not become durable".to_owned());
-    tokio::time::timeout(DURABLE_WAIT, durable).await.unwrap_or(Err(too_late))
 }

@@ -14,11 +14,10 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
+use super::Event;
 use crate::error::EvalError;
 use crate::fabric::Input;
-use crate::node::driver::{EVENTS, Event};
-use crate::node::eval::busy;
-use crate::node::start::BLOCKING_THREADS;
+use crate::node::limits::{BLOCKING_THREADS, EVENTS, busy};
 
 /// Places in the loop's queue that are never reserved. They are left for the events of callers.
 const NEVER_RESERVED: usize = EVENTS / 8;

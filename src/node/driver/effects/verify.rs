@@ -1,0 +1,135 @@
+//! Verifies the signatures and hashes of what peers send: answers, logs and membership grants.
+//!
+//! The fabric, the node's sans-IO state machine, requests each of these jobs and gets its result as
+//! an [`Input`]. The job runs on a blocking thread. Each call of `run` or `run_for_peer` (which has
+//! a lower priority) takes two closures: the first makes the input if the node is overloaded or the
+//! job panics, and the second is the job. An [`AskId`] matches a response to its request.
+//!
+//! Every node publishes a log of the answers that it has. An announcement is a signed batch of new
+//! log entries. For peers that are far behind, the log is cut into compressed segments, and a
+//! signed manifest lists their digests.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::NodeEffects;
+use crate::bao::ProvenPrefix;
+use crate::fabric::{Input, SignatureCheck, segment};
+use crate::id::{ContentId, NodeId};
+use crate::membership::{Grant, Members};
+use crate::message::{Announcement, AskId, Manifest, Message, SegmentName};
+use crate::proof::Evidence;
+use crate::verified::VerifiedReply;
+
+/// Verifies a peer's answer to the question `id`: the signed record in `evidence`, and the output
+/// bytes in `payloads`. The cassette, this node's store of answers, then decides whether the record
+/// is acceptable, for example that its signer is trusted.
+pub(super) fn answer(
+    effects: &mut NodeEffects,
+    from: NodeId,
+    ask: AskId,
+    id: ContentId,
+    evidence: Evidence,
+    payloads: Vec<Bytes>,
+) {
+    let (verifier, cassette) = (Arc::clone(&effects.verifier), effects.cassette());
+    effects.threads.run(
+        // To the fabric it looks as if the peer were busy, so it asks the next one.
+        move |_| Input::Message(from, Message::Busy { ask }),
+        move || {
+            let checked = VerifiedReply::check(id, evidence, payloads, &*verifier);
+            Input::answer_checked(from, ask, checked, |record| cassette.accepts(record))
+        },
+    );
+}
+
+/// Like [`answer`], for large payloads that were downloaded and verified chunk by chunk.
+pub(super) fn chunked_answer(
+    effects: &mut NodeEffects,
+    from: NodeId,
+    ask: AskId,
+    id: ContentId,
+    evidence: Evidence,
+    proven: Vec<ProvenPrefix>,
+) {
+    let (verifier, cassette) = (Arc::clone(&effects.verifier), effects.cassette());
+    effects.threads.run(
+        move |_| Input::Message(from, Message::Busy { ask }),
+        move || {
+            let checked = VerifiedReply::assemble(id, evidence, proven, &*verifier);
+            Input::answer_checked(from, ask, checked, |record| cassette.accepts(record))
+        },
+    );
+}
+
+/// Verifies the signature of an announcement. Also lists the non-reproducible questions for which
+/// it announces a different answer than this node has, so that the fabric can fetch and compare
+/// them.
+pub(super) fn announcement(
+    effects: &mut NodeEffects,
+    from: NodeId,
+    announcement: Arc<Announcement>,
+) {
+    let (verifier, unchecked) = (Arc::clone(&effects.verifier), Arc::clone(&announcement));
+    let cassette = effects.cassette();
+    effects.threads.run_for_peer(
+        // The fabric asks for it again after a later heartbeat.
+        move |_| {
+            Input::AnnouncementChecked(from, unchecked, SignatureCheck::Overloaded, Vec::new())
+        },
+        move || {
+            let verdict = SignatureCheck::of(&announcement, &*verifier);
+            let differing = match verdict {
+                SignatureCheck::Valid(_) => cassette.observed_otherwise(&announcement.batch),
+                _ => Vec::new(),
+            };
+            Input::AnnouncementChecked(from, announcement, verdict, differing)
+        },
+    );
+}
+
+/// Verifies the signature of a manifest. The result is `None` if it could not be checked.
+pub(super) fn manifest(effects: &mut NodeEffects, from: NodeId, manifest: Arc<Manifest>) {
+    let (verifier, unchecked) = (Arc::clone(&effects.verifier), Arc::clone(&manifest));
+    effects.threads.run_for_peer(
+        move |_| Input::ManifestChecked(from, unchecked, None),
+        move || {
+            let is_valid = manifest.verify(&*verifier);
+            Input::ManifestChecked(from, manifest, Some(is_valid))
+        },
+    );
+}
+
+/// Verifies a segment against its digest in `name`, and decodes it into keys (shortened question
+/// ids). The result is `None` if it could not be checked.
+pub(super) fn log_segment(
+    effects: &mut NodeEffects,
+    from: NodeId,
+    ask: AskId,
+    name: SegmentName,
+    bytes: Bytes,
+) {
+    effects.threads.run_for_peer(
+        move |_| Input::SegmentChecked(from, ask, None),
+        move || {
+            let checked = segment::check(&name, &bytes).map(|keys| (keys, bytes));
+            Input::SegmentChecked(from, ask, Some(checked))
+        },
+    );
+}
+
+/// Verifies grants: signed statements that admit a node to the fleet or revoke it. The result is
+/// `None` if they could not be checked.
+pub(super) fn grants(
+    effects: &mut NodeEffects,
+    from: NodeId,
+    grants: Vec<Grant>,
+    members: Arc<Members>,
+) {
+    let verifier = Arc::clone(&effects.verifier);
+    effects.threads.run_for_peer(
+        move |_| Input::GrantsChecked(from, None),
+        move || Input::GrantsChecked(from, Some(members.check(grants, &*verifier))),
+    );
+}

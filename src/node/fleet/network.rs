@@ -1,0 +1,127 @@
+//! Starts and replaces the network of a node, and finds the addresses for its invitations.
+//!
+//! A node has a network only while it is in a fleet, because the handshake needs the fleet's
+//! secret. So the network can change while the node runs. The node's event loop ([`Driver`]) runs
+//! on the network's thread, and must be paused for that.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use crate::error::EvalError;
+use crate::fabric::Input;
+use crate::net::known_peers::remember_only;
+use crate::net::{FleetSecret, HostAddr, NetConfig, NetError, PeerAddr};
+use crate::node::driver::{Driver, Event, Interruption};
+use crate::node::peer_streams::{PeerEvents, PeerStreams};
+use crate::node::{FleetError, Node};
+
+/// The file in the data directory with the addresses of nodes that were connected.
+const KNOWN_PEERS: &str = "known-peers";
+/// Addresses in an invitation. More make the line long, and the first ones are the usual ones.
+const ADDRESSES: usize = 4;
+/// How long to wait for the addresses of a new listener.
+const ADDRESSES_WAIT: Duration = Duration::from_secs(3);
+/// The time between two looks whether they are there.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+impl Node {
+    /// Pauses the loop, does work that changes the network, and lets the loop go on.
+    pub(super) async fn interrupt(
+        &self,
+        work: impl FnOnce(&mut Driver) -> Result<(), NetError> + Send + 'static,
+    ) -> Result<(), FleetError> {
+        let (caller, answer) = oneshot::channel();
+        // Whoever asked may have gone away.
+        let work: Interruption = Box::new(move |driver| drop(caller.send(work(driver))));
+        let closed = FleetError::Node(EvalError::Closed);
+        // This waits for a place in the queue: the node may have no network until it is done.
+        if self.inner.events.send(Event::Interrupt(work)).await.is_err() {
+            return Err(closed);
+        }
+        tokio::select! {
+            biased;
+            done = answer => done.map_err(|_| closed)?.map_err(|it| FleetError::Network(it.to_string())),
+            () = self.inner.events.closed() => Err(closed),
+        }
+    }
+
+    /// The addresses at which other nodes may reach this one.
+    pub(super) async fn reachable_at(&self) -> Result<Vec<HostAddr>, FleetError> {
+        let node = self.clone();
+        let look = async move {
+            let mut last = Vec::new();
+            for _ in 0..ADDRESSES_WAIT.as_millis() / LOOK_EVERY.as_millis() {
+                let listening = node.inspect(|driver| driver.effects.network.listening.clone());
+                let found = reachable(&listening.await?);
+                // The addresses of a new listener come one by one.
+                if !found.is_empty() && found == last {
+                    return Ok(found.into_iter().take(ADDRESSES).map(HostAddr::Ip).collect());
+                }
+                last = found;
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+            Err(FleetError::Network("this node has no address to connect to".to_owned()))
+        };
+        // The caller's runtime may have no timers.
+        self.inner.runtime.spawn(look).await.map_err(|_| FleetError::Node(EvalError::Closed))?
+    }
+}
+
+/// The addresses that other machines can dial. If there are none, the loopback addresses.
+fn reachable(listening: &[SocketAddr]) -> Vec<SocketAddr> {
+    let is_local = |ip: IpAddr| match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    let usable = |address: &&SocketAddr| !address.ip().is_unspecified() && !is_local(address.ip());
+    let (loopback, others): (Vec<_>, Vec<_>) =
+        listening.iter().filter(usable).copied().partition(|address| address.ip().is_loopback());
+    if others.is_empty() { loopback } else { others }
+}
+
+/// Ends the network of the node, if it has one, and starts a new one if the node is in a fleet. It
+/// also dials the inviter, if one is given. Blocks.
+pub(in crate::node) fn start_network(
+    driver: &mut Driver,
+    inviter: Option<PeerAddr>,
+) -> Result<(), NetError> {
+    driver.set_network(PeerStreams::default(), PeerEvents::default());
+    let inner = Arc::clone(&driver.effects.node.inner);
+    let secret = inner.fleet.read().as_ref().map(|fleet| fleet.secret);
+    let (Some((identity, network)), Some(secret)) = (&inner.network, secret) else { return Ok(()) };
+    let known_peers = inner.data_dir.as_ref().map(|folder| folder.join(KNOWN_PEERS));
+    if let Some(PeerAddr { node: Some(node), addr: HostAddr::Ip(address) }) = &inviter
+        && let Some(path) = &known_peers
+    {
+        remember_only(path, *node, *address);
+    }
+    let mut config = NetConfig {
+        identity: identity.clone(),
+        secret: FleetSecret::from_bytes(secret),
+        listen: network.listen.clone(),
+        peers: network.peers.iter().cloned().chain(inviter).collect(),
+        known_peers,
+        mdns: network.mdns,
+        transport: network.transport,
+    };
+    let bootstrap: Vec<_> = config.peers.iter().map(|peer| peer.addr.clone()).collect();
+    let (peers, peer_events) = match PeerStreams::start(config.clone()) {
+        Err(error @ NetError::AddressInUse { .. }) if network.any_port => {
+            tracing::warn!(%error, "listening on another port");
+            config.listen.iter_mut().for_each(|address| address.set_port(0));
+            PeerStreams::start(config)?
+        }
+        started => started?,
+    };
+    driver.set_network(peers, peer_events);
+    for address in bootstrap {
+        // A name is looked up when it is dialed.
+        if let HostAddr::Ip(address) = address {
+            driver.apply(Input::BootstrapResolved(address));
+        }
+    }
+    Ok(())
+}
