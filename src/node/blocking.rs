@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use crate::error::EvalError;
 
-/// How often [`block_on_while`] asks whether to go on.
-const CHECK_EVERY: Duration = Duration::from_millis(5);
+/// How often [`block_on_while`] checks for cancellation.
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Waits for a future on this thread.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -21,14 +21,14 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     result
 }
 
-/// Waits for a future on this thread, or until `go_on` fails.
+/// Waits for a future on this thread, or until `check_cancelled` fails.
 pub(super) fn block_on_while<T>(
     future: impl Future<Output = Result<T, EvalError>>,
-    go_on: &dyn Fn() -> Result<(), EvalError>,
+    check_cancelled: &dyn Fn() -> Result<(), EvalError>,
 ) -> Result<T, EvalError> {
     poll_until_ready(future, || {
-        go_on()?;
-        thread::park_timeout(CHECK_EVERY);
+        check_cancelled()?;
+        thread::park_timeout(CANCEL_CHECK_INTERVAL);
         Ok::<_, EvalError>(())
     })?
 }

@@ -1,4 +1,8 @@
-//! The settings of a node, and why it may not start.
+//! [`NodeBuilder`], the settings of a node, and [`StartError`].
+//!
+//! A node runs programs with evaluators, and records their answers in its ledger, an append-only
+//! log on disk. The cassette is the index and memory cache over the ledger. With a [`Network`], the
+//! node can share answers with other nodes, its fleet.
 
 use std::io;
 #[cfg(feature = "net")]
@@ -40,7 +44,7 @@ pub enum StartError {
     System {
         /// What was being started.
         what: &'static str,
-        /// The system's words.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -58,7 +62,7 @@ impl StartError {
         match self {
             Self::Open(error) => error.hint(),
             Self::Key(KeyError::Malformed(_)) => {
-                "restore the key from a backup, or move the directory away and start anew"
+                "restore the key from a backup, or move the directory away and start again"
             }
             Self::Fleet(FleetFileError::Malformed(_)) => {
                 "start the version that wrote it, or delete it and join the fleet again"
@@ -85,8 +89,8 @@ pub struct NodeBuilder {
     pub(super) control: bool,
     pub(super) in_background: bool,
     pub(super) cassette: CassetteOptions,
-    pub(super) patience: Option<Duration>,
-    pub(super) grants: Vec<Name>,
+    pub(super) fallback_delay: Option<Duration>,
+    pub(super) granted_capabilities: Vec<Name>,
     pub(super) accept: Accept,
     pub(super) evaluators: Vec<Arc<dyn Evaluator>>,
     #[cfg(feature = "wasm")]
@@ -163,8 +167,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Opens the control socket, and lets its clients end this node: with `evalmesh stop`, or to
-    /// start a newer version in its place. See
+    /// For a node that runs as a daemon: opens the control socket, and lets its clients end this
+    /// node: with `evalmesh stop`, or to start a newer version in its place. See
     /// [`Node::wait_until_unused`](super::Node::wait_until_unused).
     #[must_use]
     pub fn in_background(mut self) -> Self {
@@ -173,10 +177,10 @@ impl NodeBuilder {
     }
 
     /// The disk space that the ledger, the log of recorded answers, may take, in bytes. Beyond it
-    /// payloads are deleted: first those that can be computed again, and unused ones before used
-    /// ones. Pinned answers stay (`evalmesh pin`).
+    /// the outputs of answers are evicted: first those that can be computed again, and unused ones
+    /// before used ones. Pinned answers stay (`evalmesh pin`).
     ///
-    /// It is stored in the data directory and holds for later nodes there, too. If none was ever
+    /// It is stored in the data directory and also applies after a restart. If none was ever
     /// given, it is a tenth of the disk, but at most [`DISK_BUDGET`]. With `u64::MAX` nothing is
     /// deleted. A node without a data directory has no budget by default.
     #[must_use]
@@ -205,20 +209,21 @@ impl NodeBuilder {
     /// How long to wait for a peer that has the answer before the answer is also computed here. By
     /// default that is one measured round trip and 2 ms.
     #[must_use]
-    pub fn patience(mut self, patience: Duration) -> Self {
-        self.patience = Some(patience);
+    pub fn patience(mut self, delay: Duration) -> Self {
+        self.fallback_delay = Some(delay);
         self
     }
 
-    /// Grants a capability to programs that ask for it. Requests that need another one are refused.
+    /// Grants a capability (a permission, such as making nested requests) to programs that ask for
+    /// it. A request that needs an ungranted capability is refused.
     #[must_use]
     pub fn grant(mut self, capability: Name) -> Self {
-        self.grants.push(capability);
+        self.granted_capabilities.push(capability);
         self
     }
 
-    /// Whose recorded answers callers get, unless their request says so. By default those of all
-    /// members of the fleet.
+    /// Whose recorded answers callers get, unless their request overrides it. By default those of
+    /// all members of the fleet.
     #[must_use]
     pub fn accept(mut self, accept: Accept) -> Self {
         self.accept = accept;
@@ -244,8 +249,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Downloads compiled code from a remote instead of compiling, if a listed signer made it. May
-    /// be called several times.
+    /// Adds a remote cache of precompiled wasm programs. Its code is used instead of compiling if
+    /// one of the signers in `remote` signed it. May be called several times.
     #[cfg(feature = "wasm")]
     #[must_use]
     pub fn artifacts(mut self, remote: crate::evaluator::wasm::RemoteConfig) -> Self {

@@ -1,15 +1,12 @@
-//! The node's loop: one task that owns the [`Fabric`] and handles one event at a time.
+//! The node's event loop: one task that owns the [`Fabric`] and handles one event at a time.
 //!
-//! The fabric is the state machine that decides what the node does. The loop gives it an [`Input`]
-//! when a caller asks, when something happens on the network or in the ledger, and when a timer
-//! fires. The fabric answers with [`Output`]s, which [`NodeEffects`] carries out.
+//! The fabric is the sans-IO state machine that decides how each question (request) is answered.
+//! The loop gives it an [`Input`] when a caller asks, a network event arrives, a timer fires, or
+//! more of the ledger (the log of answers on disk) has been synced. The fabric returns [`Output`]s,
+//! which [`NodeEffects`] performs.
 //!
-//! - The cassette finds the answers that this node has recorded, in memory or on disk.
-//! - An observation is an answer that nobody can make again, such as that of a language model. It
-//!   may have cost money, so a node that stops waits a moment for those that are being made.
-//!
-//! Invariant: the loop never blocks. What may block runs on other threads, and its result comes
-//! back as an event.
+//! Invariant: the loop never blocks. Blocking work runs on other threads, and its result comes back
+//! as an event.
 
 mod blocking_threads;
 mod effects;
@@ -22,7 +19,7 @@ use crate::error::EvalError;
 use crate::eval::Origin;
 use crate::fabric::{CallerId, CallerQuestion, Delivery, Fabric, Input, Output, Time, perform};
 use crate::node::clock::Clock;
-use crate::node::limits::STOP_GRACE;
+use crate::node::limits::SHUTDOWN_GRACE_PERIOD;
 use crate::node::peer_streams::PeerEvents;
 #[cfg(feature = "net")]
 use crate::node::peer_streams::PeerStreams;
@@ -37,19 +34,19 @@ pub(super) enum Event {
     Ask(CallerQuestion, oneshot::Sender<Outcome>),
     /// A caller has stopped waiting.
     Abandon(CallerId),
-    /// An input for the fabric. Most are results of what it wanted done.
+    /// An input for the fabric. Most are results of background tasks.
     Fabric(Input),
     /// Read the loop's state.
     Inspect(Box<dyn FnOnce(&Driver) + Send>),
-    /// Pause the loop for this.
+    /// Pause the loop and run this closure.
     #[cfg(feature = "net")]
     Interrupt(Interruption),
-    /// End the loop: at once, or as soon as the observations that are being made are recorded.
-    Stop { at_once: bool },
+    /// End the loop, immediately or gracefully; see [`Driver::should_continue`].
+    Stop { immediately: bool },
 }
 
-/// A task that changes the loop's state and may block. It runs on the node's own thread, and events
-/// wait until it has ended.
+/// A closure that changes the loop's state and may block, such as replacing the network on whose
+/// runtime the loop runs. It runs outside of the loop, and events queue up meanwhile.
 pub(super) type Interruption = Box<dyn FnOnce(&mut Driver) + Send>;
 
 /// The loop's state.
@@ -64,7 +61,7 @@ pub(super) struct Driver {
     /// Empty between two inputs. Kept so that its memory is reused.
     outputs: Vec<Output>,
     /// When the loop ends at the latest. `None` until the node is told to stop.
-    ends_at: Option<Time>,
+    shutdown_deadline: Option<Time>,
 }
 
 impl Driver {
@@ -75,22 +72,24 @@ impl Driver {
         durable: watch::Receiver<u64>,
     ) -> Self {
         let (clock, peer_events) = (effects.node.inner.clock, PeerEvents::default());
-        let (outputs, ends_at) = (Vec::new(), None);
-        Self { clock, fabric, effects, events, durable, peer_events, outputs, ends_at }
+        let (outputs, shutdown_deadline) = (Vec::new(), None);
+        Self { clock, fabric, effects, events, durable, peer_events, outputs, shutdown_deadline }
     }
 
-    /// Runs the loop until the node stops (`None`), or until an interruption. `run` in `start` then
-    /// does the interruption's work, and calls this again. When the state is dropped, callers get
+    /// Runs the loop until the node stops (`None`), or until an interruption. The caller then runs
+    /// the interruption, and calls this again. When the state is dropped, callers get
     /// [`EvalError::Closed`].
     pub(super) async fn run(mut self) -> Option<(Self, Interruption)> {
-        while self.goes_on() {
+        while self.should_continue() {
             let fabric_due = self.effects.wake_at;
-            let wake_at = self.ends_at.map_or(fabric_due, |ends_at| ends_at.min(fabric_due));
+            let wake_at = self
+                .shutdown_deadline
+                .map_or(fabric_due, |shutdown_deadline| shutdown_deadline.min(fabric_due));
             tokio::select! {
                 event = self.events.recv() => match event {
-                    None | Some(Event::Stop { at_once: true }) => return None,
-                    Some(Event::Stop { at_once: false }) => {
-                        self.ends_at = Some(self.clock.now() + STOP_GRACE);
+                    None | Some(Event::Stop { immediately: true }) => return None,
+                    Some(Event::Stop { immediately: false }) => {
+                        self.shutdown_deadline = Some(self.clock.now() + SHUTDOWN_GRACE_PERIOD);
                     }
                     #[cfg(feature = "net")]
                     Some(Event::Interrupt(work)) => return Some((self, work)),
@@ -111,11 +110,12 @@ impl Driver {
         None
     }
 
-    /// Whether the loop goes on. A node that stops still waits while an observation is being made,
-    /// or an answer is being recorded. The fabric calls both a paid flight.
-    fn goes_on(&self) -> bool {
-        let Some(ends_at) = self.ends_at else { return true };
-        self.clock.now() < ends_at && self.fabric.has_flight_to_finish()
+    /// During a graceful shutdown the loop continues, up to the deadline, while an answer is being
+    /// recorded or a non-reproducible one is being computed. Such an answer, for example a language
+    /// model's, may have cost money.
+    fn should_continue(&self) -> bool {
+        let Some(shutdown_deadline) = self.shutdown_deadline else { return true };
+        self.clock.now() < shutdown_deadline && self.fabric.has_flight_to_finish()
     }
 
     /// Replaces the network. Ends the old one, which blocks, so the loop must not run meanwhile.
@@ -126,7 +126,7 @@ impl Driver {
         for peer in self.effects.set_network(peers) {
             self.apply(Input::PeerDown(peer));
         }
-        // The new network tells its own addresses.
+        // The new network reports its own addresses.
         for address in addresses {
             self.apply(Input::NotListening(address));
         }
@@ -148,7 +148,7 @@ impl Driver {
     }
 
     fn on_ask(&mut self, ask: CallerQuestion, caller: oneshot::Sender<Outcome>) {
-        if caller.is_closed() || self.ends_at.is_some() {
+        if caller.is_closed() || self.shutdown_deadline.is_some() {
             // If the caller still waits, it gets `EvalError::Closed`: its channel is dropped.
             return;
         }
@@ -162,18 +162,19 @@ impl Driver {
     }
 
     /// The answer to a question, if it was recorded after the caller had looked for it. Without
-    /// this look-up it would be computed twice. Looks only in memory, so that it does not block.
+    /// this look-up it would be computed twice. Looks only in the memory cache of the cassette (the
+    /// answer store), so that it does not block.
     fn recorded_meanwhile(&self, ask: &CallerQuestion) -> Option<Delivery> {
-        // Without a request nothing is to be computed: the caller wants a recorded answer.
+        // There is no request if the caller knows only the id, and so wants a recorded answer.
         let is_memoised = ask.request.as_ref().is_none_or(|it| it.request.class.is_memoised());
         if !is_memoised || ask.answer_from == AnswerFrom::ComputedOnly {
             return None;
         }
-        let held = self.effects.node.cassette().lookup_cached(ask.id)?;
-        if !held.record().is_accepted(self.effects.node.id(), &ask.accept) {
+        let cached = self.effects.node.cassette().lookup_cached(ask.id)?;
+        if !cached.record().is_accepted(self.effects.node.id(), &ask.accept) {
             return None;
         }
-        Some(Delivery { reply: held.into_reply(), origin: Origin::Ram, recorded: true })
+        Some(Delivery { reply: cached.into_reply(), origin: Origin::Ram, recorded: true })
     }
 
     /// Gives the fabric an input and carries out what it decides. If a task for that could not

@@ -1,5 +1,9 @@
-//! How a node answers a question: from the cassette, its memory of recorded answers, or else by
-//! asking the node's loop, which gets the answer from a peer or has it computed.
+//! How a node answers a question: a [`Request`], named by its hash, the [`ContentId`].
+//!
+//! This code runs in the caller's task. It resolves the inputs, checks permissions, and looks the
+//! id up in the cassette, the local store of recorded answers. On a miss it passes the question to
+//! the node's event loop, whose state machine (the fabric) fetches the answer from a peer or has it
+//! computed. An answer is "held" if this node or a peer has recorded it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::blocking::block_on;
 use super::driver::Event;
-use super::limits::{HASHED_IN_PLACE, busy};
+use super::limits::{MAX_INLINE_HASH_BYTES, queue_full_error};
 use super::{Node, inputs, records};
 use crate::cassette::{Lookup, Tier};
 use crate::error::{EvalError, NotHeld, Refusal};
@@ -21,8 +25,12 @@ use crate::request::{Accept, AnswerFrom, Class, Request};
 
 impl Eval for Node {
     fn admit(&self, request: &Request) -> Result<(), EvalError> {
-        let grants = &self.inner.grants;
-        match request.capabilities.iter().find(|capability| !grants.contains(capability)) {
+        let granted_capabilities = &self.inner.granted_capabilities;
+        match request
+            .capabilities
+            .iter()
+            .find(|capability| !granted_capabilities.contains(capability))
+        {
             Some(refused) => Err(Refusal::Capability(refused.to_string()).into()),
             None => self.inner.evaluators.admit(request),
         }
@@ -47,16 +55,25 @@ impl Node {
             Ok(answer) => return Ok(answer),
             Err(miss) => miss,
         };
-        let (job, answer_from) = (self.next_job(), AnswerFrom::HeldOnly);
+        let (caller_id, answer_from) = (self.next_caller_id(), AnswerFrom::HeldOnly);
         let (request, timeout, is_nested) = (None, None, false);
         self.ask(
-            CallerQuestion { caller: job, id, request, answer_from, accept, timeout, is_nested },
+            CallerQuestion {
+                caller: caller_id,
+                id,
+                request,
+                answer_from,
+                accept,
+                timeout,
+                is_nested,
+            },
             miss,
         )
         .await
     }
 
-    /// Answers a request. `depth` says how many requests wait for this one as their input.
+    /// Answers a request. An input may be the output of another request, which is answered
+    /// recursively; `depth` is the depth of that recursion.
     pub(super) async fn answer_request(
         &self,
         mut request: Request,
@@ -73,10 +90,10 @@ impl Node {
                 Ok(answer) => return Ok(answer),
                 Err(why) => miss = why,
             }
-            // An answer from a GPU of another class may do.
+            // The caller also accepts a recorded answer from another kind of GPU.
             #[cfg(feature = "gpu")]
             if resolved.request.options.approximate
-                && let Some(answer) = self.of_another_class(&resolved.request, id).await?
+                && let Some(answer) = self.approximate_answer(&resolved.request, id).await?
             {
                 return Ok(answer);
             }
@@ -84,13 +101,14 @@ impl Node {
         if resolved.request.options.answer_from != AnswerFrom::HeldOnly
             && let Some(missing) = self.missing_payload(&resolved).await?
         {
-            // Without the payload only a peer can answer. The id alone is asked for, so that
-            // callers who have the payload and wait for the same answer do not fail with this one.
+            // The program cannot run without this input, but a peer may hold the answer. Pass on
+            // only the id: concurrent callers share one evaluation, and if it used this incomplete
+            // request, it would also fail those who did supply the input.
             let accepts = resolved.request.accepts_recorded();
             if !accepts || self.holders(id).await?.nodes.is_empty() {
                 return Err(EvalError::InputMissing(missing));
             }
-            let ask = CallerQuestion::new(self.next_job(), id, resolved);
+            let ask = CallerQuestion::new(self.next_caller_id(), id, resolved);
             let ask = CallerQuestion { answer_from: AnswerFrom::HeldOnly, request: None, ..ask };
             return match self.ask(ask, miss).await {
                 Err(EvalError::NotHeld { .. }) => Err(EvalError::InputMissing(missing)),
@@ -100,27 +118,29 @@ impl Node {
         if resolved.request.options.must_record {
             self.check_recordable(&resolved.request.class).await?;
         }
-        let within = resolved.request.options.parent;
-        // As long as this is kept, the node refuses requests that would wait for each other.
-        let _edge = within.map(|outer| self.inner.waits.wait(outer, id)).transpose()?;
-        let ask = CallerQuestion::new(self.next_job(), id, resolved);
-        self.ask(CallerQuestion { is_nested: within.is_some(), ..ask }, miss).await
+        let parent = resolved.request.options.parent;
+        // If a running program made this request, add an edge to the wait-for graph until it is
+        // answered. This fails if the edge would close a cycle.
+        let _edge = parent.map(|outer| self.inner.waits.add_edge(outer, id)).transpose()?;
+        let ask = CallerQuestion::new(self.next_caller_id(), id, resolved);
+        self.ask(CallerQuestion { is_nested: parent.is_some(), ..ask }, miss).await
     }
 
-    /// A payload that the request only names and that this node does not have.
+    /// A program or input that the request gives by digest and that this node cannot read. Probes
+    /// one byte of each.
     async fn missing_payload(&self, resolved: &Resolved) -> Result<Option<BlobRef>, EvalError> {
-        let named = resolved.request.payloads().filter_map(|payload| match payload {
+        let references = resolved.request.payloads().filter_map(|payload| match payload {
             Payload::Stored(blob) => Some(*blob),
             Payload::Inline(_) => None,
         });
-        let named: Vec<_> = named.collect();
-        if named.is_empty() {
+        let references: Vec<_> = references.collect();
+        if references.is_empty() {
             return Ok(None);
         }
         let cassette = self.cassette().clone();
         let is_missing =
             move |blob: &BlobRef| !matches!(cassette.blob_range(*blob, 0, 1), Ok(Some(_)));
-        self.run_blocking(move || Ok(named.into_iter().find(is_missing))).await
+        self.run_blocking(move || Ok(references.into_iter().find(is_missing))).await
     }
 
     /// Fails if an answer of this class cannot be recorded now.
@@ -136,7 +156,7 @@ impl Node {
     /// The id of a request. Large inputs are hashed on a blocking thread.
     async fn id_of(&self, resolved: &Arc<Resolved>) -> Result<ContentId, EvalError> {
         let inline = resolved.request.payloads().filter_map(Payload::bytes);
-        if inline.map(|bytes| bytes.len() as u64).sum::<u64>() <= HASHED_IN_PLACE {
+        if inline.map(|bytes| bytes.len() as u64).sum::<u64>() <= MAX_INLINE_HASH_BYTES {
             return Ok(resolved.request.id()?);
         }
         let resolved = Arc::clone(resolved);
@@ -172,7 +192,7 @@ impl Node {
         Ok(Ok(self.answer(id, Delivery { reply: held.into_reply(), origin, recorded: true })))
     }
 
-    /// Counts an answer from the cassette, and makes it what callers get.
+    /// Builds the caller's [`Answer`], and updates the cache hit counters.
     fn answer(&self, id: ContentId, delivery: Delivery) -> Answer {
         let Delivery { reply, origin, recorded } = delivery;
         match origin {
@@ -183,16 +203,16 @@ impl Node {
         Answer { id, reply, origin, recorded }
     }
 
-    fn next_job(&self) -> CallerId {
-        CallerId(self.inner.next_job.fetch_add(1, Ordering::Relaxed))
+    fn next_caller_id(&self) -> CallerId {
+        CallerId(self.inner.next_caller_id.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Asks the loop. `miss` says why the cassette has no answer.
     async fn ask(&self, ask: CallerQuestion, miss: NotHeld) -> Result<Answer, EvalError> {
         let id = ask.id;
-        let mut waiting = Waiting { events: &self.inner.events, job: Some(ask.caller) };
+        let mut guard = AbandonOnDrop { events: &self.inner.events, caller_id: Some(ask.caller) };
         let outcome = self.call(|caller| Event::Ask(ask, caller)).await;
-        waiting.job = None;
+        guard.caller_id = None;
         match outcome.flatten() {
             Ok(delivery) => Ok(self.answer(id, delivery)),
             // The fabric knows only that no other node has an answer.
@@ -209,7 +229,7 @@ impl Node {
         let events = &self.inner.events;
         let (caller, answer) = oneshot::channel();
         events.try_send(event(caller)).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => busy(),
+            mpsc::error::TrySendError::Full(_) => queue_full_error(),
             mpsc::error::TrySendError::Closed(_) => EvalError::Closed,
         })?;
         tokio::select! {
@@ -221,17 +241,17 @@ impl Node {
     }
 }
 
-/// Tells the loop when a caller stops waiting.
-struct Waiting<'a> {
+/// Tells the loop if a caller's future is dropped. Disarmed by setting the id to `None`.
+struct AbandonOnDrop<'a> {
     events: &'a mpsc::Sender<Event>,
-    job: Option<CallerId>,
+    caller_id: Option<CallerId>,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for AbandonOnDrop<'_> {
     fn drop(&mut self) {
-        if let Some(job) = self.job {
+        if let Some(caller_id) = self.caller_id {
             // If the queue is full, the evaluation goes on and nobody gets its answer.
-            let _ = self.events.try_send(Event::Abandon(job));
+            let _ = self.events.try_send(Event::Abandon(caller_id));
         }
     }
 }

@@ -17,14 +17,14 @@ use crate::evaluator::{Done, Evaluator, Job};
 use crate::identity::Identity;
 use crate::request::{Engine, Request};
 
-/// The folder for compiled wasm programs (ahead of time) in the data directory.
+/// The directory for compiled wasm programs (ahead of time) in the data directory.
 #[cfg(feature = "wasm")]
-const COMPILED: &str = "aot";
+const AOT_DIRECTORY: &str = "aot";
 
-/// See the module.
+/// The evaluators of a node. The built-in ones also have typed fields, for their own methods.
 pub(super) struct Evaluators {
-    /// By the number of the [`Engine`].
-    by_engine: BTreeMap<u8, Arc<dyn Evaluator>>,
+    by_engine: BTreeMap<Engine, Arc<dyn Evaluator>>,
+    /// Runs tools: functions that the caller supplies along with its request.
     pub(super) tools: ToolCalls,
     #[cfg(feature = "wasm")]
     pub(super) wasm: WasmEvaluator,
@@ -59,7 +59,7 @@ impl Evaluators {
         all.extend(settings.evaluators.iter().cloned());
         Ok(Self {
             // Of two evaluators for the same engine the later one replaces the earlier one.
-            by_engine: all.into_iter().map(|one| (one.engine() as u8, one)).collect(),
+            by_engine: all.into_iter().map(|evaluator| (evaluator.engine(), evaluator)).collect(),
             tools,
             #[cfg(feature = "wasm")]
             wasm,
@@ -88,7 +88,7 @@ impl Evaluators {
     }
 
     fn get(&self, engine: Engine) -> Option<&Arc<dyn Evaluator>> {
-        self.by_engine.get(&(engine as u8))
+        self.by_engine.get(&engine)
     }
 }
 
@@ -103,7 +103,8 @@ fn start_wasm(settings: &NodeBuilder, identity: &Identity) -> Result<WasmEvaluat
         ..WasmSetup::default()
     };
     if let Some(directory) = &settings.data_dir {
-        setup.aot = Some(AotConfig::new(directory.join(COMPILED), &identity.seed()));
+        // The node's secret key authenticates the cached machine code.
+        setup.aot = Some(AotConfig::new(directory.join(AOT_DIRECTORY), &identity.seed()));
         if let Compilation::Worker(worker) = &mut setup.compilation {
             worker.folder.get_or_insert_with(|| directory.join("workers"));
         }

@@ -1,10 +1,13 @@
 //! How a node founds a fleet, invites others, joins one, and expels nodes.
 //!
-//! A node without a fleet is alone: it has no network thread and listens nowhere. The first
-//! invitation that it makes or uses starts its network, without a restart.
+//! A fleet is a group of nodes that share answers. Members are trusted and may invite; readers may
+//! only ask. A member vouches for a node by signing a grant, and a node keeps its role as long as
+//! some member vouches for it. The founder can also ban any node. The current [`Members`] live in
+//! the fabric, the state machine in the node's event loop ([`Driver`]), and are saved in the file
+//! `fleet`.
 //!
-//! A grant is what one member says about the role of another node. A node is in the fleet as long
-//! as a grant of a member gives it a role.
+//! A node without a fleet has no network thread and listens nowhere. The first invitation that it
+//! makes or uses starts its network, without a restart.
 
 mod network;
 
@@ -14,7 +17,7 @@ use std::time::Duration;
 
 pub(super) use self::network::start_network;
 use super::driver::{Driver, Event};
-use super::fleet_file::{Fleet, Invited};
+use super::fleet_file::{Fleet, IssuedInvitation};
 use super::peer_streams::{PeerEvents, PeerStreams};
 use super::status::{AbsentNode, Expelled};
 use super::{FleetError, Invitation, Node, random, unix_micros};
@@ -34,48 +37,49 @@ impl Node {
         lifetime: Duration,
     ) -> Result<Invitation, FleetError> {
         let (me, now) = (self.id(), unix_micros());
-        self.identity()?;
+        self.network_identity()?;
         if self.members().await?.role(me) == Some(Role::Reader) {
             return Err(FleetError::Reader);
         }
-        let unknown = |error: std::io::Error| FleetError::NotRecorded(error.to_string());
+        let random_failed = |error: std::io::Error| FleetError::NotRecorded(error.to_string());
         let (token, new_secret) =
-            (Token::from_bytes(random().map_err(unknown)?), random().map_err(unknown)?);
+            (Token::from_bytes(random().map_err(random_failed)?), random().map_err(random_failed)?);
         let lifetime = u64::try_from(lifetime.as_micros()).unwrap_or(u64::MAX);
         let expires = now.saturating_add(lifetime);
-        let invited = Invited { token, role, uses, expires, used_by: Vec::new() };
-        let note = move |kept: &mut Option<Fleet>| {
-            let fleet = kept.get_or_insert_with(|| Fleet::new(me, new_secret));
-            let has_room = fleet.invite(invited, now);
+        let issued = IssuedInvitation { token, role, uses, expires, used_by: Vec::new() };
+        let add_invitation = move |stored: &mut Option<Fleet>| {
+            let fleet = stored.get_or_insert_with(|| Fleet::new(me, new_secret));
+            let has_room = fleet.invite(issued, now);
             has_room.then_some((fleet.founder, fleet.secret)).ok_or(FleetError::TooManyInvitations)
         };
-        let (founder, secret) = self.change_fleet(note).await?;
+        let (founder, secret) = self.change_fleet(add_invitation).await?;
         if !self.inspect(|driver| driver.effects.peers.is_up()).await? {
-            self.interrupt(|driver| start_network(driver, None)).await?;
+            self.with_loop_paused(|driver| start_network(driver, None)).await?;
         }
-        let addresses = self.reachable_at().await?;
+        let addresses = self.invitation_addresses().await?;
         Ok(Invitation { addresses, inviter: me, founder, secret, token })
     }
 
-    /// Joins a fleet, and leaves the one that this node was in. If it is not let in, nothing
+    /// Joins a fleet, and leaves the one that this node was in. If it is not admitted, nothing
     /// changes.
     pub async fn join(&self, invitation: &Invitation) -> Result<(), FleetError> {
         let (invitation, inner) = (invitation.clone(), Arc::clone(&self.inner));
         let node = Node { inner, _guard: None };
         // If the caller goes away, this goes on, so that the node is not left without a network.
-        let joining = self.inner.runtime.spawn(async move { node.join_now(invitation).await });
+        let joining =
+            self.inner.runtime.spawn(async move { node.join_to_completion(invitation).await });
         joining.await.map_err(|_| FleetError::Node(EvalError::Closed))?
     }
 
-    async fn join_now(&self, invitation: Invitation) -> Result<(), FleetError> {
-        let (me, identity) = (self.id(), self.identity()?.clone());
+    async fn join_to_completion(&self, invitation: Invitation) -> Result<(), FleetError> {
+        let (me, identity) = (self.id(), self.network_identity()?.clone());
         if invitation.inviter == me {
             let why = "this node made it; use it on another one".to_owned();
             return Err(FleetError::NoInvitation(why));
         }
-        // Ends the network of this node. The inviter accepts only one connection from each key, and
-        // that is now for the invitation.
-        self.interrupt(|driver| {
+        // Stop this node's network. `redeem` opens its own connection, and the inviter accepts only
+        // one connection for each key.
+        self.with_loop_paused(|driver| {
             driver.set_network(PeerStreams::default(), PeerEvents::default());
             Ok(())
         })
@@ -83,26 +87,27 @@ impl Node {
         let runtime = self.inner.runtime.clone();
         let (secret, founder) = (invitation.secret, invitation.founder);
         let redeem = move || Ok(runtime.block_on(invitation.redeem(&identity)));
-        let entered = match self.run_blocking(redeem).await.map_err(FleetError::from).flatten() {
+        let joined = match self.run_blocking(redeem).await.map_err(FleetError::from).flatten() {
             Ok((grants, inviter)) => {
-                let enter = move |kept: &mut Option<Fleet>| {
-                    let known = kept.take().filter(|known| known.founder == founder);
+                let store_fleet = move |stored: &mut Option<Fleet>| {
+                    let known = stored.take().filter(|known| known.founder == founder);
                     let mut fleet = known.unwrap_or_else(|| Fleet::new(founder, secret));
                     fleet.grants.extend(grants);
                     let members = Arc::new(fleet.members(me));
-                    *kept = Some(Fleet { secret, ..fleet });
+                    *stored = Some(Fleet { secret, ..fleet });
                     Ok((members, inviter))
                 };
-                self.change_fleet(enter).await
+                self.change_fleet(store_fleet).await
             }
             Err(error) => Err(error),
         };
-        let (entered, result) = match entered {
-            Ok(entered) => (Some(entered), Ok(())),
+        // Restart the network in any case: after a failure, for the previous fleet.
+        let (joined, result) = match joined {
+            Ok(joined) => (Some(joined), Ok(())),
             Err(error) => (None, Err(error)),
         };
-        self.interrupt(|driver| {
-            let inviter = entered.map(|(members, inviter)| {
+        self.with_loop_paused(|driver| {
+            let inviter = joined.map(|(members, inviter)| {
                 driver.apply(Input::JoinedFleet(members));
                 inviter
             });
@@ -112,42 +117,44 @@ impl Node {
         result
     }
 
-    /// Takes back the role of a node. Nodes that are in the fleet only through it lose theirs, too.
-    /// `node` is the beginning of its id. Only the founder and the node that invited it can do
-    /// that.
+    /// Revokes the role of the node whose id begins with `node`. Nodes that are in the fleet only
+    /// through it lose their roles, too. Only the founder, or a member that vouches for the node,
+    /// can do this.
     pub async fn expel(&self, node: &str) -> Result<Expelled, FleetError> {
-        let (me, identity) = (self.id(), self.identity()?.clone());
+        let (me, identity) = (self.id(), self.network_identity()?.clone());
         let members = self.members().await?;
         if members.role(me) == Some(Role::Reader) {
             return Err(FleetError::Reader);
         }
-        let node = self.find(node, &members)?;
+        let node = self.resolve_id_prefix(node, &members)?;
         let founder = members.founder();
         if node == founder {
             return Err(FleetError::Founder(node));
         }
         let standing = members.standings().find(|(known, _)| *known == node).map(|known| known.1);
-        let is_mine = match standing {
+        let is_vouched_by_me = match standing {
             Some(standing) => {
                 standing.invited_by == me || members.other_vouchers(node).any(|by| by == me)
             }
-            // Members know only connected readers. This one may come back.
+            // It may be a disconnected reader, which only the used invitations still list.
             None => self.inner.fleet.read().as_ref().is_some_and(|fleet| fleet.has_invited(node)),
         };
-        if me != founder && !is_mine {
+        if me != founder && !is_vouched_by_me {
             let Some(Standing { invited_by: inviter, .. }) = standing else {
                 return Err(FleetError::Unknown(node.to_string()));
             };
             return Err(FleetError::NotYours { node, inviter, founder });
         }
+        // A grant without a role is a revocation. Apply it to a copy, to report who else drops out
+        // and who still vouches for the node.
         let grant = members.sign(&identity, node, None);
         let mut after = Members::clone(&members);
         after.merge(me, [grant]);
         let is_gone = |other: &NodeId| *other != node && after.role(*other).is_none();
         let with_it = members.standings().map(|(other, _)| other).filter(is_gone).collect();
-        let first = after.standings().find(|(other, _)| *other == node);
-        let first = first.map(|(_, standing)| standing.invited_by).into_iter();
-        let vouched_by = first.chain(after.other_vouchers(node)).collect();
+        let inviter = after.standings().find(|(other, _)| *other == node);
+        let inviter = inviter.map(|(_, standing)| standing.invited_by).into_iter();
+        let vouched_by = inviter.chain(after.other_vouchers(node)).collect();
         let events = &self.inner.events;
         events
             .send(Event::Fabric(Input::GrantIssued(grant)))
@@ -165,10 +172,10 @@ impl Node {
     pub async fn absent(&self) -> Result<Vec<AbsentNode>, FleetError> {
         let me = self.id();
         let known = |driver: &Driver| {
-            let here = driver.effects.network.peers.keys().copied().collect::<BTreeSet<_>>();
-            (here, Arc::clone(driver.fabric.members()))
+            let connected = driver.effects.network.peers.keys().copied().collect::<BTreeSet<_>>();
+            (connected, Arc::clone(driver.fabric.members()))
         };
-        let (here, members) = self.inspect(known).await?;
+        let (connected, members) = self.inspect(known).await?;
         let readers = self.inner.fleet.read().as_ref().map(Fleet::readers).unwrap_or_default();
         let readers = readers.into_iter().filter(|node| members.role(*node).is_none());
         let readers = readers.map(|node| AbsentNode { node, role: Role::Reader, invited_by: me });
@@ -177,12 +184,13 @@ impl Node {
             role,
             invited_by,
         });
-        let is_absent = |it: &AbsentNode| it.node != me && !here.contains(&it.node);
+        let is_absent = |it: &AbsentNode| it.node != me && !connected.contains(&it.node);
         Ok(members.chain(readers).filter(is_absent).collect())
     }
 
-    /// The node of the fleet whose id begins like this.
-    fn find(&self, text: &str, members: &Members) -> Result<NodeId, FleetError> {
+    /// The node of the fleet whose id begins with `text`. A complete id is accepted even if it is
+    /// unknown.
+    fn resolve_id_prefix(&self, text: &str, members: &Members) -> Result<NodeId, FleetError> {
         let text = text.to_lowercase();
         let others = members.standings().map(|(node, _)| node).filter(|node| *node != self.id());
         let mut found = others.filter(|node| node.to_string().starts_with(&text));
@@ -197,24 +205,25 @@ impl Node {
         self.inspect(|driver| Arc::clone(driver.fabric.members())).await
     }
 
-    /// This node's key, if it can be in a fleet.
-    fn identity(&self) -> Result<&Identity, FleetError> {
+    /// This node's key. Fails if the node was built without network settings.
+    fn network_identity(&self) -> Result<&Identity, FleetError> {
         let network = self.inner.network.as_ref();
         network.map(|(identity, _)| identity).ok_or(FleetError::NoNetwork)
     }
 
-    /// Changes the file `fleet`. Before that, takes over what the node has heard of the members.
+    /// Changes the file `fleet`. First copies the current membership into it, which the cassette
+    /// (the answer store) has for its trust checks.
     async fn change_fleet<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut Option<Fleet>) -> Result<T, FleetError> + Send + 'static,
     ) -> Result<T, FleetError> {
         let node = self.clone();
         let change = move || {
-            let changed = node.inner.fleet.change(|kept| {
-                if let (Some(fleet), Some(trust)) = (&mut *kept, node.cassette().trust()) {
+            let changed = node.inner.fleet.change(|stored| {
+                if let (Some(fleet), Some(trust)) = (&mut *stored, node.cassette().trust()) {
                     fleet.update(&trust);
                 }
-                change(kept)
+                change(stored)
             });
             Ok(changed.map_err(|error| FleetError::NotRecorded(error.to_string())).flatten())
         };

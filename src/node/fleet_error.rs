@@ -1,4 +1,8 @@
-//! Why a node did not join a fleet, or changed nothing in its own.
+//! The errors of inviting a node to a fleet, joining a fleet, and expelling a node.
+//!
+//! A fleet is a group of nodes that share answers. Its founder is the first member. Members admit
+//! other nodes with invitations (a line of text), either as members or as readers, which may only
+//! ask. Each node saves the membership in the file `fleet` of its data directory.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,14 +11,14 @@ use crate::error::EvalError;
 use crate::id::NodeId;
 use crate::membership::NotAdmitted;
 
-/// See the module.
+/// Why an operation on the fleet failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum FleetError {
-    /// The text is no invitation.
+    /// The text is not a valid invitation.
     #[error("that is no invitation: {0}")]
     NoInvitation(String),
-    /// There was no answer from the node that made the invitation.
+    /// There was no response from the node that made the invitation.
     #[error("the node that made the invitation cannot be reached ({0})")]
     Unreachable(String),
     /// The node that made the invitation does not let this node in.
@@ -73,11 +77,11 @@ impl FleetError {
                  the line, or ask for a new one"
             }
             Self::NotAdmitted(NotAdmitted::NoRole) => {
-                "the founder has expelled this node or the one that invited it; ask the founder for \
-                 an invitation"
+                "the founder has expelled this node or the one that invited it; ask the founder \
+                 for an invitation"
             }
             Self::NotAdmitted(NotAdmitted::Full) => {
-                "begin a new fleet; machines that are soon gone join with `evalmesh invite --reader`"
+                "start a new fleet; invite short-lived machines with `evalmesh invite --reader`"
             }
             Self::NotAdmitted(NotAdmitted::IsMember) => {
                 "expel it first with `evalmesh peers expel`, or give it a new data directory"
@@ -89,7 +93,7 @@ impl FleetError {
             Self::Reader => "do it on a member; `evalmesh peers` shows them",
             Self::TooManyInvitations => "use one of them, or wait until they expire",
             Self::Unknown(_) | Self::Ambiguous(_) => "`evalmesh peers --all` shows the ids",
-            Self::Founder(_) => "to get away from it, begin anew with the file `fleet` deleted",
+            Self::Founder(_) => "to leave its fleet, delete the file `fleet` and restart",
             Self::NotYours { .. } => "run `evalmesh peers expel` on one of these",
             Self::NoNetwork => "start it with `evalmesh up`",
             Self::Network(_) => "stop the node, and start it with another --listen",

@@ -1,10 +1,13 @@
-//! What a node keeps of its fleet, in the file `fleet` of its data directory: who is in it, the
-//! secret that opens connections, and the invitations that this node made. Who is in the fleet
-//! follows from grants. A grant is what one member says about the role of another node.
+//! The file `fleet` in a node's data directory: the membership of its fleet, the secret for
+//! handshakes, and the invitations that this node has issued.
 //!
-//! A node without the file is alone. The file has a version byte and the postcard form of
-//! [`Fleet`], and only its owner can read it. Invariant: the file is replaced as a whole, and the
-//! use of an invitation is in it before anybody is let in.
+//! Membership is stored as grants. A [`Grant`] is a member's signed statement that gives a node a
+//! role (member, or reader, which may only ask) or revokes it. A new node, the guest, gets its
+//! grant by presenting the token of an invitation to the node that issued it.
+//!
+//! A node without the file is in no fleet. The file has a version byte and the postcard encoding of
+//! [`Fleet`], and only its owner can read it. Invariants: the file is replaced atomically, and the
+//! use of an invitation is saved before the guest is admitted.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -30,8 +33,8 @@ const VERSION: u8 = 1;
 
 /// Invitations that a node can have at a time.
 pub(super) const MAX_INVITATIONS: usize = 64;
-/// With so many grants a fleet takes no more members. The others are for taking roles back.
-const FULL: usize = MAX_GRANTS - 240;
+/// With this many grants a fleet admits no more members. The rest is headroom for revocations.
+const MAX_GRANTS_FOR_ADMISSION: usize = MAX_GRANTS - 240;
 
 /// Why a node does not know its fleet.
 #[derive(Debug, thiserror::Error)]
@@ -56,26 +59,26 @@ pub(super) struct Fleet {
     pub(super) founder: NodeId,
     /// The secret that all nodes of the fleet share. Without it a handshake fails.
     pub(super) secret: [u8; 32],
-    /// See [`Trust::lost_at`].
+    /// When the fleet last lost a member; see [`Trust::lost_at`].
     pub(super) lost_at: u64,
     pub(super) grants: Vec<Grant>,
-    pub(super) invitations: Vec<Invited>,
+    pub(super) invitations: Vec<IssuedInvitation>,
 }
 
 /// An invitation that this node made.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Invited {
+pub(super) struct IssuedInvitation {
     pub(super) token: Token,
     pub(super) role: Role,
     /// How many nodes may use it.
     pub(super) uses: u32,
     /// In microseconds since 1970.
     pub(super) expires: u64,
-    /// The nodes that used it. Each may use it again, since the answer may have been lost.
+    /// The nodes that used it. Each may use it again, since the response may have been lost.
     pub(super) used_by: Vec<NodeId>,
 }
 
-impl Invited {
+impl IssuedInvitation {
     fn is_used_up(&self) -> bool {
         self.used_by.len() >= self.uses as usize
     }
@@ -94,16 +97,17 @@ impl Fleet {
     }
 
     /// Adds an invitation, and forgets expired ones. Returns whether there is room for it.
-    pub(super) fn invite(&mut self, invited: Invited, now: u64) -> bool {
-        // The readers that this node let in are known only from their invitations, so these stay.
-        let has_readers = |it: &Invited| it.role == Role::Reader && !it.used_by.is_empty();
+    pub(super) fn invite(&mut self, invitation: IssuedInvitation, now: u64) -> bool {
+        // The readers that this node let in are known only from their invitations, so expired
+        // invitations with readers are kept while there is room.
+        let has_readers = |it: &IssuedInvitation| it.role == Role::Reader && !it.used_by.is_empty();
         self.invitations.retain(|other| now < other.expires || has_readers(other));
         if self.invitations.len() >= MAX_INVITATIONS {
             self.invitations.retain(|other| now < other.expires && !other.is_used_up());
         }
         let has_room = self.invitations.len() < MAX_INVITATIONS;
         if has_room {
-            self.invitations.push(invited);
+            self.invitations.push(invitation);
         }
         has_room
     }
@@ -115,47 +119,51 @@ impl Fleet {
         guest: NodeId,
         now: u64,
     ) -> Result<Role, NotAdmitted> {
-        let invited = self.invitations.iter_mut().find(|invited| invited.token == token);
-        let invited = invited.ok_or(NotAdmitted::Unknown)?;
-        if now >= invited.expires {
+        let invitation = self.invitations.iter_mut().find(|invitation| invitation.token == token);
+        let invitation = invitation.ok_or(NotAdmitted::Unknown)?;
+        if now >= invitation.expires {
             return Err(NotAdmitted::Expired);
         }
-        if !invited.used_by.contains(&guest) {
-            if invited.is_used_up() {
+        if !invitation.used_by.contains(&guest) {
+            if invitation.is_used_up() {
                 return Err(NotAdmitted::UsedUp);
             }
-            invited.used_by.push(guest);
+            invitation.used_by.push(guest);
         }
-        Ok(invited.role)
+        Ok(invitation.role)
     }
 
     /// The readers that this node invited.
     pub(super) fn readers(&self) -> BTreeSet<NodeId> {
-        let invited = self.invitations.iter().filter(|invited| invited.role == Role::Reader);
-        invited.flat_map(|invited| invited.used_by.iter().copied()).collect()
+        let invitation =
+            self.invitations.iter().filter(|invitation| invitation.role == Role::Reader);
+        invitation.flat_map(|invitation| invitation.used_by.iter().copied()).collect()
     }
 
     /// Whether a node used one of these invitations.
     pub(super) fn has_invited(&self, guest: NodeId) -> bool {
-        self.invitations.iter().any(|invited| invited.used_by.contains(&guest))
+        self.invitations.iter().any(|invitation| invitation.used_by.contains(&guest))
     }
 
-    /// Takes over what the node knows of the members. Ends invitations that were used by nodes that
-    /// are now expelled: such a node could use the invitation again, or pass it on.
+    /// Copies the running node's current membership from `trust`, unless that is still of another
+    /// fleet. Deletes invitations that were used by nodes that are now expelled: such a node could
+    /// use the invitation again, or pass it on.
     pub(super) fn update(&mut self, trust: &Trust) {
         if trust.members.founder() != self.founder {
             return;
         }
         self.lost_at = trust.lost_at;
         self.grants = trust.members.grants(trust.me).copied().collect();
-        // A guest that has no role yet may just be joining.
-        let taken_back = self.grants.iter().filter(|grant| grant.role.is_none());
-        let expelled: BTreeSet<NodeId> = taken_back
+        // Having no role is not enough to count as expelled: a guest may still be joining.
+        let revocations = self.grants.iter().filter(|grant| grant.role.is_none());
+        let expelled: BTreeSet<NodeId> = revocations
             .map(|grant| grant.node)
             .filter(|node| trust.members.role(*node).is_none())
             .collect();
-        let brought_in = |invited: &Invited| invited.used_by.iter().any(|it| expelled.contains(it));
-        self.invitations.retain(|invited| !brought_in(invited));
+        let used_by_expelled = |invitation: &IssuedInvitation| {
+            invitation.used_by.iter().any(|it| expelled.contains(it))
+        };
+        self.invitations.retain(|invitation| !used_by_expelled(invitation));
     }
 }
 
@@ -178,7 +186,8 @@ impl FleetFile {
         self.fleet.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes what is known, and the file. After an error nothing has changed. Blocks.
+    /// Applies `change` to a copy of the contents and saves it. The outer error is from saving, the
+    /// inner one from `change`; after either, nothing has changed. Blocks.
     pub(super) fn change<T, E>(
         &self,
         change: impl FnOnce(&mut Option<Fleet>) -> Result<T, E>,
@@ -200,19 +209,19 @@ impl FleetFile {
     /// Writes down who is in the fleet now. `trust` is called while the file is locked, so that the
     /// last call to write has the latest members. Blocks.
     pub(super) fn update(&self, trust: impl FnOnce() -> Option<Trust>) {
-        let take_over = |kept: &mut Option<Fleet>| {
-            if let (Some(fleet), Some(trust)) = (kept, trust()) {
+        let copy_membership = |stored: &mut Option<Fleet>| {
+            if let (Some(fleet), Some(trust)) = (stored, trust()) {
                 fleet.update(&trust);
             }
             Ok::<_, Infallible>(())
         };
-        if let Err(error) = self.change(take_over) {
+        if let Err(error) = self.change(copy_membership) {
             warn!(%error, "the members of the fleet cannot be recorded");
         }
     }
 
-    /// Lets a node in that shows this token: counts the use of the invitation, and signs a grant.
-    /// Blocks.
+    /// Admits a guest that presents this token: counts the use of the invitation, and signs a
+    /// grant. Blocks.
     pub(super) fn admit(
         &self,
         signer: &dyn Signer,
@@ -220,23 +229,26 @@ impl FleetFile {
         token: Token,
         members: &Members,
     ) -> Result<Grant, NotAdmitted> {
-        let redeem_and_sign = |kept: &mut Option<Fleet>| {
-            let fleet = kept.as_mut().ok_or(NotAdmitted::Unknown)?;
+        let redeem_and_sign = |stored: &mut Option<Fleet>| {
+            let fleet = stored.as_mut().ok_or(NotAdmitted::Unknown)?;
             let role = fleet.redeem(token, guest, unix_micros())?;
             if let Some(known) = members.current_grant(signer.node(), guest, role) {
-                // With a second grant the node would stay in after the first one is taken back.
+                // A retry gets the same grant. A new one would have a higher version, and could
+                // survive the revocation of the first.
                 return Ok(*known);
             }
             if role == Role::Reader && members.is_member(guest) {
                 return Err(NotAdmitted::IsMember);
             }
-            if role == Role::Member && members.grants(signer.node()).count() >= FULL {
+            if role == Role::Member
+                && members.grants(signer.node()).count() >= MAX_GRANTS_FOR_ADMISSION
+            {
                 return Err(NotAdmitted::Full);
             }
             let grant = members.sign(signer, guest, Some(role));
             let mut after = members.clone();
             after.merge(signer.node(), [grant]);
-            // The founder may have shut out the guest, or this node.
+            // The founder may have banned the guest, or this node.
             after.role(guest).map(|_| grant).ok_or(NotAdmitted::NoRole)
         };
         self.change(redeem_and_sign).unwrap_or_else(|error| {
@@ -260,13 +272,13 @@ fn load(path: &Path) -> Result<Option<Fleet>, FleetFileError> {
 
 fn store(path: &Path, fleet: &Fleet) -> io::Result<()> {
     let bytes = postcard::to_extend(fleet, vec![VERSION]).map_err(io::Error::other)?;
-    let unfinished = path.with_extension("unfinished");
+    let temporary = path.with_extension("unfinished");
     let mut file =
-        private_files::options().write(true).create(true).truncate(true).open(&unfinished)?;
+        private_files::options().write(true).create(true).truncate(true).open(&temporary)?;
     file.write_all(&bytes)?;
     file.sync_all()?;
-    fs::rename(&unfinished, path)?;
-    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+    fs::rename(&temporary, path)?;
+    path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }
 
 #[cfg(test)]
@@ -280,15 +292,15 @@ mod tests {
         Identity::from_seed([n; 32]).node()
     }
 
-    fn invited(n: u8, uses: u32) -> Invited {
+    fn invitation(n: u8, uses: u32) -> IssuedInvitation {
         let token = Token::from_bytes([n; 16]);
-        Invited { token, role: Role::Member, uses, expires: 100, used_by: Vec::new() }
+        IssuedInvitation { token, role: Role::Member, uses, expires: 100, used_by: Vec::new() }
     }
 
     #[test]
     fn an_invitation_counts_nodes_and_ends_in_time() {
         let (mut fleet, token) = (Fleet::new(node(0), [7; 32]), Token::from_bytes([1; 16]));
-        assert!(fleet.invite(invited(1, 2), 0));
+        assert!(fleet.invite(invitation(1, 2), 0));
         assert_eq!(fleet.redeem(Token::from_bytes([2; 16]), node(1), 0), Err(NotAdmitted::Unknown));
         for guest in [1, 1, 2, 1] {
             assert_eq!(fleet.redeem(token, node(guest), 99), Ok(Role::Member));
@@ -296,11 +308,11 @@ mod tests {
         assert_eq!(fleet.redeem(token, node(3), 99), Err(NotAdmitted::UsedUp));
         assert_eq!(fleet.redeem(token, node(1), 100), Err(NotAdmitted::Expired));
         for n in 2..=64 {
-            assert!(fleet.invite(invited(n, 1), 0));
+            assert!(fleet.invite(invitation(n, 1), 0));
         }
-        assert!(fleet.invite(invited(65, 1), 0), "the first one is used up");
-        assert!(!fleet.invite(invited(66, 1), 0));
-        assert!(fleet.invite(invited(66, 1), 100), "the others have expired");
+        assert!(fleet.invite(invitation(65, 1), 0), "the first one is used up");
+        assert!(!fleet.invite(invitation(66, 1), 0));
+        assert!(fleet.invite(invitation(66, 1), 100), "the others have expired");
     }
 
     #[test]
@@ -308,13 +320,14 @@ mod tests {
         let founder = Identity::from_seed([0; 32]);
         let (file, me) = (FleetFile::open(None).expect("in memory"), founder.node());
         let mut fleet = Fleet::new(me, [7; 32]);
-        let (member, reader) = (invited(1, 9), Invited { role: Role::Reader, ..invited(2, 9) });
+        let (member, reader) =
+            (invitation(1, 9), IssuedInvitation { role: Role::Reader, ..invitation(2, 9) });
         let tokens = [member.token, reader.token];
-        for invited in [member, reader] {
-            fleet.invite(Invited { expires: u64::MAX, ..invited }, 0);
+        for invitation in [member, reader] {
+            fleet.invite(IssuedInvitation { expires: u64::MAX, ..invitation }, 0);
         }
-        let found = |kept: &mut Option<Fleet>| {
-            *kept = Some(fleet);
+        let found = |stored: &mut Option<Fleet>| {
+            *stored = Some(fleet);
             Ok::<_, Infallible>(())
         };
         assert!(file.change(found).is_ok());
@@ -337,7 +350,7 @@ mod tests {
         let founder = Identity::from_seed([0; 32]);
         let mut fleet = Fleet::new(founder.node(), [7; 32]);
         for n in [1, 2, 3] {
-            fleet.invite(invited(n, 9), 0);
+            fleet.invite(invitation(n, 9), 0);
             fleet.redeem(Token::from_bytes([n; 16]), node(n), 0).expect("it is valid");
         }
         let mut members = fleet.members(founder.node());
@@ -345,25 +358,26 @@ mod tests {
             [(1, None), (2, Some(Role::Member))].map(|(n, it)| members.sign(&founder, node(n), it));
         members.merge(founder.node(), grants);
         fleet.update(&Trust { me: founder.node(), members: Arc::new(members), lost_at: 5 });
-        let left: Vec<_> = fleet.invitations.iter().map(|invited| invited.used_by[0]).collect();
+        let left: Vec<_> =
+            fleet.invitations.iter().map(|invitation| invitation.used_by[0]).collect();
         assert_eq!((left, fleet.lost_at), (vec![node(2), node(3)], 5), "node 3 is just joining");
         assert!(fleet.members(founder.node()).is_member(node(2)));
     }
 
     #[test]
     fn the_file_is_private_and_whole_or_refused() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let open = || FleetFile::open(Some(folder.path()));
+        let directory = tempfile::tempdir().expect("a temporary folder");
+        let open = || FleetFile::open(Some(directory.path()));
         let file = open().expect("there is none");
         assert!(file.read().is_none());
         let fleet = Fleet::new(node(0), [7; 32]);
-        let found = |kept: &mut Option<Fleet>| {
-            *kept = Some(fleet.clone());
+        let found = |stored: &mut Option<Fleet>| {
+            *stored = Some(fleet.clone());
             Ok::<_, Infallible>(())
         };
         assert!(file.change(found).is_ok());
         assert!(open().expect("it is whole").read().as_ref() == Some(&fleet));
-        let path = folder.path().join(FILE);
+        let path = directory.path().join(FILE);
         #[cfg(unix)]
         {
             use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,12 @@
-//! Taking answers back: single ones, or all that were made from a file or from another answer.
+//! Retracts recorded answers, so that they are never served again, and lists recorded answers.
+//!
+//! Answers are selected by their question (the id of a request), by a file that they read, or by an
+//! answer that they were derived from. The cassette, the node's store of answers, does the search.
+//!
+//! Tools (cached functions that read files) need care. The record under the id of a tool call only
+//! lists which files the tool reads. Each actual result has its own id, which also covers the
+//! contents of these files. So one call can have many results, and forgetting the call retracts
+//! them all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,17 +24,16 @@ use crate::record::Record;
 use crate::request::Name;
 
 /// Retractions that are written together.
-const TOGETHER: usize = 4096;
+const RETRACTION_BATCH: usize = 4096;
 
-/// Which answers to take back. A tool or note may have answered a question several times, each time
-/// with other contents of the files that it read. All of these answers are taken back.
+/// Which answers to retract.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Forget {
     /// The answer to this question.
     Answer(ContentId),
-    /// All that was made from the answer to this question, and what was made from that, and so on.
+    /// All answers that were derived from the answer to this question, directly or indirectly.
     Dependants(ContentId),
-    /// The answer to this question, and all that was made from it.
+    /// The answer to this question, and all that were derived from it.
     AnswerAndDependants(ContentId),
     /// All answers for which a tool looked at this path. See [`Forget::path`].
     Read(String),
@@ -77,27 +84,27 @@ impl Forget {
 }
 
 impl Node {
-    /// Takes answers back: this node never gives them again. Returns their questions.
+    /// Retracts answers: this node never serves them again. Returns their questions.
     ///
-    /// Peers that have them from this node take them back, too. Those that are away do so when they
-    /// are back, if this node was not restarted in between.
+    /// Peers retract their copies of the answers that this node produced. A disconnected peer gets
+    /// the latest retractions when it reconnects, unless this node has restarted in between.
     pub async fn forget(&self, what: Forget) -> Result<Vec<ContentId>, EvalError> {
         let cassette = self.cassette().clone();
         let find = move || what.find(&cassette).map_err(ledger_error);
         let found: Vec<_> = self.run_blocking(find).await?.into_iter().collect();
         let ids = found.iter().map(|(id, _)| *id).collect();
-        for some in found.chunks(TOGETHER) {
-            try_join_all(some.iter().map(|(id, answer)| self.retract(*id, *answer))).await?;
+        for batch in found.chunks(RETRACTION_BATCH) {
+            try_join_all(batch.iter().map(|(id, answer)| self.retract(*id, *answer))).await?;
         }
         if !found.is_empty() {
-            let told = self.inner.events.send(Event::Fabric(Input::Retracted(found))).await;
-            told.map_err(|_| EvalError::Closed)?;
+            let sent = self.inner.events.send(Event::Fabric(Input::Retracted(found))).await;
+            sent.map_err(|_| EvalError::Closed)?;
         }
         Ok(ids)
     }
 
-    /// The newest records of a selection, at most `max`, without those whose answers were taken
-    /// back.
+    /// The newest records of a selection, at most `max`, without those whose answers were
+    /// retracted.
     pub(crate) async fn select(
         &self,
         selection: Selection,
@@ -112,7 +119,8 @@ impl Node {
         .await
     }
 
-    /// How many answers there are of each kind: the names of tools and notes. Reads them all.
+    /// Counts the recorded answers by kind, which is for example the name of a tool. Reads all
+    /// records.
     pub async fn kinds(&self) -> Result<BTreeMap<Name, u64>, EvalError> {
         let cassette = self.cassette().clone();
         self.run_blocking(move || cassette.kinds().map_err(ledger_error)).await

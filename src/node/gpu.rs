@@ -1,5 +1,8 @@
-//! What a node says about its GPUs, and how it finds answers of other device classes. All GPUs of a
-//! device class compute the same bytes.
+//! The GPU methods of a node: listing its devices, and approximate look-ups.
+//!
+//! GPUs differ in floating-point results, so they are grouped into device classes that compute
+//! identical bytes. The class is part of a request's id. A caller that accepts approximate results
+//! can also get an answer that was recorded for another class.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +14,8 @@ use crate::id::ContentId;
 use crate::request::{Class, Name, Request};
 
 impl Node {
-    /// The GPUs of this node and the results of their tests. The first call finds and tests them,
-    /// which takes a second or two.
+    /// The GPUs of this node and the results of their self-tests. The first call finds and tests
+    /// them, which takes a second or two.
     pub async fn devices(&self) -> Result<Devices, EvalError> {
         match self.inner.evaluators.gpu.clone() {
             Some(gpu) => self.run_blocking(move || Ok(gpu.devices())).await,
@@ -31,25 +34,25 @@ impl Node {
         }
     }
 
-    /// A recorded answer to a question of a device class. If no node has one of this class, an
-    /// answer of another class that this node knows of is returned.
-    pub(super) async fn of_another_class(
+    /// Looks for a recorded answer here and at peers: first under the request's own `id`, then
+    /// under the id that it would have with each other known device class. Computes nothing.
+    pub(super) async fn approximate_answer(
         &self,
         request: &Request,
         id: ContentId,
     ) -> Result<Option<Answer>, EvalError> {
-        let Class::Device(own) = &request.class else { return Ok(None) };
-        let if_held = |result: Result<Answer, EvalError>| match result {
+        let Class::Device(requested) = &request.class else { return Ok(None) };
+        let none_if_missing = |result: Result<Answer, EvalError>| match result {
             Ok(answer) => Ok(Some(answer)),
             Err(EvalError::NotHeld { .. }) => Ok(None),
             Err(error) => Err(error),
         };
-        if let Some(answer) = if_held(self.get(id).await)? {
+        if let Some(answer) = none_if_missing(self.get(id).await)? {
             return Ok(Some(answer));
         }
-        for class in self.classes_around().await?.into_iter().filter(|class| class != own) {
+        for class in self.classes_in_fleet().await?.into_iter().filter(|class| class != requested) {
             let id = request.clone().class(Class::Device(class)).id()?;
-            if let Some(answer) = if_held(self.get(id).await)? {
+            if let Some(answer) = none_if_missing(self.get(id).await)? {
                 return Ok(Some(answer));
             }
         }
@@ -57,14 +60,15 @@ impl Node {
     }
 
     /// The device classes of this node and its peers.
-    async fn classes_around(&self) -> Result<BTreeSet<Name>, EvalError> {
+    async fn classes_in_fleet(&self) -> Result<BTreeSet<Name>, EvalError> {
         let mut classes = self.inspect(|driver| driver.fabric.offered_classes()).await?;
-        classes.extend(self.known_classes());
+        classes.extend(self.local_classes());
         Ok(classes)
     }
 
-    /// The device classes of this node. Empty until its devices were tested.
-    fn known_classes(&self) -> Vec<Name> {
+    /// The classes of this node's devices that passed their self-tests. Empty until its devices
+    /// were tested.
+    fn local_classes(&self) -> Vec<Name> {
         let devices = self
             .inner
             .evaluators
@@ -85,6 +89,6 @@ impl Node {
     }
 
     pub(super) fn device_classes(&self) -> Vec<String> {
-        self.known_classes().into_iter().map(String::from).collect()
+        self.local_classes().into_iter().map(String::from).collect()
     }
 }

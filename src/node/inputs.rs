@@ -1,5 +1,7 @@
-//! The inputs of a request. One may be the output of another request, which is evaluated first, or
-//! the digest of a payload, which is read from the cassette.
+//! Prepares the inputs of a request for evaluation.
+//!
+//! An input may be the output of another request; [`resolve`] evaluates that one first. An input
+//! may also be given by digest; [`load`] reads its bytes from the cassette, the node's store.
 
 use bytes::Bytes;
 
@@ -11,11 +13,12 @@ use crate::record::{Resolved, Upstream};
 use crate::reply::Payload;
 use crate::request::{Class, Code, Request, Slot, Source};
 
-/// A request's code and its inputs, in the order of its slots.
+/// The bytes of a request's program, and of each input with its [`Slot`] (standard input, a file
+/// path, ...).
 pub(super) type Loaded = (Bytes, Vec<(Slot, Bytes)>);
 
-/// Evaluates the requests whose outputs are inputs of this one, and puts these outputs in place. See
-/// [`Node::answer_request`] for `depth`.
+/// Evaluates the "upstream" requests whose outputs are inputs of this one, and substitutes these
+/// outputs. `depth` is the recursion depth, 0 for a caller's own request.
 pub(super) async fn resolve(
     node: &Node,
     mut request: Request,
@@ -38,9 +41,10 @@ pub(super) async fn resolve(
         inner.options.parent = request.options.parent;
         inner.options.timeout = inner.options.timeout.or(timeout);
         inner.options.accept = inner.options.accept.or_else(|| accept.clone());
-        // What it costs is lost, too, if the answer to the outer one cannot be recorded.
+        // If nothing can be recorded, fail before paying for the inner request, too. Volatile
+        // requests are exempt, because they are never recorded.
         inner.options.must_record |= must_record && inner.class != Class::Volatile;
-        // Boxed, since this future contains itself.
+        // Boxed, since the call is recursive.
         let answer = Box::pin(node.answer_request(inner, depth + 1)).await?;
         upstream.push(Upstream { request: answer.id, answer: answer.reply.answer() });
         let output = answer.reply.output(name).cloned();

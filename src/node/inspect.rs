@@ -1,4 +1,10 @@
-//! What a node says about itself: its status, and which other nodes have an answer.
+//! Collects a node's [`Status`], and lists the holders of an answer: the peers that have recorded
+//! it.
+//!
+//! Most of the data belongs to the fabric, the state machine inside the node's event loop
+//! ([`Driver`]), so it is read by a closure that is sent to the loop. The fabric learns about
+//! holders from the logs of answers that peers publish. Storage figures come from the ledger (the
+//! answers on disk) and the cassette (its index and cache). `status.rs` documents each field.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,6 +43,7 @@ impl Snapshot {
         let Driver { clock, fabric, effects, .. } = driver;
         let now = clock.now();
         let members = fabric.members();
+        // Each node's role in the fleet, and who invited it.
         let standings: BTreeMap<_, _> = members.standings().collect();
         let peer = |(node, address): (&_, &_)| PeerStatus {
             node: *node,
@@ -51,11 +58,11 @@ impl Snapshot {
             answers_in: fabric.answer_latency(*node),
         };
         let index = fabric.holders().stats();
-        let of_me = standings.get(&effects.node.id());
+        let own_standing = standings.get(&effects.node.id());
         let fleet = FleetStatus {
             founder: members.founder(),
             members: standings.values().filter(|it| it.role == Role::Member).count() as u64,
-            role: of_me.map(|standing| standing.role),
+            role: own_standing.map(|standing| standing.role),
             refused: effects.network.not_admitted.map(|why| why.to_string()),
         };
         Self {
@@ -91,7 +98,8 @@ impl Node {
         self.call(event).await
     }
 
-    /// The other nodes that have an answer to this question, by what they announced.
+    /// The other nodes that have an answer to this question, according to their logs. The most
+    /// responsive come first.
     pub async fn holders(&self, id: ContentId) -> Result<Holders, EvalError> {
         let mut holders = self
             .inspect(move |Driver { clock, fabric, effects, .. }| {
@@ -102,6 +110,8 @@ impl Node {
                     answers_in: fabric.answer_latency(node),
                 };
                 let nodes = fabric.holders().holders(id.fingerprint());
+                // The list may be incomplete if a peer's log is not fully read yet, or the index
+                // has reached a limit.
                 let is_behind = effects.network.peers.keys().any(|peer| fabric.lag(*peer) > 0);
                 let has_dropped = fabric.holders().stats().dropped > 0;
                 let is_partial = nodes.len() >= MAX_HOLDERS || is_behind || has_dropped;

@@ -5,9 +5,10 @@
 //! ```
 //!
 //! The last four parts are hexadecimal digits: the ids of the node that made the invitation and of
-//! the one that founded the fleet, the fleet secret, and the name of the invitation. The addresses,
-//! where the inviter listens, may be corrected by hand. Whoever has the line can use it, but only
-//! at the inviter, which counts the uses.
+//! the one that founded the fleet, the secret that the fleet's nodes prove in their handshakes, and
+//! a random token that identifies the invitation. The addresses, where the inviter listens, may be
+//! corrected by hand. Whoever has the line can use it, but only at the inviter, which counts the
+//! uses.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,12 +26,12 @@ use crate::message::{Membership, Message};
 use crate::net::{FleetSecret, HostAddr, Net, NetConfig, NetEvent, PeerAddr, TransportKind};
 use crate::wire;
 
-/// How long the node that made an invitation may take to answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long the node that made an invitation may take to respond.
+const REDEEM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Events of the network that may wait to be handled.
-const EVENTS: usize = 64;
+const NET_EVENT_CAPACITY: usize = 64;
 
-/// See the module.
+/// An invitation to a fleet. `Display` and `FromStr` convert it to and from one line of text.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Invitation {
     /// Where the inviter listens.
@@ -41,7 +42,7 @@ pub struct Invitation {
     pub(super) founder: NodeId,
     /// The fleet secret.
     pub(super) secret: [u8; 32],
-    /// The name under which the inviter keeps the invitation.
+    /// Identifies the invitation at the inviter.
     pub(super) token: Token,
 }
 
@@ -56,6 +57,7 @@ impl fmt::Display for Invitation {
         for (number, address) in self.addresses.iter().enumerate() {
             write!(f, "{}{address}", if number == 0 { "" } else { "," })?;
         }
+        // `Digest` is used only for its hexadecimal format.
         let secret = Digest::from_bytes(self.secret);
         write!(f, "/{}/{}/{secret}/{}", self.inviter, self.founder, self.token)
     }
@@ -71,7 +73,7 @@ impl FromStr for Invitation {
             return Err(wrong(if text.trim().is_empty() {
                 "the line is empty"
             } else {
-                "it has not five parts with `/` in between"
+                "it does not have five parts separated by `/`"
             }));
         };
         let address = |text: &str| {
@@ -90,16 +92,16 @@ impl FromStr for Invitation {
 }
 
 impl Invitation {
-    /// Shows the invitation to the node that made it. Returns the grants, which are what the
-    /// members say about each other and about this node, and where the inviter is. Blocks for some
-    /// milliseconds.
+    /// Presents the invitation to the inviter over a temporary network. Returns the grants (the
+    /// signed statements that define the fleet's membership, now including this node) and the
+    /// inviter's address. Starting and stopping that network blocks for some milliseconds.
     pub(super) async fn redeem(
         &self,
         identity: &Identity,
     ) -> Result<(Vec<Grant>, PeerAddr), FleetError> {
-        let (sender, events) = mpsc::channel(EVENTS);
-        // Of a node that is named, only one address is dialed at a time. Here all are dialed at
-        // once.
+        let (sender, events) = mpsc::channel(NET_EVENT_CAPACITY);
+        // Leave out the node id, so that all addresses are dialed in parallel. With an id, the
+        // transport would try them one by one.
         let peer = |addr: &HostAddr| PeerAddr { addr: addr.clone(), node: None };
         let config = NetConfig {
             identity: identity.clone(),
@@ -112,22 +114,23 @@ impl Invitation {
         };
         let net =
             Net::start(config, sender).map_err(|error| FleetError::Network(error.to_string()))?;
-        let answer = timeout(PATIENCE, self.show(&net, events, identity.node())).await;
+        let answer =
+            timeout(REDEEM_TIMEOUT, self.present_token(&net, events, identity.node())).await;
         answer.unwrap_or_else(|_| Err(FleetError::Unreachable("no answer in time".to_owned())))
     }
 
-    /// Connects, sends the token, and waits for the answer.
-    async fn show(
+    /// Connects, sends the token, and waits for the response.
+    async fn present_token(
         &self,
         net: &Net,
         mut events: mpsc::Receiver<NetEvent>,
         me: NodeId,
     ) -> Result<(Vec<Grant>, PeerAddr), FleetError> {
-        let (mut reached, mut refused) = (None, BTreeSet::new());
+        let (mut inviter_address, mut failed_addresses) = (None, BTreeSet::new());
         while let Some(event) = events.recv().await {
             match event {
                 NetEvent::Up { peer, addr, .. } if peer == self.inviter => {
-                    reached = Some(addr);
+                    inviter_address = Some(addr);
                     let join = Message::Membership(Membership::Join(self.token));
                     let frame = wire::encode(&join)
                         .map_err(|error| FleetError::Network(error.to_string()))?;
@@ -135,14 +138,14 @@ impl Invitation {
                     let _ = net.send(peer, frame);
                 }
                 NetEvent::Up { addr, .. } => {
-                    refused.insert(addr.into());
-                    if refused.len() >= self.addresses.len() && reached.is_none() {
+                    failed_addresses.insert(addr.into());
+                    if failed_addresses.len() >= self.addresses.len() && inviter_address.is_none() {
                         let why = format!("another node listens at {addr}");
                         return Err(FleetError::Unreachable(why));
                     }
                 }
                 NetEvent::Frame { from, bytes } if from == self.inviter => {
-                    match (wire::decode(&bytes), reached) {
+                    match (wire::decode(&bytes), inviter_address) {
                         (Ok(Message::Membership(Membership::Refused(why))), _) => {
                             return Err(why.into());
                         }
@@ -162,8 +165,8 @@ impl Invitation {
                 }
                 NetEvent::DialFailed { addr, reason } => {
                     let why = format!("{addr}: {reason}");
-                    refused.insert(addr);
-                    if refused.len() >= self.addresses.len() && reached.is_none() {
+                    failed_addresses.insert(addr);
+                    if failed_addresses.len() >= self.addresses.len() && inviter_address.is_none() {
                         return Err(FleetError::Unreachable(why));
                     }
                 }

@@ -1,9 +1,12 @@
-//! A running node: answers questions, and takes part in a fleet.
+//! A running node: answers questions (requests), and shares the answers with the other nodes of its
+//! fleet.
 //!
 //! A [`Node`] is a cheap handle; the node stops with [`Node::shutdown`], or when the last handle is
-//! dropped. `eval` first looks for a recorded answer in the cassette. If there is none, it sends an
-//! event to the node's loop (`driver`), and waits for the answer on a channel of its own. For each
-//! event the loop lets the fabric, a state machine, decide what to do, and does it (`effects`).
+//! dropped. Its methods are spread over the child modules by topic.
+//!
+//! `eval` first looks in the cassette, the local store of recorded answers. On a miss it sends an
+//! event to the node's event loop (`driver`) and waits on a oneshot channel. The loop fetches the
+//! answer from a peer or has it computed.
 
 mod blocking;
 mod builder;
@@ -82,8 +85,8 @@ use crate::request::{Accept, Name};
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<Inner>,
-    /// Stops the node when its users have dropped their last handle. The handles that the node
-    /// itself has do not count: there it is `None`.
+    /// Stops the node when the last user handle is dropped. `None` in the node's internal handles,
+    /// which must not keep it alive.
     _guard: Option<Arc<StopOnDrop>>,
 }
 
@@ -91,25 +94,27 @@ struct Inner {
     me: NodeId,
     data_dir: Option<PathBuf>,
     /// The capabilities that programs get if they ask for them.
-    grants: Vec<Name>,
-    /// Whose answers are accepted, unless a request says so.
+    granted_capabilities: Vec<Name>,
+    /// Whose answers are accepted, unless a request overrides it.
     accept: Accept,
+    /// The persistent membership of the fleet.
     fleet: FleetFile,
     /// How to connect once the node is in a fleet. `None` if it never does.
     #[cfg(feature = "net")]
     network: Option<(Identity, Network)>,
+    /// The thread that writes answers to disk.
     recorder: RecorderHandle,
     evaluators: Arc<Evaluators>,
-    /// Which evaluations wait for the answers of others.
-    waits: Arc<nested::Waits>,
+    /// Which evaluations wait for nested requests; detects cycles.
+    waits: Arc<nested::WaitGraph>,
     /// The loop's queue.
     events: mpsc::Sender<Event>,
     /// Runs work that may block.
     runtime: Handle,
     clock: Clock,
-    /// How many microseconds [`Node::advance_clock`] put the time of day forward.
-    ahead: AtomicU64,
-    next_job: AtomicU64,
+    /// Added to the wall clock; see [`Node::advance_clock`].
+    clock_offset_micros: AtomicU64,
+    next_caller_id: AtomicU64,
     /// How many answers came from memory, and how many from disk.
     ram_hits: AtomicU64,
     disk_hits: AtomicU64,
@@ -121,7 +126,7 @@ struct Inner {
     running: Mutex<Option<Running>>,
 }
 
-/// The node's thread, and a reserved place in the loop's queue for [`Event::Stop`].
+/// The node's thread, and a reserved slot in the loop's queue for [`Event::Stop`].
 struct Running {
     thread: thread::JoinHandle<()>,
     stop: mpsc::OwnedPermit<Event>,
@@ -136,12 +141,12 @@ impl Drop for StopOnDrop {
 }
 
 impl Inner {
-    /// Stops the loop and waits until everything is written and closed. Unless `at_once` is set,
-    /// observations that are being made may end first, and are recorded.
-    fn stop(&self, at_once: bool) {
+    /// Stops the loop and waits until everything is written and closed. Unless `immediately` is
+    /// set, there is the grace period of [`Node::shutdown`].
+    fn stop(&self, immediately: bool) {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(Running { thread, stop }) = running else { return };
-        stop.send(Event::Stop { at_once });
+        stop.send(Event::Stop { immediately });
         if thread.thread().id() != thread::current().id() && thread.join().is_err() {
             tracing::error!("the node's thread panicked");
         }
@@ -155,24 +160,25 @@ impl Node {
         NodeBuilder::default()
     }
 
-    /// This node's name.
+    /// This node's id: its public key.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.inner.me
     }
 
-    /// The cassette: this node's memory.
+    /// The cassette: this node's store of recorded answers.
     #[must_use]
     pub fn cassette(&self) -> &Cassette {
         self.inner.recorder.cassette()
     }
 
-    /// Stops the node. Callers get [`EvalError::Closed`]. When this returns, everything that was
-    /// acknowledged is on disk.
+    /// Stops the node. Waiting callers get [`EvalError::Closed`]. When this returns, everything
+    /// that was acknowledged is on disk.
     ///
-    /// Observations, answers that nobody can make again, have ten seconds to end if they are being
-    /// made. They could not go on if this blocked the only thread of an async runtime. So there it
-    /// does not wait, and [`Host::close`](crate::tools::Host::close) does.
+    /// Running evaluations that cannot be reproduced, such as calls to a language model, get ten
+    /// seconds to finish and be recorded. On a current-thread runtime there is no such grace
+    /// period, because this call would block the thread that they run on. Use the async
+    /// [`Host::close`](crate::tools::Host::close) there.
     pub fn shutdown(self) {
         match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
             Ok(RuntimeFlavor::CurrentThread) => self.inner.stop(true),
@@ -180,7 +186,8 @@ impl Node {
         }
     }
 
-    /// As [`Self::shutdown`], on a thread that may block.
+    /// Like [`Self::shutdown`], but always with the grace period. The calling thread must be
+    /// allowed to block.
     pub(crate) fn shutdown_blocking(self) {
         let costly_calls = self.costly_calls();
         drop(blocking::block_on(self.runtime().spawn(async move { costly_calls.drain().await })));
@@ -189,27 +196,27 @@ impl Node {
 
     /// The time of this node, in microseconds since 1970.
     pub(crate) fn unix_micros(&self) -> u64 {
-        unix_micros().saturating_add(self.inner.ahead.load(Ordering::Relaxed))
+        unix_micros().saturating_add(self.inner.clock_offset_micros.load(Ordering::Relaxed))
     }
 
     /// Puts the clock of this node forward, so that tests need not wait until answers are old.
     pub fn advance_clock(&self, by: Duration) {
         let by = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
-        self.inner.ahead.fetch_add(by, Ordering::Relaxed);
+        self.inner.clock_offset_micros.fetch_add(by, Ordering::Relaxed);
     }
 
-    /// Waits until nobody needs a node in the background. That is when a client asks it to end, or
-    /// when for the time `idle` no client was there, the node is in no fleet, and `is_used` returns
-    /// false.
+    /// Waits until a node that runs as a background daemon should exit: either a client of its
+    /// control socket asks it to stop, or it is idle. It is idle if no client was connected for the
+    /// time `idle`, it is in no fleet, and `is_used` returns false.
     pub async fn wait_until_unused(&self, idle: Duration, is_used: impl Fn() -> bool) {
-        let mut now = self.inner.clients.now.subscribe();
+        let mut state = self.inner.clients.state.subscribe();
         loop {
-            let control::Now { connected, want_end } = *now.borrow_and_update();
-            if want_end {
+            let control::ClientState { connected, stop_requested } = *state.borrow_and_update();
+            if stop_requested {
                 return;
             }
             let needed = connected > 0 || self.status().await.fleet.is_some();
-            let changed = tokio::time::timeout(idle, now.changed()).await;
+            let changed = tokio::time::timeout(idle, state.changed()).await;
             if changed.is_err() && !needed && !is_used() {
                 return;
             }
@@ -219,8 +226,8 @@ impl Node {
     /// Waits until a client of the control socket comes or goes.
     #[cfg(feature = "cli")]
     pub(crate) async fn clients_changed(&self) {
-        // The node keeps the sender.
-        let _ = self.inner.clients.now.subscribe().changed().await;
+        // This cannot fail, because the node owns the sender.
+        let _ = self.inner.clients.state.subscribe().changed().await;
     }
 
     /// Waits until the node answers nobody any more: it was stopped, or a bug ended its loop.
@@ -251,5 +258,5 @@ impl Node {
 pub fn identity(data_dir: &Path) -> Result<Identity, StartError> {
     crate::private_files::create_dir_all(data_dir)
         .map_err(|source| StartError::System { what: "data directory", source })?;
-    Ok(node_key::load_or_make(data_dir)?)
+    Ok(node_key::load_or_create(data_dir)?)
 }

@@ -1,8 +1,9 @@
 //! Nested requests: those that programs make while they run. The node answers them like the
 //! requests of any caller.
 //!
-//! [`Waits`] is the graph of which evaluation on this node waits for which. Invariant: it has no
-//! cycle, and no path longer than [`MAX_GRAPH_DEPTH`]. So every nested request ends.
+//! [`WaitGraph`] is the graph of which evaluation on this node waits for which. Concurrent callers
+//! of the same question (request id) share one evaluation, so a cycle would be a deadlock. A
+//! request is refused if it would close a cycle, or nest deeper than [`MAX_GRAPH_DEPTH`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,21 +20,21 @@ use crate::request::{Accept, Request};
 
 /// Which evaluation waits for which, as a graph. Each is named by the id of its question.
 #[derive(Default)]
-pub(super) struct Waits(Mutex<BTreeMap<ContentId, Vertex>>);
+pub(super) struct WaitGraph(Mutex<BTreeMap<ContentId, Vertex>>);
 
 /// An evaluation that waits, or is waited for.
 #[derive(Debug, Default)]
 struct Vertex {
     /// The longest chain of evaluations that wait for this one.
     depth: usize,
-    /// What it waits for, and how often: a question may be evaluated afresh while an earlier
+    /// Its outgoing edges, each with a count: a question may be evaluated again while an earlier
     /// evaluation of it still runs, and both may wait for the same answer.
     waits_for: BTreeMap<ContentId, usize>,
     /// How many edges begin or end here. The vertex is removed with the last one.
     edges: usize,
 }
 
-impl Waits {
+impl WaitGraph {
     fn graph(&self) -> MutexGuard<'_, BTreeMap<ContentId, Vertex>> {
         // No change panics half-way, so a poisoned lock still guards a consistent graph.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -45,7 +46,7 @@ impl Waits {
 
     /// Notes that `from` waits for `to`, until the result is dropped. Does not block. Refuses what
     /// would make a cycle or too long a path.
-    pub(super) fn wait(
+    pub(super) fn add_edge(
         self: &Arc<Self>,
         from: ContentId,
         to: ContentId,
@@ -58,29 +59,29 @@ impl Waits {
         let waiting = graph.entry(from).or_default();
         *waiting.waits_for.entry(to).or_default() += 1;
         waiting.edges += 1;
-        let wanted = graph.entry(to).or_default();
-        wanted.depth = wanted.depth.max(depth);
-        wanted.edges += 1;
+        let awaited = graph.entry(to).or_default();
+        awaited.depth = awaited.depth.max(depth);
+        awaited.edges += 1;
         Ok(Edge { waits: Arc::clone(self), from, to })
     }
 }
 
 fn has_path(graph: &BTreeMap<ContentId, Vertex>, from: ContentId, to: ContentId) -> bool {
-    let (mut seen, mut left) = (BTreeSet::new(), vec![from]);
-    while let Some(id) = left.pop() {
+    let (mut seen, mut stack) = (BTreeSet::new(), vec![from]);
+    while let Some(id) = stack.pop() {
         if id == to {
             return true;
         }
         if seen.insert(id) {
-            left.extend(graph.get(&id).iter().flat_map(|vertex| vertex.waits_for.keys()));
+            stack.extend(graph.get(&id).iter().flat_map(|vertex| vertex.waits_for.keys()));
         }
     }
     false
 }
 
-/// The note that one evaluation waits for another one. Dropping it removes the note.
+/// An edge of the graph, which is removed on drop.
 pub(super) struct Edge {
-    waits: Arc<Waits>,
+    waits: Arc<WaitGraph>,
     from: ContentId,
     to: ContentId,
 }
@@ -112,7 +113,7 @@ pub(super) struct NodeAsker {
     pub(super) node: Node,
     /// The question that is being evaluated.
     pub(super) id: ContentId,
-    /// Whose answers the callers of this question accept.
+    /// Which nodes' answers the outer request accepts. Nested requests inherit this.
     pub(super) accept: Option<Accept>,
 }
 
@@ -126,12 +127,12 @@ impl Asker for NodeAsker {
     fn ask(
         &self,
         mut request: Request,
-        go_on: &dyn Fn() -> Result<(), EvalError>,
+        check_cancelled: &dyn Fn() -> Result<(), EvalError>,
     ) -> Result<Answer, EvalError> {
         Eval::admit(&self.node, &request)?;
         request.options.accept.clone_from(&self.accept);
         request.options.parent = Some(self.id);
-        block_on_while(self.node.eval(request), go_on)
+        block_on_while(self.node.eval(request), check_cancelled)
     }
 
     fn depth(&self) -> usize {
@@ -149,20 +150,20 @@ mod tests {
 
     #[test]
     fn cycles_and_long_paths_are_refused_and_dropped_edges_leave_nothing() {
-        let waits = Arc::new(Waits::default());
+        let waits = Arc::new(WaitGraph::default());
         let too_deep = EvalError::Limit(LimitHit::Depth { bound: MAX_GRAPH_DEPTH as u64 });
-        let refused = |from, to| waits.wait(from, to).map(drop).unwrap_err();
+        let refused = |from, to| waits.add_edge(from, to).map(drop).unwrap_err();
         assert_eq!(refused(id(0), id(0)), too_deep, "itself");
         let chain: Vec<_> =
-            (0..MAX_GRAPH_DEPTH).map(|n| waits.wait(id(n), id(n + 1)).unwrap()).collect();
+            (0..MAX_GRAPH_DEPTH).map(|n| waits.add_edge(id(n), id(n + 1)).unwrap()).collect();
         assert_eq!(waits.depth(id(MAX_GRAPH_DEPTH)), MAX_GRAPH_DEPTH);
         assert_eq!(refused(id(MAX_GRAPH_DEPTH), id(1_000)), too_deep, "one deeper");
         assert_eq!(refused(id(3), id(1)), too_deep, "a cycle");
-        let again = waits.wait(id(1), id(2)).unwrap();
+        let again = waits.add_edge(id(1), id(2)).unwrap();
         drop(again);
         assert_eq!(refused(id(2), id(1)), too_deep, "the first edge is still there");
         drop(chain);
         assert!(waits.graph().is_empty());
-        drop(waits.wait(id(2), id(1)).unwrap());
+        drop(waits.add_edge(id(2), id(1)).unwrap());
     }
 }

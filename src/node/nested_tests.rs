@@ -58,9 +58,11 @@ fn asking(body: &str) -> Request {
     });
     let text = format!(
         r#"(module {} (import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))
-            (import "wasi_snapshot_preview1" "args_sizes_get" (func $args (param i32 i32) (result i32)))
+            (import "wasi_snapshot_preview1" "args_sizes_get"
+                (func $args (param i32 i32) (result i32)))
             (memory (export "memory") 1)
-            (data (i32.const 1024) "eval") (data (i32.const 1032) "other") (data (i32.const 1040) "\ff\fe")
+            (data (i32.const 1024) "eval") (data (i32.const 1032) "other")
+                (data (i32.const 1040) "\ff\fe")
             (func (export "_start") {body}))"#,
         imports.concat()
     );
@@ -157,7 +159,9 @@ fn a_nested_request_needs_the_capability() {
     unasked.capabilities.clear();
     assert_eq!(eval(&node, unasked).unwrap_err(), refused, "the request does not ask for it");
     // A program cannot grant a capability that it does not have.
-    let body = "(drop (call $program_self)) (drop (call $capability (i32.const 1032) (i32.const 5))) (drop (call $ask (i32.const 0)))";
+    let body =
+        "(drop (call $program_self)) (drop (call $capability (i32.const 1032) (i32.const 5)))
+        (drop (call $ask (i32.const 0)))";
     let other = EvalError::Refused(Refusal::Capability("other".to_owned()));
     assert_eq!(eval(&node, asking(body)).unwrap_err(), other);
     assert!(records(&node).is_empty(), "nothing of this is recorded");
@@ -176,7 +180,8 @@ fn cycles_depth_and_fan_out_are_limited() {
     // It requests itself.
     assert_eq!(depth(asking(&format!("{own} (drop (call $ask (i32.const 0)))"))), 32);
     // Each requests itself with one more argument.
-    let more = "(local $n i32) (drop (call $args (i32.const 0) (i32.const 4))) (local.set $n (i32.load (i32.const 0)))
+    let more = "(local $n i32) (drop (call $args (i32.const 0) (i32.const 4)))
+        (local.set $n (i32.load (i32.const 0)))
         (loop $again (drop (call $argument (i32.const 1024) (i32.const 1)))
           (local.set $n (i32.sub (local.get $n) (i32.const 1))) (br_if $again (local.get $n)))";
     let longer = format!(
@@ -198,7 +203,8 @@ fn cycles_depth_and_fan_out_are_limited() {
     let quick = wat::parse_str(r#"(module (func (export "f")))"#).unwrap();
     let bytes = escaped(&quick);
     let many = format!(
-        "(loop $again (drop (call $program (i32.const 2048) (i32.const {}))) (drop (call $entry (i32.const 3000) (i32.const 1)))
+        "(loop $again (drop (call $program (i32.const 2048) (i32.const {})))
+            (drop (call $entry (i32.const 3000) (i32.const 1)))
            (drop (call $ask (i32.const 0))) (br $again)))
          (data (i32.const 2048) \"{bytes}\") (data (i32.const 3000) \"f\") (func",
         quick.len()
@@ -217,7 +223,8 @@ fn a_nested_error_ends_the_outer_evaluation_and_time_is_shared() {
     let endless = wat::parse_str(r#"(module (func (export "f") (loop br 0)))"#).unwrap();
     let bytes = escaped(&endless);
     let waits = format!(
-        "(drop (call $program (i32.const 2048) (i32.const {}))) (drop (call $entry (i32.const 3000) (i32.const 1)))
+        "(drop (call $program (i32.const 2048) (i32.const {})))
+            (drop (call $entry (i32.const 3000) (i32.const 1)))
            (drop (call $ask (i32.const 0))))
          (data (i32.const 2048) \"{bytes}\") (data (i32.const 3000) \"f\") (func",
         endless.len()
@@ -278,9 +285,11 @@ fn nested_evaluations_are_within_the_limits_of_the_one_that_asks() {
     time.options.cpu = Some(Duration::from_millis(50));
     assert_eq!(limit(time), LimitHit::CpuTime { ms: 50 });
     let before = records(&node).len();
-    let prints = r#"(module (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+    let prints = r#"(module (import "wasi_snapshot_preview1" "fd_write"
+        (func $write (param i32 i32 i32 i32) (result i32)))
         (memory (export "memory") 1) (data (i32.const 4) "\e8\03\00\00")
-        (func (export "_start") (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))))"#;
+        (func (export "_start")
+            (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))))"#;
     let mut output = asks(prints, &[""], "");
     output.options.output = Some(900);
     assert_eq!(limit(output), LimitHit::Output { bound: 900 });
@@ -297,15 +306,19 @@ fn everything_that_nested_requests_hold_is_counted() {
     assert_eq!(eval(&node, asking(arguments)).unwrap_err(), names, "arguments without a byte");
     // It makes 256 empty files with long names.
     let files = r#"(module
-        (import "wasi_snapshot_preview1" "path_open" (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
+        (import "wasi_snapshot_preview1" "path_open"
+            (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
         (import "wasi_snapshot_preview1" "fd_close" (func $close (param i32) (result i32)))
         (memory (export "memory") 1)
         (func (export "_start") (local $n i32)
           (memory.fill (i32.const 16) (i32.const 97) (i32.const 250))
           (loop $more
-            (i32.store8 (i32.const 16) (i32.add (i32.const 97) (i32.and (local.get $n) (i32.const 15))))
-            (i32.store8 (i32.const 17) (i32.add (i32.const 97) (i32.shr_u (local.get $n) (i32.const 4))))
-            (drop (call $open (i32.const 3) (i32.const 0) (i32.const 16) (i32.const 250) (i32.const 1)
+            (i32.store8 (i32.const 16)
+                (i32.add (i32.const 97) (i32.and (local.get $n) (i32.const 15))))
+            (i32.store8 (i32.const 17)
+                (i32.add (i32.const 97) (i32.shr_u (local.get $n) (i32.const 4))))
+            (drop (call $open (i32.const 3) (i32.const 0) (i32.const 16) (i32.const 250)
+                (i32.const 1)
               (i64.const -1) (i64.const 0) (i32.const 0) (i32.const 0)))
             (drop (call $close (i32.load (i32.const 0))))
             (local.set $n (i32.add (local.get $n) (i32.const 1)))
@@ -343,7 +356,8 @@ fn misuse_is_an_errno() {
     let asked = |call: &str| {
         exit(&format!(
             "(block (result i32) {store} (i32.store8 (i32.const 500) (i32.const 102))
-               (drop (call $program (i32.const 0) (i32.const {}))) (drop (call $entry (i32.const 500) (i32.const 1)))
+               (drop (call $program (i32.const 0) (i32.const {})))
+                   (drop (call $entry (i32.const 500) (i32.const 1)))
                (drop (call $ask (i32.const 600))) {call})",
             quick.len()
         ))

@@ -1,5 +1,7 @@
-//! What `evalmesh status` shows of the network. The node's loop passes each event of the network
-//! through here, on its way to the fabric, which decides what to do.
+//! Tracks and logs the state of the network, for `evalmesh status`.
+//!
+//! The node's event loop passes each network event through [`NetworkStatus::on_peer_event`], which
+//! also converts it into an [`Input`] for the fabric, the state machine that acts on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -12,10 +14,10 @@ use crate::membership::NotAdmitted;
 use crate::node::peer_streams::PeerEvent;
 use crate::node::status::RefusedPeer;
 
-/// How many addresses [`NetworkStatus::refused`] has at most, and how many nodes `strangers` has.
+/// The capacity of both [`NetworkStatus::refused`] and [`NetworkStatus::strangers`].
 const MAX_REFUSED: usize = 64;
 
-/// See the module.
+/// The node's listen addresses, connected peers and connection failures.
 #[derive(Default)]
 pub(super) struct NetworkStatus {
     /// Where this node listens.
@@ -24,10 +26,10 @@ pub(super) struct NetworkStatus {
     pub(super) peers: BTreeMap<NodeId, SocketAddr>,
     /// Addresses where no peer could be connected, with the latest reason.
     pub(super) refused: BTreeMap<String, RefusedPeer>,
-    /// Why the last peer that refused this node did so.
+    /// Why a peer last rejected this node's membership.
     pub(super) not_admitted: Option<NotAdmitted>,
-    /// Peers that do not let this node into their fleet, or that it does not let in. They connect
-    /// again and again, so that is logged only for debugging.
+    /// Peers that failed the fleet's membership check, or whose check this node failed. They keep
+    /// reconnecting, so their connections are logged only at debug level.
     pub(super) strangers: BTreeSet<NodeId>,
     /// Messages to peers that were not sent.
     pub(super) dropped: u64,
@@ -84,7 +86,8 @@ impl NetworkStatus {
     fn on_refused(&mut self, refused: RefusedPeer) {
         let known = &mut self.refused;
         let has_room = known.len() < MAX_REFUSED || known.contains_key(&refused.address);
-        // Without room nobody could tell whether this was logged before, so it is not logged.
+        // Warn once for each address and reason. If the map is full, repeats cannot be detected, so
+        // stay silent.
         if has_room && known.get(&refused.address) != Some(&refused) {
             let RefusedPeer { address, reason, .. } = &refused;
             warn!(%address, reason, "a peer cannot be joined");
@@ -101,7 +104,7 @@ impl NetworkStatus {
     }
 
     /// The members of the fleet have changed, so those that were strangers may be let in now.
-    pub(super) fn on_members(&mut self) {
+    pub(super) fn on_members_changed(&mut self) {
         self.strangers.clear();
     }
 
@@ -109,7 +112,11 @@ impl NetworkStatus {
     pub(super) fn on_not_admitted(&mut self, by: NodeId, why: NotAdmitted) {
         self.on_stranger(by);
         if self.not_admitted.replace(why) != Some(why) {
-            warn!(peer = %by.short(), %why, "this node is not let in; run `evalmesh join` with a new invitation");
+            warn!(
+                peer = %by.short(),
+                %why,
+                "this node is not let in; run `evalmesh join` with a new invitation"
+            );
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The node's secret key, in a file of its data directory: 32 bytes as hexadecimal text, readable
 //! only by their owner.
 //!
-//! The file is written under a temporary name and then linked to its own. So after a crash there is
-//! either no key or a whole one.
+//! The file is written under a temporary name and then hard-linked to its final name, which unlike
+//! a rename never overwrites a key. So after a crash there is either no key or a whole one.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -34,7 +34,7 @@ pub enum KeyError {
 }
 
 /// Reads the identity of this directory, or creates one.
-pub(crate) fn load_or_make(data_dir: &Path) -> Result<Identity, KeyError> {
+pub(crate) fn load_or_create(data_dir: &Path) -> Result<Identity, KeyError> {
     let path = data_dir.join(FILE);
     let failed = |source| KeyError::Io { path: path.clone(), source };
     match fs::read_to_string(&path) {
@@ -75,7 +75,7 @@ pub(crate) fn write_private(path: &Path, text: &str) -> io::Result<()> {
     let removed = fs::remove_file(&temporary);
     linked.and(removed)?;
     // Without this a crash could lose the file's name, and with it the node's identity.
-    path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+    path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }
 
 #[cfg(test)]
@@ -85,19 +85,21 @@ mod tests {
 
     #[test]
     fn a_key_is_made_once_and_kept_private() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let first = load_or_make(folder.path()).expect("made");
-        let again = load_or_make(folder.path()).expect("read");
+        let directory = tempfile::tempdir().expect("a temporary folder");
+        let first = load_or_create(directory.path()).expect("made");
+        let again = load_or_create(directory.path()).expect("read");
         assert_eq!(first.node(), again.node());
         #[cfg(unix)]
         {
             use std::os::unix::fs::PermissionsExt;
-            let mode =
-                fs::metadata(folder.path().join(FILE)).expect("it is there").permissions().mode();
+            let mode = fs::metadata(directory.path().join(FILE))
+                .expect("it is there")
+                .permissions()
+                .mode();
             assert_eq!(mode & 0o777, 0o600);
         }
         assert_eq!(
-            fs::read_dir(folder.path()).expect("readable").count(),
+            fs::read_dir(directory.path()).expect("readable").count(),
             1,
             "nothing else is left behind"
         );
@@ -105,9 +107,12 @@ mod tests {
 
     #[test]
     fn a_damaged_key_is_refused_and_left_alone() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        fs::write(folder.path().join(FILE), "not a key").expect("written");
-        assert!(matches!(load_or_make(folder.path()), Err(KeyError::Malformed(_))));
-        assert_eq!(fs::read_to_string(folder.path().join(FILE)).expect("still there"), "not a key");
+        let directory = tempfile::tempdir().expect("a temporary folder");
+        fs::write(directory.path().join(FILE), "not a key").expect("written");
+        assert!(matches!(load_or_create(directory.path()), Err(KeyError::Malformed(_))));
+        assert_eq!(
+            fs::read_to_string(directory.path().join(FILE)).expect("still there"),
+            "not a key"
+        );
     }
 }

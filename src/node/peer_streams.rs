@@ -23,9 +23,9 @@ pub(super) enum PeerEvent {
     Down(NodeId, String),
     /// A peer sent a frame.
     Frame(NodeId, Bytes),
-    /// The name of a configured peer was looked up, and has this address.
+    /// The host name of a configured peer resolved to this address.
     Resolved(String, SocketAddr),
-    /// An address was dialed in vain.
+    /// Dialing an address failed.
     Refused(RefusedPeer),
     /// This node listens here.
     Listening(SocketAddr),
@@ -46,7 +46,7 @@ mod network {
     /// Capacity of the queue of [`PeerEvents`]. While it is full, nothing is read from peers.
     const PEER_EVENTS: usize = 4096;
 
-    /// Sends frames to peers. Without a network by default.
+    /// Sends frames to peers. The default value has no network.
     #[derive(Clone, Default)]
     pub(in crate::node) struct PeerStreams(Option<Arc<Net>>);
 
@@ -90,14 +90,15 @@ mod network {
             sent.map_err(|error| error.to_string())
         }
 
-        /// Says that a peer was asked for this many bytes, which come in bulk frames.
+        /// Tells the transport that this many bulk bytes were requested from a peer, so that it can
+        /// open the second connection in time.
         pub(in crate::node) fn expect_bulk(&self, from: NodeId, bytes: usize) {
             if let Some(net) = self.0.as_ref().filter(|_| bytes > 0) {
                 net.expect_bulk(from, bytes);
             }
         }
 
-        /// Dials a node at an address that another peer told.
+        /// Adds an address at which the transport dials this node while it is not connected.
         pub(in crate::node) fn learn(&self, node: NodeId, address: SocketAddr) {
             if let Some(net) = &self.0 {
                 net.add_address(node, address);

@@ -115,9 +115,10 @@ fn an_evaluation_at_a_peer_is_cancelled_with_its_last_caller() {
     until("it ends after its deadline", || slow.counts().1 == 1);
     // The caller goes away.
     let gone = AtomicBool::new(false);
-    let go_on = || if gone.load(Ordering::SeqCst) { Err(EvalError::Cancelled) } else { Ok(()) };
+    let check_cancelled =
+        || if gone.load(Ordering::SeqCst) { Err(EvalError::Cancelled) } else { Ok(()) };
     let gave_up = thread::scope(|scope| {
-        let caller = scope.spawn(|| block_on_while(unable.eval(question(2)), &go_on));
+        let caller = scope.spawn(|| block_on_while(unable.eval(question(2)), &check_cancelled));
         until("it runs at the peer", || slow.counts().0 == 2);
         gone.store(true, Ordering::SeqCst);
         caller.join().unwrap()

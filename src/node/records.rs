@@ -1,6 +1,9 @@
-//! Puts answers and payloads that were made elsewhere into a node's ledger, its log on disk, and
-//! reads payloads from it. Payloads are read and written in pieces, so they may be larger than the
-//! memory.
+//! Direct access to a node's stored answers and payloads, without evaluating anything.
+//!
+//! A record describes the reply to a question (a request, named by its id). It refers to payloads,
+//! the bytes of the outputs, by digest and length ([`BlobRef`]). Both are stored in the ledger, an
+//! append-only log on disk. The recorder thread writes the ledger, and the cassette reads it.
+//! Payloads are streamed in pieces, so they may be larger than memory.
 
 use std::io::Write;
 use std::time::Duration;
@@ -19,19 +22,19 @@ use crate::reply::{BlobRef, Payload, Reply};
 use crate::request::{Class, Request};
 
 /// The kind of the records that name payloads of [`Node::write_payload`].
-const PAYLOAD: &str = "payload";
+const PAYLOAD_RECORD_KIND: &str = "payload";
 /// How long to wait before a record is written again if the ledger was too busy.
-const BUSY_WAIT: Duration = Duration::from_millis(50);
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How many bytes of a payload are read or written at a time.
-const PIECE: u32 = 1024 * 1024;
+const PIECE_BYTES: u32 = 1024 * 1024;
 
 impl Node {
     /// Records a reply that was made elsewhere as the answer to a request, and returns the id of
     /// the question. The answer is durable when this returns, and other nodes learn of it.
     ///
-    /// Payloads of the reply may be given by name if this node holds them; see
-    /// [`Node::write_payload`]. If the question has an answer already, the old answer stays. Only
-    /// of observations the latest one counts.
+    /// Payloads of the reply may be given by reference if this node holds them; see
+    /// [`Node::write_payload`]. If the question has an answer already, the old answer stays in use,
+    /// except for [`Class::Observed`] (not reproducible), where the latest wins.
     pub async fn record(&self, request: Request, reply: Reply) -> Result<ContentId, EvalError> {
         self.record_evaluated(request, reply.into()).await
     }
@@ -52,12 +55,15 @@ impl Node {
                 let id = resolved.request.id()?;
                 evaluated.reply.files.sort_by(|a, b| a.path.cmp(&b.path));
                 let payloads =
-                    evaluated.reply.payloads().map(|payload| held_blob(&cassette, payload));
+                    evaluated.reply.payloads().map(|payload| to_ledger_blob(&cassette, payload));
                 let payloads = payloads.collect::<Result<Vec<_>, _>>()?;
+                // If the latest answer wins, this one must be later than all others, whatever the
+                // clock says.
                 let now = cassette.observed_at(id, &resolved.request.class, now);
-                let about = Observation::of(id, &resolved, &evaluated, now);
-                let names = payloads.iter().map(Blob::name);
-                let record = Record::observe_with_blobs(about, &evaluated.reply, names, producer);
+                let metadata = Observation::of(id, &resolved, &evaluated, now);
+                let blob_refs = payloads.iter().map(Blob::name);
+                let record =
+                    Record::observe_with_blobs(metadata, &evaluated.reply, blob_refs, producer);
                 Ok((id, record, payloads))
             })
             .await?;
@@ -75,8 +81,8 @@ impl Node {
         self.run_blocking(look_up).await
     }
 
-    /// Withdraws one answer to a question: this node never gives it again. The retraction is
-    /// durable when this returns.
+    /// Retracts one answer to a question, given by its digest: this node never serves it again. The
+    /// retraction is durable when this returns.
     pub async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), EvalError> {
         let (done, retracted) = oneshot::channel();
         let done = move |result| drop(done.send(result));
@@ -84,9 +90,9 @@ impl Node {
         retracted.await.map_err(|_| EvalError::Closed)?.map(drop).map_err(ledger_error)
     }
 
-    /// Stores a payload of any length and returns its name, for an input of a request or an output
-    /// of a reply. It is durable when this returns. With a disk budget it may be evicted later,
-    /// like any other payload.
+    /// Stores a payload of any length and returns a reference to it, for an input of a request or
+    /// an output of a reply. It is durable when this returns. With a disk budget it may be evicted
+    /// later, like any other payload.
     pub async fn write_payload(
         &self,
         mut payload: impl AsyncRead + Unpin + Send,
@@ -94,7 +100,7 @@ impl Node {
         let mut writer = self.inner.recorder.payload_writer();
         loop {
             let mut piece = Vec::new();
-            let read = (&mut payload).take(PIECE.into()).read_to_end(&mut piece).await;
+            let read = (&mut payload).take(PIECE_BYTES.into()).read_to_end(&mut piece).await;
             read.map_err(|error| EvalError::Failed(format!("cannot read the payload: {error}")))?;
             if piece.is_empty() {
                 break;
@@ -104,17 +110,19 @@ impl Node {
         }
         let blob = self.run_blocking(move || writer.finish().map_err(ledger_error)).await?;
         let name = blob.name();
-        // A record names the payload, so that the ledger keeps and evicts it like any other.
-        let about = Observation {
+        // The ledger keeps only payloads that a record refers to. So add a dummy record with the
+        // payload as its standard output. Its class is `Effectful` because such records are never
+        // reused as answers.
+        let metadata = Observation {
             request: ContentId::of(name.digest.as_bytes()),
-            kind: PAYLOAD.parse()?,
+            kind: PAYLOAD_RECORD_KIND.parse()?,
             class: Class::Effectful,
             observed_at: self.unix_micros(),
             trace: None,
             upstream: Vec::new(),
         };
         let reply = Reply::ok(Bytes::new());
-        let record = Record::observe_with_blobs(about, &reply, [name].into_iter(), self.id());
+        let record = Record::observe_with_blobs(metadata, &reply, [name].into_iter(), self.id());
         self.append(record, vec![blob]).await?;
         Ok(name)
     }
@@ -125,26 +133,29 @@ impl Node {
         PayloadStream { node: self.clone(), name, offset: 0 }
     }
 
-    /// Records an answer that nobody can make again. If the ledger is busy, this waits and tries
+    /// Records an answer that cannot be recomputed. If the ledger is busy, this waits and tries
     /// again. Returns whether the answer was recorded.
-    pub(super) async fn keep(&self, about: Observation, reply: Reply) -> bool {
+    pub(super) async fn record_with_retry(&self, metadata: Observation, reply: Reply) -> bool {
         loop {
             let (done, recorded) = oneshot::channel();
-            let (node, mut about, reply) = (self.clone(), about.clone(), reply.clone());
+            let (node, mut metadata, reply) = (self.clone(), metadata.clone(), reply.clone());
             let observe = move || {
-                about.observed_at =
-                    node.cassette().observed_at(about.request, &about.class, about.observed_at);
+                metadata.observed_at = node.cassette().observed_at(
+                    metadata.request,
+                    &metadata.class,
+                    metadata.observed_at,
+                );
                 let done = move |result| drop(done.send(result));
-                node.inner.recorder.observe(about, &reply, node.id(), done);
+                node.inner.recorder.observe(metadata, &reply, node.id(), done);
                 Ok(())
             };
             // If this fails, `done` was dropped, and `recorded` ends with an error.
             drop(self.run_blocking(observe).await);
             match recorded.await {
-                Ok(Err(LedgerError::Busy { .. })) => tokio::time::sleep(BUSY_WAIT).await,
+                Ok(Err(LedgerError::Busy { .. })) => tokio::time::sleep(BUSY_RETRY_DELAY).await,
                 outcome => {
                     let recorded = matches!(outcome, Ok(Ok(_)));
-                    // The cassette tells the operator if nothing can be recorded at all.
+                    // No warning here: the cassette itself reports a failing disk.
                     tracing::debug!(recorded, ?outcome, "an observation was written");
                     return recorded;
                 }
@@ -165,8 +176,8 @@ pub(super) fn ledger_error(error: impl std::fmt::Display) -> EvalError {
     EvalError::Ledger(error.to_string())
 }
 
-/// A payload as the ledger takes it. One that is only named must be on this node.
-fn held_blob(cassette: &Cassette, payload: &Payload) -> Result<Blob, EvalError> {
+/// A payload as the ledger takes it. One that is given by reference must be on this node.
+fn to_ledger_blob(cassette: &Cassette, payload: &Payload) -> Result<Blob, EvalError> {
     let name = match payload {
         Payload::Inline(bytes) => return Ok(Blob::new(bytes.clone())),
         Payload::Stored(name) => *name,
@@ -194,7 +205,7 @@ impl PayloadStream {
             return Ok(None);
         }
         let read = move || {
-            let piece = cassette.blob_range(name, offset, PIECE);
+            let piece = cassette.blob_range(name, offset, PIECE_BYTES);
             piece.map_err(ledger_error)?.ok_or(EvalError::InputMissing(name))
         };
         let piece = self.node.run_blocking(read).await?;

@@ -3,8 +3,8 @@
 //!
 //! Each slot has a file `slots/HEX.slot` in the data directory, where HEX is the digest of its
 //! name. The file contains a version byte, the postcard form of `SlotFile`, and the BLAKE3 hash of
-//! both. A change is written before callers see it. A damaged file is left alone, and its slot does
-//! not exist.
+//! both. A registration whose file cannot be written is rolled back. A damaged file is left alone,
+//! and its slot does not exist.
 
 use std::fs;
 use std::io::{self, Write};
@@ -28,46 +28,50 @@ const SLOT_V2: u8 = 2;
 /// The file extension. A file that is being written has another one.
 const EXTENSION: &str = "slot";
 
-/// The slots and their folder.
+/// The slots and their directory.
 pub(super) struct NodeSlots {
     slots: Slots,
     /// `None` for a node without a data directory.
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
     /// Locked while a slot and its file change, so that they always match.
-    changing: Mutex<()>,
+    change_lock: Mutex<()>,
 }
 
 /// What the file of a slot holds.
 #[derive(Serialize, Deserialize)]
 struct SlotFile {
     registration: Registration,
-    /// See [`Version::number`].
+    /// The slot's version: 1 for its first program, and one more for each replacement.
     number: u64,
 }
 
 impl NodeSlots {
-    /// Reads the slots in this folder.
-    pub(super) fn open(evaluator: WasmEvaluator, folder: Option<PathBuf>) -> Self {
+    /// Reads the slots in this directory.
+    pub(super) fn open(evaluator: WasmEvaluator, directory: Option<PathBuf>) -> Self {
         let slots = Slots::new(evaluator);
-        for path in folder.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten()
+        for path in directory
+            .iter()
+            .filter_map(|directory| fs::read_dir(directory).ok())
+            .flatten()
+            .flatten()
         {
             let path = path.path();
             if path.extension().is_none_or(|extension| extension != EXTENSION) {
                 continue;
             }
-            let restored = fs::read(&path).and_then(|bytes| decode(&bytes)).and_then(|kept| {
-                slots.restore(&kept.registration, kept.number).map_err(io::Error::other)
+            let restored = fs::read(&path).and_then(|bytes| decode(&bytes)).and_then(|stored| {
+                slots.restore(&stored.registration, stored.number).map_err(io::Error::other)
             });
             if let Err(error) = restored {
                 tracing::warn!(file = %path.display(), %error, "this slot cannot be read");
             }
         }
-        Self { slots, folder, changing: Mutex::new(()) }
+        Self { slots, directory, change_lock: Mutex::new(()) }
     }
 
     /// Registers a program; see [`Slots::register`].
     pub(super) fn register(&self, wanted: &Registration) -> Result<Arc<Version>, SlotError> {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.change_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.slots.find(&wanted.name);
         let version = self.slots.register(wanted)?;
         // The same program was registered before.
@@ -87,9 +91,9 @@ impl NodeSlots {
 
     /// Removes a slot. `false` if there was none.
     pub(super) fn evict(&self, name: &Name) -> Result<bool, SlotError> {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(folder) = &self.folder {
-            match fs::remove_file(slot_file(folder, name)) {
+        let _guard = self.change_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(directory) = &self.directory {
+            match fs::remove_file(slot_file(directory, name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     return Err(SlotError::NotKept { slot: name.clone(), why: error.to_string() });
                 }
@@ -103,33 +107,35 @@ impl NodeSlots {
         self.slots.list()
     }
 
-    /// The program that a call runs. It must be of the wanted kind, if there is one.
+    /// The current program of a slot. Fails if there is none, or if its kind (its function
+    /// signature) is not `wanted`.
     fn get(&self, name: &Name, wanted: Option<SlotKind>) -> Result<Arc<Version>, SlotError> {
         match (wanted, self.slots.find(name)) {
             (None, Some(version)) => Ok(version),
+            // With `None` the slot is missing, and `Command` only fills in the error message.
             (wanted, _) => self.slots.get(name, wanted.unwrap_or(SlotKind::Command)),
         }
     }
 
     fn write_file(&self, version: &Version) -> io::Result<()> {
-        let Some(folder) = &self.folder else { return Ok(()) };
-        private_files::create_dir_all(folder)?;
-        let kept = SlotFile { registration: version.registration(), number: version.number };
-        let mut bytes = postcard::to_extend(&kept, vec![SLOT_V2]).map_err(io::Error::other)?;
+        let Some(directory) = &self.directory else { return Ok(()) };
+        private_files::create_dir_all(directory)?;
+        let stored = SlotFile { registration: version.registration(), number: version.number };
+        let mut bytes = postcard::to_extend(&stored, vec![SLOT_V2]).map_err(io::Error::other)?;
         let hash = Digest::of(&bytes);
         bytes.extend(hash.as_bytes());
-        let path = slot_file(folder, &version.name);
-        let unfinished = path.with_extension("unfinished");
+        let path = slot_file(directory, &version.name);
+        let temporary = path.with_extension("unfinished");
         let mut options = private_files::options();
-        let mut file = options.write(true).create(true).truncate(true).open(&unfinished)?;
+        let mut file = options.write(true).create(true).truncate(true).open(&temporary)?;
         file.write_all(&bytes)?;
         file.sync_all()?;
-        fs::rename(&unfinished, path)
+        fs::rename(&temporary, path)
     }
 }
 
-fn slot_file(folder: &Path, name: &Name) -> PathBuf {
-    folder.join(format!("{}.{EXTENSION}", Digest::of(name.as_str().as_bytes())))
+fn slot_file(directory: &Path, name: &Name) -> PathBuf {
+    directory.join(format!("{}.{EXTENSION}", Digest::of(name.as_str().as_bytes())))
 }
 
 fn decode(bytes: &[u8]) -> io::Result<SlotFile> {
@@ -139,7 +145,7 @@ fn decode(bytes: &[u8]) -> io::Result<SlotFile> {
         return Err(bad("damaged"));
     }
     match body.split_first() {
-        Some((&SLOT_V2, kept)) => postcard::from_bytes(kept).map_err(io::Error::other),
+        Some((&SLOT_V2, stored)) => postcard::from_bytes(stored).map_err(io::Error::other),
         _ => Err(bad("of another version")),
     }
 }
@@ -174,12 +180,12 @@ impl Node {
     /// The slots of this node, by name.
     #[must_use]
     pub fn slots(&self) -> Vec<SlotStatus> {
-        self.inner.slots.list().iter().map(|one| one.as_ref().into()).collect()
+        self.inner.slots.list().iter().map(|version| version.as_ref().into()).collect()
     }
 
-    /// Calls the program in a slot, with the arguments of a command. With `kind`, it must be of
-    /// that kind. The call is answered like any other request: from memory, by a peer, or by
-    /// running the program.
+    /// Calls the program in a slot. `args` are for slots that hold a WASI command. With `kind`, it
+    /// must be of that kind. The call is answered like any other request: from memory, by a peer,
+    /// or by running the program.
     pub async fn call_slot(
         &self,
         name: &Name,
@@ -188,9 +194,9 @@ impl Node {
         input: Option<bytes::Bytes>,
     ) -> Result<Answer, SlotError> {
         let version = self.inner.slots.get(name, kind)?;
-        let called =
+        let call_failed =
             |source: EvalError| SlotError::Call { slot: name.clone(), kind: version.kind, source };
-        self.eval(version.request(args, input)).await.map_err(called)
+        self.eval(version.request(args, input)).await.map_err(call_failed)
     }
 }
 
@@ -202,7 +208,8 @@ mod tests {
 
     fn registration(slot: &str, result: u32) -> Registration {
         let text = format!(
-            r#"(module (memory (export "memory") 1) (func (export "alloc") (param i32) (result i32) (i32.const 64))
+            r#"(module (memory (export "memory") 1)
+              (func (export "alloc") (param i32) (result i32) (i32.const 64))
               (func (export "run") (param i32 i32) (result i64) (i64.const {result})))"#
         );
         let code = wat::parse_str(text).unwrap().into();
@@ -212,14 +219,14 @@ mod tests {
 
     fn call(node: &Node, slot: &str, kind: Option<SlotKind>) -> Result<Answer, SlotError> {
         let name = slot.parse().unwrap();
-        let called = node.call_slot(&name, kind, Vec::new(), Some(b"x".as_slice().into()));
-        block_on(called)
+        let call_failed = node.call_slot(&name, kind, Vec::new(), Some(b"x".as_slice().into()));
+        block_on(call_failed)
     }
 
     #[test]
     fn slots_outlive_the_node_and_calls_are_remembered() {
-        let folder = tempfile::tempdir().unwrap();
-        let start = || Node::builder().data_dir(folder.path()).start().unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let start = || Node::builder().data_dir(directory.path()).start().unwrap();
         let node = start();
         assert_eq!(node.register_slot(&registration("a/b", 1)).unwrap().number, 1);
         assert_eq!(node.register_slot(&registration("a/b", 2)).unwrap().number, 2);
@@ -242,7 +249,7 @@ mod tests {
         ));
         assert!(matches!(call(&node, "gone", None), Err(SlotError::Missing { .. })));
         node.shutdown();
-        let file = slot_file(&folder.path().join("slots"), &"a/b".parse().unwrap());
+        let file = slot_file(&directory.path().join("slots"), &"a/b".parse().unwrap());
         let mut bytes = fs::read(&file).unwrap();
         bytes[20] ^= 1;
         fs::write(&file, bytes).unwrap();
@@ -256,9 +263,9 @@ mod tests {
 
     #[test]
     fn what_cannot_be_kept_is_not_registered() {
-        let folder = tempfile::tempdir().unwrap();
-        let node = Node::builder().data_dir(folder.path()).start().unwrap();
-        fs::write(folder.path().join("slots"), "in the way").unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let node = Node::builder().data_dir(directory.path()).start().unwrap();
+        fs::write(directory.path().join("slots"), "in the way").unwrap();
         assert!(matches!(
             node.register_slot(&registration("a", 1)),
             Err(SlotError::NotKept { .. })

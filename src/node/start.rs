@@ -1,5 +1,9 @@
 //! Starts a node: data directory, ledger, evaluators, network, control socket and loop, in this
 //! order. If a step fails, what was started before it is closed again.
+//!
+//! The ledger is the append-only store of answers, and the cassette is its index and cache.
+//! Evaluators run programs. The event loop ([`Driver`]) drives the [`Fabric`], the state machine
+//! that decides whether an answer is fetched from a peer or computed.
 
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
@@ -17,7 +21,7 @@ use super::control::ControlServer;
 use super::driver::{Driver, Event, NodeEffects};
 use super::evaluators::Evaluators;
 use super::fleet_file::FleetFile;
-use super::limits::{BLOCKING_THREADS, EVENTS};
+use super::limits::{BLOCKING_THREADS, EVENT_QUEUE_CAPACITY};
 #[cfg(feature = "wasm")]
 use super::slots::NodeSlots;
 use super::{Inner, Node, Running, StopOnDrop, node_key};
@@ -33,21 +37,21 @@ use crate::ledger::{
 };
 use crate::membership::{Members, Trust};
 
-/// A disk budget has room for at least so many segments, the files of the ledger. The newest one
-/// cannot be deleted.
-const SEGMENTS_IN_BUDGET: u64 = 16;
-/// The least length of a segment, for nodes with a small disk budget.
-const SEGMENT_LEAST: u64 = 64 * 1024;
+/// The ledger's segment files are sized so that this many fit into the disk budget. The newest
+/// segment cannot be deleted, so it must be a small share of the budget.
+const MIN_SEGMENTS_IN_BUDGET: u64 = 16;
+/// The minimum size of a segment, for nodes with a small disk budget.
+const MIN_SEGMENT_BYTES: u64 = 64 * 1024;
 /// How long a node that stops waits for blocking work under way.
-const STOP_WAIT: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Turns an error of the system into a [`StartError`] that says what was being started.
-fn system(what: &'static str) -> impl Fn(std::io::Error) -> StartError {
+fn system_error(what: &'static str) -> impl Fn(std::io::Error) -> StartError {
     move |source| StartError::System { what, source }
 }
 
 /// What the node's thread runs and closes.
-struct Parts {
+struct NodeThreadState {
     driver: Driver,
     control: Option<ControlServer>,
 }
@@ -60,8 +64,8 @@ impl NodeBuilder {
             .max_blocking_threads(BLOCKING_THREADS)
             .thread_name("evalmesh-io")
             .build()
-            .map_err(system("runtime"))?;
-        let (events, queue) = mpsc::channel(EVENTS);
+            .map_err(system_error("runtime"))?;
+        let (events, queue) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let stop = events.clone().try_reserve_owned().expect("the queue is new");
         let (inner, parts) = match self.prepare(runtime.handle().clone(), events, queue) {
             Ok(prepared) => prepared,
@@ -72,7 +76,8 @@ impl NodeBuilder {
             }
         };
         let thread = thread::Builder::new().name("evalmesh-node".to_owned());
-        let thread = thread.spawn(move || run(runtime, parts)).map_err(system("node thread"))?;
+        let thread =
+            thread.spawn(move || run(runtime, parts)).map_err(system_error("node thread"))?;
         let running = Some(Running { thread, stop });
         *inner.running.lock().unwrap_or_else(PoisonError::into_inner) = running;
         Ok(Node { _guard: Some(Arc::new(StopOnDrop(Arc::clone(&inner)))), inner })
@@ -84,7 +89,7 @@ impl NodeBuilder {
         runtime: Handle,
         events: mpsc::Sender<Event>,
         queue: mpsc::Receiver<Event>,
-    ) -> Result<(Arc<Inner>, Parts), StartError> {
+    ) -> Result<(Arc<Inner>, NodeThreadState), StartError> {
         let clock = Clock::start();
         let (storage, identity) = open_directory(self.data_dir.as_deref())?;
         let fleet = FleetFile::open(self.data_dir.as_deref())?;
@@ -101,14 +106,14 @@ impl NodeBuilder {
             fleet,
             #[cfg(feature = "net")]
             network: self.network.take().map(|network| (identity.clone(), network)),
-            grants: std::mem::take(&mut self.grants),
+            granted_capabilities: std::mem::take(&mut self.granted_capabilities),
             accept: std::mem::take(&mut self.accept),
             recorder,
             events,
             runtime,
             clock,
-            ahead: AtomicU64::new(0),
-            next_job: AtomicU64::new(1),
+            clock_offset_micros: AtomicU64::new(0),
+            next_caller_id: AtomicU64::new(1),
             ram_hits: AtomicU64::new(0),
             disk_hits: AtomicU64::new(0),
             #[cfg(feature = "wasm")]
@@ -125,12 +130,12 @@ impl NodeBuilder {
         let node = Node { inner: Arc::clone(&inner), _guard: None };
         let driver = self.build_driver(node.clone(), identity, queue, durable)?;
         let control = match &inner.data_dir {
-            Some(directory) if self.control => {
-                Some(ControlServer::start(node, directory).map_err(system("control socket"))?)
-            }
+            Some(directory) if self.control => Some(
+                ControlServer::start(node, directory).map_err(system_error("control socket"))?,
+            ),
             _ => None,
         };
-        Ok((inner, Parts { driver, control }))
+        Ok((inner, NodeThreadState { driver, control }))
     }
 
     /// Opens the ledger and starts its writer. The receiver has the number of entries that are on
@@ -140,23 +145,24 @@ impl NodeBuilder {
         storage: Arc<dyn Storage>,
         node: NodeId,
     ) -> Result<(RecorderHandle, watch::Receiver<u64>), StartError> {
-        let epoch = random().map_err(system("randomness"))?;
+        // Each start begins a new epoch of the ledger, with a random id.
+        let epoch = random().map_err(system_error("randomness"))?;
         let mut opening = Opening::new(node, EpochId::from_bytes(epoch), unix_micros());
         let mut options = self.cassette;
         if let Some(directory) = &self.data_dir {
             let budget = disk_budget(directory, &*storage, options.disk_bytes);
             options.disk_bytes = Some(budget);
             opening.segment_bytes =
-                (budget / SEGMENTS_IN_BUDGET).clamp(SEGMENT_LEAST, SEGMENT_BYTES);
+                (budget / MIN_SEGMENTS_IN_BUDGET).clamp(MIN_SEGMENT_BYTES, SEGMENT_BYTES);
         }
         let (writer, recovery) = CassetteWriter::open(storage, &opening, options)?;
         log_recovery(&recovery);
-        let (length, durable) = watch::channel(writer.durable());
+        let (durable_sender, durable) = watch::channel(writer.durable());
         let on_durable = move |durable| {
-            length.send_replace(durable);
+            durable_sender.send_replace(durable);
         };
         let recorder = Recorder::start(writer, Some(Box::new(on_durable)));
-        Ok((recorder.map_err(system("ledger thread"))?, durable))
+        Ok((recorder.map_err(system_error("ledger thread"))?, durable))
     }
 
     /// Creates the state of the loop and starts the network.
@@ -171,10 +177,11 @@ impl NodeBuilder {
         let me = identity.node();
         let members = node.inner.fleet.read().as_ref().map(|fleet| fleet.members(me));
         let members = Arc::new(members.unwrap_or_else(|| Members::new(me)));
+        // When the fleet last lost a member. Older derived answers are not trusted.
         let lost_at = node.inner.fleet.read().as_ref().map_or(0, |fleet| fleet.lost_at);
         node.cassette().set_trust(Trust { me, members: Arc::clone(&members), lost_at });
         let config = Config {
-            fallback_delay: self.patience,
+            fallback_delay: self.fallback_delay,
             members,
             ..Config::new(me, ledger.lineage(), ledger.durable_entries())
         };
@@ -187,8 +194,9 @@ impl NodeBuilder {
     }
 }
 
-/// The node's thread: runs the loop, then closes everything.
-fn run(runtime: Runtime, Parts { driver, control }: Parts) {
+/// The node's thread: runs the event loop, then closes everything. The loop returns early when it
+/// needs blocking work done, such as replacing the network; it is restarted afterwards.
+fn run(runtime: Runtime, NodeThreadState { driver, control }: NodeThreadState) {
     let recorder = driver.effects.recorder();
     let mut next = Some(driver);
     while let Some(driver) = next {
@@ -210,13 +218,13 @@ fn run(runtime: Runtime, Parts { driver, control }: Parts) {
         }
     }
     drop(control);
-    runtime.shutdown_timeout(STOP_WAIT);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     if let Err(error) = recorder.close() {
         error!(%error, "the ledger did not close well");
     }
 }
 
-/// Tells peers of this node's GPUs once they were tested.
+/// Advertises the classes of this node's working GPUs to peers, once their self-tests are done.
 #[cfg(feature = "gpu")]
 fn offer_devices(evaluators: &Evaluators, events: &mpsc::Sender<Event>) {
     let Some(gpu) = &evaluators.gpu else { return };
@@ -234,28 +242,28 @@ fn open_directory(data_dir: Option<&Path>) -> Result<(Arc<dyn Storage>, Identity
     if let Some(directory) = data_dir {
         // This locks the directory, so that two processes cannot both make a key.
         let storage = FileStorage::open(directory)?;
-        let identity = node_key::load_or_make(directory)?;
+        let identity = node_key::load_or_create(directory)?;
         Ok((Arc::new(storage), identity))
     } else {
-        let seed = random().map_err(system("randomness"))?;
+        let seed = random().map_err(system_error("randomness"))?;
         Ok((Arc::new(MemoryStorage::volatile()), Identity::from_seed(seed)))
     }
 }
 
-/// The disk budget of a ledger: what is given now, else what was given last, else a tenth of the
-/// disk, but at most [`DISK_BUDGET`].
-fn disk_budget(directory: &Path, storage: &dyn Storage, given: Option<u64>) -> u64 {
+/// The disk budget of a ledger: the configured one, else the one that an earlier start stored, else
+/// a tenth of the disk, but at most [`DISK_BUDGET`].
+fn disk_budget(directory: &Path, storage: &dyn Storage, configured: Option<u64>) -> u64 {
     let stored = disk_budget::load(storage).unwrap_or_else(|error| {
         warn!(%error, "the disk budget cannot be read, so nothing is deleted");
         Some(u64::MAX)
     });
-    if let Some(bytes) = given
-        && stored != given
+    if let Some(bytes) = configured
+        && stored != configured
         && let Err(error) = disk_budget::store(storage, bytes)
     {
         warn!(%error, "the disk budget holds only until the node ends");
     }
-    given.or(stored).unwrap_or_else(|| {
+    configured.or(stored).unwrap_or_else(|| {
         disk_space(directory).map_or(DISK_BUDGET, |(size, _)| DISK_BUDGET.min(size / 10))
     })
 }

@@ -1,5 +1,9 @@
-//! What a node says about itself, as plain data. It crosses the control socket and is printed as
+//! The status reports of a node, as plain data. It crosses the control socket and is printed as
 //! text or JSON. The types are the same in every build, or two builds would misread each other.
+//!
+//! Nodes that share answers form a fleet: members, which vouch for each other, and readers, which
+//! may only ask. Each node stores answers in its ledger and publishes a log of them. From these
+//! logs every node builds its holder index, which says which peers hold which answers.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -36,7 +40,7 @@ pub struct Status {
     pub evaluators: Vec<String>,
     /// Connected peers.
     pub peers: Vec<PeerStatus>,
-    /// Addresses that gave no connection, and why.
+    /// Addresses that could not be connected to, and why.
     pub refused: Vec<RefusedPeer>,
     /// Requests in flight.
     pub in_flight: u64,
@@ -47,7 +51,7 @@ pub struct Status {
     pub index: IndexStatus,
     /// Answers since the start, by where they came from.
     pub answers: AnswerCounts,
-    /// How nodes agreed on who computes an answer.
+    /// Counters of the leases that keep nodes from computing the same answer twice.
     pub leases: LeaseCounts,
     /// Traffic with peers.
     pub traffic: TrafficCounts,
@@ -57,7 +61,7 @@ pub struct Status {
     pub wasm: Option<WasmStatus>,
     /// What is known about its GPUs, in a few words.
     pub gpu: String,
-    /// The device classes of its GPUs.
+    /// The classes of its GPUs. Devices of one class compute identical results.
     pub device_classes: Vec<String>,
 }
 
@@ -70,16 +74,16 @@ pub struct FleetStatus {
     pub members: u64,
     /// The role of this node. `None` if it was expelled.
     pub role: Option<Role>,
-    /// Why a peer did not let this node in.
+    /// Why a peer last refused to accept this node as part of the fleet.
     pub refused: Option<String>,
 }
 
-/// What became of an expelled node.
+/// The result of expelling a node from the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expelled {
     /// The node.
     pub node: NodeId,
-    /// The nodes that were in only through it.
+    /// The nodes that were removed with it, because they were in the fleet only through it.
     pub with_it: Vec<NodeId>,
     /// The members that still vouch for it. If there are any, it stays in.
     pub vouched_by: Vec<NodeId>,
@@ -94,7 +98,7 @@ pub struct WasmStatus {
     pub memories: f64,
     /// Registered slots.
     pub slots: u64,
-    /// Where compiled code was found, in words.
+    /// A summary of where compiled code came from: a cache or the compiler.
     pub code: String,
 }
 
@@ -226,14 +230,14 @@ pub struct PeerStatus {
     pub answers_in: Option<Duration>,
 }
 
-/// An address that gave no connection.
+/// An address that could not be connected to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedPeer {
     /// The address, or the configured name if no address was found for it.
     pub address: String,
     /// Why.
     pub reason: String,
-    /// Whether the node there is in another fleet.
+    /// Whether the node there has another handshake secret, and so is in another fleet.
     pub other_secret: bool,
 }
 
@@ -253,7 +257,7 @@ pub struct AnswerCounts {
 }
 
 /// How nodes agreed, since the start, on who computes an answer that several of them want. Each
-/// question has an owner, a node that lets one of them compute.
+/// question has an owner, a node that gives one of them the lease to compute it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseCounts {
     /// How often this node was the owner and let a node compute.
@@ -273,7 +277,7 @@ pub struct TrafficCounts {
     pub hedged: u64,
     /// Requests of peers that were answered.
     pub served: u64,
-    /// Batches of announcements sent.
+    /// Batches of new log entries that were sent.
     pub batches: u64,
     /// Received answers and batches that failed verification.
     pub disbelieved: u64,

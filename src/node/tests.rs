@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::blocking::block_on;
 use super::driver::{Driver, Event};
-use super::limits::EVENTS;
+use super::limits::EVENT_QUEUE_CAPACITY;
 use super::{Node, StartError};
 use crate::error::{EvalError, NotHeld, Refusal};
 use crate::eval::{Answer, Eval, Origin};
@@ -120,10 +120,10 @@ fn with_a_full_queue_evaluations_are_refused_and_no_result_is_lost() {
             let node = node.clone();
             callers.spawn(async move { node.eval(question(n)).await.map(|answer| answer.reply) });
         };
-        (0..2 * EVENTS).for_each(&mut ask);
+        (0..2 * EVENT_QUEUE_CAPACITY).for_each(&mut ask);
         let (mut answered, mut refused) = (0, 0);
         // The queue has places for the results of fewer evaluations than were asked for.
-        while refused < EVENTS {
+        while refused < EVENT_QUEUE_CAPACITY {
             match callers.join_next().await.unwrap().unwrap() {
                 Err(EvalError::Busy { .. }) => refused += 1,
                 other => panic!("{other:?}"),
@@ -145,7 +145,7 @@ fn with_a_full_queue_evaluations_are_refused_and_no_result_is_lost() {
                 Err(error) => panic!("{error}"),
             }
         }
-        assert_eq!(answered + refused, 2 * EVENTS);
+        assert_eq!(answered + refused, 2 * EVENT_QUEUE_CAPACITY);
         assert!(answered > 0);
     });
     node.shutdown();
@@ -364,13 +364,13 @@ fn what_peers_ask_for_does_not_keep_callers_from_their_answers() {
     disk.slow(Op::Read, Duration::from_millis(100));
     let peers_ask = Event::Interrupt(Box::new(move |driver| {
         let ask = |n| driver.effects.look_up(NodeId::from_bytes([1; 32]), AskId(n), id);
-        (0..2 * EVENTS as u64).for_each(ask);
+        (0..2 * EVENT_QUEUE_CAPACITY as u64).for_each(ask);
     }));
     node.inner.events.blocking_send(peers_ask).unwrap_or_else(|_| panic!());
-    let under_way = || EVENTS - node.inner.events.capacity();
+    let under_way = || EVENT_QUEUE_CAPACITY - node.inner.events.capacity();
     block_on(node.inspect(|_| ())).unwrap();
     let before = under_way();
-    assert!(before > EVENTS / 4, "{before}");
+    assert!(before > EVENT_QUEUE_CAPACITY / 4, "{before}");
     let compute = question(2).answer_from(AnswerFrom::ComputedOnly);
     assert_eq!(node.eval_blocking(compute).unwrap().origin, Origin::Computed);
     assert_eq!(node.eval_blocking(question(1)).unwrap().origin, Origin::Disk);
@@ -395,7 +395,7 @@ fn an_answer_that_nobody_can_make_again_waits_for_a_place_in_the_loop() {
     let node = Node::builder().evaluator(held).start().unwrap();
     let (caller, done) = observe(&node, &started);
     let fill = move |driver: &Driver| {
-        driver.effects.storing.store(u64::MAX / 2, Ordering::SeqCst);
+        driver.effects.pending_write_bytes.store(u64::MAX / 2, Ordering::SeqCst);
         done(Ok(Reply::ok(vec![7; 100_000]).into()));
         while driver.effects.node.inner.events.try_send(Event::Abandon(CallerId(0))).is_ok() {}
     };

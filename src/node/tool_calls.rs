@@ -1,5 +1,9 @@
-//! Evaluations of tools. A tool is a function of the process that asks, so the caller evaluates the
-//! question itself: see [`crate::tools`].
+//! The evaluator for tools: functions that the caller supplies and whose results the node caches.
+//!
+//! The node cannot run a tool from its request alone. So [`Node::eval_by`] registers the caller's
+//! function as an offer under the id of the request (the question), and then asks as usual. On a
+//! cache hit the offer is dropped unused. On a miss the node starts its evaluator, [`ToolCalls`],
+//! which runs the oldest offer; all concurrent callers share that result.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,18 +12,18 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::Node;
-use super::limits::STOP_GRACE;
+use super::limits::SHUTDOWN_GRACE_PERIOD;
 use crate::error::EvalError;
 use crate::eval::{Answer, Eval};
 use crate::evaluator::{Done, Evaluated, Evaluator, Job};
 use crate::id::ContentId;
 use crate::request::{Engine, Request};
 
-/// The caller's function. Gets the standard input of the request, and what to call with the
-/// outcome.
-type Run = Box<dyn FnOnce(Bytes, Done) + Send>;
+/// The caller's function. Gets the standard input of the request, and a callback for the result.
+type ToolFn = Box<dyn FnOnce(Bytes, Done) + Send>;
 
-/// Counts running tools whose results may have cost money, so that a node that ends waits for them.
+/// Counts running tools whose results may have cost money, such as calls to a language model, so
+/// that a graceful shutdown can wait for them.
 #[derive(Clone, Default)]
 pub(crate) struct CostlyCalls(watch::Sender<usize>);
 
@@ -32,10 +36,12 @@ impl CostlyCalls {
         CostlyCallGuard(self.0.clone())
     }
 
-    /// Waits until no such tool runs, but no longer than [`STOP_GRACE`].
+    /// Waits until no such tool runs, but no longer than [`SHUTDOWN_GRACE_PERIOD`].
     pub(crate) async fn drain(&self) {
         let mut calls = self.0.subscribe();
-        drop(tokio::time::timeout(STOP_GRACE, calls.wait_for(|calls| *calls == 0)).await);
+        drop(
+            tokio::time::timeout(SHUTDOWN_GRACE_PERIOD, calls.wait_for(|calls| *calls == 0)).await,
+        );
     }
 }
 
@@ -55,8 +61,8 @@ pub(super) struct ToolCalls {
 #[derive(Default)]
 struct Offers {
     /// For each question the functions of its callers, the earliest first.
-    by_question: BTreeMap<ContentId, BTreeMap<u64, Run>>,
-    next: u64,
+    by_question: BTreeMap<ContentId, BTreeMap<u64, ToolFn>>,
+    last_number: u64,
 }
 
 /// A caller's offer to evaluate a question. Dropped, and so withdrawn, when the caller has an
@@ -72,10 +78,10 @@ impl ToolCalls {
         self.offers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn offer(&self, id: ContentId, run: Run) -> Offer {
+    fn offer(&self, id: ContentId, run: ToolFn) -> Offer {
         let mut offers = self.offers();
-        offers.next += 1;
-        let number = offers.next;
+        offers.last_number += 1;
+        let number = offers.last_number;
         offers.by_question.entry(id).or_default().insert(number, run);
         Offer { calls: self.clone(), id, number }
     }
@@ -84,9 +90,9 @@ impl ToolCalls {
 impl Drop for Offer {
     fn drop(&mut self) {
         let mut offers = self.calls.offers();
-        if let Some(of_question) = offers.by_question.get_mut(&self.id) {
-            of_question.remove(&self.number);
-            if of_question.is_empty() {
+        if let Some(functions) = offers.by_question.get_mut(&self.id) {
+            functions.remove(&self.number);
+            if functions.is_empty() {
                 offers.by_question.remove(&self.id);
             }
         }
@@ -109,7 +115,7 @@ impl Evaluator for ToolCalls {
     /// Has the question evaluated by the first of its callers that still wait.
     fn start(&self, job: Job, done: Done) {
         let run = self.offers().by_question.get_mut(&job.id).and_then(BTreeMap::pop_first);
-        let done = OrCancelled(Some(done));
+        let done = CancelOnDrop(Some(done));
         if let Some((_, run)) = run {
             run(
                 job.stdin().cloned().unwrap_or_default(),
@@ -119,10 +125,10 @@ impl Evaluator for ToolCalls {
     }
 }
 
-/// Ends an evaluation as cancelled if its caller drops it.
-struct OrCancelled(Option<Done>);
+/// A completion callback that reports `Cancelled` if it is dropped without being called.
+struct CancelOnDrop(Option<Done>);
 
-impl OrCancelled {
+impl CancelOnDrop {
     fn call(mut self, result: Result<Evaluated, EvalError>) {
         if let Some(done) = self.0.take() {
             done(result);
@@ -130,7 +136,7 @@ impl OrCancelled {
     }
 }
 
-impl Drop for OrCancelled {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
             done(Err(EvalError::Cancelled));
@@ -139,7 +145,7 @@ impl Drop for OrCancelled {
 }
 
 impl Node {
-    /// Counts tools that run to their end even if their callers give up.
+    /// The counter of the tool calls that a shutdown waits for.
     pub(crate) fn costly_calls(&self) -> CostlyCalls {
         self.inner.evaluators.tools.costly_calls.clone()
     }

@@ -1,4 +1,9 @@
-//! A client of a running node in another process.
+//! The client of a node's control socket: uses a node in another process of the same user.
+//!
+//! Most methods make one remote call to the method of [`Node`](crate::node::Node) with the same
+//! name. A node answers requests, and keeps a record of each answer under the request's hash, its
+//! [`ContentId`]. Payloads are the byte strings in requests and answers: programs, inputs and
+//! outputs. Each is given inline, or as a [`BlobRef`] to bytes that the node stores.
 
 mod connection;
 mod error;
@@ -14,12 +19,12 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use self::connection::{Connection, Running};
+use self::connection::{Connection, RunningCall};
 pub use self::error::ClientError;
 use self::error::broken;
 use super::endpoint::{self, Stream};
 use super::protocol::{
-    self, AHEAD, Call, CallError, Greeting, Response, ToClient, ToNode, VERSION,
+    self, Call, CallError, DATA_WINDOW, Greeting, Response, ToClient, ToNode, VERSION,
 };
 use crate::cassette::Selection;
 use crate::error::EvalError;
@@ -35,8 +40,8 @@ use crate::record::Record;
 use crate::reply::{BlobRef, Payload, Reply};
 use crate::request::{Code, Name, Request, Slot, Source};
 
-/// Of payloads with more bytes only the name, which has their digest, is sent at first.
-const NAMED: usize = 64 * 1024;
+/// A larger payload is first sent by reference; see [`Client::ask`].
+const MAX_INLINE_BYTES: usize = 64 * 1024;
 
 /// A connection to a running node. It may have several calls in flight. Dropping the future of a
 /// call cancels it.
@@ -47,7 +52,7 @@ pub struct Client {
 }
 
 /// A payload that a node sends in pieces; see [`Client::read_payload`].
-pub struct ClientPayloadStream(Running);
+pub struct ClientPayloadStream(RunningCall);
 
 impl ClientPayloadStream {
     /// The next piece. `None` at the end.
@@ -55,7 +60,7 @@ impl ClientPayloadStream {
         loop {
             match self.0.next().await? {
                 ToClient::Data(piece) => return Ok(Some(piece)),
-                ToClient::Taken | ToClient::Evaluate => {}
+                ToClient::Ack | ToClient::Evaluate => {}
                 ToClient::End(result) => return Ok(result.map(|_| None)?),
             }
         }
@@ -92,8 +97,8 @@ impl Client {
         Ok(Self { connection, _task: task })
     }
 
-    /// Asks the node on this data directory to end. Returns whether it will: only a node in the
-    /// background does. Works with every version of the node.
+    /// Asks the node on this data directory to end. Returns whether it will: only a node that runs
+    /// as a background daemon does. Works with every version of the node.
     pub async fn stop(data_dir: &Path) -> Result<bool, ClientError> {
         let (mut stream, secret) = connect(data_dir).await?;
         protocol::ask_to_stop(&mut stream, secret).await.map_err(|source| broken(data_dir, source))
@@ -107,26 +112,27 @@ impl Client {
         }
     }
 
-    /// The answer to a request. As [`Eval::eval`], with an error that tells more.
+    /// Answers a request, like [`Eval::eval`] but with a more detailed error.
     ///
-    /// Large payloads are sent only if the node needs them to compute the answer: at first it gets
-    /// their names. It keeps the program for the next request.
+    /// Large payloads are sent only if the node needs them. The first attempt sends references,
+    /// which is enough for a cache hit. The second adds the inputs. If the node lacks the program,
+    /// too, it is uploaded and stored for later requests before a third attempt.
     pub async fn ask(&self, request: Request) -> Result<Answer, ClientError> {
-        let Some(named) = name_large_payloads(&request).await? else {
+        let Some(by_ref) = with_large_payloads_by_ref(&request).await? else {
             return self.answer(Call::Eval(Box::new(request))).await;
         };
-        let by_name = self.answer(Call::Eval(Box::new(named.clone()))).await;
-        if !is_missing(&by_name) {
-            return by_name;
+        let first_attempt = self.answer(Call::Eval(Box::new(by_ref.clone()))).await;
+        if !is_payload_missing(&first_attempt) {
+            return first_attempt;
         }
         let Code::Bytes(Payload::Inline(code)) = &request.program.code else {
             return self.answer(Call::Eval(Box::new(request))).await;
         };
-        let program = named.program;
+        let program = by_ref.program;
         let with_inputs = Request { program, ..request.clone() };
         let with_inputs = || Call::Eval(Box::new(with_inputs.clone()));
         let answer = self.answer(with_inputs()).await;
-        if is_missing(&answer) {
+        if is_payload_missing(&answer) {
             // If the program cannot be stored, for example because the disk is full, it is sent
             // with each request.
             return match self.write_payload(&code[..]).await {
@@ -176,7 +182,8 @@ impl Client {
     }
 
     /// As [`Eval::eval`]. If nobody has an answer and nobody is computing it, `run` is called to
-    /// compute it in this process.
+    /// compute it in this process. It gets the request's standard input and a callback for the
+    /// result.
     pub(crate) async fn eval_by(
         &self,
         request: Request,
@@ -187,7 +194,8 @@ impl Client {
             _ => Bytes::new(),
         };
         let mut running = self.connection.start(&ToNode::EvalBy(Box::new(request))).await?;
-        // The node asks at most once for the evaluation, which takes `run` and `done`.
+        // On a miss the node sends `Evaluate`, once. That consumes `run` and `done`. The result
+        // then arrives on `evaluated`, and goes back as `Data`.
         let (mut run, (done, mut evaluated)) = (Some(run), oneshot::channel());
         let (mut done, mut is_sent) = (Some(done), false);
         loop {
@@ -211,17 +219,18 @@ impl Client {
                     Response::Answer(answer) => return Ok(*answer),
                     other => return Err(self.unexpected(&other).into()),
                 },
-                ToClient::Data(_) | ToClient::Taken => {}
+                ToClient::Data(_) | ToClient::Ack => {}
             }
         }
     }
 
-    /// Withdraws one answer; as [`Node::retract`](crate::node::Node::retract).
+    /// Retracts one answer; as [`Node::retract`](crate::node::Node::retract).
     pub async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), ClientError> {
         self.call(Call::Retract(id, answer)).await.map(drop)
     }
 
-    /// Takes answers back; as [`Node::forget`](crate::node::Node::forget).
+    /// Retracts a set of answers, so that they are no longer served; as
+    /// [`Node::forget`](crate::node::Node::forget).
     pub async fn forget(&self, what: Forget) -> Result<Vec<ContentId>, ClientError> {
         match self.call(Call::Forget(what)).await? {
             Response::Forgotten(ids) => Ok(ids),
@@ -229,7 +238,8 @@ impl Client {
         }
     }
 
-    /// How many answers there are of each kind; as [`Node::kinds`](crate::node::Node::kinds).
+    /// How many answers there are of each kind (such as a tool's name); as
+    /// [`Node::kinds`](crate::node::Node::kinds).
     pub async fn kinds(&self) -> Result<BTreeMap<Name, u64>, ClientError> {
         match self.call(Call::Kinds).await? {
             Response::Kinds(kinds) => Ok(kinds),
@@ -249,7 +259,8 @@ impl Client {
         }
     }
 
-    /// The record of a held answer; as [`Node::explain`](crate::node::Node::explain).
+    /// The record of an answer: who produced it, when, and from what; as
+    /// [`Node::explain`](crate::node::Node::explain).
     pub async fn explain(&self, id: ContentId) -> Result<Record, ClientError> {
         match self.call(Call::Explain(id)).await? {
             Response::Explained(record) => Ok(*record),
@@ -285,7 +296,8 @@ impl Client {
         }
     }
 
-    /// Expels the node whose id begins like this; as [`Node::expel`](crate::node::Node::expel).
+    /// Expels the node whose id has the prefix `node`; as
+    /// [`Node::expel`](crate::node::Node::expel).
     pub async fn expel(&self, node: String) -> Result<Expelled, ClientError> {
         match self.call(Call::Expel(node)).await? {
             Response::Expelled(expelled) => Ok(expelled),
@@ -298,7 +310,7 @@ impl Client {
         self.connection.start(&ToNode::ReadPayload(name)).await.map(ClientPayloadStream)
     }
 
-    /// Stores a payload of any length, and returns its name; as
+    /// Stores a payload of any length, and returns a reference to it; as
     /// [`Node::write_payload`](crate::node::Node::write_payload).
     pub async fn write_payload(
         &self,
@@ -306,21 +318,22 @@ impl Client {
     ) -> Result<BlobRef, ClientError> {
         let mut running = self.connection.start(&ToNode::WritePayload).await?;
         // Pieces that were sent and not yet confirmed.
-        let mut ahead = 0;
+        let mut unacknowledged = 0;
         loop {
             let mut piece = Vec::new();
             let read = (&mut payload).take(STREAM_PIECE as u64).read_to_end(&mut piece).await;
             read.map_err(ClientError::Payload)?;
             let is_last = piece.is_empty();
             running.send(&ToNode::Data(piece.into())).await?;
-            ahead += 1;
-            while ahead == AHEAD || is_last {
+            unacknowledged += 1;
+            // Wait for an `Ack` if the window is full, and after the empty last piece for `End`.
+            while unacknowledged == DATA_WINDOW || is_last {
                 match running.next().await? {
                     ToClient::End(result) => match result? {
                         Response::Payload(name) => return Ok(name),
                         other => return Err(self.unexpected(&other)),
                     },
-                    _ => ahead -= 1,
+                    _ => unacknowledged -= 1,
                 }
             }
         }
@@ -333,7 +346,7 @@ impl Client {
         }
     }
 
-    /// Makes a call with a single answer.
+    /// Makes a call with a single response.
     pub(crate) async fn call(&self, call: Call) -> Result<Response, ClientError> {
         let mut running = self.connection.start(&ToNode::Call(call)).await?;
         loop {
@@ -349,27 +362,28 @@ impl Client {
     }
 }
 
-/// Whether the node lacks a payload that was only named.
-fn is_missing(answer: &Result<Answer, ClientError>) -> bool {
+/// Whether the node lacks a payload that was sent by reference.
+fn is_payload_missing(answer: &Result<Answer, ClientError>) -> bool {
     matches!(answer, Err(ClientError::Call(CallError::Eval(EvalError::InputMissing(_)))))
 }
 
-/// The request with names instead of large payloads. `None` if it has no large ones.
-async fn name_large_payloads(request: &Request) -> Result<Option<Request>, ClientError> {
-    let is_large = |payload: &Payload| payload.bytes().is_some_and(|bytes| bytes.len() > NAMED);
+/// The request with references instead of large payloads. `None` if it has no large ones.
+async fn with_large_payloads_by_ref(request: &Request) -> Result<Option<Request>, ClientError> {
+    let is_large =
+        |payload: &Payload| payload.bytes().is_some_and(|bytes| bytes.len() > MAX_INLINE_BYTES);
     if !request.payloads().any(is_large) {
         return Ok(None);
     }
-    let mut named = request.clone();
+    let mut by_ref = request.clone();
     // Hashing a program of 30 MB takes ten milliseconds, so it has a thread of its own.
-    let name = move || {
-        for payload in named.payloads_mut().filter(|payload| is_large(payload)) {
+    let hash = move || {
+        for payload in by_ref.payloads_mut().filter(|payload| is_large(payload)) {
             *payload = Payload::Stored(payload.blob_ref());
         }
-        named
+        by_ref
     };
-    let named = tokio::task::spawn_blocking(name).await;
-    named.map(Some).map_err(|error| CallError::Eval(EvalError::Failed(error.to_string())).into())
+    let by_ref = tokio::task::spawn_blocking(hash).await;
+    by_ref.map(Some).map_err(|error| CallError::Eval(EvalError::Failed(error.to_string())).into())
 }
 
 impl Eval for Client {

@@ -1,4 +1,4 @@
-//! Listens on the control socket and connects to it.
+//! Binds and connects to the control socket, through which local processes talk to a node.
 //!
 //! The socket is a Unix socket in the data directory, which only its owner can open. Where that is
 //! impossible (Windows, a path of more than about 100 bytes, some network file systems) the node
@@ -48,7 +48,7 @@ impl Listener {
     /// a socket that is there. It is replaced.
     pub(super) fn bind(data_dir: &Path) -> io::Result<Self> {
         for old in [SOCKET, PORT_FILE] {
-            remove_if_there(&data_dir.join(old))?;
+            remove_if_exists(&data_dir.join(old))?;
         }
         #[cfg(unix)]
         if let Some(listener) = Self::bind_unix(data_dir)? {
@@ -77,6 +77,7 @@ impl Listener {
         let port = listener.local_addr()?.port();
         let secret: [u8; 32] = clock::random()?;
         let file = data_dir.join(PORT_FILE);
+        // `Digest` is used only for its hexadecimal format.
         write_private(&file, &format!("{port} {}", Digest::from_bytes(secret)))?;
         Ok(Self { kind: Kind::Tcp(TcpListener::from_std(listener)?), file, secret: Some(secret) })
     }
@@ -114,7 +115,7 @@ pub(super) async fn connect(data_dir: &Path) -> io::Result<(Box<dyn Stream>, Opt
     Ok((Box::new(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?), Some(*secret.as_bytes())))
 }
 
-fn remove_if_there(path: &Path) -> io::Result<()> {
+fn remove_if_exists(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

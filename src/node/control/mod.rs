@@ -2,6 +2,8 @@
 //!
 //! The socket lies in the data directory, and only its owner can open it (`endpoint`). `protocol`
 //! describes the bytes. [`Client`] is the other side, and can do what a [`Node`] can.
+//!
+//! [`Client`] sends a `Call`; `server` receives it and passes it to `handle_call`.
 
 mod client;
 mod endpoint;
@@ -29,35 +31,35 @@ use crate::eval::Eval;
 
 /// The clients of a node.
 pub(super) struct Clients {
-    pub(super) now: watch::Sender<Now>,
-    /// Whether the node runs in the background: then its clients may end it.
+    pub(super) state: watch::Sender<ClientState>,
+    /// Whether the node runs as a daemon, which its clients may stop.
     in_background: bool,
 }
 
-/// What changes when a client comes or goes.
+/// What a background node watches to decide when to exit.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Now {
+pub(super) struct ClientState {
     /// How many clients are connected.
     pub(super) connected: usize,
     /// Whether one of them asks the node to end.
-    pub(super) want_end: bool,
+    pub(super) stop_requested: bool,
 }
 
 impl Clients {
     pub(super) fn new(in_background: bool) -> Self {
-        Self { now: watch::Sender::default(), in_background }
+        Self { state: watch::Sender::default(), in_background }
     }
 
     /// Counts a client until the result is dropped.
-    fn enter(&self) -> impl Drop {
-        struct Leave<'a>(&'a watch::Sender<Now>);
-        impl Drop for Leave<'_> {
+    fn track_connection(&self) -> impl Drop {
+        struct ConnectionGuard<'a>(&'a watch::Sender<ClientState>);
+        impl Drop for ConnectionGuard<'_> {
             fn drop(&mut self) {
-                self.0.send_modify(|now| now.connected -= 1);
+                self.0.send_modify(|state| state.connected -= 1);
             }
         }
-        self.now.send_modify(|now| now.connected += 1);
-        Leave(&self.now)
+        self.state.send_modify(|state| state.connected += 1);
+        ConnectionGuard(&self.state)
     }
 }
 
@@ -73,7 +75,7 @@ async fn write_frames(
     Ok(())
 }
 
-/// Does what a call asks for, on this node, and returns the answer.
+/// Dispatches a call to the method of [`Node`] that implements it. [`Call`] documents each one.
 pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, CallError> {
     Ok(match call {
         Call::Status => Response::Status(Box::new(node.status().await)),
@@ -85,11 +87,11 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         #[cfg(not(feature = "gpu"))]
         Call::Devices => return Err(CallError::NotInThisBuild("gpu".to_owned())),
         #[cfg(feature = "wasm")]
-        Call::SetSlot(wanted) => {
+        Call::SetSlot(registration) => {
             // Compiling blocks its thread.
             let node = node.clone();
             let set = tokio::task::spawn_blocking(move || {
-                node.register_slot(&wanted).map(|version| (&*version).into())
+                node.register_slot(&registration).map(|version| (&*version).into())
             });
             let slot = set.await.map_err(|error| EvalError::Failed(error.to_string()))??;
             Response::Slot(Box::new(slot))

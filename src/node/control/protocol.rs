@@ -1,13 +1,13 @@
-//! The bytes on the control socket.
+//! The wire format of the control socket, the RPC interface of a node for local processes.
 //!
 //! Both sides begin with a greeting, which tells them whether their versions are equal. Then come
 //! frames: a length as `u32`, little-endian, and the postcard form of a call's number and a
 //! [`ToNode`] or [`ToClient`]. A client chooses the numbers and may have several calls in flight.
 //! Each call ends with one [`ToClient::End`].
 //!
-//! Payloads are sent as `Data`, in both directions. The sender may be at most [`AHEAD`] messages
-//! ahead of the receiver, which confirms each with `Taken`. So a slow receiver delays its own call
-//! and no other one on the connection.
+//! Payloads (large byte strings) are streamed as `Data`, in both directions. The sender may be at
+//! most [`DATA_WINDOW`] messages ahead of the receiver, which confirms each with `Ack`. So a slow
+//! receiver delays its own call and no other one on the connection.
 //!
 //! Invariant: the messages are the same in every build. What a build cannot do it answers with
 //! [`CallError::NotInThisBuild`].
@@ -40,12 +40,12 @@ use crate::slot::{Registration, SlotError, SlotKind};
 pub(super) const VERSION: u8 = 11;
 /// Calls in flight on one connection.
 pub(super) const MAX_CALLS: usize = 64;
-/// `Data` messages of one call that were sent and not yet confirmed with `Taken`.
-pub(super) const AHEAD: usize = 4;
+/// `Data` messages of one call that were sent and not yet confirmed with `Ack`.
+pub(super) const DATA_WINDOW: usize = 4;
 /// The largest frame: all payloads of one request or reply, and room for the rest.
 const MAX_FRAME: u64 = MAX_PAYLOAD + 16 * 1024 * 1024;
 
-/// What a client asks of a node, and gets in a single answer. A slot is a wasm program that is
+/// What a client asks of a node, and gets in a single response. A slot is a wasm program that is
 /// registered under a name.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Call {
@@ -69,27 +69,30 @@ pub(crate) enum Call {
     Invoke { slot: Name, kind: Option<SlotKind>, args: Vec<String>, input: Option<Bytes> },
     /// Records what was evaluated elsewhere.
     Record(Box<(Request, Evaluated)>),
-    /// Withdraws one answer to a question.
+    /// Retracts an answer, given by the id of its request and its digest, so that it is no longer
+    /// served.
     Retract(ContentId, Digest),
-    /// Makes an invitation to the fleet, for so many nodes and so long.
+    /// Makes an invitation to the fleet: the role that it gives, its number of uses, and its
+    /// lifetime.
     Invite(Role, u32, Duration),
     /// Joins the fleet of an invitation.
     Join(String),
-    /// Expels the node whose id begins like this.
+    /// Expels the node whose id has this prefix.
     Expel(String),
     /// The nodes of the fleet that are not connected.
     Absent,
     /// The record of an answer: who gave it, when, and from what.
     Explain(ContentId),
-    /// Withdraws several answers.
+    /// Retracts several answers.
     Forget(Forget),
-    /// The newest records of a selection, at most so many.
+    /// The newest records of a selection, up to the given number.
     Select(Selection, usize),
-    /// The number of answers of each kind. A kind is the name of a tool or note.
+    /// The number of answers of each kind. A kind is a label in the record, such as the name of a
+    /// cached function.
     Kinds,
 }
 
-/// What a node answers.
+/// The successful result of a call.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Response {
     Done,
@@ -135,7 +138,7 @@ pub enum CallError {
 /// A message about a call to the node.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum ToNode {
-    /// Begins a call with a single answer.
+    /// Begins a call with a single response.
     Call(Call),
     /// Begins a call that is answered like [`Call::Eval`], but the client evaluates the request
     /// itself if nobody has an answer. It then gets an `Evaluate`, and sends the outcome as `Data`.
@@ -146,7 +149,7 @@ pub(super) enum ToNode {
     WritePayload,
     Data(Bytes),
     /// Confirms one `Data` of the node.
-    Taken,
+    Ack,
     /// Cancels the call.
     Cancel,
 }
@@ -156,7 +159,7 @@ pub(super) enum ToNode {
 pub(super) enum ToClient {
     Data(Bytes),
     /// Confirms one `Data` of the client.
-    Taken,
+    Ack,
     /// The client has to evaluate its request itself.
     Evaluate,
     /// The end of the call.
@@ -195,11 +198,11 @@ pub(super) fn decode<T: DeserializeOwned>(frame: &[u8]) -> io::Result<(u32, T)> 
 
 /// What a greeting begins with.
 const MAGIC: [u8; 8] = *b"evalmesh";
-/// Stands in place of the version to ask a node in the background to end. It is the same for all
-/// versions, so a client can end a node of any version.
+/// Sent instead of the version to stop a node that runs as a background daemon. It is the same for
+/// all versions, so a client can end a node of any version.
 const STOP: u8 = 0;
 
-/// What a client learns from the node's answer to its greeting.
+/// What a client learns from the node's response to its greeting.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Greeting {
     Accepted,
@@ -211,8 +214,8 @@ pub(super) enum Greeting {
     Ending,
 }
 
-/// Greets a node: magic, version, and the secret or zeros. These 41 bytes are the same in every
-/// version.
+/// Greets a node: magic, version, and a secret. The secret is needed only over loopback TCP; on a
+/// Unix socket it is zeros. These 41 bytes are the same in every version.
 pub(super) async fn greet(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     secret: Option<[u8; 32]>,
@@ -225,8 +228,8 @@ pub(super) async fn ask_to_stop(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     secret: Option<[u8; 32]>,
 ) -> io::Result<bool> {
-    let answer = send_greeting(stream, STOP, secret).await?;
-    Ok(matches!(answer, Greeting::Accepted | Greeting::Ending))
+    let response = send_greeting(stream, STOP, secret).await?;
+    Ok(matches!(response, Greeting::Accepted | Greeting::Ending))
 }
 
 async fn send_greeting(
@@ -236,12 +239,13 @@ async fn send_greeting(
 ) -> io::Result<Greeting> {
     let secret = secret.unwrap_or_default();
     stream.write_all(&[&MAGIC[..], &[version], &secret].concat()).await?;
-    let mut answer = [0; MAGIC.len() + 2];
-    match stream.read_exact(&mut answer).await {
+    // The response: magic, the node's version (or `STOP`), and 1 if the client is accepted.
+    let mut response = [0; MAGIC.len() + 2];
+    match stream.read_exact(&mut response).await {
         Err(error) if is_closed(&error) => return Ok(Greeting::Ending),
         result => result?,
     };
-    match answer.strip_prefix(&MAGIC) {
+    match response.strip_prefix(&MAGIC) {
         Some([found, 1]) if *found == version => Ok(Greeting::Accepted),
         Some([VERSION, _]) => Ok(Greeting::Refused),
         Some([version, _]) => Ok(Greeting::OtherVersion(*version)),
@@ -264,7 +268,7 @@ pub(super) enum Accepted {
     Stop,
 }
 
-/// Reads a client's greeting and answers it. Before the secret is proven, these 41 bytes are all
+/// Reads a client's greeting and answers it. Before the secret is checked, these 41 bytes are all
 /// that is read. Only a node in the background may be stopped.
 pub(super) async fn accept(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -278,17 +282,20 @@ pub(super) async fn accept(
     }
     let mut rest = [0; 1 + 32];
     stream.read_exact(&mut rest).await?;
-    let [version, proof @ ..] = rest;
+    let [version, client_secret @ ..] = rest;
     // Comparing hashes takes the same time wherever the first difference is.
-    let proven = secret.is_none_or(|secret| blake3::hash(&secret) == blake3::hash(&proof));
+    let is_authenticated =
+        secret.is_none_or(|secret| blake3::hash(&secret) == blake3::hash(&client_secret));
     let stops = version == STOP && in_background;
-    let accepted = proven && (version == VERSION || stops);
-    let answered = if stops { STOP } else { VERSION };
-    stream.write_all(&[&MAGIC[..], &[answered, accepted.into()]].concat()).await?;
+    let accepted = is_authenticated && (version == VERSION || stops);
+    let response_version = if stops { STOP } else { VERSION };
+    stream.write_all(&[&MAGIC[..], &[response_version, accepted.into()]].concat()).await?;
     match accepted {
         true if stops => Ok(Accepted::Stop),
         true => Ok(Accepted::Calls),
-        false if proven => Err(io::Error::other(format!("the client speaks version {version}"))),
+        false if is_authenticated => {
+            Err(io::Error::other(format!("the client speaks version {version}")))
+        }
         false => Err(io::ErrorKind::PermissionDenied.into()),
     }
 }

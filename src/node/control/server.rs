@@ -2,6 +2,10 @@
 //!
 //! Each client has a task, and so has each call, so a slow client or call delays no other.
 //! Invariant: when a client closes its connection, its calls are cancelled.
+//!
+//! The control socket is the RPC interface for local processes. A connection multiplexes numbered
+//! calls. Large byte strings (payloads) are streamed as `Data` messages, of which at most
+//! [`DATA_WINDOW`] per call may be unacknowledged.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +27,9 @@ use tokio_util::io::StreamReader;
 use tracing::{debug, warn};
 
 use super::endpoint::{Listener, Stream};
-use super::protocol::{self, AHEAD, Accepted, CallError, MAX_CALLS, Response, ToClient, ToNode};
+use super::protocol::{
+    self, Accepted, CallError, DATA_WINDOW, MAX_CALLS, Response, ToClient, ToNode,
+};
 use super::{handle_call, write_frames};
 use crate::error::EvalError;
 use crate::node::Node;
@@ -35,11 +41,11 @@ const MAX_CLIENTS: usize = 256;
 /// Threads for all clients: encoding a large answer takes a while.
 const THREADS: usize = 2;
 /// Frames that wait to be sent to a client.
-const OUTGOING: usize = 16;
+const OUTGOING_CAPACITY: usize = 16;
 /// How long the server waits for blocking work when it stops.
-const STOP_WAIT: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a client may take to send its greeting.
-const GREETING_WAIT: Duration = Duration::from_secs(5);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The listening control socket. Dropping it closes the socket and disconnects all clients.
 pub(crate) struct ControlServer {
@@ -61,7 +67,7 @@ impl ControlServer {
         let (stop, stopped) = oneshot::channel();
         let serve = move || {
             runtime.block_on(listen(node, listener, stopped));
-            runtime.shutdown_timeout(STOP_WAIT);
+            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         };
         let thread = thread::Builder::new().name("evalmesh-control".to_owned()).spawn(serve)?;
         Ok(Self { stop: Some(stop), thread: Some(thread) })
@@ -108,13 +114,13 @@ async fn serve_client(
 ) -> io::Result<()> {
     let clients = &node.inner.clients;
     let greeting = protocol::accept(&mut stream, secret, clients.in_background);
-    if timeout(GREETING_WAIT, greeting).await?? == Accepted::Stop {
-        clients.now.send_modify(|now| now.want_end = true);
+    if timeout(GREETING_TIMEOUT, greeting).await?? == Accepted::Stop {
+        clients.state.send_modify(|state| state.stop_requested = true);
         return Ok(());
     }
-    let _connected = clients.enter();
+    let _connected = clients.track_connection();
     let (read, write) = tokio::io::split(stream);
-    let (outgoing, queue) = mpsc::channel(OUTGOING);
+    let (outgoing, queue) = mpsc::channel(OUTGOING_CAPACITY);
     tokio::select! {
         ended = write_frames(write, queue) => ended,
         ended = read_calls(node, read, outgoing) => ended,
@@ -126,14 +132,14 @@ struct Calls {
     node: Node,
     outgoing: mpsc::Sender<Bytes>,
     tasks: JoinSet<()>,
-    running: BTreeMap<u32, Running>,
+    running: BTreeMap<u32, RunningCall>,
 }
 
 /// A call in flight.
-struct Running {
+struct RunningCall {
     task: AbortHandle,
-    /// `Data` messages that may be sent before the client confirms one with `Taken`.
-    ahead: Arc<Semaphore>,
+    /// `Data` messages that may be sent before the client confirms one with `Ack`.
+    send_window: Arc<Semaphore>,
     /// Where the `Data` messages of the client go.
     input: mpsc::Sender<Bytes>,
 }
@@ -162,9 +168,9 @@ impl Calls {
                     call.task.abort();
                 }
             }
-            ToNode::Taken => {
+            ToNode::Ack => {
                 if let Some(call) = self.running.get(&number) {
-                    call.ahead.add_permits(1);
+                    call.send_window.add_permits(1);
                 }
             }
             ToNode::Data(piece) => {
@@ -184,27 +190,30 @@ impl Calls {
         // Forgets calls that have ended.
         while self.tasks.try_join_next().is_some() {}
         self.running.retain(|_, call| !call.task.is_finished());
-        let ahead = Arc::new(Semaphore::new(AHEAD));
-        let answers =
-            Answers { number, outgoing: self.outgoing.clone(), ahead: Arc::clone(&ahead) };
+        let send_window = Arc::new(Semaphore::new(DATA_WINDOW));
+        let responder = Responder {
+            number,
+            outgoing: self.outgoing.clone(),
+            send_window: Arc::clone(&send_window),
+        };
         if self.running.len() >= MAX_CALLS {
-            answers.send(&ToClient::End(Err(CallError::TooManyCalls))).await;
+            responder.send(&ToClient::End(Err(CallError::TooManyCalls))).await;
             return Ok(());
         }
         // One more for the empty message at the end.
-        let (input, data) = mpsc::channel(AHEAD + 1);
+        let (input, data) = mpsc::channel(DATA_WINDOW + 1);
         let node = self.node.clone();
         let task = self.tasks.spawn(async move {
             let result = match first {
                 ToNode::Call(call) => handle_call(&node, call).await,
-                ToNode::EvalBy(request) => eval_by(&node, *request, data, &answers).await,
-                ToNode::ReadPayload(name) => read_payload(&node, name, &answers).await,
+                ToNode::EvalBy(request) => eval_by(&node, *request, data, &responder).await,
+                ToNode::ReadPayload(name) => read_payload(&node, name, &responder).await,
                 // `WritePayload`: no other message begins a call.
-                _ => write_payload(&node, data, &answers).await,
+                _ => write_payload(&node, data, &responder).await,
             };
-            answers.send(&ToClient::End(result)).await;
+            responder.send(&ToClient::End(result)).await;
         });
-        match self.running.insert(number, Running { task, ahead, input }) {
+        match self.running.insert(number, RunningCall { task, send_window, input }) {
             None => Ok(()),
             Some(_) => Err(io::Error::other(format!("call {number} is in flight already"))),
         }
@@ -212,14 +221,15 @@ impl Calls {
 }
 
 /// Sends the node's messages about one call.
-struct Answers {
+struct Responder {
     number: u32,
     outgoing: mpsc::Sender<Bytes>,
-    ahead: Arc<Semaphore>,
+    send_window: Arc<Semaphore>,
 }
 
-impl Answers {
-    /// Sends a message. If it fails the client is gone, and the call is cancelled.
+impl Responder {
+    /// Sends a message. One that is too large ends the call with an error. A closed queue is
+    /// ignored: the client is gone, and the call is about to be cancelled.
     async fn send(&self, message: &ToClient) {
         let frame = protocol::encode(self.number, message)
             .or_else(|error| protocol::encode(self.number, &ToClient::End(Err(error.into()))));
@@ -229,50 +239,53 @@ impl Answers {
     }
 }
 
-/// Answers a request that its client evaluates itself if nobody has an answer.
+/// Answers a request whose function lives in the client's process. On a cache miss, sends
+/// `Evaluate`, and passes the result that the client returns as `Data` on to the node.
 async fn eval_by(
     node: &Node,
     request: Request,
     mut data: mpsc::Receiver<Bytes>,
-    answers: &Answers,
+    responder: &Responder,
 ) -> Result<Response, CallError> {
     // The node calls this function if the client has to evaluate. `done` takes the outcome.
-    let (evaluate, mut is_needed) = oneshot::channel();
-    let mut asked = pin!(node.eval_by(request, move |_, done| drop(evaluate.send(done))));
+    let (report_miss, mut on_miss) = oneshot::channel();
+    let mut answering = pin!(node.eval_by(request, move |_, done| drop(report_miss.send(done))));
     let done = tokio::select! {
-        answer = &mut asked => return Ok(Response::Answer(Box::new(answer?))),
-        Ok(done) = &mut is_needed => done,
+        answer = &mut answering => return Ok(Response::Answer(Box::new(answer?))),
+        Ok(done) = &mut on_miss => done,
     };
-    answers.send(&ToClient::Evaluate).await;
+    responder.send(&ToClient::Evaluate).await;
     let outcome = tokio::select! {
-        answer = &mut asked => return Ok(Response::Answer(Box::new(answer?))),
+        answer = &mut answering => return Ok(Response::Answer(Box::new(answer?))),
         outcome = data.recv() => outcome,
     };
     let read = |bytes: Bytes| postcard::from_bytes(&bytes).ok();
     done(outcome.and_then(read).unwrap_or(Err(EvalError::Cancelled)));
-    Ok(Response::Answer(Box::new(asked.await?)))
+    Ok(Response::Answer(Box::new(answering.await?)))
 }
 
+/// Streams a stored payload to the client.
 async fn read_payload(
     node: &Node,
     name: BlobRef,
-    answers: &Answers,
+    responder: &Responder,
 ) -> Result<Response, CallError> {
     let mut payload = node.read_payload(name);
     while let Some(piece) = payload.next().await? {
-        // `Taken` adds the permit again.
-        if let Ok(permit) = answers.ahead.acquire().await {
+        // `Ack` adds the permit again.
+        if let Ok(permit) = responder.send_window.acquire().await {
             permit.forget();
         }
-        answers.send(&ToClient::Data(piece)).await;
+        responder.send(&ToClient::Data(piece)).await;
     }
     Ok(Response::Done)
 }
 
+/// Stores a payload that the client streams. An empty `Data` ends it.
 async fn write_payload(
     node: &Node,
     data: mpsc::Receiver<Bytes>,
-    answers: &Answers,
+    responder: &Responder,
 ) -> Result<Response, CallError> {
     let pieces = futures::stream::unfold(data, |mut data| async {
         let piece = match data.recv().await {
@@ -280,7 +293,7 @@ async fn write_payload(
             Some(piece) => Ok(piece),
             None => Err(io::Error::from(io::ErrorKind::UnexpectedEof)),
         };
-        answers.send(&ToClient::Taken).await;
+        responder.send(&ToClient::Ack).await;
         Some((piece, data))
     });
     let payload = StreamReader::new(Box::pin(pieces));

@@ -85,7 +85,7 @@ async fn a_client_gets_what_the_node_would_answer() {
 async fn payloads_are_sent_in_pieces_while_other_calls_go_on() {
     let running = start();
     let client = running.client().await;
-    let expected = vec![7; 2 * protocol::AHEAD * STREAM_PIECE + 5];
+    let expected = vec![7; 2 * protocol::DATA_WINDOW * STREAM_PIECE + 5];
     let name = client.write_payload(&expected[..]).await.expect("it is stored");
     assert_eq!(name, BlobRef { digest: Digest::of(&expected), len: expected.len() as u64 });
     let mut payload = client.read_payload(name).await.expect("begun");
@@ -150,7 +150,10 @@ async fn calls_end_with_the_connection() {
     let mut running = start();
     let client = running.client().await;
     let slow = client.ask(request("wait", 1));
-    tokio::select! { slow = slow => panic!("{slow:?}"), begun = running.next_wait() => assert_eq!(begun, "begun") }
+    tokio::select! {
+        slow = slow => panic!("{slow:?}"),
+        begun = running.next_wait() => assert_eq!(begun, "begun"),
+    }
     drop(client);
     assert_eq!(running.next_wait().await, "cancelled");
 }

@@ -1,12 +1,12 @@
-//! Runs what would block the node's loop on other threads, and brings the results back.
+//! Runs blocking tasks for the node's event loop, and sends their results back to it.
 //!
-//! Before a task starts, a place in the loop's queue is reserved for its result. So every task that
-//! starts has exactly one result. If too few places are free, the task does not start, and its
-//! result is an error.
+//! A result is an [`Input`] for the fabric, the state machine that the loop drives. The fabric
+//! waits for exactly one result of each task, so none may be lost. Therefore a slot in the loop's
+//! bounded queue is reserved before a task starts. Each task comes with an `on_failure` closure,
+//! which turns an error into its result if there is no free slot or the task panics.
 //!
-//! Tasks that peers cause, such as look-ups for them, start only while more than half of the
-//! places are free, and take at most half of the threads. So the callers of this node do not wait
-//! for them.
+//! Tasks on behalf of peers start only while more than half of the queue is free, and use at most
+//! half of the threads, so they cannot starve this node's own callers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use super::Event;
 use crate::error::EvalError;
 use crate::fabric::Input;
-use crate::node::limits::{BLOCKING_THREADS, EVENTS, busy};
+use crate::node::limits::{BLOCKING_THREADS, EVENT_QUEUE_CAPACITY, queue_full_error};
 
-/// Places in the loop's queue that are never reserved. They are left for the events of callers.
-const NEVER_RESERVED: usize = EVENTS / 8;
+/// Slots in the loop's queue that are never reserved. They are left for the events of callers.
+const NEVER_RESERVED: usize = EVENT_QUEUE_CAPACITY / 8;
 
 /// Starts tasks on the runtime's blocking threads.
 pub(super) struct BlockingThreads {
@@ -28,40 +28,40 @@ pub(super) struct BlockingThreads {
     /// The loop's queue.
     events: mpsc::Sender<Event>,
     /// One permit for each thread that tasks for peers may still take.
-    free_for_peers: Arc<Semaphore>,
+    peer_thread_permits: Arc<Semaphore>,
     /// Results of tasks that did not start. The loop handles them before the next event.
     pub(super) not_started: VecDeque<Input>,
 }
 
 impl BlockingThreads {
     pub(super) fn new(runtime: Handle, events: mpsc::Sender<Event>) -> Self {
-        let free_for_peers = Arc::new(Semaphore::new(BLOCKING_THREADS / 2));
-        Self { runtime, events, free_for_peers, not_started: VecDeque::new() }
+        let peer_thread_permits = Arc::new(Semaphore::new(BLOCKING_THREADS / 2));
+        Self { runtime, events, peer_thread_permits, not_started: VecDeque::new() }
     }
 
     /// Runs a task, whose result goes to the fabric. If it does not start, or panics, the fabric
-    /// gets what `if_failed` makes of the error.
+    /// gets the result of `on_failure`.
     pub(super) fn run(
         &mut self,
-        if_failed: impl FnOnce(EvalError) -> Input + Send + 'static,
+        on_failure: impl FnOnce(EvalError) -> Input + Send + 'static,
         task: impl FnOnce() -> Input + Send + 'static,
     ) {
-        if let Some(place) = self.reserve(if_failed) {
-            self.runtime.spawn_blocking(move || place.send(task()));
+        if let Some(slot) = self.reserve(on_failure) {
+            self.runtime.spawn_blocking(move || slot.send(task()));
         }
     }
 
     /// As [`Self::run`], for a peer. The task may have to wait for a thread.
     pub(super) fn run_for_peer(
         &mut self,
-        if_failed: impl FnOnce(EvalError) -> Input + Send + 'static,
+        on_failure: impl FnOnce(EvalError) -> Input + Send + 'static,
         task: impl FnOnce() -> Input + Send + 'static,
     ) {
-        let Some(place) = self.reserve_leaving(EVENTS / 2, if_failed) else { return };
-        let (runtime, permits) = (self.runtime.clone(), Arc::clone(&self.free_for_peers));
+        let Some(slot) = self.reserve_leaving(EVENT_QUEUE_CAPACITY / 2, on_failure) else { return };
+        let (runtime, permits) = (self.runtime.clone(), Arc::clone(&self.peer_thread_permits));
         let start = move |permit: OwnedSemaphorePermit| {
             runtime.spawn_blocking(move || {
-                place.send(task());
+                slot.send(task());
                 drop(permit);
             });
         };
@@ -75,41 +75,41 @@ impl BlockingThreads {
     }
 
     /// The permits for threads that tasks for peers may still take.
-    pub(super) fn free_for_peers(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.free_for_peers)
+    pub(super) fn peer_thread_permits(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.peer_thread_permits)
     }
 
-    /// Reserves a place for the result of a task that the caller is about to start. If too few are
-    /// free, it must not start, and the fabric gets what `if_failed` makes of the error.
+    /// Reserves a slot for the result of a task that the caller is about to start. If too few are
+    /// free, it must not start, and the fabric gets the result of `on_failure`.
     pub(super) fn reserve<F: FnOnce(EvalError) -> Input>(
         &mut self,
-        if_failed: F,
-    ) -> Option<ResultPlace<F>> {
-        self.reserve_leaving(NEVER_RESERVED, if_failed)
+        on_failure: F,
+    ) -> Option<ResultSlot<F>> {
+        self.reserve_leaving(NEVER_RESERVED, on_failure)
     }
 
-    /// As [`Self::reserve`], if at least `left` places stay free.
+    /// As [`Self::reserve`], if at least `min_free` slots stay free.
     fn reserve_leaving<F: FnOnce(EvalError) -> Input>(
         &mut self,
-        left: usize,
-        if_failed: F,
-    ) -> Option<ResultPlace<F>> {
-        if self.events.capacity() > left
+        min_free: usize,
+        on_failure: F,
+    ) -> Option<ResultSlot<F>> {
+        if self.events.capacity() > min_free
             && let Ok(permit) = self.events.clone().try_reserve_owned()
         {
-            return Some(ResultPlace(Some((permit, if_failed))));
+            return Some(ResultSlot(Some((permit, on_failure))));
         }
-        self.not_started.push_back(if_failed(busy()));
+        self.not_started.push_back(on_failure(queue_full_error()));
         None
     }
 }
 
-/// A reserved place in the loop's queue for the result of a task. `None` once the result is sent.
+/// A reserved slot in the loop's queue for the result of a task. `None` once the result is sent.
 ///
-/// If the task panics or is cancelled, dropping this sends what `if_failed` makes of an error.
-pub(super) struct ResultPlace<F: FnOnce(EvalError) -> Input>(Option<(mpsc::OwnedPermit<Event>, F)>);
+/// If the task panics or is cancelled, dropping this sends the result of `on_failure`.
+pub(super) struct ResultSlot<F: FnOnce(EvalError) -> Input>(Option<(mpsc::OwnedPermit<Event>, F)>);
 
-impl<F: FnOnce(EvalError) -> Input> ResultPlace<F> {
+impl<F: FnOnce(EvalError) -> Input> ResultSlot<F> {
     pub(super) fn send(mut self, result: Input) {
         if let Some((permit, _)) = self.0.take() {
             permit.send(Event::Fabric(result));
@@ -117,11 +117,11 @@ impl<F: FnOnce(EvalError) -> Input> ResultPlace<F> {
     }
 }
 
-impl<F: FnOnce(EvalError) -> Input> Drop for ResultPlace<F> {
+impl<F: FnOnce(EvalError) -> Input> Drop for ResultSlot<F> {
     fn drop(&mut self) {
-        if let Some((permit, if_failed)) = self.0.take() {
+        if let Some((permit, on_failure)) = self.0.take() {
             let error = EvalError::Failed("it ended without a result".to_owned());
-            permit.send(Event::Fabric(if_failed(error)));
+            permit.send(Event::Fabric(on_failure(error)));
         }
     }
 }

@@ -1,27 +1,20 @@
-//! Carries out what the fabric decides: sends messages, starts evaluations, reads and writes the
-//! ledger, and answers callers.
+//! Performs the I/O that the fabric requests.
 //!
-//! - The fabric is the state machine that decides what the node does. It has no I/O of its own. The
-//!   node's loop (`driver`) gives it one [`Input`] at a time, and then calls a method of
-//!   [`NodeEffects`] for each thing that the fabric wants done.
-//! - The ledger is the log on disk in which the node records answers. The [`Cassette`] finds them.
-//! - A grant is what a member of the fleet says about the role of another node.
-//! - A place is room in the loop's queue for the result of a task. It is reserved before the task
-//!   starts. If there is no room, or the place is dropped without a result, the fabric gets what
-//!   `if_failed` makes of an error.
-//! - `run` and `run_for_peer` reserve a place and start a task. Tasks for peers get at most half of
-//!   the places and threads, so that this node's own callers do not wait for them.
+//! The fabric is the sans-IO state machine that decides how a node answers a question (a request,
+//! named by its [`ContentId`]). The event loop feeds it one [`Input`] at a time, and calls a method
+//! of [`Effects`] for each of its outputs. For a question that nobody has answered yet, these are:
 //!
-//! | id | names |
-//! |---|---|
-//! | `ContentId` | a question: the digest of a request |
-//! | `CallerId` | a caller that waits for an answer; a [`Job`] is an evaluation |
-//! | `FlightId` | a question that one or more callers wait for, or an evaluation of it |
-//! | `AskId` | a request that one node sent to another |
-//! | `PeerEvalId` | an evaluation that this node does for a peer |
+//! - `compute` runs the program. Concurrent callers of one question share that evaluation, which is
+//!   called a flight.
+//! - `record` hands the answer to the recorder, the thread that appends to the ledger on disk. From
+//!   then on the [`Cassette`], the ledger's index and cache, finds it.
+//! - `deliver` gives the answer to each caller.
 //!
-//! Invariant: no method of [`Effects`] blocks or fails. What may block runs on other threads
-//! ([`BlockingThreads`]). Its result, or its error, comes back to the fabric as an input.
+//! Work that involves peers is delegated to the child modules, which explain it.
+//!
+//! Invariant: no method of [`Effects`] blocks or fails. Blocking work runs on [`BlockingThreads`],
+//! after reserving a slot in the loop's queue for its result. If the queue is full, or the slot is
+//! dropped unused, the fabric gets the input that the `on_failure` closure makes instead.
 
 mod peer_work;
 mod retractions;
@@ -52,7 +45,7 @@ use crate::membership::{Grant, Members, NotAdmitted};
 use crate::message::{Announcement, AskId, Manifest, Message, SegmentName, Work};
 use crate::node::Node;
 use crate::node::inputs::load;
-use crate::node::limits::HASHED_IN_PLACE;
+use crate::node::limits::MAX_INLINE_HASH_BYTES;
 use crate::node::nested::NodeAsker;
 use crate::node::network_status::NetworkStatus;
 use crate::node::peer_streams::PeerStreams;
@@ -70,6 +63,7 @@ pub(in crate::node) struct NodeEffects {
     verifier: Arc<MemoVerifier<Ed25519>>,
     /// The connections to peers.
     pub(in crate::node) peers: PeerStreams,
+    /// Connection state and counters for `evalmesh status`.
     pub(in crate::node) network: NetworkStatus,
     pub(super) threads: BlockingThreads,
     /// The callers that wait for answers.
@@ -78,11 +72,11 @@ pub(in crate::node) struct NodeEffects {
     evaluations: BTreeMap<FlightId, Cancel>,
     /// Tasks that evaluate requests of peers. Each waits for an evaluation like any other caller.
     work_for_peers: BTreeMap<PeerEvalId, AbortHandle>,
-    /// Bytes of long replies that wait to be stored.
-    pub(in crate::node) storing: Arc<AtomicU64>,
-    /// [`MAX_REPEATED`] permits to repeat a search.
-    repeat_permits: Arc<Semaphore>,
-    /// When the fabric wants to be woken. At the start that is at once.
+    /// The total size of the large replies that wait to be written; see [`Self::write_or_drop`].
+    pub(in crate::node) pending_write_bytes: Arc<AtomicU64>,
+    /// Limits the retraction messages that are applied more than once.
+    retry_permits: Arc<Semaphore>,
+    /// When the fabric's next timer is due. Initially zero, so that it runs at once.
     pub(super) wake_at: Time,
 }
 
@@ -99,8 +93,8 @@ impl NodeEffects {
             callers: BTreeMap::new(),
             evaluations: BTreeMap::new(),
             work_for_peers: BTreeMap::new(),
-            storing: Arc::default(),
-            repeat_permits: Arc::new(Semaphore::new(retractions::MAX_REPEATED)),
+            pending_write_bytes: Arc::default(),
+            retry_permits: Arc::new(Semaphore::new(retractions::MAX_RETRYING)),
             wake_at: Time::default(),
         }
     }
@@ -124,7 +118,7 @@ impl NodeEffects {
         self.node.cassette().clone()
     }
 
-    /// Forgets the evaluation that ended with this input, if one did.
+    /// If `input` is the result of an evaluation, drops the handle for cancelling it.
     pub(super) fn forget_ended_evaluation(&mut self, input: &Input) {
         match input {
             Input::Computed(flight, _) => drop(self.evaluations.remove(flight)),
@@ -133,32 +127,33 @@ impl NodeEffects {
         }
     }
 
-    /// Through this a running program asks the node to evaluate other requests. `None` if its own
-    /// request lacks the capability [`NESTING`].
+    /// The handle through which a running program makes nested requests to this node. `None` if its
+    /// own request lacks the capability [`NESTING`].
     fn asker(&self, id: ContentId, request: &Request) -> Option<Arc<dyn Asker>> {
         request.capabilities.iter().find(|capability| capability.as_str() == NESTING)?;
         let accept = request.options.accept.clone();
         Some(Arc::new(NodeAsker { node: self.node.clone(), id, accept }))
     }
 
-    /// Calls `write`, which stores a reply of `len` bytes. Drops it instead if too many bytes wait
-    /// for the disk already.
-    fn store(&self, len: u64, write: impl FnOnce() + Send + 'static) {
-        if len <= HASHED_IN_PLACE {
+    /// Calls `write`, which stores a reply of `len` bytes. If the disk is too far behind, drops
+    /// `write` without calling it.
+    fn write_or_drop(&self, len: u64, write: impl FnOnce() + Send + 'static) {
+        if len <= MAX_INLINE_HASH_BYTES {
             // This does not block: `write` creates files only for longer payloads. It hashes this
             // reply, and the recorder's thread writes it.
             return write();
         }
-        let storing = Arc::clone(&self.storing);
-        let waiting = storing.fetch_add(len, Ordering::Relaxed);
-        if waiting > 0 && waiting + len > RECORDER_BYTES {
-            storing.fetch_sub(len, Ordering::Relaxed);
+        let pending_write_bytes = Arc::clone(&self.pending_write_bytes);
+        let already_pending = pending_write_bytes.fetch_add(len, Ordering::Relaxed);
+        // A single reply may exceed the budget; otherwise it could never be recorded.
+        if already_pending > 0 && already_pending + len > RECORDER_BYTES {
+            pending_write_bytes.fetch_sub(len, Ordering::Relaxed);
             debug!(len, "the disk is too slow to record an answer");
             return;
         }
         self.node.inner.runtime.spawn_blocking(move || {
             write();
-            storing.fetch_sub(len, Ordering::Relaxed);
+            pending_write_bytes.fetch_sub(len, Ordering::Relaxed);
         });
     }
 }
@@ -172,12 +167,12 @@ impl Drop for NodeEffects {
 
 /// Each method carries out the variant of [`Output`](crate::fabric::Output) that has its name.
 impl Effects for NodeEffects {
-    /// Sends a message to a peer, or drops it.
+    /// Queues a message for a peer. It is dropped if the peer is gone or its queue is full.
     fn send(&mut self, to: NodeId, message: Message) {
         match crate::wire::encode(&message) {
             Ok(frame) => {
-                // Large answers may get a connection of their own, so that small messages do not
-                // wait for them. It is opened when they are asked for.
+                // Bulk data may use a second connection, so that it does not delay small messages.
+                // If this message requests bulk data, the transport can open that connection now.
                 self.peers.expect_bulk(to, message.expected_bulk_bytes());
                 if let Err(error) = self.peers.send(to, frame, message.is_bulk()) {
                     self.network.dropped += 1;
@@ -194,7 +189,8 @@ impl Effects for NodeEffects {
             self.network.on_stranger(peer);
         }
         if matches!(reason, Disconnect::RoleMissingOrChanged | Disconnect::TooManyPeers) {
-            // Such a peer does nothing wrong, and may connect again and again.
+            // Not misbehaviour, and the peer may keep reconnecting, so a warning would flood the
+            // log.
             debug!(peer = %peer.short(), %reason, "ending the connection");
         } else {
             warn!(peer = %peer.short(), %reason, "ending the connection");
@@ -202,15 +198,15 @@ impl Effects for NodeEffects {
         self.peers.disconnect(peer, &reason.to_string());
     }
 
-    /// Connects to a node now, or when its present connection has ended.
+    /// Gives the transport an address of a node, to dial whenever that node is not connected.
     fn dial(&mut self, node: NodeId, address: SocketAddr) {
         self.peers.learn(node, address);
     }
 
-    /// Starts an evaluation.
+    /// Loads the program and its inputs, and starts the evaluator.
     fn compute(&mut self, flight: FlightId, id: ContentId, resolved: Arc<Resolved>) {
-        let if_failed = move |error| Input::Computed(flight, Err(error));
-        let Some(place) = self.threads.reserve(if_failed) else { return };
+        let on_failure = move |error| Input::Computed(flight, Err(error));
+        let Some(slot) = self.threads.reserve(on_failure) else { return };
         let cancel = Cancel::default();
         self.evaluations.insert(flight, cancel.clone());
         let asker = self.asker(id, &resolved.request);
@@ -218,11 +214,11 @@ impl Effects for NodeEffects {
         self.node.inner.runtime.spawn_blocking(move || {
             let (code, inputs) = match load(&cassette, &resolved.request) {
                 Ok(loaded) => loaded,
-                Err(error) => return place.send(if_failed(error)),
+                Err(error) => return slot.send(on_failure(error)),
             };
             let (request, output) = (Arc::new(resolved.request.clone()), OutputSink::default());
             let job = Job { id, request, code, inputs, timeout: None, cancel, asker, output };
-            let done = move |result| place.send(Input::Computed(flight, result));
+            let done = move |result| slot.send(Input::Computed(flight, result));
             evaluators.start_job(job, Box::new(done));
         });
     }
@@ -234,13 +230,12 @@ impl Effects for NodeEffects {
         }
     }
 
-    /// Loads what a peer needs to do an evaluation for this node.
+    /// Loads a GPU program and its inputs, to send them to a peer that has a suitable device.
     fn load_for_placement(&mut self, flight: FlightId, resolved: Arc<Resolved>) {
         peer_work::load_work(self, flight, resolved);
     }
 
-    /// Does an evaluation for a peer. The fabric allows only a few at the same time, so they may
-    /// reserve places in the queue like evaluations for callers.
+    /// Runs a GPU program for a peer that has no suitable device.
     fn compute_for_peer(&mut self, id: PeerEvalId, work: Work) {
         peer_work::start(self, id, work);
     }
@@ -264,7 +259,7 @@ impl Effects for NodeEffects {
         verify::answer(self, from, ask, id, evidence, payloads);
     }
 
-    /// Like `check`, for an answer whose payloads came in chunks.
+    /// Verifies a peer's answer whose outputs were downloaded in chunks.
     fn assemble_answer(
         &mut self,
         from: NodeId,
@@ -276,17 +271,17 @@ impl Effects for NodeEffects {
         verify::chunked_answer(self, from, ask, id, evidence, proven);
     }
 
-    /// Verifies the latest entries of a peer's log, and finds answers that differ from those here.
+    /// Verifies new entries of a peer's log, the list of the answers that it has.
     fn check_announcement(&mut self, from: NodeId, announcement: Arc<Announcement>) {
         verify::announcement(self, from, announcement);
     }
 
-    /// Verifies a table of contents of a peer's log.
+    /// Verifies the signed list of the segments of a peer's log.
     fn check_manifest(&mut self, from: NodeId, manifest: Arc<Manifest>) {
         verify::manifest(self, from, manifest);
     }
 
-    /// Verifies a part of a peer's log: the list of questions that it has answers to.
+    /// Verifies one segment of a peer's log.
     fn check_segment(&mut self, from: NodeId, ask: AskId, name: SegmentName, bytes: Bytes) {
         verify::log_segment(self, from, ask, name, bytes);
     }
@@ -300,31 +295,32 @@ impl Effects for NodeEffects {
         evaluated: Evaluated,
     ) {
         if !resolved.request.class.is_reproducible() {
-            // Nobody can make this answer again, so it waits until the ledger has time for it.
+            // This answer cannot be recomputed, so it must not be dropped under load: wait for room
+            // in the recorder's queue and in the loop's.
             let node = self.node.clone();
             self.node.inner.runtime.spawn(async move {
-                let about = Observation::of(id, &resolved, &evaluated, node.unix_micros());
-                let recorded = node.keep(about, evaluated.reply).await;
+                let metadata = Observation::of(id, &resolved, &evaluated, node.unix_micros());
+                let recorded = node.record_with_retry(metadata, evaluated.reply).await;
                 let result = Event::Fabric(Input::Recorded(flight, recorded));
                 // The loop may have ended.
                 drop(node.inner.events.send(result).await);
             });
             return;
         }
-        // If the queue is full, or if `store` drops the closure and with it `place`, this answer is
-        // not recorded. The callers get it all the same.
-        let if_failed = move |_| Input::Recorded(flight, false);
-        let Some(place) = self.threads.reserve(if_failed) else { return };
+        // If the queue is full, or if `write_or_drop` drops the closure and with it `slot`, this
+        // answer is not recorded. The callers still get it, and it can be recomputed.
+        let on_failure = move |_| Input::Recorded(flight, false);
+        let Some(slot) = self.threads.reserve(on_failure) else { return };
         let (recorder, producer) = (self.recorder(), self.signer.node());
         let (len, now) = (evaluated.reply.len(), self.node.unix_micros());
-        self.store(len, move || {
-            let about = Observation::of(id, &resolved, &evaluated, now);
-            recorder.observe(about, &evaluated.reply, producer, move |result| {
+        self.write_or_drop(len, move || {
+            let metadata = Observation::of(id, &resolved, &evaluated, now);
+            recorder.observe(metadata, &evaluated.reply, producer, move |result| {
                 if let Err(error) = &result {
-                    // The cassette tells the operator if nothing can be recorded at all.
+                    // No warning here: the cassette itself reports a failing disk.
                     debug!(%error, id = %id.short(), "an answer could not be recorded");
                 }
-                place.send(Input::Recorded(flight, result.is_ok()));
+                slot.send(Input::Recorded(flight, result.is_ok()));
             });
         });
     }
@@ -333,7 +329,7 @@ impl Effects for NodeEffects {
     /// this one has it.
     fn record_fetched(&mut self, reply: Box<VerifiedReply>, announce: bool) {
         let (recorder, len) = (self.recorder(), reply.payload_bytes() as u64);
-        self.store(len, move || recorder.adopt(reply, announce));
+        self.write_or_drop(len, move || recorder.adopt(reply, announce));
     }
 
     /// Looks up an answer that a peer asked for.
@@ -354,7 +350,7 @@ impl Effects for NodeEffects {
         serve::chunk(self, peer, ask, id, blob, offset, len);
     }
 
-    /// Reads a part of this node's log for a peer, which checks it with `check_segment`.
+    /// Reads one segment of this node's log for a peer.
     fn read_segment(&mut self, peer: NodeId, ask: AskId, number: u64, end: u64, digest: Digest) {
         serve::log_segment(self, peer, ask, number, end, digest);
     }
@@ -364,21 +360,21 @@ impl Effects for NodeEffects {
         serve::announcement(self, from, chain);
     }
 
-    /// Completes and signs a table of contents of this node's log, for peers that are far behind.
+    /// Lists and signs the segments of this node's log, for peers that are far behind.
     fn build_manifest(&mut self, manifest: Manifest) {
         serve::manifest(self, manifest);
     }
 
-    /// Verifies grants that a peer sent.
+    /// Verifies signed changes to the fleet's membership.
     fn check_grants(&mut self, from: NodeId, grants: Vec<Grant>, members: Arc<Members>) {
         verify::grants(self, from, grants, members);
     }
 
-    /// Lets a peer into the fleet that shows the token of an invitation.
+    /// Admits a peer to the fleet if its invitation token is valid.
     fn redeem_invitation(&mut self, peer: NodeId, token: Token, members: Arc<Members>) {
         let (node, signer) = (self.node.clone(), Arc::clone(&self.signer));
         self.threads.run_for_peer(
-            // The peer gets no answer, and may try again.
+            // On overload only wake the fabric: the peer gets no response, and may retry.
             |_| Input::Wake,
             move || {
                 Input::InvitationRedeemed(
@@ -389,25 +385,25 @@ impl Effects for NodeEffects {
         );
     }
 
-    /// The members have changed. From now on only their answers and those of this node count.
+    /// Makes the cassette trust only the answers of these members and of this node, and saves the
+    /// membership to disk.
     fn members_changed(&mut self, members: Arc<Members>) {
         let cassette = self.cassette();
         if let Some(trust) = cassette.trust() {
             cassette.set_trust(trust.with_members(members, self.node.unix_micros()));
         }
-        self.network.on_members();
+        self.network.on_members_changed();
         let node = self.node.clone();
         let write_fleet_file = move || node.inner.fleet.update(|| node.cassette().trust());
         self.node.inner.runtime.spawn_blocking(write_fleet_file);
     }
 
-    /// A peer does not let this node in.
+    /// Notes that a peer does not accept this node as part of its fleet.
     fn admission_refused(&mut self, by: NodeId, why: NotAdmitted) {
         self.network.on_not_admitted(by, why);
     }
 
-    /// A peer took answers back. Those that it gave to this node are taken back here, too, also if
-    /// they are still on their way.
+    /// Stops serving answers that the peer produced and has now retracted.
     fn apply_retractions(&mut self, peer: NodeId, answers: Vec<(ContentId, Digest)>) {
         retractions::apply(self, peer, answers);
     }

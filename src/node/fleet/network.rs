@@ -19,17 +19,17 @@ use crate::node::peer_streams::{PeerEvents, PeerStreams};
 use crate::node::{FleetError, Node};
 
 /// The file in the data directory with the addresses of nodes that were connected.
-const KNOWN_PEERS: &str = "known-peers";
-/// Addresses in an invitation. More make the line long, and the first ones are the usual ones.
-const ADDRESSES: usize = 4;
+const KNOWN_PEERS_FILE: &str = "known-peers";
+/// Addresses in an invitation. A user copies it as one line, which should stay short.
+const MAX_INVITATION_ADDRESSES: usize = 4;
 /// How long to wait for the addresses of a new listener.
-const ADDRESSES_WAIT: Duration = Duration::from_secs(3);
-/// The time between two looks whether they are there.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often to check for them.
+const LISTEN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Node {
     /// Pauses the loop, does work that changes the network, and lets the loop go on.
-    pub(super) async fn interrupt(
+    pub(super) async fn with_loop_paused(
         &self,
         work: impl FnOnce(&mut Driver) -> Result<(), NetError> + Send + 'static,
     ) -> Result<(), FleetError> {
@@ -37,46 +37,54 @@ impl Node {
         // Whoever asked may have gone away.
         let work: Interruption = Box::new(move |driver| drop(caller.send(work(driver))));
         let closed = FleetError::Node(EvalError::Closed);
-        // This waits for a place in the queue: the node may have no network until it is done.
+        // Wait for room in the queue instead of failing: `work` may be what restarts the network.
         if self.inner.events.send(Event::Interrupt(work)).await.is_err() {
             return Err(closed);
         }
         tokio::select! {
             biased;
-            done = answer => done.map_err(|_| closed)?.map_err(|it| FleetError::Network(it.to_string())),
+            done = answer => {
+                done.map_err(|_| closed)?.map_err(|error| FleetError::Network(error.to_string()))
+            }
             () = self.inner.events.closed() => Err(closed),
         }
     }
 
     /// The addresses at which other nodes may reach this one.
-    pub(super) async fn reachable_at(&self) -> Result<Vec<HostAddr>, FleetError> {
+    pub(super) async fn invitation_addresses(&self) -> Result<Vec<HostAddr>, FleetError> {
         let node = self.clone();
-        let look = async move {
+        let poll = async move {
             let mut last = Vec::new();
-            for _ in 0..ADDRESSES_WAIT.as_millis() / LOOK_EVERY.as_millis() {
+            for _ in 0..LISTEN_TIMEOUT.as_millis() / LISTEN_POLL_INTERVAL.as_millis() {
                 let listening = node.inspect(|driver| driver.effects.network.listening.clone());
                 let found = reachable(&listening.await?);
-                // The addresses of a new listener come one by one.
+                // The addresses of a new listener are reported one by one, so wait until the list
+                // is stable.
                 if !found.is_empty() && found == last {
-                    return Ok(found.into_iter().take(ADDRESSES).map(HostAddr::Ip).collect());
+                    return Ok(found
+                        .into_iter()
+                        .take(MAX_INVITATION_ADDRESSES)
+                        .map(HostAddr::Ip)
+                        .collect());
                 }
                 last = found;
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(LISTEN_POLL_INTERVAL).await;
             }
             Err(FleetError::Network("this node has no address to connect to".to_owned()))
         };
         // The caller's runtime may have no timers.
-        self.inner.runtime.spawn(look).await.map_err(|_| FleetError::Node(EvalError::Closed))?
+        self.inner.runtime.spawn(poll).await.map_err(|_| FleetError::Node(EvalError::Closed))?
     }
 }
 
 /// The addresses that other machines can dial. If there are none, the loopback addresses.
 fn reachable(listening: &[SocketAddr]) -> Vec<SocketAddr> {
-    let is_local = |ip: IpAddr| match ip {
+    let is_link_local = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
     };
-    let usable = |address: &&SocketAddr| !address.ip().is_unspecified() && !is_local(address.ip());
+    let usable =
+        |address: &&SocketAddr| !address.ip().is_unspecified() && !is_link_local(address.ip());
     let (loopback, others): (Vec<_>, Vec<_>) =
         listening.iter().filter(usable).copied().partition(|address| address.ip().is_loopback());
     if others.is_empty() { loopback } else { others }
@@ -92,7 +100,8 @@ pub(in crate::node) fn start_network(
     let inner = Arc::clone(&driver.effects.node.inner);
     let secret = inner.fleet.read().as_ref().map(|fleet| fleet.secret);
     let (Some((identity, network)), Some(secret)) = (&inner.network, secret) else { return Ok(()) };
-    let known_peers = inner.data_dir.as_ref().map(|folder| folder.join(KNOWN_PEERS));
+    let known_peers = inner.data_dir.as_ref().map(|directory| directory.join(KNOWN_PEERS_FILE));
+    // After joining, forget the saved peers, which may belong to the previous fleet.
     if let Some(PeerAddr { node: Some(node), addr: HostAddr::Ip(address) }) = &inviter
         && let Some(path) = &known_peers
     {
@@ -118,7 +127,8 @@ pub(in crate::node) fn start_network(
     };
     driver.set_network(peers, peer_events);
     for address in bootstrap {
-        // A name is looked up when it is dialed.
+        // These peers are asked for the addresses of others. A host name is reported later, when
+        // the transport has resolved it.
         if let HostAddr::Ip(address) = address {
             driver.apply(Input::BootstrapResolved(address));
         }

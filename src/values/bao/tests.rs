@@ -256,13 +256,16 @@ fn a_wrong_place_length_or_number_of_siblings_is_refused() {
 proptest::proptest! {
     #[test]
     fn random_claims_are_refused_without_a_panic(
-        len in 0..u64::MAX, offset in 0..u64::MAX, aligned: bool, size in 0..70_000usize, siblings: Vec<ChainingValue>
+        len in 0..u64::MAX, offset in 0..u64::MAX, aligned: bool,
+        size in 0..70_000usize, siblings: Vec<ChainingValue>
     ) {
         let offset = if aligned { offset / LEAF * LEAF } else { offset };
         let blob = BlobRef { digest: Digest::of(b"not it"), len };
-        for (offset, len) in [(offset, len), (offset % (1 << 20) / LEAF * LEAF, len % (1 << 21)), (0, size as u64)] {
+        let small = (offset % (1 << 20) / LEAF * LEAF, len % (1 << 21));
+        for (offset, len) in [(offset, len), small, (0, size as u64)] {
             let blob = BlobRef { len, ..blob };
-            let claim = ChunkClaim { blob, offset, bytes: vec![0; size].into(), siblings: siblings.clone() };
+            let bytes = vec![0; size].into();
+            let claim = ChunkClaim { blob, offset, bytes, siblings: siblings.clone() };
             proptest::prop_assert!(claim.prove().is_err());
         }
     }

@@ -1,8 +1,8 @@
 //! Multiplexes concurrent calls over one connection to a node's control socket.
 //!
 //! Every frame carries the number of its call. One task writes queued frames, and routes incoming
-//! ones to a channel for each call. The node sends at most [`AHEAD`] `Data` messages of a call
-//! before the client acknowledges one, so a slow caller never blocks the others.
+//! ones to a channel for each call. The node sends at most [`DATA_WINDOW`] `Data` messages of a
+//! call before the client acknowledges one, so a slow caller never blocks the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,7 @@ use tokio_util::codec::FramedRead;
 
 use super::error::{ClientError, broken};
 use crate::node::control::endpoint::Stream;
-use crate::node::control::protocol::{self, AHEAD, CallError, MAX_CALLS, ToClient, ToNode};
+use crate::node::control::protocol::{self, CallError, DATA_WINDOW, MAX_CALLS, ToClient, ToNode};
 use crate::node::control::write_frames;
 
 /// What all calls of a client share.
@@ -62,17 +62,20 @@ impl Connection {
     }
 
     /// Begins a call. Waits while too many are in flight.
-    pub(super) async fn start(self: &Arc<Self>, begin: &ToNode) -> Result<Running, ClientError> {
+    pub(super) async fn start(
+        self: &Arc<Self>,
+        first_message: &ToNode,
+    ) -> Result<RunningCall, ClientError> {
         let connection = Arc::clone(self);
         let permit = Arc::clone(&connection.permits).acquire_owned().await;
         let permit = permit.map_err(|_| connection.closed())?;
         let cancel = connection.outgoing.clone().reserve_owned().await;
         let cancel = Some(cancel.map_err(|_| connection.closed())?);
         let number = connection.next_number.fetch_add(1, Ordering::Relaxed);
-        let (sender, messages) = mpsc::channel(AHEAD + 1);
+        let (sender, messages) = mpsc::channel(DATA_WINDOW + 1);
         connection.calls().insert(number, sender);
-        let running = Running { connection, number, messages, cancel, _permit: permit };
-        running.send(begin).await?;
+        let running = RunningCall { connection, number, messages, cancel, _permit: permit };
+        running.send(first_message).await?;
         Ok(running)
     }
 
@@ -101,23 +104,23 @@ impl Connection {
 }
 
 /// A call in flight. Dropping it cancels the call.
-pub(super) struct Running {
+pub(super) struct RunningCall {
     connection: Arc<Connection>,
     number: u32,
     messages: mpsc::Receiver<ToClient>,
-    /// A reserved place for the frame that cancels the call. `None` after the end of the call.
+    /// A reserved queue slot for the frame that cancels the call. `None` after the end of the call.
     cancel: Option<mpsc::OwnedPermit<Bytes>>,
     /// Counts it among the calls in flight.
     _permit: OwnedSemaphorePermit,
 }
 
-impl Running {
-    /// The next message of the node. Confirms `Data`.
+impl RunningCall {
+    /// The next message of the node. Acknowledges `Data`.
     pub(super) async fn next(&mut self) -> Result<ToClient, ClientError> {
         let message = self.messages.recv().await.ok_or_else(|| self.connection.closed())?;
         match message {
-            ToClient::Data(_) => self.send(&ToNode::Taken).await?,
-            ToClient::Taken | ToClient::Evaluate => {}
+            ToClient::Data(_) => self.send(&ToNode::Ack).await?,
+            ToClient::Ack | ToClient::Evaluate => {}
             ToClient::End(_) => self.cancel = None,
         }
         Ok(message)
@@ -129,7 +132,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningCall {
     fn drop(&mut self) {
         self.connection.calls().remove(&self.number);
         if let (Some(cancel), Ok(frame)) =

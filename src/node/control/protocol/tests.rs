@@ -150,11 +150,11 @@ fn messages() -> Vec<(&'static str, Bytes)> {
         ("read payload", encode(7, &ToNode::ReadPayload(payload)).unwrap()),
         ("write payload", encode(7, &ToNode::WritePayload).unwrap()),
         ("data to node", encode(7, &ToNode::Data("piece".into())).unwrap()),
-        ("taken by client", encode(7, &ToNode::Taken).unwrap()),
+        ("taken by client", encode(7, &ToNode::Ack).unwrap()),
         ("cancel", encode(7, &ToNode::Cancel).unwrap()),
         ("evaluate", encode(7, &ToClient::Evaluate).unwrap()),
         ("data to client", encode(7, &ToClient::Data("piece".into())).unwrap()),
-        ("taken by node", encode(7, &ToClient::Taken).unwrap()),
+        ("taken by node", encode(7, &ToClient::Ack).unwrap()),
         ("done", end(Ok(Response::Done))),
         ("status", end(Ok(Response::Status(Box::new(status()))))),
         ("answer", end(Ok(Response::Answer(Box::new(answer))))),
@@ -248,7 +248,7 @@ fn messages_can_be_read_back_and_nothing_else_can() {
         };
         assert!(same, "{name}");
     }
-    let taken = encode(7, &ToNode::Taken).unwrap();
+    let taken = encode(7, &ToNode::Ack).unwrap();
     assert!(decode::<ToNode>(&[&taken[..], &[0]].concat()).is_err());
     assert!(decode::<ToNode>(&taken[..1]).is_err());
 }

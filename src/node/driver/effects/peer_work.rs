@@ -22,7 +22,7 @@ use crate::node::records::ledger_error;
 use crate::record::Resolved;
 
 /// How long an answer that was computed for a peer may take to become durable.
-const DURABLE_WAIT: Duration = Duration::from_secs(5);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads the program and the inputs of a request from the cassette, this node's store. The fabric
 /// gets `None` if that fails. `flight` is its id for the pending request.
@@ -41,12 +41,12 @@ pub(super) fn load_work(effects: &mut NodeEffects, flight: FlightId, resolved: A
 /// Starts an evaluation for a peer. The fabric admits only a few at a time, so each may reserve
 /// room for its result in the event queue with the same priority as a local caller.
 pub(super) fn start(effects: &mut NodeEffects, id: PeerEvalId, work: Work) {
-    let if_failed = move |error| Input::ComputedForPeer(id, Err(error));
-    let Some(place) = effects.threads.reserve(if_failed) else { return };
+    let on_failure = move |error| Input::ComputedForPeer(id, Err(error));
+    let Some(slot) = effects.threads.reserve(on_failure) else { return };
     let (node, signer) = (effects.node.clone(), Arc::clone(&effects.signer));
     let task = effects.node.inner.runtime.spawn(async move {
         let result = evaluate_for_peer(&node, signer, work).await;
-        place.send(Input::ComputedForPeer(id, result));
+        slot.send(Input::ComputedForPeer(id, result));
     });
     effects.work_for_peers.insert(id, task.abort_handle());
 }
@@ -63,13 +63,13 @@ async fn evaluate_for_peer(
         loop {
             let (cassette, signer) = (node.cassette().clone(), Arc::clone(&signer));
             let look_up = move || cassette.answer_for_peer(id, &*signer).map_err(ledger_error);
-            // Peers get only durable answers. This one becomes durable within some milliseconds.
+            // An answer is served only once it is synced to disk, which takes a few milliseconds.
             if node.run_blocking(look_up).await?.is_some() {
                 return Ok(());
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    let too_late = EvalError::Ledger("the answer does not become durable".to_owned());
-    tokio::time::timeout(DURABLE_WAIT, durable).await.unwrap_or(Err(too_late))
+    let timed_out = EvalError::Ledger("the answer does not become durable".to_owned());
+    tokio::time::timeout(SYNC_TIMEOUT, durable).await.unwrap_or(Err(timed_out))
 }

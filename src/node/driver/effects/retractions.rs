@@ -16,40 +16,38 @@ use super::NodeEffects;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::node::Node;
 
-/// When a peer takes answers back, this node searches for them several times, because some may be
-/// on their way to it or to its disk. These are the pauses before each search.
-const SEARCH_PAUSES: [Duration; 4] =
+/// The delay before each search for the answers of one message.
+const SEARCH_DELAYS: [Duration; 4] =
     [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(10), Duration::from_mins(1)];
-/// How many messages that take answers back may have their search repeated at the same time. For
-/// the others this node searches once.
-pub(super) const MAX_REPEATED: usize = 64;
+/// Messages whose search may be waiting for a retry. Further messages get only the first search.
+pub(super) const MAX_RETRYING: usize = 64;
 
 /// Applies one message of retractions in a background task.
 pub(super) fn apply(effects: &mut NodeEffects, peer: NodeId, answers: Vec<(ContentId, Digest)>) {
-    let repeat_permit = Arc::clone(&effects.repeat_permits).try_acquire_owned();
+    let retry_permit = Arc::clone(&effects.retry_permits).try_acquire_owned();
     let (node, answers) = (effects.node.clone(), Arc::new(answers));
-    let permits = effects.threads.free_for_peers();
+    let thread_permits = effects.threads.peer_thread_permits();
     effects.node.inner.runtime.spawn(async move {
-        for pause in SEARCH_PAUSES {
-            tokio::time::sleep(pause).await;
-            let permit = Arc::clone(&permits).acquire_owned().await;
+        for delay in SEARCH_DELAYS {
+            tokio::time::sleep(delay).await;
+            let thread_permit = Arc::clone(&thread_permits).acquire_owned().await;
             let (node, answers) = (node.clone(), Arc::clone(&answers));
-            let search = move || take_back(&node, peer, &answers);
+            let search = move || retract_copies(&node, peer, &answers);
             drop(tokio::task::spawn_blocking(search).await);
-            drop(permit);
-            if repeat_permit.is_err() {
+            drop(thread_permit);
+            if retry_permit.is_err() {
                 break;
             }
         }
     });
 }
 
-/// Takes back those of these answers that the peer gave to this node.
-fn take_back(node: &Node, peer: NodeId, answers: &[(ContentId, Digest)]) {
+/// Retracts those of `answers` that are stored here and that `peer` produced. Blocks.
+fn retract_copies(node: &Node, peer: NodeId, answers: &[(ContentId, Digest)]) {
     for &(id, answer) in answers {
         if node.cassette().is_given_by(id, answer, peer) {
             node.inner.recorder.retract(id, answer, node.unix_micros(), move |result| {
-                debug!(id = %id.short(), ?result, "a peer took its answer back");
+                debug!(id = %id.short(), ?result, "a peer retracted its answer");
             });
         }
     }

@@ -71,7 +71,7 @@ pub(super) fn log_segment(
     effects.threads.run_for_peer(
         move |_| Input::TooBusyToServe(peer, ask),
         move || {
-            let read = |at, max| ledger.batch(at, max);
+            let read = |position, max_items| ledger.batch(position, max_items);
             Input::FoundSegment(peer, ask, segment::read_matching(number, end, digest, read))
         },
     );
@@ -84,7 +84,7 @@ pub(super) fn announcement(effects: &mut NodeEffects, from: u64, chain: Hash) {
     effects.threads.run(
         |_| Input::AnnouncementBuilt(None),
         move || {
-            let read = |at, max| ledger.batch(at, max);
+            let read = |position, max_items| ledger.batch(position, max_items);
             Input::AnnouncementBuilt(Announcement::sign_next(&*signer, &chain, from, read))
         },
     );
@@ -96,7 +96,7 @@ pub(super) fn manifest(effects: &mut NodeEffects, manifest: Manifest) {
     effects.threads.run(
         |_| Input::ManifestBuilt(None),
         move || {
-            let read = |at, max| ledger.batch(at, max);
+            let read = |position, max_items| ledger.batch(position, max_items);
             Input::ManifestBuilt(segment::complete_manifest(manifest, &*signer, read))
         },
     );

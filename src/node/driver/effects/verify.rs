@@ -35,7 +35,7 @@ pub(super) fn answer(
 ) {
     let (verifier, cassette) = (Arc::clone(&effects.verifier), effects.cassette());
     effects.threads.run(
-        // To the fabric it looks as if the peer were busy, so it asks the next one.
+        // Report local overload as a `Busy` response, so that the fabric tries the next peer.
         move |_| Input::Message(from, Message::Busy { ask }),
         move || {
             let checked = VerifiedReply::check(id, evidence, payloads, &*verifier);
