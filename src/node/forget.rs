@@ -39,48 +39,66 @@ pub enum Forget {
     Read(String),
 }
 
+/// An answer: the id of its question, and its own digest.
+type AnswerKey = (ContentId, Digest);
+
+fn answer_key(record: &Record) -> AnswerKey {
+    (record.request, record.answer())
+}
+
 impl Forget {
-    /// The answers to take back, each once.
-    fn find(&self, cassette: &Cassette) -> Result<BTreeSet<(ContentId, Digest)>, CassetteError> {
-        let select = |selection| cassette.select(&selection, usize::MAX);
-        let answer = |record: &Record| (record.request, record.answer());
-        let mut found = BTreeSet::new();
-        let id = match self {
+    /// The selected answers that are not retracted yet.
+    fn find(&self, cassette: &Cassette) -> Result<BTreeSet<AnswerKey>, CassetteError> {
+        let mut found = match self {
+            Self::Answer(id) => answers_to(cassette, *id)?,
+            Self::Dependants(id) => dependants_of(cassette, *id)?,
+            Self::AnswerAndDependants(id) => {
+                let mut found = dependants_of(cassette, *id)?;
+                found.extend(answers_to(cassette, *id)?);
+                found
+            }
             Self::Read(path) => {
-                found.extend(select(Selection::Read(path.clone()))?.iter().map(answer));
-                None
+                let records = cassette.select(&Selection::Read(path.clone()), usize::MAX)?;
+                records.iter().map(answer_key).collect()
             }
-            Self::Answer(id) | Self::Dependants(id) | Self::AnswerAndDependants(id) => Some(*id),
         };
-        // Empty if the question is not one of a tool.
-        let of_tool = id.map_or(Ok(Vec::new()), |id| select(Selection::Of(id)))?;
-        let itself: BTreeSet<_> =
-            id.into_iter().chain(of_tool.iter().map(|it| it.request)).collect();
-        if !matches!(self, Self::Answer(_)) {
-            let (mut seen, mut next) = (itself.clone(), itself.iter().copied().collect::<Vec<_>>());
-            while let Some(id) = next.pop() {
-                for record in select(Selection::From(id))? {
-                    // An answer may depend on an earlier answer to its own question.
-                    if !itself.contains(&record.request) {
-                        found.insert(answer(&record));
-                    }
-                    if seen.insert(record.request) {
-                        next.push(record.request);
-                    }
-                }
-            }
-        }
-        if !matches!(self, Self::Dependants(_)) {
-            found.extend(of_tool.iter().map(answer));
-            // The answer to the first question of a tool only says what the tool looks at. It
-            // stays.
-            if let Some(id) = id.filter(|_| of_tool.is_empty()) {
-                found.extend(cassette.answers(id)?.into_iter().map(|answer| (id, answer)));
-            }
-        }
         found.retain(|(id, answer)| !cassette.is_retracted(*id, *answer));
         Ok(found)
     }
+}
+
+/// All results of the tool call `id`. Empty if `id` is not a tool call.
+fn tool_results(cassette: &Cassette, id: ContentId) -> Result<Vec<Record>, CassetteError> {
+    cassette.select(&Selection::Of(id), usize::MAX)
+}
+
+/// The answers to a question. For a tool call these are its results, not its list of files.
+fn answers_to(cassette: &Cassette, id: ContentId) -> Result<BTreeSet<AnswerKey>, CassetteError> {
+    let results = tool_results(cassette, id)?;
+    if results.is_empty() {
+        return Ok(cassette.answers(id)?.into_iter().map(|answer| (id, answer)).collect());
+    }
+    Ok(results.iter().map(answer_key).collect())
+}
+
+/// The answers to other questions that were derived, directly or indirectly, from those to `id`.
+fn dependants_of(cassette: &Cassette, id: ContentId) -> Result<BTreeSet<AnswerKey>, CassetteError> {
+    let mut sources = BTreeSet::from([id]);
+    sources.extend(tool_results(cassette, id)?.iter().map(|record| record.request));
+    let mut stack: Vec<_> = sources.iter().copied().collect();
+    let (mut visited, mut found) = (sources.clone(), BTreeSet::new());
+    while let Some(id) = stack.pop() {
+        for record in cassette.select(&Selection::From(id), usize::MAX)? {
+            // An answer may depend on an earlier answer to its own question.
+            if !sources.contains(&record.request) {
+                found.insert(answer_key(&record));
+            }
+            if visited.insert(record.request) {
+                stack.push(record.request);
+            }
+        }
+    }
+    Ok(found)
 }
 
 impl Node {
