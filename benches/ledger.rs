@@ -81,7 +81,7 @@ fn durable(scale: f64) {
 fn bulk(records: u64) {
     let dir = directory();
     let before = written();
-    let store = Ours::open(dir.path(), Durability::Memory, 0);
+    let store = Ours::open(dir.path(), Durability::Written, 0);
     let begun = now();
     appends(&store, 1024, 0, records);
     store.recorder.close().expect("closes");
@@ -95,7 +95,7 @@ fn bulk(records: u64) {
 
 fn get(records: u64) {
     let dir = directory();
-    let store = Ours::open(dir.path(), Durability::Memory, PLENTY);
+    let store = Ours::open(dir.path(), Durability::Written, PLENTY);
     appends(&store, 1024, 0, records);
     let ram = gets(records, records, |n| store.get(n));
     println!("random get, RAM tier: {ram:.3} us CPU");
@@ -108,7 +108,7 @@ fn get(records: u64) {
     drop(map);
     store.recorder.close().expect("closes");
     drop(store);
-    let store = Ours::open(dir.path(), Durability::Memory, 0);
+    let store = Ours::open(dir.path(), Durability::Written, 0);
     let cold = gets(records, records, |n| store.get(n));
     let disk = gets(records, records, |n| store.get(n));
     let stats = store.cassette().stats();
@@ -122,7 +122,7 @@ fn get(records: u64) {
 /// How fast everything is checked: frames, payloads, leaves, roots.
 fn verify(records: u64) {
     let dir = directory();
-    let store = Ours::open(dir.path(), Durability::Memory, 0);
+    let store = Ours::open(dir.path(), Durability::Written, 0);
     appends(&store, 1024, 0, records);
     store.recorder.close().expect("closes");
     let storage = FileStorage::read_only(dir.path());
@@ -241,6 +241,6 @@ fn open(records: u64) {
 
 /// Random gets from a ledger that is there already, for a profiler.
 fn disk(path: &Path, records: u64) {
-    let store = Ours::open(path, Durability::Memory, 0);
+    let store = Ours::open(path, Durability::Written, 0);
     println!("{:.3} us CPU", gets(4 * records, records, |n| store.get(n)));
 }

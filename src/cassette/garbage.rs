@@ -19,8 +19,8 @@ pub(super) struct Garbage {
 }
 
 impl Garbage {
-    /// Reads the whole ledger to find what can be deleted. `progress` is told how many segments were
-    /// read of how many. It returns whether to go on; if not, nothing is found.
+    /// Reads the whole ledger to find what can be deleted. `progress` is told how many segments
+    /// were read of how many. It returns whether to go on; if not, nothing is found.
     pub(super) fn find(
         cassette: &Cassette,
         compactor: &Compactor,

@@ -1,7 +1,7 @@
 //! Whether replies can be recorded at the moment.
 //!
-//! A full disk is a state that ends when there is space again. Its beginning and its end are logged,
-//! and not every reply that is not recorded in between.
+//! A full disk is a state that ends when there is space again. Its beginning and its end are
+//! logged, and not every reply that is not recorded in between.
 
 use std::sync::{Mutex, MutexGuard};
 

@@ -443,7 +443,7 @@ impl Index {
 
     /// The question with this fingerprint, if it is an observation, another answer to it was
     /// recorded here, and `answer` is not the preferred one.
-    pub(super) fn observed_otherwise(
+    pub(super) fn conflicting_observation(
         &self,
         question: u64,
         answer: u64,

@@ -37,5 +37,5 @@ use std::{sync, thread};
 pub use memo::Memo;
 pub use recorder::{Done, OnDurable, Recorder, RecorderHandle};
 pub use selection::Selection;
-pub use view::{Cassette, CassetteError, Held, Lookup, Proven, Stats, Tier};
+pub use view::{Cassette, CassetteError, FoundReply, Lookup, ProvenReply, Stats, Tier};
 pub use writer::{CassetteOptions, CassetteWriter, Durability, Recorded, Ticket, payloads};

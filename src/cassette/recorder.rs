@@ -362,12 +362,12 @@ impl Worker {
             self.deadline = Some(self.deadline.map_or(due, |other| other.min(due)));
         }
         let is_due = self.deadline.is_some_and(|deadline| deadline <= now());
-        let outcome = if sync || is_due { self.commit() } else { self.writer.write_out() };
+        let outcome = if sync || is_due { self.commit() } else { self.writer.flush() };
         if sync {
             self.last_group = waiting.len();
         }
         // A success without anything to write does not show that the disk works.
-        if outcome.is_err() || waiting.iter().any(|(ticket, _)| ticket.fresh) {
+        if outcome.is_err() || waiting.iter().any(|(ticket, _)| ticket.appended) {
             self.writer.cassette().inner.health.note(&outcome);
         }
         for (ticket, done) in waiting {
@@ -408,7 +408,7 @@ impl Worker {
                             group.delay = Some(group.delay.map_or(wait, |other| other.min(wait)));
                         }
                         // The group's write is enough: it survives a crash of the process.
-                        Durability::Memory => {}
+                        Durability::Written => {}
                     }
                     group.waiting.push((ticket, done));
                 }

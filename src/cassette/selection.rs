@@ -105,7 +105,7 @@ impl Cassette {
 
     /// Whether this answer is recorded in the name of this node.
     #[must_use]
-    pub fn is_given_by(&self, id: ContentId, answer: Digest, producer: NodeId) -> bool {
+    pub fn has_answer_from(&self, id: ContentId, answer: Digest, producer: NodeId) -> bool {
         let entries = self.inner.index.valid_entries(&id).unwrap_or_default();
         entries.into_iter().any(|seq| {
             let record = record_at(&self.inner.ledger, seq).ok().flatten();

@@ -59,7 +59,7 @@ pub(super) struct Inner {
 #[derive(Debug, Clone)]
 pub enum Lookup {
     /// The reply was found.
-    Hit(Held),
+    Hit(FoundReply),
     /// There is no reply, for this reason.
     Miss(NotHeld),
 }
@@ -67,7 +67,7 @@ pub enum Lookup {
 /// A reply that was found, with the bytes of its payloads. Payloads longer than [`MAX_PAYLOAD`] are
 /// only named; [`Cassette::payload_reader`] reads them. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Held {
+pub struct FoundReply {
     found: Arc<CachedReply>,
     /// Where it was found.
     pub tier: Tier,
@@ -82,7 +82,7 @@ pub enum Tier {
     Disk,
 }
 
-impl Held {
+impl FoundReply {
     /// The record of the reply.
     #[must_use]
     pub fn record(&self) -> &Record {
@@ -110,14 +110,14 @@ impl Held {
 
 /// A reply with the evidence that a peer needs to believe it.
 #[derive(Debug, Clone)]
-pub struct Proven {
+pub struct ProvenReply {
     /// The reply. Its large payloads may be only named; see [`Cassette::evidence`].
-    pub held: Held,
+    pub held: FoundReply,
     /// The record, with the proof that its producer signed it.
     pub evidence: Evidence,
 }
 
-impl Proven {
+impl ProvenReply {
     /// What is sent to a peer: the evidence, and all payloads if they have at most `max_bytes`
     /// together. Otherwise the peer fetches them in chunks.
     #[must_use]
@@ -202,7 +202,7 @@ impl Cassette {
     }
 
     /// Like [`Self::lookup`], but also skips the answers for which `is_wanted` returns `false`.
-    pub fn lookup_accepted(
+    pub fn lookup_filtered(
         &self,
         id: ContentId,
         is_wanted: impl Fn(&Record) -> bool,
@@ -213,7 +213,7 @@ impl Cassette {
     /// Looks up a reply in memory only, so that the calling thread never waits for the disk. `None`
     /// does not mean that there is no reply.
     #[must_use]
-    pub fn lookup_cached(&self, id: ContentId) -> Option<Held> {
+    pub fn lookup_cached(&self, id: ContentId) -> Option<FoundReply> {
         let cached = self.inner.index.cached(&id).filter(|cached| self.trusts(&cached.record))?;
         Some(self.count_hit(cached, Tier::Ram))
     }
@@ -226,12 +226,12 @@ impl Cassette {
         id: ContentId,
         max_bytes: u64,
         signer: &dyn Signer,
-    ) -> Result<Option<Proven>, CassetteError> {
+    ) -> Result<Option<ProvenReply>, CassetteError> {
         let Lookup::Hit(held) = self.lookup_up_to(id, max_bytes, |_| true)? else {
             return Ok(None);
         };
         match self.inner.ledger.evidence(held.seq(), signer) {
-            Ok(evidence) => Ok(evidence.map(|evidence| Proven { held, evidence })),
+            Ok(evidence) => Ok(evidence.map(|evidence| ProvenReply { held, evidence })),
             Err(ReadError::Unprovable { .. }) => Ok(None),
             Err(error) if error.is_loss() => {
                 self.mark_lost(id, held.seq(), &error)?;
@@ -265,14 +265,15 @@ impl Cassette {
     /// the class [`Class::Observed`] to which this node prefers another answer. If several answers
     /// to a question are announced, the last one counts. What cannot be read now is left out.
     #[must_use]
-    pub fn observed_otherwise(&self, announced: &Batch) -> Vec<ContentId> {
+    pub fn conflicting_observations(&self, announced: &Batch) -> Vec<ContentId> {
         let facts = announced.items.iter().filter_map(|item| {
             let LogItem::Fact { question, answer } = item else { return None };
             // Both are fingerprints: the first eight bytes of an id or digest.
             Some((u64::from_le_bytes(*question), u64::from_le_bytes(*answer)))
         });
         let last: BTreeMap<_, _> = facts.collect();
-        let differs = |(question, answer)| self.inner.index.observed_otherwise(question, answer);
+        let differs =
+            |(question, answer)| self.inner.index.conflicting_observation(question, answer);
         last.into_iter().filter_map(|fact| differs(fact).ok().flatten()).collect()
     }
 
@@ -292,7 +293,7 @@ impl Cassette {
         Ok(false)
     }
 
-    /// Like [`Self::lookup_accepted`], but if the reply has more than `max_bytes`, its payloads of
+    /// Like [`Self::lookup_filtered`], but if the reply has more than `max_bytes`, its payloads of
     /// at least [`OUTBOARD_FROM`] bytes are not read from disk. It is only checked that they exist.
     fn lookup_up_to(
         &self,
@@ -338,10 +339,10 @@ impl Cassette {
     }
 
     /// Counts a hit and returns it.
-    fn count_hit(&self, found: Arc<CachedReply>, tier: Tier) -> Held {
+    fn count_hit(&self, found: Arc<CachedReply>, tier: Tier) -> FoundReply {
         let Counters { ram_hits, disk_hits, .. } = &self.inner.counters;
         increase(if tier == Tier::Ram { ram_hits } else { disk_hits }, 1);
-        Held { found, tier }
+        FoundReply { found, tier }
     }
 
     /// Reads the preferred one of the trusted replies for which `is_wanted` returns `true`. It does

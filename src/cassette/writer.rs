@@ -37,7 +37,7 @@ pub enum Durability {
     /// machine.
     Batched(Duration),
     /// When it survives a crash of the process.
-    Memory,
+    Written,
 }
 
 /// Settings of a cassette.
@@ -69,7 +69,7 @@ pub struct Ticket {
     /// When the change is complete.
     pub durability: Durability,
     /// `false` if the answer was already recorded and nothing was appended.
-    pub fresh: bool,
+    pub appended: bool,
 }
 
 /// A complete change.
@@ -80,7 +80,7 @@ pub struct Recorded {
     /// Whether it already survives a crash of the machine.
     pub durable: bool,
     /// `false` if the answer was already recorded and nothing was appended.
-    pub fresh: bool,
+    pub appended: bool,
 }
 
 /// A record and its payloads (the outputs of the reply), hashed and checked against each other. The
@@ -286,7 +286,7 @@ impl CassetteWriter {
                 if self.pending_states.contains_key(&(request, answer))
                     || self.cassette.has_trusted(prepared.record())? =>
             {
-                Ok(Ticket { seq, durability, fresh: false })
+                Ok(Ticket { seq, durability, appended: false })
             }
             AnswerState::Held(_) | AnswerState::Unknown => {
                 // If a crash loses the reply, it can be fetched again from its producer.
@@ -304,10 +304,10 @@ impl CassetteWriter {
     ) -> Result<(AnswerState, Durability), LedgerError> {
         Ok(match self.pending_states.get(&(request, answer)) {
             Some(PendingState { is_retraction: true, .. }) => {
-                (AnswerState::Retracted, Durability::Memory)
+                (AnswerState::Retracted, Durability::Written)
             }
             Some(pending) => (AnswerState::Held(pending.seq), pending.durability),
-            None => (self.cassette.inner.index.state(&request, &answer)?, Durability::Memory),
+            None => (self.cassette.inner.index.state(&request, &answer)?, Durability::Written),
         })
     }
 
@@ -340,7 +340,7 @@ impl CassetteWriter {
             let cached = if may_cache { prepared.into_cached(seq) } else { None };
             Change::Answer { id, said, cached }
         });
-        let ticket = Ticket { seq, durability, fresh: true };
+        let ticket = Ticket { seq, durability, appended: true };
         self.add_pending(Pending { ticket, key: (id, answer), inline, made_from, change });
         Ok(ticket)
     }
@@ -355,7 +355,7 @@ impl CassetteWriter {
         let entry = Entry::Retracted { request: id, answer, at };
         let seq = self.ledger.append(&entry, &[], false)?;
         increase(&self.cassette.inner.counters.retracted, 1);
-        let ticket = Ticket { seq, durability: Durability::Durable, fresh: true };
+        let ticket = Ticket { seq, durability: Durability::Durable, appended: true };
         let change = Some(Change::Retraction { id, answer, seq });
         let (inline, made_from) = (Vec::new(), Vec::new());
         self.add_pending(Pending { ticket, key: (id, answer), inline, made_from, change });
@@ -363,7 +363,7 @@ impl CassetteWriter {
     }
 
     /// Writes what was appended and returns the number of written entries.
-    pub fn write_out(&mut self) -> Result<u64, LedgerError> {
+    pub fn flush(&mut self) -> Result<u64, LedgerError> {
         let outcome = self.ledger.write_out();
         self.written_out(outcome)
     }
@@ -432,7 +432,7 @@ impl CassetteWriter {
     /// Appends entries without records. A retraction is left out if the answer was recorded again
     /// since the caller looked.
     pub(super) fn append_all(&mut self, entries: Vec<Entry>) -> Result<Ticket, LedgerError> {
-        let mut ticket = Ticket { seq: 0, durability: Durability::Durable, fresh: false };
+        let mut ticket = Ticket { seq: 0, durability: Durability::Durable, appended: false };
         for entry in entries {
             if let Entry::Retracted { request, answer, at } = entry {
                 if self.state(request, answer)?.0 == AnswerState::Retracted {
@@ -440,7 +440,7 @@ impl CassetteWriter {
                 }
             } else {
                 let seq = self.ledger.append(&entry, &[], false)?;
-                ticket = Ticket { seq, fresh: true, ..ticket };
+                ticket = Ticket { seq, appended: true, ..ticket };
             }
         }
         Ok(ticket)
@@ -462,14 +462,18 @@ impl CassetteWriter {
     pub fn is_complete(&self, ticket: &Ticket) -> bool {
         match ticket.durability {
             Durability::Durable => ticket.seq < self.durable(),
-            Durability::Batched(_) | Durability::Memory => ticket.seq < self.written,
+            Durability::Batched(_) | Durability::Written => ticket.seq < self.written,
         }
     }
 
     /// The result of a complete change.
     #[must_use]
     pub fn recorded(&self, ticket: &Ticket) -> Recorded {
-        Recorded { seq: ticket.seq, durable: ticket.seq < self.durable(), fresh: ticket.fresh }
+        Recorded {
+            seq: ticket.seq,
+            durable: ticket.seq < self.durable(),
+            appended: ticket.appended,
+        }
     }
 
     fn add_pending(&mut self, pending: Pending) {

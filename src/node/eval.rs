@@ -177,7 +177,7 @@ impl Node {
             held
         } else {
             let look_up = move || {
-                let found = cassette.lookup_accepted(id, accepts);
+                let found = cassette.lookup_filtered(id, accepts);
                 found.map_err(|error| EvalError::Ledger(error.to_string()))
             };
             match self.run_blocking(look_up).await? {

@@ -225,7 +225,7 @@ impl Writing {
             }
         }
         for (_, ticket) in &mut self.acknowledging {
-            ticket.take_if(|ticket| ticket.fresh && is_lost(ticket.seq));
+            ticket.take_if(|ticket| ticket.appended && is_lost(ticket.seq));
         }
     }
 
@@ -272,7 +272,7 @@ impl Writing {
         own: bool,
         history: &mut History,
     ) {
-        if ticket.fresh {
+        if ticket.appended {
             self.appended.push((ticket.seq, id));
             let Who { place: node, now: at, .. } = who;
             history.appended.push(Appended {
@@ -294,7 +294,7 @@ impl Writing {
         let tickets = self.acknowledging.iter().filter_map(|(_, ticket)| ticket.as_ref());
         let must_sync = { tickets }.any(|ticket| ticket.durability == Durability::Durable);
         let written =
-            if must_sync { self.commit(who, history) } else { self.writer.write_out().map(drop) };
+            if must_sync { self.commit(who, history) } else { self.writer.flush().map(drop) };
         if written.is_err() {
             self.forget_unwritten(who, history);
         }
@@ -311,7 +311,7 @@ impl Writing {
         let acknowledge = |(seq, id): (u64, ContentId)| Acknowledged { node, at, seq, id };
         if self.mutation == Some(Mutation::AcknowledgeEarly) {
             history.acknowledged.extend(self.appended.drain(..).map(acknowledge));
-            return self.writer.write_out().map(drop);
+            return self.writer.flush().map(drop);
         }
         let length = self.writer.commit();
         if length.is_err() {

@@ -283,7 +283,7 @@ impl Effects for NodeEffects<'_> {
         let keeps = self.shared.mutation == Some(Mutation::KeepObservations);
         let differing = match verdict {
             SignatureCheck::Valid(_) if !keeps => {
-                self.state.cassette.observed_otherwise(&announcement.batch)
+                self.state.cassette.conflicting_observations(&announcement.batch)
             }
             _ => Vec::new(),
         };
@@ -454,7 +454,7 @@ impl Effects for NodeEffects<'_> {
 
     fn apply_retractions(&mut self, peer: NodeId, answers: Vec<(ContentId, Digest)>) {
         for (id, answer) in answers {
-            if self.state.cassette.is_given_by(id, answer, peer) {
+            if self.state.cassette.has_answer_from(id, answer, peer) {
                 self.state.retract(self.shared, id, answer);
                 self.write_soon();
             }

@@ -115,7 +115,7 @@ fn bulk(count: u64) {
             let dir = directory();
             let (before, begun) = (written(), now());
             if *name == "evalmesh" {
-                let ours = Ours::open(dir.path(), Durability::Memory, 0);
+                let ours = Ours::open(dir.path(), Durability::Written, 0);
                 appends(&ours, 1024, 0, count);
                 ours.recorder.close().expect("closes");
             } else {
@@ -141,7 +141,7 @@ fn get(count: u64) {
     for (at, name) in NAMES.iter().enumerate() {
         let dir = directory();
         if *name == "evalmesh" {
-            let ours = Ours::open(dir.path(), Durability::Memory, 4 << 30);
+            let ours = Ours::open(dir.path(), Durability::Written, 4 << 30);
             appends(&ours, 1024, 0, count);
             let map: std::collections::HashMap<[u8; 32], Vec<u8>> =
                 (0..count).map(|n| (*key(n).as_bytes(), value(n).to_vec())).collect();
@@ -153,7 +153,7 @@ fn get(count: u64) {
             }
             ours.recorder.close().expect("closes");
             drop(ours);
-            let ours = Ours::open(dir.path(), Durability::Memory, 0);
+            let ours = Ours::open(dir.path(), Durability::Written, 0);
             gets(count, count, |n| ours.get(n));
             figures[at].extend((0..ROUNDS).map(|_| gets(count, count, |n| ours.get(n))));
         } else {

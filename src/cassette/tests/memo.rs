@@ -107,9 +107,9 @@ fn where_the_answer_may_come_from_is_respected() {
     let id = request("a").id().expect("an id");
     let held_only = || request("a").answer_from(AnswerFrom::HeldOnly);
     assert_eq!(ask(&memo, held_only()), Err(EvalError::NotHeld { id, why: NotHeld::NeverSeen }));
-    let fresh = || request("a").answer_from(AnswerFrom::ComputedOnly);
-    assert_eq!(ask(&memo, fresh()), Ok(("1".to_owned(), Origin::Computed, true)));
-    assert_eq!(ask(&memo, fresh()), Ok(("2".to_owned(), Origin::Computed, true)));
+    let appended = || request("a").answer_from(AnswerFrom::ComputedOnly);
+    assert_eq!(ask(&memo, appended()), Ok(("1".to_owned(), Origin::Computed, true)));
+    assert_eq!(ask(&memo, appended()), Ok(("2".to_owned(), Origin::Computed, true)));
     assert_eq!(
         ask(&memo, held_only()),
         Ok(("2".to_owned(), Origin::Disk, true)),

@@ -95,7 +95,7 @@ fn reply(answer: u8) -> Reply {
 fn adopt(writer: &mut CassetteWriter, model: &mut Model, question: u64, answer: u8) {
     let (live, retracted) = model.state(question, |_| true);
     match writer.adopt(foreign(question, class(question), &reply(answer)), true) {
-        Ok(ticket) if ticket.fresh => {
+        Ok(ticket) if ticket.appended => {
             assert!(!live.contains(&answer) && !retracted.contains(&answer));
             model.happen(What::Hold, question, answer, false);
         }
@@ -155,7 +155,7 @@ proptest! {
                     model.happen(What::Retract, question, answer, true);
                 }
                 Step::WriteOut => {
-                    writer.write_out().expect("writes");
+                    writer.flush().expect("writes");
                     model.show(false);
                 }
                 Step::Commit => {

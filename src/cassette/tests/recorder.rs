@@ -35,7 +35,7 @@ fn many_callers_share_commits_and_all_of_theirs_is_there() {
                     let (cassette, heard) = (recorder.cassette().clone(), heard.clone());
                     recorder.record(record, bytes, move |result| {
                         let outcome = result.expect("recorded");
-                        assert!(outcome.fresh && (outcome.durable || n % 2 == 1));
+                        assert!(outcome.appended && (outcome.durable || n % 2 == 1));
                         assert_eq!(
                             text(&cassette, n),
                             Ok(n.to_string()),

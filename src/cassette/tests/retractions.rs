@@ -112,7 +112,7 @@ fn an_answer_that_was_recorded_again_is_not_retracted_when_its_payload_is_gone()
     assert_eq!(text(&cassette, 1), Err(NotHeld::PayloadGone));
     assert!(!cassette.is_retracted(id(1), answer), "it was recorded again");
     let theirs = foreign(1, Class::Portable, &Reply::ok(large.clone()));
-    assert!(writer.adopt(theirs, true).expect("adopts").fresh);
+    assert!(writer.adopt(theirs, true).expect("adopts").appended);
     writer.commit().expect("commits");
     assert_eq!(text(&cassette, 1).as_deref(), Ok(&*large));
 }

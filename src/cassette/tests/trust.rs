@@ -26,7 +26,7 @@ fn adopt(writer: &mut CassetteWriter, producer: &Identity, text: &str) -> bool {
     let reply = foreign_of(producer, 1, Class::Portable, &Reply::ok(text.to_owned()));
     let ticket = writer.adopt(reply, true).expect("adopts");
     writer.commit().expect("commits");
-    ticket.fresh
+    ticket.appended
 }
 
 /// Who produced the answer to question 1 that this node gives its callers, and its peers.
@@ -111,7 +111,7 @@ fn deleted(bad: &Identity, good: &Identity) -> CassetteWriter {
     writer.ledger.start_segment().expect("starts");
     adopt(&mut writer, good, &"in a file".repeat(5000));
     assert_eq!(writer.evict(0, 1).expect("evicts").dropped, 1);
-    let found = cassette.lookup_accepted(id(1), |record| record.producer == good.node());
+    let found = cassette.lookup_filtered(id(1), |record| record.producer == good.node());
     assert!(matches!(found, Ok(Lookup::Miss(_))));
     assert!(cassette.lookup_cached(id(1)).is_some());
     writer

@@ -88,7 +88,8 @@ fn all_nodes_prefer_the_latest_observation_in_whatever_order_they_get_them() {
         let mut writer = open(&storage, 2);
         let cassette = writer.cassette();
         assert_eq!(text(&cassette, 1), Ok("late".to_owned()), "{order:?}");
-        // A clock that was put back does not make a new one older, even if the old one was retracted.
+        // A clock that was put back does not make a new one older, even if the old one was
+        // retracted.
         let late = Reply::ok("late").answer();
         writer.retract(id(1), late, 3).expect("retracts");
         writer.commit().expect("commits");
@@ -110,8 +111,10 @@ fn an_observation_that_returns_to_an_earlier_value_is_taken_over() {
         let reply = Reply::ok(answer.to_owned());
         let question = id(1).fingerprint();
         let differs = || {
-            let differs =
-                cassette.inner.index.observed_otherwise(question, reply.answer().fingerprint());
+            let differs = cassette
+                .inner
+                .index
+                .conflicting_observation(question, reply.answer().fingerprint());
             differs.expect("the disk answers").is_some()
         };
         assert_eq!(differs(), is_new, "at {time}");
@@ -138,9 +141,9 @@ fn a_lookup_counts_once_whatever_its_caller_refuses() {
     let second = Reply::ok("second").answer();
     for _ in 0..2 {
         // The first one is on disk, then in memory.
-        let found = cassette.lookup_accepted(id(1), |record| record.answer() == second);
+        let found = cassette.lookup_filtered(id(1), |record| record.answer() == second);
         assert!(matches!(found, Ok(Lookup::Hit(held)) if held.record().answer() == second));
-        let found = cassette.lookup_accepted(id(1), |_| false);
+        let found = cassette.lookup_filtered(id(1), |_| false);
         assert!(matches!(found, Ok(Lookup::Miss(NotHeld::Untrusted))));
     }
     let stats = cassette.stats();
@@ -178,7 +181,7 @@ fn memory_is_bounded_and_what_is_used_stays() {
     for n in 0..50 {
         let (record, bytes) = portable(n, &"x".repeat(1000));
         writer.record(record, bytes).expect("records");
-        writer.write_out().expect("writes");
+        writer.flush().expect("writes");
         assert!(cassette.stats().ram_bytes <= 20_000);
         assert_eq!(served(&cassette, 0).map(|(_, tier)| tier), Ok(Tier::Ram), "used all the time");
     }
@@ -186,7 +189,7 @@ fn memory_is_bounded_and_what_is_used_stays() {
     assert_eq!(served(&cassette, 1).map(|(_, tier)| tier), Ok(Tier::Ram));
     let (record, bytes) = portable(99, &"y".repeat(6000));
     writer.record(record, bytes).expect("records");
-    writer.write_out().expect("writes");
+    writer.flush().expect("writes");
     assert_eq!(served(&cassette, 99).map(|(_, tier)| tier), Ok(Tier::Disk), "too large a share");
     assert_eq!(served(&cassette, 99).map(|(_, tier)| tier), Ok(Tier::Disk));
 }
@@ -262,7 +265,7 @@ fn a_peer_gets_evidence_that_holds_and_ranges_of_what_is_held() {
     let cassette = writer.cassette();
     let (record, bytes) = observed(&identity(), 1, Class::Portable, &rich());
     writer.record(record.clone(), bytes).expect("records");
-    writer.write_out().expect("writes");
+    writer.flush().expect("writes");
     assert!(matches!(cassette.lookup(id(1)), Ok(Lookup::Hit(_))));
     assert!(
         cassette.evidence(id(1), u64::MAX, &identity()).expect("reads").is_none(),

@@ -20,7 +20,7 @@ fn a_record_is_visible_once_it_is_as_durable_as_demanded() {
     );
     assert!(!writer.is_complete(&batched) && !writer.is_complete(&durable));
 
-    writer.write_out().expect("writes");
+    writer.flush().expect("writes");
     assert!(writer.is_complete(&batched) && !writer.is_complete(&durable));
     assert_eq!(
         (text(&cassette, 1), text(&cassette, 2)),
@@ -42,7 +42,7 @@ fn a_record_is_visible_once_it_is_as_durable_as_demanded() {
 
 #[test]
 fn the_options_set_the_durability_of_all_records() {
-    for durability in [Durability::Memory, Durability::Durable] {
+    for durability in [Durability::Written, Durability::Durable] {
         let options =
             CassetteOptions { durability: Some(durability), ..CassetteOptions::default() };
         let storage = Arc::new(MemoryStorage::new());
@@ -116,11 +116,11 @@ fn an_answer_is_adopted_once() {
     let adopt = |writer: &mut CassetteWriter| writer.adopt(reply.clone(), false).expect("adopts");
     let first = adopt(&mut writer);
     let second = adopt(&mut writer);
-    assert_eq!((first.fresh, second.fresh, second.seq), (true, false, first.seq));
+    assert_eq!((first.appended, second.appended, second.seq), (true, false, first.seq));
     assert!(!writer.is_complete(&second), "it is complete when the first one is");
     writer.commit().expect("commits");
     let third = adopt(&mut writer);
-    assert!(!third.fresh && writer.is_complete(&third));
+    assert!(!third.appended && writer.is_complete(&third));
     assert_eq!(writer.cassette().stats().records, 1);
     assert_eq!(text(&writer.cassette(), 1), Ok("theirs".to_owned()));
 }
@@ -181,7 +181,7 @@ fn a_retraction_counts_once_even_if_a_write_fails_before_it_is_durable() {
     let (mut writer, _) =
         CassetteWriter::open(Arc::new(storage.clone()), &opening(1), options).expect("opens");
     writer.retract(id(1), Reply::ok("wrong").answer(), 5).expect("retracts");
-    writer.write_out().expect("writes");
+    writer.flush().expect("writes");
     let (record, bytes) = portable(2, "text");
     writer.record(record, bytes).expect("appends");
     storage.fail(Some(Op::Write), 0, std::io::ErrorKind::StorageFull);
@@ -194,7 +194,7 @@ fn a_retraction_counts_once_even_if_a_write_fails_before_it_is_durable() {
 #[test]
 fn a_ticket_says_whether_anything_was_appended() {
     let mut writer = open(&MemoryStorage::new(), 1);
-    assert!(!writer.append_all(Vec::new()).expect("appends").fresh);
+    assert!(!writer.append_all(Vec::new()).expect("appends").appended);
     let checkpoint = Entry::Checkpoint { floor: 0, head: None, at: 1 };
-    assert!(writer.append_all(vec![checkpoint]).expect("appends").fresh);
+    assert!(writer.append_all(vec![checkpoint]).expect("appends").appended);
 }

@@ -45,7 +45,7 @@ pub(super) fn apply(effects: &mut NodeEffects, peer: NodeId, answers: Vec<(Conte
 /// Retracts those of `answers` that are stored here and that `peer` produced. Blocks.
 fn retract_copies(node: &Node, peer: NodeId, answers: &[(ContentId, Digest)]) {
     for &(id, answer) in answers {
-        if node.cassette().is_given_by(id, answer, peer) {
+        if node.cassette().has_answer_from(id, answer, peer) {
             node.inner.recorder.retract(id, answer, node.unix_micros(), move |result| {
                 debug!(id = %id.short(), ?result, "a peer retracted its answer");
             });

@@ -81,7 +81,7 @@ pub(super) fn announcement(
         move || {
             let verdict = SignatureCheck::of(&announcement, &*verifier);
             let differing = match verdict {
-                SignatureCheck::Valid(_) => cassette.observed_otherwise(&announcement.batch),
+                SignatureCheck::Valid(_) => cassette.conflicting_observations(&announcement.batch),
                 _ => Vec::new(),
             };
             Input::AnnouncementChecked(from, announcement, verdict, differing)
