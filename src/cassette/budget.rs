@@ -1,7 +1,8 @@
-//! Keeps the ledger (this node's log on disk) within its disk budget.
+//! The background thread that keeps the ledger (the node's log on disk) within its disk budget.
 //!
-//! A thread of its own evicts: it deletes the outputs of old answers. So nobody who records an
-//! answer waits for that.
+//! The recorder thread, which is the ledger's only writer, owns a [`BudgetThread`] and tells it how
+//! much was written. This file decides when and how much to evict. The [`Evictor`] chooses what:
+//! mainly payloads, the outputs of old replies. Writers never wait for an eviction.
 
 use std::io;
 use std::sync::Arc;
@@ -11,10 +12,10 @@ use std::thread::{self, JoinHandle};
 
 use crate::ledger::{Entry, Freed, LedgerError};
 
-use super::clock::micros;
+use super::clock::unix_micros;
 use super::evict::Evictor;
-use super::limits::{BUDGET_EVERY, BUDGET_SHARE, CHECK_AFTER};
-use super::view::Cassette;
+use super::limits::{BUDGET_CHECK_BYTES, BUDGET_CHECK_DELAY, BUDGET_MARGIN_DIVISOR};
+use super::reader::Cassette;
 
 /// Appends entries through the recorder thread, the only writer; see [`super::evict::Append`].
 pub(super) type SendEntries = Box<dyn FnMut(Vec<Entry>) -> Result<(), LedgerError> + Send>;
@@ -24,31 +25,39 @@ pub(super) struct BudgetThread {
     /// Wakes the thread. `None` once the thread must end.
     wake: Option<SyncSender<()>>,
     thread: Option<JoinHandle<()>>,
+    /// Interrupts an eviction in progress.
     stopped: Arc<AtomicBool>,
     /// Bytes that were recorded since the thread was last woken.
-    added: u64,
-    /// The thread is woken after so many bytes.
-    step: u64,
+    bytes_since_wake: u64,
+    /// The thread is woken whenever this many bytes were recorded.
+    check_interval_bytes: u64,
 }
 
 impl BudgetThread {
-    /// Starts the thread. It checks the budget after [`CHECK_AFTER`], or when enough was recorded.
+    /// Starts the thread. It checks the budget after [`BUDGET_CHECK_DELAY`], or when enough was
+    /// recorded.
     pub(super) fn start(cassette: Cassette, budget: u64, append: SendEntries) -> io::Result<Self> {
         let evictor = Evictor::new(cassette);
         let stopped = evictor.stopped.clone();
         let (wake, wakes) = sync_channel(1);
         let thread = thread::Builder::new().name("disk-budget".to_owned());
         let thread = thread.spawn(move || run(&wakes, evictor, budget, append))?;
-        Ok(Self { wake: Some(wake), thread: Some(thread), stopped, added: 0, step: step(budget) })
+        Ok(Self {
+            wake: Some(wake),
+            thread: Some(thread),
+            stopped,
+            bytes_since_wake: 0,
+            check_interval_bytes: check_interval_bytes(budget),
+        })
     }
 
-    /// Notes that so many bytes were recorded. Never waits.
-    pub(super) fn grown(&mut self, bytes: u64) {
-        self.added += bytes;
-        if self.added >= self.step
+    /// Counts recorded bytes, and wakes the thread if a check is due. Never blocks.
+    pub(super) fn add_recorded_bytes(&mut self, bytes: u64) {
+        self.bytes_since_wake += bytes;
+        if self.bytes_since_wake >= self.check_interval_bytes
             && let Some(wake) = &self.wake
         {
-            self.added = 0;
+            self.bytes_since_wake = 0;
             // If the channel is full, the thread is about to check.
             let _ = wake.try_send(());
         }
@@ -60,7 +69,8 @@ impl Drop for BudgetThread {
         self.stopped.store(true, Ordering::Relaxed);
         self.wake = None;
         if thread::panicking() {
-            // The recorder thread panics. The budget thread may wait for it, and would never end.
+            // The budget thread may be waiting for this panicking thread, so joining could
+            // deadlock.
             return;
         }
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
@@ -69,20 +79,22 @@ impl Drop for BudgetThread {
     }
 }
 
+/// Checks the budget at every wakeup, until the sender of `wakes` is dropped.
 fn run(wakes: &Receiver<()>, mut evictor: Evictor, budget: u64, mut append: SendEntries) {
-    let wait = || match wakes.recv_timeout(CHECK_AFTER) {
+    let wait_with_timeout = || match wakes.recv_timeout(BUDGET_CHECK_DELAY) {
         Err(RecvTimeoutError::Timeout) => Ok(()),
         woken => woken.map_err(|_| RecvError),
     };
-    // The first check counts all files. A process that runs only for a moment ends before it.
-    let mut next = wait();
-    while next.is_ok() {
-        next = match check(&mut evictor, budget, &mut append) {
+    // The first check lists all files, which is slow. The delay spares short-lived processes that.
+    let mut wakeup = wait_with_timeout();
+    while wakeup.is_ok() {
+        wakeup = match evict_if_needed(&mut evictor, budget, &mut append) {
             Err(error) if !matches!(error, LedgerError::Closed) => {
                 tracing::warn!(%error, "the disk budget is exceeded");
                 // On a full disk nothing is recorded, so nobody would wake this thread.
-                wait()
+                wait_with_timeout()
             }
+            // `Closed` means that the recorder is shutting down, which will end this loop.
             freed => {
                 if let Ok(freed) = freed
                     && freed.bytes > 0
@@ -96,22 +108,24 @@ fn run(wakes: &Receiver<()>, mut evictor: Evictor, budget: u64, mut append: Send
 }
 
 /// How many bytes may be recorded between two checks.
-fn step(budget: u64) -> u64 {
-    BUDGET_EVERY.min(budget / BUDGET_SHARE)
+fn check_interval_bytes(budget: u64) -> u64 {
+    BUDGET_CHECK_BYTES.min(budget / BUDGET_MARGIN_DIVISOR)
 }
 
 /// Evicts if the budget could be exceeded before the next check. Frees a little more than needed,
 /// so that the next eviction is not due at once.
-fn check(
+fn evict_if_needed(
     evictor: &mut Evictor,
     budget: u64,
     append: &mut SendEntries,
 ) -> Result<Freed, LedgerError> {
-    let most = budget - step(budget);
-    if evictor.disk_bytes()? <= most {
+    let high_watermark = budget - check_interval_bytes(budget);
+    if evictor.disk_bytes()? <= high_watermark {
         return Ok(Freed::default());
     }
-    let freed = evictor.evict(most - budget / BUDGET_SHARE, micros(), append)?;
+    let low_watermark = high_watermark - budget / BUDGET_MARGIN_DIVISOR;
+    let freed = evictor.evict(low_watermark, unix_micros(), append)?;
+    // Answers that the user has pinned are never evicted.
     if evictor.disk_bytes()? > budget && !evictor.is_stopped() {
         tracing::warn!("pinned answers alone take more disk space than the budget");
     }

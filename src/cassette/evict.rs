@@ -1,23 +1,23 @@
-//! Eviction: deleting payloads to stay within a disk budget.
+//! Eviction: frees disk space until the ledger, the node's log on disk, fits its budget.
 //!
-//! The ledger is this node's log on disk. Its files are called segments, and their entries contain
-//! records of replies. Payloads are the outputs of replies: short ones are inline in the entries,
-//! and long ones have files of their own.
+//! The ledger is a series of *segment* files with numbered entries. Most entries are *records* of
+//! the answer to a question (a request). The bulk of the data is their *payloads*, the outputs:
+//! short ones are inline in the entry, long ones have their own files. Records are small and prove
+//! what was answered, so they are deleted last. The order is:
+//! 1. Payloads that can be computed again.
+//! 2. Payload files that no valid record refers to.
+//! 3. All other payloads, such as fetched web pages.
+//! 4. The oldest segments as a whole.
 //!
-//! Records are kept as long as possible, because they are small and prove what was answered. The
-//! payloads of replies that can be computed again are deleted first, then payload files that no
-//! record names, then the payloads of observations. What was used recently is spared once. Only if
-//! that is not enough are the oldest segments deleted as a whole.
+//! Steps 1 and 3 use the clock algorithm: they cycle through the segments, and spare a recently
+//! used payload once. The evictor runs concurrently with the ledger's writer.
 //!
-//! The evictor visits one segment after the other, and begins again after the newest (the clock
-//! algorithm). It runs beside the writer of the ledger.
-//!
-//! Invariants: payloads and records of pinned questions are kept. A retracted answer stays
-//! retracted.
+//! Invariants: nothing is deleted of a question that the user has *pinned*. An answer that was
+//! *retracted* (declared invalid) stays retracted, even if the entry that says so is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -26,33 +26,49 @@ use crate::ledger::{Compactor, Entry, Freed, LedgerError, Stored};
 use crate::reply::BlobRef;
 
 use super::garbage::Garbage;
-use super::index::AnswerState;
-use super::view::Cassette;
+use super::question_state::AnswerState;
+use super::reader::Cassette;
 
 /// Appends entries to the ledger. They are durable when it returns.
 pub(super) type Append<'a> = &'a mut dyn FnMut(Vec<Entry>) -> Result<(), LedgerError>;
 
-/// The class of payloads that can be computed again. Classes are places in [`Evictor::left`].
-const REPRODUCIBLE: usize = 0;
-/// The class of all other payloads.
-const OBSERVED: usize = 1;
+/// Which payloads a pass over the segments may delete.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    ReproducibleOnly,
+    All,
+}
+/// The bytes of the payloads that a visit to a segment has spared.
+#[derive(Clone, Copy, Default)]
+struct SparedBytes {
+    reproducible: u64,
+    total: u64,
+}
+
+impl SparedBytes {
+    fn evictable_in(self, pass: Pass) -> u64 {
+        match pass {
+            Pass::ReproducibleOnly => self.reproducible,
+            Pass::All => self.total,
+        }
+    }
+}
 
 /// Deletes payloads. It remembers where it stopped the last time.
 pub(super) struct Evictor {
     cassette: Cassette,
+    /// Carries out the deletions.
     compactor: Compactor,
     /// The first entry of the segment that is visited next.
-    hand: u64,
-    /// The payload bytes that the last visit has left in a full segment, by class. The key is the
-    /// segment's first entry. A segment without payloads is not read again.
-    left: BTreeMap<u64, [u64; 2]>,
-    /// The questions whose answers a user wants to keep.
-    pins: BTreeSet<ContentId>,
-    /// The payloads that records of pinned questions name.
-    pinned: BTreeSet<Digest>,
-    /// How many bytes of payload files had been written when files without a record were last
-    /// looked for. `None` before the first time.
-    searched: Option<u64>,
+    clock_hand: u64,
+    /// The result of the last complete visit to each sealed segment (any but the newest), by its
+    /// first entry. Lets a pass skip segments in which nothing is left to evict.
+    spared: BTreeMap<u64, SparedBytes>,
+    pinned_questions: BTreeSet<ContentId>,
+    /// The payloads of `pinned_questions`. Other records may share them.
+    pinned_payloads: BTreeSet<Digest>,
+    /// [`Compactor::added_payload_bytes`] at the last scan for unreferenced files, if any.
+    added_at_last_scan: Option<u64>,
     /// Whether the disk was too full to rewrite a segment, which needs a copy.
     is_disk_full: bool,
     /// Ends an eviction early.
@@ -63,6 +79,7 @@ pub(super) struct Evictor {
 #[derive(Default)]
 struct Victims {
     files: Vec<Digest>,
+    /// Each with the sequence number of its entry.
     inline: BTreeSet<(u64, BlobRef)>,
 }
 
@@ -75,11 +92,11 @@ impl Evictor {
         Self {
             compactor: Compactor::new(cassette.ledger().clone()),
             cassette,
-            hand: 0,
-            left: BTreeMap::new(),
-            pins: BTreeSet::new(),
-            pinned: BTreeSet::new(),
-            searched: None,
+            clock_hand: 0,
+            spared: BTreeMap::new(),
+            pinned_questions: BTreeSet::new(),
+            pinned_payloads: BTreeSet::new(),
+            added_at_last_scan: None,
             is_disk_full: false,
             stopped: Arc::default(),
         }
@@ -98,26 +115,27 @@ impl Evictor {
         at: u64,
         append: Append<'_>,
     ) -> Result<Freed, LedgerError> {
-        let freed = self.evict_watched(budget, at, append);
+        let freed = self.evict_to_budget(budget, at, append);
         self.compactor.watch_payloads(false);
         freed
     }
 
-    /// Does the work of [`Self::evict`]. The caller must end [`Compactor::watch_payloads`] then.
-    fn evict_watched(
+    /// The body of [`Self::evict`]. Its steps turn on the compactor's protection of payloads that
+    /// the writer records concurrently; the caller turns it off, also after an error.
+    fn evict_to_budget(
         &mut self,
         budget: u64,
         at: u64,
         append: Append<'_>,
     ) -> Result<Freed, LedgerError> {
         let mut freed = Freed::default();
-        let wanted = self.disk_bytes()?.saturating_sub(budget);
-        let mut has_payloads = true;
-        while freed.bytes < wanted && !self.is_stopped() {
-            if has_payloads {
+        let to_free = self.disk_bytes()?.saturating_sub(budget);
+        let mut try_payloads = true;
+        while freed.bytes < to_free && !self.is_stopped() {
+            if try_payloads {
                 self.is_disk_full = false;
-                self.delete_payloads(wanted, &mut freed)?;
-                if freed.bytes >= wanted || self.is_stopped() {
+                self.delete_payloads(to_free, &mut freed)?;
+                if freed.bytes >= to_free || self.is_stopped() {
                     break;
                 }
             }
@@ -128,8 +146,9 @@ impl Evictor {
                 break;
             }
             freed += dropped;
-            // If there was no space for the copy of a segment, there is now.
-            has_payloads = self.is_disk_full;
+            // Another pass over the payloads helps only if the last one had no space to rewrite a
+            // segment.
+            try_payloads = self.is_disk_full;
         }
         Ok(freed)
     }
@@ -138,35 +157,37 @@ impl Evictor {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    /// Deletes payloads until `wanted` bytes are free, first those that can be computed again.
-    fn delete_payloads(&mut self, wanted: u64, freed: &mut Freed) -> Result<(), LedgerError> {
-        self.read_pins()?;
-        for class in [REPRODUCIBLE, OBSERVED] {
+    /// Steps 1 to 3: deletes payloads until `freed` reaches `to_free` bytes.
+    fn delete_payloads(&mut self, to_free: u64, freed: &mut Freed) -> Result<(), LedgerError> {
+        self.reload_pins()?;
+        for pass in [Pass::ReproducibleOnly, Pass::All] {
             // Every segment is visited twice, because what was used is spared once.
             for _ in 0..2 * self.compactor.segments().len() {
-                if freed.bytes >= wanted || self.is_stopped() {
+                if freed.bytes >= to_free || self.is_stopped() {
                     return Ok(());
                 }
-                *freed += self.visit_next(class, wanted - freed.bytes)?;
+                *freed += self.visit_next(pass, to_free - freed.bytes)?;
             }
-            if class == REPRODUCIBLE && freed.bytes < wanted {
-                *freed += self.delete_unnamed(wanted - freed.bytes)?;
+            if pass == Pass::ReproducibleOnly && freed.bytes < to_free {
+                *freed += self.delete_unreferenced(to_free - freed.bytes)?;
             }
         }
         Ok(())
     }
 
-    /// Deletes payload files that no valid record names. That needs the whole ledger to be read, so
-    /// it is done only if enough files were written since the last time.
-    fn delete_unnamed(&mut self, wanted: u64) -> Result<Freed, LedgerError> {
+    /// Deletes payload files that no valid record refers to. Finding them takes a scan of the whole
+    /// ledger, so it is skipped unless `to_free` bytes of files were added since the last scan.
+    fn delete_unreferenced(&mut self, to_free: u64) -> Result<Freed, LedgerError> {
         let added = self.compactor.added_payload_bytes();
-        if self.searched.is_some_and(|searched| added - searched < wanted) {
+        if self.added_at_last_scan.is_some_and(|before| added - before < to_free) {
             return Ok(Freed::default());
         }
         self.compactor.watch_payloads(true);
-        let garbage =
-            Garbage::find(&self.cassette, &self.compactor, &mut |_, _| !self.is_stopped())?;
-        self.searched = Some(added);
+        let mut until_stopped = |_, _| {
+            if self.is_stopped() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        let garbage = Garbage::find(&self.cassette, &self.compactor, &mut until_stopped)?;
+        self.added_at_last_scan = Some(added);
         let mut freed = Freed::default();
         for digest in &garbage.files {
             if self.is_stopped() {
@@ -177,33 +198,33 @@ impl Evictor {
         Ok(freed)
     }
 
-    /// Deletes payloads of the next segment: files until `wanted` bytes are free, and if that is
-    /// not enough, all inline ones. The newest segment keeps these, because it cannot be rewritten.
-    fn visit_next(&mut self, class: usize, wanted: u64) -> Result<Freed, LedgerError> {
+    /// Advances the clock hand by one segment. Deletes its victims' files until `to_free` bytes are
+    /// freed. If that is not enough, rewrites the segment without its inline victims.
+    fn visit_next(&mut self, pass: Pass, to_free: u64) -> Result<Freed, LedgerError> {
         let segments = self.compactor.segments();
-        let place = segments.partition_point(|segment| segment.start < self.hand);
-        let place = if place < segments.len() { place } else { 0 };
-        let (segment, is_full) = (&segments[place], place + 1 < segments.len());
-        self.hand = segment.end;
-        let known = self.left.get(&segment.start);
-        if known.is_some_and(|left| left[..=class].iter().all(|bytes| *bytes == 0)) {
+        let position = segments.partition_point(|segment| segment.start < self.clock_hand);
+        let position = if position < segments.len() { position } else { 0 };
+        let (segment, is_sealed) = (&segments[position], position + 1 < segments.len());
+        self.clock_hand = segment.end;
+        let last_visit = self.spared.get(&segment.start);
+        if last_visit.is_some_and(|spared| spared.evictable_in(pass) == 0) {
             return Ok(Freed::default());
         }
-        if self.compactor.pins()? != self.pins {
-            self.read_pins()?;
+        if self.compactor.pins()? != self.pinned_questions {
+            self.reload_pins()?;
         }
         self.compactor.watch_payloads(true);
-        let (victims, left) = self.choose(segment, is_full, class)?;
+        let (victims, spared) = self.choose_victims(segment, is_sealed, pass)?;
         let mut freed = Freed::default();
-        self.left.remove(&segment.start);
+        self.spared.remove(&segment.start);
         for digest in &victims.files {
-            if freed.bytes >= wanted || self.is_stopped() {
+            if freed.bytes >= to_free || self.is_stopped() {
                 return Ok(freed);
             }
             freed += self.compactor.delete_payload(digest)?;
         }
         if !victims.inline.is_empty() {
-            if freed.bytes >= wanted || self.is_disk_full {
+            if freed.bytes >= to_free || self.is_disk_full {
                 return Ok(freed);
             }
             let keep = &mut |seq: u64, blob: BlobRef| !victims.inline.contains(&(seq, blob));
@@ -213,51 +234,58 @@ impl Evictor {
                     self.is_disk_full = true;
                     return Ok(freed);
                 }
-                more => freed += more?,
+                rewritten => freed += rewritten?,
             }
         }
-        if is_full {
-            self.left.insert(segment.start, left);
+        if is_sealed {
+            self.spared.insert(segment.start, spared);
         }
         Ok(freed)
     }
 
-    /// Chooses the payloads of a segment that may be deleted. Also returns the bytes of the others,
-    /// by class.
-    fn choose(
+    /// Chooses the payloads to delete from a segment, and clears the "recently used" flags of the
+    /// eligible ones. Inline payloads are chosen only in a sealed segment, because the newest
+    /// cannot be rewritten.
+    fn choose_victims(
         &self,
         segment: &Range<u64>,
-        is_full: bool,
-        class: usize,
-    ) -> Result<(Victims, [u64; 2]), LedgerError> {
-        let (mut victims, mut left) = (Victims::default(), [0, 0]);
+        is_sealed: bool,
+        pass: Pass,
+    ) -> Result<(Victims, SparedBytes), LedgerError> {
+        let (mut victims, mut spared) = (Victims::default(), SparedBytes::default());
         let index = &self.cassette.inner.index;
         for seq in segment.clone() {
             let Some(stored) = self.read(seq)? else { continue };
             let Some(record) = stored.entry.record() else { continue };
-            let own_class = if record.class.is_reproducible() { REPRODUCIBLE } else { OBSERVED };
-            let is_due = own_class <= class;
-            let is_used = is_due && index.take_use(&record.request);
-            let is_spared = !is_due || is_used || self.pins.contains(&record.request);
+            let is_reproducible = record.class.is_reproducible();
+            let is_eligible = is_reproducible || pass == Pass::All;
+            let is_used = is_eligible && index.take_used_flag(&record.request);
+            let is_spared =
+                !is_eligible || is_used || self.pinned_questions.contains(&record.request);
             let inline: BTreeSet<BlobRef> = stored.inline().collect();
             for blob in record.blobs() {
                 let is_inline = inline.contains(&blob);
-                let is_file_used =
-                    is_due && !is_inline && index.recently_used.take(blob.digest.fingerprint());
-                let is_spared = is_spared || is_file_used || self.pinned.contains(&blob.digest);
+                let is_file_used = is_eligible
+                    && !is_inline
+                    && index.recently_used.take(blob.digest.fingerprint());
+                let is_spared =
+                    is_spared || is_file_used || self.pinned_payloads.contains(&blob.digest);
                 if is_spared {
-                    left[own_class] += blob.len;
+                    spared.total += blob.len;
+                    if is_reproducible {
+                        spared.reproducible += blob.len;
+                    }
                 } else if !is_inline {
                     victims.files.push(blob.digest);
-                } else if is_full {
+                } else if is_sealed {
                     victims.inline.insert((seq, blob));
                 }
             }
         }
-        Ok((victims, left))
+        Ok((victims, spared))
     }
 
-    /// Reads an entry. `None` if it is lost.
+    /// Reads an entry. `None` if it is damaged or deleted.
     fn read(&self, seq: u64) -> Result<Option<Stored>, LedgerError> {
         match self.cassette.ledger().read(seq) {
             Err(error) if error.is_loss() => Ok(None),
@@ -265,27 +293,27 @@ impl Evictor {
         }
     }
 
-    fn read_pins(&mut self) -> Result<(), LedgerError> {
-        let pins = self.compactor.pins()?;
-        if pins != self.pins {
+    fn reload_pins(&mut self) -> Result<(), LedgerError> {
+        let pinned_questions = self.compactor.pins()?;
+        if pinned_questions != self.pinned_questions {
             // What was pinned may be deleted now.
-            self.left.clear();
+            self.spared.clear();
         }
-        self.pinned.clear();
-        for id in &pins {
+        self.pinned_payloads.clear();
+        for id in &pinned_questions {
             for seq in self.cassette.inner.index.valid_entries(id)? {
                 let stored = self.read(seq)?;
                 let record = stored.as_ref().and_then(|stored| stored.entry.record());
                 let blobs = record.iter().flat_map(|record| record.blobs());
-                self.pinned.extend(blobs.map(|blob| blob.digest));
+                self.pinned_payloads.extend(blobs.map(|blob| blob.digest));
             }
         }
-        self.pins = pins;
+        self.pinned_questions = pinned_questions;
         Ok(())
     }
 
-    /// Deletes the full segments whose entries are all before `end`, up to the first record of a
-    /// pinned question. Retractions that are still in force are appended again.
+    /// Step 4: deletes the sealed segments whose entries are all before the entry `end`, up to the
+    /// first record of a pinned question. Retractions that are still in force are appended again.
     pub(super) fn drop_segments(
         &mut self,
         end: u64,
@@ -305,25 +333,26 @@ impl Evictor {
         };
         let mut retracted = BTreeSet::new();
         for seq in dropped.into_iter().flatten() {
-            let found = match self.read(seq)? {
+            let retraction = match self.read(seq)? {
                 Some(stored) => match stored.entry {
                     Entry::Retracted { request, answer, .. } => Some((request, answer)),
                     _ => None,
                 },
                 None => index.damaged_retraction(seq)?,
             };
-            if let Some((request, answer)) = found
-                && index.state(&request, &answer)? == AnswerState::Retracted
+            if let Some((request, answer)) = retraction
+                && index.answer_state(&request, &answer)? == AnswerState::Retracted
             {
                 retracted.insert((request, answer));
             }
         }
-        let again =
+        let copies =
             retracted.into_iter().map(|(request, answer)| Entry::Retracted { request, answer, at });
-        append(again.chain([Entry::Checkpoint { floor, head: None, at }]).collect())?;
+        // The checkpoint documents that the ledger will start at the entry `floor`.
+        append(copies.chain([Entry::Checkpoint { floor, head: None, at }]).collect())?;
         let freed = self.compactor.delete_before(floor)?;
-        self.left.retain(|first, _| *first >= floor);
-        // Without entries, this only reports that the ledger begins later now.
+        self.spared.retain(|first, _| *first >= floor);
+        // Writes nothing, but makes the writer notify the node of the ledger's new start.
         append(Vec::new())?;
         Ok(freed)
     }

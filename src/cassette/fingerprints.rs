@@ -1,13 +1,13 @@
-//! A hash table from fingerprints to ledger entries that takes about ten bytes for each entry.
+//! A compact in-memory multimap from fingerprints to ledger entries: about ten bytes per entry.
 //!
-//! The ledger is this node's log on disk. A fingerprint is the first eight bytes of a question's id
-//! or of a payload's digest. The table has 256 shards. A shard is filled from the ledger's index
-//! files at its first use. It stores only a part of each fingerprint, so it returns *candidates*:
-//! the caller must read an entry to know what it is about.
+//! The ledger is the node's log on disk, and `seq` is the number of an entry in it. A *fingerprint*
+//! is the first 8 bytes of a hash. Its top 8 bits select one of 256 shards, the next 28 bits are
+//! stored as the *tag*, and the rest is dropped. Lookups therefore return *candidates*, which the
+//! caller must read and check. A shard is loaded from the ledger's index files at its first lookup.
 //!
-//! A table of questions keeps all entries, because each may answer the question or retract an
-//! answer. A table of payloads leads to entries that contain the same bytes, so one is enough. It
-//! keeps only the newest few of each payload, which are the last to be evicted.
+//! The cassette's index has two of these tables. The one keyed by request id keeps every entry,
+//! because each may record or invalidate an answer. The one keyed by the digest of a payload (an
+//! output in a reply) needs just one surviving copy, so it keeps only the newest few entries.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -17,15 +17,15 @@ use crate::ledger::{LedgerReader, ReadError, Table};
 const SHARDS: usize = 256;
 /// The lower bits of a slot: the sequence number of an entry.
 const SEQ_BITS: u32 = 36;
-const SEQ: u64 = (1 << SEQ_BITS) - 1;
+const SEQ_MASK: u64 = (1 << SEQ_BITS) - 1;
 /// The upper bits of a slot: the tag, which is a part of the fingerprint.
 const TAG_BITS: u32 = 28;
 /// An unused slot.
 const EMPTY: u64 = u64::MAX;
-const LOCK: &str = "no code panics while it holds a shard";
+const NOT_POISONED: &str = "no code panics while it holds a shard";
 const MIN_SLOTS: usize = 8;
 /// Entries with the same tag that are stored in slots. More would slow down all searches near them.
-/// Further entries of a question are stored in a map.
+/// Further ones go to [`Shard::overflow`], or replace older ones.
 const MAX_SAME_TAG: usize = 16;
 
 /// The sequence numbers of the entries that may have a fingerprint, in order.
@@ -46,22 +46,33 @@ impl Candidates {
     }
 }
 
+/// Whether an inserted entry is the first candidate for its fingerprint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Inserted {
+    First,
+    Additional,
+    /// The shard is not loaded yet.
+    Unknown,
+}
+
 #[derive(Default)]
 struct Shard {
     /// Whether it was filled from the index files.
     loaded: bool,
+    /// The number of occupied slots.
     len: usize,
-    /// A hash table with linear probing.
+    /// A hash table with linear probing. Each slot is `tag << SEQ_BITS | seq`, or [`EMPTY`].
     slots: Vec<u64>,
     /// Sequence numbers by tag, for entries beyond [`MAX_SAME_TAG`].
     overflow: BTreeMap<u64, Vec<u64>>,
-    /// Whether only the newest entries with the same tag are kept.
+    /// Whether an entry beyond [`MAX_SAME_TAG`] replaces the oldest instead of overflowing.
     newest_only: bool,
 }
 
-/// The table.
+/// Maps fingerprints to the sequence numbers of candidate entries.
 pub(super) struct FingerprintTable {
     ledger: LedgerReader,
+    /// Which table of the ledger's index files the shards are loaded from.
     table: Table,
     /// Created at the first use, because an idle node does not need the 20 KB.
     shards: OnceLock<Vec<SharedShard>>,
@@ -79,54 +90,60 @@ fn tag(fingerprint: u64) -> u64 {
 
 impl Shard {
     /// The slot at which a search for a tag begins.
-    fn home(&self, tag: u64) -> usize {
+    fn home_index(&self, tag: u64) -> usize {
         // Tags are uniformly distributed, so scaling them gives a slot.
         usize::try_from((tag * self.slots.len() as u64) >> TAG_BITS).expect("inside the table")
     }
 
-    /// Grows the table if more than three quarters of the slots would be used. Searches in a fuller
-    /// table touch several cache lines.
-    fn reserve(&mut self, more: usize) {
-        let wanted = self.len + more;
-        if wanted * 4 <= self.slots.len() * 3 {
-            return;
-        }
-        let capacity = (wanted * 7 / 5).max(self.slots.len() * 5 / 4).max(MIN_SLOTS);
-        let old = std::mem::replace(&mut self.slots, vec![EMPTY; capacity]);
-        old.into_iter().filter(|slot| *slot != EMPTY).for_each(|slot| self.put(slot));
+    fn next_index(&self, index: usize) -> usize {
+        if index + 1 == self.slots.len() { 0 } else { index + 1 }
     }
 
-    /// Stores the content of a slot in the next free one.
-    fn put(&mut self, slot: u64) {
-        let mut at = self.home(slot >> SEQ_BITS);
-        while self.slots[at] != EMPTY {
-            at = if at + 1 == self.slots.len() { 0 } else { at + 1 };
+    /// Grows the table if more than three quarters of the slots would be used. Searches in a fuller
+    /// table touch several cache lines.
+    fn reserve(&mut self, additional: usize) {
+        let needed = self.len + additional;
+        if needed * 4 <= self.slots.len() * 3 {
+            return;
         }
-        self.slots[at] = slot;
+        // Memory matters more than rehashing: aim at a load of 5/7, but grow by at least 25%.
+        let capacity = (needed * 7 / 5).max(self.slots.len() * 5 / 4).max(MIN_SLOTS);
+        let old = std::mem::replace(&mut self.slots, vec![EMPTY; capacity]);
+        old.into_iter().filter(|slot| *slot != EMPTY).for_each(|slot| self.reinsert(slot));
+    }
+
+    /// Stores a value from the old table in the first free slot at or after its home index.
+    fn reinsert(&mut self, value: u64) {
+        let mut index = self.home_index(value >> SEQ_BITS);
+        while self.slots[index] != EMPTY {
+            index = self.next_index(index);
+        }
+        self.slots[index] = value;
     }
 
     /// Adds an entry. Returns how many entries with this tag there were, at most [`MAX_SAME_TAG`].
     fn insert(&mut self, tag: u64, seq: u64) -> usize {
         self.reserve(1);
         let new = tag << SEQ_BITS | seq;
-        let (mut at, mut others, mut oldest) = (self.home(tag), 0, None);
-        while self.slots[at] != EMPTY {
-            if self.slots[at] >> SEQ_BITS == tag {
-                others += 1;
-                oldest = oldest.filter(|old| self.slots[*old] < self.slots[at]).or(Some(at));
+        let (mut index, mut same_tag, mut oldest) = (self.home_index(tag), 0, None);
+        while self.slots[index] != EMPTY {
+            if self.slots[index] >> SEQ_BITS == tag {
+                same_tag += 1;
+                // With equal tags, the smaller value has the smaller sequence number.
+                oldest = oldest.filter(|old| self.slots[*old] < self.slots[index]).or(Some(index));
             }
-            if others == MAX_SAME_TAG {
+            if same_tag == MAX_SAME_TAG {
                 match oldest.filter(|_| self.newest_only) {
                     Some(oldest) => self.slots[oldest] = self.slots[oldest].max(new),
                     None => self.overflow.entry(tag).or_default().push(seq),
                 }
-                return others;
+                return same_tag;
             }
-            at = if at + 1 == self.slots.len() { 0 } else { at + 1 };
+            index = self.next_index(index);
         }
-        self.slots[at] = new;
+        self.slots[index] = new;
         self.len += 1;
-        others
+        same_tag
     }
 
     /// The tags and sequence numbers of all entries.
@@ -134,7 +151,7 @@ impl Shard {
         let slots = self.slots.iter().filter(|slot| **slot != EMPTY);
         let overflow =
             self.overflow.iter().flat_map(|(tag, seqs)| seqs.iter().map(|seq| (*tag, *seq)));
-        slots.map(|slot| (slot >> SEQ_BITS, slot & SEQ)).chain(overflow)
+        slots.map(|slot| (slot >> SEQ_BITS, slot & SEQ_MASK)).chain(overflow)
     }
 
     fn find(&self, tag: u64) -> Candidates {
@@ -142,17 +159,17 @@ impl Shard {
         if self.slots.is_empty() {
             return found;
         }
-        let mut at = self.home(tag);
-        while self.slots[at] != EMPTY {
-            if self.slots[at] >> SEQ_BITS == tag {
-                let seq = self.slots[at] & SEQ;
+        let mut index = self.home_index(tag);
+        while self.slots[index] != EMPTY {
+            if self.slots[index] >> SEQ_BITS == tag {
+                let seq = self.slots[index] & SEQ_MASK;
                 match &mut found {
                     Candidates::None => found = Candidates::One(seq),
                     Candidates::One(first) => found = Candidates::Many(vec![*first, seq]),
                     Candidates::Many(all) => all.push(seq),
                 }
             }
-            at = if at + 1 == self.slots.len() { 0 } else { at + 1 };
+            index = self.next_index(index);
         }
         if let Candidates::Many(all) = &mut found {
             if all.len() == MAX_SAME_TAG {
@@ -174,7 +191,7 @@ impl FingerprintTable {
         Shard { loaded, newest_only: self.table == Table::Names, ..Shard::default() }
     }
 
-    fn shard(&self, number: u8) -> &SharedShard {
+    fn shard(&self, shard_index: u8) -> &SharedShard {
         let all = self.shards.get_or_init(|| {
             // A ledger that was empty when it was opened has no index files.
             let loaded = self.ledger.opened() == 0;
@@ -184,24 +201,27 @@ impl FingerprintTable {
             };
             (0..SHARDS).map(|_| shard()).collect()
         });
-        &all[usize::from(number)]
+        &all[usize::from(shard_index)]
     }
 
     /// The entries that may have this fingerprint.
     pub(super) fn find(&self, fingerprint: u64) -> Result<Candidates, ReadError> {
-        let number = LedgerReader::shard_of(fingerprint);
-        if !self.shard(number).read().loaded {
-            self.load(number)?;
+        let shard_index = LedgerReader::shard_of(fingerprint);
+        if !self.shard(shard_index).read().loaded {
+            self.load(shard_index)?;
         }
-        Ok(self.shard(number).read().find(tag(fingerprint)))
+        Ok(self.shard(shard_index).read().find(tag(fingerprint)))
     }
 
-    /// Adds an entry. Returns whether it is the only one with this fingerprint, or `None` if the
-    /// shard was not used yet. Never reads the disk and never waits for it.
-    pub(super) fn insert(&self, fingerprint: u64, seq: u64) -> Option<bool> {
+    /// Adds an entry. Never waits for the disk.
+    pub(super) fn insert(&self, fingerprint: u64, seq: u64) -> Inserted {
         let mut shard = self.shard(LedgerReader::shard_of(fingerprint)).write();
-        let others = shard.insert(tag(fingerprint), seq);
-        shard.loaded.then_some(others == 0)
+        let same_tag = shard.insert(tag(fingerprint), seq);
+        match same_tag {
+            _ if !shard.loaded => Inserted::Unknown,
+            0 => Inserted::First,
+            _ => Inserted::Additional,
+        }
     }
 
     /// Bytes in memory.
@@ -212,16 +232,17 @@ impl FingerprintTable {
 
     /// Fills a shard from the ledger's index files. The shard is not locked while they are read, so
     /// that the writer can add entries.
-    fn load(&self, number: u8) -> Result<(), ReadError> {
-        let shared = self.shard(number);
-        let _loading = shared.loading.lock().expect(LOCK);
+    fn load(&self, shard_index: u8) -> Result<(), ReadError> {
+        let shared = self.shard(shard_index);
+        let _loading = shared.loading.lock().expect(NOT_POISONED);
         if shared.read().loaded {
             return Ok(());
         }
         let mut loaded = self.empty_shard(true);
-        self.ledger.shard(self.table, number, &mut |fingerprint, seq| {
+        self.ledger.shard(self.table, shard_index, &mut |fingerprint, seq| {
             loaded.insert(tag(fingerprint), seq);
         })?;
+        // The index files cover what existed at startup. Adds what was inserted since.
         let mut current = shared.write();
         for (tag, seq) in current.entries() {
             loaded.insert(tag, seq);
@@ -233,11 +254,11 @@ impl FingerprintTable {
 
 impl SharedShard {
     fn read(&self) -> RwLockReadGuard<'_, Shard> {
-        self.shard.read().expect(LOCK)
+        self.shard.read().expect(NOT_POISONED)
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Shard> {
-        self.shard.write().expect(LOCK)
+        self.shard.write().expect(NOT_POISONED)
     }
 }
 

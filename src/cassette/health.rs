@@ -1,13 +1,13 @@
-//! Whether replies can be recorded at the moment.
+//! Tracks whether replies can currently be written to the ledger, the node's log on disk.
 //!
-//! A full disk is a state that ends when there is space again. Its beginning and its end are
-//! logged, and not every reply that is not recorded in between.
+//! While the disk is full or failing, the node still answers requests, but every write fails. Only
+//! the first failure and the recovery are logged. The node's status shows the current failure.
 
 use std::sync::{Mutex, MutexGuard};
 
 use crate::ledger::LedgerError;
 
-/// The last failure, unless something was recorded since.
+/// The message of the last disk error, or `None` if a write has succeeded since.
 #[derive(Default)]
 pub(super) struct Health(Mutex<Option<String>>);
 
@@ -16,8 +16,8 @@ impl Health {
         self.0.lock().expect("no code panics while it holds the failure")
     }
 
-    /// Notes how an attempt to record something ended.
-    pub(super) fn note<T>(&self, outcome: &Result<T, LedgerError>) {
+    /// Updates the state with the outcome of a write.
+    pub(super) fn update<T>(&self, outcome: &Result<T, LedgerError>) {
         match outcome {
             Ok(_) => {
                 if self.lock().take().is_some() {
@@ -29,6 +29,7 @@ impl Health {
                     tracing::error!(%error, "answers are given, but not recorded");
                 }
             }
+            // Other errors, such as an oversized record, say nothing about the disk.
             Err(_) => {}
         }
     }

@@ -1,46 +1,51 @@
-//! Limits of the cassette, each with its reason.
+//! Limits of the cassette, a node's local store of replies.
+//!
+//! They concern its caches in memory, the *recorder* (the thread that writes records to the log on
+//! disk, in groups that share one write and one fsync), and the *disk budget* (the size above which
+//! old payloads, the outputs in replies, are evicted).
 
 use std::time::Duration;
 
-/// Bytes of replies kept in memory by default.
+/// The default capacity of the reply cache in memory.
 pub const RAM_BYTES: usize = 64 * 1024 * 1024;
-/// Bytes that every reply in memory counts for beside its payloads: record, names and map entries.
-pub const RAM_OVERHEAD: usize = 512;
-/// A reply is kept in memory only if it takes at most one part in this many of [`RAM_BYTES`], so
-/// that one reply cannot evict all others.
-pub const RAM_SHARE: usize = 4;
-/// How long a batched record may wait for its sync.
-pub const BATCHED: Duration = Duration::from_millis(5);
+/// Estimated bytes that a cached reply takes in addition to its payloads.
+pub const CACHED_REPLY_OVERHEAD: usize = 512;
+/// A reply is cached only if this many of its size would fit, so that one reply cannot evict all
+/// others.
+pub const MIN_CACHED_REPLIES: usize = 4;
+/// How long the fsync of a record may be deferred if the reply can be computed or fetched again.
+pub const BATCHED_SYNC_DELAY: Duration = Duration::from_millis(5);
 /// Operations that may wait for the recorder. Further ones are refused as busy.
-pub const RECORDER_QUEUE: usize = 16 * 1024;
+pub const MAX_QUEUED_OPS: usize = 16 * 1024;
 /// Bytes of payloads that may wait for the recorder. A single operation may be larger if the queue
 /// is empty.
 pub const RECORDER_BYTES: u64 = 256 * 1024 * 1024;
-/// Operations that one write and one sync serve at most, so that the first of them is not delayed
-/// without end.
-pub const RECORDER_GROUP: usize = 4096;
-/// Bytes of frames that one write takes before the recorder begins the next group.
-pub const BUFFER_BYTES: usize = 8 * 1024 * 1024;
-/// Questions with several entries whose answers are kept in memory. When the limit is reached, all
-/// are forgotten and read again when needed.
-pub const EXACT_QUESTIONS: usize = 64 * 1024;
-/// Files and other names from which records in the ledger are found, in memory: some 100 MB. With
-/// more of them the ledger is searched each time.
-pub const MADE_FROM: usize = 4 * 1024 * 1024;
-/// Questions and payload files in one generation of those that were used recently.
-pub const RECENTLY_USED: usize = 64 * 1024;
-/// The disk budget is checked at the latest when so many bytes were recorded.
-pub const BUDGET_EVERY: u64 = 64 * 1024 * 1024;
-/// The disk budget is checked for the first time when a ledger was open for this long, and again so
-/// long after a failure.
-pub const CHECK_AFTER: Duration = Duration::from_mins(1);
-/// An eviction frees one part in this many of the disk budget beyond what is needed.
-pub const BUDGET_SHARE: u64 = 16;
-/// Bytes that a record takes on disk beside its body and payloads: in its frame and in the index.
+/// Maximum operations in a group. Bounds the latency of the group's first operation.
+pub const MAX_GROUP_OPS: usize = 4096;
+/// A group takes no more operations once this many bytes are buffered.
+pub const MAX_GROUP_BYTES: usize = 8 * 1024 * 1024;
+/// Maximum requests for which the list of their answers is cached. At the limit that cache is
+/// cleared, and refilled from disk on demand.
+pub const MAX_CACHED_QUESTIONS: usize = 64 * 1024;
+/// Maximum size (about 100 MB) of the index that maps inputs, such as file paths, to the records
+/// computed from them. Beyond it, each query scans the log instead.
+pub const MAX_PROVENANCE_KEYS: usize = 4 * 1024 * 1024;
+/// Eviction remembers at least this many recently used requests and payload files, and at most
+/// twice as many.
+pub const MAX_RECENTLY_USED: usize = 64 * 1024;
+/// Maximum bytes recorded between two checks of the disk budget.
+pub const BUDGET_CHECK_BYTES: u64 = 64 * 1024 * 1024;
+/// The delay before the first check of the disk budget, and before a failed check is retried.
+pub const BUDGET_CHECK_DELAY: Duration = Duration::from_mins(1);
+/// An eviction frees `budget / BUDGET_MARGIN_DIVISOR` bytes more than needed, so that the next one
+/// is not due at once.
+pub const BUDGET_MARGIN_DIVISOR: u64 = 16;
+/// Estimated bytes of framing and index that each record takes on disk.
 pub const RECORD_OVERHEAD: u64 = 200;
-/// Minimum size of the last group for which the recorder delays the next sync.
-pub const GROUP_WAIT_SIZE: usize = 4;
-/// A delayed sync starts when no operation has come for this long.
-pub const GROUP_WAIT_IDLE: Duration = Duration::from_micros(60);
-/// The longest delay of a sync.
-pub const GROUP_WAIT: Duration = Duration::from_millis(1);
+/// If the previous group had at least this many operations, the recorder briefly waits for more
+/// operations before the next fsync.
+pub const MIN_GROUP_TO_WAIT: usize = 4;
+/// The wait for more operations ends when none has arrived for this long.
+pub const GROUP_IDLE_TIMEOUT: Duration = Duration::from_micros(60);
+/// The longest wait for more operations.
+pub const MAX_GROUP_WAIT: Duration = Duration::from_millis(1);

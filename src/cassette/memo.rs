@@ -1,7 +1,8 @@
-//! A cassette, the local store of replies, in front of anything that answers requests.
+//! [`Memo`]: memoizes any [`Eval`] (anything that answers requests) in a cassette, the local store
+//! of replies on disk. For programs that want persistent caching without running a node.
 //!
-//! Invariant: a recorded reply is returned only if the inner implementation admits the request. So
-//! its checks apply to recorded replies, too.
+//! Invariant: the wrapped evaluator's admission check ([`Eval::admit`]) runs before every lookup,
+//! so a request that it would refuse is not answered from the cassette either.
 
 use std::fmt;
 
@@ -14,13 +15,14 @@ use crate::ledger::LedgerError;
 use crate::record::Observation;
 use crate::request::{AnswerFrom, Class, Request};
 
+use super::lookup::{Lookup, Tier};
 use super::recorder::RecorderHandle;
-use super::view::{Lookup, Tier};
 use super::writer::Recorded;
 
 /// Answers requests from a cassette if possible, and records the other answers.
 pub struct Memo<I> {
     inner: I,
+    /// Writes to the cassette, and gives access to its read handle.
     recorder: RecorderHandle,
     producer: NodeId,
     clock: Box<dyn Fn() -> u64 + Send + Sync>,
@@ -47,16 +49,16 @@ impl<I: Eval> Memo<I> {
         Self { inner, recorder, producer, clock: Box::new(clock) }
     }
 
-    /// The recorded answer, or why there is none.
-    fn held(&self, id: ContentId, class: &Class) -> Result<Result<Answer, NotHeld>, EvalError> {
+    /// The recorded answer. The inner error is a cache miss with its reason.
+    fn lookup(&self, id: ContentId, class: &Class) -> Result<Result<Answer, NotHeld>, EvalError> {
         match self.recorder.cassette().lookup(id) {
             Ok(Lookup::Miss(why)) => Ok(Err(why)),
-            Ok(Lookup::Hit(held)) => {
-                let origin = match held.tier {
+            Ok(Lookup::Hit(found)) => {
+                let origin = match found.tier {
                     Tier::Ram => Origin::Ram,
                     Tier::Disk => Origin::Disk,
                 };
-                Ok(Ok(Answer { id, reply: held.into_reply(), origin, recorded: true }))
+                Ok(Ok(Answer { id, reply: found.into_reply(), origin, recorded: true }))
             }
             // The disk has failed, so it is not known whether there is an answer. Only an answer
             // that is the same every time may be computed again.
@@ -70,24 +72,26 @@ impl<I: Eval> Memo<I> {
         }
     }
 
+    /// Records an answer of `inner` and waits until lookups see it.
     async fn record(
         &self,
         id: ContentId,
         request: &Request,
         answer: &Answer,
     ) -> Result<Recorded, LedgerError> {
-        let about = Observation {
+        let metadata = Observation {
             request: id,
             kind: request.kind(),
             class: request.class.clone(),
             observed_at: self.recorder.cassette().observed_at(id, &request.class, (self.clock)()),
+            // `Memo` does not track which files or other answers an evaluation has read.
             trace: None,
             upstream: Vec::new(),
         };
         let (done, recorded) = oneshot::channel();
         // The reply is recorded even if the caller drops this future.
         self.recorder
-            .observe(about, &answer.reply, self.producer, move |result| drop(done.send(result)));
+            .observe(metadata, &answer.reply, self.producer, move |result| drop(done.send(result)));
         recorded.await.unwrap_or(Err(LedgerError::Closed))
     }
 }
@@ -102,14 +106,15 @@ impl<I: Eval> Eval for Memo<I> {
             self.inner.admit(&request)?;
             let id = match request.id() {
                 Ok(id) => id,
-                // A request that depends on others has no id yet. Only `inner` may be able to
-                // answer it.
+                // An input is the output of another request that has not run yet. Without the input
+                // there is no id to look up or record.
                 Err(RequestError::Unresolved) => return self.inner.eval(request).await,
                 Err(error) => return Err(error.into()),
             };
+            // The caller may bypass the cache (`ComputedOnly`) or forbid computing (`HeldOnly`).
             let answer_from = request.options.answer_from;
             if answer_from != AnswerFrom::ComputedOnly {
-                match self.held(id, &request.class)? {
+                match self.lookup(id, &request.class)? {
                     Ok(answer) => return Ok(answer),
                     Err(why) if answer_from == AnswerFrom::HeldOnly => {
                         return Err(EvalError::NotHeld { id, why });

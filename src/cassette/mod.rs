@@ -1,17 +1,22 @@
-//! The cassette: the local store of replies, on top of the ledger.
+//! The cassette: a node's local store of replies. It adds lookup by request, a memory cache and
+//! eviction to the [ledger](crate::ledger), the node's append-only log on disk.
 //!
-//! [`Cassette`] looks up replies in memory and on disk. [`CassetteWriter`] records them, and
-//! [`Recorder`] runs it on a thread with group commit. [`Memo`] puts a cassette in front of
-//! anything that answers questions.
+//! [`Cassette`] is the read handle. [`CassetteWriter`] records replies, and [`Recorder`] runs the
+//! writer on a thread with group commit. [`Memo`] uses both to memoize any
+//! [`Eval`](crate::eval::Eval).
+//!
+//! A *question* is a request, identified by its hash, and an *answer* is its result. The request's
+//! [`Class`](crate::request::Class) says how its answers may be reused.
 //!
 //! Invariants:
-//! - A lookup returns only what is as durable as its [`Durability`] demands.
-//! - An answer counts if its producer is trusted and it is neither retracted nor lost. Of several
-//!   answers to a question, the latest is returned for the class `Observed`, else the first.
-//! - Damaged bytes are never returned. They count as a miss.
-//! - `Volatile` and `Effectful` replies are recorded, but never returned.
+//! - A record becomes visible to lookups only when it has reached its [`Durability`].
+//! - Lookups skip answers that an untrusted node produced, that were retracted (declared invalid),
+//!   or whose data is damaged or evicted.
+//! - Of several answers to a question the first is returned, except for the class `Observed` (for
+//!   example a fetched web page), where the latest is.
+//! - Replies of the classes `Volatile` and `Effectful` are recorded as history, but never returned.
 //!
-//! This module knows nothing of peers, evaluators and async runtimes.
+//! This module does not depend on the network, on evaluators or on an async runtime.
 
 mod budget;
 mod clock;
@@ -19,23 +24,37 @@ mod evict;
 mod fingerprints;
 mod garbage;
 mod health;
+mod id_map;
 mod index;
 pub mod limits;
-mod made_from;
+mod lookup;
 mod memo;
+mod options;
 mod payload_lookup;
+mod prepared;
+mod provenance;
+mod question_state;
+mod reader;
 mod recently_used;
 mod recorder;
+mod reply_cache;
 mod selection;
+mod sharing;
+mod stats;
 #[cfg(test)]
 mod tests;
-mod view;
 mod writer;
 
+// `recorder` imports these from here, so that a test can substitute simulated ones.
 use std::{sync, thread};
 
+pub use lookup::{FoundReply, Lookup, Tier};
 pub use memo::Memo;
+pub use options::{CassetteOptions, Durability};
+pub use prepared::payloads;
+pub use reader::{Cassette, CassetteError};
 pub use recorder::{Done, OnDurable, Recorder, RecorderHandle};
 pub use selection::Selection;
-pub use view::{Cassette, CassetteError, FoundReply, Lookup, ProvenReply, Stats, Tier};
-pub use writer::{CassetteOptions, CassetteWriter, Durability, Recorded, Ticket, payloads};
+pub use sharing::ProvenReply;
+pub use stats::Stats;
+pub use writer::{CassetteWriter, Recorded, Ticket};

@@ -1,14 +1,15 @@
-//! Reads payloads: the outputs and logs of recorded replies.
+//! Reads single payloads from the cassette, a node's local store of replies.
 //!
-//! A payload is named by its digest and length, a [`BlobRef`]. Most short ones are in the ledger
-//! entry of their reply, the others in files of their own. The methods `payload_...` find a payload
-//! only among the answers to one question. `blob` and `blob_range` find the same payloads, whatever
-//! the question. `seq` is always the number of a ledger entry.
+//! A *payload*, or blob, is one output of a reply: stdout, stderr or a file. The reply's *record*
+//! refers to it by a [`BlobRef`] (digest and length). Records are entries of the ledger, the log on
+//! disk, numbered by `seq`. Short payloads are inline in their entry; long ones have their own
+//! files.
 //!
-//! Uses of payloads are noted in `recently_used`, so that unused ones are deleted first.
+//! The `payload_*` methods search only the records of one question (the request `id`). `blob` and
+//! `blob_range` search by digest alone. Reads are noted in `recently_used`, to delay eviction.
 //!
-//! Invariant: the bytes match their digest. So they may be used even if no answer that names them
-//! is trusted.
+//! Invariant: returned bytes match the requested digest. It is therefore not checked whether the
+//! node that produced them is trusted.
 
 use bytes::Bytes;
 
@@ -18,12 +19,12 @@ use crate::ledger::limits::OUTBOARD_FROM;
 use crate::ledger::{PayloadReader, ReadError, payload_window};
 use crate::reply::BlobRef;
 
-use super::index::Found;
-use super::view::{Cassette, CassetteError, Inner};
+use super::index::Location;
+use super::reader::{Cassette, CassetteError, Inner};
 
 impl Cassette {
-    /// Reads a range of a payload that a record of this question names. Returns fewer bytes at the
-    /// end of the payload. `None` if there is no such payload.
+    /// Reads a range of a payload that a record of this question refers to. Returns fewer bytes at
+    /// the end of the payload. `None` if there is no such payload.
     pub fn payload_range(
         &self,
         id: ContentId,
@@ -35,12 +36,12 @@ impl Cassette {
             return Ok(Some(payload_window(&bytes, offset, len)));
         }
         let ledger = &self.inner.ledger;
-        self.read_payload(id, digest, |seq, name| ledger.payload_range(seq, name, offset, len))
+        self.read_payload(id, digest, |seq, blob| ledger.payload_range(seq, blob, offset, len))
     }
 
-    /// Reads a chunk of a payload that a record of this question names, with the proof that it is
-    /// part of the payload. `None` if there is no such payload, or if the range does not consist of
-    /// whole leaves of the payload's hash tree; see [`bao`].
+    /// Reads a chunk of a payload that a record of this question refers to, with the proof that it
+    /// is part of the payload. `None` if there is no such payload, or if the range is not aligned
+    /// to the 16 KiB leaves of the payload's hash tree; see [`bao`].
     pub fn payload_chunk(
         &self,
         id: ContentId,
@@ -49,30 +50,30 @@ impl Cassette {
         len: u32,
     ) -> Result<Option<(Bytes, ChunkProof)>, CassetteError> {
         let ledger = &self.inner.ledger;
-        let whole_leaves = |name: BlobRef| {
-            let range = offset..offset.saturating_add(u64::from(len)).min(name.len);
-            bao::is_whole_leaves(&range, name.len).then_some(range)
+        let aligned_range = |blob: BlobRef| {
+            let range = offset..offset.saturating_add(u64::from(len)).min(blob.len);
+            bao::is_whole_leaves(&range, blob.len).then_some(range)
         };
-        if let Some((name, bytes)) = self.cached_payload(id, digest)? {
-            let Some(range) = whole_leaves(name) else { return Ok(None) };
-            // The hash trees of large payloads are on disk. Others are quickly computed.
-            let proof = if name.len < OUTBOARD_FROM {
+        if let Some((blob, bytes)) = self.cached_payload(id, digest)? {
+            let Some(range) = aligned_range(blob) else { return Ok(None) };
+            // A large payload has its hash tree on disk (the outboard). A small one is hashed now.
+            let proof = if blob.len < OUTBOARD_FROM {
                 Some(bao::proof_of(&bytes, &range))
             } else {
-                ledger.payload_proof(name, &range)?
+                ledger.payload_proof(blob, &range)?
             };
             if let Some(proof) = proof {
                 return Ok(Some((payload_window(&bytes, offset, len), proof)));
             }
-            // The payload's file is missing or damaged. Reading it below notes that.
+            // The payload's file is missing or damaged. The read below marks its entry as lost.
         }
-        let chunk = self.read_payload(id, digest, |seq, name| {
-            whole_leaves(name).map(|range| ledger.payload_chunk(seq, name, &range)).transpose()
+        let chunk = self.read_payload(id, digest, |seq, blob| {
+            aligned_range(blob).map(|range| ledger.payload_chunk(seq, blob, &range)).transpose()
         })?;
         Ok(chunk.flatten())
     }
 
-    /// Reads a payload of any length piece by piece. `None` if no record of this question names it.
+    /// Streams a payload of any length. `None` if no record of this question refers to it.
     pub fn payload_reader(
         &self,
         id: ContentId,
@@ -80,17 +81,17 @@ impl Cassette {
     ) -> Result<Option<PayloadReader>, CassetteError> {
         let ledger = &self.inner.ledger;
         // Reading one byte finds out whether the payload exists.
-        self.read_payload(id, digest, |seq, name| {
-            ledger.payload_range(seq, name, 0, 1).map(|_| ledger.payload_reader(seq, name))
+        self.read_payload(id, digest, |seq, blob| {
+            ledger.payload_range(seq, blob, 0, 1).map(|_| ledger.payload_reader(seq, blob))
         })
     }
 
-    /// The payload with this digest, whichever record names it.
+    /// The payload with this digest, whichever record refers to it.
     pub fn blob(&self, digest: Digest) -> Result<Option<Bytes>, CassetteError> {
         let Inner { ledger, index, .. } = &*self.inner;
         // The newest entry is tried first, because its payloads are deleted last.
         for &seq in index.entries_with_payload(&digest)?.as_slice().iter().rev() {
-            match self.read_from_entry(seq, digest, |name| ledger.payload(seq, name)) {
+            match self.read_from_entry(seq, digest, |blob| ledger.payload(seq, blob)) {
                 Ok(Some(bytes)) => return Ok(Some(bytes)),
                 Ok(None) => {}
                 Err(error) if error.is_loss() => tracing::warn!(seq, %error, "a payload is lost"),
@@ -102,20 +103,20 @@ impl Cassette {
         Ok(ledger.blob(digest)?)
     }
 
-    /// A range of a payload, whichever record names it. Returns fewer bytes at the end of the
+    /// A range of a payload, whichever record refers to it. Returns fewer bytes at the end of the
     /// payload. `None` if there is no such payload.
     pub fn blob_range(
         &self,
-        name: BlobRef,
+        blob: BlobRef,
         offset: u64,
         len: u32,
     ) -> Result<Option<Bytes>, CassetteError> {
         // A payload this long is never in an entry, always in a file.
-        if name.len >= OUTBOARD_FROM {
-            self.inner.index.recently_used.add(name.digest.fingerprint());
-            return Ok(self.inner.ledger.blob_range(name, offset, len)?);
+        if blob.len >= OUTBOARD_FROM {
+            self.inner.index.recently_used.add(blob.digest.fingerprint());
+            return Ok(self.inner.ledger.blob_range(blob, offset, len)?);
         }
-        Ok(self.blob(name.digest)?.map(|bytes| payload_window(&bytes, offset, len)))
+        Ok(self.blob(blob.digest)?.map(|bytes| payload_window(&bytes, offset, len)))
     }
 
     /// A payload of the reply that is cached for a question.
@@ -124,14 +125,15 @@ impl Cassette {
         id: ContentId,
         digest: Digest,
     ) -> Result<Option<(BlobRef, Bytes)>, ReadError> {
-        let Found::Cached(cached) = self.inner.index.find(&id)? else { return Ok(None) };
+        let Location::Cached(cached) = self.inner.index.find(&id)? else { return Ok(None) };
         let mut payloads = cached.record.blobs().zip(cached.reply.payloads());
-        let payload = payloads.find(|(name, _)| name.digest == digest);
-        Ok(payload.and_then(|(name, payload)| Some((name, payload.bytes()?.clone()))))
+        let payload = payloads.find(|(blob, _)| blob.digest == digest);
+        Ok(payload.and_then(|(blob, payload)| Some((blob, payload.bytes()?.clone()))))
     }
 
     /// Calls `read` for the entries of a question that have this payload, until one can be read.
-    /// Those that have lost it are marked, so that later lookups skip them.
+    /// Entries whose copy is damaged or evicted are marked as lost, so that later lookups skip
+    /// them.
     fn read_payload<T>(
         &self,
         id: ContentId,
@@ -139,7 +141,7 @@ impl Cassette {
         read: impl Fn(u64, BlobRef) -> Result<T, ReadError>,
     ) -> Result<Option<T>, CassetteError> {
         for seq in self.inner.index.valid_entries(&id)? {
-            match self.read_from_entry(seq, digest, |name| read(seq, name)) {
+            match self.read_from_entry(seq, digest, |blob| read(seq, blob)) {
                 Ok(Some(payload)) => return Ok(Some(payload)),
                 Ok(None) => {}
                 Err(error) if error.is_loss() => self.mark_lost(id, seq, &error)?,
@@ -149,8 +151,8 @@ impl Cassette {
         Ok(None)
     }
 
-    /// Calls `read` with the name of the payload that has this digest. `None` if the entry has no
-    /// such payload.
+    /// Calls `read` with the reference to the payload that has this digest. `None` if the entry has
+    /// no such payload.
     fn read_from_entry<T>(
         &self,
         seq: u64,
@@ -158,14 +160,14 @@ impl Cassette {
         read: impl FnOnce(BlobRef) -> Result<T, ReadError>,
     ) -> Result<Option<T>, ReadError> {
         let Some(stored) = self.inner.ledger.read(seq)? else { return Ok(None) };
-        let is_wanted = |name: &BlobRef| name.digest == digest;
+        let is_wanted = |blob: &BlobRef| blob.digest == digest;
         let record = stored.entry.record();
-        let named = record.as_ref().and_then(|record| record.blobs().find(is_wanted));
-        if let (Some(record), Some(_)) = (&record, named) {
+        let in_record = record.as_ref().and_then(|record| record.blobs().find(is_wanted));
+        if let (Some(record), Some(_)) = (&record, in_record) {
             self.inner.index.recently_used.add_reply(record);
         }
         // If a newer version wrote the entry, its record cannot be read. Its inline payloads can.
-        let name = named.or_else(|| stored.inline().find(is_wanted));
-        name.map(read).transpose()
+        let blob = in_record.or_else(|| stored.inline().find(is_wanted));
+        blob.map(read).transpose()
     }
 }

@@ -1,4 +1,7 @@
-//! What was used recently, for eviction.
+//! The "referenced" bits for second-chance eviction from disk.
+//!
+//! Lookups add what they read. Before the evictor deletes the payloads (outputs) of a reply, it
+//! takes their keys out of the set, and spares the payloads if a key was present.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -6,25 +9,30 @@ use std::sync::Mutex;
 use crate::ledger::limits::INLINE_PAYLOAD;
 use crate::record::Record;
 
-use super::limits::RECENTLY_USED;
+use super::limits::MAX_RECENTLY_USED;
 
-/// The fingerprints of questions and payload files that were used recently. Eviction spares each of
-/// them once.
-///
-/// There are two generations. When the younger one is full, the older one is forgotten.
+/// A bounded set of fingerprints: the first 8 bytes of request ids and of payload digests.
 #[derive(Default)]
-pub(super) struct RecentlyUsed(Mutex<[BTreeSet<u64>; 2]>);
+pub(super) struct RecentlyUsed(Mutex<Generations>);
+
+/// When `current` is full it replaces `previous`, so the oldest keys are forgotten in bulk.
+#[derive(Default)]
+struct Generations {
+    current: BTreeSet<u64>,
+    previous: BTreeSet<u64>,
+}
 
 impl RecentlyUsed {
     pub(super) fn add(&self, fingerprint: u64) {
         let mut used = self.0.lock().expect("no code panics while it holds the set");
-        if used[0].len() >= RECENTLY_USED {
-            used[1] = std::mem::take(&mut used[0]);
+        if used.current.len() >= MAX_RECENTLY_USED {
+            used.previous = std::mem::take(&mut used.current);
         }
-        used[0].insert(fingerprint);
+        used.current.insert(fingerprint);
     }
 
-    /// Adds the question of a record and its payload files.
+    /// Adds the request of a record, and those of its payloads that are long enough to have their
+    /// own files. Records can share a file, so files need keys of their own.
     pub(super) fn add_reply(&self, record: &Record) {
         self.add(record.request.fingerprint());
         let files = record.blobs().filter(|blob| blob.len > INLINE_PAYLOAD as u64);
@@ -34,7 +42,7 @@ impl RecentlyUsed {
     /// Removes a fingerprint. Returns whether it was there.
     pub(super) fn take(&self, fingerprint: u64) -> bool {
         let mut used = self.0.lock().expect("no code panics while it holds the set");
-        let [young, old] = &mut *used;
-        young.remove(&fingerprint) | old.remove(&fingerprint)
+        // No short-circuit: both generations may have it.
+        used.current.remove(&fingerprint) | used.previous.remove(&fingerprint)
     }
 }

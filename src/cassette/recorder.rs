@@ -1,10 +1,13 @@
-//! Group commit: one thread writes the ledger, which is this node's log on disk, for all callers.
-//! The cassette is the local store of replies, on top of the ledger.
+//! Group commit: one thread writes for all callers to the cassette, the node's local store of
+//! replies. The cassette appends to the ledger, a log on disk.
 //!
-//! The recorder thread takes all operations that are in its queue and appends them. Then it writes
-//! once, and syncs once if one of the operations must be durable. Further operations queue up
-//! during a sync and form the next group. Every operation in the queue is executed, even if its
-//! caller has gone away.
+//! The recorder thread takes all operations in its queue and appends them. Then it writes once, and
+//! syncs once if any of them must be durable. Operations that arrive during a sync form the next
+//! group. Every queued operation is executed, even if its caller has gone away.
+//!
+//! Most operations store a *record* (who produced which reply for which request) with its
+//! *payloads* (the reply's outputs). If there is a disk budget, a second thread evicts old
+//! payloads, and sends the entries that it needs written through the same queue.
 //!
 //! The clock, locks, channels and threads are imported from the parent module because
 //! `cassette/tests/interleavings.rs` compiles this file a second time with simulated ones.
@@ -26,15 +29,17 @@ use crate::verified::VerifiedReply;
 use super::budget::BudgetThread;
 use super::clock::now;
 use super::limits::{
-    BUFFER_BYTES, GROUP_WAIT, GROUP_WAIT_IDLE, GROUP_WAIT_SIZE, RECORD_OVERHEAD, RECORDER_BYTES,
-    RECORDER_GROUP, RECORDER_QUEUE,
+    GROUP_IDLE_TIMEOUT, MAX_GROUP_BYTES, MAX_GROUP_OPS, MAX_GROUP_WAIT, MAX_QUEUED_OPS,
+    MIN_GROUP_TO_WAIT, RECORD_OVERHEAD, RECORDER_BYTES,
 };
+use super::options::Durability;
+use super::prepared::PreparedRecord;
+use super::reader::Cassette;
 use super::sync::atomic::{AtomicU64, Ordering};
 use super::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use super::sync::{Arc, Mutex, RwLock};
 use super::thread::{self, JoinHandle};
-use super::view::Cassette;
-use super::writer::{CassetteWriter, Durability, Prepared, Recorded, Ticket};
+use super::writer::{CassetteWriter, Recorded, Ticket};
 
 /// Called when an operation is complete. Runs on the recorder thread, so it must not block.
 pub type Done = Box<dyn FnOnce(Result<Recorded, LedgerError>) + Send>;
@@ -70,35 +75,31 @@ struct Queue {
 
 /// An operation: what to write, and whom to tell when that is complete.
 struct Op {
-    what: What,
+    action: Action,
     done: Done,
 }
 
-enum What {
-    /// A reply that this node observed.
-    Record(Box<Prepared>),
+enum Action {
+    /// A reply that this node produced.
+    Record(Box<PreparedRecord>),
     /// A reply of another node. With `announce`, other nodes are told that this one has it, too.
-    Adopt {
-        prepared: Box<Prepared>,
-        announce: bool,
-    },
-    Retract {
-        id: ContentId,
-        answer: Digest,
-        at: u64,
-    },
-    /// Entries that an eviction needs.
-    Append(Vec<Entry>),
+    Adopt { prepared: Box<PreparedRecord>, announce: bool },
+    /// Declares an answer to the request `id` invalid. `at` is in microseconds since 1970.
+    Retract { id: ContentId, answer: Digest, at: u64 },
+    /// Entries that must be durable before the eviction thread deletes old files of the ledger.
+    Eviction(Vec<Entry>),
 }
 
-impl What {
+impl Action {
     /// Bytes in memory. An adopted reply counts with its entry, because the proof in it is longer
     /// than many replies.
-    fn len(&self) -> u64 {
+    fn memory_len(&self) -> u64 {
         match self {
-            Self::Record(prepared) => prepared.len(),
-            Self::Adopt { prepared, .. } => prepared.len() + prepared.entry_len(),
-            Self::Retract { .. } | Self::Append(_) => 0,
+            Self::Record(prepared) => prepared.payload_bytes_in_memory(),
+            Self::Adopt { prepared, .. } => {
+                prepared.payload_bytes_in_memory() + prepared.entry_len()
+            }
+            Self::Retract { .. } | Self::Eviction(_) => 0,
         }
     }
 
@@ -107,7 +108,7 @@ impl What {
         match self {
             Self::Record(prepared) | Self::Adopt { prepared, .. } => prepared.disk_len(),
             Self::Retract { .. } => RECORD_OVERHEAD,
-            Self::Append(entries) => RECORD_OVERHEAD * entries.len() as u64,
+            Self::Eviction(entries) => RECORD_OVERHEAD * entries.len() as u64,
         }
     }
 }
@@ -125,11 +126,11 @@ impl Recorder {
         on_durable: Option<OnDurable>,
     ) -> io::Result<RecorderHandle> {
         let cassette = writer.cassette();
-        let (sender, ops) = sync_channel(RECORDER_QUEUE);
+        let (sender, ops) = sync_channel(MAX_QUEUED_OPS);
         let queue = Arc::new(Queue { ops: RwLock::new(Some(sender)), bytes: AtomicU64::new(0) });
         let budget = writer.disk_budget().map(|budget| {
             let queue = queue.clone();
-            let append = move |entries| queue.append(entries);
+            let append = move |entries| queue.append_and_wait(entries);
             BudgetThread::start(cassette.clone(), budget, Box::new(append))
         });
         let worker = Worker {
@@ -137,9 +138,9 @@ impl Recorder {
             writer,
             on_durable,
             queue: queue.clone(),
-            deadline: None,
+            sync_deadline: None,
             budget: budget.transpose()?,
-            last_group: 0,
+            last_group_len: 0,
             sync_time: Duration::ZERO,
         };
         let thread =
@@ -156,8 +157,8 @@ impl RecorderHandle {
         &self.cassette
     }
 
-    /// Records what this node observed; see [`CassetteWriter::record`]. Hashes the payloads on the
-    /// calling thread.
+    /// Records a reply that this node produced; see [`CassetteWriter::record`]. Hashes the payloads
+    /// on the calling thread.
     pub fn record(
         &self,
         record: Record,
@@ -165,10 +166,10 @@ impl RecorderHandle {
         done: impl FnOnce(Result<Recorded, LedgerError>) + Send + 'static,
     ) {
         let payloads = payloads.into_iter().map(Blob::new).collect();
-        self.send_prepared(Prepared::new(record, payloads), What::Record, Box::new(done));
+        self.send_prepared(PreparedRecord::new(record, payloads), Action::Record, Box::new(done));
     }
 
-    /// Receives a payload piece by piece, for [`Self::record_durably`].
+    /// Streams a payload to disk, for [`Self::record_durably`].
     #[must_use]
     pub fn payload_writer(&self) -> PayloadWriter {
         self.cassette.ledger().payload_writer()
@@ -182,21 +183,21 @@ impl RecorderHandle {
         payloads: Vec<Blob>,
         done: impl FnOnce(Result<Recorded, LedgerError>) + Send + 'static,
     ) {
-        let prepared = Prepared::new(record, payloads).map(Prepared::durable);
-        self.send_prepared(prepared, What::Record, Box::new(done));
+        let prepared = PreparedRecord::new(record, payloads).map(PreparedRecord::into_durable);
+        self.send_prepared(prepared, Action::Record, Box::new(done));
     }
 
-    /// Records a reply that this node observed. All its payloads must be inline. Hashes them on the
-    /// calling thread.
+    /// Like [`Self::record`], but builds the record from a reply, which must contain the bytes of
+    /// all its payloads.
     pub fn observe(
         &self,
-        about: Observation,
+        metadata: Observation,
         reply: &Reply,
         producer: NodeId,
         done: impl FnOnce(Result<Recorded, LedgerError>) + Send + 'static,
     ) {
-        let prepared = Prepared::observe(about, reply, producer);
-        self.send_prepared(prepared, What::Record, Box::new(done));
+        let prepared = PreparedRecord::from_reply(metadata, reply, producer);
+        self.send_prepared(prepared, Action::Record, Box::new(done));
     }
 
     /// Stores a verified reply of another node; see [`CassetteWriter::adopt`]. With `announce`,
@@ -208,11 +209,11 @@ impl RecorderHandle {
                 tracing::debug!(%error, "a fetched reply was not stored");
             }
         };
-        let adopt = |prepared| What::Adopt { prepared, announce };
-        self.send_prepared(Prepared::adopted(*reply), adopt, Box::new(log));
+        let adopt = |prepared| Action::Adopt { prepared, announce };
+        self.send_prepared(PreparedRecord::adopted(*reply), adopt, Box::new(log));
     }
 
-    /// Records that an answer must never be served again; see [`CassetteWriter::retract`].
+    /// Declares an answer invalid; see [`CassetteWriter::retract`].
     pub fn retract(
         &self,
         id: ContentId,
@@ -220,7 +221,7 @@ impl RecorderHandle {
         at: u64,
         done: impl FnOnce(Result<Recorded, LedgerError>) + Send + 'static,
     ) {
-        self.inner.queue.send(What::Retract { id, answer, at }, Box::new(done));
+        self.inner.queue.send(Action::Retract { id, answer, at }, Box::new(done));
     }
 
     /// Refuses further operations, executes those in the queue, makes everything durable and ends
@@ -233,15 +234,15 @@ impl RecorderHandle {
     /// rest to the recorder thread.
     fn send_prepared(
         &self,
-        prepared: Result<Prepared, LedgerError>,
-        what: impl FnOnce(Box<Prepared>) -> What,
+        prepared: Result<PreparedRecord, LedgerError>,
+        to_action: impl FnOnce(Box<PreparedRecord>) -> Action,
         done: Done,
     ) {
         match prepared.and_then(|prepared| prepared.store_payloads(self.cassette.ledger())) {
-            Ok(prepared) => self.inner.queue.send(what(Box::new(prepared)), done),
+            Ok(prepared) => self.inner.queue.send(to_action(Box::new(prepared)), done),
             Err(error) => {
                 let failed = Err(error);
-                self.cassette.inner.health.note(&failed);
+                self.cassette.inner.health.update(&failed);
                 done(failed);
             }
         }
@@ -250,17 +251,20 @@ impl RecorderHandle {
 
 impl Queue {
     /// Queues an operation. If there is no room for it, `done` is called at once with an error.
-    fn send(&self, what: What, done: Done) {
-        let len = what.len();
-        let op = Op { what, done };
+    fn send(&self, action: Action, done: Done) {
+        let len = action.memory_len();
+        let op = Op { action, done };
         let queued = self.bytes.fetch_add(len, Ordering::Relaxed);
-        let too_much = queued > 0 && queued.saturating_add(len) > RECORDER_BYTES;
+        // An empty queue accepts an operation of any size.
+        let exceeds_limit = queued > 0 && queued.saturating_add(len) > RECORDER_BYTES;
         let refused = match &*self.ops.read().expect("no code panics while it holds the queue") {
-            Some(_) if too_much => (op, LedgerError::Busy { what: "bytes", bound: RECORDER_BYTES }),
+            Some(_) if exceeds_limit => {
+                (op, LedgerError::Busy { what: "bytes", bound: RECORDER_BYTES })
+            }
             Some(queue) => match queue.try_send(op) {
                 Ok(()) => return,
                 Err(TrySendError::Full(op)) => {
-                    (op, LedgerError::Busy { what: "operations", bound: RECORDER_QUEUE as u64 })
+                    (op, LedgerError::Busy { what: "operations", bound: MAX_QUEUED_OPS as u64 })
                 }
                 Err(TrySendError::Disconnected(op)) => (op, LedgerError::Closed),
             },
@@ -271,11 +275,11 @@ impl Queue {
         done(Err(error));
     }
 
-    /// Appends entries and waits until they are durable. Without entries it only tells the receiver
-    /// of [`OnDurable`] that the ledger has changed.
-    fn append(&self, entries: Vec<Entry>) -> Result<(), LedgerError> {
+    /// For the eviction thread: appends entries and waits until they are durable. After deleting
+    /// old entries, that thread passes an empty list, which only triggers [`OnDurable`].
+    fn append_and_wait(&self, entries: Vec<Entry>) -> Result<(), LedgerError> {
         let (done, outcome) = sync_channel(1);
-        self.send(What::Append(entries), Box::new(move |result| drop(done.send(result))));
+        self.send(Action::Eviction(entries), Box::new(move |result| drop(done.send(result))));
         outcome.recv().map_or(Err(LedgerError::Closed), |result| result.map(drop))
     }
 }
@@ -308,38 +312,42 @@ struct Worker {
     writer: CassetteWriter,
     on_durable: Option<OnDurable>,
     queue: Arc<Queue>,
-    /// The durable entries of which `on_durable` was last told.
+    /// The range of durable entries at the last call of `on_durable`.
     reported: Range<u64>,
-    /// When the next sync is due for records that may wait.
-    deadline: Option<Instant>,
+    /// When the [`Durability::Batched`] records must be synced. `None` if none is waiting.
+    sync_deadline: Option<Instant>,
     /// How many operations the last sync served.
-    last_group: usize,
+    last_group_len: usize,
     /// Moving average of the time that a sync takes.
     sync_time: Duration,
-    /// `None` without a disk budget.
+    /// The eviction thread. `None` without a disk budget.
     budget: Option<BudgetThread>,
 }
 
 /// Operations that one write serves.
 #[derive(Default)]
 struct Group {
+    /// The appended operations. With a ticket, the writer tells whether one is complete.
     waiting: Vec<(Ticket, Done)>,
     /// Whether one of the operations must be durable before it is complete.
-    sync: bool,
-    /// How soon the others must be durable. `None` if that does not matter.
-    delay: Option<Duration>,
+    needs_sync: bool,
+    /// The shortest delay of the group's [`Durability::Batched`] records, if it has any.
+    max_sync_delay: Option<Duration>,
 }
 
 impl Worker {
     /// Runs until all senders are gone.
     fn run(mut self, ops: &Receiver<Op>) -> Result<u64, LedgerError> {
         loop {
-            let first = match self.deadline {
+            let first = match self.sync_deadline {
                 None => ops.recv().map_err(|_| RecvTimeoutError::Disconnected),
-                Some(deadline) => ops.recv_timeout(deadline.saturating_duration_since(now())),
+                Some(sync_deadline) => {
+                    ops.recv_timeout(sync_deadline.saturating_duration_since(now()))
+                }
             };
             match first {
                 Ok(first) => self.write_group(first, ops),
+                // Nobody waits for this sync. If it fails, all later operations fail.
                 Err(RecvTimeoutError::Timeout) => drop(self.commit()),
                 Err(RecvTimeoutError::Disconnected) => break,
             }
@@ -353,22 +361,23 @@ impl Worker {
     /// Appends everything in the queue, writes it, and completes the operations.
     fn write_group(&mut self, first: Op, ops: &Receiver<Op>) {
         let mut group = Group::default();
-        self.append_all(&mut group, std::iter::once(first).chain(ops.try_iter()));
-        if group.sync {
+        self.fill_group(&mut group, std::iter::once(first).chain(ops.try_iter()));
+        if group.needs_sync {
             self.wait_for_group(&mut group, ops);
         }
-        let Group { waiting, sync, delay } = group;
-        if let Some(due) = delay.map(|delay| now() + delay) {
-            self.deadline = Some(self.deadline.map_or(due, |other| other.min(due)));
+        let Group { waiting, needs_sync, max_sync_delay } = group;
+        if let Some(due) = max_sync_delay.map(|delay| now() + delay) {
+            self.sync_deadline = Some(self.sync_deadline.map_or(due, |other| other.min(due)));
         }
-        let is_due = self.deadline.is_some_and(|deadline| deadline <= now());
-        let outcome = if sync || is_due { self.commit() } else { self.writer.flush() };
-        if sync {
-            self.last_group = waiting.len();
+        let is_due = self.sync_deadline.is_some_and(|deadline| deadline <= now());
+        let outcome = if needs_sync || is_due { self.commit() } else { self.writer.flush() };
+        if needs_sync {
+            self.last_group_len = waiting.len();
         }
-        // A success without anything to write does not show that the disk works.
+        // Updates the disk's health for the node's status. A group of duplicates writes nothing, so
+        // its success does not show that the disk works.
         if outcome.is_err() || waiting.iter().any(|(ticket, _)| ticket.appended) {
-            self.writer.cassette().inner.health.note(&outcome);
+            self.writer.cassette().inner.health.update(&outcome);
         }
         for (ticket, done) in waiting {
             // A write that failed may have written some of the operations.
@@ -382,30 +391,31 @@ impl Worker {
     }
 
     /// Appends operations to the writer's buffer until there are no more, or the group is full.
-    fn append_all(&mut self, group: &mut Group, mut ops: impl Iterator<Item = Op>) {
-        while group.waiting.len() < RECORDER_GROUP
-            && self.writer.buffered() < BUFFER_BYTES
-            && let Some(Op { what, done }) = ops.next()
+    fn fill_group(&mut self, group: &mut Group, mut ops: impl Iterator<Item = Op>) {
+        while group.waiting.len() < MAX_GROUP_OPS
+            && self.writer.buffered() < MAX_GROUP_BYTES
+            && let Some(Op { action, done }) = ops.next()
         {
-            let len = what.len();
+            let len = action.memory_len();
             self.queue.bytes.fetch_sub(len, Ordering::Relaxed);
             if let Some(budget) = &mut self.budget {
-                budget.grown(what.disk_len());
+                budget.add_recorded_bytes(action.disk_len());
             }
-            let appended = match what {
-                What::Record(prepared) => self.writer.record_prepared(prepared),
-                What::Adopt { prepared, announce } => {
+            let appended = match action {
+                Action::Record(prepared) => self.writer.record_prepared(prepared),
+                Action::Adopt { prepared, announce } => {
                     self.writer.adopt_prepared(prepared, announce)
                 }
-                What::Retract { id, answer, at } => self.writer.retract(id, answer, at),
-                What::Append(entries) => self.writer.append_all(entries),
+                Action::Retract { id, answer, at } => self.writer.retract(id, answer, at),
+                Action::Eviction(entries) => self.writer.append_eviction_entries(entries),
             };
             match appended {
                 Ok(ticket) => {
                     match ticket.durability {
-                        Durability::Durable => group.sync = true,
+                        Durability::Durable => group.needs_sync = true,
                         Durability::Batched(wait) => {
-                            group.delay = Some(group.delay.map_or(wait, |other| other.min(wait)));
+                            group.max_sync_delay =
+                                Some(group.max_sync_delay.map_or(wait, |other| other.min(wait)));
                         }
                         // The group's write is enough: it survives a crash of the process.
                         Durability::Written => {}
@@ -419,37 +429,39 @@ impl Worker {
 
     /// Delays a sync for a moment so that it serves more callers.
     ///
-    /// The callers of the last group usually send their next operations soon after they were
-    /// answered. Waiting for them is cheaper than a sync for the first one alone. The wait ends
-    /// when there are as many operations as last time, when none has come for [`GROUP_WAIT_IDLE`],
-    /// or after half the time of a sync. The thread yields instead of sleeping because sleeps take
-    /// much longer than asked.
+    /// The callers of the last group usually send their next operations soon after the previous
+    /// ones completed. Waiting for them is cheaper than a sync for the first one alone. The wait
+    /// ends when there are as many operations as last time, when none has come for
+    /// [`GROUP_IDLE_TIMEOUT`], or after half the time of a sync. The thread yields instead of
+    /// sleeping because sleeps take much longer than asked.
     fn wait_for_group(&mut self, group: &mut Group, ops: &Receiver<Op>) {
-        let expected = self.last_group;
-        if expected < GROUP_WAIT_SIZE {
+        let expected = self.last_group_len;
+        if expected < MIN_GROUP_TO_WAIT {
             return;
         }
-        let mut last_came = now();
-        let until = last_came + (self.sync_time / 2).min(GROUP_WAIT);
+        let mut last_arrival = now();
+        let deadline = last_arrival + (self.sync_time / 2).min(MAX_GROUP_WAIT);
         while group.waiting.len() < expected {
             thread::yield_now();
             let before = group.waiting.len();
-            self.append_all(group, ops.try_iter());
-            let at = now();
+            self.fill_group(group, ops.try_iter());
+            let time = now();
             if group.waiting.len() > before {
-                last_came = at;
+                last_arrival = time;
             }
-            if at >= until || at.saturating_duration_since(last_came) >= GROUP_WAIT_IDLE {
+            if time >= deadline
+                || time.saturating_duration_since(last_arrival) >= GROUP_IDLE_TIMEOUT
+            {
                 break;
             }
         }
     }
 
     fn commit(&mut self) -> Result<u64, LedgerError> {
-        self.deadline = None;
-        let begun = now();
+        self.sync_deadline = None;
+        let started = now();
         let outcome = self.writer.commit();
-        self.sync_time = (self.sync_time * 7 + now().saturating_duration_since(begun)) / 8;
+        self.sync_time = (self.sync_time * 7 + now().saturating_duration_since(started)) / 8;
         self.report_durable();
         outcome
     }

@@ -1,7 +1,10 @@
-//! Finds records by what their answers were made from: a file, another answer, or a kind of
-//! program.
+//! Queries over the records in the cassette, a node's local store of replies. They serve commands
+//! that explain an answer, or retract (invalidate) all answers computed from some input.
 //!
-//! A trace lists all that an evaluation read. Only records with a trace are found by file or kind.
+//! A *record* says which node gave which answer to a question (a request). It lists the *upstream*
+//! questions whose answers it used. A record of a tool or command also has a *trace*: the files and
+//! other things that it depended on, called *roots*. Only records with a trace are found by path or
+//! by kind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -14,34 +17,36 @@ use crate::ledger::ReadError;
 use crate::record::{Record, RootKind};
 use crate::request::Name;
 
-use super::index::AnswerState;
-use super::made_from::{is_path, of_text, record_at};
-use super::view::{Cassette, CassetteError};
+use super::provenance::{is_path, record_at, text_key};
+use super::question_state::AnswerState;
+use super::reader::{Cassette, CassetteError};
 
-/// Says which records are wanted.
+/// A filter for records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Selection {
-    /// Those that looked at this path of their workspace, or at a whole tree that contains it.
+    /// Records that read this workspace-relative path, or a directory tree that contains it.
     Read(String),
-    /// Those that answer this question of a tool, whatever the tool then looked at.
+    /// Records of the tool call with this id. One call has a record for each state of the files
+    /// that it read.
     Of(ContentId),
-    /// Those that were made from an answer to this question.
+    /// Records that used an answer to this question as an input.
     From(ContentId),
-    /// Those of this kind.
+    /// Records of this kind of program, for example of one tool.
     Kind(Name),
 }
 
 impl Selection {
-    /// The fingerprints by which these records are found in the table of `made_from`.
-    fn fingerprints(&self) -> Vec<u64> {
+    /// The keys under which the provenance index lists the candidates.
+    fn keys(&self) -> Vec<u64> {
         match self {
             Self::Read(path) => {
-                let above = path.match_indices('/').map(|(end, _)| &path[..end]);
-                let names: BTreeSet<_> = above.chain(["", path]).collect();
-                names.into_iter().map(of_text).collect()
+                // For "a/b/c": "a" and "a/b". The empty path below is the workspace itself.
+                let ancestors = path.match_indices('/').map(|(end, _)| &path[..end]);
+                let names: BTreeSet<_> = ancestors.chain(["", path]).collect();
+                names.into_iter().map(text_key).collect()
             }
             Self::Of(id) | Self::From(id) => vec![id.fingerprint()],
-            Self::Kind(kind) => vec![of_text(kind.as_str())],
+            Self::Kind(kind) => vec![text_key(kind.as_str())],
         }
     }
 
@@ -49,9 +54,9 @@ impl Selection {
         let mut roots = record.trace.iter().flat_map(|trace| &trace.roots);
         match self {
             Self::Read(path) => roots.any(|root| {
-                let has_path = || Path::new(path).starts_with(&root.name);
+                let contains_path = || Path::new(path).starts_with(&root.name);
                 (is_path(root.kind) && root.name == *path)
-                    || (root.kind == RootKind::Tree && has_path())
+                    || (root.kind == RootKind::Tree && contains_path())
             }),
             Self::Of(id) => roots.any(|root| {
                 root.kind == RootKind::Question && root.fingerprint.as_bytes() == id.as_bytes()
@@ -63,10 +68,11 @@ impl Selection {
 }
 
 impl Cassette {
-    /// The newest records of a selection, at most `max`. Their answers may have been retracted.
+    /// The newest records of a selection, at most `max`. Includes retracted answers, but not
+    /// replies that are never reused, such as those with side effects.
     pub fn select(&self, selection: &Selection, max: usize) -> Result<Vec<Record>, CassetteError> {
         let mut found = Vec::new();
-        self.visit(Some(&selection.fingerprints()), &mut |_, record| {
+        self.visit(Some(&selection.keys()), &mut |_, record| {
             if record.class.is_memoised() && selection.matches(&record) {
                 found.push(record);
             }
@@ -78,19 +84,19 @@ impl Cassette {
     /// How many answers with a trace there are of each kind. Reads all their records.
     pub fn kinds(&self) -> Result<BTreeMap<Name, u64>, CassetteError> {
         let mut kinds = BTreeMap::new();
-        let mut failed = None;
+        let mut first_error = None;
         self.visit(None, &mut |seq, record| {
-            match self.inner.index.state(&record.request, &record.answer()) {
+            match self.inner.index.answer_state(&record.request, &record.answer()) {
                 // An answer may have several records. Only one of them is counted.
-                Ok(AnswerState::Held(counted)) if counted == seq && record.trace.is_some() => {
+                Ok(AnswerState::Recorded(counted)) if counted == seq && record.trace.is_some() => {
                     *kinds.entry(record.kind).or_default() += 1;
                 }
                 Ok(_) => {}
-                Err(error) => failed = Some(error),
+                Err(error) => first_error = Some(error),
             }
-            if failed.is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            if first_error.is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        failed.map_or(Ok(kinds), |error| Err(error.into()))
+        first_error.map_or(Ok(kinds), |error| Err(error.into()))
     }
 
     /// The answers to a question that were not retracted.
@@ -103,7 +109,7 @@ impl Cassette {
         Ok(answers)
     }
 
-    /// Whether this answer is recorded in the name of this node.
+    /// Whether there is a valid record of this answer by `producer`. `false` on a disk error.
     #[must_use]
     pub fn has_answer_from(&self, id: ContentId, answer: Digest, producer: NodeId) -> bool {
         let entries = self.inner.index.valid_entries(&id).unwrap_or_default();
@@ -114,18 +120,20 @@ impl Cassette {
         })
     }
 
-    /// Calls `visit` with the records that may have one of these fingerprints, newest first.
-    /// Without fingerprints, it gets all records.
+    /// Calls `visit` with the sequence number and record of each candidate for `keys`, newest
+    /// first. If `keys` is `None`, every record with a trace or an upstream question is a
+    /// candidate.
     fn visit(
         &self,
-        fingerprints: Option<&[u64]>,
+        keys: Option<&[u64]>,
         visit: &mut dyn FnMut(u64, Record) -> ControlFlow<()>,
     ) -> Result<(), ReadError> {
         let ledger = &self.inner.ledger;
-        let known = self.inner.made_from.find(ledger, fingerprints)?;
+        let indexed = self.inner.provenance.find(ledger, keys)?;
         let all = || Box::new((ledger.log_start()..ledger.length()).rev());
-        let entries: Box<dyn Iterator<Item = u64>> = match known {
-            Some(known) => Box::new(known.into_iter()),
+        let entries: Box<dyn Iterator<Item = u64>> = match indexed {
+            Some(indexed) => Box::new(indexed.into_iter()),
+            // The index has outgrown its memory limit.
             None => all(),
         };
         for seq in entries {

@@ -1,72 +1,50 @@
-//! Records replies: the writing side of the cassette, which is the local store of replies.
+//! The writing side of the cassette, a node's local store of replies.
 //!
-//! A change records an answer to a question, or retracts one. It is first appended to the ledger
-//! (this node's log on disk). Once it is as durable as demanded, the change is complete, and
-//! lookups see it. The writer has no thread or clock; see [`Recorder`](super::Recorder).
+//! A *change* either records an answer to a question (a request), or *retracts* an answer, which
+//! declares it invalid. It takes two steps:
+//! 1. `record`, `adopt` or `retract` appends an entry to the write buffer of the ledger, the node's
+//!    log on disk, and returns a [`Ticket`]. The change is now *pending*.
+//! 2. `flush` writes the buffer, and `commit` also syncs it. Each change that has reached its
+//!    [`Durability`] is then *complete*: it is added to the index, where lookups see it.
+//!
+//! The writer has no thread or clock, so that the simulator can drive it. In a real node the
+//! [`Recorder`](super::Recorder) does. *Payloads* (blobs) are the outputs in a reply, and
+//! *segments* are the files of the ledger.
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::id::{ContentId, Digest, NodeId};
+use crate::id::{ContentId, Digest};
 use crate::ledger::limits::INLINE_PAYLOAD;
 use crate::ledger::{
-    Blob, Compactor, EncodedEntry, Entry, Freed, Ledger, LedgerError, LedgerReader, OpenError,
-    Opening, Recovery, Storage,
+    Blob, Compactor, Entry, Freed, Ledger, LedgerError, OpenError, Opening, Recovery, Storage,
 };
-use crate::record::{Observation, Record};
-use crate::reply::{Payload, Reply};
+use crate::record::Record;
 use crate::verified::VerifiedReply;
 
 use super::evict::Evictor;
 use super::garbage::Garbage;
-use super::index::{AnswerState, CachedReply, Change, IdMap, Index, Said};
-use super::limits::{BATCHED, RAM_BYTES, RECORD_OVERHEAD};
-use super::made_from::made_from;
-use super::view::{Cassette, increase};
+use super::id_map::IdMap;
+use super::index::{Change, Index};
+use super::limits::BATCHED_SYNC_DELAY;
+use super::options::{CassetteOptions, Durability};
+use super::prepared::PreparedRecord;
+use super::provenance::provenance_keys;
+use super::question_state::{AnswerEntry, AnswerState};
+use super::reader::{Cassette, Inner};
+use super::stats::increment;
 
-/// When a record counts as recorded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Durability {
-    /// When it survives a crash of the machine.
-    Durable,
-    /// When it survives a crash of the process. After this time it also survives a crash of the
-    /// machine.
-    Batched(Duration),
-    /// When it survives a crash of the process.
-    Written,
-}
-
-/// Settings of a cassette.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CassetteOptions {
-    /// Bytes of replies that are cached in memory.
-    pub ram_bytes: usize,
-    /// The durability of all records. By default, this node's own records of the classes
-    /// `Observed`, `Volatile` and `Effectful` are durable, because they cannot be computed again.
-    /// All others are batched. Retractions are always durable.
-    pub durability: Option<Durability>,
-    /// The disk budget in bytes. If the ledger takes more, a [`Recorder`](super::Recorder) deletes
-    /// payloads, except pinned ones. By default nothing is deleted.
-    pub disk_bytes: Option<u64>,
-}
-
-impl Default for CassetteOptions {
-    fn default() -> Self {
-        Self { ram_bytes: RAM_BYTES, durability: None, disk_bytes: None }
-    }
-}
-
-/// Stands for a change that was appended. [`CassetteWriter::is_complete`] says whether the change
-/// is complete. After a failed write, tickets of other changes are void: their numbers are reused.
+/// Identifies an appended change; see [`CassetteWriter::is_complete`]. After a failed write,
+/// discard the tickets of incomplete changes, because their sequence numbers may be reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ticket {
     /// The sequence number of the change's ledger entry.
     pub seq: u64,
-    /// When the change is complete.
+    /// What the change must reach to be complete.
     pub durability: Durability,
     /// `false` if the answer was already recorded and nothing was appended.
     pub appended: bool,
@@ -83,116 +61,23 @@ pub struct Recorded {
     pub appended: bool,
 }
 
-/// A record and its payloads (the outputs of the reply), hashed and checked against each other. The
-/// thread that wants something recorded does that work, not the thread of the writer.
-pub(super) struct Prepared {
-    entry: EncodedEntry,
-    blobs: Vec<Blob>,
-    /// Whether it must be durable even if its class does not demand that.
-    durable: bool,
-}
-
-impl Prepared {
-    /// Bytes of the payloads that are in memory.
-    pub(super) fn len(&self) -> u64 {
-        self.blobs.iter().map(Blob::in_memory).sum()
-    }
-
-    /// Bytes of the entry without its payloads.
-    pub(super) fn entry_len(&self) -> u64 {
-        self.entry.len() as u64
-    }
-
-    /// Bytes on disk, with payloads that are already in their files.
-    pub(super) fn disk_len(&self) -> u64 {
-        let payloads: u64 = self.blobs.iter().map(|blob| blob.name().len).sum();
-        self.entry_len() + payloads + RECORD_OVERHEAD
-    }
-
-    /// A reply of this node. Fails if the bytes of a payload are not in the reply.
-    pub(super) fn observe(
-        about: Observation,
-        reply: &Reply,
-        producer: NodeId,
-    ) -> Result<Self, LedgerError> {
-        let bytes = payloads(reply).ok_or(LedgerError::Payload { position: 0 })?;
-        let blobs: Vec<Blob> = bytes.into_iter().map(Blob::new).collect();
-        let record =
-            Record::observe_with_blobs(about, reply, blobs.iter().map(Blob::name), producer);
-        Ok(Self { entry: EncodedEntry::new(Entry::Observed(record))?, blobs, durable: false })
-    }
-
-    /// A record of this node with its payloads in the order of `Record::blobs`.
-    pub(super) fn new(record: Record, blobs: Vec<Blob>) -> Result<Self, LedgerError> {
-        let mut given = blobs.iter().map(Blob::name);
-        let wrong = record.blobs().position(|blob| given.next() != Some(blob));
-        if let Some(position) = wrong.or_else(|| given.next().map(|_| record.blobs().count())) {
-            return Err(LedgerError::Payload { position });
-        }
-        Ok(Self { entry: EncodedEntry::new(Entry::Observed(record))?, blobs, durable: false })
-    }
-
-    /// The same, but it must be durable even if its class does not demand that.
-    pub(super) fn durable(self) -> Self {
-        Self { durable: true, ..self }
-    }
-
-    /// Writes files for long payloads, so that the writer does not have to.
-    pub(super) fn store_payloads(self, ledger: &LedgerReader) -> Result<Self, LedgerError> {
-        Ok(Self { blobs: ledger.store_payloads(&self.blobs)?, ..self })
-    }
-
-    /// A verified reply of another node. Its small payloads are not hashed again.
-    pub(super) fn adopted(reply: VerifiedReply) -> Result<Self, LedgerError> {
-        let answer = reply.answer();
-        let (record, payloads, evidence) = reply.into_parts();
-        let blobs =
-            record.blobs().zip(payloads).map(|(name, bytes)| Blob::proven(name, bytes)).collect();
-        Ok(Self { entry: EncodedEntry::adopted(evidence, record, answer)?, blobs, durable: false })
-    }
-
-    fn record(&self) -> &Record {
-        self.entry.record().expect("it was made from a record")
-    }
-
-    fn answer(&self) -> Digest {
-        self.entry.answer().expect("it was made from a record")
-    }
-
-    /// The reply for the memory cache. `None` if a payload is only on disk.
-    fn into_cached(self, seq: u64) -> Option<Arc<CachedReply>> {
-        let payloads = self.blobs.iter().map(|blob| blob.bytes().cloned().map(Payload::Inline));
-        let payloads: Vec<_> = payloads.collect::<Option<_>>()?;
-        Some(CachedReply::new(seq, self.entry.into_record()?, payloads))
-    }
-}
-
-/// The payloads of a reply in the order of `Record::blobs`. `None` if one is only named.
-#[must_use]
-pub fn payloads(reply: &Reply) -> Option<Vec<Bytes>> {
-    let mut files: Vec<_> = reply.files.iter().collect();
-    files.sort_by(|a, b| a.path.cmp(&b.path));
-    let all =
-        reply.stdout.iter().chain(&reply.stderr).chain(files.into_iter().map(|file| &file.data));
-    all.map(|payload: &Payload| payload.bytes().cloned()).collect()
-}
-
 /// A change that was appended and is not visible to lookups yet.
 struct Pending {
     ticket: Ticket,
     /// The question and the answer.
     key: (ContentId, Digest),
-    /// The payloads that are in the entry itself.
-    inline: Vec<Digest>,
-    /// The fingerprints by which the record can be found; see [`made_from`].
-    made_from: Vec<u64>,
-    /// `None` if lookups are not concerned, because the record's class is never served again.
+    /// The payloads that are short enough to be stored in the entry itself.
+    inline_payloads: Vec<Digest>,
+    /// Keys for finding the record by its inputs, such as the files that were read.
+    provenance: Vec<u64>,
+    /// `None` for a reply that is kept only as history, such as that of a request with side
+    /// effects.
     change: Option<Change>,
 }
 
 /// The last pending change of an answer.
 #[derive(Clone, Copy)]
-struct PendingState {
+struct LastPending {
     seq: u64,
     durability: Durability,
     is_retraction: bool,
@@ -207,8 +92,8 @@ pub struct CassetteWriter {
     written: u64,
     /// In order of their sequence numbers.
     pending: VecDeque<Pending>,
-    /// By question and answer.
-    pending_states: IdMap<(ContentId, Digest), PendingState>,
+    /// The last element of `pending` for each question and answer.
+    last_pending: IdMap<(ContentId, Digest), LastPending>,
 }
 
 impl fmt::Debug for CassetteWriter {
@@ -234,7 +119,7 @@ impl CassetteWriter {
             options,
             written: ledger.next_seq(),
             pending: VecDeque::new(),
-            pending_states: IdMap::default(),
+            last_pending: IdMap::default(),
             ledger,
         };
         Ok((writer, recovery))
@@ -246,76 +131,82 @@ impl CassetteWriter {
         self.cassette.clone()
     }
 
-    /// Records what this node observed. The payloads are in the order of `Record::blobs`.
+    /// Records a reply that this node produced. The payloads are in the order of `Record::blobs`.
     pub fn record(&mut self, record: Record, payloads: Vec<Bytes>) -> Result<Ticket, LedgerError> {
         let blobs = payloads.into_iter().map(Blob::new).collect();
-        self.record_prepared(Box::new(Prepared::new(record, blobs)?))
+        self.record_prepared(Box::new(PreparedRecord::new(record, blobs)?))
     }
 
     pub(super) fn record_prepared(
         &mut self,
-        prepared: Box<Prepared>,
+        prepared: Box<PreparedRecord>,
     ) -> Result<Ticket, LedgerError> {
         let default = if prepared.record().class.is_reproducible() {
-            Durability::Batched(BATCHED)
+            Durability::Batched(BATCHED_SYNC_DELAY)
         } else {
             Durability::Durable
         };
-        let usual = self.options.durability.unwrap_or(default);
-        let durability = if prepared.durable { Durability::Durable } else { usual };
-        self.append(prepared, true, durability)
+        let configured = self.options.durability.unwrap_or(default);
+        let durability = if prepared.force_durable { Durability::Durable } else { configured };
+        let announce = true;
+        self.append(prepared, announce, durability)
     }
 
-    /// Stores a verified reply of another node. Does nothing if a trusted node's record of the same
-    /// answer is already here, unless the new record is a later observation. Fails if the answer
-    /// was retracted. With `announce`, this node tells others that it has the reply.
+    /// Stores a verified reply of another node. With `announce`, peers are told that this node has
+    /// it too. Fails if the answer was retracted.
+    ///
+    /// Appends nothing if a trusted record of the same answer exists. The exception is a more
+    /// recent record of the class `Observed`, where the timestamp decides which answer is served.
     pub fn adopt(&mut self, reply: VerifiedReply, announce: bool) -> Result<Ticket, LedgerError> {
-        self.adopt_prepared(Box::new(Prepared::adopted(reply)?), announce)
+        self.adopt_prepared(Box::new(PreparedRecord::adopted(reply)?), announce)
     }
 
     pub(super) fn adopt_prepared(
         &mut self,
-        prepared: Box<Prepared>,
+        prepared: Box<PreparedRecord>,
         announce: bool,
     ) -> Result<Ticket, LedgerError> {
         let (request, answer) = (prepared.record().request, prepared.answer());
-        let (state, durability) = self.state(request, answer)?;
+        let (state, durability) = self.answer_state(request, answer)?;
         match state {
             AnswerState::Retracted => Err(LedgerError::Retracted { request, answer }),
-            AnswerState::Held(seq)
-                if self.pending_states.contains_key(&(request, answer))
-                    || self.cassette.has_trusted(prepared.record())? =>
+            AnswerState::Recorded(seq)
+                if self.last_pending.contains_key(&(request, answer))
+                    || self.cassette.has_equivalent_record(prepared.record())? =>
             {
                 Ok(Ticket { seq, durability, appended: false })
             }
-            AnswerState::Held(_) | AnswerState::Unknown => {
+            AnswerState::Recorded(_) | AnswerState::Unknown => {
                 // If a crash loses the reply, it can be fetched again from its producer.
-                let durability = self.options.durability.unwrap_or(Durability::Batched(BATCHED));
+                let durability =
+                    self.options.durability.unwrap_or(Durability::Batched(BATCHED_SYNC_DELAY));
                 self.append(prepared, announce, durability)
             }
         }
     }
 
-    /// What is known about an answer, and how durable that is. Pending changes count, too.
-    fn state(
+    /// The state of an answer including pending changes, and the durability that a duplicate of its
+    /// record must wait for. That is the weakest one unless the record is still pending.
+    fn answer_state(
         &self,
         request: ContentId,
         answer: Digest,
     ) -> Result<(AnswerState, Durability), LedgerError> {
-        Ok(match self.pending_states.get(&(request, answer)) {
-            Some(PendingState { is_retraction: true, .. }) => {
+        Ok(match self.last_pending.get(&(request, answer)) {
+            Some(LastPending { is_retraction: true, .. }) => {
                 (AnswerState::Retracted, Durability::Written)
             }
-            Some(pending) => (AnswerState::Held(pending.seq), pending.durability),
-            None => (self.cassette.inner.index.state(&request, &answer)?, Durability::Written),
+            Some(pending) => (AnswerState::Recorded(pending.seq), pending.durability),
+            None => {
+                (self.cassette.inner.index.answer_state(&request, &answer)?, Durability::Written)
+            }
         })
     }
 
-    /// Appends a record. With `announce`, other nodes are told of it, unless its class is never
-    /// served again.
+    /// Appends a record. It is announced to peers if `announce` is set and the reply may be reused.
     fn append(
         &mut self,
-        prepared: Box<Prepared>,
+        prepared: Box<PreparedRecord>,
         announce: bool,
         durability: Durability,
     ) -> Result<Ticket, LedgerError> {
@@ -323,29 +214,35 @@ impl CassetteWriter {
         let (id, answer, is_memoised) =
             (record.request, prepared.answer(), record.class.is_memoised());
         let bytes: u64 = record.blobs().map(|blob| blob.len).sum();
-        let made_from = made_from(record);
+        let provenance = provenance_keys(record);
         let announce = announce && is_memoised;
         let seq = self.ledger.append_encoded(&prepared.entry, &prepared.blobs, announce)?;
-        let Self { cassette, .. } = &*self;
-        let (index, counters) = (&cassette.inner.index, &cassette.inner.counters);
-        increase(&counters.records, 1);
-        increase(&counters.bytes, bytes);
-        // Longer payloads have files, which are found by their names.
-        let names = prepared.blobs.iter().map(Blob::name);
-        let inline = names.filter(|name| name.len <= INLINE_PAYLOAD as u64);
-        let inline = inline.map(|name| name.digest).collect();
+        let Inner { index, counters, .. } = &*self.cassette.inner;
+        increment(&counters.records, 1);
+        increment(&counters.bytes, bytes);
+        // Longer payloads have files, which are found by digest without an index.
+        let blobs = prepared.blobs.iter().map(Blob::name);
+        let inline_payloads = blobs.filter(|blob| blob.len <= INLINE_PAYLOAD as u64);
+        let inline_payloads = inline_payloads.map(|blob| blob.digest).collect();
         let change = is_memoised.then(|| {
-            let said = Said::of(seq, prepared.record(), answer);
+            let entry = AnswerEntry::new(seq, prepared.record(), answer);
             let may_cache = index.may_cache(usize::try_from(bytes).unwrap_or(usize::MAX));
             let cached = if may_cache { prepared.into_cached(seq) } else { None };
-            Change::Answer { id, said, cached }
+            Change::Answer { id, entry, cached }
         });
         let ticket = Ticket { seq, durability, appended: true };
-        self.add_pending(Pending { ticket, key: (id, answer), inline, made_from, change });
+        self.add_pending(Pending {
+            ticket,
+            key: (id, answer),
+            inline_payloads,
+            provenance,
+            change,
+        });
         Ok(ticket)
     }
 
-    /// Records that an answer must never be served again. Always durable.
+    /// Retracts an answer: it is no longer served or adopted, unless this node records it again.
+    /// `at` is the current time in microseconds since 1970. Always durable.
     pub fn retract(
         &mut self,
         id: ContentId,
@@ -353,25 +250,31 @@ impl CassetteWriter {
         at: u64,
     ) -> Result<Ticket, LedgerError> {
         let entry = Entry::Retracted { request: id, answer, at };
-        let seq = self.ledger.append(&entry, &[], false)?;
-        increase(&self.cassette.inner.counters.retracted, 1);
+        let seq = self.append_unannounced(&entry)?;
+        increment(&self.cassette.inner.counters.retracted, 1);
         let ticket = Ticket { seq, durability: Durability::Durable, appended: true };
         let change = Some(Change::Retraction { id, answer, seq });
-        let (inline, made_from) = (Vec::new(), Vec::new());
-        self.add_pending(Pending { ticket, key: (id, answer), inline, made_from, change });
+        let (inline_payloads, provenance) = (Vec::new(), Vec::new());
+        self.add_pending(Pending {
+            ticket,
+            key: (id, answer),
+            inline_payloads,
+            provenance,
+            change,
+        });
         Ok(ticket)
     }
 
     /// Writes what was appended and returns the number of written entries.
     pub fn flush(&mut self) -> Result<u64, LedgerError> {
         let outcome = self.ledger.write_out();
-        self.written_out(outcome)
+        self.finish_write(outcome)
     }
 
     /// Makes what was appended durable and returns the number of durable entries.
     pub fn commit(&mut self) -> Result<u64, LedgerError> {
         let outcome = self.ledger.commit();
-        self.written_out(outcome)
+        self.finish_write(outcome)
     }
 
     /// Makes everything durable and closes the ledger; see [`Ledger::close`].
@@ -380,8 +283,8 @@ impl CassetteWriter {
         self.ledger.close()
     }
 
-    /// Deletes the payloads of retracted answers, and payload files that no entry names. The ledger
-    /// consists of segments. `progress` is told how many of them were read, and how many there are.
+    /// Deletes the payloads of retracted answers, and payload files that no entry refers to.
+    /// `progress` is called with the number of segments scanned and their total.
     ///
     /// Files are deleted first. That needs no disk space, while a segment is rewritten as a copy.
     pub fn compact(
@@ -390,9 +293,9 @@ impl CassetteWriter {
     ) -> Result<Freed, LedgerError> {
         self.commit()?;
         let compactor = Compactor::new(self.cassette().ledger().clone());
-        let mut progress = |done, all| {
-            progress(done, all);
-            true
+        let mut progress = |done, total| {
+            progress(done, total);
+            ControlFlow::Continue(())
         };
         let garbage = Garbage::find(&self.cassette(), &compactor, &mut progress)?;
         let mut freed = Freed::default();
@@ -401,10 +304,11 @@ impl CassetteWriter {
         }
         for (segment, entries) in &garbage.segments {
             if segment.end == self.ledger.next_seq() {
-                // Only full segments can be rewritten.
+                // The segment that is being appended to cannot be rewritten.
                 self.ledger.start_segment()?;
             }
-            freed += compactor.rewrite(segment, &mut |seq, _| !entries.contains(&seq))?;
+            let mut keep_payload = |seq, _| !entries.contains(&seq);
+            freed += compactor.rewrite(segment, &mut keep_payload)?;
         }
         Ok(freed)
     }
@@ -416,8 +320,8 @@ impl CassetteWriter {
         Evictor::new(self.cassette()).evict(budget, at, &mut |entries| self.append_durably(entries))
     }
 
-    /// Deletes the full segments whose entries are all before `end`, up to the first record of a
-    /// pinned question. The other entries can still be proven, and what is retracted stays so.
+    /// Deletes the oldest segments whose entries are all before the entry `end`. Stops at the first
+    /// record of a question that the user has pinned. Retractions stay in effect.
     pub fn drop_segments(&mut self, end: u64, at: u64) -> Result<Freed, LedgerError> {
         self.commit()?;
         let mut evictor = Evictor::new(self.cassette());
@@ -425,21 +329,31 @@ impl CassetteWriter {
     }
 
     fn append_durably(&mut self, entries: Vec<Entry>) -> Result<(), LedgerError> {
-        self.append_all(entries)?;
+        self.append_eviction_entries(entries)?;
         self.commit().map(drop)
     }
 
-    /// Appends entries without records. A retraction is left out if the answer was recorded again
-    /// since the caller looked.
-    pub(super) fn append_all(&mut self, entries: Vec<Entry>) -> Result<Ticket, LedgerError> {
+    /// Appends an entry that has no payloads, and returns its sequence number.
+    fn append_unannounced(&mut self, entry: &Entry) -> Result<u64, LedgerError> {
+        self.ledger.append(entry, &[], false)
+    }
+
+    /// Appends what the evictor needs before it deletes segments: copies of their retractions, and
+    /// a checkpoint. A retraction is skipped if its answer has been recorded again meanwhile.
+    /// Returns the ticket of the last entry.
+    pub(super) fn append_eviction_entries(
+        &mut self,
+        entries: Vec<Entry>,
+    ) -> Result<Ticket, LedgerError> {
+        // Entry 0 is always durable, so this ticket is complete if nothing is appended.
         let mut ticket = Ticket { seq: 0, durability: Durability::Durable, appended: false };
         for entry in entries {
             if let Entry::Retracted { request, answer, at } = entry {
-                if self.state(request, answer)?.0 == AnswerState::Retracted {
+                if self.answer_state(request, answer)?.0 == AnswerState::Retracted {
                     ticket = self.retract(request, answer, at)?;
                 }
             } else {
-                let seq = self.ledger.append(&entry, &[], false)?;
+                let seq = self.append_unannounced(&entry)?;
                 ticket = Ticket { seq, appended: true, ..ticket };
             }
         }
@@ -480,13 +394,13 @@ impl CassetteWriter {
         let Ticket { seq, durability, .. } = pending.ticket;
         if let Some(change) = &pending.change {
             let is_retraction = matches!(change, Change::Retraction { .. });
-            let state = PendingState { seq, durability, is_retraction };
-            self.pending_states.insert(pending.key, state);
+            let state = LastPending { seq, durability, is_retraction };
+            self.last_pending.insert(pending.key, state);
         }
         self.pending.push_back(pending);
     }
 
-    /// Makes complete changes visible to lookups, in order.
+    /// Makes complete changes visible to lookups. They may overtake changes that wait for a sync.
     fn apply_complete(&mut self) {
         for _ in 0..self.pending.len() {
             let Some(pending) = self.pending.pop_front() else { break };
@@ -494,15 +408,15 @@ impl CassetteWriter {
                 self.pending.push_back(pending);
                 continue;
             }
-            let Pending { ticket, key, inline, made_from, change } = pending;
-            if !made_from.is_empty() {
-                self.cassette.inner.made_from.add(made_from, ticket.seq);
+            let Pending { ticket, key, inline_payloads, provenance, change } = pending;
+            if !provenance.is_empty() {
+                self.cassette.inner.provenance.add(provenance, ticket.seq);
             }
-            for digest in inline {
+            for digest in inline_payloads {
                 self.cassette.inner.index.add_payload(digest, ticket.seq);
             }
-            if self.pending_states.get(&key).is_some_and(|state| state.seq == ticket.seq) {
-                self.pending_states.remove(&key);
+            if self.last_pending.get(&key).is_some_and(|state| state.seq == ticket.seq) {
+                self.last_pending.remove(&key);
             }
             if let Some(change) = change {
                 self.cassette.inner.index.apply(change);
@@ -512,13 +426,13 @@ impl CassetteWriter {
 
     /// Makes complete changes visible after a write. If it failed, changes that were not written
     /// are dropped.
-    fn written_out(&mut self, outcome: Result<u64, LedgerError>) -> Result<u64, LedgerError> {
+    fn finish_write(&mut self, outcome: Result<u64, LedgerError>) -> Result<u64, LedgerError> {
         self.written = self.ledger.next_seq();
         if outcome.is_err() {
-            let Self { written, pending, pending_states, .. } = self;
+            let Self { written, pending, last_pending, .. } = self;
             pending.retain(|pending| pending.ticket.seq < *written);
-            pending_states.retain(|_, state| state.seq < *written);
-            self.cassette.inner.counters.set(&self.ledger.reader().sums());
+            last_pending.retain(|_, state| state.seq < *written);
+            self.cassette.inner.counters.reset_to(&self.ledger.reader().sums());
         }
         self.apply_complete();
         outcome

@@ -7,8 +7,8 @@ use std::sync::OnceLock;
 
 use super::hooked::Hooked;
 use super::*;
-use crate::cassette::index::CachedReply;
-use crate::cassette::writer::Prepared;
+use crate::cassette::prepared::PreparedRecord;
+use crate::cassette::reply_cache::CachedReply;
 use crate::id::Digest;
 use crate::identity::Ed25519;
 use crate::ledger::{
@@ -342,7 +342,8 @@ fn a_full_disk_is_compacted_as_far_as_that_needs_no_space() {
     faulty.fill(0, 0);
     let error = writer.compact(&mut |_, _| {}).expect_err("no space for a copy");
     assert!(
-        matches!(&error, LedgerError::Io { source, .. } if source.kind() == std::io::ErrorKind::StorageFull),
+        matches!(&error, LedgerError::Io { source, .. }
+            if source.kind() == std::io::ErrorKind::StorageFull),
         "{error}"
     );
     assert!(!is_on_disk(&disk, "large secret"), "deleting needs no space");
@@ -437,12 +438,12 @@ fn a_deleted_payload_is_missed_even_if_it_was_too_long_to_be_read_into_memory() 
     let payload = writer.cassette().ledger().stored_blob(name).expect("reads").expect("there");
     let record = Record { stdout: Some(name), ..portable(1, "").0 };
     let found = CachedReply::new(1, record.clone(), [Payload::Stored(name)]);
-    let prepared = Prepared::new(record, vec![payload]).expect("it is the one that is named");
+    let prepared = PreparedRecord::new(record, vec![payload]).expect("it is the one that is named");
     writer.record_prepared(Box::new(prepared)).expect("records");
     writer.commit().expect("commits");
     // A lookup before the eviction does this.
     let index = &writer.cassette().inner.index;
-    index.cache(id(1), &found, index.version(&id(1)));
+    index.cache_reply(id(1), &found, index.version(&id(1)));
     assert_eq!(writer.evict(0, 1).expect("evicts").payloads, 1);
     let found = writer.cassette().lookup(id(1)).expect("reads");
     assert!(matches!(found, Lookup::Miss(NotHeld::PayloadGone)), "{found:?}");

@@ -7,7 +7,9 @@ use shuttle::rand::Rng;
 use shuttle::thread;
 
 use super::{id, identity, observed, open, opening, text};
-use crate::cassette::{CassetteOptions, CassetteWriter, Recorded, budget, view, writer};
+use crate::cassette::{
+    CassetteOptions, CassetteWriter, Recorded, budget, options, prepared, reader, writer,
+};
 use crate::interleavings::explore;
 use crate::ledger::{FaultyStorage, LedgerError, MemoryStorage, Op};
 use crate::reply::Reply;
@@ -30,14 +32,14 @@ mod sync {
 mod limits {
     use std::time::Duration;
 
-    pub(super) const BUFFER_BYTES: usize = 1000;
-    pub(super) const GROUP_WAIT: Duration = Duration::from_millis(10);
-    pub(super) const GROUP_WAIT_IDLE: Duration = Duration::from_micros(60);
-    pub(super) const GROUP_WAIT_SIZE: usize = 1;
+    pub(super) const MAX_GROUP_BYTES: usize = 1000;
+    pub(super) const MAX_GROUP_WAIT: Duration = Duration::from_millis(10);
+    pub(super) const GROUP_IDLE_TIMEOUT: Duration = Duration::from_micros(60);
+    pub(super) const MIN_GROUP_TO_WAIT: usize = 1;
     pub(super) const RECORD_OVERHEAD: u64 = 1;
     pub(super) const RECORDER_BYTES: u64 = 20;
-    pub(super) const RECORDER_GROUP: usize = 2;
-    pub(super) const RECORDER_QUEUE: usize = 3;
+    pub(super) const MAX_GROUP_OPS: usize = 2;
+    pub(super) const MAX_QUEUED_OPS: usize = 3;
 }
 
 /// A batch may wait for 5 ms; every look at this clock may take longer or shorter than that.

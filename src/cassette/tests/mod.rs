@@ -3,13 +3,13 @@
 mod evict;
 mod hooked;
 mod interleavings;
+mod lookup;
 mod memo;
 mod model;
 mod recorder;
 mod retractions;
 mod slow_reads;
 mod trust;
-mod view;
 mod writer;
 
 use std::sync::Arc;

@@ -134,7 +134,9 @@ fn check(cassette: &Cassette, model: &Model) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 64, failure_persistence: None, ..ProptestConfig::default()
+    })]
 
     #[test]
     fn the_cassette_does_what_the_model_does(steps in prop::collection::vec(step(), 1..60)) {
@@ -145,7 +147,8 @@ proptest! {
         for step in steps {
             match step {
                 Step::Record(question, answer) => {
-                    let (record, bytes) = observed(&identity(), question, class(question), &reply(answer));
+                    let (record, bytes) =
+                        observed(&identity(), question, class(question), &reply(answer));
                     writer.record(record, bytes).expect("records");
                     model.happen(What::Hold, question, answer, class(question) == Class::Observed);
                 }
@@ -173,7 +176,8 @@ proptest! {
                     drop(writer);
                     epoch += 1;
                     let (opened, recovery) = open_reporting(&storage, epoch);
-                    prop_assert!(recovery.damaged == 0 && recovery.entries == model.events.len() as u64 + u64::from(epoch) - 1);
+                    let entries = model.events.len() as u64 + u64::from(epoch) - 1;
+                    prop_assert!(recovery.damaged == 0 && recovery.entries == entries);
                     writer = opened;
                 }
             }

@@ -176,12 +176,12 @@ fn a_full_queue_is_a_typed_answer() {
     });
     inside.recv_timeout(PATIENCE).expect("the thread stands still");
     let busy = Arc::new(AtomicU64::new(0));
-    for n in 0..limits::RECORDER_QUEUE as u64 + 3 {
+    for n in 0..limits::MAX_QUEUED_OPS as u64 + 3 {
         let busy = busy.clone();
         recorder.retract(id(0), answer, n, move |result| match result {
             Ok(_) => {}
             Err(LedgerError::Busy { what, bound }) => {
-                assert_eq!((what, bound), ("operations", limits::RECORDER_QUEUE as u64));
+                assert_eq!((what, bound), ("operations", limits::MAX_QUEUED_OPS as u64));
                 busy.fetch_add(1, Ordering::SeqCst);
             }
             Err(other) => panic!("{other}"),
@@ -189,7 +189,7 @@ fn a_full_queue_is_a_typed_answer() {
     }
     assert_eq!(busy.load(Ordering::SeqCst), 3);
     go.send(()).expect("it waits");
-    assert_eq!(recorder.close().expect("closes"), limits::RECORDER_QUEUE as u64 + 2);
+    assert_eq!(recorder.close().expect("closes"), limits::MAX_QUEUED_OPS as u64 + 2);
 }
 
 #[test]

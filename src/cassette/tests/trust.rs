@@ -93,12 +93,12 @@ fn answers_that_may_depend_on_a_lost_member_are_computed_again() {
         let (record, _) = observed(&identity(), 1, Class::Portable, &Reply::ok("y"));
         Record { observed_at, upstream, ..record }
     };
-    assert!(cassette.trusts(&nested(5)));
+    assert!(cassette.is_trusted(&nested(5)));
     trust(&cassette, &[good], 1_000);
     let minute = 60_000_000;
-    assert!(!cassette.trusts(&nested(5)) && !cassette.trusts(&nested(minute + 1_000)));
-    assert!(cassette.trusts(&nested(minute + 1_001)));
-    assert!(cassette.trusts(&Record { upstream: Vec::new(), ..nested(5) }));
+    assert!(!cassette.is_trusted(&nested(5)) && !cassette.is_trusted(&nested(minute + 1_000)));
+    assert!(cassette.is_trusted(&nested(minute + 1_001)));
+    assert!(cassette.is_trusted(&Record { upstream: Vec::new(), ..nested(5) }));
 }
 
 /// `bad` and `good` have answered question 1. Both answers were deleted, and are known to be lost,

@@ -13,7 +13,7 @@ fn a_record_is_visible_once_it_is_as_durable_as_demanded() {
     let (durable, bytes) = observed(&identity(), 2, Class::Observed, &Reply::ok("durable"));
     let durable = writer.record(durable, bytes).expect("records");
     assert_eq!(durable.durability, Durability::Durable);
-    assert_eq!(batched.durability, Durability::Batched(limits::BATCHED));
+    assert_eq!(batched.durability, Durability::Batched(limits::BATCHED_SYNC_DELAY));
     assert_eq!(
         (text(&cassette, 1), text(&cassette, 2)),
         (Err(NotHeld::NeverSeen), Err(NotHeld::NeverSeen))
@@ -194,7 +194,7 @@ fn a_retraction_counts_once_even_if_a_write_fails_before_it_is_durable() {
 #[test]
 fn a_ticket_says_whether_anything_was_appended() {
     let mut writer = open(&MemoryStorage::new(), 1);
-    assert!(!writer.append_all(Vec::new()).expect("appends").appended);
+    assert!(!writer.append_eviction_entries(Vec::new()).expect("appends").appended);
     let checkpoint = Entry::Checkpoint { floor: 0, head: None, at: 1 };
-    assert!(writer.append_all(vec![checkpoint]).expect("appends").appended);
+    assert!(writer.append_eviction_entries(vec![checkpoint]).expect("appends").appended);
 }

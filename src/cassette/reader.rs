@@ -1,0 +1,165 @@
+//! [`Cassette`], the read handle of a node's local store of replies, and the state behind it. Its
+//! query methods are in the sibling modules `lookup`, `payload_lookup`, `selection` and `sharing`.
+//!
+//! The data is in the ledger, the node's append-only log. Each *record* there says which node gave
+//! which *answer* (the digest of a reply) to which *question* (the [`ContentId`] of a request).
+//! This file has the three reasons for which a recorded answer is not served:
+//! - It is *untrusted*: its producer is not a member of the fleet, or an expelled member may have
+//!   influenced it; see [`Trust`]. The record is kept, because a node can be readmitted.
+//! - It is *retracted*: a later entry declares it invalid.
+//! - It is *lost*: its entry or one of its payloads (the reply's outputs) is damaged or evicted.
+
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use crate::id::{ContentId, Digest};
+use crate::ledger::{LedgerReader, ReadError, Recovery};
+use crate::membership::Trust;
+use crate::record::Record;
+use crate::request::Class;
+
+use super::health::Health;
+use super::index::Index;
+use super::provenance::ProvenanceIndex;
+use super::question_state::AnswerState;
+use super::stats::{Counters, Stats, increment};
+
+/// Looks up replies in a ledger. Cheap to clone.
+#[derive(Clone)]
+pub struct Cassette {
+    pub(super) inner: Arc<Inner>,
+}
+
+pub(super) struct Inner {
+    pub(super) ledger: LedgerReader,
+    /// Maps questions to ledger entries, and caches replies in memory.
+    pub(super) index: Index,
+    /// Maps files and other inputs to the answers that were made from them.
+    pub(super) provenance: ProvenanceIndex,
+    pub(super) counters: Counters,
+    /// What was found and repaired when the ledger was opened.
+    pub(super) recovery: Recovery,
+    /// Whether replies can be recorded now.
+    pub(super) health: Health,
+    /// Whose answers are trusted. `None` if all are.
+    trust: RwLock<Option<Trust>>,
+}
+
+/// The disk failed during a lookup, so it is not known whether there is a reply.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("the cassette cannot be read: {0}")]
+pub struct CassetteError(#[from] ReadError);
+
+impl CassetteError {
+    /// What the user can do about it.
+    #[must_use]
+    pub fn hint(&self) -> &'static str {
+        self.0.hint()
+    }
+}
+
+impl Cassette {
+    pub(super) fn new(ledger: LedgerReader, index: Index, recovery: Recovery) -> Self {
+        let (counters, health, trust) = (Counters::default(), Health::default(), RwLock::default());
+        counters.reset_to(&ledger.sums());
+        let provenance = ProvenanceIndex::new(&ledger);
+        let inner = Inner { ledger, index, provenance, counters, recovery, health, trust };
+        Self { inner: Arc::new(inner) }
+    }
+
+    /// The ledger behind this cassette.
+    #[must_use]
+    pub fn ledger(&self) -> &LedgerReader {
+        &self.inner.ledger
+    }
+
+    /// Sets whose answers are trusted. Before the first call, all are.
+    pub fn set_trust(&self, trust: Trust) {
+        *self.inner.trust.write().unwrap_or_else(PoisonError::into_inner) = Some(trust);
+    }
+
+    /// Whose answers are trusted. `None` if all are.
+    #[must_use]
+    pub fn trust(&self) -> Option<Trust> {
+        self.inner.trust.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether the answer in this record is trusted.
+    pub(super) fn is_trusted(&self, record: &Record) -> bool {
+        let trust = self.inner.trust.read().unwrap_or_else(PoisonError::into_inner);
+        trust.as_ref().is_none_or(|trust| trust.is_trusted(record))
+    }
+
+    /// Whether this answer was retracted and not recorded again since. Also `true` on a disk error.
+    #[must_use]
+    pub fn is_retracted(&self, id: ContentId, answer: Digest) -> bool {
+        match self.inner.index.answer_state(&id, &answer) {
+            Ok(state) => state == AnswerState::Retracted,
+            Err(error) => {
+                // A retracted answer must not be served, even while the disk cannot be read.
+                tracing::warn!(id = %id.short(), %error, "cannot check for retractions");
+                true
+            }
+        }
+    }
+
+    /// The timestamp for a new record, normally `now` (microseconds since 1970).
+    ///
+    /// Of the answers to a [`Class::Observed`] question, such as a fetched web page, all nodes
+    /// prefer the latest. For that class the result is therefore later than every known record of
+    /// the question, even if a clock was wrong.
+    #[must_use]
+    pub fn observed_at(&self, id: ContentId, class: &Class, now: u64) -> u64 {
+        let latest =
+            if *class == Class::Observed { self.inner.index.latest_timestamp(&id) } else { Ok(0) };
+        // If the disk fails, the observation cannot be recorded anyway.
+        latest.map_or(now, |latest| now.max(latest.saturating_add(1)))
+    }
+
+    /// Marks the answer in the ledger entry `seq` as lost, so that lookups skip it.
+    pub(super) fn mark_lost(
+        &self,
+        id: ContentId,
+        seq: u64,
+        error: &ReadError,
+    ) -> Result<(), ReadError> {
+        let is_new = self.inner.index.mark_lost(&id, seq)?;
+        // What is missing was usually deleted to free disk space, so it is not reported as damage.
+        if is_new && !matches!(error, ReadError::PayloadGone { .. } | ReadError::Dropped { .. }) {
+            increment(&self.inner.counters.damaged, 1);
+            tracing::warn!(seq, id = %id.short(), %error, "a recorded reply is lost");
+        }
+        Ok(())
+    }
+
+    /// Counters and sizes.
+    #[must_use]
+    pub fn stats(&self) -> Stats {
+        let Inner { ledger, index, counters, recovery, .. } = &*self.inner;
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        Stats {
+            questions: index.question_count(),
+            records: read(&counters.records),
+            bytes: read(&counters.bytes),
+            ram_bytes: index.cached_bytes() as u64,
+            index_bytes: (index.table_bytes() + ledger.index_bytes()) as u64,
+            ram_hits: read(&counters.ram_hits),
+            disk_hits: read(&counters.disk_hits),
+            misses: read(&counters.misses),
+            retracted: read(&counters.retracted),
+            damaged: read(&counters.damaged),
+            failure: self.inner.health.failure(),
+            durable: ledger.durable(),
+            length: ledger.length(),
+            segments: ledger.segments(),
+            recovery: recovery.clone(),
+        }
+    }
+}
+
+impl fmt::Debug for Cassette {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cassette").field("ledger", &self.inner.ledger).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,124 @@
+//! What the cassette, a node's local store of replies, does for the exchange of answers with peers:
+//! it serves them with evidence, and checks those that peers send or announce.
+//!
+//! A *record* says which node gave which answer to a question (a request). *Evidence* is a record
+//! with a Merkle proof that it is in its producer's signed log, the *ledger*. *Payloads* are the
+//! outputs in a reply. An *observation* is an answer that can change over time
+//! ([`Class::Observed`]); all nodes should converge on the latest one.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::id::ContentId;
+use crate::identity::Signer;
+use crate::ledger::ReadError;
+use crate::limits::INLINE_REPLY;
+use crate::message::{Batch, LogItem};
+use crate::proof::Evidence;
+use crate::record::Record;
+use crate::reply::Payload;
+use crate::request::Class;
+
+use super::lookup::{FoundReply, Lookup};
+use super::provenance::record_at;
+use super::reader::{Cassette, CassetteError};
+
+/// A reply with the evidence that a peer needs to verify it.
+#[derive(Debug, Clone)]
+pub struct ProvenReply {
+    /// The reply. Its large payloads may be references without bytes; see [`Cassette::evidence`].
+    pub held: FoundReply,
+    /// The record, with the proof that its producer signed it.
+    pub evidence: Evidence,
+}
+
+impl ProvenReply {
+    /// What is sent to a peer: the evidence, and all payloads if they have at most `max_bytes`
+    /// together. Otherwise the list is empty, and the peer fetches them in chunks.
+    #[must_use]
+    pub fn for_peer(self, max_bytes: u64) -> (Evidence, Vec<Bytes>) {
+        let reply = self.held.reply();
+        let fits = reply.len() <= max_bytes;
+        let payloads =
+            reply.payloads().filter(|_| fits).filter_map(Payload::bytes).cloned().collect();
+        (self.evidence, payloads)
+    }
+}
+
+impl Cassette {
+    /// Looks up a reply with its evidence. `None` if there is no reply, if it is not durable yet,
+    /// or if it cannot be proven because an earlier leaf of the Merkle tree is damaged. If the
+    /// reply has more than `max_bytes`, its large payloads are not read, because a peer fetches
+    /// them in chunks.
+    pub fn evidence(
+        &self,
+        id: ContentId,
+        max_bytes: u64,
+        signer: &dyn Signer,
+    ) -> Result<Option<ProvenReply>, CassetteError> {
+        let Lookup::Hit(held) = self.lookup_with(id, max_bytes, |_| true)? else {
+            return Ok(None);
+        };
+        match self.inner.ledger.evidence(held.seq(), signer) {
+            Ok(evidence) => Ok(evidence.map(|evidence| ProvenReply { held, evidence })),
+            Err(ReadError::Unprovable { .. }) => Ok(None),
+            Err(error) if error.is_loss() => {
+                self.mark_lost(id, held.seq(), &error)?;
+                Ok(None)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// An answer as it is sent to a peer: its evidence, and all payloads if they have at most
+    /// [`INLINE_REPLY`] bytes together. `None` as for [`Self::evidence`].
+    pub fn answer_for_peer(
+        &self,
+        id: ContentId,
+        signer: &dyn Signer,
+    ) -> Result<Option<(Evidence, Vec<Bytes>)>, CassetteError> {
+        let proven = self.evidence(id, INLINE_REPLY as u64, signer)?;
+        Ok(proven.map(|proven| proven.for_peer(INLINE_REPLY as u64)))
+    }
+
+    /// Whether a peer's record may be used: it is trusted, and this node has not retracted
+    /// (invalidated) its answer. The caller has verified the evidence.
+    #[must_use]
+    pub fn accepts(&self, record: &Record) -> bool {
+        self.is_trusted(record) && !self.is_retracted(record.request, record.answer())
+    }
+
+    /// Whether storing `new` would add nothing, because the ledger has a trusted record of the same
+    /// answer. For an observation, that record must also be at least as recent.
+    pub(super) fn has_equivalent_record(&self, new: &Record) -> Result<bool, ReadError> {
+        let is_recent_enough =
+            |old: &Record| new.class != Class::Observed || old.observed_at >= new.observed_at;
+        for seq in self.inner.index.valid_entries(&new.request)? {
+            let old = record_at(&self.inner.ledger, seq)?;
+            if old.is_some_and(|old| {
+                old.answer() == new.answer() && self.is_trusted(&old) && is_recent_enough(&old)
+            }) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Compares a batch of a peer's announcements ("I have this answer to this question") with the
+    /// local answers. Returns the questions whose observations differ, so that the caller can fetch
+    /// the peer's, which may be newer. Only the last announcement of each question is compared.
+    /// Questions that cannot be read are skipped.
+    #[must_use]
+    pub fn conflicting_observations(&self, announced: &Batch) -> Vec<ContentId> {
+        let facts = announced.items.iter().filter_map(|item| {
+            let LogItem::Fact { question, answer } = item else { return None };
+            // Both are fingerprints: the first eight bytes of an id or digest.
+            Some((u64::from_le_bytes(*question), u64::from_le_bytes(*answer)))
+        });
+        let last_answers: BTreeMap<_, _> = facts.collect();
+        let conflict =
+            |(question, answer)| self.inner.index.conflicting_observation(question, answer);
+        last_answers.into_iter().filter_map(|fact| conflict(fact).ok().flatten()).collect()
+    }
+}
