@@ -18,7 +18,7 @@ use evalmesh::cassette::{
 };
 use evalmesh::id::{ContentId, EpochId};
 use evalmesh::identity::{Identity, Signer};
-use evalmesh::ledger::{FileStorage, Opening};
+use evalmesh::ledger::{FileStorage, OpenParams};
 use evalmesh::record::Observation;
 use evalmesh::reply::Reply;
 use evalmesh::request::Class;
@@ -158,7 +158,7 @@ impl Ours {
         let mut name = [0; 16];
         name[..8].copy_from_slice(&epoch.to_le_bytes());
         name[8..].copy_from_slice(&fs::read_dir(path).map_or(0, Iterator::count).to_le_bytes());
-        let opening = Opening::new(identity.node(), EpochId::from_bytes(name), 1);
+        let opening = OpenParams::new(identity.node(), EpochId::from_bytes(name), 1);
         let (writer, _) =
             CassetteWriter::open(Arc::new(storage), &opening, options).expect("opens");
         Self { recorder: Recorder::start(writer, None).expect("a thread"), identity }

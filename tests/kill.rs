@@ -16,7 +16,7 @@ use std::time::Duration;
 use evalmesh::cassette::{CassetteOptions, CassetteWriter, Durability, Lookup, Recorder};
 use evalmesh::id::{ContentId, EpochId};
 use evalmesh::identity::{Ed25519, Identity, Signer};
-use evalmesh::ledger::{FileStorage, Opening};
+use evalmesh::ledger::{FileStorage, OpenParams};
 use evalmesh::record::Observation;
 use evalmesh::reply::Reply;
 use evalmesh::request::Class;
@@ -56,8 +56,10 @@ fn open(directory: &Path, round: u64) -> Result<(CassetteWriter, bool), Box<dyn 
     epoch[..8].copy_from_slice(&round.to_le_bytes());
     let node = Identity::from_seed([7; 32]).node();
     // Small segments, so that the kill hits their making too.
-    let opening =
-        Opening { segment_bytes: 300_000, ..Opening::new(node, EpochId::from_bytes(epoch), round) };
+    let opening = OpenParams {
+        segment_bytes: 300_000,
+        ..OpenParams::new(node, EpochId::from_bytes(epoch), round)
+    };
     let options = CassetteOptions {
         ram_bytes: 0,
         durability: Some(Durability::Durable),

@@ -13,7 +13,7 @@ use std::sync::mpsc::sync_channel;
 use evalmesh::cassette::{CassetteOptions, CassetteWriter, Lookup, Recorder};
 use evalmesh::id::{ContentId, EpochId};
 use evalmesh::identity::{Ed25519, Identity, Signer};
-use evalmesh::ledger::{FileStorage, Inspector, Opening, Visit};
+use evalmesh::ledger::{FileStorage, Inspector, OpenParams, Visit};
 use evalmesh::limits::MAX_PAYLOAD;
 use evalmesh::record::{Observation, Record};
 use evalmesh::reply::{BlobRef, Payload, Reply};
@@ -48,7 +48,7 @@ fn piece(n: u64) -> Vec<u8> {
 
 fn open(directory: &Path, epoch: u8) -> Result<CassetteWriter, Box<dyn Error>> {
     let node = Identity::from_seed([7; 32]).node();
-    let opening = Opening::new(node, EpochId::from_bytes([epoch; 16]), u64::from(epoch));
+    let opening = OpenParams::new(node, EpochId::from_bytes([epoch; 16]), u64::from(epoch));
     let storage = Arc::new(FileStorage::open(directory)?);
     let (writer, recovery) = CassetteWriter::open(storage, &opening, CassetteOptions::default())?;
     assert!(recovery.is_clean(), "{recovery:?}");
@@ -68,7 +68,7 @@ fn record(directory: &Path, size: u64) -> Result<BlobRef, Box<dyn Error>> {
         writer.write_all(&piece(n)[..rest])?;
     }
     let blob = writer.finish()?;
-    let name = blob.name();
+    let name = blob.blob_ref();
     assert_eq!(name.len, size);
     let about = Observation {
         request: id(),

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::id::{ContentId, Digest};
-use crate::ledger::{Compactor, Entry, Freed, LedgerError, Stored};
+use crate::ledger::{Compactor, Entry, Freed, LedgerError, StoredEntry};
 use crate::reply::BlobRef;
 
 use super::garbage::Garbage;
@@ -139,10 +139,10 @@ impl Evictor {
                     break;
                 }
             }
-            let segments = self.compactor.full_segments();
+            let segments = self.compactor.sealed_segments();
             let Some(oldest) = segments.first() else { break };
             let dropped = self.drop_segments(oldest.end, at, append)?;
-            if dropped.dropped == 0 {
+            if dropped.deleted_segments == 0 {
                 break;
             }
             freed += dropped;
@@ -262,7 +262,7 @@ impl Evictor {
             let is_used = is_eligible && index.take_used_flag(&record.request);
             let is_spared =
                 !is_eligible || is_used || self.pinned_questions.contains(&record.request);
-            let inline: BTreeSet<BlobRef> = stored.inline().collect();
+            let inline: BTreeSet<BlobRef> = stored.inline_refs().collect();
             for blob in record.blobs() {
                 let is_inline = inline.contains(&blob);
                 let is_file_used = is_eligible
@@ -286,7 +286,7 @@ impl Evictor {
     }
 
     /// Reads an entry. `None` if it is damaged or deleted.
-    fn read(&self, seq: u64) -> Result<Option<Stored>, LedgerError> {
+    fn read(&self, seq: u64) -> Result<Option<StoredEntry>, LedgerError> {
         match self.cassette.ledger().read(seq) {
             Err(error) if error.is_loss() => Ok(None),
             stored => Ok(stored?),
@@ -326,7 +326,7 @@ impl Evictor {
             end = index.valid_entries(&id)?.into_iter().fold(end, u64::min);
         }
         // The segments are chosen first, because what is appended may fill further ones.
-        let segments = self.compactor.full_segments().into_iter();
+        let segments = self.compactor.sealed_segments().into_iter();
         let dropped: Vec<_> = segments.take_while(|segment| segment.end <= end).collect();
         let Some(floor) = dropped.last().map(|segment| segment.end) else {
             return Ok(Freed::default());

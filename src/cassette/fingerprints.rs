@@ -188,13 +188,13 @@ impl FingerprintTable {
     }
 
     fn empty_shard(&self, loaded: bool) -> Shard {
-        Shard { loaded, newest_only: self.table == Table::Names, ..Shard::default() }
+        Shard { loaded, newest_only: self.table == Table::Payloads, ..Shard::default() }
     }
 
     fn shard(&self, shard_index: u8) -> &SharedShard {
         let all = self.shards.get_or_init(|| {
             // A ledger that was empty when it was opened has no index files.
-            let loaded = self.ledger.opened() == 0;
+            let loaded = self.ledger.length_at_open() == 0;
             let shard = || SharedShard {
                 loading: Mutex::default(),
                 shard: RwLock::new(self.empty_shard(loaded)),
@@ -239,7 +239,7 @@ impl FingerprintTable {
             return Ok(());
         }
         let mut loaded = self.empty_shard(true);
-        self.ledger.shard(self.table, shard_index, &mut |fingerprint, seq| {
+        self.ledger.visit_shard(self.table, shard_index, &mut |fingerprint, seq| {
             loaded.insert(tag(fingerprint), seq);
         })?;
         // The index files cover what existed at startup. Adds what was inserted since.

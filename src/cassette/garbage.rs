@@ -55,7 +55,7 @@ impl Garbage {
                 };
                 let Some(record) = stored.entry.record() else { continue };
                 let state = cassette.inner.index.answer_state(&record.request, &record.answer())?;
-                let inline: BTreeSet<_> = stored.inline().collect();
+                let inline: BTreeSet<_> = stored.inline_refs().collect();
                 for blob in record.blobs() {
                     let is_inline = inline.contains(&blob);
                     if state == AnswerState::Retracted {

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::NotHeld;
 use crate::id::{ContentId, Digest};
-use crate::ledger::{Entry, LedgerReader, Mark, ReadError, Table};
+use crate::ledger::{Entry, EntryEffect, LedgerReader, ReadError, Table};
 use crate::request::Class;
 
 use super::fingerprints::{Candidates, FingerprintTable, Inserted};
@@ -81,10 +81,10 @@ impl Index {
     pub(super) fn new(ledger: LedgerReader, max_cached_bytes: usize) -> Self {
         Self {
             questions: FingerprintTable::new(ledger.clone(), Table::Questions),
-            payloads: FingerprintTable::new(ledger.clone(), Table::Names),
+            payloads: FingerprintTable::new(ledger.clone(), Table::Payloads),
             states: SharedIdMap::default(),
             versions: (0..=u8::MAX).map(|_| AtomicU64::new(0)).collect(),
-            question_count: AtomicU64::new(ledger.sums().answers),
+            question_count: AtomicU64::new(ledger.totals().answers),
             ledger,
             replies: ReplyCache::new(max_cached_bytes),
             recently_used: RecentlyUsed::default(),
@@ -230,7 +230,7 @@ impl Index {
         &self,
         seq: u64,
     ) -> Result<Option<(ContentId, Digest)>, ReadError> {
-        let Some((Mark::Retraction, fact)) = self.ledger.fact(seq)? else { return Ok(None) };
+        let Some((EntryEffect::Retraction, fact)) = self.ledger.fact(seq)? else { return Ok(None) };
         for &other in self.questions.find(fact.question)?.as_slice() {
             let entry = match self.ledger.read(other) {
                 Err(error) if error.is_loss() => continue,
@@ -302,7 +302,9 @@ impl Index {
         let mut differing_seq = None;
         for &seq in self.questions.find(question)?.as_slice() {
             match self.ledger.fact(seq)?.filter(|(_, fact)| fact.question == question) {
-                Some((Mark::Answer, fact)) if fact.answer != answer => differing_seq = Some(seq),
+                Some((EntryEffect::Answer, fact)) if fact.answer != answer => {
+                    differing_seq = Some(seq)
+                }
                 _ => {}
             }
         }

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 use crate::error::NotHeld;
 use crate::id::ContentId;
-use crate::ledger::limits::OUTBOARD_FROM;
+use crate::ledger::limits::MIN_OUTBOARD_PAYLOAD;
 use crate::ledger::{Entry, ReadError};
 use crate::limits::MAX_PAYLOAD;
 use crate::record::Record;
@@ -106,7 +106,7 @@ impl Cassette {
 
     /// Like [`Self::lookup_filtered`], for callers that stream large payloads. If a reply on disk
     /// is longer than `load_limit` bytes, its payloads that can be read in verified ranges (those
-    /// of at least [`OUTBOARD_FROM`] bytes) are returned as references instead of bytes.
+    /// of at least [`MIN_OUTBOARD_PAYLOAD`] bytes) are returned as references instead of bytes.
     pub(super) fn lookup_with(
         &self,
         id: ContentId,
@@ -189,7 +189,7 @@ impl Cassette {
         load_limit: u64,
     ) -> Result<Result<Arc<CachedReply>, NotHeld>, ReadError> {
         let ledger = &self.inner.ledger;
-        let stored = ledger.read(seq)?.ok_or(ReadError::Quarantined { seq })?;
+        let stored = ledger.read(seq)?.ok_or(ReadError::Lost { seq })?;
         if matches!(stored.entry, Entry::Retracted { request, .. } if request == id) {
             return Ok(Err(NotHeld::Retracted));
         }
@@ -203,7 +203,7 @@ impl Cassette {
         self.inner.index.recently_used.add_reply(&record);
         let total = record.blobs().map(|blob| blob.len).fold(0, u64::saturating_add);
         let read = |blob: BlobRef| {
-            let is_streamed = total > load_limit && blob.len >= OUTBOARD_FROM;
+            let is_streamed = total > load_limit && blob.len >= MIN_OUTBOARD_PAYLOAD;
             if is_streamed || blob.len > MAX_PAYLOAD {
                 // Reading one byte finds out whether the payload exists.
                 return ledger.payload_range(seq, blob, 0, 1).map(|_| Payload::Stored(blob));

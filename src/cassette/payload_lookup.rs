@@ -15,8 +15,8 @@ use bytes::Bytes;
 
 use crate::bao::{self, ChunkProof};
 use crate::id::{ContentId, Digest};
-use crate::ledger::limits::OUTBOARD_FROM;
-use crate::ledger::{PayloadReader, ReadError, payload_window};
+use crate::ledger::limits::MIN_OUTBOARD_PAYLOAD;
+use crate::ledger::{PayloadReader, ReadError, clamped_slice};
 use crate::reply::BlobRef;
 
 use super::index::Location;
@@ -33,7 +33,7 @@ impl Cassette {
         len: u32,
     ) -> Result<Option<Bytes>, CassetteError> {
         if let Some((_, bytes)) = self.cached_payload(id, digest)? {
-            return Ok(Some(payload_window(&bytes, offset, len)));
+            return Ok(Some(clamped_slice(&bytes, offset, len)));
         }
         let ledger = &self.inner.ledger;
         self.read_payload(id, digest, |seq, blob| ledger.payload_range(seq, blob, offset, len))
@@ -57,13 +57,13 @@ impl Cassette {
         if let Some((blob, bytes)) = self.cached_payload(id, digest)? {
             let Some(range) = aligned_range(blob) else { return Ok(None) };
             // A large payload has its hash tree on disk (the outboard). A small one is hashed now.
-            let proof = if blob.len < OUTBOARD_FROM {
+            let proof = if blob.len < MIN_OUTBOARD_PAYLOAD {
                 Some(bao::proof_of(&bytes, &range))
             } else {
                 ledger.payload_proof(blob, &range)?
             };
             if let Some(proof) = proof {
-                return Ok(Some((payload_window(&bytes, offset, len), proof)));
+                return Ok(Some((clamped_slice(&bytes, offset, len), proof)));
             }
             // The payload's file is missing or damaged. The read below marks its entry as lost.
         }
@@ -112,11 +112,11 @@ impl Cassette {
         len: u32,
     ) -> Result<Option<Bytes>, CassetteError> {
         // A payload this long is never in an entry, always in a file.
-        if blob.len >= OUTBOARD_FROM {
+        if blob.len >= MIN_OUTBOARD_PAYLOAD {
             self.inner.index.recently_used.add(blob.digest.fingerprint());
             return Ok(self.inner.ledger.blob_range(blob, offset, len)?);
         }
-        Ok(self.blob(blob.digest)?.map(|bytes| payload_window(&bytes, offset, len)))
+        Ok(self.blob(blob.digest)?.map(|bytes| clamped_slice(&bytes, offset, len)))
     }
 
     /// A payload of the reply that is cached for a question.
@@ -167,7 +167,7 @@ impl Cassette {
             self.inner.index.recently_used.add_reply(record);
         }
         // If a newer version wrote the entry, its record cannot be read. Its inline payloads can.
-        let blob = in_record.or_else(|| stored.inline().find(is_wanted));
+        let blob = in_record.or_else(|| stored.inline_refs().find(is_wanted));
         blob.map(read).transpose()
     }
 }

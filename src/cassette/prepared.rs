@@ -29,7 +29,7 @@ pub(super) struct PreparedRecord {
 impl PreparedRecord {
     /// Bytes of the payloads that are in memory.
     pub(super) fn payload_bytes_in_memory(&self) -> u64 {
-        self.blobs.iter().map(Blob::in_memory).sum()
+        self.blobs.iter().map(Blob::bytes_in_memory).sum()
     }
 
     /// Bytes of the entry without its payloads.
@@ -39,7 +39,7 @@ impl PreparedRecord {
 
     /// The estimated bytes on disk, including all payloads.
     pub(super) fn disk_len(&self) -> u64 {
-        let payloads: u64 = self.blobs.iter().map(|blob| blob.name().len).sum();
+        let payloads: u64 = self.blobs.iter().map(|blob| blob.blob_ref().len).sum();
         self.entry_len() + payloads + RECORD_OVERHEAD
     }
 
@@ -52,13 +52,13 @@ impl PreparedRecord {
         let bytes = payloads(reply).ok_or(LedgerError::Payload { position: 0 })?;
         let blobs: Vec<Blob> = bytes.into_iter().map(Blob::new).collect();
         let record =
-            Record::observe_with_blobs(metadata, reply, blobs.iter().map(Blob::name), producer);
+            Record::observe_with_blobs(metadata, reply, blobs.iter().map(Blob::blob_ref), producer);
         Ok(Self { entry: EncodedEntry::new(Entry::Observed(record))?, blobs, force_durable: false })
     }
 
     /// A record of this node with its payloads in the order of `Record::blobs`.
     pub(super) fn new(record: Record, blobs: Vec<Blob>) -> Result<Self, LedgerError> {
-        let mut given = blobs.iter().map(Blob::name);
+        let mut given = blobs.iter().map(Blob::blob_ref);
         let mismatch = record.blobs().position(|blob| given.next() != Some(blob));
         let surplus = given.next().map(|_| record.blobs().count());
         if let Some(position) = mismatch.or(surplus) {
@@ -82,7 +82,7 @@ impl PreparedRecord {
         let answer = reply.answer();
         let (record, payloads, evidence) = reply.into_parts();
         let blobs =
-            record.blobs().zip(payloads).map(|(name, bytes)| Blob::proven(name, bytes)).collect();
+            record.blobs().zip(payloads).map(|(name, bytes)| Blob::verified(name, bytes)).collect();
         Ok(Self {
             entry: EncodedEntry::adopted(evidence, record, answer)?,
             blobs,

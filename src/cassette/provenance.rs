@@ -72,7 +72,7 @@ enum State {
 impl ProvenanceIndex {
     pub(super) fn new(ledger: &LedgerReader) -> Self {
         // A ledger that was empty at startup needs no scan.
-        let state = if ledger.opened() == 0 { State::Complete } else { State::NotBuilt };
+        let state = if ledger.length_at_open() == 0 { State::Complete } else { State::NotBuilt };
         let table = Mutex::new(Table { state, entries: BTreeSet::new() });
         Self { building: Mutex::default(), table }
     }

@@ -12,7 +12,7 @@ use std::cmp::Reverse;
 
 use crate::error::NotHeld;
 use crate::id::Digest;
-use crate::ledger::{Fact, Mark};
+use crate::ledger::{EntryEffect, Fact};
 use crate::record::Record;
 use crate::request::Class;
 
@@ -83,9 +83,9 @@ impl QuestionState {
 
     /// Adds an unreadable entry. `fact` is what the ledger's index files still know of it: its
     /// effect and its fingerprints. No later entry may have been added yet.
-    pub(super) fn add_lost(&mut self, seq: u64, fact: Option<(Mark, Fact)>) {
+    pub(super) fn add_lost(&mut self, seq: u64, fact: Option<(EntryEffect, Fact)>) {
         match fact {
-            Some((Mark::Retraction, fact)) => self.retract(seq, fact.answer),
+            Some((EntryEffect::Retraction, fact)) => self.retract(seq, fact.answer),
             Some((_, fact)) => {
                 self.lost.push(AnswerEntry { seq, observed_at: None, answer: Some(fact.answer) })
             }

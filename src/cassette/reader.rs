@@ -62,7 +62,7 @@ impl CassetteError {
 impl Cassette {
     pub(super) fn new(ledger: LedgerReader, index: Index, recovery: Recovery) -> Self {
         let (counters, health, trust) = (Counters::default(), Health::default(), RwLock::default());
-        counters.reset_to(&ledger.sums());
+        counters.reset_to(&ledger.totals());
         let provenance = ProvenanceIndex::new(&ledger);
         let inner = Inner { ledger, index, provenance, counters, recovery, health, trust };
         Self { inner: Arc::new(inner) }
@@ -126,7 +126,7 @@ impl Cassette {
     ) -> Result<(), ReadError> {
         let is_new = self.inner.index.mark_lost(&id, seq)?;
         // What is missing was usually deleted to free disk space, so it is not reported as damage.
-        if is_new && !matches!(error, ReadError::PayloadGone { .. } | ReadError::Dropped { .. }) {
+        if is_new && !matches!(error, ReadError::PayloadGone { .. } | ReadError::Deleted { .. }) {
             increment(&self.inner.counters.damaged, 1);
             tracing::warn!(seq, id = %id.short(), %error, "a recorded reply is lost");
         }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use crate::ledger::limits::INLINE_PAYLOAD;
+use crate::ledger::limits::MAX_INLINE_PAYLOAD;
 use crate::record::Record;
 
 use super::limits::MAX_RECENTLY_USED;
@@ -35,7 +35,7 @@ impl RecentlyUsed {
     /// own files. Records can share a file, so files need keys of their own.
     pub(super) fn add_reply(&self, record: &Record) {
         self.add(record.request.fingerprint());
-        let files = record.blobs().filter(|blob| blob.len > INLINE_PAYLOAD as u64);
+        let files = record.blobs().filter(|blob| blob.len > MAX_INLINE_PAYLOAD as u64);
         files.for_each(|blob| self.add(blob.digest.fingerprint()));
     }
 

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::ledger::{Recovery, Sums};
+use crate::ledger::{LedgerTotals, Recovery};
 
 /// Counters and sizes of a cassette.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,10 +59,10 @@ pub(super) struct Counters {
 impl Counters {
     /// Takes over the ledger's own totals: at startup, and after a failed write has discarded
     /// entries that were already counted.
-    pub(super) fn reset_to(&self, sums: &Sums) {
-        self.records.store(sums.records, Ordering::Relaxed);
-        self.bytes.store(sums.payload, Ordering::Relaxed);
-        self.retracted.store(sums.retractions, Ordering::Relaxed);
+    pub(super) fn reset_to(&self, totals: &LedgerTotals) {
+        self.records.store(totals.records, Ordering::Relaxed);
+        self.bytes.store(totals.payload, Ordering::Relaxed);
+        self.retracted.store(totals.retractions, Ordering::Relaxed);
     }
 }
 

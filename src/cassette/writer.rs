@@ -19,9 +19,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::id::{ContentId, Digest};
-use crate::ledger::limits::INLINE_PAYLOAD;
+use crate::ledger::limits::MAX_INLINE_PAYLOAD;
 use crate::ledger::{
-    Blob, Compactor, Entry, Freed, Ledger, LedgerError, OpenError, Opening, Recovery, Storage,
+    Blob, Compactor, Entry, Freed, Ledger, LedgerError, OpenError, OpenParams, Recovery, Storage,
 };
 use crate::record::Record;
 use crate::verified::VerifiedReply;
@@ -109,7 +109,7 @@ impl CassetteWriter {
     /// Opens the ledger for writing.
     pub fn open(
         storage: Arc<dyn Storage>,
-        opening: &Opening,
+        opening: &OpenParams,
         options: CassetteOptions,
     ) -> Result<(Self, Recovery), OpenError> {
         let (ledger, recovery) = Ledger::open(storage, opening)?;
@@ -221,8 +221,8 @@ impl CassetteWriter {
         increment(&counters.records, 1);
         increment(&counters.bytes, bytes);
         // Longer payloads have files, which are found by digest without an index.
-        let blobs = prepared.blobs.iter().map(Blob::name);
-        let inline_payloads = blobs.filter(|blob| blob.len <= INLINE_PAYLOAD as u64);
+        let blobs = prepared.blobs.iter().map(Blob::blob_ref);
+        let inline_payloads = blobs.filter(|blob| blob.len <= MAX_INLINE_PAYLOAD as u64);
         let inline_payloads = inline_payloads.map(|blob| blob.digest).collect();
         let change = is_memoised.then(|| {
             let entry = AnswerEntry::new(seq, prepared.record(), answer);
@@ -267,7 +267,7 @@ impl CassetteWriter {
 
     /// Writes what was appended and returns the number of written entries.
     pub fn flush(&mut self) -> Result<u64, LedgerError> {
-        let outcome = self.ledger.write_out();
+        let outcome = self.ledger.flush();
         self.finish_write(outcome)
     }
 
@@ -432,7 +432,7 @@ impl CassetteWriter {
             let Self { written, pending, last_pending, .. } = self;
             pending.retain(|pending| pending.ticket.seq < *written);
             last_pending.retain(|_, state| state.seq < *written);
-            self.cassette.inner.counters.reset_to(&self.ledger.reader().sums());
+            self.cassette.inner.counters.reset_to(&self.ledger.reader().totals());
         }
         self.apply_complete();
         outcome

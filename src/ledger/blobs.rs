@@ -21,7 +21,7 @@ use crate::id::Digest;
 use crate::reply::BlobRef;
 
 use super::error::LedgerError;
-use super::limits::{INLINE_PAYLOAD, INLINE_TOTAL, OUTBOARD_FROM, STREAM_PIECE};
+use super::limits::{MAX_INLINE_PAYLOAD, MAX_INLINE_TOTAL, MIN_OUTBOARD_PAYLOAD, STREAM_PIECE};
 use super::outboard::{matches, read_proof};
 use super::payload::{Blob, Guard};
 use super::state::Shared;
@@ -72,11 +72,11 @@ pub(super) fn store_long<'a>(
     let (mut payloads, mut total) = (Cow::Borrowed(payloads), 0);
     for place in 0..payloads.len() {
         let Some(bytes) = payloads[place].inline() else { continue };
-        if bytes.len() <= INLINE_PAYLOAD && total + bytes.len() <= INLINE_TOTAL {
+        if bytes.len() <= MAX_INLINE_PAYLOAD && total + bytes.len() <= MAX_INLINE_TOTAL {
             total += bytes.len();
             continue;
         }
-        let (name, outboard) = (payloads[place].name(), payloads[place].outboard());
+        let (name, outboard) = (payloads[place].blob_ref(), payloads[place].outboard());
         let guard = store(shared, name, bytes, outboard)
             .map_err(|source| shared.write_error(&path(&name.digest), source))?;
         payloads.to_mut()[place].set_file(guard);
@@ -114,7 +114,7 @@ pub(super) fn sync_name(storage: &dyn Storage, name: BlobRef) -> io::Result<()> 
 pub(super) fn check_writable(shared: &Arc<Shared>) -> Result<(), LedgerError> {
     shared.check_sound()?;
     let files = NewFiles::create(shared).map_err(|source| shared.write_error(DIR, source))?;
-    let written = files.data.write_at(&vec![0; INLINE_TOTAL], 0);
+    let written = files.data.write_at(&vec![0; MAX_INLINE_TOTAL], 0);
     written.map_err(|source| shared.write_error(DIR, source))
 }
 
@@ -160,7 +160,7 @@ impl NewFiles {
         let guard = self.shared.guards.guard(*digest);
         storage.create_dir(&shard(digest))?;
         storage.sync_dir(DIR)?;
-        if name.len >= OUTBOARD_FROM {
+        if name.len >= MIN_OUTBOARD_PAYLOAD {
             storage.rename(&self.outboard_path(), &outboard_path(digest))?;
         }
         let is_new = open_if_exists(storage, &path(digest))?.is_none();
@@ -232,7 +232,7 @@ pub(super) fn load_range(
 ) -> io::Result<Found> {
     let start = offset.min(blob.len);
     let wanted = start..start.saturating_add(u64::from(len)).min(blob.len);
-    let range = if blob.len < OUTBOARD_FROM {
+    let range = if blob.len < MIN_OUTBOARD_PAYLOAD {
         0..blob.len
     } else {
         bao::round_to_leaves(&wanted, blob.len)
@@ -265,7 +265,7 @@ pub(super) fn load_leaves(
         return Ok((Found::Damaged, ChunkProof::default()));
     }
     let bytes = Bytes::from(file.read_exact(range.start, to_usize(range.end - range.start)?)?);
-    let proof = if blob.len < OUTBOARD_FROM {
+    let proof = if blob.len < MIN_OUTBOARD_PAYLOAD {
         (Digest::of(&bytes) == blob.digest).then(ChunkProof::default)
     } else {
         let proof = proof_from(storage, &*file, blob, range)?;
@@ -275,8 +275,8 @@ pub(super) fn load_leaves(
     Ok(proof.map_or(damaged, |proof| (Found::Verified(bytes), proof)))
 }
 
-/// The proof for whole leaves of a payload of at least [`OUTBOARD_FROM`] bytes, without reading
-/// them. `None` if the payload is missing or damaged.
+/// The proof for whole leaves of a payload of at least [`MIN_OUTBOARD_PAYLOAD`] bytes, without
+/// reading them. `None` if the payload is missing or damaged.
 pub(super) fn proof(
     storage: &dyn Storage,
     blob: BlobRef,

@@ -11,7 +11,7 @@ use std::ops::Range;
 use crate::proof::Hash;
 
 use super::frame::{Salt, u32_at, u64_at};
-use super::row::{Fact, Mark, Row, Sort};
+use super::row::{EntryEffect, Fact, Row, Sort};
 
 /// The length of a block's header.
 pub(super) const HEADER: usize = 128;
@@ -57,7 +57,7 @@ pub(super) struct Header {
     /// Two to the power of this is the number of buckets of a table.
     question_bits: u8,
     name_bits: u8,
-    sums: Sums,
+    checksums: Checksums,
 }
 
 /// The last frame of the run. It shows whether the block matches the segment.
@@ -85,7 +85,7 @@ pub(super) struct Totals {
 
 /// The checksums of the parts of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Sums {
+struct Checksums {
     pages: u32,
     offsets: u32,
     facts: u32,
@@ -99,7 +99,7 @@ pub enum Table {
     /// From questions to the entries that answer them or retract an answer.
     Questions,
     /// From inline payloads to the entries that contain them.
-    Names,
+    Payloads,
 }
 
 /// The content of a new block.
@@ -120,8 +120,8 @@ impl Totals {
         let mut totals = Self::default();
         for (row, place) in rows.iter().zip(1..) {
             totals.records += u32::from(row.sort == Sort::Record);
-            totals.retractions += u32::from(row.mark == Mark::Retraction);
-            totals.answers += u32::from(row.mark == Mark::Answer);
+            totals.retractions += u32::from(row.mark == EntryEffect::Retraction);
+            totals.answers += u32::from(row.mark == EntryEffect::Answer);
             totals.unknown += u32::from(row.sort == Sort::Unknown);
             totals.payload += row.payload;
             if row.sort == Sort::Checkpoint {
@@ -164,7 +164,7 @@ fn narrow(n: usize) -> u32 {
 pub(super) fn encode(content: &BlockContent<'_>, salt: Salt) -> Vec<u8> {
     let BlockContent { first, rows, names, end, checksum, pages } = content;
     let local = |place: usize| u64::from(u16::try_from(place).expect("at most MAX_ENTRIES"));
-    let marked = rows.iter().enumerate().filter(|(_, row)| row.mark != Mark::Plain);
+    let marked = rows.iter().enumerate().filter(|(_, row)| row.mark != EntryEffect::None);
     let mut questions: Vec<u64> =
         marked.map(|(place, row)| (row.fact.question & !LOCAL) | local(place)).collect();
     questions.sort_unstable();
@@ -217,7 +217,7 @@ pub(super) fn encode(content: &BlockContent<'_>, salt: Salt) -> Vec<u8> {
         names: narrow(names.len()),
         question_bits,
         name_bits,
-        sums: Sums {
+        checksums: Checksums {
             pages: pages_sum,
             offsets: offsets_sum,
             facts: facts_sum,
@@ -232,19 +232,19 @@ pub(super) fn encode(content: &BlockContent<'_>, salt: Salt) -> Vec<u8> {
 /// Packs offset, mark and announcement flag of an entry into 32 bits.
 pub(super) fn packed(row: &Row) -> u32 {
     let mark = match row.mark {
-        Mark::Plain => 0,
-        Mark::Answer => 1,
-        Mark::Retraction => 2,
+        EntryEffect::None => 0,
+        EntryEffect::Answer => 1,
+        EntryEffect::Retraction => 2,
     };
     (row.offset / 8) | mark << MARK_SHIFT | if row.announced { ANNOUNCED } else { 0 }
 }
 
 /// Unpacks the result of [`packed`]: the offset, the mark, and whether the entry is announced.
-pub(super) fn unpacked(bits: u32) -> (u32, Mark, bool) {
+pub(super) fn unpacked(bits: u32) -> (u32, EntryEffect, bool) {
     let mark = match (bits & !ANNOUNCED) >> MARK_SHIFT {
-        1 => Mark::Answer,
-        2 => Mark::Retraction,
-        _ => Mark::Plain,
+        1 => EntryEffect::Answer,
+        2 => EntryEffect::Retraction,
+        _ => EntryEffect::None,
     };
     ((bits & OFFSET) * 8, mark, bits & ANNOUNCED != 0)
 }
@@ -252,7 +252,7 @@ pub(super) fn unpacked(bits: u32) -> (u32, Mark, bool) {
 impl Header {
     /// Writes the header. The numbers are offsets in it.
     fn put(&self, out: &mut [u8], salt: Salt) {
-        let Self { last, totals, sums, .. } = self;
+        let Self { last, totals, checksums, .. } = self;
         out[..8].copy_from_slice(&MAGIC);
         out[16..24].copy_from_slice(&self.first.to_le_bytes());
         out[80..88].copy_from_slice(&totals.payload.to_le_bytes());
@@ -273,11 +273,11 @@ impl Header {
             (64, self.pages),
             (68, self.questions),
             (72, self.names),
-            (88, sums.pages),
-            (92, sums.offsets),
-            (96, sums.facts),
-            (100, sums.leaves),
-            (104, sums.tail),
+            (88, checksums.pages),
+            (92, checksums.offsets),
+            (96, checksums.facts),
+            (100, checksums.leaves),
+            (104, checksums.tail),
             (108, totals.checkpoint),
         ];
         for (at, value) in fields {
@@ -319,7 +319,7 @@ impl Header {
             names: field(72)?,
             question_bits: bytes[76],
             name_bits: bytes[77],
-            sums: Sums {
+            checksums: Checksums {
                 pages: field(88)?,
                 offsets: field(92)?,
                 facts: field(96)?,
@@ -356,22 +356,22 @@ impl Header {
         let questions = self.pages().end..self.pages().end + (8 << self.question_bits);
         match table {
             Table::Questions => questions,
-            Table::Names => questions.end..questions.end + (8 << self.name_bits),
+            Table::Payloads => questions.end..questions.end + (8 << self.name_bits),
         }
     }
 
     fn table(&self, table: Table) -> Range<usize> {
-        let start = self.directory(Table::Names).end;
+        let start = self.directory(Table::Payloads).end;
         let questions = start..start + self.questions as usize * 8;
         match table {
             Table::Questions => questions,
-            Table::Names => questions.end..questions.end + self.names as usize * 8,
+            Table::Payloads => questions.end..questions.end + self.names as usize * 8,
         }
     }
 
     /// Where the offsets are in the block.
     pub(super) fn offsets(&self) -> Range<usize> {
-        let start = self.table(Table::Names).end;
+        let start = self.table(Table::Payloads).end;
         start..start + self.count as usize * 4
     }
 
@@ -401,7 +401,7 @@ impl Header {
     /// Reads the bytes at [`Self::tree`]: the numbers of the entries that start epochs, and the
     /// hashes of the tree pages that the run completes.
     pub(super) fn read_tree(&self, bytes: &[u8], salt: Salt) -> Option<(Vec<u32>, Vec<Hash>)> {
-        if salt.checksum(bytes) != self.sums.pages || bytes.len() != self.tree().len() {
+        if salt.checksum(bytes) != self.checksums.pages || bytes.len() != self.tree().len() {
             return None;
         }
         let epochs = bytes[..self.epochs as usize * 4]
@@ -414,24 +414,24 @@ impl Header {
 
     /// Whether the bytes at [`Self::offsets`] match their checksum.
     pub(super) fn offsets_hold(&self, bytes: &[u8], salt: Salt) -> bool {
-        salt.checksum(bytes) == self.sums.offsets
+        salt.checksum(bytes) == self.checksums.offsets
     }
 
     /// Reads the bytes at [`Self::facts`].
     pub(super) fn read_facts(&self, bytes: &[u8], salt: Salt) -> Option<Vec<Fact>> {
         let fact = |at: &[u8]| Some(Fact { question: u64_at(at, 0)?, answer: u64_at(at, 8)? });
-        (salt.checksum(bytes) == self.sums.facts)
+        (salt.checksum(bytes) == self.checksums.facts)
             .then(|| bytes.chunks_exact(16).filter_map(fact).collect())
     }
 
     /// Reads the bytes at [`Self::leaves`].
     pub(super) fn read_leaves(&self, bytes: &[u8], salt: Salt) -> Option<Vec<Hash>> {
-        (salt.checksum(bytes) == self.sums.leaves).then(|| hashes(bytes))
+        (salt.checksum(bytes) == self.checksums.leaves).then(|| hashes(bytes))
     }
 
     /// Reads the bytes at [`Self::tail`].
     pub(super) fn read_tail(&self, bytes: &[u8], salt: Salt) -> Option<Vec<Hash>> {
-        (salt.checksum(bytes) == self.sums.tail).then(|| hashes(bytes))
+        (salt.checksum(bytes) == self.checksums.tail).then(|| hashes(bytes))
     }
 
     /// Where the directory says where the bucket of a shard ends. The bucket begins where the one
@@ -440,7 +440,7 @@ impl Header {
         let directory = self.directory(table);
         let bits = match table {
             Table::Questions => self.question_bits,
-            Table::Names => self.name_bits,
+            Table::Payloads => self.name_bits,
         };
         let bucket = usize::from(shard) >> (SHARD_BITS - u32::from(bits));
         let at = directory.start + bucket * 8;
@@ -461,7 +461,8 @@ impl Header {
     /// number of the entry in the run.
     ///
     /// A block may take the place of a shorter one. If only a part of it reaches the disk, buckets
-    /// of the shorter block may remain. So the checksum `sum` also covers that of this block's facts.
+    /// of the shorter block may remain. So the checksum `sum` also covers that of this block's
+    /// facts.
     pub(super) fn read_bucket(
         &self,
         bytes: &[u8],
@@ -469,7 +470,7 @@ impl Header {
         shard: u8,
         salt: Salt,
     ) -> Option<Vec<(u64, u16)>> {
-        if salt.with(self.sums.facts).checksum(bytes) != sum {
+        if salt.with(self.checksums.facts).checksum(bytes) != sum {
             return None;
         }
         let rows = bytes.chunks_exact(8).filter_map(|row| u64_at(row, 0));

@@ -37,18 +37,18 @@ pub struct Freed {
     /// Payloads that were deleted.
     pub payloads: u64,
     /// Segments that were rewritten.
-    pub segments: u64,
+    pub rewritten_segments: u64,
     /// Segments that were deleted with all their entries.
-    pub dropped: u64,
+    pub deleted_segments: u64,
 }
 
 impl std::ops::AddAssign for Freed {
-    fn add_assign(&mut self, more: Self) {
-        let Self { bytes, payloads, segments, dropped } = more;
+    fn add_assign(&mut self, other: Self) {
+        let Self { bytes, payloads, rewritten_segments, deleted_segments } = other;
         self.bytes += bytes;
         self.payloads += payloads;
-        self.segments += segments;
-        self.dropped += dropped;
+        self.rewritten_segments += rewritten_segments;
+        self.deleted_segments += deleted_segments;
     }
 }
 
@@ -109,7 +109,7 @@ impl Compactor {
 
     /// The range of entries in each full segment, oldest first.
     #[must_use]
-    pub fn full_segments(&self) -> Vec<Range<u64>> {
+    pub fn sealed_segments(&self) -> Vec<Range<u64>> {
         let mut segments = self.segments();
         segments.pop();
         segments
@@ -178,14 +178,14 @@ impl Compactor {
                 _ => return Ok(Freed::default()),
             };
             let mut kept = Vec::new();
-            for name in stored.inline() {
+            for name in stored.inline_refs() {
                 match reader.payload_of(&stored, name) {
                     Ok(payload) if keep(seq, name) => kept.push((name, payload)),
                     Ok(_) => freed.payloads += 1,
                     Err(_) => return Ok(Freed::default()),
                 }
             }
-            let (kind, body) = stored.source();
+            let (kind, body) = stored.kind_and_body();
             let offset = bytes.len();
             let payloads: Vec<_> = kept.iter().map(|(name, payload)| (*name, payload)).collect();
             let parts =
@@ -208,7 +208,7 @@ impl Compactor {
         self.replace_index(segment, &bytes, &rewritten)
             .map_err(self.failed(&index_path(segment.start)))?;
         freed.bytes = old_len.saturating_sub(bytes.len() as u64);
-        freed.segments = 1;
+        freed.rewritten_segments = 1;
         Ok(freed)
     }
 
@@ -223,7 +223,7 @@ impl Compactor {
         let start = LogStart { node: self.shared().node, first, epoch };
         start.store(&**storage).map_err(self.failed(log_start::FILE))?;
         let deleted: Vec<_> = self
-            .full_segments()
+            .sealed_segments()
             .into_iter()
             .take_while(|segment| segment.end <= first)
             .map(|segment| (segment.start, self.runs(&segment)))
@@ -239,7 +239,7 @@ impl Compactor {
                 Ok(len)
             };
             freed.bytes += delete().map_err(self.failed(&path))?;
-            freed.dropped += 1;
+            freed.deleted_segments += 1;
         }
         storage.sync_dir(SEGMENTS).map_err(self.failed(SEGMENTS))?;
         Ok(freed)

@@ -1,5 +1,5 @@
-//! The disk budget that was last given for a ledger. It is stored in the file `disk-budget`, so that
-//! every process that opens the ledger keeps to it.
+//! The disk budget that was last given for a ledger. It is stored in the file `disk-budget`, so
+//! that every process that opens the ledger keeps to it.
 
 use std::io;
 

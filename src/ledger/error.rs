@@ -213,13 +213,13 @@ pub enum ReadError {
     },
     /// The entry was already damaged when the ledger was opened; see [`Recovery`].
     #[error("entry {seq} is quarantined")]
-    Quarantined {
+    Lost {
         /// Its sequence number.
         seq: u64,
     },
     /// The entry was deleted with its segment to free disk space.
     #[error("entry {seq} was deleted to free disk space")]
-    Dropped {
+    Deleted {
         /// Its sequence number.
         seq: u64,
     },

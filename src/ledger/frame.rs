@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use crate::id::{Digest, NodeId};
 use crate::reply::BlobRef;
 
-use super::limits::{INLINE_TOTAL, MAX_BODY, MAX_PAYLOADS};
+use super::limits::{MAX_BODY, MAX_INLINE_TOTAL, MAX_PAYLOADS};
 
 /// The length of a segment header.
 pub(super) const HEADER: usize = 64;
@@ -158,7 +158,7 @@ impl Frame {
         }
         let (body_len, payload_len) = (u32_at(bytes, 16)? as usize, u32_at(bytes, 20)? as usize);
         let count = usize::from(u16::from_le_bytes(bytes.get(30..32)?.try_into().ok()?));
-        if body_len > MAX_BODY || payload_len > INLINE_TOTAL || count > MAX_PAYLOADS {
+        if body_len > MAX_BODY || payload_len > MAX_INLINE_TOTAL || count > MAX_PAYLOADS {
             return None;
         }
         let body = FIXED..FIXED + body_len;

@@ -22,12 +22,12 @@ use super::blobs;
 use super::entry::{Entry, Parent};
 use super::error::{Cause, Damage, OpenError};
 use super::frame::{FORMAT, HEADER, Header, Salt};
-use super::limits::OUTBOARD_FROM;
+use super::limits::MIN_OUTBOARD_PAYLOAD;
 use super::log_start::{EpochPrefix, LogStart};
 use super::scan::{self, scan};
 use super::state::{SEGMENTS, segment_path};
 use super::storage::{Storage, StorageFile, open_if_exists};
-use super::stored::Stored;
+use super::stored::StoredEntry;
 use super::tree::PagedTree;
 
 /// A problem in a ledger.
@@ -127,7 +127,7 @@ pub enum Visit<'a> {
     /// An entry.
     Entry {
         /// The entry.
-        stored: &'a Stored,
+        stored: &'a StoredEntry,
         /// The first sequence number of its segment.
         segment: u64,
         /// Where its frame is in the segment.
@@ -427,7 +427,7 @@ impl<'a> Inspector<'a> {
         })?;
         let len = file.len()?;
         visit(Visit::Progress(len));
-        Ok((len != blob.len || digest != blob.digest, len < OUTBOARD_FROM || is_correct))
+        Ok((len != blob.len || digest != blob.digest, len < MIN_OUTBOARD_PAYLOAD || is_correct))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -467,7 +467,7 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    fn check_entry(&mut self, stored: &Stored, segment: u64) -> Vec<Finding> {
+    fn check_entry(&mut self, stored: &StoredEntry, segment: u64) -> Vec<Finding> {
         let mut findings = Vec::new();
         match &stored.entry {
             Entry::Epoch { epoch, start, parent, .. } if *start == stored.seq => {
@@ -492,7 +492,7 @@ impl Check<'_> {
             }
         }
         for blob in stored.entry.record().iter().flat_map(|record| record.blobs()) {
-            if !stored.inline().any(|inline| inline == blob) {
+            if !stored.inline_refs().any(|inline| inline == blob) {
                 self.wanted.entry(blob.digest).or_insert((stored.seq, blob));
             }
         }

@@ -5,10 +5,10 @@
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 /// Payloads up to this length are stored inline, in the frame of their entry, so that one read
 /// returns the whole reply. Longer ones have files.
-pub const INLINE_PAYLOAD: usize = 16 * 1024;
+pub const MAX_INLINE_PAYLOAD: usize = 16 * 1024;
 /// The total length of the inline payloads of one entry. Further ones have files, so that a frame
 /// can be read at once.
-pub const INLINE_TOTAL: usize = 1024 * 1024;
+pub const MAX_INLINE_TOTAL: usize = 1024 * 1024;
 /// The length of an entry's body: a record, its proof and a signed head.
 pub const MAX_BODY: usize = crate::limits::MAX_RECORD + 16 * 1024;
 /// Payloads of one entry: all output files, standard output and the log.
@@ -42,7 +42,7 @@ pub const WRITEBACK_STEP: u64 = 512 * 1024;
 pub const FS_PAGE: u64 = 4096;
 /// Payloads of this length or more have an outboard, so that a part can be verified alone. Shorter
 /// ones are hashed in microseconds.
-pub const OUTBOARD_FROM: u64 = 64 * 1024;
+pub const MIN_OUTBOARD_PAYLOAD: u64 = 64 * 1024;
 /// Payloads are written and read in pieces of this length.
 pub const STREAM_PIECE: usize = 1024 * 1024;
 /// Index blocks whose frames have at most this length are merged with the next one.

@@ -58,11 +58,11 @@ pub use inspect::{Finding, Inspector, Visit};
 pub use payload::Blob;
 pub use payload_stream::{PayloadReader, PayloadWriter};
 pub use reader::LedgerReader;
-pub(crate) use reader::range as payload_window;
-pub use row::{Fact, Mark};
-pub use state::Sums;
+pub(crate) use reader::range as clamped_slice;
+pub use row::{EntryEffect, Fact};
+pub use state::LedgerTotals;
 pub use storage::{
     DirLock, FaultyStorage, FileStorage, MemoryStorage, Op, Storage, StorageFile, disk_space,
 };
-pub use stored::Stored;
-pub use writer::{Ledger, Opening};
+pub use stored::StoredEntry;
+pub use writer::{Ledger, OpenParams};

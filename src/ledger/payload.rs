@@ -14,7 +14,7 @@ use crate::bao;
 use crate::id::Digest;
 use crate::reply::BlobRef;
 
-use super::limits::OUTBOARD_FROM;
+use super::limits::MIN_OUTBOARD_PAYLOAD;
 
 /// A payload with its name: digest and length.
 #[derive(Debug, Clone)]
@@ -34,7 +34,7 @@ impl Blob {
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
         let len = bytes.len() as u64;
-        let (digest, outboard) = if len < OUTBOARD_FROM {
+        let (digest, outboard) = if len < MIN_OUTBOARD_PAYLOAD {
             (Digest::of(&bytes), Vec::new())
         } else {
             bao::hash_with_outboard(&bytes)
@@ -45,9 +45,9 @@ impl Blob {
 
     /// Bytes whose name was verified before. A large payload is hashed again, for its outboard.
     #[must_use]
-    pub(crate) fn proven(name: BlobRef, bytes: Bytes) -> Self {
+    pub(crate) fn verified(name: BlobRef, bytes: Bytes) -> Self {
         debug_assert_eq!(bytes.len() as u64, name.len, "the length was verified");
-        if name.len >= OUTBOARD_FROM {
+        if name.len >= MIN_OUTBOARD_PAYLOAD {
             return Self::new(bytes);
         }
         Self { name, bytes: Some(bytes), outboard: Bytes::new(), file: None }
@@ -60,7 +60,7 @@ impl Blob {
 
     /// The name.
     #[must_use]
-    pub fn name(&self) -> BlobRef {
+    pub fn blob_ref(&self) -> BlobRef {
         self.name
     }
 
@@ -87,7 +87,7 @@ impl Blob {
 
     /// The number of bytes in memory.
     #[must_use]
-    pub fn in_memory(&self) -> u64 {
+    pub fn bytes_in_memory(&self) -> u64 {
         self.bytes().map_or(0, |bytes| bytes.len() as u64)
     }
 }

@@ -14,7 +14,7 @@ use crate::reply::BlobRef;
 
 use super::blobs::{DIR, NewFiles};
 use super::error::{LedgerError, ReadError};
-use super::limits::{INLINE_PAYLOAD, OUTBOARD_FROM, STREAM_PIECE};
+use super::limits::{MAX_INLINE_PAYLOAD, MIN_OUTBOARD_PAYLOAD, STREAM_PIECE};
 use super::payload::Blob;
 use super::reader::LedgerReader;
 use super::state::Shared;
@@ -75,7 +75,7 @@ impl PayloadWriter {
     /// Completes the payload. The result must be appended with an entry that names the payload. If
     /// the payload is too long for the entry's frame, it is durable when this returns.
     pub fn finish(mut self) -> Result<Blob, LedgerError> {
-        if self.files.is_none() && self.buffer.len() <= INLINE_PAYLOAD {
+        if self.files.is_none() && self.buffer.len() <= MAX_INLINE_PAYLOAD {
             return Ok(Blob::new(std::mem::take(&mut self.buffer).into()));
         }
         let shared = self.shared.clone();
@@ -87,7 +87,7 @@ impl PayloadWriter {
         let (digest, last_parents) = std::mem::take(&mut self.hasher).finish();
         let name = BlobRef { digest, len: self.len };
         let mut files = self.files.take().expect("flushing creates them");
-        if name.len >= OUTBOARD_FROM {
+        if name.len >= MIN_OUTBOARD_PAYLOAD {
             files.append_to_outboard(&last_parents)?;
         }
         Ok(Blob::on_disk(name, files.install(name)?))
@@ -143,7 +143,7 @@ pub struct PayloadReader {
 impl PayloadReader {
     /// The name of the payload.
     #[must_use]
-    pub fn name(&self) -> BlobRef {
+    pub fn blob_ref(&self) -> BlobRef {
         self.blob
     }
 

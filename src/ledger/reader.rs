@@ -29,13 +29,13 @@ use super::block::{self, Table};
 use super::entry::Entry;
 use super::error::{LedgerError, ReadError};
 use super::frame::Frame;
-use super::limits::OUTBOARD_FROM;
+use super::limits::MIN_OUTBOARD_PAYLOAD;
 use super::payload::Blob;
-use super::row::{Fact, Mark};
+use super::row::{EntryEffect, Fact};
 use super::run::{Place, Segment};
-use super::state::{Located, Shared, State, Sums, push_item, segment_path};
+use super::state::{LedgerTotals, Located, Shared, State, push_item, segment_path};
 use super::storage::open_if_exists;
-use super::stored::Stored;
+use super::stored::StoredEntry;
 
 /// Reads a ledger. It can also store payload files for the writer, but adds no entries. Cheap to
 /// clone. Any number of readers may be used beside the writer.
@@ -107,7 +107,7 @@ impl LedgerReader {
     }
 
     /// The entry with this sequence number. `None` if there is no such entry yet.
-    pub fn read(&self, seq: u64) -> Result<Option<Stored>, ReadError> {
+    pub fn read(&self, seq: u64) -> Result<Option<StoredEntry>, ReadError> {
         let found = self.locate(seq)?;
         found.map(|(segment, place)| self.read_at(seq, &segment, place)).transpose()
     }
@@ -115,13 +115,13 @@ impl LedgerReader {
     fn locate(&self, seq: u64) -> Result<Option<(Arc<Segment>, Place)>, ReadError> {
         match self.shared.locate(seq)? {
             Located::Beyond => Ok(None),
-            Located::Lost => Err(ReadError::Quarantined { seq }),
-            Located::Dropped => Err(ReadError::Dropped { seq }),
+            Located::Lost => Err(ReadError::Lost { seq }),
+            Located::Dropped => Err(ReadError::Deleted { seq }),
             Located::At(segment, place) => Ok(Some((segment, place))),
         }
     }
 
-    fn read_at(&self, seq: u64, segment: &Segment, place: Place) -> Result<Stored, ReadError> {
+    fn read_at(&self, seq: u64, segment: &Segment, place: Place) -> Result<StoredEntry, ReadError> {
         let offset = u64::from(place.offset);
         let failed = |error| self.shared.read_error(&segment_path(segment.first), error);
         let bytes = match segment.file().map_err(failed)?.read_exact(offset, place.len as usize) {
@@ -132,20 +132,20 @@ impl LedgerReader {
             Err(error) => return Err(failed(error)),
         };
         match Frame::parse(&bytes, segment.salt, offset) {
-            Some(frame) if frame.seq == seq => Ok(Stored::new(frame, &bytes)),
+            Some(frame) if frame.seq == seq => Ok(StoredEntry::new(frame, &bytes)),
             _ => Err(ReadError::Damaged { seq }),
         }
     }
 
     /// What the index says about an entry that answers a question or retracts an answer, even if
     /// the entry itself cannot be read. `None` if the index does not know such an entry.
-    pub fn fact(&self, seq: u64) -> Result<Option<(Mark, Fact)>, ReadError> {
+    pub fn fact(&self, seq: u64) -> Result<Option<(EntryEffect, Fact)>, ReadError> {
         self.shared.fact(seq)
     }
 
     /// The number of entries when the ledger was opened.
     #[must_use]
-    pub fn opened(&self) -> u64 {
+    pub fn length_at_open(&self) -> u64 {
         self.shared.opened
     }
 
@@ -154,13 +154,13 @@ impl LedgerReader {
     ///
     /// A fingerprint is the first eight bytes of a question's id or a payload's digest. The
     /// cassette fills its hash tables with them.
-    pub fn shard(
+    pub fn visit_shard(
         &self,
         table: Table,
         shard: u8,
         visit: &mut dyn FnMut(u64, u64),
     ) -> Result<(), ReadError> {
-        self.shared.shard(table, shard, visit)
+        self.shared.visit_shard(table, shard, visit)
     }
 
     /// The shard of a [`Table`] that a fingerprint belongs to: its upper 8 bits.
@@ -177,12 +177,12 @@ impl LedgerReader {
 
     /// Statistics of all written entries.
     #[must_use]
-    pub fn sums(&self) -> Sums {
-        self.shared.read().sums()
+    pub fn totals(&self) -> LedgerTotals {
+        self.shared.read().totals()
     }
 
     /// A payload that this entry names.
-    pub fn payload_of(&self, stored: &Stored, blob: BlobRef) -> Result<Bytes, ReadError> {
+    pub fn payload_of(&self, stored: &StoredEntry, blob: BlobRef) -> Result<Bytes, ReadError> {
         let seq = stored.seq;
         if let Some(payload) = stored.inline_payload(blob) {
             return payload;
@@ -212,7 +212,7 @@ impl LedgerReader {
         offset: u64,
         len: u32,
     ) -> Result<Bytes, ReadError> {
-        if blob.len >= OUTBOARD_FROM {
+        if blob.len >= MIN_OUTBOARD_PAYLOAD {
             return self.verified(
                 seq,
                 blob,
@@ -230,7 +230,7 @@ impl LedgerReader {
         blob: BlobRef,
         bytes: &Range<u64>,
     ) -> Result<(Bytes, ChunkProof), ReadError> {
-        if blob.len < OUTBOARD_FROM {
+        if blob.len < MIN_OUTBOARD_PAYLOAD {
             let payload = self.payload(seq, blob)?;
             let place =
                 |at: u64| usize::try_from(at).map_or(payload.len(), |at| at.min(payload.len()));
@@ -396,7 +396,7 @@ impl LedgerReader {
     /// Like [`Self::evidence`], for an entry that was already read.
     pub fn evidence_of(
         &self,
-        stored: &Stored,
+        stored: &StoredEntry,
         signer: &dyn Signer,
     ) -> Result<Option<Evidence>, ReadError> {
         let seq = stored.seq;

@@ -152,7 +152,7 @@ pub(super) fn recover(storage: &dyn Storage, node: NodeId) -> Result<Recovered, 
     report.entries = state.length();
     report.segments = state.segments.len() as u64;
     // Entries of kinds that this version does not know.
-    report.unknown = state.sums().unknown;
+    report.unknown = state.totals().unknown;
     Ok(Recovered { state, report, index, end, ends_within_frame })
 }
 
@@ -498,7 +498,8 @@ impl Replay<'_> {
                 {
                     self.start_epoch(epoch, start, parent.as_ref());
                 }
-                let names = stored.inline().map(|name| (name.digest.fingerprint(), stored.seq));
+                let names =
+                    stored.inline_refs().map(|name| (name.digest.fingerprint(), stored.seq));
                 self.state.unindexed.names.extend(names);
                 let end = u32::try_from(seen.end).expect("longer segments are quarantined");
                 self.state.push(row, end, None);

@@ -9,9 +9,9 @@ use super::entry::Entry;
 
 /// How an entry changes the answer to its question.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mark {
+pub enum EntryEffect {
     /// Not at all.
-    Plain,
+    None,
     /// It answers the question, and may be returned whenever the question is asked.
     Answer,
     /// It retracts an answer.
@@ -40,7 +40,7 @@ pub(super) struct Row {
     /// Where the frame begins in the segment.
     pub(super) offset: u32,
     pub(super) sort: Sort,
-    pub(super) mark: Mark,
+    pub(super) mark: EntryEffect,
     /// Whether other nodes are told of the entry.
     pub(super) announced: bool,
     pub(super) fact: Fact,
@@ -64,7 +64,7 @@ impl Row {
     pub(super) const LOST: Self = Self {
         offset: 0,
         sort: Sort::Lost,
-        mark: Mark::Plain,
+        mark: EntryEffect::None,
         announced: false,
         fact: Fact { question: 0, answer: 0 },
         leaf: [0; 32],
@@ -85,7 +85,7 @@ impl Row {
             },
             Entry::Retracted { request, answer, .. } => {
                 let fact = Fact { question: request.fingerprint(), answer: answer.fingerprint() };
-                Self { mark: Mark::Retraction, fact, ..plain }
+                Self { mark: EntryEffect::Retraction, fact, ..plain }
             }
             Entry::Epoch { .. } => Self { sort: Sort::Epoch, ..plain },
             Entry::Checkpoint { .. } => Self { sort: Sort::Checkpoint, ..plain },
@@ -97,7 +97,7 @@ impl Row {
     pub(super) fn of_record(leaf: Hash, record: &Record, answer: Digest) -> Self {
         Self {
             sort: Sort::Record,
-            mark: if record.class.is_memoised() { Mark::Answer } else { Mark::Plain },
+            mark: if record.class.is_memoised() { EntryEffect::Answer } else { EntryEffect::None },
             fact: Fact { question: record.request.fingerprint(), answer: answer.fingerprint() },
             payload: record.blobs().map(|blob| blob.len).sum(),
             leaf,

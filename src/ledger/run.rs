@@ -14,7 +14,7 @@ use crate::proof::Hash;
 
 use super::block::{self, BlockContent, Header, MAX_ENTRIES, Table};
 use super::frame::Salt;
-use super::row::{Fact, Mark, Row};
+use super::row::{EntryEffect, Fact, Row};
 use super::scan;
 use super::storage::StorageFile;
 
@@ -248,7 +248,7 @@ impl Run {
 
     /// Calls `visit` with the upper bits of every fingerprint in a shard of a table and the
     /// sequence number of its entry. A shard has the fingerprints with the same upper 8 bits.
-    pub(super) fn shard(
+    pub(super) fn visit_shard(
         &self,
         table: Table,
         shard: u8,
@@ -256,7 +256,7 @@ impl Run {
     ) -> io::Result<()> {
         let Index::OnDisk { file, at, header, .. } = &self.index else {
             let Index::InMemory(held) = &self.index else { return Ok(()) };
-            held.shard(self.first, table, shard, visit);
+            held.visit_shard(self.first, table, shard, visit);
             return Ok(());
         };
         let entry = read_part(&**file, *at, &header.bucket_entry(table, shard))?;
@@ -269,7 +269,7 @@ impl Run {
                 return Ok(());
             }
         }
-        self.rescan()?.shard(self.first, table, shard, visit);
+        self.rescan()?.visit_shard(self.first, table, shard, visit);
         Ok(())
     }
 
@@ -317,7 +317,7 @@ impl Run {
     }
 
     /// For each entry, whether it is announced, its mark and its fact.
-    pub(super) fn facts(&self) -> io::Result<Vec<(bool, Mark, Fact)>> {
+    pub(super) fn facts(&self) -> io::Result<Vec<(bool, EntryEffect, Fact)>> {
         let from_rows =
             |rows: &[Row]| rows.iter().map(|row| (row.announced, row.mark, row.fact)).collect();
         let Index::OnDisk { file, at, header, .. } = &self.index else {
@@ -377,7 +377,7 @@ impl MemoryIndex {
             scan::Found::Entry(seen) => {
                 if let Ok(local) = u32::try_from(self.rows.len()) {
                     self.names.extend(
-                        seen.stored.inline().map(|name| (name.digest.fingerprint(), local)),
+                        seen.stored.inline_refs().map(|name| (name.digest.fingerprint(), local)),
                     );
                 }
                 self.rows.push(seen.row());
@@ -387,14 +387,15 @@ impl MemoryIndex {
         }
     }
 
-    fn shard(&self, first: u64, table: Table, shard: u8, visit: &mut dyn FnMut(u64, u64)) {
+    fn visit_shard(&self, first: u64, table: Table, shard: u8, visit: &mut dyn FnMut(u64, u64)) {
         match table {
             Table::Questions => {
-                let marked = (first..).zip(&self.rows).filter(|(_, row)| row.mark != Mark::Plain);
+                let marked =
+                    (first..).zip(&self.rows).filter(|(_, row)| row.mark != EntryEffect::None);
                 let own = marked.filter(|(_, row)| block::shard_of(row.fact.question) == shard);
                 own.for_each(|(seq, row)| visit(block::kept(row.fact.question), seq));
             }
-            Table::Names => {
+            Table::Payloads => {
                 let own = self.names.iter().filter(|(name, _)| block::shard_of(*name) == shard);
                 own.for_each(|(name, local)| visit(block::kept(*name), first + u64::from(*local)));
             }

@@ -10,7 +10,7 @@ use crate::id::NodeId;
 use super::error::Cause;
 use super::frame::{Frame, Salt, resync};
 use super::row::Row;
-use super::stored::Stored;
+use super::stored::StoredEntry;
 
 /// Where the scanned bytes are in the ledger.
 #[derive(Debug, Clone, Copy)]
@@ -30,7 +30,7 @@ pub(super) struct Place {
 
 /// A valid entry.
 pub(super) struct Seen<'a> {
-    pub(super) stored: &'a Stored,
+    pub(super) stored: &'a StoredEntry,
     /// Where its frame begins.
     offset: u32,
     /// Where its frame ends.
@@ -91,7 +91,7 @@ pub(super) fn scan(bytes: &Bytes, place: Place, visit: &mut dyn FnMut(Found<'_>)
             visit(Found::Payload { place: offset..base + end as u64 });
         }
         let frame_bytes = rest.slice(..frame.len.min(rest.len()));
-        let stored = Stored::new(frame, &frame_bytes);
+        let stored = StoredEntry::new(frame, &frame_bytes);
         let offset = u32::try_from(offset).expect("longer segments are not read");
         at += frame_bytes.len();
         visit(Found::Entry(Seen { stored: &stored, offset, end: base + at as u64, owner }));

@@ -19,7 +19,7 @@ use crate::proof::{Hash, SignedHead, Tree};
 use super::block::{Table, Totals};
 use super::error::{LedgerError, ReadError};
 use super::payload::{Guards, PayloadBytes};
-use super::row::{Fact, Mark, Row, log_item};
+use super::row::{EntryEffect, Fact, Row, log_item};
 use super::run::{Place, Run, Segment};
 use super::storage::Storage;
 use super::tree::PagedTree;
@@ -174,8 +174,8 @@ impl State {
     }
 
     /// Statistics of all entries.
-    pub(super) fn sums(&self) -> Sums {
-        let mut sums = Sums::default();
+    pub(super) fn totals(&self) -> LedgerTotals {
+        let mut sums = LedgerTotals::default();
         for run in &self.runs {
             match (run.header(), run.rows()) {
                 (Some(header), _) => sums.add(&header.totals),
@@ -189,7 +189,7 @@ impl State {
 
 /// Statistics of a ledger.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Sums {
+pub struct LedgerTotals {
     /// Records of replies: those that this node observed, and those that it adopted from others.
     pub records: u64,
     /// Records whose reply may be returned when the same question is asked again.
@@ -202,7 +202,7 @@ pub struct Sums {
     pub payload: u64,
 }
 
-impl Sums {
+impl LedgerTotals {
     fn add(&mut self, totals: &Totals) {
         self.records += u64::from(totals.records);
         self.answers += u64::from(totals.answers);
@@ -325,11 +325,13 @@ impl Shared {
     }
 
     /// What the index says about an entry; see [`super::LedgerReader::fact`].
-    pub(super) fn fact(&self, seq: u64) -> Result<Option<(Mark, Fact)>, ReadError> {
+    pub(super) fn fact(&self, seq: u64) -> Result<Option<(EntryEffect, Fact)>, ReadError> {
         let run = {
             let state = self.read();
             if let Some(row) = state.unindexed_row(seq) {
-                return Ok(Some((row.mark, row.fact)).filter(|(mark, _)| *mark != Mark::Plain));
+                return Ok(
+                    Some((row.mark, row.fact)).filter(|(mark, _)| *mark != EntryEffect::None)
+                );
             }
             state.run_of(seq).cloned()
         };
@@ -338,7 +340,9 @@ impl Shared {
         let facts =
             run.facts().map_err(|error| self.read_error(&index_path(run.segment.first), error))?;
         let fact = usize::try_from(seq - run.first).ok().and_then(|local| facts.get(local));
-        Ok(fact.filter(|(_, mark, _)| *mark != Mark::Plain).map(|(_, mark, fact)| (*mark, *fact)))
+        Ok(fact
+            .filter(|(_, mark, _)| *mark != EntryEffect::None)
+            .map(|(_, mark, fact)| (*mark, *fact)))
     }
 
     /// Adds the announcement log's items for these entries, until there are `max` items.
@@ -403,7 +407,7 @@ impl Shared {
     /// Calls `visit` with every fingerprint in a shard of a table and the sequence number of its
     /// entry, for all entries that existed when the ledger was opened. A table leads from questions
     /// or inline payloads to entries. A shard has the fingerprints with the same upper 8 bits.
-    pub(super) fn shard(
+    pub(super) fn visit_shard(
         &self,
         table: Table,
         shard: u8,
@@ -415,7 +419,7 @@ impl Shared {
             state.runs.iter().take_while(|run| run.first < self.opened).cloned().collect()
         };
         for run in runs {
-            run.shard(table, shard, &mut |fingerprint, seq| {
+            run.visit_shard(table, shard, &mut |fingerprint, seq| {
                 if seq < self.opened {
                     visit(fingerprint, seq);
                 }

@@ -18,7 +18,7 @@ use super::row::{Row, Sort};
 /// An entry that was read from a segment, with its inline payloads: the short outputs of a reply,
 /// which are stored in the frame of the entry.
 #[derive(Debug, Clone)]
-pub struct Stored {
+pub struct StoredEntry {
     /// Its sequence number.
     pub seq: u64,
     /// Whether other nodes are told of the entry.
@@ -34,7 +34,7 @@ pub struct Stored {
     payloads_whole: bool,
 }
 
-impl Stored {
+impl StoredEntry {
     pub(super) fn new(frame: Frame, bytes: &Bytes) -> Self {
         let entry = Entry::read(frame.kind, &frame.body(bytes));
         let Frame { seq, kind, announced, body, payloads, payloads_whole, .. } = frame;
@@ -43,7 +43,7 @@ impl Stored {
 
     /// The kind byte and the body, as they are stored.
     #[must_use]
-    pub fn source(&self) -> (u8, Bytes) {
+    pub fn kind_and_body(&self) -> (u8, Bytes) {
         (self.kind, self.frame.slice(self.body.clone()))
     }
 
@@ -77,7 +77,7 @@ impl Stored {
     }
 
     /// The names of the payloads that are stored inline. All others have files of their own.
-    pub fn inline(&self) -> impl Iterator<Item = BlobRef> + '_ {
+    pub fn inline_refs(&self) -> impl Iterator<Item = BlobRef> + '_ {
         self.payloads
             .iter()
             .filter(|(_, range)| range.end <= self.frame.len())

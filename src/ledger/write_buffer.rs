@@ -133,6 +133,6 @@ impl WriteBuffer {
 /// The payloads that are stored in the frame. Equal ones are stored once.
 fn inline_payloads(payloads: &[Blob]) -> Vec<(BlobRef, &Bytes)> {
     let mut seen = BTreeSet::new();
-    let inline = payloads.iter().filter_map(|blob| Some((blob.name(), blob.inline()?)));
+    let inline = payloads.iter().filter_map(|blob| Some((blob.blob_ref(), blob.inline()?)));
     inline.filter(|(name, _)| seen.insert(*name)).collect()
 }

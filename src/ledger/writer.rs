@@ -8,7 +8,7 @@
 //! - An epoch is what was appended between two openings. It has a Merkle tree, which proves its
 //!   entries to other nodes.
 //!
-//! `append` gives an entry its sequence number and buffers its frame. `write_out` writes the
+//! `append` gives an entry its sequence number and buffers its frame. `flush` writes the
 //! buffer. From then on readers see the entry. `commit` also makes it durable: it survives a crash
 //! of the machine.
 //!
@@ -41,7 +41,7 @@ use super::write_buffer::WriteBuffer;
 
 /// How a ledger is opened for writing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Opening {
+pub struct OpenParams {
     /// The node that owns the ledger.
     pub node: NodeId,
     /// The name of the new epoch: 128 random bits that were never used before.
@@ -52,7 +52,7 @@ pub struct Opening {
     pub segment_bytes: u64,
 }
 
-impl Opening {
+impl OpenParams {
     /// An opening with segments of the default length.
     #[must_use]
     pub fn new(node: NodeId, epoch: EpochId, now: u64) -> Self {
@@ -107,7 +107,7 @@ impl Ledger {
     /// epoch, which is durable when this returns.
     pub fn open(
         storage: Arc<dyn Storage>,
-        opening: &Opening,
+        opening: &OpenParams,
     ) -> Result<(Self, Recovery), OpenError> {
         let Recovered { state, report, index, end, ends_within_frame } =
             recover(&*storage, opening.node)?;
@@ -148,7 +148,7 @@ impl Ledger {
     }
 
     /// Writes the first entry of the new epoch and makes it durable.
-    fn start_epoch(&mut self, opening: &Opening) -> Result<(), OpenError> {
+    fn start_epoch(&mut self, opening: &OpenParams) -> Result<(), OpenError> {
         let shared = self.shared.clone();
         let open_error =
             |Failure { path, source, .. }| OpenError::io(shared.storage.locate(&path), source);
@@ -161,7 +161,7 @@ impl Ledger {
         let parent = self
             .last_epoch()
             .map_err(|error| OpenError::io(".".into(), io::Error::other(error)))?;
-        let Opening { node, epoch, now: opened_at, .. } = *opening;
+        let OpenParams { node, epoch, now: opened_at, .. } = *opening;
         let entry = Entry::Epoch { epoch, start: self.next_seq(), parent, node, opened_at };
         let entry = EncodedEntry::new(entry).expect("an epoch entry is short");
         self.buffer.push(&entry, &[], false);
@@ -231,14 +231,14 @@ impl Ledger {
     /// Writes the buffer and returns the number of written entries in the ledger. They survive a
     /// crash of the process, but not of the machine. If it fails, entries that were not written are
     /// dropped, and later ones get their sequence numbers.
-    pub fn write_out(&mut self) -> Result<u64, LedgerError> {
+    pub fn flush(&mut self) -> Result<u64, LedgerError> {
         self.shared.check_sound()?;
         self.write_buffered().map_err(|failure| self.drop_unwritten(failure))?;
         Ok(self.next_seq())
     }
 
     /// Writes the buffer, makes everything durable and returns the number of durable entries in the
-    /// ledger. Fails like [`Self::write_out`].
+    /// ledger. Fails like [`Self::flush`].
     pub fn commit(&mut self) -> Result<u64, LedgerError> {
         self.shared.check_sound()?;
         self.write_and_sync().map_err(|failure| self.drop_unwritten(failure))?;
@@ -383,7 +383,7 @@ fn check_appendable(entry: &EncodedEntry, payloads: &[Blob]) -> Result<(), Ledge
         _ => {}
     }
     let Some(record) = entry.record() else { return Ok(()) };
-    let given: BTreeSet<_> = payloads.iter().map(Blob::name).collect();
+    let given: BTreeSet<_> = payloads.iter().map(Blob::blob_ref).collect();
     match record.blobs().position(|name| !given.contains(&name)) {
         Some(position) => Err(LedgerError::Payload { position }),
         None => Ok(()),

@@ -61,7 +61,7 @@ impl Node {
                 // clock says.
                 let now = cassette.observed_at(id, &resolved.request.class, now);
                 let metadata = Observation::of(id, &resolved, &evaluated, now);
-                let blob_refs = payloads.iter().map(Blob::name);
+                let blob_refs = payloads.iter().map(Blob::blob_ref);
                 let record =
                     Record::observe_with_blobs(metadata, &evaluated.reply, blob_refs, producer);
                 Ok((id, record, payloads))
@@ -109,7 +109,7 @@ impl Node {
             writer = self.run_blocking(write).await?;
         }
         let blob = self.run_blocking(move || writer.finish().map_err(ledger_error)).await?;
-        let name = blob.name();
+        let name = blob.blob_ref();
         // The ledger keeps only payloads that a record refers to. So add a dummy record with the
         // payload as its standard output. Its class is `Effectful` because such records are never
         // reused as answers.

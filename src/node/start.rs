@@ -33,7 +33,7 @@ use crate::id::{EpochId, NodeId};
 use crate::identity::{Identity, Signer};
 use crate::ledger::limits::SEGMENT_BYTES;
 use crate::ledger::{
-    FileStorage, MemoryStorage, Opening, Recovery, Storage, disk_budget, disk_space,
+    FileStorage, MemoryStorage, OpenParams, Recovery, Storage, disk_budget, disk_space,
 };
 use crate::membership::{Members, Trust};
 
@@ -147,7 +147,7 @@ impl NodeBuilder {
     ) -> Result<(RecorderHandle, watch::Receiver<u64>), StartError> {
         // Each start begins a new epoch of the ledger, with a random id.
         let epoch = random().map_err(system_error("randomness"))?;
-        let mut opening = Opening::new(node, EpochId::from_bytes(epoch), unix_micros());
+        let mut opening = OpenParams::new(node, EpochId::from_bytes(epoch), unix_micros());
         let mut options = self.cassette;
         if let Some(directory) = &self.data_dir {
             let budget = disk_budget(directory, &*storage, options.disk_bytes);

@@ -16,7 +16,7 @@ use crate::cassette::{Cassette, CassetteOptions, CassetteWriter, Durability, Tic
 use crate::fabric::{FlightId, Time};
 use crate::id::{ContentId, Digest, EpochId, NodeId};
 use crate::ledger::{
-    FaultyStorage, LedgerError, MemoryStorage, Op, OpenError, Opening, Recovery, Storage,
+    FaultyStorage, LedgerError, MemoryStorage, Op, OpenError, OpenParams, Recovery, Storage,
     StorageFile,
 };
 use crate::record::Record;
@@ -65,8 +65,10 @@ impl Disk {
         epoch: EpochId,
         now: u64,
     ) -> Result<(Writing, Recovery), OpenError> {
-        let opening =
-            Opening { segment_bytes: self.settings.segment * 1024, ..Opening::new(me, epoch, now) };
+        let opening = OpenParams {
+            segment_bytes: self.settings.segment * 1024,
+            ..OpenParams::new(me, epoch, now)
+        };
         let storage: Arc<dyn Storage> = match self.mutation {
             Some(Mutation::SkipSync) => Arc::new(LyingStorage(Arc::new(self.faulty.clone()))),
             _ => Arc::new(self.faulty.clone()),
@@ -323,7 +325,7 @@ impl Writing {
             .extend(self.appended.extract_if(.., |(seq, _)| *seq < length).map(acknowledge));
         if let Some(keep) = self.keep {
             let freed = self.writer.drop_segments(length.saturating_sub(keep), 0)?;
-            history.nodes[node].dropped |= freed.dropped > 0;
+            history.nodes[node].dropped |= freed.deleted_segments > 0;
         }
         Ok(())
     }

@@ -225,7 +225,7 @@ fn compare(cassette: &Cassette, seq: u64, entry: &Entry, unread: &mut bool) -> O
                 .is_some_and(|r| r.request == entry.id && r.answer() == entry.answer);
             (!same).then_some(Found::Other)
         }
-        Err(ReadError::Dropped { .. }) => None,
+        Err(ReadError::Deleted { .. }) => None,
         Err(ReadError::Io { .. }) => {
             *unread = true;
             None

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use evalmesh::id::{ContentId, EpochId};
 use evalmesh::identity::{Identity, Signer};
-use evalmesh::ledger::{Blob, Entry, Ledger, MemoryStorage, Opening, Storage};
+use evalmesh::ledger::{Blob, Entry, Ledger, MemoryStorage, OpenParams, Storage};
 use evalmesh::record::{Observation, Record};
 use evalmesh::reply::{Payload, Reply};
 use evalmesh::request::Class;
@@ -22,8 +22,8 @@ fn identity() -> Identity {
     Identity::from_seed([7; 32])
 }
 
-fn opening(epoch: u8) -> Opening {
-    Opening::new(identity().node(), EpochId::from_bytes([epoch; 16]), u64::from(epoch))
+fn opening(epoch: u8) -> OpenParams {
+    OpenParams::new(identity().node(), EpochId::from_bytes([epoch; 16]), u64::from(epoch))
 }
 
 fn record(n: u64) -> (Record, Blob) {
@@ -74,7 +74,7 @@ fn check(storage: &MemoryStorage) {
                 Entry::Observed(record),
                 "another entry than the one that was written"
             );
-            if let Ok(bytes) = reader.payload_of(&stored, blob.name()) {
+            if let Ok(bytes) = reader.payload_of(&stored, blob.blob_ref()) {
                 assert_eq!(Some(&bytes), blob.bytes(), "other bytes than those that were written");
                 whole.push(n);
             }

@@ -10,7 +10,7 @@ use evalmesh::cassette::{
 };
 use evalmesh::id::{ContentId, EpochId};
 use evalmesh::identity::{Ed25519, Identity, Signer};
-use evalmesh::ledger::{FileStorage, Inspector, LedgerError, Opening, Visit};
+use evalmesh::ledger::{FileStorage, Inspector, LedgerError, OpenParams, Visit};
 use evalmesh::record::Observation;
 use evalmesh::reply::Reply;
 use evalmesh::request::Class;
@@ -51,7 +51,7 @@ impl Drop for SmallDisk {
 
 fn open(folder: &Path, epoch: u8) -> CassetteWriter {
     let (node, epoch) = (Identity::from_seed([7; 32]).node(), EpochId::from_bytes([epoch; 16]));
-    let opening = Opening { segment_bytes: 4 << 20, ..Opening::new(node, epoch, 1) };
+    let opening = OpenParams { segment_bytes: 4 << 20, ..OpenParams::new(node, epoch, 1) };
     let options = CassetteOptions { ram_bytes: 0, ..CassetteOptions::default() };
     let storage = Arc::new(FileStorage::open(folder).expect("opens"));
     let (writer, recovery) = CassetteWriter::open(storage, &opening, options).expect("opens");
@@ -146,9 +146,9 @@ fn a_full_disk_costs_nothing_acknowledged_and_recording_goes_on_when_there_is_sp
     }
     // Payload files go first. There is no space for copies of segments until the oldest one is dropped.
     let freed = writer.evict(20 << 20, 1).expect("frees");
-    assert!(freed.payloads > 100 && freed.dropped == 0, "{freed:?}");
+    assert!(freed.payloads > 100 && freed.deleted_segments == 0, "{freed:?}");
     let freed = writer.evict(6 << 20, 1).expect("frees");
-    assert!(freed.dropped <= 2 && freed.segments > 0, "{freed:?}");
+    assert!(freed.deleted_segments <= 2 && freed.rewritten_segments > 0, "{freed:?}");
     writer.close().expect("there is space again");
     drop(cassette);
     disk.freeze(true);
@@ -177,7 +177,7 @@ fn a_hundred_thousand_tiny_replies_take_little_memory_and_few_files() {
         ..CassetteOptions::default()
     };
     let opening = |epoch| {
-        Opening::new(Identity::from_seed([7; 32]).node(), EpochId::from_bytes([epoch; 16]), 1)
+        OpenParams::new(Identity::from_seed([7; 32]).node(), EpochId::from_bytes([epoch; 16]), 1)
     };
     let storage = || Arc::new(FileStorage::open(folder.path()).expect("opens"));
     let (writer, _) = CassetteWriter::open(storage(), &opening(1), options).expect("opens");

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use evalmesh::id::{ContentId, EpochId};
 use evalmesh::identity::{Ed25519, Identity, Signer};
 use evalmesh::ledger::{
-    Blob, Entry, FaultyStorage, Ledger, LedgerError, MemoryStorage, Op, Opening, ReadError,
+    Blob, Entry, FaultyStorage, Ledger, LedgerError, MemoryStorage, Op, OpenParams, ReadError,
 };
 use evalmesh::record::{Observation, Record};
 use evalmesh::reply::Reply;
@@ -101,9 +101,9 @@ impl World {
     fn open(&mut self, torn: bool) {
         self.faulty.heal();
         self.epochs += 1;
-        let opening = Opening {
+        let opening = OpenParams {
             segment_bytes: 4 * 1024,
-            ..Opening::new(self.identity.node(), EpochId::from_bytes([self.epochs; 16]), 1)
+            ..OpenParams::new(self.identity.node(), EpochId::from_bytes([self.epochs; 16]), 1)
         };
         let (ledger, recovery) =
             Ledger::open(Arc::new(self.faulty.clone()), &opening).expect("a healed disk opens");
@@ -119,7 +119,7 @@ impl World {
                     Slot::Record(n, len) => {
                         let (record, blobs) = record(&self.identity, n, len);
                         assert_eq!(stored.entry, Entry::Observed(record), "at {seq}");
-                        let bytes = reader.payload_of(&stored, blobs[0].name());
+                        let bytes = reader.payload_of(&stored, blobs[0].blob_ref());
                         let whole =
                             bytes.as_ref().is_ok_and(|bytes| Some(bytes) == blobs[0].bytes());
                         assert!(
@@ -133,7 +133,7 @@ impl World {
                     Slot::Hollow(n, len) => {
                         let (record, blobs) = record(&self.identity, n, len);
                         assert_eq!(stored.entry, Entry::Observed(record), "at {seq}");
-                        let bytes = reader.payload_of(&stored, blobs[0].name());
+                        let bytes = reader.payload_of(&stored, blobs[0].blob_ref());
                         assert!(bytes.is_err(), "what was damaged at {seq} is back");
                     }
                     Slot::Epoch => assert!(matches!(stored.entry, Entry::Epoch { .. }), "at {seq}"),
@@ -142,7 +142,7 @@ impl World {
                 Ok(None) => {
                     panic!("{length} entries were recovered, and at {seq} there is nothing")
                 }
-                Err(error @ (ReadError::Quarantined { .. } | ReadError::Damaged { .. })) => {
+                Err(error @ (ReadError::Lost { .. } | ReadError::Damaged { .. })) => {
                     let fits = *slot == Slot::Lost || (torn && seq >= model.durable);
                     assert!(fits, "{error}, and {} are durable: {recovery:?}", model.durable);
                     assert!(
@@ -199,7 +199,7 @@ impl World {
                     Err(error) => return self.failed(&error),
                 }
             }
-            Step::WriteOut => match self.ledger.as_mut().expect("it is open").write_out() {
+            Step::WriteOut => match self.ledger.as_mut().expect("it is open").flush() {
                 Ok(written) => self.model.written = usize::try_from(written).expect("few"),
                 Err(error) => return self.failed(&error),
             },
@@ -254,7 +254,7 @@ impl World {
     fn failed(&mut self, error: &LedgerError) {
         let mut error = error.clone();
         while matches!(error, LedgerError::Io { .. }) {
-            error = match self.ledger.as_mut().expect("it is open").write_out() {
+            error = match self.ledger.as_mut().expect("it is open").flush() {
                 Ok(written) => {
                     let (written, model) =
                         (usize::try_from(written).expect("few"), &mut self.model);

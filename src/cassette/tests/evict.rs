@@ -19,8 +19,8 @@ use crate::reply::BlobRef;
 
 const SMALL: u64 = 20_000;
 
-fn small(epoch: u8) -> Opening {
-    Opening { segment_bytes: SMALL, ..opening(epoch) }
+fn small(epoch: u8) -> OpenParams {
+    OpenParams { segment_bytes: SMALL, ..opening(epoch) }
 }
 
 fn open_small(storage: &dyn Fn() -> Arc<dyn Storage>, epoch: u8) -> CassetteWriter {
@@ -81,7 +81,7 @@ fn a_budget_drops_payloads_oldest_first_and_spares_pinned_and_served_ones() {
     assert_eq!(text(&cassette, 0), Ok(large(0)), "served lately");
     let used = Compactor::new(cassette.ledger().clone()).disk_bytes().expect("reads");
     let freed = writer.evict(used - 50_000, 1).expect("evicts");
-    assert!(freed.bytes >= 50_000 && freed.segments == 0, "{freed:?}");
+    assert!(freed.bytes >= 50_000 && freed.rewritten_segments == 0, "{freed:?}");
     assert_eq!(text(&cassette, 0), Ok(large(0)), "a second chance");
     assert_eq!(text(&cassette, 1), Ok(large(1)), "pinned");
     assert_eq!(text(&cassette, 2), Err(NotHeld::PayloadGone));
@@ -89,7 +89,7 @@ fn a_budget_drops_payloads_oldest_first_and_spares_pinned_and_served_ones() {
     assert_eq!(cassette.stats().damaged, 0, "dropped is not damaged");
 
     let freed = writer.evict(0, 2).expect("evicts");
-    assert!(freed.segments > 1, "{freed:?}");
+    assert!(freed.rewritten_segments > 1, "{freed:?}");
     for n in [1, 12] {
         assert!(text(&cassette, n).is_ok(), "{n} is pinned");
     }
@@ -132,7 +132,11 @@ fn compaction_gives_back_retracted_payloads_and_left_over_files() {
         .expect("writes");
     let mut turns = Vec::new();
     let freed = writer.compact(&mut |done, all| turns.push((done, all))).expect("compacts");
-    assert_eq!((freed.segments, freed.payloads), (1, 2), "one answer in a frame, one file");
+    assert_eq!(
+        (freed.rewritten_segments, freed.payloads),
+        (1, 2),
+        "one answer in a frame, one file"
+    );
     assert!(freed.bytes > 777 + 900, "{freed:?}");
     assert!(
         turns.first().is_some_and(|(done, all)| *done == 0 && *all > 1)
@@ -213,12 +217,12 @@ fn the_floor_spares_pinned_records_and_keeps_what_was_retracted() {
     pins::store(&disk, &[id(30)].into()).expect("stores");
     let pinned = writer.drop_segments(u64::MAX, 9).expect("drops");
     let floor = cassette.ledger().log_start();
-    assert!(pinned.dropped > 0 && floor > 5, "{pinned:?}, {floor}");
+    assert!(pinned.deleted_segments > 0 && floor > 5, "{pinned:?}, {floor}");
     assert!(text(&cassette, 30).is_ok(), "pinned");
     pins::store(&disk, &BTreeSet::new()).expect("stores");
     let freed = writer.evict(10_000, 10).expect("evicts");
     assert!(
-        freed.dropped > 0 && cassette.ledger().log_start() > floor,
+        freed.deleted_segments > 0 && cassette.ledger().log_start() > floor,
         "{freed:?}: facts alone were too many"
     );
     for epoch in 2..4 {
@@ -264,7 +268,7 @@ fn answers_are_found_at_every_step_of_a_compaction() {
     let mut writer =
         open_small(&|| Arc::new(Hooked { inner: disk.clone(), hook: hook.clone() }), 2);
     reader.set(writer.cassette()).expect("set once");
-    assert_eq!(writer.compact(&mut |_, _| {}).expect("compacts").segments, 1);
+    assert_eq!(writer.compact(&mut |_, _| {}).expect("compacts").rewritten_segments, 1);
 }
 
 #[test]
@@ -277,7 +281,7 @@ fn a_retraction_that_is_appended_again_is_not_dropped_in_turn() {
         writer.retract(id(n), answer, 5).expect("retracts");
     }
     writer.commit().expect("commits");
-    assert!(writer.drop_segments(u64::MAX, 9).expect("drops").dropped > 1);
+    assert!(writer.drop_segments(u64::MAX, 9).expect("drops").deleted_segments > 1);
     drop(writer);
     let cassette = open_small(&shared, 2).cassette();
     let forgotten = (0..1000).filter(|n| !cassette.is_retracted(id(*n), answer)).count();
@@ -316,7 +320,7 @@ fn compaction_leaves_nothing_of_a_retracted_secret() {
     writer.commit().expect("commits");
     assert!(is_on_disk(&disk, "large secret") && is_on_disk(&disk, "short secret"));
     let freed = writer.compact(&mut |_, _| {}).expect("compacts");
-    assert_eq!((freed.payloads, freed.segments), (2, 1), "{freed:?}");
+    assert_eq!((freed.payloads, freed.rewritten_segments), (2, 1), "{freed:?}");
     assert!(!is_on_disk(&disk, "large secret") && !is_on_disk(&disk, "short secret"));
     drop(writer);
     let writer = open_small(&shared, 2);
@@ -366,7 +370,7 @@ fn a_full_disk_does_not_keep_payload_files_from_being_evicted() {
     let used = Compactor::new(writer.cassette().ledger().clone()).disk_bytes().expect("counts");
     faulty.fill(0, 0);
     let freed = writer.evict(used - 100_000, 1).expect("evicts");
-    assert!(freed.bytes >= 100_000 && freed.segments == 0, "{freed:?}");
+    assert!(freed.bytes >= 100_000 && freed.rewritten_segments == 0, "{freed:?}");
     assert!(text(&writer.cassette(), 0).is_ok(), "no segment could be rewritten");
 }
 
@@ -459,7 +463,7 @@ fn all_observations_of_a_pinned_question_are_kept() {
         fill(&mut writer);
     }
     pins::store(&disk, &[id(100)].into()).expect("stores");
-    assert_eq!(writer.drop_segments(u64::MAX, 10).expect("drops").dropped, 0);
+    assert_eq!(writer.drop_segments(u64::MAX, 10).expect("drops").deleted_segments, 0);
     pins::store(&disk, &BTreeSet::new()).expect("stores");
-    assert!(writer.drop_segments(u64::MAX, 11).expect("drops").dropped > 1);
+    assert!(writer.drop_segments(u64::MAX, 11).expect("drops").deleted_segments > 1);
 }

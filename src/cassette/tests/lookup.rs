@@ -211,7 +211,7 @@ fn a_damaged_payload_is_a_typed_miss_and_healed_by_a_new_record() {
     file.read_at(&mut bytes, 0).expect("reads");
     let at = bytes.windows(6).position(|window| window == b"inline").expect("there");
     file.write_at(b"I", at as u64).expect("writes");
-    let digest = Blob::new(large.clone().into()).name().digest.to_string();
+    let digest = Blob::new(large.clone().into()).blob_ref().digest.to_string();
     let blob = storage.open(&format!("blobs/{}/{digest}", &digest[..2])).expect("there");
     blob.write_at(b"Z", 777).expect("writes");
 
@@ -222,7 +222,7 @@ fn a_damaged_payload_is_a_typed_miss_and_healed_by_a_new_record() {
         assert_eq!(text(&cassette, n), Err(NotHeld::PayloadGone));
         assert!(cassette.evidence(id(n), u64::MAX, &identity()).expect("reads").is_none());
     }
-    let inline = Blob::new(Bytes::from_static(b"inline")).name().digest;
+    let inline = Blob::new(Bytes::from_static(b"inline")).blob_ref().digest;
     assert_eq!(cassette.blob(inline).expect("reads"), None);
     assert_eq!(text(&cassette, 3), Ok("neighbour".to_owned()));
     assert_eq!(cassette.stats().damaged, 2);
@@ -347,7 +347,7 @@ fn a_payload_that_very_many_records_share_is_found_through_few_of_them() {
     }
     writer.commit().expect("commits");
     let check = |cassette: &Cassette| {
-        let digest = Blob::new(Bytes::from_static(b"shared")).name().digest;
+        let digest = Blob::new(Bytes::from_static(b"shared")).blob_ref().digest;
         assert_eq!(cassette.blob(digest).expect("reads").as_deref(), Some(&b"shared"[..]));
         let entries = cassette.inner.index.entries_with_payload(&digest).expect("reads");
         assert!(entries.as_slice().len() <= 16, "{} entries", entries.as_slice().len());

@@ -20,7 +20,7 @@ use super::*;
 use crate::error::NotHeld;
 use crate::id::{ContentId, EpochId};
 use crate::identity::{Ed25519, Identity, Signer};
-use crate::ledger::{Entry, Ledger, MemoryStorage, Opening, Recovery};
+use crate::ledger::{Entry, Ledger, MemoryStorage, OpenParams, Recovery};
 use crate::record::{Observation, Record};
 use crate::reply::{Payload, Reply};
 use crate::request::Class;
@@ -30,8 +30,8 @@ pub(super) fn identity() -> Identity {
     Identity::from_seed([7; 32])
 }
 
-pub(super) fn opening(epoch: u8) -> Opening {
-    Opening::new(identity().node(), EpochId::from_bytes([epoch; 16]), u64::from(epoch))
+pub(super) fn opening(epoch: u8) -> OpenParams {
+    OpenParams::new(identity().node(), EpochId::from_bytes([epoch; 16]), u64::from(epoch))
 }
 
 pub(super) fn open(storage: &MemoryStorage, epoch: u8) -> CassetteWriter {
@@ -90,7 +90,7 @@ pub(super) fn foreign_record(
     record: Record,
     bytes: Vec<Bytes>,
 ) -> VerifiedReply {
-    let opening = Opening::new(producer.node(), EpochId::from_bytes([99; 16]), 1);
+    let opening = OpenParams::new(producer.node(), EpochId::from_bytes([99; 16]), 1);
     let (mut ledger, _) = Ledger::open(Arc::new(MemoryStorage::new()), &opening).expect("opens");
     let id = record.request;
     let blobs: Vec<_> = bytes.iter().cloned().map(crate::ledger::Blob::new).collect();

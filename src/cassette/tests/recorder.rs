@@ -97,7 +97,7 @@ fn no_record_waits_for_the_long_payload_of_another() {
 
 #[test]
 fn deleted_segments_are_reported() {
-    let small = Opening { segment_bytes: 2000, ..opening(1) };
+    let small = OpenParams { segment_bytes: 2000, ..opening(1) };
     let options = CassetteOptions { disk_bytes: Some(10_000), ..CassetteOptions::default() };
     let (mut writer, _) =
         CassetteWriter::open(Arc::new(MemoryStorage::new()), &small, options).expect("opens");
@@ -284,7 +284,7 @@ fn a_disk_budget_is_kept_and_nobody_who_records_waits_for_that() {
         }
     });
     let storage = Arc::new(Hooked { inner: disk, hook });
-    let small = Opening { segment_bytes: 20_000, ..opening(1) };
+    let small = OpenParams { segment_bytes: 20_000, ..opening(1) };
     let options = CassetteOptions { disk_bytes: Some(BUDGET), ..CassetteOptions::default() };
     let (writer, _) = CassetteWriter::open(storage, &small, options).expect("opens");
     let recorder = Recorder::start(writer, None).expect("a thread");

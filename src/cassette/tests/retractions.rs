@@ -120,7 +120,7 @@ fn an_answer_that_was_recorded_again_is_not_retracted_when_its_payload_is_gone()
 #[test]
 fn a_damaged_retraction_outlives_its_segment() {
     let disk = MemoryStorage::new();
-    let small = |epoch| Opening { segment_bytes: 20_000, ..opening(epoch) };
+    let small = |epoch| OpenParams { segment_bytes: 20_000, ..opening(epoch) };
     let open = |epoch| {
         let options = CassetteOptions::default();
         CassetteWriter::open(Arc::new(disk.clone()), &small(epoch), options).expect("opens").0
@@ -133,7 +133,7 @@ fn a_damaged_retraction_outlives_its_segment() {
     writer.close().expect("closes");
     flip(&disk, find(&disk, &body()));
     let mut writer = open(2);
-    assert!(writer.drop_segments(u64::MAX, 9).expect("drops").dropped > 0);
+    assert!(writer.drop_segments(u64::MAX, 9).expect("drops").deleted_segments > 0);
     drop(writer);
     let theirs = foreign(1, Class::Portable, &Reply::ok("wrong"));
     assert!(matches!(open(3).adopt(theirs, true), Err(LedgerError::Retracted { .. })));

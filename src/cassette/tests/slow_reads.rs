@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use super::*;
-use crate::ledger::{Storage, StorageFile, Stored};
+use crate::ledger::{Storage, StorageFile, StoredEntry};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -94,7 +94,7 @@ impl StorageFile for File {
 }
 
 /// Reads something that is not in memory. The entry is one that was read before.
-type Read = fn(&Cassette, &Stored);
+type Read = fn(&Cassette, &StoredEntry);
 
 #[test]
 fn a_record_is_written_while_a_read_hangs() {

@@ -110,7 +110,7 @@ fn deleted(bad: &Identity, good: &Identity) -> CassetteWriter {
     adopt(&mut writer, bad, "in memory");
     writer.ledger.start_segment().expect("starts");
     adopt(&mut writer, good, &"in a file".repeat(5000));
-    assert_eq!(writer.evict(0, 1).expect("evicts").dropped, 1);
+    assert_eq!(writer.evict(0, 1).expect("evicts").deleted_segments, 1);
     let found = cassette.lookup_filtered(id(1), |record| record.producer == good.node());
     assert!(matches!(found, Ok(Lookup::Miss(_))));
     assert!(cassette.lookup_cached(id(1)).is_some());

@@ -10,7 +10,7 @@ use super::{LedgerDir, open_failure, segment_progress};
 use crate::cassette::{CassetteOptions, CassetteWriter};
 use crate::cli::{DataDir, Failure, exit, parse_size, print_text};
 use crate::id::EpochId;
-use crate::ledger::{FileStorage, Freed, LedgerError, OpenError, Opening};
+use crate::ledger::{FileStorage, Freed, LedgerError, OpenError, OpenParams};
 use crate::node::{random, unix_micros};
 
 #[derive(Debug, clap::Args)]
@@ -37,7 +37,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let epoch = random()
         .map_err(|error| Failure::new(exit::FAILED, format!("no randomness: {error}"), None))?;
     let now = unix_micros();
-    let opening = Opening::new(node, EpochId::from_bytes(epoch), now);
+    let opening = OpenParams::new(node, EpochId::from_bytes(epoch), now);
     // The cassette is the index over the ledger. It knows which payloads are still needed.
     let (mut writer, _) =
         CassetteWriter::open(Arc::new(storage), &opening, CassetteOptions::default())
@@ -61,7 +61,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     bar.finish_and_clear();
     let text = format!(
         "{} bytes freed: {} payloads dropped, {} segments rewritten, {} segments dropped\n",
-        freed.bytes, freed.payloads, freed.segments, freed.dropped
+        freed.bytes, freed.payloads, freed.rewritten_segments, freed.deleted_segments
     );
     print_text(&text)?;
     Ok(exit::OK)

@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use crate::ledger::{Entry, Stored};
+use crate::ledger::{Entry, StoredEntry};
 use crate::record::Record;
 use crate::reply::BlobRef;
 
@@ -54,7 +54,7 @@ pub(super) fn timestamp(entry: &Entry) -> Option<u64> {
 }
 
 /// An entry as one line.
-pub(super) fn line(stored: &Stored) -> String {
+pub(super) fn line(stored: &StoredEntry) -> String {
     let entry = &stored.entry;
     let details = match entry {
         Entry::Epoch { epoch, .. } => format!("{epoch}"),
@@ -86,7 +86,7 @@ fn record_summary(record: &Record) -> String {
 }
 
 /// An entry as JSON. `announced` says whether peers are told of it.
-pub(super) fn json(stored: &Stored) -> Value {
+pub(super) fn json(stored: &StoredEntry) -> Value {
     let entry = &stored.entry;
     let mut value =
         json!({ "seq": stored.seq, "kind": kind(entry), "announced": stored.announced });

@@ -19,7 +19,7 @@ fn a_crash_at_every_byte_of_the_last_records_keeps_a_prefix_and_all_that_was_ack
     let mut ends = vec![synced];
     for n in 3..53 {
         append(&mut ledger, n, usize::try_from(n % 7).expect("small"));
-        ledger.write_out().expect("writes");
+        ledger.flush().expect("writes");
         ends.push(segment_len(&storage));
     }
     let total = ends[ends.len() - 1] - synced;
@@ -34,7 +34,7 @@ fn a_crash_at_every_byte_of_the_last_records_keeps_a_prefix_and_all_that_was_ack
         let reader = ledger.reader();
         assert!(matches!(
             reader.read(recovery.entries),
-            Ok(Some(Stored { entry: Entry::Epoch { .. }, .. }))
+            Ok(Some(StoredEntry { entry: Entry::Epoch { .. }, .. }))
         ));
         if clean {
             for n in 3..3 + whole {
@@ -70,7 +70,7 @@ fn large_payloads_are_on_disk_before_the_record_that_names_them() {
     let storage = MemoryStorage::new();
     let (mut ledger, _) = open(&storage, 1);
     append(&mut ledger, 1, 100_000);
-    ledger.write_out().expect("writes");
+    ledger.flush().expect("writes");
     // All of the frame survives, though it was never synced: so must the blob.
     let (ledger, recovery) = open(&storage.after_crash(usize::MAX), 2);
     assert_eq!(recovery.entries, 2);
@@ -80,11 +80,11 @@ fn large_payloads_are_on_disk_before_the_record_that_names_them() {
 #[test]
 fn a_full_segment_is_durable_before_the_next_one_exists() {
     let storage = MemoryStorage::new();
-    let small = Opening { segment_bytes: 2000, ..opening(1) };
+    let small = OpenParams { segment_bytes: 2000, ..opening(1) };
     let (mut ledger, _) = Ledger::open(Arc::new(storage.clone()), &small).expect("opens");
     for n in 0..40 {
         append(&mut ledger, n, 20);
-        ledger.write_out().expect("writes");
+        ledger.flush().expect("writes");
     }
     let segments = ledger.reader().segments();
     assert!(segments > 3, "{segments}");

@@ -33,7 +33,7 @@ fn not_served(reader: &LedgerReader, context: &str) -> usize {
         match reader.read(n + 1) {
             Ok(Some(stored)) if matches!(stored.entry, Entry::Observed(_)) => {
                 assert_eq!(stored.entry, Entry::Observed(record), "{context}");
-                reader.payload_of(&stored, blobs[0].name()).is_ok_and(|bytes| {
+                reader.payload_of(&stored, blobs[0].blob_ref()).is_ok_and(|bytes| {
                     assert_eq!(Some(&bytes), blobs[0].bytes(), "{context}");
                     true
                 })
@@ -102,11 +102,11 @@ fn one_flipped_bit_under_an_open_reader_is_typed_and_costs_one_record() {
 fn a_damaged_blob_is_named_and_healed_by_recording_it_again() {
     let storage = build();
     let (_, blobs) = record(3, 17_000);
-    let path = blobs::path(&blobs[0].name().digest);
+    let path = blobs::path(&blobs[0].blob_ref().digest);
     flip(&storage, &path, 16_999);
     let (mut ledger, _) = open(&storage, 2);
     let reader = ledger.reader();
-    let name = blobs[0].name();
+    let name = blobs[0].blob_ref();
     assert!(matches!(reader.payload(4, name), Err(ReadError::PayloadDamaged { seq: 4, .. })));
     assert!(matches!(reader.payload_range(4, name, 0, 10), Err(ReadError::PayloadDamaged { .. })));
     assert_eq!(reader.blob(name.digest).expect("reads"), None);
@@ -122,7 +122,7 @@ fn a_damaged_blob_is_named_and_healed_by_recording_it_again() {
 /// Five segments or so.
 fn build_segments() -> (MemoryStorage, Vec<u64>) {
     let storage = MemoryStorage::new();
-    let small = Opening { segment_bytes: 500, ..opening(1) };
+    let small = OpenParams { segment_bytes: 500, ..opening(1) };
     let (mut ledger, _) = Ledger::open(Arc::new(storage.clone()), &small).expect("opens");
     append_all(&mut ledger, 0..12, 30);
     ledger.commit().expect("commits");
@@ -182,7 +182,7 @@ fn a_missing_segment_is_a_named_gap() {
         let seq = n + 1;
         let lost = gap.contains(&seq);
         assert_eq!(is_record(&reader, seq, n, 30), !lost);
-        assert_eq!(matches!(reader.read(seq), Err(ReadError::Quarantined { .. })), lost);
+        assert_eq!(matches!(reader.read(seq), Err(ReadError::Lost { .. })), lost);
     }
 }
 
@@ -253,7 +253,7 @@ fn doubled_renamed_and_foreign_files_are_moved_to_quarantine() {
 fn another_nodes_directory_and_a_newer_format_are_refused_untouched() {
     let storage = build();
     let before = read_all(&*storage.open(&segment(0)).expect("there")).expect("reads");
-    let other = Opening { node: Identity::from_seed([8; 32]).node(), ..opening(2) };
+    let other = OpenParams { node: Identity::from_seed([8; 32]).node(), ..opening(2) };
     let refused = Ledger::open(Arc::new(storage.clone()), &other).expect_err("another node's");
     assert!(matches!(refused, OpenError::OtherNode { .. }) && !refused.hint().is_empty());
 

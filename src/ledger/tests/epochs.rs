@@ -117,7 +117,7 @@ fn changed_history_is_noticed_and_not_proven() {
     let build = |n: u64| {
         let storage = MemoryStorage::new();
         for epoch in 1..=2 {
-            let small = Opening { segment_bytes: 100, ..opening(epoch) };
+            let small = OpenParams { segment_bytes: 100, ..opening(epoch) };
             let (mut ledger, _) = Ledger::open(Arc::new(storage.clone()), &small).expect("opens");
             append(&mut ledger, n, 3);
             ledger.commit().expect("commits");

@@ -26,7 +26,7 @@ fn a_failed_sync_poisons_until_reopened() {
             ledger.append(&Entry::Observed(record.clone()), &blobs, true),
             Err(LedgerError::Poisoned { .. })
         ));
-        assert!(matches!(ledger.write_out(), Err(LedgerError::Poisoned { .. })));
+        assert!(matches!(ledger.flush(), Err(LedgerError::Poisoned { .. })));
         assert!(matches!(ledger.commit(), Err(LedgerError::Poisoned { .. })));
     }
     assert!(is_record(&ledger.reader(), 1, 1, 3), "reading goes on");
@@ -121,7 +121,7 @@ fn a_segment_that_cannot_be_created_is_created_later() {
         for after in 0..3 {
             let disk = MemoryStorage::new();
             let storage = FaultyStorage::new(disk.clone());
-            let small = Opening { segment_bytes: 700, ..opening(1) };
+            let small = OpenParams { segment_bytes: 700, ..opening(1) };
             let (mut ledger, _) = Ledger::open(Arc::new(storage.clone()), &small).expect("opens");
             let mut written = Vec::new();
             for n in 0..20 {
@@ -149,7 +149,7 @@ fn whatever_operation_fails_nothing_acknowledged_is_lost() {
         let disk = MemoryStorage::new();
         let storage = FaultyStorage::new(disk.clone());
         storage.fail(None, after, io::ErrorKind::Other);
-        let small = Opening { segment_bytes: 700, ..opening(1) };
+        let small = OpenParams { segment_bytes: 700, ..opening(1) };
         let mut acknowledged = Vec::new();
         if let Ok((mut ledger, _)) = Ledger::open(Arc::new(storage.clone()), &small) {
             for n in 0..8 {
@@ -202,7 +202,7 @@ fn what_cannot_be_served_or_read_again_is_not_taken() {
     let file = |path: &str| crate::record::FileRef {
         path: path.parse().expect("a path"),
         executable: false,
-        data: blobs[0].name(),
+        data: blobs[0].blob_ref(),
     };
     let disordered = Record { files: vec![file("b"), file("a")], ..record.clone() };
     assert!(matches!(
@@ -243,7 +243,7 @@ fn a_bit_that_is_wrong_once_is_noticed_once() {
         storage.heal();
         assert!(is_record(&reader, 1, 1, 500), "bit {bit}: the next read is whole");
     }
-    let blob = record(2, 40_000).1[0].name();
+    let blob = record(2, 40_000).1[0].blob_ref();
     storage.flip(0, 8 * 12_345);
     assert!(matches!(reader.payload(2, blob), Err(ReadError::PayloadDamaged { .. })));
     assert!(reader.payload(2, blob).is_ok());
@@ -253,7 +253,7 @@ fn a_bit_that_is_wrong_once_is_noticed_once() {
 fn a_clock_that_jumps_changes_nothing() {
     let storage = MemoryStorage::new();
     for (epoch, now) in [(1, 5_000_000), (2, 10), (3, u64::MAX), (4, 0)] {
-        let opening = Opening { now, ..opening(epoch) };
+        let opening = OpenParams { now, ..opening(epoch) };
         let (mut ledger, recovery) =
             Ledger::open(Arc::new(storage.clone()), &opening).expect("opens");
         assert!(recovery.is_clean());

@@ -16,7 +16,7 @@ fn root(name: &str) -> PathBuf {
 /// One of everything, over two epochs and two segments.
 fn write() -> MemoryStorage {
     let storage = MemoryStorage::new();
-    let small = Opening { segment_bytes: 1200, ..opening(1) };
+    let small = OpenParams { segment_bytes: 1200, ..opening(1) };
     let (mut ledger, _) = Ledger::open(Arc::new(storage.clone()), &small).expect("opens");
     append(&mut ledger, 1, 10);
     append(&mut ledger, 2, 17_000);
@@ -26,14 +26,14 @@ fn write() -> MemoryStorage {
     drop(ledger);
 
     let producer = Identity::from_seed([9; 32]);
-    let theirs = Opening::new(producer.node(), EpochId::from_bytes([99; 16]), 1);
+    let theirs = OpenParams::new(producer.node(), EpochId::from_bytes([99; 16]), 1);
     let (mut other, _) = Ledger::open(Arc::new(MemoryStorage::new()), &theirs).expect("opens");
     let (observed, blobs) = record_by(producer.node(), 3, 30);
     let seq = other.append(&Entry::Observed(observed), &blobs, true).expect("appends");
     other.commit().expect("commits");
     let evidence = other.reader().evidence(seq, &producer).expect("reads").expect("durable");
 
-    let small = Opening { segment_bytes: 1200, ..opening(2) };
+    let small = OpenParams { segment_bytes: 1200, ..opening(2) };
     let (mut ledger, _) = Ledger::open(Arc::new(storage.clone()), &small).expect("opens");
     ledger.append(&Entry::Adopted(evidence.clone()), &blobs, true).expect("appends");
     ledger.append(&Entry::Adopted(evidence), &blobs, false).expect("appends");
@@ -46,12 +46,12 @@ fn write() -> MemoryStorage {
 /// A ledger whose beginning was dropped, with a payload that has an outboard.
 fn write_floor() -> MemoryStorage {
     let storage = MemoryStorage::new();
-    let small = Opening { segment_bytes: 1200, ..opening(1) };
+    let small = OpenParams { segment_bytes: 1200, ..opening(1) };
     let (mut ledger, _) = Ledger::open(Arc::new(storage.clone()), &small).expect("opens");
     append_all(&mut ledger, 0..300, 1);
     append(&mut ledger, 300, 70_000);
     ledger.commit().expect("commits");
-    let below = ledger.full_segments().last().expect("some").start;
+    let below = ledger.sealed_segments().last().expect("some").start;
     ledger.drop_segments(below, Some(&identity()), 88).expect("drops");
     ledger.close().expect("closes");
     storage
@@ -134,7 +134,7 @@ fn the_golden_ledger_with_a_floor_is_readable() {
     let reader = ledger.reader();
     let floor = reader.log_start();
     assert!(floor > 256 && recovery.entries == 303, "{floor} {recovery:?}");
-    assert!(matches!(reader.read(floor - 1), Err(ReadError::Dropped { .. })));
+    assert!(matches!(reader.read(floor - 1), Err(ReadError::Deleted { .. })));
     for seq in floor..302 {
         reader
             .evidence(seq, &identity())
@@ -143,7 +143,7 @@ fn the_golden_ledger_with_a_floor_is_readable() {
             .verify(&Ed25519)
             .expect("believed");
     }
-    let large = record(300, 70_000).1[0].name();
+    let large = record(300, 70_000).1[0].blob_ref();
     assert_eq!(reader.payload_range(301, large, 69_990, 100).expect("verified").len(), 10);
     assert_eq!(
         files(&storage, "blobs"),

@@ -39,7 +39,9 @@ fn table(reader: &LedgerReader, table: Table) -> BTreeSet<(u64, u64)> {
     let mut all = BTreeSet::new();
     for shard in 0..=u8::MAX {
         reader
-            .shard(table, shard, &mut |fingerprint, seq| assert!(all.insert((fingerprint, seq))))
+            .visit_shard(table, shard, &mut |fingerprint, seq| {
+                assert!(all.insert((fingerprint, seq)))
+            })
             .expect("reads");
     }
     all
@@ -56,7 +58,7 @@ fn check(disk: &MemoryStorage, context: &str) {
         assert_eq!(evidence.verify(&Ed25519).expect("believed"), record(n, 5).0, "{context}");
     }
     let kept = |fingerprint: u64| fingerprint & !0xffff;
-    let (questions, names) = (table(&reader, Table::Questions), table(&reader, Table::Names));
+    let (questions, names) = (table(&reader, Table::Questions), table(&reader, Table::Payloads));
     assert_eq!((questions.len(), names.len()), (900, 900), "{context}");
     for n in (0..RECORDS).step_by(7) {
         let (record, blobs) = record(n, 5);
@@ -65,7 +67,7 @@ fn check(disk: &MemoryStorage, context: &str) {
             "{context}: {n}"
         );
         assert!(
-            names.contains(&(kept(blobs[0].name().digest.fingerprint()), seq(n))),
+            names.contains(&(kept(blobs[0].blob_ref().digest.fingerprint()), seq(n))),
             "{context}: {n}"
         );
     }
@@ -140,10 +142,10 @@ fn a_long_run_is_sealed_on_the_way_and_a_crash_costs_only_what_was_not_durable()
     for at in 0..more {
         ledger.append(&Entry::Retracted { request, answer, at }, &[], false).expect("appends");
         if at % 5000 == 0 {
-            ledger.write_out().expect("writes");
+            ledger.flush().expect("writes");
         }
     }
-    ledger.write_out().expect("writes");
+    ledger.flush().expect("writes");
     let durable = ledger.reader().durable();
     assert!(durable > RUN_ENTRIES as u64 / 2, "content makes durable");
     let (ledger, recovery) = open(&storage.after_crash(0), 2);

@@ -8,7 +8,7 @@ use crate::ledger::storage::read_all;
 /// A ledger of some small segments and a blob file.
 fn build() -> MemoryStorage {
     let storage = MemoryStorage::new();
-    let small = Opening { segment_bytes: 600, ..opening(1) };
+    let small = OpenParams { segment_bytes: 600, ..opening(1) };
     let (mut ledger, _) = Ledger::open(Arc::new(storage.clone()), &small).expect("opens");
     append_all(&mut ledger, 0..9, 40);
     append(&mut ledger, 9, 40_000);
@@ -88,7 +88,7 @@ fn every_damage_is_named() {
     };
     assert!(firsts.len() > 2);
     let newest = segment_path(firsts[firsts.len() - 1]);
-    let blob = Blob::new(vec![9; 40_000].into()).name();
+    let blob = Blob::new(vec![9; 40_000].into()).blob_ref();
     let blob_path = format!("blobs/{}/{}", &blob.digest.to_string()[..2], blob.digest);
     let cases: Vec<Harm<'_>> = vec![
         ("a frame", Box::new(|s| flip(s, &segment_path(firsts[1]), 64 + 40)), "no whole frame"),
@@ -144,7 +144,7 @@ fn changed_history_is_noticed() {
     // The same number of entries with sound checksums, but other ones: what a forger without the
     // next epoch's root would write.
     let forged = MemoryStorage::new();
-    let small = Opening { segment_bytes: 600, ..opening(1) };
+    let small = OpenParams { segment_bytes: 600, ..opening(1) };
     let (mut ledger, _) = Ledger::open(Arc::new(forged.clone()), &small).expect("opens");
     append(&mut ledger, 100, 40);
     append_all(&mut ledger, 1..9, 40);

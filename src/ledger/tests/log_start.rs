@@ -23,7 +23,7 @@ fn build(storage: &MemoryStorage) -> Ledger {
 }
 
 fn again(storage: &MemoryStorage, epoch: u8) -> Ledger {
-    let small = Opening { segment_bytes: 8_000, ..opening(epoch) };
+    let small = OpenParams { segment_bytes: 8_000, ..opening(epoch) };
     let (ledger, recovery) = Ledger::open(Arc::new(storage.clone()), &small).expect("opens");
     assert!(recovery.is_clean(), "{recovery:?}");
     ledger
@@ -34,7 +34,7 @@ fn check(ledger: &Ledger, floor: u64, context: &str) {
     let reader = ledger.reader();
     assert_eq!(reader.log_start(), floor, "{context}");
     for seq in [0, 1, floor - 1] {
-        assert!(matches!(reader.read(seq), Err(ReadError::Dropped { .. })), "{context}: {seq}");
+        assert!(matches!(reader.read(seq), Err(ReadError::Deleted { .. })), "{context}: {seq}");
     }
     let mut proven = 0;
     for seq in (floor..reader.durable()).step_by(5) {
@@ -74,12 +74,12 @@ fn what_is_above_the_floor_stays_provable_through_every_opening() {
     let storage = MemoryStorage::new();
     let mut ledger = build(&storage);
     let before = ledger.reader().head(&identity()).expect("provable");
-    let segments = ledger.full_segments();
+    let segments = ledger.sealed_segments();
     let below = segments[segments.len() / 2].end + 1;
     let freed = ledger.drop_segments(below, Some(&identity()), 9).expect("drops");
     let floor = ledger.reader().log_start();
     assert!(
-        floor < below && freed.dropped > 5 && freed.bytes > 8_000 * freed.dropped,
+        floor < below && freed.deleted_segments > 5 && freed.bytes > 8_000 * freed.deleted_segments,
         "{freed:?} {floor}"
     );
     assert!(floor % 256 != 102, "the floor cuts through a page of the tree");
@@ -96,7 +96,7 @@ fn what_is_above_the_floor_stays_provable_through_every_opening() {
     check(&ledger, floor, "after a clean close");
     append_all(&mut ledger, 0..300, 40);
     ledger.commit().expect("commits");
-    let segments = ledger.full_segments();
+    let segments = ledger.sealed_segments();
     ledger
         .drop_segments(segments[segments.len() - 3].end, None, 10)
         .expect("drops again, into the third epoch");
@@ -118,9 +118,9 @@ fn a_crash_at_every_step_leaves_a_sound_ledger() {
     for step in 0.. {
         let disk = built.fork();
         let storage = FaultyStorage::new(disk.clone());
-        let small = Opening { segment_bytes: 8_000, ..opening(3) };
+        let small = OpenParams { segment_bytes: 8_000, ..opening(3) };
         let (mut ledger, _) = Ledger::open(Arc::new(storage.clone()), &small).expect("opens");
-        let below = ledger.full_segments()[6].end;
+        let below = ledger.sealed_segments()[6].end;
         storage.fail(None, step, std::io::ErrorKind::Other);
         let outcome = ledger.drop_segments(below, None, 9);
         storage.heal();
@@ -157,7 +157,7 @@ fn a_crash_at_every_step_leaves_a_sound_ledger() {
 fn without_its_floor_file_what_is_missing_is_lost_and_said() {
     let storage = MemoryStorage::new();
     let mut ledger = build(&storage);
-    let below = ledger.full_segments()[3].end;
+    let below = ledger.sealed_segments()[3].end;
     ledger.drop_segments(below, None, 9).expect("drops");
     ledger.close().expect("closes");
     let harms: [&dyn Fn(&MemoryStorage); 2] =
@@ -174,7 +174,7 @@ fn without_its_floor_file_what_is_missing_is_lost_and_said() {
         );
         let (ledger, recovery) = open(&disk, 9);
         assert_eq!((recovery.lost, recovery.damaged), (below, 1), "{recovery:?}");
-        assert!(matches!(ledger.reader().read(1), Err(ReadError::Quarantined { seq: 1 })));
+        assert!(matches!(ledger.reader().read(1), Err(ReadError::Lost { seq: 1 })));
         assert!(is_record(
             &ledger.reader(),
             below + 40,
@@ -188,7 +188,7 @@ fn without_its_floor_file_what_is_missing_is_lost_and_said() {
 fn a_floor_of_a_newer_version_is_refused_and_left_alone() {
     let storage = MemoryStorage::new();
     let mut ledger = build(&storage);
-    ledger.drop_segments(ledger.full_segments()[3].end, None, 9).expect("drops");
+    ledger.drop_segments(ledger.sealed_segments()[3].end, None, 9).expect("drops");
     ledger.close().expect("closes");
     let mut bytes = read_all(&*storage.open("floor").expect("there")).expect("reads");
     bytes[0] = 2;

@@ -29,8 +29,12 @@ pub(super) fn identity() -> Identity {
     Identity::from_seed([7; 32])
 }
 
-pub(super) fn opening(epoch: u8) -> Opening {
-    Opening::new(identity().node(), EpochId::from_bytes([epoch; 16]), 1_000_000 + u64::from(epoch))
+pub(super) fn opening(epoch: u8) -> OpenParams {
+    OpenParams::new(
+        identity().node(),
+        EpochId::from_bytes([epoch; 16]),
+        1_000_000 + u64::from(epoch),
+    )
 }
 
 pub(super) fn open(storage: &MemoryStorage, epoch: u8) -> (Ledger, Recovery) {
@@ -79,7 +83,9 @@ pub(super) fn is_record(reader: &LedgerReader, seq: u64, n: u64, len: usize) -> 
     let Ok(Some(stored)) = reader.read(seq) else { return false };
     stored.entry == Entry::Observed(record)
         && blobs.iter().all(|blob| {
-            reader.payload_of(&stored, blob.name()).is_ok_and(|bytes| Some(&bytes) == blob.bytes())
+            reader
+                .payload_of(&stored, blob.blob_ref())
+                .is_ok_and(|bytes| Some(&bytes) == blob.bytes())
         })
 }
 
@@ -93,8 +99,8 @@ pub(super) fn place(ledger: &Ledger, seq: u64) -> u64 {
 
 impl Ledger {
     /// The range of entries in each full segment.
-    fn full_segments(&self) -> Vec<Range<u64>> {
-        Compactor::new(self.reader()).full_segments()
+    fn sealed_segments(&self) -> Vec<Range<u64>> {
+        Compactor::new(self.reader()).sealed_segments()
     }
 
     /// Deletes the full segments whose entries are all before `end`, after a checkpoint.
@@ -104,7 +110,7 @@ impl Ledger {
         signer: Option<&dyn Signer>,
         at: u64,
     ) -> Result<Freed, LedgerError> {
-        let dropped = self.full_segments().into_iter().take_while(|segment| segment.end <= end);
+        let dropped = self.sealed_segments().into_iter().take_while(|segment| segment.end <= end);
         let Some(floor) = dropped.last().map(|segment| segment.end) else {
             return Ok(Freed::default());
         };

@@ -8,7 +8,7 @@ use crate::proof::Evidence;
 
 fn foreign_evidence(n: u64) -> (Evidence, Vec<Blob>) {
     let producer = Identity::from_seed([9; 32]);
-    let opening = Opening::new(producer.node(), EpochId::from_bytes([99; 16]), 1);
+    let opening = OpenParams::new(producer.node(), EpochId::from_bytes([99; 16]), 1);
     let (mut ledger, _) = Ledger::open(Arc::new(MemoryStorage::new()), &opening).expect("opens");
     let (record, blobs) = record_by(producer.node(), n, 30);
     let seq = ledger.append(&Entry::Observed(record), &blobs, true).expect("appends");
@@ -53,7 +53,7 @@ fn only_what_is_durable_is_proven_and_a_head_is_made_when_none_covers() {
     let reader = ledger.reader();
     append(&mut ledger, 1, 3);
     assert!(reader.read(1).expect("reads").is_none(), "buffered only");
-    ledger.write_out().expect("writes");
+    ledger.flush().expect("writes");
     assert!(is_record(&reader, 1, 1, 3));
     assert_eq!(reader.evidence(1, &me).expect("reads"), None);
     assert_eq!(reader.head(&me).expect("provable").length, 1);
@@ -103,7 +103,7 @@ fn a_batch_lists_facts_and_skips_to_the_end_of_its_epoch() {
     let (mut ledger, _) = open(&storage, 2);
     append(&mut ledger, 3, 3);
     append(&mut ledger, 4, 3);
-    ledger.write_out().expect("writes");
+    ledger.flush().expect("writes");
     let reader = ledger.reader();
 
     let whole = reader.batch(0, 100).expect("entries");
@@ -154,7 +154,7 @@ fn behind_a_lost_entry_everything_is_readable_and_nothing_is_claimed() {
     ledger.commit().expect("commits");
     assert_eq!(recovery.damages[0].lost, 3..4);
     let reader = ledger.reader();
-    assert!(matches!(reader.read(3), Err(ReadError::Quarantined { seq: 3 })));
+    assert!(matches!(reader.read(3), Err(ReadError::Lost { seq: 3 })));
     for (seq, provable) in [(1, true), (2, true), (4, false), (6, false), (8, true)] {
         let evidence = reader.evidence(seq, &me);
         match evidence {

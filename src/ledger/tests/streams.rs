@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 
 use super::*;
 use crate::ledger::blobs;
-use crate::ledger::limits::{INLINE_PAYLOAD, OUTBOARD_FROM, STREAM_PIECE};
+use crate::ledger::limits::{MAX_INLINE_PAYLOAD, MIN_OUTBOARD_PAYLOAD, STREAM_PIECE};
 use crate::ledger::storage::read_all;
 use crate::reply::BlobRef;
 
@@ -28,7 +28,7 @@ fn stream(reader: &LedgerReader, bytes: &[u8]) -> Blob {
 /// Appends a record whose standard output is this payload.
 fn append_blob(ledger: &mut Ledger, n: u64, blob: Blob) -> u64 {
     let (record, _) = record(n, 1);
-    let record = Record { stdout: Some(blob.name()), ..record };
+    let record = Record { stdout: Some(blob.blob_ref()), ..record };
     ledger.append(&Entry::Observed(record), &[blob], true).expect("appends")
 }
 
@@ -44,7 +44,7 @@ fn file_names(storage: &MemoryStorage) -> Vec<String> {
 }
 
 const SIZES: [usize; 7] =
-    [0, 1, INLINE_PAYLOAD, INLINE_PAYLOAD + 1, 65_535, 65_536, 3 * STREAM_PIECE + 12_345];
+    [0, 1, MAX_INLINE_PAYLOAD, MAX_INLINE_PAYLOAD + 1, 65_535, 65_536, 3 * STREAM_PIECE + 12_345];
 
 #[test]
 fn what_streams_in_is_what_a_payload_in_memory_would_be() {
@@ -53,9 +53,9 @@ fn what_streams_in_is_what_a_payload_in_memory_would_be() {
         let (streamed, whole) = (MemoryStorage::new(), MemoryStorage::new());
         let (mut ledger, _) = open(&streamed, 1);
         let blob = stream(&ledger.reader(), &bytes);
-        assert_eq!(blob.name(), Blob::new(bytes.clone().into()).name());
-        assert_eq!(blob.bytes().is_some(), size <= INLINE_PAYLOAD, "{size}");
-        let name = blob.name();
+        assert_eq!(blob.blob_ref(), Blob::new(bytes.clone().into()).blob_ref());
+        assert_eq!(blob.bytes().is_some(), size <= MAX_INLINE_PAYLOAD, "{size}");
+        let name = blob.blob_ref();
         let seq = append_blob(&mut ledger, 1, blob);
         ledger.commit().expect("commits");
         let (mut other, _) = open(&whole, 1);
@@ -83,7 +83,7 @@ fn with_large(storage: &MemoryStorage) -> (Ledger, Vec<u8>, u64, BlobRef) {
     let bytes = noise(1_000_003);
     let (mut ledger, _) = open(storage, 1);
     let blob = stream(&ledger.reader(), &bytes);
-    let name = blob.name();
+    let name = blob.blob_ref();
     let seq = append_blob(&mut ledger, 1, blob);
     ledger.commit().expect("commits");
     (ledger, bytes, seq, name)
@@ -178,7 +178,7 @@ fn a_payload_that_no_entry_names_yet_is_not_deleted() {
     let before = compactor.disk_bytes().expect("counts");
     let other = stream(&ledger.reader(), &noise(70_000));
     assert_eq!(compactor.disk_bytes().expect("counts"), before + 70_000 + 4 * 64);
-    let digest = other.name().digest;
+    let digest = other.blob_ref().digest;
     drop(other);
     let freed = compactor.delete_payload(&digest).expect("deletes");
     assert_eq!((freed.payloads, freed.bytes), (1, 70_000 + 4 * 64));
@@ -200,7 +200,7 @@ fn a_full_disk_fails_the_payload_and_not_the_ledger() {
     let error = writer.write_all(&noise(3 * STREAM_PIECE)).expect_err("full");
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
     let mut small = ledger.reader().payload_writer();
-    small.write_all(&noise(OUTBOARD_FROM.try_into().expect("small"))).expect("buffered");
+    small.write_all(&noise(MIN_OUTBOARD_PAYLOAD.try_into().expect("small"))).expect("buffered");
     let error = small.finish().expect_err("full");
     assert!(matches!(error, LedgerError::Io { .. }) && error.hint().is_some(), "{error}");
     drop(writer);

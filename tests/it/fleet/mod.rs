@@ -20,7 +20,7 @@ use evalmesh::cassette::{CassetteOptions, CassetteWriter, Lookup};
 use evalmesh::error::{EvalError, NotHeld};
 use evalmesh::fabric::Time;
 use evalmesh::id::{ContentId, Digest, EpochId};
-use evalmesh::ledger::{FileStorage, Opening};
+use evalmesh::ledger::{FileStorage, OpenParams};
 use evalmesh::request::{AnswerFrom, Class};
 use evalmesh::sim::check::{self, Check};
 use evalmesh::sim::history::{
@@ -185,7 +185,7 @@ fn read(
     durable: impl Iterator<Item = ContentId>,
 ) -> Opened {
     let storage = Arc::new(FileStorage::open(folder).expect("the process is gone"));
-    let opening = Opening::new(history.nodes[node].name, EpochId::from_bytes([0xEE; 16]), 1);
+    let opening = OpenParams::new(history.nodes[node].name, EpochId::from_bytes([0xEE; 16]), 1);
     let (writer, recovery) =
         CassetteWriter::open(storage, &opening, CassetteOptions::default()).expect("it opens");
     let cassette = writer.cassette();
