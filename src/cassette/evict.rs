@@ -116,7 +116,7 @@ impl Evictor {
         append: Append<'_>,
     ) -> Result<Freed, LedgerError> {
         let freed = self.evict_to_budget(budget, at, append);
-        self.compactor.watch_payloads(false);
+        self.compactor.end_eviction();
         freed
     }
 
@@ -182,7 +182,7 @@ impl Evictor {
         if self.added_at_last_scan.is_some_and(|before| added - before < to_free) {
             return Ok(Freed::default());
         }
-        self.compactor.watch_payloads(true);
+        self.compactor.begin_eviction();
         let mut until_stopped = |_, _| {
             if self.is_stopped() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
@@ -213,7 +213,7 @@ impl Evictor {
         if self.compactor.pins()? != self.pinned_questions {
             self.reload_pins()?;
         }
-        self.compactor.watch_payloads(true);
+        self.compactor.begin_eviction();
         let (victims, spared) = self.choose_victims(segment, is_sealed, pass)?;
         let mut freed = Freed::default();
         self.spared.remove(&segment.start);

@@ -1,5 +1,8 @@
-//! The disk budget that was last given for a ledger. It is stored in the file `disk-budget`, so
-//! that every process that opens the ledger keeps to it.
+//! Persists the disk budget: the size above which a node evicts old replies from its ledger, the
+//! log on disk.
+//!
+//! The value that was last configured is stored as decimal text in the ledger's directory, so that
+//! it also applies to processes that later open the ledger without configuring one.
 
 use std::io;
 
@@ -14,7 +17,7 @@ pub fn load(storage: &dyn Storage) -> io::Result<Option<u64>> {
     text.trim().parse().map(Some).map_err(io::Error::other)
 }
 
-/// Replaces the budget.
+/// Replaces the budget, atomically and durably.
 pub fn store(storage: &dyn Storage, bytes: u64) -> io::Result<()> {
     replace(storage, FILE, format!("{bytes}\n").as_bytes())
 }

@@ -1,7 +1,9 @@
-//! A ledger entry that is encoded and hashed, ready to be appended.
+//! An entry of the ledger (a node's log on disk), encoded and hashed, ready to be appended. Callers
+//! do this work on their own threads, so that the single writer only copies bytes.
 //!
-//! The thread that wants something recorded does this work, so that the one writer thread only has
-//! to copy the bytes.
+//! Two kinds of entries contain a [`Record`], the description of a reply: `Observed` if this node
+//! produced the reply, and `Adopted` if it was fetched from a peer. The reply's outputs, its
+//! *payloads*, are passed to the writer separately.
 
 use bytes::Bytes;
 
@@ -13,19 +15,19 @@ use crate::record::Record;
 use super::entry::Entry;
 use super::error::LedgerError;
 use super::limits::MAX_BODY;
-use super::row::Row;
+use super::row::IndexRow;
 
 /// An entry that is encoded and hashed. It cannot be changed any more.
 #[derive(Debug)]
 pub struct EncodedEntry {
     entry: Entry,
-    /// The record of another node, if the entry is an adopted one. The entry has it only encoded.
-    adopted: Option<Record>,
+    /// The decoded record of an `Adopted` entry, which itself has only the record's bytes.
+    adopted_record: Option<Record>,
     /// The encoded entry, without its payloads.
     body: Bytes,
-    /// What the index keeps of the entry, except for its place in the segment.
-    row: Row,
-    /// The digest of the record's answer.
+    /// The entry's summary for the index, still without its file offset.
+    row: IndexRow,
+    /// [`Record::answer`], the digest of the reply's result. Cached because it takes hashing.
     answer: Option<Digest>,
 }
 
@@ -42,8 +44,8 @@ impl EncodedEntry {
             Entry::Observed(record) => Some(record.answer()),
             _ => None,
         };
-        let row = Row::new(&entry, &body, answer);
-        Ok(Self { entry, adopted: None, body, row, answer })
+        let row = IndexRow::new(&entry, &body, answer);
+        Ok(Self { entry, adopted_record: None, body, row, answer })
     }
 
     /// Encodes and hashes an entry with the record of another node. `evidence` proves the record
@@ -56,8 +58,8 @@ impl EncodedEntry {
         debug_assert_eq!(Record::decode(&evidence.record).as_ref(), Ok(&record));
         let entry = Entry::Adopted(evidence);
         let body = checked_body(&entry)?;
-        let row = Row::of_record(leaf_hash(entry.kind(), &body), &record, answer);
-        Ok(Self { entry, adopted: Some(record), body, row, answer: Some(answer) })
+        let row = IndexRow::of_record(leaf_hash(entry.kind(), &body), &record, answer);
+        Ok(Self { entry, adopted_record: Some(record), body, row, answer: Some(answer) })
     }
 
     /// The entry.
@@ -78,7 +80,7 @@ impl EncodedEntry {
     pub fn record(&self) -> Option<&Record> {
         match &self.entry {
             Entry::Observed(record) => Some(record),
-            _ => self.adopted.as_ref(),
+            _ => self.adopted_record.as_ref(),
         }
     }
 
@@ -87,7 +89,7 @@ impl EncodedEntry {
     pub fn into_record(self) -> Option<Record> {
         match self.entry {
             Entry::Observed(record) => Some(record),
-            _ => self.adopted,
+            _ => self.adopted_record,
         }
     }
 
@@ -101,14 +103,15 @@ impl EncodedEntry {
         &self.body
     }
 
-    /// What the index keeps of the entry if its frame begins at `offset` of the segment.
-    pub(super) fn row(&self, offset: u32, announced: bool) -> Row {
-        self.row.at(offset, announced)
+    /// The summary for the index, if the entry is written at `offset` of its file. `announced` says
+    /// whether peers will be told of it.
+    pub(super) fn row(&self, offset: u32, announced: bool) -> IndexRow {
+        self.row.with_position(offset, announced)
     }
 }
 
-/// Encodes an entry and checks its length. A record must leave room for a proof, so that other
-/// nodes can adopt it.
+/// Encodes an entry and checks its length. An own record has a lower limit, because a peer that
+/// adopts it must fit both the record and its proof into [`MAX_BODY`].
 fn checked_body(entry: &Entry) -> Result<Bytes, LedgerError> {
     let body = entry.body();
     let bound = if matches!(entry, Entry::Observed(_)) { MAX_RECORD } else { MAX_BODY };

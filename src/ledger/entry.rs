@@ -1,9 +1,13 @@
-//! The entries of a ledger, the log in which a node records replies. An entry is stored as a kind
-//! byte and a body, whose first byte is a version.
+//! The entries of a ledger, the append-only log in which a node records replies. An entry is stored
+//! as a kind byte and a body, whose first byte is a version.
 //!
-//! Invariant: equal entries have equal bytes, because a leaf of the Merkle tree is the hash of kind
-//! and body. So existing kinds must never be changed. New ones may be added. An entry of an unknown
-//! kind or version is kept as [`Entry::Unknown`].
+//! A [`Record`] says which node gave which reply to which request. An *epoch* lasts from one
+//! opening of the ledger to the next. Its entries are the leaves of a Merkle tree, and the node
+//! signs the tree's root and size (the *head*) to prove them to peers.
+//!
+//! Invariant: an entry has exactly one encoding, because its leaf is the hash of kind and body.
+//! Existing kinds must therefore never change, but new ones may be added. An entry of an unknown
+//! kind or version is preserved as [`Entry::Unknown`].
 
 use std::borrow::Cow;
 
@@ -15,7 +19,7 @@ use crate::id::{ContentId, Digest, EpochId, NodeId};
 use crate::proof::{self, Evidence, Hash, SignedHead};
 use crate::record::{Record, RecordError};
 
-// The kind bytes. 1 is `proof::OBSERVED`.
+// The kind bytes. Kind 1 is `proof::OBSERVED`, defined there because peers need it to verify.
 const EPOCH: u8 = 0;
 const ADOPTED: u8 = 2;
 const RETRACTED: u8 = 3;
@@ -25,11 +29,10 @@ const CHECKPOINT: u8 = 4;
 /// version.
 const BODY_V1: u8 = 1;
 
-/// What the first entry of an epoch says about the epoch before it. An epoch is what was appended
-/// between two openings of the ledger.
+/// The link from an epoch to the previous one, which makes changes to history detectable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parent {
-    /// The name of that epoch.
+    /// The id of the previous epoch.
     pub epoch: EpochId,
     /// The sequence number of that epoch's first entry.
     pub start: u64,
@@ -56,15 +59,15 @@ pub enum Entry {
         /// The time in microseconds since 1970.
         opened_at: u64,
     },
-    /// The record of a reply that this node got itself. The body is exactly [`Record::encode`].
+    /// The record of a reply that this node produced. The body is exactly [`Record::encode`].
     Observed(Record),
-    /// The record of another node. The evidence contains the record and proves it.
+    /// A record fetched from another node, with the Merkle proof and signed head of its producer.
     Adopted(Evidence),
-    /// An answer must never be served again.
+    /// Declares the earlier records of an answer invalid, so that they are no longer served.
     Retracted {
-        /// The question.
+        /// The request that was answered.
         request: ContentId,
-        /// The answer.
+        /// The digest of the reply's status and outputs.
         answer: Digest,
         /// The time in microseconds since 1970.
         at: u64,
@@ -73,7 +76,7 @@ pub enum Entry {
     Checkpoint {
         /// The first entry that is kept.
         floor: u64,
-        /// A signed head that covers the deleted entries.
+        /// A signed head that covers the deleted entries. Eviction does not write one.
         head: Option<SignedHead>,
         /// The time in microseconds since 1970.
         at: u64,
@@ -170,7 +173,7 @@ impl Entry {
     }
 
     /// Like [`Self::decode`], but a malformed body gives [`Entry::Unknown`], too.
-    pub(super) fn read(kind: u8, body: &Bytes) -> Self {
+    pub(super) fn decode_or_unknown(kind: u8, body: &Bytes) -> Self {
         Self::decode(kind, body).unwrap_or_else(|_| Self::Unknown { kind, body: body.clone() })
     }
 

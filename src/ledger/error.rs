@@ -1,21 +1,15 @@
-//! Errors of the ledger, one type for each situation in which a caller acts differently, and the
-//! report of a recovery.
+//! The errors of opening, writing and reading a ledger, a node's append-only log on disk.
 //!
-//! A ledger is a log of numbered entries in files, the segments. An entry names its payloads: the
-//! outputs of a reply. An epoch is what was appended between two openings.
+//! A ledger has numbered entries in *segment* files. Most entries are *records* of replies, and
+//! refer by digest to *payloads*, the replies' outputs. An *epoch* is the entries between two
+//! openings; a Merkle tree over them proves them to peers.
 
-use std::fmt;
 use std::io;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use crate::id::{ContentId, Digest, EpochId, NodeId};
 use crate::reply::BlobRef;
-
-use super::limits::MAX_DAMAGES;
 
 /// Why a ledger could not be opened. A directory that is locked, belongs to another node or has a
 /// newer format is not changed.
@@ -33,11 +27,15 @@ pub enum OpenError {
     Permission {
         /// What was to be opened.
         path: PathBuf,
-        /// The error of the system.
+        /// The OS error.
         source: io::Error,
     },
     /// Another process has the ledger open.
-    #[error("`{}` is in use by {}", .path.display(), .pid.map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}")))]
+    #[error(
+        "`{}` is in use by {}",
+        .path.display(),
+        .pid.map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"))
+    )]
     Locked {
         /// The directory.
         path: PathBuf,
@@ -45,7 +43,11 @@ pub enum OpenError {
         pid: Option<u32>,
     },
     /// The directory belongs to another node.
-    #[error("`{}` belongs to node {}, not to {}", .path.display(), .found.short(), .expected.short())]
+    #[error(
+        "`{}` belongs to node {}, not to {}",
+        .path.display(),
+        .found.short(), .expected.short()
+    )]
     OtherNode {
         /// The segment that names the other node.
         path: PathBuf,
@@ -64,7 +66,7 @@ pub enum OpenError {
         /// The newest format that this version can read.
         known: u32,
     },
-    /// The name of the epoch was used before. Every opening needs a new random one.
+    /// The id of the epoch was used before. Every opening needs a new random one.
     #[error("epoch {} was used before", .0.short())]
     EpochReused(EpochId),
     /// The disk failed.
@@ -72,13 +74,13 @@ pub enum OpenError {
     Io {
         /// What was being read or written.
         path: PathBuf,
-        /// The error of the system.
+        /// The OS error.
         source: io::Error,
     },
 }
 
 impl OpenError {
-    /// Converts an error of the system.
+    /// Classifies an OS error.
     pub(super) fn io(path: PathBuf, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::PermissionDenied => Self::Permission { path, source },
@@ -91,7 +93,7 @@ impl OpenError {
     #[must_use]
     pub fn hint(&self) -> &'static str {
         match self {
-            Self::NotADirectory { .. } => "name a directory, or a path where one can be made",
+            Self::NotADirectory { .. } => "specify a directory, or a path where one can be created",
             Self::Permission { .. } => {
                 "check the owner and mode of the directory, or choose another one"
             }
@@ -101,11 +103,9 @@ impl OpenError {
             Self::OtherNode { .. } => {
                 "use the key file that belongs to this directory, or another directory"
             }
-            Self::Newer { .. } => {
-                "use the newer version again; this one would not understand what it wrote"
-            }
-            Self::EpochReused(_) => "draw a new random epoch for every opening",
-            Self::Io { .. } => "look at the disk (full? read-only? failing?)",
+            Self::Newer { .. } => "use the newer version again; this version cannot read its files",
+            Self::EpochReused(_) => "generate a new random epoch id each time the ledger is opened",
+            Self::Io { .. } => "check the disk (full? read-only? failing?)",
         }
     }
 }
@@ -119,7 +119,7 @@ pub enum LedgerError {
     Io {
         /// What was being written.
         path: PathBuf,
-        /// The error of the system.
+        /// The OS error.
         source: Arc<io::Error>,
     },
     /// An earlier sync failed, so it is not known what is on disk. Open the ledger again.
@@ -129,7 +129,7 @@ pub enum LedgerError {
         cause: String,
     },
     /// Something is too large. Nothing was written.
-    #[error("{what} of {found}, the bound is {bound}")]
+    #[error("{what} is {found}, the limit is {bound}")]
     TooLarge {
         /// What is too large.
         what: &'static str,
@@ -139,35 +139,34 @@ pub enum LedgerError {
         bound: u64,
     },
     /// A payload does not match the record. Nothing was written.
-    #[error("payload {position} is not the one that the record names")]
+    #[error("payload {position} does not match the record")]
     Payload {
         /// Its position in the order of `Record::blobs`.
         position: usize,
     },
     /// The record has too many output files, or they are not sorted by path. Nothing was written.
-    #[error(
-        "the record's files are too many, or not in order of their paths, or two have one path"
-    )]
+    #[error("the record has too many files, or their paths are not sorted and unique")]
     Files,
-    /// The evidence of an adopted entry contains no valid record. Nothing was written.
+    /// A peer's evidence (a record with its proof) contains no valid record. Nothing was written.
     #[error("the evidence contains no valid record")]
     Evidence,
-    /// The answer was retracted, so it is not adopted from a peer.
+    /// A peer's answer is not stored, because this node has retracted it (declared it invalid).
     #[error("the answer {} to {} was retracted here", .answer.short(), .request.short())]
     Retracted {
-        /// The question.
+        /// The request.
         request: ContentId,
-        /// The answer.
+        /// The digest of the reply's result.
         answer: Digest,
     },
     /// The ledger could not be read. Nothing was written.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The caller gave the first entry of an epoch. Only opening a ledger appends such an entry.
+    /// The caller tried to append the first entry of an epoch. Only opening a ledger appends such
+    /// an entry.
     #[error("an epoch entry cannot be appended")]
     EpochEntry,
     /// The queue of the recorder, the thread that writes the ledger, is full.
-    #[error("the recorder's queue is at its bound of {bound} {what}")]
+    #[error("the recorder's queue is full ({bound} {what})")]
     Busy {
         /// What is full: operations or bytes.
         what: &'static str,
@@ -184,12 +183,14 @@ impl LedgerError {
     #[must_use]
     pub fn hint(&self) -> Option<&'static str> {
         Some(match self {
-            Self::Io { .. } => "look at the disk (full? read-only?)",
-            Self::Poisoned { .. } => "look at the disk, then start the node again",
+            Self::Io { .. } => "check the disk (full? read-only?)",
+            Self::Poisoned { .. } => "check the disk, then start the node again",
             Self::Read(error) => error.hint(),
             Self::Busy { .. } => "try again in a moment",
             Self::Closed => "start the node again",
-            Self::Retracted { .. } => "compute it anew; its old answer is not taken back",
+            Self::Retracted { .. } => {
+                "compute it again; a retracted answer is not accepted from peers"
+            }
             Self::TooLarge { .. }
             | Self::Payload { .. }
             | Self::Files
@@ -211,8 +212,8 @@ pub enum ReadError {
         /// Its sequence number.
         seq: u64,
     },
-    /// The entry was already damaged when the ledger was opened; see [`Recovery`].
-    #[error("entry {seq} is quarantined")]
+    /// The entry was found damaged or missing earlier; see [`Recovery`](super::Recovery).
+    #[error("entry {seq} is lost")]
     Lost {
         /// Its sequence number.
         seq: u64,
@@ -226,7 +227,7 @@ pub enum ReadError {
     /// The payload does not match its digest.
     #[error("payload {} of entry {seq} is damaged", .blob.digest.short())]
     PayloadDamaged {
-        /// The entry that names it.
+        /// The entry that refers to it.
         seq: u64,
         /// The payload.
         blob: BlobRef,
@@ -234,7 +235,7 @@ pub enum ReadError {
     /// The payload does not exist, for example because it was evicted.
     #[error("payload {} of entry {seq} is gone", .blob.digest.short())]
     PayloadGone {
-        /// The entry that names it.
+        /// The entry that refers to it.
         seq: u64,
         /// The payload.
         blob: BlobRef,
@@ -250,7 +251,7 @@ pub enum ReadError {
     Io {
         /// What was being read.
         path: PathBuf,
-        /// The error of the system.
+        /// The OS error.
         source: Arc<io::Error>,
     },
 }
@@ -260,11 +261,11 @@ impl ReadError {
     #[must_use]
     pub fn hint(&self) -> &'static str {
         match self {
-            Self::Io { .. } => "look at the disk",
+            Self::Io { .. } => "check the disk",
             Self::Unprovable { .. } => {
                 "evaluate it again, so that it is recorded in the current epoch"
             }
-            _ => "evaluate it again or fetch it from another holder",
+            _ => "evaluate it again or fetch it from another node",
         }
     }
 
@@ -273,107 +274,5 @@ impl ReadError {
     #[must_use]
     pub fn is_loss(&self) -> bool {
         !matches!(self, Self::Io { .. } | Self::Unprovable { .. })
-    }
-}
-
-/// What recovery found and repaired when the ledger was opened.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Recovery {
-    /// The number of entries, including lost ones.
-    pub entries: u64,
-    /// The number of segments.
-    pub segments: u64,
-    /// Entries of an unknown kind or version.
-    pub unknown: u64,
-    /// The incomplete end of the newest segment, if there was one. It was cut off.
-    pub cut: Option<Cut>,
-    /// The damaged places, at most `limits::MAX_DAMAGES`.
-    pub damages: Vec<Damage>,
-    /// The number of all damaged places.
-    pub damaged: u64,
-    /// The number of lost entries.
-    pub lost: u64,
-}
-
-impl Recovery {
-    /// Whether there was nothing to repair or report.
-    #[must_use]
-    pub fn is_clean(&self) -> bool {
-        self.cut.is_none() && self.damaged == 0
-    }
-
-    /// Counts a damaged place, and describes it if there are not too many.
-    pub(super) fn report(&mut self, damage: Damage) {
-        self.damaged += 1;
-        self.lost += damage.lost.end - damage.lost.start;
-        if self.damages.len() < MAX_DAMAGES {
-            self.damages.push(damage);
-        }
-    }
-}
-
-/// An incomplete end of the newest segment. It was never acknowledged as durable.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cut {
-    /// First sequence number of the segment.
-    pub segment: u64,
-    /// Where the last whole entry ended.
-    pub offset: u64,
-    /// Bytes cut off.
-    pub bytes: u64,
-}
-
-/// A damaged place.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Damage {
-    /// The first sequence number of the segment.
-    pub segment: u64,
-    /// Where it begins in the segment.
-    pub offset: u64,
-    /// Its length.
-    pub bytes: u64,
-    /// The lost entries.
-    pub lost: Range<u64>,
-    /// What is wrong.
-    pub cause: Cause,
-}
-
-/// What is wrong with a damaged place.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Cause {
-    /// Bytes that are no valid frame.
-    Frame,
-    /// An inline payload that does not match its checksum. Its entry is valid.
-    Payload,
-    /// A segment header that does not match its checksum. The entries are read nevertheless.
-    Header,
-    /// A missing segment.
-    MissingSegment,
-    /// A segment with entries that an earlier one has, too. It was moved to `quarantine/`.
-    DuplicateSegment,
-    /// A file that is no segment of this ledger. It was moved to `quarantine/`.
-    Misplaced,
-    /// An epoch whose Merkle root is not the one that the next epoch names, because entries were
-    /// changed. Its entries cannot be proven.
-    RootDiffers(EpochId),
-    /// The file in which an earlier opening noted its repairs. What it repaired is not known.
-    Repairs,
-}
-
-impl fmt::Display for Cause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Frame => f.write_str("no whole frame"),
-            Self::Payload => f.write_str("a payload does not match its checksum"),
-            Self::Header => f.write_str("the segment's header is damaged"),
-            Self::MissingSegment => f.write_str("a segment is missing"),
-            Self::DuplicateSegment => f.write_str("the segment covers entries of another one"),
-            Self::Misplaced => f.write_str("a file that is no segment of this ledger"),
-            Self::RootDiffers(epoch) => {
-                write!(f, "the entries of epoch {epoch} are not those that the next epoch names")
-            }
-            Self::Repairs => f.write_str("the list of earlier repairs is damaged"),
-        }
     }
 }

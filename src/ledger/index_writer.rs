@@ -1,12 +1,13 @@
-//! Writing the index file of the newest segment.
+//! Writes the index file of a segment, one of the files of the ledger (a node's log on disk).
 //!
-//! The index says where each entry's frame is in the segment. It consists of blocks. Each covers a
-//! run of consecutive entries. Only durable entries are indexed, so the index never knows more than
-//! the segment after a crash. The index file itself is never synced: what a crash takes from it is
-//! rebuilt from the frames.
+//! The index says where each entry's frame is in the segment. The file is a series of *blocks*,
+//! each for a *run* of consecutive entries. The writer and recovery collect index rows in memory
+//! ([`Unindexed`]) and call [`IndexWriter::write`] to turn them into runs.
 //!
-//! So it is no error if a block cannot be written: the run has its index in memory instead. The
-//! next opening of the ledger ignores the blocks after the missing one, and rebuilds them.
+//! Only durable entries are indexed, so after a crash the index never describes more than the
+//! segment has. The file is only a cache and is never synced. Failing to write a block is not an
+//! error either: the run keeps its index in memory, and the next recovery rebuilds the file from
+//! that block on.
 
 use std::io;
 use std::ops::Range;
@@ -14,11 +15,14 @@ use std::sync::Arc;
 
 use crate::proof::Hash;
 
-use super::block::{BlockContent, MAX_ENTRIES};
-use super::frame::{FIXED, u32_at};
-use super::limits::SMALL_RUN;
-use super::run::{MemoryIndex, Run, Segment};
-use super::state::{NewRuns, State, Unindexed, index_path};
+use super::block::MAX_BLOCK_ENTRIES;
+use super::block_encode::BlockContent;
+use super::frame::{FRAME_HEADER_LEN, entry_checksum};
+use super::limits::MAX_MERGED_RUN_BYTES;
+use super::paths::index_path;
+use super::run::{MemoryIndex, Run};
+use super::segment::Segment;
+use super::state::{NewRuns, State, Unindexed};
 use super::storage::{Storage, StorageFile};
 
 /// The index file of the newest segment.
@@ -31,7 +35,7 @@ pub(super) struct IndexWriter {
 }
 
 impl IndexWriter {
-    /// Continues an index file behind its last valid block. Everything after that is cut off.
+    /// Continues an index file after its last valid block. Everything after that is cut off.
     pub(super) fn resume(file: Arc<dyn StorageFile>, end: u64) -> io::Result<Self> {
         if file.len()? > end {
             file.set_len(end)?;
@@ -48,56 +52,61 @@ impl IndexWriter {
         segment: &Arc<Segment>,
     ) -> NewRuns {
         let mut new = NewRuns::default();
-        let mut rest = state.unindexed.clone();
-        if !rest.damaged {
-            new.replaced = self.merge_small_runs(state, segment, &mut rest);
+        let mut pending = state.unindexed.clone();
+        if !pending.damaged {
+            new.replaced = self.merge_small_runs(state, segment, &mut pending);
         }
-        while !rest.rows.is_empty() {
-            if !rest.damaged {
-                match self.write_block(storage, state, segment, &rest) {
+        while !pending.rows.is_empty() {
+            if !pending.damaged {
+                match self.write_block(storage, state, segment, &pending) {
                     Ok(run) => {
-                        rest.remove_first(run.count);
+                        pending.remove_first(run.count);
                         new.runs.push(run);
                         continue;
                     }
                     Err(error) => {
                         // The disk may be full, so a part of the block must not stay.
                         let _ = self.file.as_ref().map(|file| file.set_len(self.end));
-                        tracing::warn!(first = rest.first, %error, "an index is kept in memory");
+                        tracing::warn!(first = pending.first, %error, "an index is kept in memory");
                     }
                 }
             }
-            // Damaged entries are not indexed, so that every opening finds and reports them.
-            new.runs.push(run_in_memory(segment, std::mem::take(&mut rest)));
+            // The write failed, or there is damage. Damage gets no block on purpose, so that every
+            // recovery scans these entries and reports it again.
+            new.runs.push(run_in_memory(segment, std::mem::take(&mut pending)));
         }
         new
     }
 
-    /// Moves the entries of the last runs to the front of `rest`, as long as such a run has no more
-    /// entries than `rest`. They get a common block, so that many short openings of a ledger do not
-    /// leave many small ones. Returns the number of these runs.
+    /// Prepends the entries of the last runs to `pending`, so that they share one block and
+    /// frequent restarts do not leave many tiny ones. Returns the number of merged runs. A run is
+    /// merged only if it is no longer than `pending`, which bounds how often an entry is reindexed.
     fn merge_small_runs(
         &mut self,
         state: &State,
         segment: &Arc<Segment>,
-        rest: &mut Unindexed,
+        pending: &mut Unindexed,
     ) -> usize {
         let mut merged = 0;
         for run in state.runs.iter().rev() {
-            let fits = Arc::ptr_eq(&run.segment, segment)
-                && run.range().end == rest.first
-                && run.count <= rest.rows.len() as u64;
-            let Some((block_at, held)) =
-                fits.then(|| run.reread(SMALL_RUN).ok().flatten()).flatten()
+            let is_mergeable = Arc::ptr_eq(&run.segment, segment)
+                && run.range().end == pending.first
+                && run.count <= pending.rows.len() as u64;
+            let Some((block_offset, index)) = is_mergeable
+                .then(|| run.index_for_merge(MAX_MERGED_RUN_BYTES).ok().flatten())
+                .flatten()
             else {
                 break;
             };
-            // The common block replaces the one of this run.
-            self.end = block_at;
-            let names = held.names.iter().map(|(name, seq)| (*name, run.first + u64::from(*seq)));
-            rest.names.splice(0..0, names);
-            rest.rows.splice(0..0, held.rows);
-            rest.first = run.first;
+            // The merged block overwrites the block of this run.
+            self.end = block_offset;
+            let inline_payloads = index
+                .inline_payloads
+                .iter()
+                .map(|(fingerprint, position)| (*fingerprint, run.first + u64::from(*position)));
+            pending.inline_payloads.splice(0..0, inline_payloads);
+            pending.rows.splice(0..0, index.rows);
+            pending.first = run.first;
             merged += 1;
         }
         merged
@@ -111,23 +120,32 @@ impl IndexWriter {
         segment: &Arc<Segment>,
         entries: &Unindexed,
     ) -> io::Result<Run> {
-        let count = entries.rows.len().min(MAX_ENTRIES);
+        let count = entries.rows.len().min(MAX_BLOCK_ENTRIES);
         let file = self.file(storage, segment.first)?;
         let rows = &entries.rows[..count];
         let end = entries.rows.get(count).map_or(entries.end, |next| next.offset);
-        let last = rows[count - 1].offset;
-        // The next opening compares this checksum with the segment, to see whether they match.
-        let fixed = segment.file()?.read_exact(u64::from(last), FIXED)?;
-        let checksum = u32_at(&fixed, 4).unwrap_or(0);
-        let covered = entries.first + count as u64;
-        let numbered_in_run = |(name, seq): &(u64, u64)| {
-            Some((*name, u16::try_from(seq.checked_sub(entries.first)?).ok()?))
+        let last_offset = rows[count - 1].offset;
+        // By the checksum of the last frame, recovery checks that the block matches the segment.
+        let frame_header = segment.file()?.read_exact(u64::from(last_offset), FRAME_HEADER_LEN)?;
+        let checksum = entry_checksum(&frame_header);
+        let end_seq = entries.first + count as u64;
+        // The block also maps the short outputs stored in the frames (inline payloads) to entries,
+        // which it numbers from the start of the run.
+        let with_position = |(fingerprint, seq): &(u64, u64)| {
+            Some((*fingerprint, u16::try_from(seq.checked_sub(entries.first)?).ok()?))
         };
-        let inside = entries.names.iter().filter(|(_, seq)| *seq < covered);
-        let names: Vec<_> = inside.filter_map(numbered_in_run).collect();
-        let pages = pages_of(state, entries.first..covered);
+        let in_block = entries.inline_payloads.iter().filter(|(_, seq)| *seq < end_seq);
+        let inline_payloads: Vec<_> = in_block.filter_map(with_position).collect();
+        let pages = completed_pages(state, entries.first..end_seq);
         let first = entries.first;
-        let content = BlockContent { first, rows, names: &names, end, checksum, pages: &pages };
+        let content = BlockContent {
+            first,
+            rows,
+            inline_payloads: &inline_payloads,
+            end,
+            checksum,
+            pages: &pages,
+        };
         let (run, file_end) = Run::write(segment.clone(), file, self.end, &content)?;
         self.end = file_end;
         Ok(run)
@@ -154,19 +172,22 @@ impl IndexWriter {
 
 /// A run that has its index in memory only.
 fn run_in_memory(segment: &Arc<Segment>, entries: Unindexed) -> Run {
-    let Unindexed { first, rows, names, end, .. } = entries;
-    let names = names
-        .into_iter()
-        .filter_map(|(name, seq)| Some((name, u32::try_from(seq.checked_sub(first)?).ok()?)));
-    let held = MemoryIndex { names: names.collect(), rows };
-    Run::in_memory(segment.clone(), first, end, held)
+    let Unindexed { first, rows, inline_payloads, end, .. } = entries;
+    let inline_payloads = inline_payloads.into_iter().filter_map(|(fingerprint, seq)| {
+        Some((fingerprint, u32::try_from(seq.checked_sub(first)?).ok()?))
+    });
+    let index = MemoryIndex { inline_payloads: inline_payloads.collect(), rows };
+    Run::in_memory(segment.clone(), first, end, index)
 }
 
-/// The hashes of the Merkle tree pages that these entries complete. A page has 256 leaves.
-pub(super) fn pages_of(state: &State, range: Range<u64>) -> Vec<Hash> {
+/// The hashes of the Merkle subtrees of 256 entries (pages) whose last entry is in `range`. Blocks
+/// store them to speed up recovery. Each epoch, the entries between two openings of the ledger, has
+/// its own tree.
+pub(super) fn completed_pages(state: &State, range: Range<u64>) -> Vec<Hash> {
     let mut pages = Vec::new();
-    for position in state.epoch_of(range.start).unwrap_or(0)..state.epochs.len() {
-        let (epoch, end) = (&state.epochs[position], state.epoch_end(position).min(range.end));
+    for epoch_index in state.epoch_of(range.start).unwrap_or(0)..state.epochs.len() {
+        let (epoch, end) =
+            (&state.epochs[epoch_index], state.epoch_end(epoch_index).min(range.end));
         let from = range.start.max(epoch.start);
         if from < end {
             pages.extend(epoch.tree.pages_between(from - epoch.start, end - epoch.start));

@@ -1,11 +1,14 @@
-//! The leaves of Merkle trees, from which entries are proven to other nodes.
+//! Computes Merkle roots and audit paths for the ledger (a node's log on disk), loading leaves from
+//! disk as needed.
 //!
-//! Each epoch (the entries between two openings) has a tree, and each entry is a leaf of it. Memory
-//! has only the hashes of full pages of leaves; see [`PagedTree`](super::tree::PagedTree). The
-//! leaves are read from the index files.
+//! Each *epoch* (the entries between two openings of the ledger) has a tree with one leaf per
+//! entry. Of a full *page* of 256 leaves only the hash is in memory; see
+//! [`PagedTree`](super::tree::PagedTree). The leaves are in the index files, grouped by *runs* of
+//! consecutive entries. The leaf of a *lost* (damaged or missing) entry may be unknown.
 //!
-//! Invariant: the ledger's state is not locked while a reader waits for the disk, so that the
-//! writer never waits for readers.
+//! Invariant: the ledger's state is not locked during disk reads, so that they never block the
+//! writer. A computation that needs a page therefore aborts, loads it without the lock, and
+//! retries.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,49 +18,62 @@ use std::sync::{Arc, MutexGuard};
 use crate::proof::{Hash, Tree};
 
 use super::error::ReadError;
-use super::limits::PAGES_KEPT;
-use super::run::Run;
-use super::state::{Epoch, Shared, State, index_path};
-use super::tree::PAGE;
+use super::limits::MAX_CACHED_PAGES;
+use super::paths::index_path;
+use super::run::{LeafCheck, Run};
+use super::shared::Shared;
+use super::state::{Epoch, State};
+use super::tree::PAGE_LEAVES;
 
 /// Where consecutive leaves are.
-pub(super) enum Source {
+pub(super) enum LeafSource {
     InMemory(Vec<Hash>),
     /// In the index of this run. The range has the sequence numbers of the entries.
     Indexed(Arc<Run>, Range<u64>),
 }
 
-/// Returns the leaves of a page, or the page's number if they must be read first.
-type Fetch<'a> = dyn FnMut(u64) -> Result<Arc<Tree>, u64> + 'a;
+/// An index file could not be read.
+pub(super) struct IndexReadError {
+    /// The sequence number after which the file is named.
+    segment: u64,
+    pub(super) source: io::Error,
+}
 
-/// Computes something from the tree of an epoch. Fails with the number of a page that must be read
-/// first.
-type Compute<'a, T> = dyn FnMut(&Epoch, &mut Fetch<'_>) -> Result<Option<T>, u64> + 'a;
+/// The page with this number, counted within its epoch, must be read from disk first.
+struct PageNotLoaded(u64);
+
+/// Returns the leaves of the page with the given number, if they are in memory.
+type GetPage<'a> = dyn FnMut(u64) -> Result<Arc<Tree>, PageNotLoaded> + 'a;
+
+/// Computes a root or a path from the tree of an epoch.
+type TreeQuery<'a, T> =
+    dyn FnMut(&Epoch, &mut GetPage<'_>) -> Result<Option<T>, PageNotLoaded> + 'a;
 
 impl State {
     /// Where the leaves of these entries are, up to the first lost one.
-    pub(super) fn leaf_sources(&self, entries: Range<u64>) -> Vec<Source> {
+    pub(super) fn leaf_sources(&self, entries: Range<u64>) -> Vec<LeafSource> {
         let to_usize = |n: u64| usize::try_from(n).unwrap_or(usize::MAX);
-        let (mut sources, mut at) = (Vec::new(), entries.start);
-        while at < entries.end {
-            let wanted = to_usize(entries.end - at);
-            if at < self.log_start {
-                // The entry was deleted. Its leaf was kept if entries after it need it.
-                let from = self.leaves_before.len().checked_sub(to_usize(self.log_start - at));
+        let (mut sources, mut seq) = (Vec::new(), entries.start);
+        while seq < entries.end {
+            let remaining = to_usize(entries.end - seq);
+            if seq < self.log_start {
+                // The entry was deleted to free space. Its leaf was retained if it shares a page
+                // with the first remaining entry.
+                let from = self.retained_leaves.len().checked_sub(to_usize(self.log_start - seq));
                 let Some(from) = from else { break };
-                let kept = self.leaves_before[from..].iter().take(wanted);
+                let kept = self.retained_leaves[from..].iter().take(remaining);
                 let leaves: Vec<_> = kept.copied().collect();
-                at += leaves.len() as u64;
-                sources.push(Source::InMemory(leaves));
-            } else if let Some(run) = self.run_of(at) {
+                seq += leaves.len() as u64;
+                sources.push(LeafSource::InMemory(leaves));
+            } else if let Some(run) = self.run_of(seq) {
                 let end = entries.end.min(run.range().end);
-                sources.push(Source::Indexed(run.clone(), at..end));
-                at = end;
+                sources.push(LeafSource::Indexed(run.clone(), seq..end));
+                seq = end;
             } else {
                 // The newest entries have no index yet.
-                let rows = self.unindexed.rows.iter().skip(to_usize(at - self.unindexed.first));
-                let known = rows.take(wanted).take_while(|row| !row.is_lost());
-                sources.push(Source::InMemory(known.map(|row| row.leaf).collect()));
+                let rows = self.unindexed.rows.iter().skip(to_usize(seq - self.unindexed.first));
+                let known = rows.take(remaining).take_while(|row| !row.is_lost());
+                sources.push(LeafSource::InMemory(known.map(|row| row.leaf).collect()));
                 break;
             }
         }
@@ -65,23 +81,22 @@ impl State {
     }
 }
 
-/// Reads leaves up to the first lost one. [`Run::leaves`] explains `careful`. An error comes with
-/// the first sequence number of its segment.
+/// Reads leaves up to the first lost one.
 pub(super) fn read_leaves(
-    sources: &[Source],
-    careful: bool,
-) -> Result<Vec<Hash>, (u64, io::Error)> {
+    sources: &[LeafSource],
+    check: LeafCheck,
+) -> Result<Vec<Hash>, IndexReadError> {
     let mut all = Vec::new();
     for source in sources {
         match source {
-            Source::InMemory(leaves) => all.extend(leaves),
-            Source::Indexed(run, entries) => {
+            LeafSource::InMemory(leaves) => all.extend(leaves),
+            LeafSource::Indexed(run, entries) => {
                 let found = run
-                    .leaves(entries.clone(), careful)
-                    .map_err(|error| (run.segment.first, error))?;
-                let is_whole = found.len() as u64 == entries.end - entries.start;
+                    .leaves(entries.clone(), check)
+                    .map_err(|source| IndexReadError { segment: run.segment.first, source })?;
+                let is_complete = found.len() as u64 == entries.end - entries.start;
                 all.extend(found);
-                if !is_whole {
+                if !is_complete {
                     break;
                 }
             }
@@ -93,83 +108,87 @@ pub(super) fn read_leaves(
 impl Shared {
     /// The root over the first `length` leaves of the epoch at this position of [`State::epochs`].
     /// `None` if some of them are lost.
-    pub(super) fn root(&self, epoch: usize, length: u64) -> Result<Option<Hash>, ReadError> {
-        self.compute(epoch, &mut |epoch, fetch| epoch.tree.root(length, fetch))
+    pub(super) fn root(&self, epoch_index: usize, length: u64) -> Result<Option<Hash>, ReadError> {
+        self.query_tree(epoch_index, &mut |epoch, fetch| epoch.tree.root(length, fetch))
     }
 
     /// The audit path of leaf `index` in the tree of the first `length` leaves; see [`Self::root`].
     pub(super) fn path(
         &self,
-        epoch: usize,
+        epoch_index: usize,
         index: u64,
         length: u64,
     ) -> Result<Option<Vec<Hash>>, ReadError> {
-        self.compute(epoch, &mut |epoch, fetch| epoch.tree.path(index, length, fetch))
+        self.query_tree(epoch_index, &mut |epoch, fetch| epoch.tree.path(index, length, fetch))
     }
 
     /// Computes something from the tree of an epoch. If it needs a page that is not in memory, the
     /// page is read, and the computation starts again.
-    fn compute<T>(
+    fn query_tree<T>(
         &self,
-        epoch: usize,
-        action: &mut Compute<'_, T>,
+        epoch_index: usize,
+        query: &mut TreeQuery<'_, T>,
     ) -> Result<Option<T>, ReadError> {
+        // The pages loaded for this query. The shared cache could drop them between two attempts.
         let mut pages: BTreeMap<u64, Arc<Tree>> = BTreeMap::new();
         loop {
             let (page, first, sources, hash) = {
                 let state = self.read();
-                let Some(epoch) = state.epochs.get(epoch) else { return Ok(None) };
-                let first_entry = |page| epoch.start + page * PAGE;
+                let Some(epoch) = state.epochs.get(epoch_index) else { return Ok(None) };
+                let first_entry = |page| epoch.start + page * PAGE_LEAVES;
                 let mut fetch = |page| {
                     let known = pages.get(&page).cloned();
-                    known.or_else(|| self.pages().get(&first_entry(page)).cloned()).ok_or(page)
+                    known
+                        .or_else(|| self.page_cache().get(&first_entry(page)).cloned())
+                        .ok_or(PageNotLoaded(page))
                 };
-                match action(epoch, &mut fetch) {
+                match query(epoch, &mut fetch) {
                     Ok(result) => return Ok(result),
-                    Err(page) => {
+                    Err(PageNotLoaded(page)) => {
                         let first = first_entry(page);
-                        let sources = state.leaf_sources(first..first + PAGE);
+                        let sources = state.leaf_sources(first..first + PAGE_LEAVES);
                         (page, first, sources, epoch.tree.page_hash(page))
                     }
                 }
             };
-            pages.insert(page, self.page(first, &sources, hash)?);
+            pages.insert(page, self.load_page(first, &sources, hash)?);
         }
     }
 
     /// Reads a full page, whose first leaf is that of the entry `first`. `hash` is the page's hash
     /// in the epoch's tree. Recently used pages are cached, because reading and hashing one is most
     /// of the cost of a proof.
-    fn page(
+    fn load_page(
         &self,
         first: u64,
-        sources: &[Source],
+        sources: &[LeafSource],
         hash: Option<Hash>,
     ) -> Result<Arc<Tree>, ReadError> {
-        let read = |careful| {
-            let leaves = read_leaves(sources, careful)
-                .map_err(|(segment, error)| self.read_error(&index_path(segment), error))?;
+        let read = |check| {
+            let leaves = read_leaves(sources, check)
+                .map_err(|error| self.read_error(&index_path(error.segment), error.source))?;
             Ok::<Tree, ReadError>(leaves.into_iter().collect())
         };
-        let mut leaves = read(false)?;
-        if leaves.subtree(0, PAGE) != hash {
-            // The index file is damaged. With checksums the leaves are rebuilt from the entries.
-            leaves = read(true)?;
-            if leaves.subtree(0, PAGE) != hash {
-                // The tree compares the hash too, and then gives no proof. The page is not cached.
+        let mut leaves = read(LeafCheck::Unverified)?;
+        if leaves.subtree(0, PAGE_LEAVES) != hash {
+            // The index file is damaged. A checked read notices that and rehashes the entries.
+            leaves = read(LeafCheck::Checksum)?;
+            if leaves.subtree(0, PAGE_LEAVES) != hash {
+                // The entries are damaged too. `PagedTree` will reject this page, and the query
+                // returns `None`.
                 return Ok(Arc::new(leaves));
             }
         }
         let leaves = Arc::new(leaves);
-        let mut pages = self.pages();
-        if pages.len() >= PAGES_KEPT {
+        let mut pages = self.page_cache();
+        if pages.len() >= MAX_CACHED_PAGES {
             pages.clear();
         }
         pages.insert(first, Arc::clone(&leaves));
         Ok(leaves)
     }
 
-    fn pages(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Tree>>> {
+    fn page_cache(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Tree>>> {
         self.pages.lock().expect("no code panics while it holds the pages")
     }
 }

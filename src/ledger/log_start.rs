@@ -1,8 +1,9 @@
-//! Where a ledger begins after its oldest segments were deleted.
+//! Where a ledger (a node's append-only log) starts after its oldest segment files were deleted to
+//! free disk space. Without this information, recovery would report the deleted entries as lost.
 //!
-//! This is stored in the file `floor`. An epoch is what was appended between two openings. If only
-//! its first entries were deleted, the file also has their part of the epoch's Merkle tree, so that
-//! the remaining entries can still be proven.
+//! Entries are proven to peers with a Merkle tree per *epoch*, the entries between two openings of
+//! the ledger. If the deletion cuts through an epoch, proofs for its remaining entries still need
+//! the hashes of the deleted ones. These are saved too, mostly as one hash per *page* of leaves.
 
 use std::io;
 
@@ -13,18 +14,22 @@ use crate::proof::Hash;
 
 use super::error::OpenError;
 use super::leaves::read_leaves;
-use super::run::{Run, Segment};
-use super::state::{Shared, State, index_path, segment_path};
+use super::paths::{index_path, segment_path};
+use super::run::{LeafCheck, Run};
+use super::segment::Segment;
+use super::shared::Shared;
+use super::state::State;
 use super::storage::{Storage, open_if_exists, read_all, remove_if_exists, replace};
-use super::tree::{PAGE, PagedTree};
+use super::tree::{PAGE_LEAVES, PagedTree};
 
-/// The file's name.
+/// The file in which the [`LogStart`] is stored.
 pub(super) const FILE: &str = "floor";
 const VERSION: u8 = 1;
 
 /// The beginning of a ledger.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LogStart {
+    /// The owner of the ledger.
     pub(super) node: NodeId,
     /// The sequence number of the first entry that was not deleted.
     pub(super) first: u64,
@@ -38,7 +43,7 @@ pub(super) struct EpochPrefix {
     pub(super) id: EpochId,
     /// The sequence number of the epoch's first entry.
     pub(super) start: u64,
-    /// The hashes of the full pages of [`PAGE`] leaves.
+    /// The hashes of the full pages of [`PAGE_LEAVES`] leaves.
     pub(super) pages: Vec<Hash>,
     /// The leaves after the last full page.
     pub(super) tail: Vec<Hash>,
@@ -59,7 +64,7 @@ impl LogStart {
         let io = |source| OpenError::io(storage.locate(FILE), source);
         let Some(file) = open_if_exists(storage, FILE).map_err(io)? else { return Ok(None) };
         let bytes = read_all(&*file).map_err(io)?;
-        // Version and checksum have the same places in every version.
+        // Version and checksum have the same positions in every version.
         let Some((body, checksum)) = bytes.split_last_chunk() else { return Ok(None) };
         match body.split_first() {
             Some((&version, rest)) if u32::from_le_bytes(*checksum) == crc32c::crc32c(body) => {
@@ -85,14 +90,15 @@ impl EpochPrefix {
         let mut tree = PagedTree::default();
         tree.extend(&self.pages, self.tail.clone());
         if self.start + tree.len() < first {
-            // A deleted entry had been lost before, so later ones cannot be proven.
-            tree.break_off();
+            // Leaves are missing, because an entry was already damaged when it was deleted. No
+            // later leaf can be added to the tree.
+            tree.mark_broken();
         }
         tree
     }
 }
 
-/// Deletes a segment and its index.
+/// Deletes the segment that begins with the entry `first`, and its index file.
 pub(super) fn delete_segment(storage: &dyn Storage, first: u64) -> io::Result<()> {
     remove_if_exists(storage, &index_path(first))?;
     remove_if_exists(storage, &segment_path(first))
@@ -103,26 +109,28 @@ impl Shared {
     pub(super) fn epoch_prefix(&self, first: u64) -> io::Result<Option<EpochPrefix>> {
         let (id, start, pages, sources) = {
             let state = self.read();
-            let epoch = state.epoch_of(first).map(|position| &state.epochs[position]);
+            let epoch = state.epoch_of(first).map(|index| &state.epochs[index]);
             let Some(epoch) = epoch.filter(|epoch| epoch.start < first) else { return Ok(None) };
-            let known = epoch.tree.len().min(first - epoch.start);
-            let tail = epoch.start + known / PAGE * PAGE..epoch.start + known;
-            let pages = epoch.tree.pages_between(0, known).collect();
+            let leaf_count = epoch.tree.len().min(first - epoch.start);
+            let tail =
+                epoch.start + leaf_count / PAGE_LEAVES * PAGE_LEAVES..epoch.start + leaf_count;
+            let pages = epoch.tree.pages_between(0, leaf_count).collect();
             (epoch.id, epoch.start, pages, state.leaf_sources(tail))
         };
-        let tail = read_leaves(&sources, true).map_err(|(_, error)| error)?;
+        let tail = read_leaves(&sources, LeafCheck::Checksum).map_err(|error| error.source)?;
         Ok(Some(EpochPrefix { id, start, pages, tail }))
     }
 }
 
 impl State {
-    /// Forgets all entries before `start`. One run stands for them, since runs have no gaps.
+    /// Forgets all entries before `start`. The index consists of runs (ranges of entries) that must
+    /// have no gaps from 0, so a placeholder run without a file replaces the deleted ones.
     pub(super) fn set_log_start(&mut self, start: LogStart) {
-        let covered = self.runs.partition_point(|run| run.first < start.first);
+        let deleted_runs = self.runs.partition_point(|run| run.first < start.first);
         let segment = Segment::new(start.node, 0, None);
-        self.runs.splice(..covered, [Run::lost(segment, &(0..start.first)).into()]);
+        self.runs.splice(..deleted_runs, [Run::lost(segment, &(0..start.first)).into()]);
         self.segments.retain(|segment| segment.first >= start.first);
         self.log_start = start.first;
-        self.leaves_before = start.epoch.map(|epoch| epoch.tail).unwrap_or_default();
+        self.retained_leaves = start.epoch.map(|epoch| epoch.tail).unwrap_or_default();
     }
 }

@@ -1,8 +1,11 @@
-//! Reading proofs from the outboard of a payload, which is the part of its BLAKE3 tree above the
-//! leaves (see [`bao`](crate::bao)). A leaf is 16 KiB of the payload.
+//! Reads range proofs for a payload (an output of a reply, stored in a file) from its outboard.
 //!
-//! A parent is the hashes of its two children. Each one that is read is checked against the parent
-//! above it, and the first one against the payload's digest. So a damaged outboard is noticed.
+//! As in Bao, the *outboard* is a separate file with the parent nodes of the payload's BLAKE3 tree;
+//! see [`bao`](crate::bao). A leaf is 16 KiB of the payload, and a parent is the hashes of its two
+//! children. A proof has the hashes of the leaves in the range, and of the subtrees beside it.
+//!
+//! Each parent that is read is checked against the one above it, and the root against the payload's
+//! digest, so a damaged outboard never yields a proof.
 
 use std::io;
 use std::ops::Range;
@@ -28,12 +31,13 @@ pub(super) fn read_proof(
     let whole = 0..blob.len;
     let Some((left, right)) = walk.read_parent(&whole, 0)? else { return Ok(None) };
     let root = merge_subtrees_root(&left, &right, Mode::Hash);
-    let holds = root.as_bytes() == blob.digest.as_bytes() && walk.halves(whole, 0, left, right)?;
-    Ok(holds.then_some(walk.proof))
+    let is_valid =
+        root.as_bytes() == blob.digest.as_bytes() && walk.visit_children(whole, 0, left, right)?;
+    Ok(is_valid.then_some(walk.proof))
 }
 
 /// Whether `bytes` are the leaves that a proof is for. They begin at `offset` of the payload.
-pub(super) fn matches(proof: &ChunkProof, offset: u64, bytes: &[u8]) -> bool {
+pub(super) fn leaves_match(proof: &ChunkProof, offset: u64, bytes: &[u8]) -> bool {
     let leaves = bytes.chunks(usize::try_from(LEAF).expect("16 KiB"));
     let offsets = (offset..).step_by(usize::try_from(LEAF).expect("16 KiB"));
     leaves.len() == proof.leaves.len()
@@ -53,17 +57,17 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     /// Reads the hashes of the two halves of the subtree over `span`. The parents of the subtree
-    /// begin at `at` in the outboard. `None` if the outboard is too short.
+    /// begin at `outboard_offset` in the outboard. `None` if the outboard is too short.
     fn read_parent(
         &mut self,
         span: &Range<u64>,
-        at: u64,
+        outboard_offset: u64,
     ) -> io::Result<Option<(ChainingValue, ChainingValue)>> {
         let (mut left, mut right) = ([0; 32], [0; 32]);
         let mut bytes = [0; 64];
         // Parents are stored in post order, so the one over the whole subtree comes last.
-        let place = at + outboard_len(span.end - span.start) - PARENT;
-        if (self.outboard)(&mut bytes, place)? < bytes.len() {
+        let parent_offset = outboard_offset + outboard_len(span.end - span.start) - PARENT;
+        if (self.outboard)(&mut bytes, parent_offset)? < bytes.len() {
             return Ok(None);
         }
         left.copy_from_slice(&bytes[..32]);
@@ -72,32 +76,38 @@ impl Walk<'_> {
     }
 
     /// Collects the proof from both halves of a subtree. Returns whether they match their hashes.
-    fn halves(
+    fn visit_children(
         &mut self,
         span: Range<u64>,
-        at: u64,
+        outboard_offset: u64,
         left: ChainingValue,
         right: ChainingValue,
     ) -> io::Result<bool> {
         let middle = span.start + left_subtree_len(span.end - span.start);
-        let right_at = at + outboard_len(middle - span.start);
-        Ok(self.subtree(span.start..middle, at, left)?
-            && self.subtree(middle..span.end, right_at, right)?)
+        let right_offset = outboard_offset + outboard_len(middle - span.start);
+        Ok(self.visit_subtree(span.start..middle, outboard_offset, left)?
+            && self.visit_subtree(middle..span.end, right_offset, right)?)
     }
 
     /// Collects the proof from a subtree with this hash. Outside of the range the hash is enough.
-    fn subtree(&mut self, span: Range<u64>, at: u64, value: ChainingValue) -> io::Result<bool> {
+    /// Returns `false` if the outboard is damaged.
+    fn visit_subtree(
+        &mut self,
+        span: Range<u64>,
+        outboard_offset: u64,
+        hash: ChainingValue,
+    ) -> io::Result<bool> {
         if span.end <= self.range.start || self.range.end <= span.start {
-            self.proof.siblings.push(value);
+            self.proof.siblings.push(hash);
             return Ok(true);
         }
         if span.end - span.start <= LEAF {
-            self.proof.leaves.push(value);
+            self.proof.leaves.push(hash);
             return Ok(true);
         }
-        match self.read_parent(&span, at)? {
-            Some((left, right)) if merge_subtrees_non_root(&left, &right, Mode::Hash) == value => {
-                self.halves(span, at, left, right)
+        match self.read_parent(&span, outboard_offset)? {
+            Some((left, right)) if merge_subtrees_non_root(&left, &right, Mode::Hash) == hash => {
+                self.visit_children(span, outboard_offset, left, right)
             }
             _ => Ok(false),
         }
@@ -134,10 +144,10 @@ mod tests {
                 let part = &payload[usize::try_from(range.start).expect("small")
                     ..usize::try_from(range.end).expect("small")];
                 let proof = proof(&payload, &outboard, &range).expect("the outboard is sound");
-                assert!(matches(&proof, range.start, part), "{size} {range:?}");
+                assert!(leaves_match(&proof, range.start, part), "{size} {range:?}");
                 let mut wrong = part.to_vec();
                 wrong[part.len() / 2] ^= 4;
-                assert!(!matches(&proof, range.start, &wrong), "{size} {range:?}");
+                assert!(!leaves_match(&proof, range.start, &wrong), "{size} {range:?}");
                 let claim = LeavesClaim {
                     blob: BlobRef { digest, len },
                     offset: range.start,

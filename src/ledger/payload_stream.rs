@@ -1,8 +1,9 @@
-//! Writing and reading payloads (the outputs of replies) piece by piece, so that they never have to
-//! fit in memory.
+//! Streams payloads (the outputs of replies) into and out of the ledger, a node's log on disk, so
+//! that they never have to fit in memory.
 //!
-//! A payload is written under a temporary name. When all of it is durable, it is named by its
-//! digest. Every piece that is read was verified against the payload's digest.
+//! A short payload ends up inline in the log entry that refers to it. A longer one is written to a
+//! temporary file, synced, and renamed to its digest. The parent nodes of its BLAKE3 tree go to a
+//! second file, the *outboard*, with which each piece is verified when it is read.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -12,25 +13,25 @@ use bytes::Bytes;
 use crate::bao::TreeHasher;
 use crate::reply::BlobRef;
 
-use super::blobs::{DIR, NewFiles};
+use super::blobs::{DIR, TempPayloadFiles};
 use super::error::{LedgerError, ReadError};
 use super::limits::{MAX_INLINE_PAYLOAD, MIN_OUTBOARD_PAYLOAD, STREAM_PIECE};
 use super::payload::Blob;
 use super::reader::LedgerReader;
-use super::state::Shared;
+use super::shared::Shared;
 
 /// Writes one payload of any length. Call [`Self::finish`] at the end. If it is dropped before, the
 /// payload is deleted.
 ///
-/// A failed write does not affect the ledger, because no entry names the payload yet.
+/// A failed write does not affect the ledger, because no entry refers to the payload yet.
 pub struct PayloadWriter {
     shared: Arc<Shared>,
     hasher: TreeHasher,
     len: u64,
     /// Bytes that are not written yet.
     buffer: Vec<u8>,
-    /// `None` while the payload may be short enough for the frame of its entry.
-    files: Option<NewFiles>,
+    /// Created when the buffer is first written.
+    files: Option<TempPayloadFiles>,
 }
 
 impl LedgerReader {
@@ -46,10 +47,10 @@ impl LedgerReader {
         }
     }
 
-    /// Reads a payload of any length piece by piece. The entry `seq` must name it.
+    /// Reads a payload of any length piece by piece. The entry `seq` must refer to it.
     #[must_use]
     pub fn payload_reader(&self, seq: u64, blob: BlobRef) -> PayloadReader {
-        PayloadReader { ledger: self.clone(), seq, blob, at: 0, piece: Bytes::new() }
+        PayloadReader { ledger: self.clone(), seq, blob, offset: 0, unread: Bytes::new() }
     }
 }
 
@@ -72,35 +73,33 @@ impl PayloadWriter {
         self.len == 0
     }
 
-    /// Completes the payload. The result must be appended with an entry that names the payload. If
-    /// the payload is too long for the entry's frame, it is durable when this returns.
+    /// Completes the payload. The result must be appended with an entry that refers to the payload.
+    /// If the payload is too long to be inline, it is durable when this returns.
     pub fn finish(mut self) -> Result<Blob, LedgerError> {
         if self.files.is_none() && self.buffer.len() <= MAX_INLINE_PAYLOAD {
             return Ok(Blob::new(std::mem::take(&mut self.buffer).into()));
         }
         let shared = self.shared.clone();
-        self.complete().map_err(|source| shared.write_error(DIR, source))
+        self.install_files().map_err(|source| shared.write_error(DIR, source))
     }
 
-    fn complete(mut self) -> io::Result<Blob> {
-        self.flush_pieces(true)?;
+    fn install_files(mut self) -> io::Result<Blob> {
+        self.write_buffer()?;
         let (digest, last_parents) = std::mem::take(&mut self.hasher).finish();
-        let name = BlobRef { digest, len: self.len };
-        let mut files = self.files.take().expect("flushing creates them");
-        if name.len >= MIN_OUTBOARD_PAYLOAD {
+        let blob = BlobRef { digest, len: self.len };
+        let mut files = self.files.take().expect("`write_buffer` creates them");
+        if blob.len >= MIN_OUTBOARD_PAYLOAD {
             files.append_to_outboard(&last_parents)?;
         }
-        Ok(Blob::on_disk(name, files.install(name)?))
+        Ok(Blob::on_disk(blob, files.install(blob)?))
     }
 
-    /// Writes the buffer if it is full. With `all` it is written in any case.
-    fn flush_pieces(&mut self, all: bool) -> io::Result<()> {
-        if self.buffer.len() < STREAM_PIECE && !all {
-            return Ok(());
-        }
+    /// Writes and hashes the buffer, and appends the parent nodes that it completes to the
+    /// outboard.
+    fn write_buffer(&mut self) -> io::Result<()> {
         let files = match &mut self.files {
             Some(files) => files,
-            None => self.files.insert(NewFiles::create(&self.shared)?),
+            None => self.files.insert(TempPayloadFiles::create(&self.shared)?),
         };
         files.data.write_at(&self.buffer, self.len - self.buffer.len() as u64)?;
         self.hasher.update(&self.buffer);
@@ -117,7 +116,9 @@ impl Write for PayloadWriter {
         let taken = bytes.len().min(STREAM_PIECE - self.buffer.len());
         self.buffer.extend_from_slice(&bytes[..taken]);
         self.len += taken as u64;
-        self.flush_pieces(false)?;
+        if self.buffer.len() >= STREAM_PIECE {
+            self.write_buffer()?;
+        }
         Ok(taken)
     }
 
@@ -131,17 +132,17 @@ impl Write for PayloadWriter {
 #[derive(Debug)]
 pub struct PayloadReader {
     ledger: LedgerReader,
-    /// The entry that names the payload.
+    /// The entry that refers to the payload.
     seq: u64,
     blob: BlobRef,
     /// Where the next piece begins.
-    at: u64,
+    offset: u64,
     /// The rest of the last piece, which [`Read::read`] has not returned yet.
-    piece: Bytes,
+    unread: Bytes,
 }
 
 impl PayloadReader {
-    /// The name of the payload.
+    /// The digest and length of the payload.
     #[must_use]
     pub fn blob_ref(&self) -> BlobRef {
         self.blob
@@ -149,15 +150,15 @@ impl PayloadReader {
 
     /// The next piece. Empty at the end.
     pub fn piece(&mut self) -> Result<Bytes, ReadError> {
-        if !self.piece.is_empty() {
-            return Ok(std::mem::take(&mut self.piece));
+        if !self.unread.is_empty() {
+            return Ok(std::mem::take(&mut self.unread));
         }
-        if self.at == self.blob.len {
+        if self.offset == self.blob.len {
             return Ok(Bytes::new());
         }
         let len = u32::try_from(STREAM_PIECE).expect("a piece is small");
-        let piece = self.ledger.payload_range(self.seq, self.blob, self.at, len)?;
-        self.at += piece.len() as u64;
+        let piece = self.ledger.payload_range(self.seq, self.blob, self.offset, len)?;
+        self.offset += piece.len() as u64;
         Ok(piece)
     }
 }
@@ -167,7 +168,7 @@ impl Read for PayloadReader {
         let mut piece = self.piece().map_err(io::Error::other)?;
         let taken = piece.split_to(piece.len().min(buffer.len()));
         buffer[..taken.len()].copy_from_slice(&taken);
-        self.piece = piece;
+        self.unread = piece;
         Ok(taken.len())
     }
 }

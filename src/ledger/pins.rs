@@ -1,8 +1,9 @@
-//! Pinned questions, whose payloads are never evicted.
+//! The requests ("questions") that the user has pinned. Their recorded replies are never evicted to
+//! free disk space.
 //!
-//! They are stored in the file `pins`: one id in hexadecimal on each line, sorted. The file is
-//! replaced as a whole, so it may be changed while a node is running. The node reads it whenever it
-//! evicts payloads. Processes that change the file at the same time wait for each other.
+//! Their ids are in the file `pins` of the node's data directory: one per line, hexadecimal,
+//! sorted. The file is replaced atomically, so another process may change it while the node runs.
+//! The node reads it again for every eviction.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,8 +14,7 @@ use super::storage::{FileStorage, Storage, open_if_exists, read_all, replace};
 
 /// The file's name.
 pub const FILE: &str = "pins";
-/// The file that is locked while the pins are changed. They cannot be locked themselves, because
-/// they are replaced.
+/// The lock file for [`change`]. A lock on [`FILE`] itself would be lost when it is replaced.
 const LOCK: &str = "pins.lock";
 
 /// Reads the pinned questions.
@@ -24,7 +24,8 @@ pub fn load(storage: &dyn Storage) -> io::Result<BTreeSet<ContentId>> {
     text.lines().map(|line| line.trim().parse().map_err(io::Error::other)).collect()
 }
 
-/// Changes the pinned questions. They are durable when this returns.
+/// Reads, modifies and durably stores the pins, under a lock that excludes other processes. Takes a
+/// [`FileStorage`] because only real files can be locked.
 pub fn change(
     storage: &FileStorage,
     change: impl FnOnce(&mut BTreeSet<ContentId>),
@@ -35,7 +36,7 @@ pub fn change(
     store(storage, &pins)
 }
 
-/// Replaces the pinned questions. They are durable when this returns.
+/// Durably replaces the pinned questions, without taking the lock.
 pub fn store(storage: &dyn Storage, pins: &BTreeSet<ContentId>) -> io::Result<()> {
     let mut text = String::new();
     for id in pins {

@@ -1,44 +1,32 @@
-//! A run: consecutive entries of one segment that share a block of the index file.
+//! A *run*: consecutive entries of the ledger (a node's log on disk) that are indexed together.
 //!
-//! The index says where the entries are, and has their leaves in the Merkle tree. The entries
-//! themselves are in the segment, each in a frame. Every part of the index has a checksum. If one
-//! does not match, the index of the run is rebuilt from the frames. Runs with damaged entries have
-//! their index in memory only.
+//! Entries are stored as frames in segment files and numbered by `seq`. The index of a run is
+//! normally one block of the segment's index file, whose parts this file reads on demand:
+//! - the offset of each frame;
+//! - two tables that map *fingerprints* (the first 8 bytes of a hash) of questions (requests) and
+//!   of inline payloads (short outputs) to entries;
+//! - each entry's *fact*: the fingerprints of its question and answer;
+//! - each entry's leaf in the Merkle tree.
+//!
+//! If a part fails its checksum, it is rebuilt from the frames. An entry is *lost* if its frame is
+//! damaged or missing.
 
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use crate::id::NodeId;
 use crate::proof::Hash;
 
-use super::block::{self, BlockContent, Header, MAX_ENTRIES, Table};
-use super::frame::Salt;
-use super::row::{EntryEffect, Fact, Row};
-use super::scan;
+use super::block::{self, BlockHeader, MAX_BLOCK_ENTRIES, MerkleSummary, OffsetAndFlags, Table};
+use super::block_encode::{BlockContent, encode_block};
+use super::row::{EntryEffect, Fact, IndexRow};
+use super::scan::{self, ScanContext, ScanEvent};
+use super::segment::Segment;
 use super::storage::StorageFile;
 
-/// A segment file.
-pub(super) struct Segment {
-    /// The sequence number of the first entry, from which the file is named.
-    pub(super) first: u64,
-    /// `None` if the segment was deleted.
-    pub(super) file: Option<Arc<dyn StorageFile>>,
-    /// The initial value of its checksums.
-    pub(super) salt: Salt,
-    pub(super) owner: NodeId,
-}
-
-impl Segment {
-    pub(super) fn new(node: NodeId, first: u64, file: Option<Arc<dyn StorageFile>>) -> Arc<Self> {
-        Arc::new(Self { first, file, salt: Salt::new(node, first), owner: node })
-    }
-
-    /// The file. Fails if the segment was deleted.
-    pub(super) fn file(&self) -> io::Result<&Arc<dyn StorageFile>> {
-        self.file.as_ref().ok_or_else(|| io::ErrorKind::NotFound.into())
-    }
-}
+/// Bytes per entry in a block's arrays of offsets and of leaves.
+const OFFSET_LEN: usize = size_of::<u32>();
+const LEAF_LEN: usize = size_of::<Hash>();
 
 /// Consecutive entries of one segment.
 pub(super) struct Run {
@@ -48,38 +36,56 @@ pub(super) struct Run {
     pub(super) count: u64,
     /// Where the frames end in the segment.
     pub(super) end: u32,
-    index: Index,
+    index: RunIndex,
 }
 
-enum Index {
+enum RunIndex {
     /// In the index file.
     OnDisk {
         file: Arc<dyn StorageFile>,
         /// Where the block begins in the file.
-        at: u64,
-        header: Header,
-        /// The result of [`block::packed`] for each entry. Loaded at the first use.
+        block_offset: u64,
+        header: BlockHeader,
+        /// The result of [`block::pack_offset`] for each entry. Loaded at the first use.
         offsets: OnceLock<Box<[u8]>>,
     },
-    /// In memory, because an entry is lost or damaged.
+    /// In memory, because an entry is damaged or the block could not be written.
     InMemory(MemoryIndex),
-    /// All entries are lost.
+    /// There is none, because all entries are lost or deleted.
     Lost,
 }
 
 /// An index in memory.
 pub(super) struct MemoryIndex {
-    pub(super) rows: Vec<Row>,
+    pub(super) rows: Vec<IndexRow>,
     /// The fingerprints of inline payloads, each with the number of its entry in the run.
-    pub(super) names: Vec<(u64, u32)>,
+    pub(super) inline_payloads: Vec<(u64, u32)>,
 }
 
 /// Where the frame of an entry is in its segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct FrameSpan {
     pub(super) offset: u32,
     /// The distance to the next frame.
     pub(super) len: u32,
+}
+
+/// An entry's fact, with the flags that say how it is used.
+pub(super) struct EntryFact {
+    /// Whether peers are told that this node has the answer.
+    pub(super) announced: bool,
+    /// Whether the entry records or retracts the answer.
+    pub(super) effect: EntryEffect,
+    pub(super) fact: Fact,
+}
+
+/// How Merkle leaves are read from an index file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LeafCheck {
+    /// Verifies their checksum, which may take reading all leaves of the block.
+    Checksum,
+    /// Reads only the requested leaves. The caller must check them against a known hash.
+    Unverified,
 }
 
 impl Run {
@@ -87,10 +93,10 @@ impl Run {
         segment: Arc<Segment>,
         first: u64,
         end: u32,
-        held: MemoryIndex,
+        index: MemoryIndex,
     ) -> Self {
-        let count = held.rows.len() as u64;
-        Self { segment, first, count, end, index: Index::InMemory(held) }
+        let count = index.rows.len() as u64;
+        Self { segment, first, count, end, index: RunIndex::InMemory(index) }
     }
 
     /// A run whose entries are all lost.
@@ -100,47 +106,48 @@ impl Run {
             first: seqs.start,
             count: seqs.end - seqs.start,
             end: 0,
-            index: Index::Lost,
+            index: RunIndex::Lost,
         }
     }
 
     pub(super) fn on_disk(
         segment: Arc<Segment>,
         file: Arc<dyn StorageFile>,
-        at: u64,
-        header: Header,
+        block_offset: u64,
+        header: BlockHeader,
     ) -> Self {
-        let Header { first, count, end, .. } = header;
+        let BlockHeader { first, count, end, .. } = header;
         let count = u64::from(count);
         Self {
             segment,
             first,
             count,
             end,
-            index: Index::OnDisk { file, at, header, offsets: OnceLock::new() },
+            index: RunIndex::OnDisk { file, block_offset, header, offsets: OnceLock::new() },
         }
     }
 
-    /// Writes the block of a run to the index file, at `at`. Returns the run and the end of the
-    /// block. There must be no lost entry and at most [`MAX_ENTRIES`].
+    /// Writes the block of a run to the index file, at `block_offset`. Returns the run and the end
+    /// of the block. There must be no lost entry and at most [`MAX_BLOCK_ENTRIES`].
     pub(super) fn write(
         segment: Arc<Segment>,
         file: Arc<dyn StorageFile>,
-        at: u64,
+        block_offset: u64,
         content: &BlockContent<'_>,
     ) -> io::Result<(Self, u64)> {
         debug_assert!(
-            content.rows.len() <= MAX_ENTRIES && content.rows.iter().all(|row| !row.is_lost())
+            content.rows.len() <= MAX_BLOCK_ENTRIES
+                && content.rows.iter().all(|row| !row.is_lost())
         );
         let salt = segment.salt;
-        let bytes = block::encode(content, salt);
-        file.write_at(&bytes, at)?;
-        let header = Header::decode(&bytes, salt).ok_or(io::ErrorKind::InvalidData)?;
-        let run = Self::on_disk(segment, file, at, header);
-        if let Index::OnDisk { offsets, .. } = &run.index {
+        let bytes = encode_block(content, salt);
+        file.write_at(&bytes, block_offset)?;
+        let header = BlockHeader::decode(&bytes, salt).ok_or(io::ErrorKind::InvalidData)?;
+        let run = Self::on_disk(segment, file, block_offset, header);
+        if let RunIndex::OnDisk { offsets, .. } = &run.index {
             let _ = offsets.set(bytes[header.offsets()].into());
         }
-        Ok((run, at + bytes.len() as u64))
+        Ok((run, block_offset + bytes.len() as u64))
     }
 
     pub(super) fn range(&self) -> Range<u64> {
@@ -150,7 +157,7 @@ impl Run {
     /// Keeps the files open for readers that still use this run after its segment is replaced or
     /// deleted.
     pub(super) fn keep_open(&self) -> io::Result<()> {
-        if let Index::OnDisk { file, .. } = &self.index {
+        if let RunIndex::OnDisk { file, .. } = &self.index {
             file.keep_open()?;
         }
         self.segment.file.as_ref().map_or(Ok(()), |file| file.keep_open())
@@ -160,90 +167,101 @@ impl Run {
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>()
             + match &self.index {
-                Index::OnDisk { offsets, .. } => offsets.get().map_or(0, |offsets| offsets.len()),
-                Index::InMemory(held) => {
-                    held.rows.len() * size_of::<Row>() + held.names.len() * size_of::<(u64, u32)>()
+                RunIndex::OnDisk { offsets, .. } => {
+                    offsets.get().map_or(0, |offsets| offsets.len())
                 }
-                Index::Lost => 0,
+                RunIndex::InMemory(index) => {
+                    index.rows.len() * size_of::<IndexRow>()
+                        + index.inline_payloads.len() * size_of::<(u64, u32)>()
+                }
+                RunIndex::Lost => 0,
             }
     }
 
     /// The header of the block in the index file.
-    pub(super) fn header(&self) -> Option<&Header> {
+    pub(super) fn header(&self) -> Option<&BlockHeader> {
         match &self.index {
-            Index::OnDisk { header, .. } => Some(header),
-            Index::InMemory(_) | Index::Lost => None,
+            RunIndex::OnDisk { header, .. } => Some(header),
+            RunIndex::InMemory(_) | RunIndex::Lost => None,
         }
     }
 
     /// The index, if it is in memory.
-    pub(super) fn rows(&self) -> Option<&[Row]> {
+    pub(super) fn rows(&self) -> Option<&[IndexRow]> {
         match &self.index {
-            Index::InMemory(held) => Some(&held.rows),
-            Index::OnDisk { .. } | Index::Lost => None,
+            RunIndex::InMemory(index) => Some(&index.rows),
+            RunIndex::OnDisk { .. } | RunIndex::Lost => None,
         }
     }
 
     /// Where the frame of an entry is. `None` if the entry is lost. May read the index file.
-    pub(super) fn place(&self, seq: u64) -> io::Result<Option<Place>> {
-        if let Index::OnDisk { file, at, header, offsets } = &self.index
+    pub(super) fn span(&self, seq: u64) -> io::Result<Option<FrameSpan>> {
+        if let RunIndex::OnDisk { file, block_offset, header, offsets } = &self.index
             && offsets.get().is_none()
         {
-            let loaded = self.load_offsets(&**file, *at, header)?;
+            let loaded = self.load_offsets(&**file, *block_offset, header)?;
             offsets.get_or_init(|| loaded);
         }
-        Ok(self.known_place(seq).flatten())
+        Ok(self.cached_span(seq).flatten())
     }
 
-    /// Like [`Self::place`], but returns `None` instead of reading the index file.
-    #[expect(clippy::option_option, reason = "an entry is not loaded, lost, or has a place")]
-    pub(super) fn known_place(&self, seq: u64) -> Option<Option<Place>> {
-        let local = usize::try_from(seq - self.first).expect("inside the run");
+    /// Like [`Self::span`], without disk access. The outer `None` means that the offsets are not
+    /// loaded yet.
+    #[expect(clippy::option_option, reason = "an entry is not loaded, lost, or has a span")]
+    pub(super) fn cached_span(&self, seq: u64) -> Option<Option<FrameSpan>> {
+        let position = usize::try_from(seq - self.first).expect("inside the run");
         match &self.index {
-            Index::OnDisk { offsets, .. } => Some(self.packed_place(offsets.get()?, local)),
-            Index::InMemory(MemoryIndex { rows, .. }) => {
-                let row = rows.get(local).filter(|row| !row.is_lost());
-                let after = || {
-                    rows[local + 1..]
+            RunIndex::OnDisk { offsets, .. } => {
+                Some(self.span_from_offsets(offsets.get()?, position))
+            }
+            RunIndex::InMemory(MemoryIndex { rows, .. }) => {
+                let row = rows.get(position).filter(|row| !row.is_lost());
+                let next_offset = || {
+                    rows[position + 1..]
                         .iter()
                         .find(|row| !row.is_lost())
                         .map_or(self.end, |next| next.offset)
                 };
-                Some(row.map(|row| Place {
+                Some(row.map(|row| FrameSpan {
                     offset: row.offset,
-                    len: after().saturating_sub(row.offset),
+                    len: next_offset().saturating_sub(row.offset),
                 }))
             }
-            Index::Lost => Some(None),
+            RunIndex::Lost => Some(None),
         }
     }
 
-    /// Where an entry is, according to the offsets of the index file. `local` is its number in the
-    /// run. A lost entry has offset 0, where the segment has its header.
-    fn packed_place(&self, offsets: &[u8], local: usize) -> Option<Place> {
-        let offset_of = |local: usize| {
-            let bytes = offsets.get(local * 4..local * 4 + 4)?;
-            Some(block::unpacked(u32::from_le_bytes(bytes.try_into().ok()?)).0)
+    /// Where an entry is, according to the offsets of the index file. `position` is its number in
+    /// the run. Offset 0, at which no frame can start, marks a lost entry.
+    fn span_from_offsets(&self, offsets: &[u8], position: usize) -> Option<FrameSpan> {
+        let offset_of = |position: usize| {
+            let bytes = offsets.get(position * OFFSET_LEN..position * OFFSET_LEN + OFFSET_LEN)?;
+            Some(block::unpack_offset(u32::from_le_bytes(bytes.try_into().ok()?)).offset)
         };
-        let offset = offset_of(local).filter(|offset| *offset != 0)?;
-        let next = (local + 1..offsets.len() / 4)
+        let offset = offset_of(position).filter(|offset| *offset != 0)?;
+        let next = (position + 1..offsets.len() / OFFSET_LEN)
             .filter_map(offset_of)
             .find(|next| *next != 0)
             .unwrap_or(self.end);
-        Some(Place { offset, len: next.saturating_sub(offset) })
+        Some(FrameSpan { offset, len: next.saturating_sub(offset) })
     }
 
     fn load_offsets(
         &self,
         file: &dyn StorageFile,
-        at: u64,
-        header: &Header,
+        block_offset: u64,
+        header: &BlockHeader,
     ) -> io::Result<Box<[u8]>> {
-        let bytes = read_part(file, at, &header.offsets())?;
-        if header.offsets_hold(&bytes, self.segment.salt) {
+        let bytes = read_part(file, block_offset, &header.offsets())?;
+        if header.offsets_match_checksum(&bytes, self.segment.salt) {
             return Ok(bytes.into());
         }
-        Ok(self.rescan()?.rows.iter().flat_map(|row| block::packed(row).to_le_bytes()).collect())
+        Ok(self
+            .rebuild_damaged_index()?
+            .rows
+            .iter()
+            .flat_map(|row| block::pack_offset(row).to_le_bytes())
+            .collect())
     }
 
     /// Calls `visit` with the upper bits of every fingerprint in a shard of a table and the
@@ -254,32 +272,30 @@ impl Run {
         shard: u8,
         visit: &mut dyn FnMut(u64, u64),
     ) -> io::Result<()> {
-        let Index::OnDisk { file, at, header, .. } = &self.index else {
-            let Index::InMemory(held) = &self.index else { return Ok(()) };
-            held.visit_shard(self.first, table, shard, visit);
+        let RunIndex::OnDisk { file, block_offset, header, .. } = &self.index else {
+            let RunIndex::InMemory(index) = &self.index else { return Ok(()) };
+            index.visit_shard(self.first, table, shard, visit);
             return Ok(());
         };
-        let entry = read_part(&**file, *at, &header.bucket_entry(table, shard))?;
-        if let Some((bucket, sum)) = header.bucket(table, &entry) {
-            let bytes = read_part(&**file, *at, &bucket)?;
-            if let Some(rows) = header.read_bucket(&bytes, sum, shard, self.segment.salt) {
-                for (fingerprint, local) in rows {
-                    visit(fingerprint, self.first + u64::from(local));
+        let entries = read_part(&**file, *block_offset, &header.directory_entries(table, shard))?;
+        if let Some((bucket, checksum)) = header.locate_bucket(table, &entries) {
+            let bytes = read_part(&**file, *block_offset, &bucket)?;
+            if let Some(rows) = header.read_bucket(&bytes, checksum, shard, self.segment.salt) {
+                for (fingerprint, position) in rows {
+                    visit(fingerprint, self.first + u64::from(position));
                 }
                 return Ok(());
             }
         }
-        self.rescan()?.visit_shard(self.first, table, shard, visit);
+        self.rebuild_damaged_index()?.visit_shard(self.first, table, shard, visit);
         Ok(())
     }
 
-    /// The Merkle leaves of these entries, up to the first lost one. With `careful` they are
-    /// verified by their checksum, and rebuilt if it does not match. Without it the caller must
-    /// verify them, but much less is read.
-    pub(super) fn leaves(&self, range: Range<u64>, careful: bool) -> io::Result<Vec<Hash>> {
-        let local = |seq: u64| usize::try_from(seq - self.first).expect("inside the run");
-        let (from, to) = (local(range.start), local(range.end));
-        let known = |rows: &[Row]| {
+    /// The Merkle leaves of the entries in `range`, up to the first lost one.
+    pub(super) fn leaves(&self, range: Range<u64>, check: LeafCheck) -> io::Result<Vec<Hash>> {
+        let position = |seq: u64| usize::try_from(seq - self.first).expect("inside the run");
+        let (from, to) = (position(range.start), position(range.end));
+        let from_rows = |rows: &[IndexRow]| {
             rows.get(from..to)
                 .unwrap_or_default()
                 .iter()
@@ -287,126 +303,167 @@ impl Run {
                 .map(|row| row.leaf)
                 .collect()
         };
-        let Index::OnDisk { file, at, header, .. } = &self.index else {
-            return Ok(known(self.rows().unwrap_or_default()));
+        let RunIndex::OnDisk { file, block_offset, header, .. } = &self.index else {
+            return Ok(from_rows(self.rows().unwrap_or_default()));
         };
-        let whole = header.leaves();
-        if !careful {
-            let bytes = read_part(&**file, *at, &(whole.start + from * 32..whole.start + to * 32))?;
-            return Ok(bytes.chunks_exact(32).filter_map(|leaf| leaf.try_into().ok()).collect());
+        let all_leaves = header.leaves();
+        if check == LeafCheck::Unverified {
+            let bytes = read_part(
+                &**file,
+                *block_offset,
+                &(all_leaves.start + from * LEAF_LEN..all_leaves.start + to * LEAF_LEN),
+            )?;
+            return Ok(bytes
+                .chunks_exact(LEAF_LEN)
+                .filter_map(|leaf| leaf.try_into().ok())
+                .collect());
         }
+        // The last leaves have their own checksum, so they can be verified without the others.
         let tail = header.tail();
-        if whole.start + from * 32 >= tail.start {
-            let leaves = header.read_tail(&read_part(&**file, *at, &tail)?, self.segment.salt);
+        if all_leaves.start + from * LEAF_LEN >= tail.start {
+            let leaves =
+                header.read_tail(&read_part(&**file, *block_offset, &tail)?, self.segment.salt);
             if let Some(leaves) = leaves {
-                let skipped = (tail.start - whole.start) / 32;
+                let skipped = (tail.start - all_leaves.start) / LEAF_LEN;
                 return Ok(leaves[from - skipped..to - skipped].to_vec());
             }
         }
-        match header.read_leaves(&read_part(&**file, *at, &whole)?, self.segment.salt) {
+        match header
+            .read_leaves(&read_part(&**file, *block_offset, &all_leaves)?, self.segment.salt)
+        {
             Some(leaves) => Ok(leaves[from..to].to_vec()),
-            None => Ok(known(&self.rescan()?.rows)),
+            None => Ok(from_rows(&self.rebuild_damaged_index()?.rows)),
         }
     }
 
-    /// Where epochs begin in this run, and the hashes of the tree pages that it completes. `None`
-    /// if the checksum does not match.
-    pub(super) fn tree(&self) -> io::Result<Option<(Vec<u32>, Vec<Hash>)>> {
-        let Index::OnDisk { file, at, header, .. } = &self.index else { return Ok(None) };
-        Ok(header.read_tree(&read_part(&**file, *at, &header.tree())?, self.segment.salt))
+    /// What recovery needs to rebuild the Merkle trees. `None` if it is damaged or not on disk.
+    pub(super) fn merkle_summary(&self) -> io::Result<Option<MerkleSummary>> {
+        let RunIndex::OnDisk { file, block_offset, header, .. } = &self.index else {
+            return Ok(None);
+        };
+        Ok(header.read_merkle_summary(
+            &read_part(&**file, *block_offset, &header.merkle_summary())?,
+            self.segment.salt,
+        ))
     }
 
-    /// For each entry, whether it is announced, its mark and its fact.
-    pub(super) fn facts(&self) -> io::Result<Vec<(bool, EntryEffect, Fact)>> {
-        let from_rows =
-            |rows: &[Row]| rows.iter().map(|row| (row.announced, row.mark, row.fact)).collect();
-        let Index::OnDisk { file, at, header, .. } = &self.index else {
+    /// The fact of each entry. Empty for [`RunIndex::Lost`].
+    pub(super) fn facts(&self) -> io::Result<Vec<EntryFact>> {
+        let from_rows = |rows: &[IndexRow]| {
+            rows.iter()
+                .map(|row| EntryFact {
+                    announced: row.announced,
+                    effect: row.effect,
+                    fact: row.fact,
+                })
+                .collect()
+        };
+        let RunIndex::OnDisk { file, block_offset, header, .. } = &self.index else {
             return Ok(from_rows(self.rows().unwrap_or_default()));
         };
         let salt = self.segment.salt;
-        let offsets = read_part(&**file, *at, &header.offsets())?;
-        let facts = header.read_facts(&read_part(&**file, *at, &header.facts())?, salt);
-        let Some(facts) = facts.filter(|_| header.offsets_hold(&offsets, salt)) else {
-            return Ok(from_rows(&self.rescan()?.rows));
+        let offsets = read_part(&**file, *block_offset, &header.offsets())?;
+        let facts = header.read_facts(&read_part(&**file, *block_offset, &header.facts())?, salt);
+        let Some(facts) = facts.filter(|_| header.offsets_match_checksum(&offsets, salt)) else {
+            return Ok(from_rows(&self.rebuild_damaged_index()?.rows));
         };
-        let packed =
-            offsets.chunks_exact(4).map(|bits| u32::from_le_bytes(bits.try_into().expect("four")));
+        let packed = offsets
+            .chunks_exact(OFFSET_LEN)
+            .map(|bits| u32::from_le_bytes(bits.try_into().expect("four")));
         let with_fact = |(bits, fact)| {
-            let (_, mark, announced) = block::unpacked(bits);
-            (announced, mark, fact)
+            let OffsetAndFlags { effect, announced, .. } = block::unpack_offset(bits);
+            EntryFact { announced, effect, fact }
         };
         Ok(packed.zip(facts).map(with_fact).collect())
     }
 
-    /// Reads the frames of a short run and makes its index anew, so that the run can be merged with
-    /// the next one. Returns the index and where the old block begins in the index file. `None` if
-    /// the frames are longer than `limit` together or one is damaged.
-    pub(super) fn reread(&self, limit: u32) -> io::Result<Option<(u64, MemoryIndex)>> {
-        let Index::OnDisk { at, header, .. } = &self.index else { return Ok(None) };
+    /// For merging a short run with the next one: the offset of its block, which will be
+    /// overwritten, and its index rebuilt in memory. `None` if it has no block, has a lost entry,
+    /// or is longer than `limit` bytes.
+    pub(super) fn index_for_merge(&self, limit: u32) -> io::Result<Option<(u64, MemoryIndex)>> {
+        let RunIndex::OnDisk { block_offset, header, .. } = &self.index else { return Ok(None) };
         if header.end - header.start > limit {
             return Ok(None);
         }
-        let held = self.index_of_frames()?;
-        Ok(held.rows.iter().all(|row| !row.is_lost()).then_some((*at, held)))
+        let index = self.scan_frames()?;
+        Ok(index.rows.iter().all(|row| !row.is_lost()).then_some((*block_offset, index)))
     }
 
     /// Rebuilds a damaged index from the frames.
-    pub(super) fn rescan(&self) -> io::Result<MemoryIndex> {
+    fn rebuild_damaged_index(&self) -> io::Result<MemoryIndex> {
         tracing::warn!(first = self.first, "a part of the index is damaged and is rebuilt");
-        self.index_of_frames()
+        self.scan_frames()
     }
 
-    fn index_of_frames(&self) -> io::Result<MemoryIndex> {
+    fn scan_frames(&self) -> io::Result<MemoryIndex> {
         let start = self.header().map_or(0, |header| header.start);
         let bytes =
             self.segment.file()?.read_exact(u64::from(start), (self.end - start) as usize)?;
-        let mut held = MemoryIndex { rows: Vec::new(), names: Vec::new() };
+        let mut index = MemoryIndex { rows: Vec::new(), inline_payloads: Vec::new() };
         let Segment { salt, owner, .. } = *self.segment;
-        let place =
-            scan::Place { salt, base: u64::from(start), next: self.first, owner, torn: false };
-        scan::scan(&bytes.into(), place, &mut |found| held.add(found));
-        held.rows.resize(usize::try_from(self.count).expect("a run in memory"), Row::LOST);
-        Ok(held)
+        let context = ScanContext {
+            salt,
+            base_offset: u64::from(start),
+            next_seq: self.first,
+            owner,
+            may_be_torn: false,
+        };
+        scan::scan(&bytes.into(), context, &mut |event| index.add(event));
+        index.rows.resize(usize::try_from(self.count).expect("a run in memory"), IndexRow::LOST);
+        Ok(index)
     }
 }
 
 impl MemoryIndex {
     /// Adds what a scan found.
-    fn add(&mut self, found: scan::Found<'_>) {
-        match found {
-            scan::Found::Entry(seen) => {
-                if let Ok(local) = u32::try_from(self.rows.len()) {
-                    self.names.extend(
-                        seen.stored.inline_refs().map(|name| (name.digest.fingerprint(), local)),
+    fn add(&mut self, event: ScanEvent<'_>) {
+        match event {
+            ScanEvent::Entry(scanned) => {
+                if let Ok(position) = u32::try_from(self.rows.len()) {
+                    self.inline_payloads.extend(
+                        scanned
+                            .stored
+                            .inline_refs()
+                            .map(|blob| (blob.digest.fingerprint(), position)),
                     );
                 }
-                self.rows.push(seen.row());
+                self.rows.push(scanned.row());
             }
-            scan::Found::Lost { seqs, .. } => self.rows.extend(seqs.map(|_| Row::LOST)),
-            scan::Found::Payload { .. } => {}
+            ScanEvent::Lost { seqs, .. } => self.rows.extend(seqs.map(|_| IndexRow::LOST)),
+            ScanEvent::DamagedPayloads { .. } => {}
         }
     }
 
     fn visit_shard(&self, first: u64, table: Table, shard: u8, visit: &mut dyn FnMut(u64, u64)) {
         match table {
             Table::Questions => {
-                let marked =
-                    (first..).zip(&self.rows).filter(|(_, row)| row.mark != EntryEffect::None);
-                let own = marked.filter(|(_, row)| block::shard_of(row.fact.question) == shard);
-                own.for_each(|(seq, row)| visit(block::kept(row.fact.question), seq));
+                let with_effect =
+                    (first..).zip(&self.rows).filter(|(_, row)| row.effect != EntryEffect::None);
+                let in_shard =
+                    with_effect.filter(|(_, row)| block::shard_of(row.fact.question) == shard);
+                in_shard.for_each(|(seq, row)| visit(block::stored_bits(row.fact.question), seq));
             }
             Table::Payloads => {
-                let own = self.names.iter().filter(|(name, _)| block::shard_of(*name) == shard);
-                own.for_each(|(name, local)| visit(block::kept(*name), first + u64::from(*local)));
+                let in_shard = self
+                    .inline_payloads
+                    .iter()
+                    .filter(|(fingerprint, _)| block::shard_of(*fingerprint) == shard);
+                in_shard.for_each(|(fingerprint, position)| {
+                    visit(block::stored_bits(*fingerprint), first + u64::from(*position))
+                });
             }
         }
     }
 }
 
-/// Reads a part of the block that begins at `at`.
-fn read_part(file: &dyn StorageFile, at: u64, part: &Range<usize>) -> io::Result<Vec<u8>> {
+/// Reads a part of the block that begins at `block_offset`.
+fn read_part(
+    file: &dyn StorageFile,
+    block_offset: u64,
+    part: &Range<usize>,
+) -> io::Result<Vec<u8>> {
     // If the file is too short, the missing bytes are zero and do not match the checksum.
     let mut bytes = vec![0; part.len()];
-    file.read_at(&mut bytes, at + part.start as u64)?;
+    file.read_at(&mut bytes, block_offset + part.start as u64)?;
     Ok(bytes)
 }

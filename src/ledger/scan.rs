@@ -1,5 +1,9 @@
-//! Reading the frames of a segment one after another. A frame contains one entry and its short
-//! payloads. After damage, reading continues at the next valid frame.
+//! Scans a segment (one file of the ledger, a node's log on disk) sequentially, without its index.
+//! Used by recovery, by verification, and to rebuild a damaged index.
+//!
+//! A segment is a series of checksummed *frames* with consecutive sequence numbers. Each has one
+//! entry and its *inline payloads*, the short outputs of the recorded reply. After damage, the scan
+//! resumes at the next valid frame.
 
 use std::ops::Range;
 
@@ -7,29 +11,29 @@ use bytes::Bytes;
 
 use crate::id::NodeId;
 
-use super::error::Cause;
-use super::frame::{Frame, Salt, resync};
-use super::row::Row;
+use super::frame::{Frame, Salt, find_next_frame};
+use super::report::Cause;
+use super::row::IndexRow;
 use super::stored::StoredEntry;
 
 /// Where the scanned bytes are in the ledger.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct ScanContext {
     /// The initial value of the segment's checksums.
     pub(super) salt: Salt,
     /// The offset of the bytes in the segment.
-    pub(super) base: u64,
+    pub(super) base_offset: u64,
     /// The sequence number that the first entry must have.
-    pub(super) next: u64,
+    pub(super) next_seq: u64,
     /// The node that owns the ledger.
     pub(super) owner: NodeId,
     /// Whether the bytes are the end of the newest segment. There, a last frame with incomplete
     /// payloads was interrupted by a crash and does not count.
-    pub(super) torn: bool,
+    pub(super) may_be_torn: bool,
 }
 
 /// A valid entry.
-pub(super) struct Seen<'a> {
+pub(super) struct ScannedEntry<'a> {
     pub(super) stored: &'a StoredEntry,
     /// Where its frame begins.
     offset: u32,
@@ -38,64 +42,81 @@ pub(super) struct Seen<'a> {
     owner: NodeId,
 }
 
-impl Seen<'_> {
+impl ScannedEntry<'_> {
     /// What the index keeps of the entry.
-    pub(super) fn row(&self) -> Row {
+    pub(super) fn row(&self) -> IndexRow {
         self.stored.row(self.offset, self.owner)
     }
 }
 
 /// What a scan found. All offsets are relative to the segment.
-pub(super) enum Found<'a> {
-    Entry(Seen<'a>),
+pub(super) enum ScanEvent<'a> {
+    Entry(ScannedEntry<'a>),
     /// Damaged bytes before a valid frame.
     Lost {
-        place: Range<u64>,
+        range: Range<u64>,
         /// The sequence numbers of the lost entries.
         seqs: Range<u64>,
         cause: Cause,
     },
-    /// Inline payloads that do not match their checksum. Their entry follows.
-    Payload {
-        place: Range<u64>,
+    /// The frame at `range` has a valid entry, but its payloads do not match their checksum. The
+    /// entry is the next event. If the frame is truncated, `range` extends past the end of the
+    /// bytes.
+    DamagedPayloads {
+        range: Range<u64>,
     },
 }
 
 /// Calls `visit` for each entry and each damage, in order. Returns where the last valid frame ends
 /// in `bytes`.
-pub(super) fn scan(bytes: &Bytes, place: Place, visit: &mut dyn FnMut(Found<'_>)) -> usize {
-    let Place { salt, base, mut next, owner, torn } = place;
-    let mut at = 0;
-    while at < bytes.len() {
-        let offset = base + at as u64;
-        let rest = bytes.slice(at..);
-        let Some(frame) = Frame::parse(&rest, salt, offset).filter(|frame| frame.seq == next)
+pub(super) fn scan(
+    bytes: &Bytes,
+    context: ScanContext,
+    visit: &mut dyn FnMut(ScanEvent<'_>),
+) -> usize {
+    let ScanContext { salt, base_offset, mut next_seq, owner, may_be_torn } = context;
+    let mut position = 0;
+    while position < bytes.len() {
+        let offset = base_offset + position as u64;
+        let rest = bytes.slice(position..);
+        let Some(frame) = Frame::parse(&rest, salt, offset).filter(|frame| frame.seq == next_seq)
         else {
-            let Some(valid) = resync(bytes, salt, base, at, |seq| seq > next) else { break };
-            let seq = Frame::parse(&bytes[valid..], salt, base + valid as u64)
-                .map_or(next, |frame| frame.seq);
-            visit(Found::Lost {
-                place: offset..base + valid as u64,
-                seqs: next..seq,
+            let Some(resume_at) =
+                find_next_frame(bytes, salt, base_offset, position, |seq| seq > next_seq)
+            else {
+                break;
+            };
+            let seq = Frame::parse(&bytes[resume_at..], salt, base_offset + resume_at as u64)
+                .map_or(next_seq, |frame| frame.seq);
+            visit(ScanEvent::Lost {
+                range: offset..base_offset + resume_at as u64,
+                seqs: next_seq..seq,
                 cause: Cause::Frame,
             });
-            (at, next) = (valid, seq);
+            (position, next_seq) = (resume_at, seq);
             continue;
         };
-        let end = at + frame.len;
-        if !frame.payloads_whole {
+        let end = position + frame.len;
+        if !frame.payloads_intact {
             // Without a later frame, a crash interrupted the writing of this one.
-            if torn && resync(bytes, salt, base, end, |seq| seq > next).is_none() {
+            if may_be_torn
+                && find_next_frame(bytes, salt, base_offset, end, |seq| seq > next_seq).is_none()
+            {
                 break;
             }
-            visit(Found::Payload { place: offset..base + end as u64 });
+            visit(ScanEvent::DamagedPayloads { range: offset..base_offset + end as u64 });
         }
         let frame_bytes = rest.slice(..frame.len.min(rest.len()));
         let stored = StoredEntry::new(frame, &frame_bytes);
-        let offset = u32::try_from(offset).expect("longer segments are not read");
-        at += frame_bytes.len();
-        visit(Found::Entry(Seen { stored: &stored, offset, end: base + at as u64, owner }));
-        next += 1;
+        let offset = u32::try_from(offset).expect("a segment is shorter than 4 GiB");
+        position += frame_bytes.len();
+        visit(ScanEvent::Entry(ScannedEntry {
+            stored: &stored,
+            offset,
+            end: base_offset + position as u64,
+            owner,
+        }));
+        next_seq += 1;
     }
-    at.min(bytes.len())
+    position.min(bytes.len())
 }

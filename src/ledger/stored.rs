@@ -1,4 +1,9 @@
-//! An entry that was read from a segment.
+//! An entry as it was read from the ledger, a node's log on disk.
+//!
+//! On disk an entry is one *frame* of a segment file. The frame has the encoded entry (its *body*)
+//! and its *inline payloads*: those outputs of the recorded reply that are too short to get their
+//! own files. The body's checksum has been verified. The payloads may still be damaged or
+//! truncated.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -12,11 +17,10 @@ use crate::reply::BlobRef;
 
 use super::entry::Entry;
 use super::error::ReadError;
-use super::frame::{Frame, Inline};
-use super::row::{Row, Sort};
+use super::frame::{Frame, InlinePayloads};
+use super::row::{EntryKind, IndexRow};
 
-/// An entry that was read from a segment, with its inline payloads: the short outputs of a reply,
-/// which are stored in the frame of the entry.
+/// A decoded entry, with the bytes of its frame.
 #[derive(Debug, Clone)]
 pub struct StoredEntry {
     /// Its sequence number.
@@ -25,20 +29,21 @@ pub struct StoredEntry {
     pub announced: bool,
     /// The entry.
     pub entry: Entry,
+    /// The byte that selects the variant of [`Entry`].
     kind: u8,
     /// The stored bytes, and where the body and the payloads are in them.
     frame: Bytes,
     body: Range<usize>,
-    payloads: Inline,
+    payloads: InlinePayloads,
     /// Whether the inline payloads match their common checksum.
-    payloads_whole: bool,
+    payloads_intact: bool,
 }
 
 impl StoredEntry {
     pub(super) fn new(frame: Frame, bytes: &Bytes) -> Self {
-        let entry = Entry::read(frame.kind, &frame.body(bytes));
-        let Frame { seq, kind, announced, body, payloads, payloads_whole, .. } = frame;
-        Self { seq, announced, entry, kind, frame: bytes.clone(), body, payloads, payloads_whole }
+        let entry = Entry::decode_or_unknown(frame.kind, &frame.body(bytes));
+        let Frame { seq, kind, announced, body, payloads, payloads_intact, .. } = frame;
+        Self { seq, announced, entry, kind, frame: bytes.clone(), body, payloads, payloads_intact }
     }
 
     /// The kind byte and the body, as they are stored.
@@ -47,7 +52,7 @@ impl StoredEntry {
         (self.kind, self.frame.slice(self.body.clone()))
     }
 
-    /// The entry's leaf in the Merkle tree of its epoch.
+    /// The entry's hash in the Merkle tree with which it is proven to peers.
     #[must_use]
     pub fn leaf(&self) -> Hash {
         proof::leaf_hash(self.kind, &self.frame[self.body.clone()])
@@ -55,13 +60,14 @@ impl StoredEntry {
 
     /// What the index keeps of the entry, whose frame is at `offset`. `owner` is the node that the
     /// ledger belongs to.
-    pub(super) fn row(&self, offset: u32, owner: NodeId) -> Row {
-        let row = Row::new(&self.entry, &self.frame[self.body.clone()], None);
-        let row = row.at(offset, self.announced);
+    pub(super) fn row(&self, offset: u32, owner: NodeId) -> IndexRow {
+        let row = IndexRow::new(&self.entry, &self.frame[self.body.clone()], None);
+        let row = row.with_position(offset, self.announced);
         match self.entry {
-            // The entry was copied from another place or ledger, so it starts no epoch here.
+            // An epoch entry marks an opening of the ledger, and states its own sequence number and
+            // node. If they do not match, it is a copy and must not count as an opening.
             Entry::Epoch { start, node, .. } if start != self.seq || node != owner => {
-                Row { sort: Sort::Unknown, ..row }
+                IndexRow { kind: EntryKind::Unknown, ..row }
             }
             _ => row,
         }
@@ -76,21 +82,20 @@ impl StoredEntry {
         }
     }
 
-    /// The names of the payloads that are stored inline. All others have files of their own.
+    /// Digest and length of each inline payload, except truncated ones.
     pub fn inline_refs(&self) -> impl Iterator<Item = BlobRef> + '_ {
         self.payloads
             .iter()
             .filter(|(_, range)| range.end <= self.frame.len())
-            .map(|(name, _)| *name)
+            .map(|(blob, _)| *blob)
     }
 
-    /// The names of the inline payloads, with their bytes. `None` for bytes that the end of a torn
-    /// frame has lost.
+    /// All inline payloads with their unverified bytes, which are `None` if the frame is truncated.
     pub(super) fn payloads(&self) -> impl Iterator<Item = (BlobRef, Option<Bytes>)> + '_ {
         let bytes_at = |range: &Range<usize>| {
             (range.end <= self.frame.len()).then(|| self.frame.slice(range.clone()))
         };
-        self.payloads.iter().map(move |(name, range)| (*name, bytes_at(range)))
+        self.payloads.iter().map(move |(blob, range)| (*blob, bytes_at(range)))
     }
 
     /// The bytes of an inline payload, verified. `None` if the payload is not stored inline.
@@ -98,11 +103,15 @@ impl StoredEntry {
         let (_, range) = self
             .payloads
             .iter()
-            .find(|(name, range)| *name == blob && range.end <= self.frame.len())?;
+            .find(|(candidate, range)| *candidate == blob && range.end <= self.frame.len())?;
         let bytes = self.frame.slice(range.clone());
         // One checksum covers all inline payloads. If it fails, their digests tell which of them
         // are correct.
-        let holds = self.payloads_whole || Digest::of(&bytes) == blob.digest;
-        Some(if holds { Ok(bytes) } else { Err(ReadError::PayloadDamaged { seq: self.seq, blob }) })
+        let is_intact = self.payloads_intact || Digest::of(&bytes) == blob.digest;
+        Some(if is_intact {
+            Ok(bytes)
+        } else {
+            Err(ReadError::PayloadDamaged { seq: self.seq, blob })
+        })
     }
 }

@@ -1,4 +1,5 @@
-//! The Merkle tree over the entries of one epoch, without most of its leaves in memory.
+//! An append-only Merkle tree that keeps few of its leaves in memory. The ledger (a node's log on
+//! disk) has one for each epoch, the entries between two openings, to prove them to peers.
 //!
 //! Memory holds the hash of every full page of 256 leaves, and the leaves after the last full page.
 //! The leaves of full pages are in the index files and are fetched when a proof needs them. The
@@ -9,7 +10,7 @@ use std::sync::Arc;
 use crate::proof::{self, Hash, Tree, node_hash};
 
 /// Leaves of one page.
-pub(super) const PAGE: u64 = 256;
+pub(super) const PAGE_LEAVES: u64 = 256;
 
 /// The growing tree of an epoch.
 #[derive(Debug, Clone, Default)]
@@ -18,18 +19,18 @@ pub(super) struct PagedTree {
     pages: Tree,
     /// The leaves after the last full page.
     tail: Tree,
-    /// Whether an entry is lost. Later leaves are not added, because their hashes would not match
-    /// any signed root.
+    /// Whether a leaf is unknown because its entry is damaged. The tree ends there: no root that
+    /// includes the unknown leaf can be computed.
     broken: bool,
 }
 
 impl PagedTree {
     pub(super) fn len(&self) -> u64 {
-        self.pages.len() * PAGE + self.tail.len()
+        self.pages.len() * PAGE_LEAVES + self.tail.len()
     }
 
     /// Ignores all leaves that are added from now on.
-    pub(super) fn break_off(&mut self) {
+    pub(super) fn mark_broken(&mut self) {
         self.broken = true;
     }
 
@@ -42,14 +43,15 @@ impl PagedTree {
             return;
         }
         self.tail.push(leaf);
-        if let Some(page) = self.tail.subtree(0, PAGE) {
+        // `Some` once the tail is a full page.
+        if let Some(page) = self.tail.subtree(0, PAGE_LEAVES) {
             self.pages.push(page);
             self.tail = Tree::default();
         }
     }
 
-    /// Adds many leaves at once. `pages` are the hashes of the pages that they complete. `tail` are
-    /// all leaves after the last full page, also those that were there before.
+    /// Adds many leaves at once. `pages` are the hashes of the pages that they complete. `tail`
+    /// replaces the current tail, so it must have all leaves after the last full page.
     pub(super) fn extend(&mut self, pages: &[Hash], tail: Vec<Hash>) {
         if !self.broken {
             for page in pages {
@@ -59,7 +61,7 @@ impl PagedTree {
         }
     }
 
-    /// Bytes in memory.
+    /// Bytes in memory. A [`Tree`] stores about one inner node per leaf.
     pub(super) fn bytes(&self) -> usize {
         usize::try_from(self.pages.len() + self.tail.len()).unwrap_or(0) * 2 * size_of::<Hash>()
     }
@@ -76,7 +78,7 @@ impl PagedTree {
 
     /// The hashes of the pages that leaves `from..to` complete.
     pub(super) fn pages_between(&self, from: u64, to: u64) -> impl Iterator<Item = Hash> + '_ {
-        (from / PAGE..to / PAGE).map_while(|page| self.pages.leaf(page))
+        (from / PAGE_LEAVES..to / PAGE_LEAVES).map_while(|page| self.pages.leaf(page))
     }
 
     /// The root over the first `length` leaves. `fetch` returns the leaves of a full page. `None`
@@ -104,6 +106,8 @@ impl PagedTree {
         if index >= length || length > self.len() {
             return Ok(None);
         }
+        // Descends from the root into the half that has the leaf, collecting the other halves.
+        // `split(n)` is the size of the left half: the largest power of two below `n`.
         let (mut lo, mut hi) = (0, length);
         let mut path = Vec::new();
         while hi - lo > 1 {
@@ -127,21 +131,22 @@ impl PagedTree {
         hi: u64,
         fetch: &mut dyn FnMut(u64) -> Result<Arc<Tree>, E>,
     ) -> Result<Option<Hash>, E> {
-        if hi - lo > PAGE && !(hi - lo).is_power_of_two() {
+        if hi - lo > PAGE_LEAVES && !(hi - lo).is_power_of_two() {
             let middle = lo + proof::split(hi - lo);
             let left = self.subtree(lo, middle, fetch)?;
             let right = self.subtree(middle, hi, fetch)?;
             return Ok(left.zip(right).map(|(left, right)| node_hash(&left, &right)));
         }
         // The hashes of whole pages are in memory.
-        if hi - lo >= PAGE {
-            return Ok(self.pages.subtree(lo / PAGE, hi / PAGE));
+        if hi - lo >= PAGE_LEAVES {
+            return Ok(self.pages.subtree(lo / PAGE_LEAVES, hi / PAGE_LEAVES));
         }
-        let page = lo / PAGE;
-        let (lo, hi) = (lo % PAGE, lo % PAGE + (hi - lo));
+        // The range is within one page, or within the tail.
+        let page = lo / PAGE_LEAVES;
+        let (lo, hi) = (lo % PAGE_LEAVES, lo % PAGE_LEAVES + (hi - lo));
         let Some(hash) = self.pages.leaf(page) else { return Ok(self.tail.range(lo, hi)) };
         let leaves = fetch(page)?;
-        Ok(if leaves.subtree(0, PAGE) == Some(hash) { leaves.range(lo, hi) } else { None })
+        Ok(if leaves.subtree(0, PAGE_LEAVES) == Some(hash) { leaves.range(lo, hi) } else { None })
     }
 }
 
@@ -158,7 +163,7 @@ mod tests {
             (0..1500u64).map(|n| leaf_hash(OBSERVED, &n.to_le_bytes())).collect();
         let (mut plain, mut paged) = (Tree::default(), PagedTree::default());
         let mut fetch = |page: u64| {
-            let at = usize::try_from(page * PAGE).expect("small");
+            let at = usize::try_from(page * PAGE_LEAVES).expect("small");
             Ok::<_, Infallible>(Arc::new(leaves[at..at + 256].iter().copied().collect()))
         };
         for leaf in &leaves {
@@ -205,7 +210,7 @@ mod tests {
         let mut fetch = |_: u64| Ok::<_, Infallible>(Arc::default());
         assert_eq!(resumed.len(), 1000);
         assert_eq!(resumed.root(1000, &mut fetch), whole.root(1000, &mut fetch));
-        resumed.break_off();
+        resumed.mark_broken();
         resumed.push(leaves[0]);
         assert_eq!(resumed.len(), 1000);
     }

@@ -1,7 +1,10 @@
-//! Entries that are appended but not yet written.
+//! The write buffer of the ledger, a node's log on disk: entries that are appended but not yet
+//! written.
 //!
-//! They are already encoded as frames for their places in the segments, so writing them is one
-//! `write_at` for each segment.
+//! The log is a series of *segment* files with one *frame* per entry. A frame also has the entry's
+//! short *payloads* (outputs of a reply) inline; long ones are already in their own files. A
+//! frame's checksums depend on its offset, so the buffer assigns each frame its final position and
+//! decides when a new segment starts. Flushing is then one write per segment.
 
 use std::collections::BTreeSet;
 
@@ -12,9 +15,9 @@ use crate::reply::BlobRef;
 
 use super::encoded::EncodedEntry;
 use super::entry::Entry;
-use super::frame::{self, HEADER, Parts, Salt};
+use super::frame::{self, FrameContent, SEGMENT_HEADER_LEN, Salt};
 use super::payload::Blob;
-use super::row::Row;
+use super::row::IndexRow;
 
 /// The buffer. It also knows where the next frame goes.
 pub(super) struct WriteBuffer {
@@ -22,19 +25,26 @@ pub(super) struct WriteBuffer {
     /// A segment takes no further frame once it is this long.
     segment_bytes: u64,
     /// The sequence number of the next entry.
-    next: u64,
-    /// Where the next frame goes: the segment's first entry, and the offset in it. `None` before
-    /// the first segment exists.
-    place: Option<(u64, u64)>,
-    chunks: Vec<Chunk>,
-    /// Payloads that have files of their own. The files cannot be deleted while these exist.
-    files: Vec<Blob>,
+    next_seq: u64,
+    /// Where the next frame goes. `None` if it must start a new segment.
+    position: Option<AppendPosition>,
+    writes: Vec<SegmentWrite>,
+    /// The payloads that have files. Holding them protects the files from eviction.
+    guarded_payloads: Vec<Blob>,
     /// The length of all frames.
     bytes: usize,
 }
 
+/// Where a frame goes.
+#[derive(Clone, Copy)]
+pub(super) struct AppendPosition {
+    /// The sequence number of the segment's first entry.
+    pub(super) segment: u64,
+    pub(super) offset: u64,
+}
+
 /// Frames that follow each other in one segment.
-pub(super) struct Chunk {
+pub(super) struct SegmentWrite {
     /// The sequence number of the segment's first entry.
     pub(super) segment: u64,
     /// Whether the segment must be created.
@@ -43,32 +53,41 @@ pub(super) struct Chunk {
     pub(super) offset: u64,
     pub(super) bytes: Vec<u8>,
     pub(super) entries: Vec<BufferedEntry>,
-    /// The fingerprints of inline payloads, each with the sequence number of its entry.
-    pub(super) names: Vec<(u64, u64)>,
+    /// For the index: the first 8 bytes of each inline payload's digest, and its entry's sequence
+    /// number.
+    pub(super) inline_payloads: Vec<(u64, u64)>,
 }
 
 /// What the index keeps of a buffered entry.
 pub(super) struct BufferedEntry {
-    pub(super) row: Row,
+    pub(super) row: IndexRow,
     /// Where its frame ends in the segment.
     pub(super) end: u32,
-    /// The epoch that the entry starts, if any.
-    pub(super) opens: Option<EpochId>,
+    /// The id of the new epoch, if this is the first entry after an opening of the ledger.
+    pub(super) starts_epoch: Option<EpochId>,
 }
 
 impl WriteBuffer {
     pub(super) fn new(
         node: NodeId,
         segment_bytes: u64,
-        next: u64,
-        place: Option<(u64, u64)>,
+        next_seq: u64,
+        position: Option<AppendPosition>,
     ) -> Self {
-        Self { node, segment_bytes, next, place, chunks: Vec::new(), files: Vec::new(), bytes: 0 }
+        Self {
+            node,
+            segment_bytes,
+            next_seq,
+            position,
+            writes: Vec::new(),
+            guarded_payloads: Vec::new(),
+            bytes: 0,
+        }
     }
 
     /// The sequence number of the next entry.
-    pub(super) fn next(&self) -> u64 {
-        self.next
+    pub(super) fn next_seq(&self) -> u64 {
+        self.next_seq
     }
 
     /// The length of all frames.
@@ -76,63 +95,67 @@ impl WriteBuffer {
         self.bytes
     }
 
-    /// Empties the buffer. Returns its chunks, and payloads that must be kept until readers see the
-    /// chunks.
-    pub(super) fn take(&mut self) -> (Vec<Chunk>, Vec<Blob>) {
+    /// Empties the buffer. The caller must hold the returned payloads until readers see the
+    /// entries, or eviction could take their files for unreferenced.
+    pub(super) fn take(&mut self) -> (Vec<SegmentWrite>, Vec<Blob>) {
         self.bytes = 0;
-        (std::mem::take(&mut self.chunks), std::mem::take(&mut self.files))
+        (std::mem::take(&mut self.writes), std::mem::take(&mut self.guarded_payloads))
     }
 
-    /// Adds an entry and returns its sequence number.
+    /// Adds an entry and returns its sequence number. With `announce`, peers will be told of it.
     pub(super) fn push(&mut self, entry: &EncodedEntry, payloads: &[Blob], announce: bool) -> u64 {
-        let seq = self.next;
-        let (segment, offset) = self.next_place();
-        let chunk = self.chunks.last_mut().expect("finding the place adds one");
-        let inline = inline_payloads(payloads);
+        let seq = self.next_seq;
+        let AppendPosition { segment, offset } = self.prepare_position();
+        let write = self.writes.last_mut().expect("`prepare_position` adds one");
+        let inline = distinct_inline(payloads);
         let (kind, body) = (entry.entry().kind(), entry.body());
-        let parts = Parts { seq, kind, announced: announce, body, payloads: &inline };
-        let len = frame::encode(&mut chunk.bytes, Salt::new(self.node, segment), offset, &parts);
-        let narrow = |n: u64| u32::try_from(n).expect("a segment is shorter than 4 GiB");
+        let content = FrameContent { seq, kind, announced: announce, body, payloads: &inline };
+        let len = frame::encode(&mut write.bytes, Salt::new(self.node, segment), offset, &content);
+        let to_u32 = |n: u64| u32::try_from(n).expect("a segment is shorter than 4 GiB");
         let end = offset + len as u64;
-        let opens = match entry.entry() {
+        let starts_epoch = match entry.entry() {
             Entry::Epoch { epoch, .. } => Some(*epoch),
             _ => None,
         };
-        let row = entry.row(narrow(offset), announce);
-        chunk.names.extend(inline.iter().map(|(name, _)| (name.digest.fingerprint(), seq)));
-        chunk.entries.push(BufferedEntry { row, end: narrow(end), opens });
+        let row = entry.row(to_u32(offset), announce);
+        write
+            .inline_payloads
+            .extend(inline.iter().map(|(blob_ref, _)| (blob_ref.digest.fingerprint(), seq)));
+        write.entries.push(BufferedEntry { row, end: to_u32(end), starts_epoch });
         self.bytes += len;
         // The other payloads have files.
-        self.files.extend(payloads.iter().filter(|blob| blob.inline().is_none()).cloned());
-        self.place = Some((segment, end));
-        self.next += 1;
+        self.guarded_payloads
+            .extend(payloads.iter().filter(|blob| blob.inline().is_none()).cloned());
+        self.position = Some(AppendPosition { segment, offset: end });
+        self.next_seq += 1;
         seq
     }
 
-    /// Where the next frame goes: the segment's first entry, and the offset in it. Adds a chunk if
-    /// the last one does not end there.
-    fn next_place(&mut self) -> (u64, u64) {
-        let (place, creates_segment) = match self.place {
-            Some(place) if place.1 < self.segment_bytes => (place, false),
-            _ => ((self.next, HEADER as u64), true),
+    /// Returns where the next frame goes, and makes sure that the last of `writes` ends there.
+    fn prepare_position(&mut self) -> AppendPosition {
+        let (position, creates_segment) = match self.position {
+            Some(position) if position.offset < self.segment_bytes => (position, false),
+            _ => {
+                (AppendPosition { segment: self.next_seq, offset: SEGMENT_HEADER_LEN as u64 }, true)
+            }
         };
-        if creates_segment || self.chunks.is_empty() {
-            self.chunks.push(Chunk {
-                segment: place.0,
+        if creates_segment || self.writes.is_empty() {
+            self.writes.push(SegmentWrite {
+                segment: position.segment,
                 creates_segment,
-                offset: place.1,
+                offset: position.offset,
                 bytes: Vec::new(),
                 entries: Vec::new(),
-                names: Vec::new(),
+                inline_payloads: Vec::new(),
             });
         }
-        place
+        position
     }
 }
 
 /// The payloads that are stored in the frame. Equal ones are stored once.
-fn inline_payloads(payloads: &[Blob]) -> Vec<(BlobRef, &Bytes)> {
+fn distinct_inline(payloads: &[Blob]) -> Vec<(BlobRef, &Bytes)> {
     let mut seen = BTreeSet::new();
     let inline = payloads.iter().filter_map(|blob| Some((blob.blob_ref(), blob.inline()?)));
-    inline.filter(|(name, _)| seen.insert(*name)).collect()
+    inline.filter(|(blob_ref, _)| seen.insert(*blob_ref)).collect()
 }

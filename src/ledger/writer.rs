@@ -1,21 +1,17 @@
-//! The writer of a ledger, the log on disk in which a node records replies.
+//! The writer of a ledger, the append-only log on disk in which a node records replies.
 //!
-//! - An entry is stored as one frame. Its payloads are the outputs and logs of a reply. Short ones
-//!   are in the frame, others have files of their own.
-//! - A segment is a file of frames. Only the newest one is written to.
-//! - The index says where the entries are. It is written for many entries at a time, a run. Opening
-//!   a ledger reads only the frames without index.
-//! - An epoch is what was appended between two openings. It has a Merkle tree, which proves its
-//!   entries to other nodes.
+//! `append` gives an entry its sequence number and buffers it. `flush` writes the buffer, after
+//! which readers see the entry. `commit` also syncs, after which it is *durable*.
 //!
-//! `append` gives an entry its sequence number and buffers its frame. `flush` writes the
-//! buffer. From then on readers see the entry. `commit` also makes it durable: it survives a crash
-//! of the machine.
+//! Each entry becomes one *frame* in the newest *segment* file. Its *payloads* (the reply's
+//! outputs) are in the frame if they are short, and in their own files otherwise. From time to time
+//! the writer indexes a *run* of new entries, so that recovery need not scan them. Every opening
+//! starts an *epoch* with its own Merkle tree, which proves the entries to peers.
 //!
-//! Invariants: payload files are durable before the frames that name them are written. A segment is
-//! durable before the next one is created. A failed write, for example on a full disk, loses only
-//! entries in the buffer. After a failed sync of entries it is not known which are on disk, so
-//! nothing more is written until the ledger is opened again.
+//! Invariants: payload files are durable before the frames that refer to them are written. A
+//! segment is durable before the next one is created. A failed write, for example on a full disk,
+//! loses only buffered entries. After a failed sync it is unknown what is on disk, so the ledger is
+//! *poisoned*: nothing more is written until it is opened again.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,22 +25,25 @@ use super::active::ActiveSegment;
 use super::blobs;
 use super::encoded::EncodedEntry;
 use super::entry::{Entry, Parent};
-use super::error::{LedgerError, OpenError, ReadError, Recovery};
+use super::error::{LedgerError, OpenError, ReadError};
 use super::limits::{MAX_PAYLOADS, RUN_BYTES, RUN_ENTRIES, SEGMENT_BYTES};
+use super::paths::segment_path;
 use super::payload::Blob;
 use super::reader::LedgerReader;
 use super::recovery::{Recovered, recover};
 use super::repairs;
-use super::state::{Shared, Unindexed, segment_path};
+use super::report::Recovery;
+use super::shared::Shared;
+use super::state::Unindexed;
 use super::storage::Storage;
-use super::write_buffer::WriteBuffer;
+use super::write_buffer::{AppendPosition, WriteBuffer};
 
 /// How a ledger is opened for writing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenParams {
     /// The node that owns the ledger.
     pub node: NodeId,
-    /// The name of the new epoch: 128 random bits that were never used before.
+    /// The id of the new epoch: 128 random bits that were never used before.
     pub epoch: EpochId,
     /// The current time in microseconds since 1970.
     pub now: u64,
@@ -53,7 +52,7 @@ pub struct OpenParams {
 }
 
 impl OpenParams {
-    /// An opening with segments of the default length.
+    /// Parameters with segments of the default length.
     #[must_use]
     pub fn new(node: NodeId, epoch: EpochId, now: u64) -> Self {
         Self { node, epoch, now, segment_bytes: SEGMENT_BYTES }
@@ -85,14 +84,14 @@ impl fmt::Debug for Ledger {
 }
 
 /// A failed disk operation.
-struct Failure {
+struct IoFailure {
     path: String,
     source: io::Error,
     /// Whether it was a sync. Then it is not known what is on disk.
     was_sync: bool,
 }
 
-impl Failure {
+impl IoFailure {
     fn of_write(path: String) -> impl FnOnce(io::Error) -> Self {
         move |source| Self { path, source, was_sync: false }
     }
@@ -107,22 +106,21 @@ impl Ledger {
     /// epoch, which is durable when this returns.
     pub fn open(
         storage: Arc<dyn Storage>,
-        opening: &OpenParams,
+        params: &OpenParams,
     ) -> Result<(Self, Recovery), OpenError> {
         let Recovered { state, report, index, end, ends_within_frame } =
-            recover(&*storage, opening.node)?;
-        if state.epochs.iter().any(|epoch| epoch.id == opening.epoch) {
-            return Err(OpenError::EpochReused(opening.epoch));
+            recover(&*storage, params.node)?;
+        if state.epochs.iter().any(|epoch| epoch.id == params.epoch) {
+            return Err(OpenError::EpochReused(params.epoch));
         }
-        // Offsets in a segment have 32 bits, and its last frame may end beyond this length.
-        let segment_bytes = opening.segment_bytes.min(u64::from(u32::MAX / 2));
+        // Offsets have 32 bits. Half the range leaves room for a last frame that crosses the limit.
+        let segment_bytes = params.segment_bytes.min(u64::from(u32::MAX / 2));
         let newest = state.segments.last().cloned();
-        let next_place = newest.as_ref().map(|segment| {
-            // A new frame would be read as the missing part of the last one. `u64::MAX` makes the
-            // segment count as full, so the next entry starts a new one.
-            let offset = if ends_within_frame { u64::MAX } else { end };
-            (segment.first, offset)
-        });
+        // A frame after a truncated one would be read as its missing part, so the next entry then
+        // starts a new segment.
+        let appendable = newest.as_ref().filter(|_| !ends_within_frame);
+        let position =
+            appendable.map(|segment| AppendPosition { segment: segment.first, offset: end });
         let active = newest
             .map(|segment| {
                 let path = storage.locate(&segment_path(segment.first));
@@ -132,26 +130,26 @@ impl Ledger {
             .transpose()?;
         let mut ledger = Self {
             segment_bytes,
-            buffer: WriteBuffer::new(opening.node, segment_bytes, state.length(), next_place),
+            buffer: WriteBuffer::new(params.node, segment_bytes, state.length(), position),
             active,
             // A process that crashed may have written something without a sync.
             unsynced: true,
-            shared: Arc::new(Shared::new(storage, opening.node, state)),
+            shared: Arc::new(Shared::new(storage, params.node, state)),
         };
-        ledger.start_epoch(opening)?;
+        ledger.start_epoch(params)?;
         if !report.is_clean() {
-            // The caller gets the report now, so the next opening does not report these repairs
-            // again. Damage that is still there is reported by every opening.
-            repairs::reported(&*ledger.shared.storage);
+            // Recovery saved its repairs in a file, in case this opening failed. The caller gets
+            // the report now, so the file is no longer needed.
+            repairs::clear(&*ledger.shared.storage);
         }
         Ok((ledger, report))
     }
 
     /// Writes the first entry of the new epoch and makes it durable.
-    fn start_epoch(&mut self, opening: &OpenParams) -> Result<(), OpenError> {
+    fn start_epoch(&mut self, params: &OpenParams) -> Result<(), OpenError> {
         let shared = self.shared.clone();
         let open_error =
-            |Failure { path, source, .. }| OpenError::io(shared.storage.locate(&path), source);
+            |IoFailure { path, source, .. }| OpenError::io(shared.storage.locate(&path), source);
         if !shared.read().unindexed.rows.is_empty() {
             // Recovered entries are indexed before new ones are added. If some are damaged, the
             // index of all stays in memory, so that the next opening finds the damage again.
@@ -159,25 +157,26 @@ impl Ledger {
             self.write_index();
         }
         let parent = self
-            .last_epoch()
+            .parent_link()
             .map_err(|error| OpenError::io(".".into(), io::Error::other(error)))?;
-        let OpenParams { node, epoch, now: opened_at, .. } = *opening;
+        let OpenParams { node, epoch, now: opened_at, .. } = *params;
         let entry = Entry::Epoch { epoch, start: self.next_seq(), parent, node, opened_at };
         let entry = EncodedEntry::new(entry).expect("an epoch entry is short");
-        self.buffer.push(&entry, &[], false);
+        let announce = false;
+        self.buffer.push(&entry, &[], announce);
         self.write_and_sync().map_err(open_error)?;
         self.write_index();
         Ok(())
     }
 
-    /// What the first entry of the new epoch says about the epoch before it.
-    fn last_epoch(&self) -> Result<Option<Parent>, ReadError> {
-        let (position, epoch, start, length) = {
+    /// The length and Merkle root of the previous epoch, for the first entry of the new one.
+    fn parent_link(&self) -> Result<Option<Parent>, ReadError> {
+        let (epoch_index, epoch, start, length) = {
             let state = self.shared.read();
             let Some(epoch) = state.epochs.last() else { return Ok(None) };
             (state.epochs.len() - 1, epoch.id, epoch.start, epoch.tree.len())
         };
-        let (length, root) = match self.shared.root(position, length)? {
+        let (length, root) = match self.shared.root(epoch_index, length)? {
             Some(root) => (length, root),
             // A part of its Merkle tree is lost, so none of its entries can be proven any more.
             None => (0, proof::empty_root()),
@@ -194,18 +193,18 @@ impl Ledger {
     /// The sequence number of the next entry.
     #[must_use]
     pub fn next_seq(&self) -> u64 {
-        self.buffer.next()
+        self.buffer.next_seq()
     }
 
-    /// Appends an entry with its payloads to the buffer and returns its sequence number. Other
-    /// nodes are told of the entry only if `announce` is set.
+    /// Appends an entry with its payloads to the buffer and returns its sequence number. With
+    /// `announce`, peers will be told that this node has the reply.
     pub fn append(
         &mut self,
         entry: &Entry,
         payloads: &[Blob],
         announce: bool,
     ) -> Result<u64, LedgerError> {
-        self.shared.check_sound()?;
+        self.shared.check_not_poisoned()?;
         self.append_encoded(&EncodedEntry::new(entry.clone())?, payloads, announce)
     }
 
@@ -216,9 +215,9 @@ impl Ledger {
         payloads: &[Blob],
         announce: bool,
     ) -> Result<u64, LedgerError> {
-        self.shared.check_sound()?;
+        self.shared.check_not_poisoned()?;
         check_appendable(entry, payloads)?;
-        let payloads = blobs::store_long(&self.shared, payloads)?;
+        let payloads = blobs::spill_to_files(&self.shared, payloads)?;
         Ok(self.buffer.push(entry, &payloads, announce))
     }
 
@@ -230,9 +229,9 @@ impl Ledger {
 
     /// Writes the buffer and returns the number of written entries in the ledger. They survive a
     /// crash of the process, but not of the machine. If it fails, entries that were not written are
-    /// dropped, and later ones get their sequence numbers.
+    /// discarded, and their sequence numbers are reused.
     pub fn flush(&mut self) -> Result<u64, LedgerError> {
-        self.shared.check_sound()?;
+        self.shared.check_not_poisoned()?;
         self.write_buffered().map_err(|failure| self.drop_unwritten(failure))?;
         Ok(self.next_seq())
     }
@@ -240,13 +239,13 @@ impl Ledger {
     /// Writes the buffer, makes everything durable and returns the number of durable entries in the
     /// ledger. Fails like [`Self::flush`].
     pub fn commit(&mut self) -> Result<u64, LedgerError> {
-        self.shared.check_sound()?;
+        self.shared.check_not_poisoned()?;
         self.write_and_sync().map_err(|failure| self.drop_unwritten(failure))?;
         Ok(self.next_seq())
     }
 
-    /// Commits, and starts a new segment although the newest one is not full. That one can then be
-    /// rewritten; see [`super::Compactor::rewrite`].
+    /// Commits, and starts a new segment even if the current one is not full, so that the current
+    /// one can be compacted; see [`super::Compactor::rewrite`].
     pub fn start_segment(&mut self) -> Result<(), LedgerError> {
         let first = self.commit()?;
         if self.active.as_ref().is_some_and(|active| active.segment.first == first) {
@@ -268,12 +267,12 @@ impl Ledger {
     }
 
     /// Drops the entries that a failed write has not written. Returns the error for the caller.
-    fn drop_unwritten(&mut self, Failure { path, source, was_sync }: Failure) -> LedgerError {
+    fn drop_unwritten(&mut self, IoFailure { path, source, was_sync }: IoFailure) -> LedgerError {
         let error = self.shared.write_error(&path, source);
         // A part of a frame may have been written. It is cut off, so that no frame follows it.
-        let cut = self.active.as_mut().map_or(Ok(()), ActiveSegment::cut);
-        if was_sync || cut.is_err() {
-            // From now on `check_sound` fails.
+        let truncated = self.active.as_mut().map_or(Ok(()), ActiveSegment::discard_partial_write);
+        if was_sync || truncated.is_err() {
+            // From now on `check_not_poisoned` fails.
             let _ = self.shared.poisoned.set(error.to_string());
         }
         self.reset_buffer();
@@ -282,43 +281,43 @@ impl Ledger {
 
     /// Empties the buffer. The next entry will follow the last written one.
     fn reset_buffer(&mut self) {
-        let next_place = self.active.as_ref().map(ActiveSegment::place);
+        let position = self.active.as_ref().map(ActiveSegment::append_position);
         let length = self.shared.read().length();
-        self.buffer = WriteBuffer::new(self.shared.node, self.segment_bytes, length, next_place);
+        self.buffer = WriteBuffer::new(self.shared.node, self.segment_bytes, length, position);
     }
 
-    fn write_and_sync(&mut self) -> Result<(), Failure> {
+    fn write_and_sync(&mut self) -> Result<(), IoFailure> {
         self.write_buffered()?;
         self.sync()
     }
 
-    /// Makes all entries durable. The buffer must be empty, or its entries would count, too.
-    fn sync(&mut self) -> Result<(), Failure> {
+    /// Makes all entries durable. The buffer must be empty, because its entries would be counted as
+    /// durable too.
+    fn sync(&mut self) -> Result<(), IoFailure> {
         if self.unsynced
             && let Some(active) = &mut self.active
         {
-            active.sync().map_err(Failure::of_sync(segment_path(active.segment.first)))?;
+            active.sync().map_err(IoFailure::of_sync(segment_path(active.segment.first)))?;
             self.unsynced = false;
         }
         self.shared.set_durable(self.next_seq());
         Ok(())
     }
 
-    fn write_buffered(&mut self) -> Result<(), Failure> {
-        // A chunk has the frames for one segment. `_files` protects the payload files from deletion
-        // until readers see the entries that name them.
-        let (chunks, _files) = self.buffer.take();
-        for chunk in chunks {
-            let path = segment_path(chunk.segment);
-            if chunk.creates_segment {
-                self.create_segment(chunk.segment)?;
+    fn write_buffered(&mut self) -> Result<(), IoFailure> {
+        // Holding the payloads protects their files from eviction until readers see the entries.
+        let (writes, _guarded_payloads) = self.buffer.take();
+        for write in writes {
+            let path = segment_path(write.segment);
+            if write.creates_segment {
+                self.create_segment(write.segment)?;
             }
-            let active = self.active.as_mut().expect("the first chunk creates a segment");
+            let active = self.active.as_mut().expect("the first write creates a segment");
             self.unsynced = true;
             active
-                .write(&chunk.bytes, chunk.offset, self.segment_bytes)
-                .map_err(Failure::of_write(path))?;
-            self.shared.write().publish(chunk);
+                .write(&write.bytes, write.offset, self.segment_bytes)
+                .map_err(IoFailure::of_write(path))?;
+            self.shared.write().publish(write);
         }
         if self.is_index_due() {
             self.sync()?;
@@ -328,16 +327,17 @@ impl Ledger {
     }
 
     /// Completes the newest segment and creates the next one, which begins with the entry `first`.
-    fn create_segment(&mut self, first: u64) -> Result<(), Failure> {
+    fn create_segment(&mut self, first: u64) -> Result<(), IoFailure> {
         if let Some(active) = &mut self.active {
-            // So after a crash only the newest segment can have an incomplete end.
-            active.sync().map_err(Failure::of_sync(segment_path(active.segment.first)))?;
+            // Synced first, so that after a crash only the newest segment can have an incomplete
+            // end.
+            active.sync().map_err(IoFailure::of_sync(segment_path(active.segment.first)))?;
             self.write_index();
             self.trim();
         }
         let Shared { storage, node, .. } = &*self.shared;
         let active = ActiveSegment::create(&**storage, *node, first)
-            .map_err(Failure::of_write(segment_path(first)))?;
+            .map_err(IoFailure::of_write(segment_path(first)))?;
         self.shared.write().segments.push(active.segment.clone());
         self.active = Some(active);
         Ok(())
@@ -361,7 +361,7 @@ impl Ledger {
         self.shared.write().install(new);
     }
 
-    /// Removes the zeros behind the last frame, which were written to reserve space.
+    /// Removes the preallocated zeros after the last frame.
     fn trim(&mut self) {
         if let Some(Err(error)) = self.active.as_mut().map(ActiveSegment::trim) {
             // The next opening ignores them.
@@ -384,7 +384,7 @@ fn check_appendable(entry: &EncodedEntry, payloads: &[Blob]) -> Result<(), Ledge
     }
     let Some(record) = entry.record() else { return Ok(()) };
     let given: BTreeSet<_> = payloads.iter().map(Blob::blob_ref).collect();
-    match record.blobs().position(|name| !given.contains(&name)) {
+    match record.blobs().position(|blob| !given.contains(&blob)) {
         Some(position) => Err(LedgerError::Payload { position }),
         None => Ok(()),
     }

@@ -98,7 +98,7 @@ fn every_damage_is_named_and_nothing_is_changed_by_looking() {
     let verified = evalmesh(&["ledger", "verify", "--data", &data]);
     let text = out(&verified);
     assert_eq!(verified.status.code(), Some(26), "{text}");
-    assert!(text.contains(&format!("damage: segment 0, byte {offset}: no whole frame")), "{text}");
+    assert!(text.contains(&format!("damage: segment 0, byte {offset}: invalid frame")), "{text}");
     assert!(
         text.contains("entry 3 is lost") && text.contains("damage: entry 7: payload "),
         "{text}"

@@ -1,4 +1,5 @@
-//! A disk in memory with injected errors, for tests.
+//! An in-memory [`Storage`] with injected errors, delays and bit flips, for tests and the
+//! simulator.
 //!
 //! A failed sync behaves as on ext4 and xfs: what it should have made durable can still be read,
 //! but never reaches the disk. See [`MemoryStorage::lose_unsynced`].
@@ -36,9 +37,17 @@ struct Fault {
     after: u64,
     kind: io::ErrorKind,
     /// Bytes that a failing write still writes.
-    torn: usize,
+    torn_bytes: usize,
     /// Whether every later operation of that kind fails, too.
     permanent: bool,
+}
+
+/// A read that will return one wrong bit.
+struct BitFlip {
+    /// How many reads are still correct.
+    after: u64,
+    /// The position of the bit in the read's buffer.
+    bit: usize,
 }
 
 /// A disk with injected errors. All clones share them.
@@ -47,49 +56,50 @@ pub struct FaultyStorage {
     inner: MemoryStorage,
     faults: Arc<Mutex<Vec<Fault>>>,
     delays: Arc<Mutex<Vec<(Op, Duration)>>>,
-    /// How many reads are still correct before one has a flipped bit, and the position of this bit.
-    flip: Arc<Mutex<Option<(u64, usize)>>>,
+    bit_flip: Arc<Mutex<Option<BitFlip>>>,
 }
 
 impl FaultyStorage {
     /// Wraps a disk without errors.
     #[must_use]
     pub fn new(inner: MemoryStorage) -> Self {
-        Self { inner, faults: Arc::default(), delays: Arc::default(), flip: Arc::default() }
+        Self { inner, faults: Arc::default(), delays: Arc::default(), bit_flip: Arc::default() }
     }
 
-    /// Lets `after` operations of this kind succeed. The next one fails, once.
+    /// Lets `after` operations of this kind succeed. The next one fails, once. `None` matches every
+    /// kind of operation.
     pub fn fail(&self, op: Option<Op>, after: u64, kind: io::ErrorKind) {
-        self.push(Fault { op, after, kind, torn: 0, permanent: false });
+        self.push(Fault { op, after, kind, torn_bytes: 0, permanent: false });
     }
 
     /// Simulates a full disk. Lets `after` writes succeed. The next one writes only its first
-    /// `torn` bytes and fails, and all later ones fail. Files can still be shortened.
-    pub fn fill(&self, after: u64, torn: usize) {
+    /// `torn_bytes` bytes and fails, and all later ones fail. Files can still be shortened.
+    pub fn fill(&self, after: u64, torn_bytes: usize) {
         self.push(Fault {
             op: Some(Op::Write),
             after,
             kind: io::ErrorKind::StorageFull,
-            torn,
+            torn_bytes,
             permanent: true,
         });
     }
 
     /// Delays every operation of this kind.
-    pub fn slow(&self, op: Op, by: Duration) {
-        self.delays.lock().expect("no code panics while it holds the faults").push((op, by));
+    pub fn slow(&self, op: Op, delay: Duration) {
+        self.delays.lock().expect("no code panics while it holds the faults").push((op, delay));
     }
 
     /// Lets `after` reads succeed. The next one that is long enough returns a flipped bit at this
     /// position, once.
     pub fn flip(&self, after: u64, bit: usize) {
-        *self.flip.lock().expect("no code panics while it holds the faults") = Some((after, bit));
+        *self.bit_flip.lock().expect("no code panics while it holds the faults") =
+            Some(BitFlip { after, bit });
     }
 
     /// Removes all injected errors.
     pub fn heal(&self) {
         self.delays.lock().expect("no code panics while it holds the faults").clear();
-        *self.flip.lock().expect("no code panics while it holds the faults") = None;
+        *self.bit_flip.lock().expect("no code panics while it holds the faults") = None;
         self.faults.lock().expect("no code panics while it holds the faults").clear();
     }
 
@@ -97,12 +107,16 @@ impl FaultyStorage {
         self.faults.lock().expect("no code panics while it holds the faults").push(fault);
     }
 
-    /// Notes that an operation begins, and waits for its delay. Returns its error if it must fail.
-    fn begin(&self, op: Op) -> Option<Fault> {
+    /// Called at the start of each operation. Sleeps for its delay, counts down the matching
+    /// faults, and returns the first one that is due.
+    fn next_fault(&self, op: Op) -> Option<Fault> {
         let delays = self.delays.lock().expect("no code panics while it holds the faults").clone();
-        delays.iter().filter(|(delayed, _)| *delayed == op).for_each(|(_, by)| thread::sleep(*by));
+        delays
+            .iter()
+            .filter(|(delayed, _)| *delayed == op)
+            .for_each(|(_, delay)| thread::sleep(*delay));
         let mut faults = self.faults.lock().expect("no code panics while it holds the faults");
-        let mut hit = None;
+        let mut triggered = None;
         faults.retain_mut(|fault| {
             if fault.op.is_some_and(|wanted| wanted != op) {
                 return true;
@@ -111,30 +125,31 @@ impl FaultyStorage {
                 fault.after -= 1;
                 return true;
             }
-            // Only one write is partial, even if the fault is permanent.
-            let torn = if hit.is_none() { fault.torn } else { 0 };
-            hit = hit.or(Some(*fault));
-            fault.torn -= torn;
+            if triggered.is_none() {
+                triggered = Some(*fault);
+                // If the fault is permanent, later writes fail without writing anything.
+                fault.torn_bytes = 0;
+            }
             fault.permanent
         });
-        hit
+        triggered
     }
 
-    /// Like [`Self::begin`], for an operation that does nothing if it fails.
-    fn pass(&self, op: Op) -> io::Result<()> {
-        self.begin(op).map_or(Ok(()), |fault| Err(fault.kind.into()))
+    /// Like [`Self::next_fault`], for an operation that does nothing if it fails.
+    fn check(&self, op: Op) -> io::Result<()> {
+        self.next_fault(op).map_or(Ok(()), |fault| Err(fault.kind.into()))
     }
 
     fn flip_bit(&self, bytes: &mut [u8]) {
-        let mut flip = self.flip.lock().expect("no code panics while it holds the faults");
-        match &mut *flip {
-            Some((0, bit)) => {
+        let mut bit_flip = self.bit_flip.lock().expect("no code panics while it holds the faults");
+        match &mut *bit_flip {
+            Some(BitFlip { after: 0, bit }) => {
                 if let Some(byte) = bytes.get_mut(*bit / 8) {
                     *byte ^= 1 << (*bit % 8);
-                    *flip = None;
+                    *bit_flip = None;
                 }
             }
-            Some((after, _)) => *after -= 1,
+            Some(BitFlip { after, .. }) => *after -= 1,
             None => {}
         }
     }
@@ -152,37 +167,37 @@ impl fmt::Debug for FaultyStorage {
 
 impl Storage for FaultyStorage {
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        self.pass(Op::Name)?;
+        self.check(Op::Name)?;
         self.inner.list(dir)
     }
 
     fn create_new(&self, path: &str) -> io::Result<Arc<dyn StorageFile>> {
-        self.pass(Op::Name)?;
+        self.check(Op::Name)?;
         Ok(self.wrap(path, self.inner.create_new(path)?))
     }
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn StorageFile>> {
-        self.pass(Op::Name)?;
+        self.check(Op::Name)?;
         Ok(self.wrap(path, self.inner.open(path)?))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        self.pass(Op::Name)?;
+        self.check(Op::Name)?;
         self.inner.remove(path)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.pass(Op::Name)?;
+        self.check(Op::Name)?;
         self.inner.rename(from, to)
     }
 
     fn create_dir(&self, path: &str) -> io::Result<()> {
-        self.pass(Op::Name)?;
+        self.check(Op::Name)?;
         self.inner.create_dir(path)
     }
 
     fn sync_dir(&self, path: &str) -> io::Result<()> {
-        self.pass(Op::SyncDir)?;
+        self.check(Op::SyncDir)?;
         self.inner.sync_dir(path)
     }
 
@@ -204,17 +219,17 @@ struct FaultyFile {
 
 impl StorageFile for FaultyFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.storage.pass(Op::Read)?;
+        self.storage.check(Op::Read)?;
         let read = self.inner.read_at(buffer, offset)?;
         self.storage.flip_bit(&mut buffer[..read]);
         Ok(read)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let Some(fault) = self.storage.begin(Op::Write) else {
+        let Some(fault) = self.storage.next_fault(Op::Write) else {
             return self.inner.write_at(bytes, offset);
         };
-        self.inner.write_at(&bytes[..fault.torn.min(bytes.len())], offset)?;
+        self.inner.write_at(&bytes[..fault.torn_bytes.min(bytes.len())], offset)?;
         Err(fault.kind.into())
     }
 
@@ -223,7 +238,7 @@ impl StorageFile for FaultyFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        match self.storage.begin(Op::Write) {
+        match self.storage.next_fault(Op::Write) {
             // A full disk can still shorten a file.
             Some(fault)
                 if fault.kind != io::ErrorKind::StorageFull || len > self.inner.len()? =>
@@ -235,7 +250,7 @@ impl StorageFile for FaultyFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        if let Err(error) = self.storage.pass(Op::Sync) {
+        if let Err(error) = self.storage.check(Op::Sync) {
             self.storage.inner.lose_unsynced(&self.path);
             return Err(error);
         }

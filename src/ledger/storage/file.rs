@@ -1,4 +1,7 @@
-//! A directory of the real file system.
+//! [`Storage`] on a real directory: where a node keeps its ledger, the log of recorded replies.
+//!
+//! One process at a time may write the ledger, which [`DirLock`] ensures. Replies may contain
+//! secrets, so files and directories are accessible only to their owner (`private_files`).
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
@@ -11,11 +14,11 @@ use super::{Storage, StorageFile};
 use crate::ledger::error::OpenError;
 use crate::{private_files, sys};
 
-/// A file that only takes space. It is removed when a ledger is opened on a full disk: only an open
-/// ledger can delete payloads, and opening one writes a little.
-const RESERVE: &str = "reserve";
+/// A ballast file, which is deleted when the ledger is opened on a full disk. Only an open ledger
+/// can evict data, but opening it needs a little free space.
+const RESERVE_FILE: &str = "reserve";
 /// The length of the reserve.
-const RESERVED: usize = 1024 * 1024;
+const RESERVE_BYTES: usize = 1024 * 1024;
 
 /// An exclusive lock on a directory. It ends when this is dropped or the process dies.
 #[derive(Debug)]
@@ -25,7 +28,7 @@ pub struct DirLock {
 
 /// How often to try to take a lock, with a millisecond in between. Another process may have it only
 /// for a moment, to see whether it is free.
-const LOCK_TRIES: u32 = 20;
+const LOCK_ATTEMPTS: u32 = 20;
 
 impl DirLock {
     /// Takes the lock. Fails with the process id of the owner if another process has it.
@@ -40,7 +43,7 @@ impl DirLock {
             .open(&path)
             .map_err(error)?;
         let mut locked = file.try_lock();
-        for _ in 1..LOCK_TRIES {
+        for _ in 1..LOCK_ATTEMPTS {
             if !matches!(locked, Err(TryLockError::WouldBlock)) {
                 break;
             }
@@ -57,7 +60,7 @@ impl DirLock {
             }
             Err(TryLockError::Error(source)) => return Err(error(source)),
         }
-        // The process id is only for the message above, and the disk may be full.
+        // Errors are ignored: the disk may be full, and the process id only serves error messages.
         let _ = file.set_len(0).and_then(|()| file.rewind());
         let _ = writeln!(file, "{}", std::process::id());
         Ok(Self { _file: file })
@@ -69,6 +72,7 @@ impl DirLock {
 pub struct FileStorage {
     root: PathBuf,
     read_only: bool,
+    /// Limits the number of open file descriptors.
     pool: Arc<Pool>,
     /// `None` if other processes may have the directory open, too.
     _lock: Option<DirLock>,
@@ -90,7 +94,7 @@ impl FileStorage {
     }
 
     /// Opens an existing directory that another process may have open, too. Only for files that are
-    /// replaced as a whole, such as the pins.
+    /// replaced atomically, such as the list of pinned requests.
     pub fn open_unlocked(root: impl Into<PathBuf>) -> Result<Self, OpenError> {
         let root = root.into();
         if root.exists() && !root.is_dir() {
@@ -109,17 +113,18 @@ impl FileStorage {
 
     /// Writes the reserve if it is missing, or removes it if the disk is full.
     fn reserve_space(&self) {
-        let is_full = disk_space(&self.root).is_some_and(|(_, free)| free < RESERVED as u64);
-        let is_whole = |file: &dyn StorageFile| file.len().is_ok_and(|len| len == RESERVED as u64);
-        if !is_full && self.open(RESERVE).is_ok_and(|file| is_whole(&*file)) {
+        let is_full = disk_space(&self.root).is_some_and(|(_, free)| free < RESERVE_BYTES as u64);
+        let is_complete =
+            |file: &dyn StorageFile| file.len().is_ok_and(|len| len == RESERVE_BYTES as u64);
+        if !is_full && self.open(RESERVE_FILE).is_ok_and(|file| is_complete(&*file)) {
             return;
         }
-        let _ = self.remove(RESERVE);
+        let _ = self.remove(RESERVE_FILE);
         if !is_full
-            && let Ok(file) = self.create_new(RESERVE)
-            && file.write_at(&vec![0; RESERVED], 0).is_err()
+            && let Ok(file) = self.create_new(RESERVE_FILE)
+            && file.write_at(&vec![0; RESERVE_BYTES], 0).is_err()
         {
-            let _ = self.remove(RESERVE);
+            let _ = self.remove(RESERVE_FILE);
         }
     }
 
@@ -152,6 +157,7 @@ pub fn disk_space(directory: &Path) -> Option<(u64, u64)> {
         let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
         return Some((bytes(disk.f_blocks), bytes(disk.f_bavail)));
     }
+    // Unused on other platforms.
     let _ = directory;
     None
 }

@@ -1,7 +1,9 @@
-//! A disk in memory that can simulate power failures.
+//! An in-memory [`Storage`] that can simulate power failures, for tests and the simulator. Nodes
+//! without a data directory use it too; see [`MemoryStorage::volatile`].
 //!
-//! Invariant: after [`MemoryStorage::crash`] exactly what was synced is there: file contents by
-//! `sync`, names by `sync_dir`.
+//! It keeps two versions of everything: the *live* one that reads see, and the *synced* one.
+//! Invariant: after [`MemoryStorage::crash`] exactly the synced version is left. As in POSIX, file
+//! contents are synced by `sync`, and names (directory entries) by `sync_dir`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -45,7 +47,7 @@ struct Disk {
     files: BTreeMap<u64, Content>,
     next_file: u64,
     /// Counts crashes. Handles that were opened before the last one fail.
-    boot: u64,
+    crash_count: u64,
     /// Whether nothing survives a crash. Then no synced copies are kept.
     volatile: bool,
 }
@@ -74,7 +76,7 @@ impl Disk {
     }
 
     /// Deletes files without a name.
-    fn sweep(&mut self) {
+    fn drop_unlinked_files(&mut self) {
         let named: BTreeSet<Target> =
             self.live.values().chain(self.synced.values()).copied().collect();
         self.files.retain(|id, _| named.contains(&Target::File(*id)));
@@ -104,15 +106,15 @@ impl MemoryStorage {
             content.synced.clone_from(&content.live);
             content.dirty.clear();
         }
-        disk.sweep();
+        disk.drop_unlinked_files();
         Self { disk: Arc::new(Mutex::new(disk)) }
     }
 
     /// An independent copy of this disk after a power failure; see [`Self::crash_torn`].
     #[must_use]
-    pub fn after_crash(&self, torn: usize) -> Self {
+    pub fn after_crash(&self, torn_bytes: usize) -> Self {
         let copy = Self { disk: Arc::new(Mutex::new(self.lock().clone())) };
-        copy.crash_torn(torn);
+        copy.crash_torn(torn_bytes);
         copy
     }
 
@@ -121,11 +123,11 @@ impl MemoryStorage {
         self.crash_torn(0);
     }
 
-    /// Like [`Self::crash`], but the first `torn` of the bytes that were appended to each file
+    /// Like [`Self::crash`], but the first `torn_bytes` bytes that were appended to each file
     /// since its last sync survive.
-    pub fn crash_torn(&self, torn: usize) {
+    pub fn crash_torn(&self, torn_bytes: usize) {
         let mut disk = self.lock();
-        disk.boot += 1;
+        disk.crash_count += 1;
         // A name survives only if the names of all directories above it do.
         let mut names: BTreeMap<String, Target> = BTreeMap::new();
         for (path, target) in &disk.synced {
@@ -136,32 +138,35 @@ impl MemoryStorage {
         disk.synced.clone_from(&names);
         disk.live = names;
         for content in disk.files.values_mut() {
-            let kept = content.synced.len();
-            let tail = content.live.get(kept..).unwrap_or_default();
-            content.synced.extend_from_slice(&tail[..torn.min(tail.len())]);
+            let synced_len = content.synced.len();
+            let tail = content.live.get(synced_len..).unwrap_or_default();
+            content.synced.extend_from_slice(&tail[..torn_bytes.min(tail.len())]);
             content.live.clone_from(&content.synced);
             content.dirty.clear();
         }
-        disk.sweep();
+        disk.drop_unlinked_files();
     }
 
-    /// Like [`Self::crash`], but `survives` decides for each block that was written since the last
-    /// sync, because a disk writes whole blocks in any order.
-    pub fn crash_blocks(&self, block: usize, survives: &mut dyn FnMut() -> bool) {
+    /// Like [`Self::crash`], but `survives` is asked for each block written since the last sync
+    /// whether it reached the disk. Real disks write blocks in any order.
+    pub fn crash_blocks(&self, block_size: usize, survives: &mut dyn FnMut() -> bool) {
         let mut disk = self.lock();
         for content in disk.files.values_mut() {
             for range in std::mem::take(&mut content.dirty) {
                 let end = range.end.min(content.live.len());
-                let mut at = range.start;
-                while at < end {
-                    let next = (at - at % block.max(1)).saturating_add(block.max(1)).min(end);
+                let mut start = range.start;
+                while start < end {
+                    let block_end = (start - start % block_size.max(1))
+                        .saturating_add(block_size.max(1))
+                        .min(end);
                     if survives() {
-                        if content.synced.len() < next {
-                            content.synced.resize(next, 0);
+                        if content.synced.len() < block_end {
+                            content.synced.resize(block_end, 0);
                         }
-                        content.synced[at..next].copy_from_slice(&content.live[at..next]);
+                        content.synced[start..block_end]
+                            .copy_from_slice(&content.live[start..block_end]);
                     }
-                    at = next;
+                    start = block_end;
                 }
             }
         }
@@ -209,12 +214,16 @@ impl Storage for MemoryStorage {
         disk.next_file += 1;
         disk.files.insert(id, Content::default());
         disk.live.insert(path.to_owned(), Target::File(id));
-        Ok(Arc::new(Handle { disk: self.disk.clone(), id, boot: disk.boot }))
+        Ok(Arc::new(Handle { disk: self.disk.clone(), id, crash_count: disk.crash_count }))
     }
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn StorageFile>> {
         let disk = self.lock();
-        Ok(Arc::new(Handle { disk: self.disk.clone(), id: disk.file(path)?, boot: disk.boot }))
+        Ok(Arc::new(Handle {
+            disk: self.disk.clone(),
+            id: disk.file(path)?,
+            crash_count: disk.crash_count,
+        }))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
@@ -267,17 +276,18 @@ impl Storage for MemoryStorage {
 struct Handle {
     disk: Arc<Mutex<Disk>>,
     id: u64,
-    boot: u64,
+    /// [`Disk::crash_count`] when the file was opened.
+    crash_count: u64,
 }
 
 impl Handle {
-    fn with<T>(&self, act: impl FnOnce(&mut Content) -> T) -> io::Result<T> {
+    fn with_content<T>(&self, action: impl FnOnce(&mut Content) -> T) -> io::Result<T> {
         let mut disk = self.disk.lock().expect("no code panics while it holds the disk");
-        if disk.boot != self.boot {
+        if disk.crash_count != self.crash_count {
             return Err(io::Error::other("the machine has crashed since this file was opened"));
         }
         // A removed file stays readable while it is open.
-        Ok(act(disk.files.entry(self.id).or_default()))
+        Ok(action(disk.files.entry(self.id).or_default()))
     }
 
     fn is_volatile(&self) -> bool {
@@ -285,14 +295,14 @@ impl Handle {
     }
 }
 
-fn index(value: u64) -> io::Result<usize> {
+fn to_usize(value: u64) -> io::Result<usize> {
     usize::try_from(value).map_err(|_| io::ErrorKind::FileTooLarge.into())
 }
 
 impl StorageFile for Handle {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let offset = index(offset)?;
-        self.with(|content| {
+        let offset = to_usize(offset)?;
+        self.with_content(|content| {
             let available = content.live.get(offset..).unwrap_or_default();
             let count = available.len().min(buffer.len());
             buffer[..count].copy_from_slice(&available[..count]);
@@ -301,8 +311,8 @@ impl StorageFile for Handle {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let offset = index(offset)?;
-        self.with(|content| {
+        let offset = to_usize(offset)?;
+        self.with_content(|content| {
             let live = &mut content.live;
             content.dirty.push(offset.min(live.len())..offset + bytes.len());
             if offset > live.len() {
@@ -315,12 +325,12 @@ impl StorageFile for Handle {
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.with(|content| content.live.len() as u64)
+        self.with_content(|content| content.live.len() as u64)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let len = index(len)?;
-        self.with(|content| {
+        let len = to_usize(len)?;
+        self.with_content(|content| {
             let old = content.live.len();
             content.live.resize(len, 0);
             content.dirty.push(old.min(len)..len.max(old));
@@ -329,9 +339,9 @@ impl StorageFile for Handle {
 
     fn sync(&self) -> io::Result<()> {
         if self.is_volatile() {
-            return self.with(|content| content.dirty.clear());
+            return self.with_content(|content| content.dirty.clear());
         }
-        self.with(|content| {
+        self.with_content(|content| {
             let len = content.live.len();
             content.synced.resize(len, 0);
             for range in std::mem::take(&mut content.dirty) {

@@ -1,5 +1,5 @@
-//! The disk as the ledger needs it: two small traits, so that tests and the simulator can replace
-//! it.
+//! The file system interface of the ledger, a node's log on disk. [`FileStorage`] is a real
+//! directory. Tests and the simulator use [`MemoryStorage`] and [`FaultyStorage`] instead.
 //!
 //! Paths are relative, with `/` as separator. The empty path is the root directory. Durability
 //! follows POSIX: written bytes are durable after `sync` of the file. A name that was created,
@@ -36,8 +36,8 @@ pub trait Storage: Send + Sync + fmt::Debug {
     fn create_new(&self, path: &str) -> io::Result<Arc<dyn StorageFile>>;
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &str) -> io::Result<Arc<dyn StorageFile>>;
-    /// Like [`Self::open`], for one of many files that stay in use for a long time. The storage may
-    /// close it between two uses and open it again by its name.
+    /// Like [`Self::open`], for one of many files that stay in use for a long time. To save file
+    /// descriptors, the storage may close it between uses and reopen it by its path.
     fn open_pooled(&self, path: &str) -> io::Result<Arc<dyn StorageFile>> {
         self.open(path)
     }
@@ -118,7 +118,7 @@ pub(super) fn create(storage: &dyn Storage, path: &str) -> io::Result<Arc<dyn St
     storage.create_new(path)
 }
 
-/// Replaces a file in the root directory as a whole. It is durable when this returns.
+/// Atomically replaces a file in the root directory. It is durable when this returns.
 pub(super) fn replace(storage: &dyn Storage, path: &str, bytes: &[u8]) -> io::Result<()> {
     let temp = format!("{path}.tmp");
     let file = create(storage, &temp)?;

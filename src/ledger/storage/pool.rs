@@ -1,8 +1,8 @@
-//! Files that are opened on use, because a ledger can have more segments than a process may have
-//! open files.
+//! A cache of file descriptors. The ledger (a node's log on disk) can consist of more files than a
+//! process may have open, so a [`PooledFile`] may be closed at any time and is reopened on use.
 //!
-//! A file is opened again by its name. Whoever replaces or removes it calls
-//! [`StorageFile::keep_open`] first, so that its readers go on with the old bytes.
+//! Reopening goes by path. Code that replaces or removes a file must therefore call
+//! [`StorageFile::keep_open`] first, so that existing handles keep reading the old content.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -16,22 +16,22 @@ use super::StorageFile;
 /// Files that are open at the same time. A process may have 1024 by default on many systems.
 const MAX_OPEN: usize = 256;
 
-/// The files that are open, by the number of their [`PooledFile`].
+/// The files that are open, by the id of their [`PooledFile`].
 #[derive(Debug, Default)]
 pub(super) struct Pool {
     open: RwLock<BTreeMap<u64, Arc<File>>>,
-    /// The number of the next [`PooledFile`].
-    next: AtomicU64,
+    /// The id of the next [`PooledFile`].
+    next_id: AtomicU64,
 }
 
 /// A file that is opened again when it is needed.
 pub(super) struct PooledFile {
-    number: u64,
+    id: u64,
     path: PathBuf,
     options: OpenOptions,
     pool: Arc<Pool>,
-    /// The open file, once its name may be removed or given to another file.
-    kept: OnceLock<Arc<File>>,
+    /// Set by `keep_open`: a descriptor that the pool cannot close.
+    pinned: OnceLock<Arc<File>>,
 }
 
 impl PooledFile {
@@ -41,33 +41,33 @@ impl PooledFile {
         path: PathBuf,
         options: OpenOptions,
     ) -> io::Result<Arc<Self>> {
-        let number = pool.next.fetch_add(1, Ordering::Relaxed);
-        let file = Self { number, path, options, pool: pool.clone(), kept: OnceLock::new() };
+        let id = pool.next_id.fetch_add(1, Ordering::Relaxed);
+        let file = Self { id, path, options, pool: pool.clone(), pinned: OnceLock::new() };
         file.get()?;
         Ok(Arc::new(file))
     }
 
     /// The open file. Opens it if the pool has closed it.
     fn get(&self) -> io::Result<Arc<File>> {
-        const LOCK: &str = "no code panics while it holds the pool";
-        if let Some(file) = self.kept.get() {
+        const NOT_POISONED: &str = "no code panics while it holds the pool";
+        if let Some(file) = self.pinned.get() {
             return Ok(file.clone());
         }
-        if let Some(file) = self.pool.open.read().expect(LOCK).get(&self.number) {
+        if let Some(file) = self.pool.open.read().expect(NOT_POISONED).get(&self.id) {
             return Ok(file.clone());
         }
         let opened = self.options.open(&self.path);
-        if let Some(file) = self.kept.get() {
+        if let Some(file) = self.pinned.get() {
             // `keep_open` was called meanwhile, so the name may already lead to another file.
             return Ok(file.clone());
         }
         let file = Arc::new(opened?);
-        let mut open = self.pool.open.write().expect(LOCK);
+        let mut open = self.pool.open.write().expect(NOT_POISONED);
         if open.len() >= MAX_OPEN {
-            // Files that are used again are opened again.
+            // Reopening is cheap, so all files are closed instead of tracking their use.
             open.clear();
         }
-        open.insert(self.number, file.clone());
+        open.insert(self.id, file.clone());
         Ok(file)
     }
 }
@@ -75,7 +75,7 @@ impl PooledFile {
 impl Drop for PooledFile {
     fn drop(&mut self) {
         if let Ok(mut open) = self.pool.open.write() {
-            open.remove(&self.number);
+            open.remove(&self.id);
         }
     }
 }
@@ -103,7 +103,7 @@ impl StorageFile for PooledFile {
 
     fn keep_open(&self) -> io::Result<()> {
         let file = self.get()?;
-        self.kept.get_or_init(|| file);
+        self.pinned.get_or_init(|| file);
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::ledger::frame::Header;
+use crate::ledger::frame::SegmentHeader;
 use crate::ledger::storage::{Storage, read_all};
 
 const LENGTHS: [usize; 9] = [5, 0, 40, 17_000, 9, 64, 200, 1, 3];
@@ -133,7 +133,9 @@ fn build_segments() -> (MemoryStorage, Vec<u64>) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 200, failure_persistence: None, ..ProptestConfig::default()
+    })]
 
     /// Ranges overwritten with noise, moved from elsewhere, or cut: nothing is served wrongly,
     /// nothing panics, and the next opening is as good.
@@ -147,17 +149,22 @@ proptest! {
             let all = read_all(&*file).expect("reads");
             let place = |n: u16| usize::from(n) % all.len().max(1);
             let source = &all[place(from).min(all.len())..];
+            let offset = place(at) as u64;
             match what {
-                0 => file.write_at(&vec![from.to_le_bytes()[0]; len], place(at) as u64).expect("writes"),
-                1 | 2 => file.write_at(&source[..len.min(source.len())], place(at) as u64 / 8 * 8).expect("writes"),
-                _ => file.set_len((all.len() - all.len().min(len)) as u64).expect("cuts"),
+                0 => file.write_at(&vec![from.to_le_bytes()[0]; len], offset),
+                1 | 2 => file.write_at(&source[..len.min(source.len())], offset / 8 * 8),
+                _ => file.set_len((all.len() - all.len().min(len)) as u64),
             }
+            .expect("writes");
         }
         let (mut ledger, _) = open(&storage, 2);
         not_served(&ledger.reader(), "first opening");
         let seq = append(&mut ledger, 77, 7);
         ledger.commit().expect("commits");
-        let entries = |reader: &LedgerReader| (0..=seq).map(|seq| reader.read(seq).ok().flatten().map(|stored| stored.entry)).collect::<Vec<_>>();
+        let entries = |reader: &LedgerReader| {
+            let entry = |seq| reader.read(seq).ok().flatten().map(|stored| stored.entry);
+            (0..=seq).map(entry).collect::<Vec<_>>()
+        };
         let before = entries(&ledger.reader());
         drop(ledger);
         let (ledger, _) = open(&storage, 3);
@@ -234,7 +241,7 @@ fn doubled_renamed_and_foreign_files_are_moved_to_quarantine() {
     }
     // A whole segment that claims positions another one has.
     let rival = firsts[2] + 1;
-    let header = Header { format: 1, node: identity().node(), first: rival };
+    let header = SegmentHeader { format: 1, node: identity().node(), first: rival };
     let file = storage.create_new(&segment(rival)).expect("new");
     file.write_at(&header.encode(), 0).expect("writes");
     let (ledger, recovery) = open(&storage, 2);
@@ -257,7 +264,7 @@ fn another_nodes_directory_and_a_newer_format_are_refused_untouched() {
     let refused = Ledger::open(Arc::new(storage.clone()), &other).expect_err("another node's");
     assert!(matches!(refused, OpenError::OtherNode { .. }) && !refused.hint().is_empty());
 
-    let newer = Header { format: 2, node: identity().node(), first: 0 };
+    let newer = SegmentHeader { format: 2, node: identity().node(), first: 0 };
     storage.open(&segment(0)).expect("there").write_at(&newer.encode(), 0).expect("writes");
     let refused = Ledger::open(Arc::new(storage.clone()), &opening(2)).expect_err("newer");
     assert!(matches!(refused, OpenError::Newer { found: 2, known: 1, .. }));

@@ -69,7 +69,8 @@ fn a_full_disk_costs_only_what_was_not_written_and_ends_when_there_is_space() {
             append_all(&mut ledger, 2..5, 3);
             let full = ledger.commit().expect_err("full");
             assert!(
-                matches!(&full, LedgerError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull),
+                matches!(&full, LedgerError::Io { source, .. }
+                    if source.kind() == io::ErrorKind::StorageFull),
                 "{full}"
             );
             assert!(full.hint().is_some());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::identity::Ed25519;
 use crate::ledger::limits::{PREALLOCATED_MAX, RUN_ENTRIES};
-use crate::ledger::state::index_path;
+use crate::ledger::paths::index_path;
 use crate::ledger::storage::{Storage, read_all};
 
 const RECORDS: u64 = 600;

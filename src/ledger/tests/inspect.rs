@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::identity::Ed25519;
-use crate::ledger::state::segment_path;
+use crate::ledger::paths::segment_path;
 use crate::ledger::storage::read_all;
 
 /// A ledger of some small segments and a blob file.
@@ -91,7 +91,7 @@ fn every_damage_is_named() {
     let blob = Blob::new(vec![9; 40_000].into()).blob_ref();
     let blob_path = format!("blobs/{}/{}", &blob.digest.to_string()[..2], blob.digest);
     let cases: Vec<Harm<'_>> = vec![
-        ("a frame", Box::new(|s| flip(s, &segment_path(firsts[1]), 64 + 40)), "no whole frame"),
+        ("a frame", Box::new(|s| flip(s, &segment_path(firsts[1]), 64 + 40)), "invalid frame"),
         ("a header", Box::new(|s| flip(s, &segment_path(firsts[1]), 20)), "header is damaged"),
         (
             "a segment",
@@ -103,7 +103,7 @@ fn every_damage_is_named() {
         (
             "a stranger",
             Box::new(|s| drop(s.create_new("segments/notes.txt").expect("new"))),
-            "no segment of this ledger",
+            "not a segment of this ledger",
         ),
         (
             "a tail",
@@ -111,7 +111,7 @@ fn every_damage_is_named() {
                 let file = s.open(&newest).expect("there");
                 file.write_at(b"EVMf garbage", file.len().expect("known")).expect("writes");
             }),
-            "no complete entry",
+            "not a complete entry",
         ),
         (
             "a left-over",
@@ -119,7 +119,7 @@ fn every_damage_is_named() {
                 s.create_dir("blobs/aa").expect("new");
                 drop(s.create_new(&format!("blobs/aa/{}", "a".repeat(64))).expect("new"));
             }),
-            "no entry names it",
+            "no entry refers to it",
         ),
     ];
     for (what, harm, says) in cases {
@@ -160,6 +160,6 @@ fn changed_history_is_noticed() {
     assert_eq!(findings.len(), 1, "{findings:?}");
     assert!(
         findings[0].is_damage()
-            && findings[0].to_string().contains("are not those that the next epoch names")
+            && findings[0].to_string().contains("do not match their recorded Merkle root")
     );
 }

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::identity::Ed25519;
-use crate::ledger::state::SEGMENTS;
+use crate::ledger::paths::SEGMENTS_DIR;
 use crate::ledger::storage::read_all;
 
 const RECORDS: u64 = 700;
@@ -86,9 +86,8 @@ fn what_is_above_the_floor_stays_provable_through_every_opening() {
     check(&ledger, floor, "at once");
     assert_eq!(ledger.drop_segments(floor, None, 9).expect("nothing to do"), Freed::default());
     let checkpoint = ledger.reader().read(ledger.next_seq() - 1).expect("reads").expect("there");
-    assert!(
-        matches!(&checkpoint.entry, Entry::Checkpoint { floor: said, head: Some(head), .. } if *said == floor && *head == before)
-    );
+    assert!(matches!(&checkpoint.entry, Entry::Checkpoint { floor: said, head: Some(head), .. }
+            if *said == floor && *head == before));
     assert_eq!(findings(&storage), Vec::<String>::new());
     ledger.close().expect("closes");
 
@@ -136,7 +135,7 @@ fn a_crash_at_every_step_leaves_a_sound_ledger() {
             assert!(floor == 0 || floor == below, "step {step}: {floor}");
             if floor > 0 {
                 check(&ledger, floor, &format!("step {step}"));
-                let firsts = disk.list(SEGMENTS).expect("there");
+                let firsts = disk.list(SEGMENTS_DIR).expect("there");
                 assert!(
                     firsts.iter().all(|name| *name >= format!("{floor:020}.seg")),
                     "step {step}: finished"

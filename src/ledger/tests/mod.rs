@@ -91,7 +91,7 @@ pub(super) fn is_record(reader: &LedgerReader, seq: u64, n: u64, len: usize) -> 
 
 /// Where the frame of an entry begins in its segment.
 pub(super) fn place(ledger: &Ledger, seq: u64) -> u64 {
-    let Ok(super::state::Located::At(_, place)) = ledger.shared.locate(seq) else {
+    let Ok(super::state::EntryLocation::At(_, place)) = ledger.shared.locate(seq) else {
         panic!("{seq} is there")
     };
     u64::from(place.offset)
@@ -123,5 +123,5 @@ impl Ledger {
 }
 
 pub(super) fn segment(first: u64) -> String {
-    super::state::segment_path(first)
+    super::paths::segment_path(first)
 }
