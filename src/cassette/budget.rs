@@ -85,7 +85,7 @@ fn run(wakes: &Receiver<()>, mut evictor: Evictor, budget: u64, mut append: Send
         Err(RecvTimeoutError::Timeout) => Ok(()),
         woken => woken.map_err(|_| RecvError),
     };
-    // The first check lists all files, which is slow. The delay spares short-lived processes that.
+    // The first check lists all files, which is slow. Short-lived processes exit before it.
     let mut wakeup = wait_with_timeout();
     while wakeup.is_ok() {
         wakeup = match evict_if_needed(&mut evictor, budget, &mut append) {

@@ -1,5 +1,6 @@
-//! The system clocks, for the cassette's two background threads. The rest of the cassette takes the
-//! time as an argument, so that the simulator can control it; a lint enforces that.
+//! The system clocks, for the two background threads of the cassette (a node's local store of
+//! replies). The rest of the cassette takes the time as an argument, so that the simulator can
+//! control it; a lint enforces that.
 
 use std::time::{Instant, SystemTime};
 

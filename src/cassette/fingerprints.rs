@@ -5,9 +5,9 @@
 //! stored as the *tag*, and the rest is dropped. Lookups therefore return *candidates*, which the
 //! caller must read and check. A shard is loaded from the ledger's index files at its first lookup.
 //!
-//! The cassette's index has two of these tables. The one keyed by request id keeps every entry,
-//! because each may record or invalidate an answer. The one keyed by the digest of a payload (an
-//! output in a reply) needs just one surviving copy, so it keeps only the newest few entries.
+//! The sibling module `index` has two of these tables. The one keyed by request id keeps every
+//! entry, because each may record or invalidate an answer. The one keyed by the digest of a payload
+//! (an output in a reply) needs just one surviving copy, so it keeps only the newest few entries.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};

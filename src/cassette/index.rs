@@ -1,4 +1,5 @@
-//! The cassette's index: finds the ledger entry that answers a question, or its cached reply.
+//! The index of the cassette, a node's local store of replies: finds the ledger entry that answers
+//! a question, or its cached reply.
 //!
 //! The ledger is the node's append-only log on disk, and `seq` is the number of an entry in it. A
 //! *question* is a request, identified by a [`ContentId`]; an *answer* is identified by the digest

@@ -1,9 +1,9 @@
 //! Which answers to one question (a request) are valid, and which of them is preferred.
 //!
-//! The cassette's index builds a [`QuestionState`] from the question's entries in the ledger, the
-//! node's append-only log. An entry either records an answer or *retracts* one, which invalidates
-//! all earlier entries with the same answer. Recording the answer again makes it valid again.
-//! Answers are compared by *fingerprint*, the first 8 bytes of their digest.
+//! The index of the local store builds a [`QuestionState`] from the question's entries in the
+//! ledger, the node's append-only log. An entry either records an answer or *retracts* one, which
+//! invalidates all earlier entries with the same answer. Recording the answer again makes it valid
+//! again. Answers are compared by *fingerprint*, the first 8 bytes of their digest.
 //!
 //! Most questions have only one correct answer, so the first entry is preferred. An *observation*
 //! ([`Class::Observed`], such as a fetched web page) can change, so its latest answer is preferred.
@@ -21,7 +21,7 @@ use crate::request::Class;
 pub(super) struct AnswerEntry {
     /// The sequence number of the entry.
     pub(super) seq: u64,
-    /// The time of an observation. `None` for all other entries.
+    /// The time of an observation, at least 1. `None` for all other entries.
     observed_at: Option<u64>,
     /// The fingerprint of the answer. `None` if the entry is lost, and its answer unknown.
     answer: Option<u64>,

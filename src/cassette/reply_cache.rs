@@ -1,9 +1,9 @@
 //! The in-memory cache of replies: at most one per request id, bounded in bytes, with second-chance
 //! (clock) eviction.
 //!
-//! Its owner, the cassette's index, decides which of a request's replies is cached, and removes
-//! replies that become invalid. Every cached reply was also written to the ledger, the node's log
-//! on disk. *Payloads* are a reply's outputs: stdout, stderr and files.
+//! Its owner, the index of the node's local store, decides which of a request's replies is cached,
+//! and removes replies that become invalid. Every cached reply was also written to the ledger, the
+//! node's log on disk. *Payloads* are a reply's outputs: stdout, stderr and files.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

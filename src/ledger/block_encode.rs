@@ -153,7 +153,8 @@ impl BlockContent<'_> {
         table
     }
 
-    /// The positions of the entries that start an epoch, and with it a new Merkle tree.
+    /// The positions of the entries that start an epoch. Each opening of the ledger starts one,
+    /// with a new Merkle tree.
     fn epoch_starts(&self) -> Vec<u32> {
         let starts = (0..).zip(self.rows).filter(|(_, row)| row.kind == EntryKind::Epoch);
         starts.map(|(position, _)| position).collect()

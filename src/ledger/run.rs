@@ -6,7 +6,7 @@
 //! - two tables that map *fingerprints* (the first 8 bytes of a hash) of questions (requests) and
 //!   of inline payloads (short outputs) to entries;
 //! - each entry's *fact*: the fingerprints of its question and answer;
-//! - each entry's leaf in the Merkle tree.
+//! - each entry's leaf in the Merkle tree that proves it to peers.
 //!
 //! If a part fails its checksum, it is rebuilt from the frames. An entry is *lost* if its frame is
 //! damaged or missing.
@@ -41,18 +41,21 @@ pub(super) struct Run {
 
 enum RunIndex {
     /// In the index file.
-    OnDisk {
-        file: Arc<dyn StorageFile>,
-        /// Where the block begins in the file.
-        block_offset: u64,
-        header: BlockHeader,
-        /// The result of [`block::pack_offset`] for each entry. Loaded at the first use.
-        offsets: OnceLock<Box<[u8]>>,
-    },
+    OnDisk(DiskBlock),
     /// In memory, because an entry is damaged or the block could not be written.
     InMemory(MemoryIndex),
     /// There is none, because all entries are lost or deleted.
     Lost,
+}
+
+/// A block of an index file. Its header gives the byte range of each part, and verifies the part.
+struct DiskBlock {
+    file: Arc<dyn StorageFile>,
+    /// Where the block begins in the file.
+    block_offset: u64,
+    header: BlockHeader,
+    /// The result of [`block::pack_offset`] for each entry. Loaded at the first use.
+    offsets: OnceLock<Box<[u8]>>,
 }
 
 /// An index in memory.
@@ -123,7 +126,12 @@ impl Run {
             first,
             count,
             end,
-            index: RunIndex::OnDisk { file, block_offset, header, offsets: OnceLock::new() },
+            index: RunIndex::OnDisk(DiskBlock {
+                file,
+                block_offset,
+                header,
+                offsets: OnceLock::new(),
+            }),
         }
     }
 
@@ -144,7 +152,7 @@ impl Run {
         file.write_at(&bytes, block_offset)?;
         let header = BlockHeader::decode(&bytes, salt).ok_or(io::ErrorKind::InvalidData)?;
         let run = Self::on_disk(segment, file, block_offset, header);
-        if let RunIndex::OnDisk { offsets, .. } = &run.index {
+        if let RunIndex::OnDisk(DiskBlock { offsets, .. }) = &run.index {
             let _ = offsets.set(bytes[header.offsets()].into());
         }
         Ok((run, block_offset + bytes.len() as u64))
@@ -157,7 +165,7 @@ impl Run {
     /// Keeps the files open for readers that still use this run after its segment is replaced or
     /// deleted.
     pub(super) fn keep_open(&self) -> io::Result<()> {
-        if let RunIndex::OnDisk { file, .. } = &self.index {
+        if let RunIndex::OnDisk(DiskBlock { file, .. }) = &self.index {
             file.keep_open()?;
         }
         self.segment.file.as_ref().map_or(Ok(()), |file| file.keep_open())
@@ -167,7 +175,7 @@ impl Run {
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>()
             + match &self.index {
-                RunIndex::OnDisk { offsets, .. } => {
+                RunIndex::OnDisk(DiskBlock { offsets, .. }) => {
                     offsets.get().map_or(0, |offsets| offsets.len())
                 }
                 RunIndex::InMemory(index) => {
@@ -181,7 +189,7 @@ impl Run {
     /// The header of the block in the index file.
     pub(super) fn header(&self) -> Option<&BlockHeader> {
         match &self.index {
-            RunIndex::OnDisk { header, .. } => Some(header),
+            RunIndex::OnDisk(DiskBlock { header, .. }) => Some(header),
             RunIndex::InMemory(_) | RunIndex::Lost => None,
         }
     }
@@ -190,17 +198,17 @@ impl Run {
     pub(super) fn rows(&self) -> Option<&[IndexRow]> {
         match &self.index {
             RunIndex::InMemory(index) => Some(&index.rows),
-            RunIndex::OnDisk { .. } | RunIndex::Lost => None,
+            RunIndex::OnDisk(_) | RunIndex::Lost => None,
         }
     }
 
     /// Where the frame of an entry is. `None` if the entry is lost. May read the index file.
     pub(super) fn span(&self, seq: u64) -> io::Result<Option<FrameSpan>> {
-        if let RunIndex::OnDisk { file, block_offset, header, offsets } = &self.index
-            && offsets.get().is_none()
+        if let RunIndex::OnDisk(block) = &self.index
+            && block.offsets.get().is_none()
         {
-            let loaded = self.load_offsets(&**file, *block_offset, header)?;
-            offsets.get_or_init(|| loaded);
+            let loaded = self.load_offsets(block)?;
+            block.offsets.get_or_init(|| loaded);
         }
         Ok(self.cached_span(seq).flatten())
     }
@@ -211,7 +219,7 @@ impl Run {
     pub(super) fn cached_span(&self, seq: u64) -> Option<Option<FrameSpan>> {
         let position = usize::try_from(seq - self.first).expect("inside the run");
         match &self.index {
-            RunIndex::OnDisk { offsets, .. } => {
+            RunIndex::OnDisk(DiskBlock { offsets, .. }) => {
                 Some(self.span_from_offsets(offsets.get()?, position))
             }
             RunIndex::InMemory(MemoryIndex { rows, .. }) => {
@@ -246,22 +254,13 @@ impl Run {
         Some(FrameSpan { offset, len: next.saturating_sub(offset) })
     }
 
-    fn load_offsets(
-        &self,
-        file: &dyn StorageFile,
-        block_offset: u64,
-        header: &BlockHeader,
-    ) -> io::Result<Box<[u8]>> {
-        let bytes = read_part(file, block_offset, &header.offsets())?;
-        if header.offsets_match_checksum(&bytes, self.segment.salt) {
+    fn load_offsets(&self, block: &DiskBlock) -> io::Result<Box<[u8]>> {
+        let bytes = block.read(&block.header.offsets())?;
+        if block.header.offsets_match_checksum(&bytes, self.segment.salt) {
             return Ok(bytes.into());
         }
-        Ok(self
-            .rebuild_damaged_index()?
-            .rows
-            .iter()
-            .flat_map(|row| block::pack_offset(row).to_le_bytes())
-            .collect())
+        let rows = self.rebuild_damaged_index()?.rows;
+        Ok(rows.iter().flat_map(|row| block::pack_offset(row).to_le_bytes()).collect())
     }
 
     /// Calls `visit` with the upper bits of every fingerprint in a shard of a table and the
@@ -272,15 +271,17 @@ impl Run {
         shard: u8,
         visit: &mut dyn FnMut(u64, u64),
     ) -> io::Result<()> {
-        let RunIndex::OnDisk { file, block_offset, header, .. } = &self.index else {
+        let RunIndex::OnDisk(block) = &self.index else {
             let RunIndex::InMemory(index) = &self.index else { return Ok(()) };
             index.visit_shard(self.first, table, shard, visit);
             return Ok(());
         };
-        let entries = read_part(&**file, *block_offset, &header.directory_entries(table, shard))?;
-        if let Some((bucket, checksum)) = header.locate_bucket(table, &entries) {
-            let bytes = read_part(&**file, *block_offset, &bucket)?;
-            if let Some(rows) = header.read_bucket(&bytes, checksum, shard, self.segment.salt) {
+        // A table is divided into buckets. Its directory says where the shard's bucket is.
+        let entries = block.read(&block.header.directory_entries(table, shard))?;
+        if let Some((bucket, checksum)) = block.header.locate_bucket(table, &entries) {
+            let bytes = block.read(&bucket)?;
+            if let Some(rows) = block.header.read_bucket(&bytes, checksum, shard, self.segment.salt)
+            {
                 for (fingerprint, position) in rows {
                     visit(fingerprint, self.first + u64::from(position));
                 }
@@ -303,34 +304,28 @@ impl Run {
                 .map(|row| row.leaf)
                 .collect()
         };
-        let RunIndex::OnDisk { file, block_offset, header, .. } = &self.index else {
+        let RunIndex::OnDisk(block) = &self.index else {
             return Ok(from_rows(self.rows().unwrap_or_default()));
         };
-        let all_leaves = header.leaves();
+        let all_leaves = block.header.leaves();
         if check == LeafCheck::Unverified {
-            let bytes = read_part(
-                &**file,
-                *block_offset,
-                &(all_leaves.start + from * LEAF_LEN..all_leaves.start + to * LEAF_LEN),
-            )?;
+            let bytes = block
+                .read(&(all_leaves.start + from * LEAF_LEN..all_leaves.start + to * LEAF_LEN))?;
             return Ok(bytes
                 .chunks_exact(LEAF_LEN)
                 .filter_map(|leaf| leaf.try_into().ok())
                 .collect());
         }
         // The last leaves have their own checksum, so they can be verified without the others.
-        let tail = header.tail();
+        let tail = block.header.tail();
         if all_leaves.start + from * LEAF_LEN >= tail.start {
-            let leaves =
-                header.read_tail(&read_part(&**file, *block_offset, &tail)?, self.segment.salt);
+            let leaves = block.header.read_tail(&block.read(&tail)?, self.segment.salt);
             if let Some(leaves) = leaves {
                 let skipped = (tail.start - all_leaves.start) / LEAF_LEN;
                 return Ok(leaves[from - skipped..to - skipped].to_vec());
             }
         }
-        match header
-            .read_leaves(&read_part(&**file, *block_offset, &all_leaves)?, self.segment.salt)
-        {
+        match block.header.read_leaves(&block.read(&all_leaves)?, self.segment.salt) {
             Some(leaves) => Ok(leaves[from..to].to_vec()),
             None => Ok(from_rows(&self.rebuild_damaged_index()?.rows)),
         }
@@ -338,13 +333,12 @@ impl Run {
 
     /// What recovery needs to rebuild the Merkle trees. `None` if it is damaged or not on disk.
     pub(super) fn merkle_summary(&self) -> io::Result<Option<MerkleSummary>> {
-        let RunIndex::OnDisk { file, block_offset, header, .. } = &self.index else {
+        let RunIndex::OnDisk(block) = &self.index else {
             return Ok(None);
         };
-        Ok(header.read_merkle_summary(
-            &read_part(&**file, *block_offset, &header.merkle_summary())?,
-            self.segment.salt,
-        ))
+        Ok(block
+            .header
+            .read_merkle_summary(&block.read(&block.header.merkle_summary())?, self.segment.salt))
     }
 
     /// The fact of each entry. Empty for [`RunIndex::Lost`].
@@ -358,13 +352,14 @@ impl Run {
                 })
                 .collect()
         };
-        let RunIndex::OnDisk { file, block_offset, header, .. } = &self.index else {
+        let RunIndex::OnDisk(block) = &self.index else {
             return Ok(from_rows(self.rows().unwrap_or_default()));
         };
         let salt = self.segment.salt;
-        let offsets = read_part(&**file, *block_offset, &header.offsets())?;
-        let facts = header.read_facts(&read_part(&**file, *block_offset, &header.facts())?, salt);
-        let Some(facts) = facts.filter(|_| header.offsets_match_checksum(&offsets, salt)) else {
+        let offsets = block.read(&block.header.offsets())?;
+        let facts = block.header.read_facts(&block.read(&block.header.facts())?, salt);
+        let Some(facts) = facts.filter(|_| block.header.offsets_match_checksum(&offsets, salt))
+        else {
             return Ok(from_rows(&self.rebuild_damaged_index()?.rows));
         };
         let packed = offsets
@@ -381,7 +376,9 @@ impl Run {
     /// overwritten, and its index rebuilt in memory. `None` if it has no block, has a lost entry,
     /// or is longer than `limit` bytes.
     pub(super) fn index_for_merge(&self, limit: u32) -> io::Result<Option<(u64, MemoryIndex)>> {
-        let RunIndex::OnDisk { block_offset, header, .. } = &self.index else { return Ok(None) };
+        let RunIndex::OnDisk(DiskBlock { block_offset, header, .. }) = &self.index else {
+            return Ok(None);
+        };
         if header.end - header.start > limit {
             return Ok(None);
         }
@@ -456,14 +453,12 @@ impl MemoryIndex {
     }
 }
 
-/// Reads a part of the block that begins at `block_offset`.
-fn read_part(
-    file: &dyn StorageFile,
-    block_offset: u64,
-    part: &Range<usize>,
-) -> io::Result<Vec<u8>> {
-    // If the file is too short, the missing bytes are zero and do not match the checksum.
-    let mut bytes = vec![0; part.len()];
-    file.read_at(&mut bytes, block_offset + part.start as u64)?;
-    Ok(bytes)
+impl DiskBlock {
+    /// Reads a byte range of the block.
+    fn read(&self, part: &Range<usize>) -> io::Result<Vec<u8>> {
+        // If the file is too short, the missing bytes are zero and do not match the checksum.
+        let mut bytes = vec![0; part.len()];
+        self.file.read_at(&mut bytes, self.block_offset + part.start as u64)?;
+        Ok(bytes)
+    }
 }

@@ -129,6 +129,7 @@ impl Shared {
                 return Ok(EntryLocation::Deleted);
             }
             let Some(run) = state.run_of(seq) else { return Ok(EntryLocation::NotWritten) };
+            // The frame's byte range is known without a read. It is `None` for a damaged entry.
             if let Some(span) = run.cached_span(seq) {
                 return Ok(span.map_or(EntryLocation::Lost, |span| {
                     EntryLocation::At(run.segment.clone(), span)

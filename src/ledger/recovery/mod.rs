@@ -292,6 +292,7 @@ impl Replay<'_> {
             owner: self.node,
             may_be_torn: is_newest,
         };
+        // Set if the last entry is valid, but the file was truncated within its payloads.
         let mut ends_within_frame = false;
         let end = scan(&rest, context, &mut |event| {
             ends_within_frame |=
