@@ -114,24 +114,39 @@ impl Index {
         &self.versions[usize::from(LedgerReader::shard_of(id.fingerprint()))]
     }
 
+    /// Runs a change of a question. As in a seqlock, the counter is odd meanwhile: a reader that
+    /// starts during the change may still see the old data.
+    fn with_new_version<T>(&self, id: &ContentId, change: impl FnOnce() -> T) -> T {
+        self.version_counter(id).fetch_add(1, Ordering::SeqCst);
+        let result = change();
+        self.version_counter(id).fetch_add(1, Ordering::SeqCst);
+        result
+    }
+
+    /// Whether no change of the question was in progress at `version`, or has begun since.
+    fn is_current(&self, id: &ContentId, version: Version) -> bool {
+        version.0.is_multiple_of(2) && self.version(id) == version
+    }
+
     /// Makes a new entry visible to lookups. Only the writer calls this, one entry at a time.
     pub(super) fn apply(&self, change: Change) {
         match change {
             Change::Answer { id, entry, cached } => {
-                let is_preferred = self.add_answer(&id, entry);
+                let is_preferred = self.with_new_version(&id, || self.add_answer(&id, entry));
                 if is_preferred && let Some(cached) = cached {
                     // There is no other writer, so the answer is still the preferred one.
                     self.cache_reply(id, &cached, self.version(&id));
                 }
             }
-            Change::Retraction { id, answer, seq } => self.add_retraction(&id, answer, seq),
+            Change::Retraction { id, answer, seq } => {
+                self.with_new_version(&id, || self.add_retraction(&id, answer, seq));
+            }
         }
     }
 
     /// Returns `true` if the new answer is known, without reading the disk, to be the preferred
     /// one.
     fn add_answer(&self, id: &ContentId, entry: AnswerEntry) -> bool {
-        self.version_counter(id).fetch_add(1, Ordering::SeqCst);
         let inserted = self.questions.insert(id.fingerprint(), entry.seq);
         if inserted != Inserted::Additional {
             self.question_count.fetch_add(1, Ordering::Relaxed);
@@ -148,7 +163,6 @@ impl Index {
     }
 
     fn add_retraction(&self, id: &ContentId, answer: Digest, seq: u64) {
-        self.version_counter(id).fetch_add(1, Ordering::SeqCst);
         self.questions.insert(id.fingerprint(), seq);
         if let Some(mut state) = self.states.get_mut(id) {
             state.retract(seq, answer.fingerprint());
@@ -261,7 +275,7 @@ impl Index {
         }
         // The slot is locked during the check, so a later change will find and update the state.
         let slot = self.states.entry(id);
-        if self.version(&id) == version {
+        if self.is_current(&id, version) {
             slot.insert(state);
         }
     }
@@ -362,6 +376,39 @@ impl Index {
 
     /// Caches the reply of the preferred answer, unless the question has changed since `version`.
     pub(super) fn cache_reply(&self, id: ContentId, reply: &Arc<CachedReply>, version: Version) {
-        self.replies.insert_if(id, reply, || self.version(&id) == version);
+        self.replies.insert_if(id, reply, || self.is_current(&id, version));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+    use crate::cassette::tests::{id, open, portable, text};
+    use crate::ledger::MemoryStorage;
+
+    #[test]
+    fn a_lookup_that_began_during_a_retraction_does_not_cache_its_reply() {
+        let mut writer = open(&MemoryStorage::new(), 1);
+        let (record, bytes) = portable(1, "wrong");
+        writer.record(record, bytes).expect("records");
+        writer.commit().expect("commits");
+        let cassette = writer.cassette();
+        let index = &cassette.inner.index;
+        let reply = index.cached_reply(&id(1)).expect("cached");
+        let before = index.version(&id(1));
+        writer.retract(id(1), reply.record.answer(), 2).expect("retracts");
+        let during = thread::scope(|scope| {
+            // This lock stops the writer in the middle of the change.
+            let _slot = index.states.entry(id(1));
+            scope.spawn(|| writer.commit().expect("commits"));
+            while index.version(&id(1)) == before {
+                thread::yield_now();
+            }
+            index.version(&id(1))
+        });
+        index.cache_reply(id(1), &reply, during);
+        assert_eq!(text(&cassette, 1), Err(NotHeld::Retracted));
     }
 }
