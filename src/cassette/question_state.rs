@@ -22,7 +22,7 @@ pub(super) struct AnswerEntry {
     /// The sequence number of the entry.
     pub(super) seq: u64,
     /// The time of an observation, at least 1. `None` for all other entries.
-    observed_at: Option<u64>,
+    pub(super) observed_at: Option<u64>,
     /// The fingerprint of the answer. `None` if the entry is lost, and its answer unknown.
     answer: Option<u64>,
 }

@@ -81,6 +81,8 @@ struct LastPending {
     seq: u64,
     durability: Durability,
     is_retraction: bool,
+    /// The timestamp, if the change records an answer of the class `Observed`.
+    observed_at: Option<u64>,
 }
 
 /// The writer of a cassette. It owns the ledger.
@@ -168,10 +170,13 @@ impl CassetteWriter {
     ) -> Result<Ticket, LedgerError> {
         let (request, answer) = (prepared.record().request, prepared.answer());
         let (state, durability) = self.answer_state(request, answer)?;
+        let duplicates_pending = self.last_pending.get(&(request, answer)).is_some_and(|pending| {
+            pending.observed_at.is_none_or(|time| time >= prepared.record().observed_at)
+        });
         match state {
             AnswerState::Retracted => Err(LedgerError::Retracted { request, answer }),
             AnswerState::Recorded(seq)
-                if self.last_pending.contains_key(&(request, answer))
+                if duplicates_pending
                     || self.cassette.has_equivalent_record(prepared.record())? =>
             {
                 Ok(Ticket { seq, durability, appended: false })
@@ -394,7 +399,11 @@ impl CassetteWriter {
         let Ticket { seq, durability, .. } = pending.ticket;
         if let Some(change) = &pending.change {
             let is_retraction = matches!(change, Change::Retraction { .. });
-            let state = LastPending { seq, durability, is_retraction };
+            let observed_at = match change {
+                Change::Answer { entry, .. } => entry.observed_at,
+                Change::Retraction { .. } => None,
+            };
+            let state = LastPending { seq, durability, is_retraction, observed_at };
             self.last_pending.insert(pending.key, state);
         }
         self.pending.push_back(pending);

@@ -128,6 +128,20 @@ fn an_observation_that_returns_to_an_earlier_value_is_taken_over() {
 }
 
 #[test]
+fn the_latest_of_several_observations_adopted_in_one_write_is_served() {
+    let mut writer = open(&MemoryStorage::new(), 1);
+    let peer = Identity::from_seed([9; 32]);
+    let appended = [(1, "up"), (2, "down"), (3, "up"), (3, "up")].map(|(time, answer)| {
+        let (record, bytes) = observed(&peer, 1, Class::Observed, &Reply::ok(answer));
+        let record = Record { observed_at: time, ..record };
+        writer.adopt(foreign_record(&peer, record, bytes), true).expect("adopts").appended
+    });
+    writer.commit().expect("commits");
+    assert_eq!(text(&writer.cassette(), 1), Ok("up".to_owned()));
+    assert_eq!(appended, [true, true, true, false]);
+}
+
+#[test]
 fn a_lookup_counts_once_whatever_its_caller_refuses() {
     let storage = MemoryStorage::new();
     let mut writer = open(&storage, 1);
