@@ -125,7 +125,10 @@ impl ReplyCache {
     fn evict(&self, queue: &mut VecDeque<(ContentId, u64)>) {
         // Limited to one round, so that concurrent hits cannot keep the loop running.
         let mut second_chances = queue.len();
-        while self.bytes() > self.max_bytes {
+        // The items of removed replies count for no bytes, so the queue needs a bound of its own:
+        // twice as many items as there can be replies.
+        let max_items = self.max_bytes / CACHED_REPLY_OVERHEAD * 2;
+        while self.bytes() > self.max_bytes || queue.len() > max_items {
             let Some((id, seq)) = queue.pop_front() else { break };
             let is_used = self
                 .replies
@@ -144,5 +147,24 @@ impl ReplyCache {
         if let Some((_, old)) = self.replies.remove_if(id, |_, cached| condition(cached)) {
             self.bytes.fetch_sub(old.cost(), Ordering::Relaxed);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cassette::tests::{id, portable};
+
+    #[test]
+    fn replacing_one_reply_over_and_over_takes_bounded_memory() {
+        let cache = ReplyCache::new(10 * CACHED_REPLY_OVERHEAD);
+        for seq in 0..100 {
+            let (record, bytes) = portable(1, "again");
+            let reply = CachedReply::new(seq, record, bytes.into_iter().map(Payload::Inline));
+            cache.remove_if(&id(1), |_| true);
+            cache.insert_if(id(1), &reply, || true);
+        }
+        assert_eq!(cache.get(&id(1)).map(|cached| cached.seq), Some(99));
+        assert!(cache.queue.lock().expect("a lock").len() <= 20);
     }
 }
