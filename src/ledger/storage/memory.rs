@@ -36,6 +36,9 @@ struct Content {
     synced: Vec<u8>,
     /// Ranges of `live` that may differ from `synced`.
     dirty: Vec<Range<usize>>,
+    open_handles: usize,
+    /// Whether the file's live name was removed or given to another file.
+    unlinked: bool,
 }
 
 #[derive(Clone, Default)]
@@ -72,6 +75,23 @@ impl Disk {
             Some(Target::Dir) => Ok(()),
             Some(Target::File(_)) => Err(io::ErrorKind::NotADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
+
+    /// Removes the live name of a file, if there is one.
+    fn unlink(&mut self, path: &str) {
+        if let Some(Target::File(id)) = self.live.remove(path) {
+            self.files.entry(id).or_default().unlinked = true;
+            self.free_if_unused(id);
+        }
+    }
+
+    /// Frees a file that has neither a name nor a handle. Only on a volatile disk: on others, a
+    /// crash may bring the name back.
+    fn free_if_unused(&mut self, id: u64) {
+        let is_unused = |content: &Content| content.unlinked && content.open_handles == 0;
+        if self.volatile && self.files.get(&id).is_some_and(is_unused) {
+            self.files.remove(&id);
         }
     }
 
@@ -212,24 +232,22 @@ impl Storage for MemoryStorage {
         }
         let id = disk.next_file;
         disk.next_file += 1;
-        disk.files.insert(id, Content::default());
+        disk.files.insert(id, Content { open_handles: 1, ..Content::default() });
         disk.live.insert(path.to_owned(), Target::File(id));
         Ok(Arc::new(Handle { disk: self.disk.clone(), id, crash_count: disk.crash_count }))
     }
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn StorageFile>> {
-        let disk = self.lock();
-        Ok(Arc::new(Handle {
-            disk: self.disk.clone(),
-            id: disk.file(path)?,
-            crash_count: disk.crash_count,
-        }))
+        let mut disk = self.lock();
+        let id = disk.file(path)?;
+        disk.files.entry(id).or_default().open_handles += 1;
+        Ok(Arc::new(Handle { disk: self.disk.clone(), id, crash_count: disk.crash_count }))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
         let mut disk = self.lock();
         disk.file(path)?;
-        disk.live.remove(path);
+        disk.unlink(path);
         Ok(())
     }
 
@@ -241,6 +259,7 @@ impl Storage for MemoryStorage {
             return Err(io::ErrorKind::IsADirectory.into());
         }
         disk.live.remove(from);
+        disk.unlink(to);
         disk.live.insert(to.to_owned(), Target::File(id));
         Ok(())
     }
@@ -292,6 +311,17 @@ impl Handle {
 
     fn is_volatile(&self) -> bool {
         self.disk.lock().expect("no code panics while it holds the disk").volatile
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        if let Ok(mut disk) = self.disk.lock()
+            && let Some(content) = disk.files.get_mut(&self.id)
+        {
+            content.open_handles -= 1;
+            disk.free_if_unused(self.id);
+        }
     }
 }
 
@@ -376,6 +406,22 @@ mod tests {
                 .values()
                 .all(|content| content.synced.is_empty() && content.dirty.is_empty())
         );
+    }
+
+    #[test]
+    fn a_volatile_disk_frees_files_that_are_unlinked_and_closed() {
+        let disk = MemoryStorage::volatile();
+        let file = disk.create_new("removed").expect("new");
+        file.write_at(b"hello", 0).expect("writes");
+        disk.remove("removed").expect("removes");
+        assert_eq!(file.read_exact(0, 5).expect("still open"), b"hello");
+        drop(file);
+        for name in ["old", "new"] {
+            disk.create_new(name).expect("new").write_at(name.as_bytes(), 0).expect("writes");
+        }
+        disk.rename("new", "old").expect("renames");
+        assert_eq!(text(&disk, "old").as_deref(), Some("new"));
+        assert_eq!(disk.lock().files.len(), 1);
     }
 
     #[test]
