@@ -1,8 +1,7 @@
 //! The two clocks of a simulated node: a monotonic clock that may drift, and a wall clock that may
-//! be wrong and jump.
+//! be wrong and jump. Both derive from global time, the exact virtual time of the simulation.
 //!
-//! Decisions use the monotonic clock only. The wall clock is written into records, and nothing
-//! depends on it. Invariant: the monotonic clock never goes back.
+//! Timers use the monotonic clock, which never goes back. The wall clock provides timestamps.
 
 use std::time::Duration;
 
@@ -11,40 +10,43 @@ use super::scenario;
 use crate::fabric::Time;
 
 /// The wall-clock time at which a simulation starts, in microseconds since 1970.
-const BEGIN: i64 = 1_795_000_000_000_000;
+const START_UNIX_MICROS: i64 = 1_795_000_000_000_000;
 const MILLION: u128 = 1_000_000;
 
 #[derive(Debug, Clone)]
 pub(super) struct Clock {
-    /// How many nanoseconds this clock counts in one real millisecond.
+    /// How many nanoseconds this clock counts in one global millisecond: a million if exact.
     rate: u128,
     /// The error of the wall clock, in microseconds.
-    pub(super) wrong: i64,
+    pub(super) skew_micros: i64,
 }
 
 impl Clock {
-    pub(super) fn new(how: scenario::Clock, rng: &mut Rng) -> Self {
-        let environment = |rng: &mut Rng, width: u32| {
-            i64::try_from(rng.below(2 * u64::from(width) + 1)).unwrap_or(0) - i64::from(width)
+    /// A clock with a random drift (in parts per million) and skew (in seconds) within the
+    /// settings.
+    pub(super) fn new(settings: scenario::Clock, rng: &mut Rng) -> Self {
+        let plus_minus = |rng: &mut Rng, max: u32| {
+            i64::try_from(rng.below(2 * u64::from(max) + 1)).unwrap_or(0) - i64::from(max)
         };
-        let rate = u128::try_from(1_000_000 + environment(rng, how.drift)).unwrap_or(MILLION);
-        Self { rate, wrong: environment(rng, how.skew) * 1_000_000 }
+        let rate = u128::try_from(1_000_000 + plus_minus(rng, settings.drift)).unwrap_or(MILLION);
+        Self { rate, skew_micros: plus_minus(rng, settings.skew) * 1_000_000 }
     }
 
-    /// What the monotonic clock shows after this much real time.
-    pub(super) fn local(&self, elapsed: Duration) -> Duration {
+    /// What the monotonic clock shows after this much global time.
+    pub(super) fn to_local(&self, elapsed: Duration) -> Duration {
         nanos(elapsed.as_nanos() * self.rate / MILLION)
     }
 
-    /// The real time after which the monotonic clock shows at least this.
-    pub(super) fn real(&self, local: Duration) -> Duration {
+    /// The global time after which the monotonic clock shows at least this.
+    pub(super) fn to_global(&self, local: Duration) -> Duration {
         nanos((local.as_nanos() * MILLION).div_ceil(self.rate))
     }
 
     /// What the wall clock shows, in microseconds since 1970.
-    pub(super) fn unix(&self, now: Time) -> u64 {
-        let real = i64::try_from(now.0.as_micros()).unwrap_or(i64::MAX);
-        u64::try_from(BEGIN.saturating_add(real).saturating_add(self.wrong)).unwrap_or_default()
+    pub(super) fn unix_micros(&self, now: Time) -> u64 {
+        let elapsed = i64::try_from(now.0.as_micros()).unwrap_or(i64::MAX);
+        u64::try_from(START_UNIX_MICROS.saturating_add(elapsed).saturating_add(self.skew_micros))
+            .unwrap_or_default()
     }
 }
 
@@ -62,12 +64,12 @@ mod tests {
             let clock =
                 Clock::new(scenario::Clock { drift: 50_000, skew: 60 }, &mut Rng::new(seed));
             for local in [0, 1, 999, 1_000_000_007, 3_600_000_000_001].map(Duration::from_nanos) {
-                assert!(clock.local(clock.real(local)) >= local);
+                assert!(clock.to_local(clock.to_global(local)) >= local);
             }
-            assert!(clock.wrong.abs() <= 60_000_000);
+            assert!(clock.skew_micros.abs() <= 60_000_000);
         }
         let exact = Clock::new(scenario::Clock::default(), &mut Rng::new(1));
-        assert_eq!(exact.local(Duration::from_secs(9)), Duration::from_secs(9));
-        assert_eq!(exact.unix(Time::default()), 1_795_000_000_000_000);
+        assert_eq!(exact.to_local(Duration::from_secs(9)), Duration::from_secs(9));
+        assert_eq!(exact.unix_micros(Time::default()), 1_795_000_000_000_000);
     }
 }

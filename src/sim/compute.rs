@@ -1,5 +1,5 @@
 //! Simulated evaluations, which take virtual time: the built-in evaluator, whose replies are
-//! computed from the question, and the trait for your own.
+//! derived from the request (the question), and the trait for your own.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,15 +9,18 @@ use bytes::Bytes;
 use super::NodeIndex;
 use super::rng::Rng;
 use super::scenario::{Compute, Questions};
-use super::workload::MOST_STEPS;
+
 use crate::error::{EvalError, LimitHit};
 use crate::id::ContentId;
 use crate::limits::INLINE_REPLY;
 use crate::reply::{Reply, Status, TrapCode};
-use crate::request::{Class, Request};
+use crate::request::{Class, Name, Request};
+
+/// Every evaluation needs fewer steps (units of fuel) than this.
+pub(super) const MAX_STEPS: u64 = 256;
 
 /// An evaluation that hangs is ended after this time.
-const WATCHDOG: Duration = Duration::from_secs(3);
+const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The outcome of an evaluation.
 #[derive(Debug, Clone)]
@@ -65,12 +68,12 @@ impl fmt::Debug for dyn Evaluator {
 
 /// The built-in evaluator. It runs no program, but makes up a reply.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Synthetic {
+pub(super) struct SyntheticEvaluator {
     pub(super) questions: Questions,
     pub(super) compute: Compute,
 }
 
-impl Evaluator for Synthetic {
+impl Evaluator for SyntheticEvaluator {
     fn evaluate(
         &mut self,
         _: NodeIndex,
@@ -81,10 +84,10 @@ impl Evaluator for Synthetic {
     ) -> Evaluation {
         let takes = random.within(&self.compute.takes);
         let [hangs, fails] =
-            [self.compute.hangs, self.compute.fails].map(|share| random.happens(share));
+            [self.compute.hangs, self.compute.fails].map(|per_mille| random.happens(per_mille));
         if hangs {
             return Evaluation {
-                takes: WATCHDOG,
+                takes: HANG_TIMEOUT,
                 result: Err(EvalError::Failed("the program hung".to_owned())),
             };
         }
@@ -94,39 +97,50 @@ impl Evaluator for Synthetic {
                 result: Err(EvalError::Failed("the evaluator broke down".to_owned())),
             };
         }
-        let needed_steps = u64::from(id.as_bytes()[8]) % MOST_STEPS;
+        // The id is a hash, so its bytes serve as random numbers that are fixed for a question.
+        let needed_steps = u64::from(id.as_bytes()[8]) % MAX_STEPS;
         if let Some(bound) = request.options.steps.filter(|steps| *steps < needed_steps) {
             return Evaluation { takes, result: Err(LimitHit::Steps { bound }.into()) };
         }
         // Only the replies to reproducible questions are always the same.
         let is_reproducible = matches!(request.class, Class::Portable | Class::Device(_));
         let variant = if is_reproducible { 0 } else { earlier + 1 };
-        let about_files = super::workspace::reply(request);
-        Evaluation { takes, result: Ok(about_files.unwrap_or_else(|| self.reply(id, variant))) }
+        // A question about simulated files has a reply that follows from their contents.
+        let file_reply = super::workspace::reply(request);
+        Evaluation { takes, result: Ok(file_reply.unwrap_or_else(|| self.reply(id, variant))) }
     }
 }
 
-impl Synthetic {
+impl SyntheticEvaluator {
     /// The reply to a question. Its length and bytes follow from the id and `variant`.
     fn reply(&self, id: ContentId, variant: u64) -> Reply {
         let id = id.as_bytes();
         // Two bytes of the id as a number below 1000, to compare with shares per thousand.
-        let number = |at: usize| u32::from(u16::from_le_bytes([id[at], id[at + 1]])) % 1000;
-        let len = if number(0) < self.questions.large {
+        let per_mille_at = |at: usize| u32::from(u16::from_le_bytes([id[at], id[at + 1]])) % 1000;
+        // Separate bytes of the id decide whether the reply is large, its size, and whether it
+        // traps.
+        let size = usize::from(id[2]);
+        let len = if per_mille_at(0) < self.questions.large {
             match self.questions.kilobytes as usize * 1000 {
-                0 => INLINE_REPLY + usize::from(id[2]) * 1500,
-                most => most / 2 + most / 2 * usize::from(id[2]) / 255,
+                // No size is configured: start at the most that fits in one message.
+                0 => INLINE_REPLY + size * 1500,
+                max_len => max_len / 2 + max_len / 2 * size / 255,
             }
         } else {
-            usize::from(id[2]) * 4
+            size * 4
         };
         let mut bytes = vec![0; len];
         let mut hasher = blake3::Hasher::new_derive_key("evalmesh simulated reply");
         hasher.update(id).update(&variant.to_le_bytes()).finalize_xof().fill(&mut bytes);
         let mut reply = Reply::ok(Bytes::from(bytes));
-        if number(4) < self.questions.trapping {
+        if per_mille_at(4) < self.questions.trapping {
             reply.status = Status::Trap(TrapCode::Unreachable);
         }
         reply
     }
+}
+
+/// The class of all simulated GPUs.
+pub(super) fn device_class() -> Name {
+    "gpu:simulated".parse().expect("a name")
 }

@@ -1,66 +1,72 @@
 //! Plans the faults of a run before it starts. The plan depends on the scenario and its seed only.
 //!
 //! A fault is an [`Episode`] of a few steps on a few nodes. Each kind of fault has its own random
-//! numbers, and episodes are numbered, so `shrink` can leave one out without changing the others.
-//! Invariant: all faults have ended when the liveness phase begins, in which the fleet has to
-//! recover. `world` then starts every node and repairs the rest, and skips the steps that are left.
+//! numbers, and episodes are numbered, so `shrink`, which minimizes a failing run, can leave one
+//! out without changing the others.
+//!
+//! At the end of the scenario's `faulty` period, the simulator heals all faults and skips the steps
+//! that are left.
 
 use std::time::Duration;
 
 use super::NodeIndex;
-use super::disk::Torn;
+use super::disk::Surviving;
 use super::rng::{Purpose, Rng};
 use super::scenario::Scenario;
 use super::span::{self, Span};
 use crate::ledger::Op;
 
+/// How many of a thousand `Crash` faults are a clean shutdown instead of a power failure.
+const CLEAN_STOPS_PER_MILLE: u32 = 200;
+
 /// One step of a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Act {
+pub(super) enum Action {
     /// Stops a node, cleanly or by a power failure.
     Stop(NodeIndex, Stop),
+    /// Starts a node, unless it is running.
     Start(NodeIndex),
     /// For this long, a node handles nothing.
     Pause(NodeIndex, Duration),
     /// Closes the connection of two nodes. They may connect again soon.
-    Break(NodeIndex, NodeIndex),
+    Reset(NodeIndex, NodeIndex),
     /// Drops all frames from the first node to the second one. Until it ends, they cannot connect.
     Cut(NodeIndex, NodeIndex),
     /// Ends a `Cut`.
-    Mend(NodeIndex, NodeIndex),
-    /// Lets this many disk operations of a kind succeed. The next one fails.
-    Fail(NodeIndex, Op, u64),
-    /// A full disk. The numbers are how many writes still succeed, and how many bytes of the next
-    /// one are written. All later ones fail.
-    Fill(NodeIndex, u64, usize),
-    /// Ends `Fail` and `Fill`.
+    Uncut(NodeIndex, NodeIndex),
+    /// Lets `after` disk operations of the kind `op` succeed. The next one fails.
+    FailDisk { node: NodeIndex, op: Op, after: u64 },
+    /// Lets `after` writes succeed. The next one writes only `partial_bytes`, and later ones fail.
+    FillDisk { node: NodeIndex, after: u64, partial_bytes: usize },
+    /// Ends `FailDisk` and `FillDisk`.
     HealDisk(NodeIndex),
-    /// Makes the disk slow (`true`), or normal again.
-    Slow(NodeIndex, bool),
-    /// Flips a random bit on the disk. The number is the seed for that.
-    Rot(NodeIndex, u64),
-    /// Keeps a copy of the disk.
-    Image(NodeIndex),
-    /// Changes the wall clock by this many microseconds.
-    Jump(NodeIndex, i64),
-    /// Changes the text of a random file. The number is the seed for that.
-    Edit(NodeIndex, u64),
+    /// Makes writes and syncs take `factor` times as long as normal.
+    SlowDisk { node: NodeIndex, factor: u32 },
+    /// Flips a random bit on the disk.
+    FlipBit { node: NodeIndex, seed: u64 },
+    /// Takes a snapshot of the disk.
+    Snapshot(NodeIndex),
+    /// Moves the wall clock forward or back.
+    JumpClock { node: NodeIndex, micros: i64 },
+    /// Changes the text of a random one of the node's input files.
+    EditFile { node: NodeIndex, seed: u64 },
 }
 
 /// How a node stops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Stop {
     Clean,
-    Power(Torn),
-    /// A power failure, after which the copy that `Act::Image` kept replaces the disk.
-    Replaced,
+    /// Of the data that was not synced, only this part survives.
+    PowerFailure(Surviving),
+    /// A power failure, after which the copy that `Action::Snapshot` kept replaces the disk.
+    Rollback,
 }
 
 /// The kinds of faults; see [`super::Faults`]. Their positions in this list determine their random
 /// numbers, so new ones must be added at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum FaultKind {
     /// A node loses power or is stopped.
     Crash,
     /// A node is paused.
@@ -85,7 +91,7 @@ pub enum Kind {
     Slow,
     /// A bit on a disk flips.
     Rot,
-    /// A disk is replaced by an older image.
+    /// A disk is replaced by an older snapshot.
     Rollback,
     /// A wall clock jumps.
     Jump,
@@ -99,20 +105,20 @@ pub struct Episode {
     /// Its number in the plan, for `--skip`.
     pub number: usize,
     /// Its kind.
-    pub kind: Kind,
+    pub kind: FaultKind,
     /// When it starts.
     pub from: Duration,
     /// The end of its time span. Some kinds end sooner, and a rollback up to half a second later.
     pub to: Duration,
     /// The affected nodes.
     pub nodes: Vec<NodeIndex>,
-    pub(super) steps: Vec<(Duration, Act)>,
+    pub(super) steps: Vec<(Duration, Action)>,
 }
 
 impl Episode {
     /// Whether it was part of the run. `Simulation::skip` can leave it out.
     #[must_use]
-    pub fn is_played(&self) -> bool {
+    pub fn was_injected(&self) -> bool {
         !self.steps.is_empty()
     }
 
@@ -126,35 +132,35 @@ impl Episode {
 }
 
 /// What happens in an episode, and when.
-type Steps = Vec<(Duration, Act)>;
+type Steps = Vec<(Duration, Action)>;
 
-/// All faults of a scenario, ordered by kind. `peers` lists the neighbours of each node.
-pub(super) fn plan(scenario: &Scenario, peers: &[Vec<NodeIndex>]) -> Vec<Episode> {
+/// All faults of a scenario, ordered by kind. `neighbours` lists the neighbours of each node.
+pub(super) fn plan(scenario: &Scenario, neighbours: &[Vec<NodeIndex>]) -> Vec<Episode> {
     let counts = &scenario.faults;
     // No fault begins later.
     let end = scenario.faulty;
     let kinds = [
-        (Kind::Crash, counts.crashes),
-        (Kind::Pause, counts.pauses),
-        (Kind::Reset, counts.resets),
-        (Kind::Cut, counts.cuts),
-        (Kind::OneWay, counts.one_way),
-        (Kind::Partition, counts.partitions),
-        (Kind::Swizzle, counts.swizzles),
-        (Kind::Flap, counts.flaps),
-        (Kind::Full, counts.full),
-        (Kind::Error, counts.errors),
-        (Kind::Slow, counts.slow),
-        (Kind::Rot, counts.rot),
-        (Kind::Rollback, counts.rollbacks),
-        (Kind::Jump, counts.jumps),
-        (Kind::Edit, counts.edits),
+        (FaultKind::Crash, counts.crashes),
+        (FaultKind::Pause, counts.pauses),
+        (FaultKind::Reset, counts.resets),
+        (FaultKind::Cut, counts.cuts),
+        (FaultKind::OneWay, counts.one_way),
+        (FaultKind::Partition, counts.partitions),
+        (FaultKind::Swizzle, counts.swizzles),
+        (FaultKind::Flap, counts.flaps),
+        (FaultKind::Full, counts.full),
+        (FaultKind::Error, counts.errors),
+        (FaultKind::Slow, counts.slow),
+        (FaultKind::Rot, counts.rot),
+        (FaultKind::Rollback, counts.rollbacks),
+        (FaultKind::Jump, counts.jumps),
+        (FaultKind::Edit, counts.edits),
     ];
     let mut plan = Vec::new();
     for (kind, count) in kinds {
         let mut rng = Rng::stream(scenario.seed, Purpose::Faults, kind as u64);
         for _ in 0..count {
-            plan.push(episode(kind, plan.len(), (end, peers), &mut rng));
+            plan.push(episode(kind, plan.len(), end, neighbours, &mut rng));
         }
     }
     plan
@@ -162,109 +168,135 @@ pub(super) fn plan(scenario: &Scenario, peers: &[Vec<NodeIndex>]) -> Vec<Episode
 
 /// A random fault of a kind. Its `from` and `to` are not after `end`.
 fn episode(
-    kind: Kind,
+    kind: FaultKind,
     number: usize,
-    (end, peers): (Duration, &[Vec<NodeIndex>]),
+    end: Duration,
+    neighbours: &[Vec<NodeIndex>],
     rng: &mut Rng,
 ) -> Episode {
     let from = rng.within(&Span { from: Duration::ZERO, to: end });
     let length = rng.within(&Span { from: Duration::from_millis(50), to: Duration::from_secs(5) });
     let to = (from + length).min(end);
-    let nodes = targets(kind, peers, rng);
-    let steps = steps(kind, (from, to), &nodes, peers, rng);
+    let nodes = targets(kind, neighbours, rng);
+    let steps = steps(kind, (from, to), &nodes, neighbours, rng);
     Episode { number, kind, from, to, nodes, steps }
 }
 
 /// The affected nodes, chosen at random: one, a connected pair, or a set.
-fn targets(kind: Kind, peers: &[Vec<NodeIndex>], rng: &mut Rng) -> Vec<NodeIndex> {
-    let nodes = peers.len();
+fn targets(kind: FaultKind, neighbours: &[Vec<NodeIndex>], rng: &mut Rng) -> Vec<NodeIndex> {
+    let nodes = neighbours.len();
     let mut all: Vec<_> = (0..nodes).collect();
     rng.shuffle(&mut all);
-    let is_pair = matches!(kind, Kind::Reset | Kind::Cut | Kind::OneWay | Kind::Flap);
+    let is_pair =
+        matches!(kind, FaultKind::Reset | FaultKind::Cut | FaultKind::OneWay | FaultKind::Flap);
     if let [first, second, ..] = &mut all[..]
         && is_pair
-        && !peers[*first].contains(second)
+        && !neighbours[*first].contains(second)
     {
-        *second = *rng.pick(&peers[*first]).unwrap_or(second);
+        *second = *rng.pick(&neighbours[*first]).unwrap_or(second);
     }
     all.truncate(match kind {
         _ if is_pair => 2,
-        Kind::Partition => nodes / 2,
-        Kind::Swizzle => 1 + rng.index(nodes.min(8)),
+        FaultKind::Partition => nodes / 2,
+        FaultKind::Swizzle => 1 + rng.index(nodes.min(8)),
         _ => 1,
     });
     all
 }
 
+/// The timed actions that make up a fault of this kind on `nodes`.
 fn steps(
-    kind: Kind,
+    kind: FaultKind,
     (from, to): (Duration, Duration),
     nodes: &[NodeIndex],
-    peers: &[Vec<NodeIndex>],
+    neighbours: &[Vec<NodeIndex>],
     rng: &mut Rng,
 ) -> Steps {
     let length = to.saturating_sub(from);
     let Some(&node) = nodes.first() else { return Vec::new() };
     let pair = nodes.get(1).map(|other| (node, *other));
     match kind {
-        Kind::Crash => {
-            let stop = if rng.happens(200) { Stop::Clean } else { Stop::Power(torn(rng)) };
-            vec![(from, Act::Stop(node, stop)), (to, Act::Start(node))]
+        FaultKind::Crash => {
+            let stop = if rng.happens(CLEAN_STOPS_PER_MILLE) {
+                Stop::Clean
+            } else {
+                Stop::PowerFailure(random_surviving(rng))
+            };
+            vec![(from, Action::Stop(node, stop)), (to, Action::Start(node))]
         }
-        Kind::Pause => vec![(from, Act::Pause(node, length.min(Duration::from_secs(2))))],
-        Kind::Reset => pair.map_or_else(Vec::new, |(a, b)| vec![(from, Act::Break(a, b))]),
-        Kind::Cut => pair.map_or_else(Vec::new, |(a, b)| cut_between(from, to, [(a, b)])),
-        Kind::OneWay => {
-            pair.map_or_else(Vec::new, |(a, b)| vec![(from, Act::Cut(a, b)), (to, Act::Mend(a, b))])
-        }
-        Kind::Partition => cut_between(from, to, across(nodes, peers)),
-        Kind::Swizzle => swizzle(from, to, nodes, peers, rng),
-        Kind::Flap => pair.map_or_else(Vec::new, |(a, b)| {
-            let beat = length / 8;
+        FaultKind::Pause => vec![(from, Action::Pause(node, length.min(Duration::from_secs(2))))],
+        FaultKind::Reset => pair.map_or_else(Vec::new, |(a, b)| vec![(from, Action::Reset(a, b))]),
+        FaultKind::Cut => pair.map_or_else(Vec::new, |(a, b)| cut_between(from, to, [(a, b)])),
+        FaultKind::OneWay => pair.map_or_else(Vec::new, |(a, b)| {
+            vec![(from, Action::Cut(a, b)), (to, Action::Uncut(a, b))]
+        }),
+        FaultKind::Partition => cut_between(from, to, links_across(nodes, neighbours)),
+        FaultKind::Swizzle => swizzle(from, to, nodes, neighbours, rng),
+        FaultKind::Flap => pair.map_or_else(Vec::new, |(a, b)| {
+            // Four cycles of down and up.
+            let half_period = length / 8;
             (0..4)
                 .flat_map(|n| {
-                    cut_between(from + beat * (2 * n), from + beat * (2 * n + 1), [(a, b)])
+                    cut_between(
+                        from + half_period * (2 * n),
+                        from + half_period * (2 * n + 1),
+                        [(a, b)],
+                    )
                 })
                 .collect()
         }),
-        Kind::Full => {
-            vec![(from, Act::Fill(node, rng.below(6), rng.index(600))), (to, Act::HealDisk(node))]
+        FaultKind::Full => {
+            vec![
+                (
+                    from,
+                    Action::FillDisk { node, after: rng.below(6), partial_bytes: rng.index(600) },
+                ),
+                (to, Action::HealDisk(node)),
+            ]
         }
-        Kind::Error => {
+        FaultKind::Error => {
             let op = *rng
                 .pick(&[Op::Read, Op::Write, Op::Sync, Op::Name, Op::SyncDir])
                 .unwrap_or(&Op::Sync);
-            vec![(from, Act::Fail(node, op, rng.below(6))), (to, Act::HealDisk(node))]
-        }
-        Kind::Slow => vec![(from, Act::Slow(node, true)), (to, Act::Slow(node, false))],
-        Kind::Rot => vec![(from, Act::Rot(node, rng.bits()))],
-        Kind::Rollback => {
-            let back = (to + Duration::from_millis(500)).min(to + length);
             vec![
-                (from, Act::Image(node)),
-                (to, Act::Stop(node, Stop::Replaced)),
-                (back, Act::Start(node)),
+                (from, Action::FailDisk { node, op, after: rng.below(6) }),
+                (to, Action::HealDisk(node)),
             ]
         }
-        Kind::Jump => {
+        FaultKind::Slow => vec![
+            (from, Action::SlowDisk { node, factor: 100 }),
+            (to, Action::SlowDisk { node, factor: 1 }),
+        ],
+        FaultKind::Rot => vec![(from, Action::FlipBit { node, seed: rng.bits() })],
+        FaultKind::Rollback => {
+            let restart_at = (to + Duration::from_millis(500)).min(to + length);
+            vec![
+                (from, Action::Snapshot(node)),
+                (to, Action::Stop(node, Stop::Rollback)),
+                (restart_at, Action::Start(node)),
+            ]
+        }
+        FaultKind::Jump => {
+            // Up to an hour in either direction.
             let seconds = i64::try_from(rng.below(7200)).unwrap_or_default() - 3600;
-            vec![(from, Act::Jump(node, seconds * 1_000_000))]
+            vec![(from, Action::JumpClock { node, micros: seconds * 1_000_000 })]
         }
-        Kind::Edit => {
-            [from, from + length / 2, to].map(|at| (at, Act::Edit(node, rng.bits()))).into()
-        }
+        FaultKind::Edit => [from, from + length / 2, to]
+            .map(|at| (at, Action::EditFile { node, seed: rng.bits() }))
+            .into(),
     }
 }
 
-fn torn(rng: &mut Rng) -> Torn {
+/// Chooses which unsynced data survives a power failure.
+fn random_surviving(rng: &mut Rng) -> Surviving {
     match rng.below(3) {
-        0 => Torn::Nothing,
-        1 => Torn::Prefix(rng.index(2048)),
-        _ => Torn::Blocks(rng.bits()),
+        0 => Surviving::Nothing,
+        1 => Surviving::Prefix(rng.index(2048)),
+        _ => Surviving::Blocks(rng.bits()),
     }
 }
 
-/// Cuts these links in both directions, and mends them later.
+/// Cuts these links in both directions, from `from` until `to`.
 fn cut_between(
     from: Duration,
     to: Duration,
@@ -272,25 +304,30 @@ fn cut_between(
 ) -> Steps {
     let mut steps = Vec::new();
     for (a, b) in links {
-        steps.extend([(from, Act::Cut(a, b)), (from, Act::Cut(b, a)), (from, Act::Break(a, b))]);
-        steps.extend([(to, Act::Mend(a, b)), (to, Act::Mend(b, a))]);
+        steps.extend([
+            (from, Action::Cut(a, b)),
+            (from, Action::Cut(b, a)),
+            (from, Action::Reset(a, b)),
+        ]);
+        steps.extend([(to, Action::Uncut(a, b)), (to, Action::Uncut(b, a))]);
     }
     steps
 }
 
 /// The links between a set of nodes and all others.
-fn across(nodes: &[NodeIndex], peers: &[Vec<NodeIndex>]) -> Vec<(NodeIndex, NodeIndex)> {
-    let mut inside = vec![false; peers.len()];
+fn links_across(nodes: &[NodeIndex], neighbours: &[Vec<NodeIndex>]) -> Vec<(NodeIndex, NodeIndex)> {
+    let mut inside = vec![false; neighbours.len()];
     // Links are listed in the random order of the set.
-    let mut order = vec![0; peers.len()];
+    let mut order = vec![0; neighbours.len()];
     for (at, node) in nodes.iter().enumerate() {
         (inside[*node], order[*node]) = (true, at);
     }
     let mut links = Vec::new();
-    for other in (0..peers.len()).filter(|other| !inside[*other]) {
-        let mut mine: Vec<_> = peers[other].iter().copied().filter(|node| inside[*node]).collect();
-        mine.sort_unstable_by_key(|node| order[*node]);
-        links.extend(mine.into_iter().map(|node| (other, node)));
+    for other in (0..neighbours.len()).filter(|other| !inside[*other]) {
+        let mut inside_peers: Vec<_> =
+            neighbours[other].iter().copied().filter(|node| inside[*node]).collect();
+        inside_peers.sort_unstable_by_key(|node| order[*node]);
+        links.extend(inside_peers.into_iter().map(|node| (other, node)));
     }
     links
 }
@@ -301,15 +338,19 @@ fn swizzle(
     from: Duration,
     to: Duration,
     nodes: &[NodeIndex],
-    peers: &[Vec<NodeIndex>],
+    neighbours: &[Vec<NodeIndex>],
     rng: &mut Rng,
 ) -> Steps {
     let half = from + to.saturating_sub(from) / 2;
     let mut steps = Vec::new();
     for &node in nodes {
         let cut = rng.within(&Span { from, to: half });
-        let mended = rng.within(&Span { from: half, to });
-        steps.extend(cut_between(cut, mended, peers[node].iter().map(|other| (*other, node))));
+        let restored = rng.within(&Span { from: half, to });
+        steps.extend(cut_between(
+            cut,
+            restored,
+            neighbours[node].iter().map(|other| (*other, node)),
+        ));
     }
     steps
 }
@@ -324,7 +365,7 @@ mod tests {
     }
 
     fn mesh() -> Vec<Vec<NodeIndex>> {
-        (0..5).map(|place| (0..5).filter(|other| *other != place).collect()).collect()
+        (0..5).map(|node| (0..5).filter(|other| *other != node).collect()).collect()
     }
 
     #[test]
@@ -338,15 +379,15 @@ mod tests {
                 .map(|e| (e.from, e.steps))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(of(&few, Kind::Rot), of(&many, Kind::Rot));
-        assert_eq!(of(&few, Kind::Crash)[..], of(&many, Kind::Crash)[..3]);
-        assert_ne!(of(&few, Kind::Crash), of(&few.with_seed(4), Kind::Crash));
+        assert_eq!(of(&few, FaultKind::Rot), of(&many, FaultKind::Rot));
+        assert_eq!(of(&few, FaultKind::Crash)[..], of(&many, FaultKind::Crash)[..3]);
+        assert_ne!(of(&few, FaultKind::Crash), of(&few.with_seed(4), FaultKind::Crash));
     }
 
     #[test]
     fn faults_between_nodes_hit_links_that_there_are() {
         let ring: Vec<Vec<NodeIndex>> =
-            (0..6).map(|place| vec![(place + 1) % 6, (place + 5) % 6]).collect();
+            (0..6).map(|node| vec![(node + 1) % 6, (node + 5) % 6]).collect();
         let all = Faults {
             resets: 9,
             cuts: 9,
@@ -357,13 +398,16 @@ mod tests {
             ..Faults::default()
         };
         for episode in plan(&Scenario { nodes: 6, ..scenario(all) }, &ring) {
-            let link = |act: &Act| match act {
-                Act::Break(a, b) | Act::Cut(a, b) | Act::Mend(a, b) => (*a, *b),
+            let link = |action: &Action| match action {
+                Action::Reset(a, b) | Action::Cut(a, b) | Action::Uncut(a, b) => (*a, *b),
                 other => panic!("{other:?}"),
             };
             assert!(!episode.steps.is_empty());
             assert!(
-                episode.steps.iter().all(|(_, act)| ring[link(act).0].contains(&link(act).1)),
+                episode
+                    .steps
+                    .iter()
+                    .all(|(_, action)| ring[link(action).0].contains(&link(action).1)),
                 "{episode:?}"
             );
         }
@@ -382,15 +426,17 @@ mod tests {
         let plan = plan(&scenario(all), &mesh());
         assert!(plan.iter().enumerate().all(|(number, episode)| episode.number == number));
         for episode in plan {
-            let cuts = |act: fn(&Act) -> Option<(NodeIndex, NodeIndex)>| {
+            let cuts = |action: fn(&Action) -> Option<(NodeIndex, NodeIndex)>| {
                 let mut links: Vec<_> =
-                    episode.steps.iter().filter_map(|(_, step)| act(step)).collect();
+                    episode.steps.iter().filter_map(|(_, step)| action(step)).collect();
                 links.sort_unstable();
                 links
             };
-            let cut = cuts(|act| if let Act::Cut(a, b) = act { Some((*a, *b)) } else { None });
-            let mended = cuts(|act| if let Act::Mend(a, b) = act { Some((*a, *b)) } else { None });
-            assert_eq!(cut, mended, "{}", episode.describe());
+            let cut =
+                cuts(|action| if let Action::Cut(a, b) = action { Some((*a, *b)) } else { None });
+            let restored =
+                cuts(|action| if let Action::Uncut(a, b) = action { Some((*a, *b)) } else { None });
+            assert_eq!(cut, restored, "{}", episode.describe());
             assert!(!cut.is_empty() && cut.iter().all(|(a, b)| a != b));
             assert!(episode.to <= Duration::from_secs(10));
         }

@@ -38,7 +38,7 @@ fn peak_megabytes() -> u64 {
 }
 
 #[test]
-#[ignore = "a figure: wants an optimised build"]
+#[ignore = "a measurement: needs an optimised build"]
 fn a_thousand_seeds_of_the_swarm_take_ten_minutes_of_one_core() {
     let seeds = std::env::var("SEEDS").ok().and_then(|seeds| seeds.parse().ok()).unwrap_or(20);
     let swarm = built_in("swarm");
@@ -51,7 +51,8 @@ fn a_thousand_seeds_of_the_swarm_take_ten_minutes_of_one_core() {
     }
     let took = (cpu_seconds() - before) / f64::from(u32::try_from(seeds).expect("few"));
     println!(
-        "swarm: {took:.3} CPU s a seed over {seeds} seeds, {} events a seed, {:.0} s for 1,000 seeds",
+        "swarm: {took:.3} CPU s a seed over {seeds} seeds, {} events a seed, \
+         {:.0} s for 1,000 seeds",
         events / seeds,
         took * 1000.0
     );
@@ -59,7 +60,7 @@ fn a_thousand_seeds_of_the_swarm_take_ten_minutes_of_one_core() {
 }
 
 #[test]
-#[ignore = "a figure: wants an optimised build"]
+#[ignore = "a measurement: needs an optimised build"]
 fn a_thousand_nodes_for_five_minutes_take_two_minutes_and_two_gigabytes() {
     let before = cpu_seconds();
     let report = run(&built_in("thousand")).expect("valid");
@@ -75,7 +76,7 @@ fn a_thousand_nodes_for_five_minutes_take_two_minutes_and_two_gigabytes() {
 /// With `NODES=1000` in the environment, there are fewer nodes. With `KINDS=`, events are also
 /// counted by kind: the first two words of their description.
 #[test]
-#[ignore = "a figure: wants an optimised build"]
+#[ignore = "a measurement: needs an optimised build"]
 fn ten_thousand_nodes_for_five_minutes_take_ten_minutes_and_four_gigabytes() {
     let overlay = built_in("overlay");
     let nodes = std::env::var("NODES").ok().and_then(|nodes| nodes.parse().ok()).unwrap_or(10_000);
@@ -104,6 +105,7 @@ fn ten_thousand_nodes_for_five_minutes_take_ten_minutes_and_four_gigabytes() {
         "overlay of {nodes}: {took:.1} CPU s, {memory} MB, {} events, {:?}",
         report.events, report.outcomes
     );
+    // How fast log entries reached other nodes, with another gossip library for comparison.
     println!(
         "{:?} (iroh-gossip: p99 1,580 ms); {} frames, {} bytes",
         report.news, report.frames, report.bytes
@@ -114,7 +116,7 @@ fn ten_thousand_nodes_for_five_minutes_take_ten_minutes_and_four_gigabytes() {
 
 /// Runs many seeds. The environment says which: `SCENARIO=storm,disks SEED=0 SEEDS=1000`.
 #[test]
-#[ignore = "a long sweep: wants an optimised build"]
+#[ignore = "a long sweep: needs an optimised build"]
 fn sweep() {
     let number = |name: &str, default| {
         std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
@@ -137,8 +139,9 @@ fn sweep() {
             );
         }
         println!(
-            "{name}: {seeds} seeds from {first} on; {evaluations} evaluations, {duplicates} of them duplicates; \
-             {fetched} callers answered by peers; {} failures so far",
+            "{name}: {seeds} seeds from {first} on; {evaluations} evaluations, \
+             {duplicates} of them duplicates; {fetched} callers answered by peers; \
+             {} failures so far",
             failed.len()
         );
     }
@@ -154,18 +157,18 @@ fn replay() {
     let name = std::env::var("SCENARIO").unwrap_or_else(|_| "storm".to_owned());
     let failing = built_in(&name).with_seed(number("SEED").unwrap_or(0));
     let Some(shrunk) = shrink(&failing, &|run| run, &mut |_, _| {}).expect("valid") else {
-        return println!("{name} {} holds", failing.seed);
+        return println!("{name} {} passes", failing.seed);
     };
     let node = number("NODE").and_then(|node| usize::try_from(node).ok());
     let mut print =
-        |at: crate::fabric::Time, place: Option<NodeIndex>, what: &dyn std::fmt::Display| {
-            if node.is_none() || place.is_none() || place == node {
-                println!("{} {place:?} {what}", moment(at.0));
+        |at: crate::fabric::Time, event_node: Option<NodeIndex>, what: &dyn std::fmt::Display| {
+            if node.is_none() || event_node.is_none() || event_node == node {
+                println!("{} {event_node:?} {what}", format_time(at.0));
             }
         };
     let run = Simulation::new(shrunk.scenario).skip(shrunk.skip).watch(&mut print).run();
     let run = run.expect("valid");
-    for episode in run.episodes.iter().filter(|episode| episode.is_played()) {
+    for episode in run.episodes.iter().filter(|episode| episode.was_injected()) {
         println!("{} {:?}", episode.describe(), episode.steps);
     }
     run.report.violations.iter().for_each(|found| println!("{}: {}", found.check, found.what));

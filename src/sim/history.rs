@@ -1,12 +1,11 @@
-//! Everything that happened in a run, as plain data. The checks see nothing else.
+//! Everything that happened in a simulated run, as plain data. The checks in `check` read it
+//! afterwards and see nothing else. Tests with real processes fill in the parts that are visible
+//! from outside.
 //!
-//! A simulation records all of it. A test with real processes records what can be seen from
-//! outside. Invariant: this module only says what happened. Whether that is right is decided in
-//! `check`.
-//!
-//! Words: a node's cassette is its store of recorded answers. Its ledger is the log on disk in
-//! which they are. It announces entries of the ledger to its peers. A fact is an entry that says
-//! which question was answered.
+//! A caller asks a node a *question*: a program with its inputs. The node evaluates it or fetches
+//! the *answer* from a peer, and appends a *record* of the answer to its *ledger*, the log on its
+//! disk. It then announces the new entry to its peers as a *fact*: "I hold an answer to this
+//! question". Facts name questions by *fingerprint*, the first eight bytes of the id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,68 +38,68 @@ pub struct History {
     pub retracted: Vec<Retracted>,
     /// Whether the dishonest nodes were expelled.
     pub expelled: bool,
-    /// When a fault happened, or ended.
-    pub faults: Vec<Time>,
-    /// Whether nodes are expected to agree on who computes what. That is so if all are connected
-    /// and honest, and evaluations take many round trips.
-    pub share_work: bool,
+    /// The times at which faults began or ended, or a node was overloaded.
+    pub fault_times: Vec<Time>,
+    /// Whether the fleet is expected to evaluate each question on one node only. This requires that
+    /// all nodes are connected and honest, and that evaluations are slow enough to coordinate.
+    pub expects_single_evaluation: bool,
     /// Connections that were closed because of what the peer had sent.
-    pub accused: Vec<Accused>,
+    pub accusations: Vec<Accusation>,
     /// Chunks of large replies that were sent.
     pub chunks: Vec<Chunk>,
     /// The highest values seen.
     pub peaks: Peaks,
     /// When all faults ended. `None` if the run ended earlier.
-    pub calm: Option<Time>,
+    pub healed_at: Option<Time>,
     /// When the run ended.
     pub end: Time,
-    /// The state of each node at the end.
-    pub finals: Vec<Final>,
+    /// The state of each node at the end, by index.
+    pub final_states: Vec<FinalState>,
     /// Outcomes that were delivered although no caller waited.
-    pub strays: Vec<CallerId>,
-    /// Operations that failed although nothing was wrong with disk or message. Each is a bug.
-    pub broken: Vec<String>,
+    pub stray_deliveries: Vec<CallerId>,
+    /// Operations that failed although no fault was injected. Each is a bug.
+    pub unexpected_failures: Vec<String>,
 }
 
 /// What happened to one node.
 #[derive(Debug, Clone)]
 pub struct NodeHistory {
     /// Its id.
-    pub name: NodeId,
+    pub id: NodeId,
     /// Whether it follows the protocol.
     pub honest: bool,
     /// Whether bits on its disk were flipped.
-    pub rotten: bool,
-    /// Whether its disk was replaced by an older image.
+    pub bit_rot: bool,
+    /// Whether its disk was replaced by an older snapshot.
     pub restored: bool,
     /// Whether it dropped old entries from its ledger.
-    pub dropped: bool,
+    pub dropped_segments: bool,
     /// When it was paused, and for how long.
     pub pauses: Vec<(Time, Duration)>,
     /// When disk faults were injected.
-    pub disk_failed: Vec<Time>,
+    pub disk_fault_times: Vec<Time>,
     /// When it started.
     pub starts: Vec<Time>,
-    /// When it heard that the dishonest nodes are no members any more.
-    pub heard: Option<Time>,
-    /// Places where its secret key was found, although it must not be there.
+    /// When it learned that all dishonest nodes were expelled from the fleet.
+    pub learned_expulsion_at: Option<Time>,
+    /// Where its secret key leaked, for example "on its disk".
     pub leaks: Vec<String>,
 }
 
 impl NodeHistory {
     /// An honest node to which nothing has happened.
     #[must_use]
-    pub fn new(name: NodeId) -> Self {
+    pub fn new(id: NodeId) -> Self {
         Self {
-            name,
+            id,
             honest: true,
-            rotten: false,
+            bit_rot: false,
             restored: false,
-            dropped: false,
+            dropped_segments: false,
             pauses: Vec::new(),
-            disk_failed: Vec::new(),
+            disk_fault_times: Vec::new(),
             starts: Vec::new(),
-            heard: None,
+            learned_expulsion_at: None,
             leaks: Vec::new(),
         }
     }
@@ -115,21 +114,21 @@ pub struct Asked {
     pub node: NodeIndex,
     /// The question.
     pub id: ContentId,
-    /// Its class.
+    /// Whether its answers are reproducible, and whether they may be reused.
     pub class: Class,
     /// Where the answer may come from.
     pub answer_from: AnswerFrom,
     /// How long the caller waits.
     pub timeout: Option<Duration>,
-    /// How many steps the caller allows.
+    /// The caller's limit on the steps (fuel) of the evaluation.
     pub steps: Option<u64>,
     /// The only right answer, if it is known independently: for questions about files, it follows
     /// from the files at that time.
     pub expected: Option<Digest>,
     /// Whether it was asked after the faults to check that the fleet answers again.
     pub probe: bool,
-    /// How it ended. There must be exactly one entry.
-    pub ends: Vec<(Time, End)>,
+    /// When and how it ended. A list, so that checks can detect a missing or a second outcome.
+    pub outcomes: Vec<(Time, Outcome)>,
 }
 
 impl Asked {
@@ -147,14 +146,14 @@ impl Asked {
             steps: options.steps,
             expected: None,
             probe: false,
-            ends: Vec::new(),
+            outcomes: Vec::new(),
         }
     }
 }
 
 /// How a question ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
+pub enum Outcome {
     /// It was answered.
     Answered {
         /// The digest of status and outputs, computed from the delivered bytes.
@@ -173,7 +172,7 @@ pub enum End {
 /// Where an answer came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
-    /// The node's own cassette.
+    /// The node's own recorded answers, in memory or on disk.
     Memory,
     /// An evaluation on the node that was asked.
     Computed,
@@ -188,7 +187,7 @@ pub struct Evaluated {
     pub node: NodeIndex,
     /// The question.
     pub id: ContentId,
-    /// Its class.
+    /// Whether its answers are reproducible, and whether they may be reused.
     pub class: Class,
     /// When it started.
     pub from: Time,
@@ -211,9 +210,9 @@ pub struct Appended {
     pub id: ContentId,
     /// The answer.
     pub answer: Digest,
-    /// The node that observed the answer, according to the record.
+    /// The node that computed the answer, according to the record.
     pub producer: NodeId,
-    /// Whether this node evaluated the question itself. Otherwise it adopted the record.
+    /// Whether this node evaluated the question itself. Otherwise it copied the record from a peer.
     pub own: bool,
     /// Whether it was dropped because it could not be written. Another entry has its position.
     pub lost: bool,
@@ -239,14 +238,14 @@ pub struct Opened {
     pub node: NodeIndex,
     /// When it was opened.
     pub at: Time,
-    /// Whether the disk was replaced by an older image.
+    /// Whether the disk was replaced by an older snapshot.
     pub restored: bool,
     /// Whether the crash before left a random subset of the blocks that were not synced.
     pub torn: bool,
     /// Whether bits were flipped.
-    pub rotten: bool,
-    /// Whether the ledger reported damage or a cut tail.
-    pub reported: bool,
+    pub bit_rot: bool,
+    /// Whether the ledger reported damage or a truncated tail.
+    pub damage_reported: bool,
     /// Records that were appended earlier and are not there, or are different.
     pub missing: Vec<Missing>,
 }
@@ -269,7 +268,7 @@ pub struct Missing {
 pub enum Found {
     /// The ledger ends before it.
     Nothing,
-    /// The ledger reports it as lost.
+    /// An entry that the ledger reports as damaged.
     Quarantined,
     /// Another entry.
     Other,
@@ -282,7 +281,7 @@ pub struct Announced {
     pub node: NodeIndex,
     /// When it was announced.
     pub at: Time,
-    /// The epoch of the log.
+    /// The epoch of the log. A new one begins each time the ledger is opened.
     pub epoch: EpochId,
     /// Position and question of each fact. A question is the fingerprint of its id.
     pub facts: Vec<(u64, u64)>,
@@ -300,7 +299,7 @@ pub struct Retracted {
     /// The answer.
     pub answer: Digest,
     /// Whether the retraction was acknowledged. If the disk failed, it may or may not be on disk.
-    pub sure: bool,
+    pub acknowledged: bool,
 }
 
 /// A chunk of a large reply that was sent.
@@ -316,7 +315,7 @@ pub struct Chunk {
 
 /// A connection that was closed because of what the peer had sent.
 #[derive(Debug, Clone)]
-pub struct Accused {
+pub struct Accusation {
     /// The node that closed it.
     pub node: NodeIndex,
     /// When it did.
@@ -340,7 +339,7 @@ pub struct Peaks {
 
 /// The state of a node at the end of the run.
 #[derive(Debug, Clone, Default)]
-pub struct Final {
+pub struct FinalState {
     /// Whether it is running.
     pub up: bool,
     /// The nodes to which it is connected.
@@ -355,41 +354,41 @@ pub struct Final {
     pub observations: BTreeMap<ContentId, Digest>,
     /// Questions that it announces, but whose answers it cannot prove to a peer.
     pub unserved: Vec<ContentId>,
-    /// For each peer whose log this node follows, the questions that this node knows to be in the
-    /// peer's log: sorted keys of the holder index, in which a node keeps who holds which answer.
+    /// For each peer whose log this node must know, the questions that it knows to be in that log,
+    /// as sorted keys of its holder index (its table of which node holds which answer).
     pub known: BTreeMap<NodeIndex, Vec<u64>>,
-    /// For each of these peers, how many facts of its log were removed from the holder index:
-    /// corrected, held by enough other nodes, or beyond the memory limit.
-    pub given_up: BTreeMap<NodeIndex, u64>,
+    /// For each peer in `known`, how many facts were left out of the holder index on purpose: the
+    /// peer turned out not to hold the answer, enough other nodes hold it, or the index was full.
+    pub removed_facts: BTreeMap<NodeIndex, u64>,
 }
 
 impl History {
     /// Records how a question ended.
-    pub(super) fn ended(&mut self, job: CallerId, at: Time, end: End) {
-        let index = usize::try_from(job.0).unwrap_or(usize::MAX);
+    pub(super) fn record_outcome(&mut self, caller: CallerId, at: Time, outcome: Outcome) {
+        let index = usize::try_from(caller.0).unwrap_or(usize::MAX);
         match self.asks.get_mut(index) {
-            Some(ask) => ask.ends.push((at, end)),
-            None => self.strays.push(job),
+            Some(ask) => ask.outcomes.push((at, outcome)),
+            None => self.stray_deliveries.push(caller),
         }
     }
 
     /// Whether a disk fault was injected at this node up to the time `by`.
     #[must_use]
     pub fn disk_may_have_failed(&self, node: NodeIndex, by: Time) -> bool {
-        self.nodes.get(node).is_some_and(|story| story.disk_failed.iter().any(|at| *at <= by))
+        self.nodes.get(node).is_some_and(|node| node.disk_fault_times.iter().any(|at| *at <= by))
     }
 
     /// Whether this node follows the protocol.
     #[must_use]
     pub fn is_honest(&self, node: NodeIndex) -> bool {
-        self.nodes.get(node).is_some_and(|story| story.honest)
+        self.nodes.get(node).is_some_and(|node| node.honest)
     }
 }
 
 /// The digest of what was delivered: status and bytes. If the bytes of a payload are not included,
 /// the result is a digest of zeros, which equals no answer.
 #[must_use]
-pub fn delivered(reply: &Reply) -> Digest {
+pub fn delivered_digest(reply: &Reply) -> Digest {
     let inline = reply.payloads().all(|payload| matches!(payload, Payload::Inline(_)));
     if inline { reply.answer() } else { Digest::from_bytes([0; 32]) }
 }

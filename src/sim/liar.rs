@@ -1,17 +1,20 @@
-//! Nodes that lie: they run the real code of a node, but some of their messages are changed before
-//! they are sent.
+//! Simulated Byzantine nodes. A liar runs the real code of a node, but some of its messages are
+//! falsified before they are sent.
 //!
-//! A liar is a member of the fleet that breaks the protocol. Nodes believe what a member computed,
-//! so liars compute wrong answers only in scenarios in which they are expelled. Invariant: no lie
-//! needs another node's secret key.
+//! Most lies target an answer or an announcement. An answer ([`Message::Held`]) carries the output
+//! bytes (payloads) and [`Evidence`]: the record of the evaluation, a Merkle path from the record
+//! to the head of its producer's log, and the producer's signature of that head. Large payloads
+//! follow in chunks, with Merkle proofs. An announcement lists facts: which answers a node holds.
+//!
+//! A wrong result that a member signs cannot be detected, so liars compute wrong answers only in
+//! scenarios that expel them. Invariant: no lie needs another node's secret key.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::rng::Rng;
-use super::scenario::Liars;
+use super::scenario::{Liars, Lie};
 use crate::bao::ChunkProof;
 use crate::id::{Digest, NodeId};
 use crate::identity::Signature;
@@ -20,60 +23,15 @@ use crate::proof::{Evidence, OBSERVED, SignedHead, Tree, leaf_hash};
 use crate::record::Record;
 use crate::reply::BlobRef;
 
-/// A way to lie.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Lie {
-    /// Sends a payload with one bit flipped.
-    WrongBytes,
-    /// Sends a record in another node's name.
-    ForgedRecord,
-    /// Sends a proof that does not hold.
-    WrongProof,
-    /// Answers with the reply to another question.
-    OtherAnswer,
-    /// Claims to hold an answer that it does not hold.
-    FalseHolder,
-    /// Denies an answer that it holds.
-    Denial,
-    /// Claims that its log is longer than it is.
-    LongLog,
-    /// Changes the length in a signed head.
-    ForgedHead,
-    /// Does not answer.
-    Silence,
-    /// Sends bytes that are no message.
-    Garbage,
-    /// Sends the same message again later.
-    Replay,
-    /// Sends a batch with a wrong position in the log.
-    Misplaced,
-}
-
-impl Lie {
-    /// Every kind of lie.
-    pub const ALL: [Self; 12] = [
-        Self::WrongBytes,
-        Self::ForgedRecord,
-        Self::WrongProof,
-        Self::OtherAnswer,
-        Self::FalseHolder,
-        Self::Denial,
-        Self::LongLog,
-        Self::ForgedHead,
-        Self::Silence,
-        Self::Garbage,
-        Self::Replay,
-        Self::Misplaced,
-    ];
-}
+const BOGUS_HASH: [u8; 32] = [7; 32];
+const BOGUS_SIGNATURE: [u8; 64] = [5; 64];
 
 /// What a liar sends instead of a message.
-pub(super) enum Twisted {
+pub(super) enum Tampered {
     Message(Message),
     /// This message now, and again later.
     Twice(Message),
-    /// Bytes that are no message.
+    /// Bytes that are not a valid message.
     Bytes(Bytes),
     Nothing,
 }
@@ -82,45 +40,52 @@ pub(super) enum Twisted {
 pub(super) struct Liar {
     rng: Rng,
     /// How many of a thousand messages are changed.
-    share: u32,
+    lies_per_mille: u32,
     /// The kinds of lies that it tells.
     lies: Vec<Lie>,
     /// Whether its evaluations are wrong.
-    pub(super) miscomputes: bool,
+    pub(super) computes_wrong_answers: bool,
     /// An answer that it gave earlier, for `Lie::OtherAnswer`.
-    last: Option<(Evidence, Vec<Bytes>)>,
+    earlier_answer: Option<(Evidence, Vec<Bytes>)>,
 }
 
 impl Liar {
-    pub(super) fn new(rng: Rng, how: &Liars) -> Self {
-        let lies = if how.lies.is_empty() { Lie::ALL.to_vec() } else { how.lies.clone() };
-        Self { rng, share: how.share, lies, miscomputes: !how.expelled.is_zero(), last: None }
+    pub(super) fn new(rng: Rng, settings: &Liars) -> Self {
+        let lies = if settings.lies.is_empty() { Lie::ALL.to_vec() } else { settings.lies.clone() };
+        Self {
+            rng,
+            lies_per_mille: settings.share,
+            lies,
+            computes_wrong_answers: !settings.expelled.is_zero(),
+            earlier_answer: None,
+        }
     }
 
     /// What is sent to `to` instead of this message. This is often the message itself.
-    pub(super) fn twist(&mut self, message: Message, to: NodeId) -> Twisted {
-        if matches!(message, Message::Hello { .. }) || !self.rng.happens(self.share) {
+    pub(super) fn tamper(&mut self, message: Message, to: NodeId) -> Tampered {
+        // The handshake is never falsified, so that liars get connected at all.
+        if matches!(message, Message::Hello { .. }) || !self.rng.happens(self.lies_per_mille) {
             if let Message::Held { evidence, payloads, .. } = &message {
-                self.last = Some((evidence.clone(), payloads.clone()));
+                self.earlier_answer = Some((evidence.clone(), payloads.clone()));
             }
-            return Twisted::Message(message);
+            return Tampered::Message(message);
         }
         let lie = *self.rng.pick(&self.lies).unwrap_or(&Lie::Silence);
         self.apply(lie, message, to)
     }
 
     /// Applies a lie to a message. A lie that does not fit the message changes nothing.
-    fn apply(&mut self, lie: Lie, mut message: Message, to: NodeId) -> Twisted {
+    fn apply(&mut self, lie: Lie, mut message: Message, to: NodeId) -> Tampered {
         match (lie, &mut message) {
-            (Lie::Silence, _) => return Twisted::Nothing,
+            (Lie::Silence, _) => return Tampered::Nothing,
             (Lie::Garbage, _) => {
                 let bytes: Vec<u8> = (0..4).flat_map(|_| self.rng.bytes()).collect();
-                return Twisted::Bytes(bytes.into());
+                return Tampered::Bytes(bytes.into());
             }
-            (Lie::Replay, _) => return Twisted::Twice(message),
+            (Lie::Replay, _) => return Tampered::Twice(message),
             (Lie::WrongBytes, Message::Held { payloads, .. }) => {
                 for bytes in payloads {
-                    self.flip(bytes);
+                    self.flip_random_bit(bytes);
                 }
             }
             (
@@ -128,7 +93,7 @@ impl Liar {
                 Message::Chunk { bytes, .. }
                 | Message::ProvenChunk { bytes, .. }
                 | Message::Leaf { bytes, .. },
-            ) => self.flip(bytes),
+            ) => self.flip_random_bit(bytes),
             (Lie::WrongBytes, Message::Leaves { proof, .. }) => {
                 let at = self.rng.index(proof.leaves.len());
                 proof.leaves.iter_mut().skip(at).take(1).for_each(|leaf| leaf[0] ^= 1);
@@ -143,23 +108,23 @@ impl Liar {
                 _ => siblings.iter_mut().for_each(|sibling| sibling[31] ^= 1),
             },
             (Lie::ForgedRecord, Message::Held { evidence, payloads, .. }) => {
-                if let Some(forged) = forge(evidence, to) {
+                if let Some(forged) = forge_answer(evidence, to) {
                     (*evidence, *payloads) = forged;
                 }
             }
             (Lie::WrongProof, Message::Held { evidence, .. }) => {
                 evidence.index = evidence.index.wrapping_add(1);
                 if evidence.path.pop().is_none() {
-                    evidence.path.push([7; 32]);
+                    evidence.path.push(BOGUS_HASH);
                 }
             }
             (Lie::OtherAnswer, Message::Held { evidence, payloads, .. }) => {
-                if let Some(last) = self.last.clone() {
-                    (*evidence, *payloads) = last;
+                if let Some(earlier_answer) = self.earlier_answer.clone() {
+                    (*evidence, *payloads) = earlier_answer;
                 }
             }
             (Lie::Denial, Message::Held { ask, .. }) => {
-                return Twisted::Message(Message::NotHeld { ask: *ask });
+                return Tampered::Message(Message::NotHeld { ask: *ask });
             }
             (Lie::FalseHolder, Message::Announce(announcement)) => {
                 for item in &mut Arc::make_mut(announcement).batch.items {
@@ -181,11 +146,11 @@ impl Liar {
             }
             _ => {}
         }
-        Twisted::Message(message)
+        Tampered::Message(message)
     }
 
     /// Flips one random bit.
-    fn flip(&mut self, bytes: &mut Bytes) {
+    fn flip_random_bit(&mut self, bytes: &mut Bytes) {
         let mut changed = bytes.to_vec();
         let at = self.rng.index(changed.len());
         if let Some(byte) = changed.get_mut(at) {
@@ -197,7 +162,7 @@ impl Liar {
 
 /// Makes an answer in the name of another node, the victim. All of it is correct, except for the
 /// signature.
-fn forge(evidence: &Evidence, victim: NodeId) -> Option<(Evidence, Vec<Bytes>)> {
+fn forge_answer(evidence: &Evidence, victim: NodeId) -> Option<(Evidence, Vec<Bytes>)> {
     let forged = Bytes::from_static(b"forged");
     let mut record = Record::decode(&evidence.record).ok()?;
     let stdout = BlobRef { digest: Digest::of(&forged), len: forged.len() as u64 };
@@ -205,8 +170,9 @@ fn forge(evidence: &Evidence, victim: NodeId) -> Option<(Evidence, Vec<Bytes>)> 
     record.files.clear();
     let bytes = Bytes::from(record.encode());
     let mut tree = Tree::default();
+    // A log with this record as its only entry, tagged as the victim's own evaluation.
     tree.push(leaf_hash(OBSERVED, &bytes));
-    let signature = Signature::from_bytes([5; 64]);
+    let signature = Signature::from_bytes(BOGUS_SIGNATURE);
     let head = SignedHead {
         node: victim,
         epoch: evidence.head.epoch,

@@ -1,11 +1,15 @@
-//! A machine on which a node runs: its key, its disk, its neighbours, and the records that its
-//! ledger must contain. A machine outlives its node, which crashes and is started again.
+//! A simulated machine: the key, disk and neighbours of a node, which outlive the node's crashes.
+//!
+//! A node appends a record of each answer to its ledger, the log on its disk, and reads it through
+//! its cassette. The machine tracks which records the ledger should contain, and audits it after
+//! every start and at the end of the run. The findings go into the [`History`], together with the
+//! faults that might excuse them, and are judged later by the checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::NodeIndex;
 use super::disk::Disk;
-use super::history::{Appended, Final, Found, History, Missing, Opened};
+use super::history::{Appended, FinalState, Found, History, Missing, Opened};
 use super::node::Node;
 use super::rng::Rng;
 use super::signatures::Key;
@@ -20,7 +24,7 @@ use crate::request::Class;
 
 /// The record that a ledger position must contain.
 #[derive(Debug, Clone, Copy)]
-struct Entry {
+struct ExpectedRecord {
     id: ContentId,
     answer: Digest,
     durable: bool,
@@ -28,113 +32,121 @@ struct Entry {
 
 pub(super) struct Machine {
     pub(super) identity: Key,
-    pub(super) name: NodeId,
+    pub(super) id: NodeId,
     pub(super) disk: Disk,
     /// The neighbours: nodes to which the scenario connects this one.
-    pub(super) peers: Vec<NodeIndex>,
-    /// Nodes to which it was ever connected. It dials them if connections are limited.
-    pub(super) known: BTreeSet<NodeIndex>,
+    pub(super) neighbours: Vec<NodeIndex>,
+    /// The first node, and all that this one has dialled or been connected to. It picks from them
+    /// in scenarios that limit the number of connections.
+    pub(super) known_peers: BTreeSet<NodeIndex>,
     /// Nodes whose logs this node must know at the end.
-    follows: Vec<NodeIndex>,
+    followed: Vec<NodeIndex>,
     /// How many times the node was started.
-    pub(super) lives: u64,
+    pub(super) starts: u64,
     /// The node, while it runs.
     pub(super) node: Option<Node>,
-    /// Whether a random subset of unsynced blocks survived a crash since the last time that all
-    /// records could be read back.
+    /// Whether a crash left a random subset of the unsynced blocks, since the last complete audit.
     pub(super) torn: bool,
-    /// Whether the disk was replaced by an older copy, the image, since then.
+    /// Whether the disk was rolled back to its snapshot since the last complete audit.
     pub(super) restored: bool,
-    /// Whether the ledger reported damage since then.
-    reported: bool,
+    /// Whether the ledger reported damage since the last complete audit.
+    damage_reported: bool,
     /// Random numbers for the ids of epochs. Each start of the node begins an epoch.
-    epochs: Rng,
+    epoch_rng: Rng,
+    /// The latest epoch.
     epoch: Option<EpochId>,
-    /// The epoch in which the image was made.
-    imaged: Option<EpochId>,
+    /// The epoch in which the disk's snapshot was taken.
+    snapshot_epoch: Option<EpochId>,
     /// What the ledger must contain, by position.
-    log: BTreeMap<u64, Entry>,
-    /// How many entries of `History::appended` and `History::acknowledged` are in `log`.
-    seen: (usize, usize),
+    expected: BTreeMap<u64, ExpectedRecord>,
+    /// How much of `History::appended` has been applied to `expected`.
+    appended_cursor: usize,
+    /// How much of `History::acknowledged` has been applied to `expected`.
+    acknowledged_cursor: usize,
 }
 
 impl Machine {
     pub(super) fn new(
         identity: Key,
         disk: Disk,
-        (peers, follows): (Vec<NodeIndex>, Vec<NodeIndex>),
-        epochs: Rng,
+        neighbours: Vec<NodeIndex>,
+        followed: Vec<NodeIndex>,
+        epoch_rng: Rng,
     ) -> Self {
-        let name = identity.node();
-        let (lives, node, torn, restored, reported, epoch, imaged) =
-            (0, None, false, false, false, None, None);
-        let (log, seen) = (BTreeMap::new(), (0, 0));
         Self {
+            id: identity.node(),
             identity,
-            name,
             disk,
-            peers,
-            known: BTreeSet::from([0]),
-            follows,
-            lives,
-            node,
-            torn,
-            restored,
-            reported,
-            epochs,
-            epoch,
-            imaged,
-            log,
-            seen,
+            neighbours,
+            known_peers: BTreeSet::from([0]),
+            followed,
+            starts: 0,
+            node: None,
+            torn: false,
+            restored: false,
+            damage_reported: false,
+            epoch_rng,
+            epoch: None,
+            snapshot_epoch: None,
+            expected: BTreeMap::new(),
+            appended_cursor: 0,
+            acknowledged_cursor: 0,
         }
     }
 
-    /// A new id for the next epoch. `reuse` is a planted bug: then a restored node gets the id of
-    /// its last epoch again.
+    /// A new id for the next epoch. `reuse` plants a bug on purpose: a node that was rolled back
+    /// gets its last id again, unless the snapshot already has that epoch.
     pub(super) fn next_epoch(&mut self, reuse: bool) -> EpochId {
-        let fresh = EpochId::from_bytes(self.epochs.bytes());
-        let reused = self.epoch.filter(|last| reuse && self.restored && Some(*last) != self.imaged);
+        let fresh = EpochId::from_bytes(self.epoch_rng.bytes());
+        let reused =
+            self.epoch.filter(|last| reuse && self.restored && Some(*last) != self.snapshot_epoch);
         *self.epoch.insert(reused.unwrap_or(fresh))
     }
 
-    pub(super) fn keep_image(&mut self) {
-        self.disk.keep_image();
-        self.imaged = self.epoch;
+    pub(super) fn take_snapshot(&mut self) {
+        self.disk.take_snapshot();
+        self.snapshot_epoch = self.epoch;
     }
 
-    /// Adds to `log` what the history has recorded since the last call.
-    fn catch_up(&mut self, place: NodeIndex, history: &History) {
-        let (appended, acknowledged) = self.seen;
-        let own = |entry: &&Appended| entry.node == place && !entry.lost;
-        for entry in history.appended[appended..].iter().filter(own) {
-            self.log
-                .insert(entry.seq, Entry { id: entry.id, answer: entry.answer, durable: false });
+    /// Adds to `expected` what the history has recorded since the last call.
+    fn update_expected(&mut self, node_index: NodeIndex, history: &History) {
+        let own = |entry: &&Appended| entry.node == node_index && !entry.lost;
+        for entry in history.appended[self.appended_cursor..].iter().filter(own) {
+            self.expected.insert(
+                entry.seq,
+                ExpectedRecord { id: entry.id, answer: entry.answer, durable: false },
+            );
         }
-        for entry in history.acknowledged[acknowledged..].iter().filter(|entry| entry.node == place)
+        for entry in history.acknowledged[self.acknowledged_cursor..]
+            .iter()
+            .filter(|entry| entry.node == node_index)
         {
-            if let Some(known) = self.log.get_mut(&entry.seq).filter(|known| known.id == entry.id) {
+            if let Some(known) =
+                self.expected.get_mut(&entry.seq).filter(|known| known.id == entry.id)
+            {
                 known.durable = true;
             }
         }
-        self.seen = (history.appended.len(), history.acknowledged.len());
+        self.appended_cursor = history.appended.len();
+        self.acknowledged_cursor = history.acknowledged.len();
     }
 
     /// Compares a ledger that was just opened with what was appended to it.
-    pub(super) fn read_back(
+    pub(super) fn audit_ledger(
         &mut self,
         node: &Node,
         recovery: &Recovery,
-        place: NodeIndex,
+        node_index: NodeIndex,
         at: Time,
         history: &History,
     ) -> Opened {
-        self.catch_up(place, history);
+        self.update_expected(node_index, history);
         let cassette = &node.state.cassette;
-        let (mut missing, mut unread) = (Vec::new(), false);
-        for (&seq, entry) in &self.log {
+        let (mut missing, mut read_failed) = (Vec::new(), false);
+        for (&seq, entry) in &self.expected {
             // The ledger had this many entries before this opening, which adds its own.
             let found = if seq < recovery.entries {
-                compare(cassette, seq, entry, &mut unread)
+                find_mismatch(cassette, seq, entry, &mut read_failed)
             } else {
                 Some(Found::Nothing)
             };
@@ -142,34 +154,38 @@ impl Machine {
                 missing.push(Missing { seq, id: entry.id, durable: entry.durable, found });
             }
         }
-        self.log.retain(|seq, _| missing.iter().all(|gone| gone.seq != *seq));
-        self.reported |= !recovery.is_clean();
-        let (restored, torn, reported) = (self.restored, self.torn, self.reported);
-        if !unread {
-            (self.restored, self.torn, self.reported) = (false, false, false);
+        self.expected.retain(|seq, _| missing.iter().all(|lost| lost.seq != *seq));
+        self.damage_reported |= !recovery.is_clean();
+        let (restored, torn, damage_reported) = (self.restored, self.torn, self.damage_reported);
+        // After an incomplete audit the flags stay set, to excuse losses that the next one finds.
+        if !read_failed {
+            (self.restored, self.torn, self.damage_reported) = (false, false, false);
         }
-        let rotten = history.nodes[place].rotten;
-        Opened { node: place, at, restored, torn, rotten, reported, missing }
+        let bit_rot = history.nodes[node_index].bit_rot;
+        Opened { node: node_index, at, restored, torn, bit_rot, damage_reported, missing }
     }
 
-    /// The final state of the node, and a last comparison of its ledger.
+    /// Stops the node at the end of the run. Returns its final state and, if it was running, a last
+    /// audit of its ledger. `asked` lists the questions of the workload.
     pub(super) fn finish(
         &mut self,
-        place: NodeIndex,
-        names: &[NodeId],
+        node_index: NodeIndex,
+        node_ids: &[NodeId],
         history: &History,
         asked: &[ContentId],
-    ) -> (Final, Option<Opened>) {
-        self.catch_up(place, history);
-        let Some(node) = self.node.take() else { return (Final::default(), None) };
+    ) -> (FinalState, Option<Opened>) {
+        self.update_expected(node_index, history);
+        let Some(node) = self.node.take() else { return (FinalState::default(), None) };
         let cassette = &node.state.cassette;
         let log = announced_questions(cassette);
         let announced: BTreeSet<_> = log.iter().collect();
         let held = asked.iter().filter(|id| announced.contains(&id.fingerprint()));
+        // An announced answer must be available with its proof, whatever its size.
         let unserved = held
             .filter(|id| !matches!(cassette.evidence(**id, u64::MAX, &self.identity), Ok(Some(_))))
             .copied()
             .collect();
+        // Observations are answers that are not reproducible, so nodes have to agree on one.
         let observation = |id: &ContentId| match cassette.lookup(*id) {
             Ok(Lookup::Hit(held)) if held.record().class == Class::Observed => {
                 Some((*id, held.record().answer()))
@@ -177,24 +193,27 @@ impl Machine {
             _ => None,
         };
         let observations = asked.iter().filter_map(observation).collect();
+        // The holder index has a fact for each answer that this node knows a peer to hold.
         let mut facts = node.fabric.holders().facts();
         let known = self
-            .follows
+            .followed
             .iter()
-            .map(|peer| (*peer, facts.remove(&names[*peer]).unwrap_or_default()))
+            .map(|peer| (*peer, facts.remove(&node_ids[*peer]).unwrap_or_default()))
             .collect();
-        let given_up = |peer: &NodeIndex| {
-            let stats = node.fabric.holders().stats_of(names[*peer]);
+        let removed_facts = |peer: &NodeIndex| {
+            let stats = node.fabric.holders().stats_of(node_ids[*peer]);
+            // The peer denied having the answer, enough others hold it, or the index was full.
             (*peer, stats.corrected + stats.redundant + stats.dropped)
         };
-        let given_up = self.follows.iter().map(given_up).collect();
+        let removed_facts = self.followed.iter().map(removed_facts).collect();
         let peers = node.state.connected.clone();
         let (in_flight, durable) = (node.fabric.in_flight(), cassette.ledger().durable());
         // The ledger was not opened again. With this number, all of its entries are compared.
         let all = Recovery { entries: u64::MAX, ..Recovery::default() };
-        let opened = self.read_back(&node, &all, place, history.end, history);
-        let opened = Opened { reported: cassette.stats().damaged > 0 || opened.rotten, ..opened };
-        let last = Final {
+        let opened = self.audit_ledger(&node, &all, node_index, history.end, history);
+        let opened =
+            Opened { damage_reported: cassette.stats().damaged > 0 || opened.bit_rot, ..opened };
+        let state = FinalState {
             up: true,
             peers,
             in_flight,
@@ -203,18 +222,24 @@ impl Machine {
             observations,
             unserved,
             known,
-            given_up,
+            removed_facts,
         };
-        (last, Some(opened))
+        (state, Some(opened))
     }
 }
 
-/// What is wrong at a ledger position, if anything. If the disk fails, `unread` is set: then a
-/// later opening may find the record missing for the same reasons as this one.
-fn compare(cassette: &Cassette, seq: u64, entry: &Entry, unread: &mut bool) -> Option<Found> {
+/// What the ledger has at `seq` instead of the expected record. `None` if the record is there, was
+/// deleted on purpose, or cannot be read because of an I/O error, which sets `read_failed`.
+fn find_mismatch(
+    cassette: &Cassette,
+    seq: u64,
+    entry: &ExpectedRecord,
+    read_failed: &mut bool,
+) -> Option<Found> {
     match cassette.ledger().read(seq) {
         Ok(None) => Some(Found::Nothing),
-        // The ledger ended here. An opening that failed later left the entry of its epoch.
+        // The record was lost with the ledger's tail. A start that failed half-way then wrote its
+        // epoch marker at this position.
         Ok(Some(stored)) if matches!(stored.entry, crate::ledger::Entry::Epoch { .. }) => {
             Some(Found::Nothing)
         }
@@ -227,7 +252,7 @@ fn compare(cassette: &Cassette, seq: u64, entry: &Entry, unread: &mut bool) -> O
         }
         Err(ReadError::Deleted { .. }) => None,
         Err(ReadError::Io { .. }) => {
-            *unread = true;
+            *read_failed = true;
             None
         }
         Err(_) => Some(Found::Quarantined),

@@ -1,11 +1,11 @@
 //! The deterministic simulator: whole nodes in one thread, on virtual time, network, disks and
 //! clocks.
 //!
-//! It runs the fabric, cassette, ledger and wire format of a real node. Only the implementation of
-//! `Effects` is another one. Scenario and seed determine everything: the same run has the same
-//! digest. A run has two phases: in the safety phase faults happen and nothing wrong may follow; in
-//! the liveness phase there are no faults and the fleet must recover. The invariants are in
-//! [`check`]: each check sees only the recorded [`History`].
+//! It runs a real node's state machine (the fabric), storage (cassette and ledger) and wire format,
+//! and replaces only their I/O. A [`Scenario`] and its seed determine every event of a run. A run
+//! has two phases: in the safety phase faults happen and nothing wrong may follow; in the liveness
+//! phase there are no faults and the fleet must recover. The invariants are in [`check`]: each
+//! check sees only the recorded [`History`].
 //!
 //! ```
 //! use evalmesh::sim::{Scenario, Simulation};
@@ -22,11 +22,11 @@ pub mod check;
 mod clock;
 mod compute;
 mod disk;
-mod effects;
+mod event;
 mod faults;
 #[cfg(all(test, target_os = "linux"))]
 mod figures;
-mod frames;
+mod frame_cache;
 pub mod history;
 pub mod html;
 mod liar;
@@ -34,12 +34,14 @@ pub mod library;
 mod machine;
 mod mutate;
 mod network;
-mod news;
 mod node;
+mod propagation;
 mod queue;
+mod recorder;
 mod report;
 mod rng;
 mod scenario;
+mod shared;
 mod shrink;
 mod signatures;
 mod simulation;
@@ -47,25 +49,26 @@ pub mod span;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod topology;
 mod workload;
 mod workspace;
 mod world;
 
+pub use self::check::Violation;
 pub use self::compute::{Evaluation, Evaluator};
-pub use self::faults::{Episode, Kind};
+pub use self::faults::{Episode, FaultKind};
 pub use self::history::History;
-pub use self::liar::Lie;
 pub use self::mutate::Mutation;
-pub use self::report::{Latency, Outcomes, Report, Spread, Violation};
+pub use self::report::{Latency, Outcomes, Propagation, Report};
 pub use self::rng::Rng;
 pub use self::scenario::{
-    Asks, Clock, Compute, Disk, Faults, Liars, Network, Pattern, Questions, Scenario,
+    Asks, Clock, Compute, Devices, Disk, Faults, Liars, Lie, Network, Pattern, Questions, Scenario,
     ScenarioError, Workspaces,
 };
 pub use self::shrink::{Shrunk, shrink};
 pub use self::simulation::{Run, Simulation};
 pub use self::span::Span;
-pub use self::timeline::{Hop, Sample, clock as moment};
+pub use self::timeline::{Sample, SentFrame, format_time};
 pub use self::workload::Ask;
 
 /// The index of a node in the scenario.

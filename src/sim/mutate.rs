@@ -1,13 +1,15 @@
 //! Planted bugs: switches that make a simulated node do one thing wrong.
 //!
-//! They prove that the checks can fail: each planted bug must be found within 200 seeds (see
-//! `tests`). The switches are in the simulator's own code, so the code under test is that of real
-//! nodes. Invariant: without a mutation nothing in this file runs.
+//! This is mutation testing for the checks that judge a simulated run: each planted bug must be
+//! found within 200 seeds (see `tests`). The switches are in the simulator's own code, so the code
+//! under test is that of real nodes. This file implements those that change messages, signatures or
+//! storage.
 
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::id::NodeId;
 use crate::identity::{Signature, Verifier};
@@ -31,7 +33,8 @@ pub enum Mutation {
     LoseDeliveries,
     /// Nodes never ask for lost log entries.
     NeverPull,
-    /// A node restored from an older image continues its last epoch.
+    /// A node restored from an older disk snapshot continues its last epoch, although each start
+    /// must begin a new epoch of its log.
     ReuseEpoch,
     /// A retracted answer is accepted from a peer.
     FetchRetracted,
@@ -43,19 +46,21 @@ pub enum Mutation {
     SwapReplies,
     /// A message contains the secret key.
     LeakKey,
-    /// After a restart, a node leaves the older epochs of its log out of its hello.
+    /// After a restart, a node leaves the older epochs of its log (its lineage) out of its
+    /// handshake.
     ForgetEpochs,
     /// A node announces answers that it does not hold.
     AnnounceUnheld,
     /// A file that was read once is not read again after it was changed.
     TrustOldFiles,
-    /// Answers of expelled nodes still count.
+    /// Answers of expelled nodes are still trusted.
     TrustExpelled,
     /// Nodes that lost their connection never dial each other again.
     StayApart,
-    /// The node that decides who computes a question lets every node compute it.
+    /// The lease to compute a question is granted to every node that asks, instead of to one.
     GrantToAll,
-    /// Nodes keep their answer to an observation, even if others announce a different one.
+    /// Nodes keep their answer to a non-reproducible question (an observation), even if others
+    /// announce a different one.
     KeepObservations,
 }
 
@@ -91,27 +96,26 @@ impl Mutation {
     }
 
     /// What a node with this bug sends instead of a message. `None` if it sends nothing.
-    pub(super) fn twist(self, mut message: Message, secret: &[u8; 32]) -> Option<Message> {
-        // Leaves only the last epoch.
-        let forget =
+    pub(super) fn tamper(self, mut message: Message, secret: &[u8; 32]) -> Option<Message> {
+        let keep_last_epoch =
             |lineage: &mut Vec<EpochStart>| drop(lineage.drain(..lineage.len().saturating_sub(1)));
         match (self, &mut message) {
             (Self::NeverPull, Message::Pull { .. }) => return None,
             (Self::LeakKey, Message::Held { payloads, .. }) => {
                 payloads.push(secret.to_vec().into())
             }
-            (Self::ForgetEpochs, Message::Hello { lineage, .. }) => forget(lineage),
-            (Self::GrantToAll, Message::Lease(said)) => {
-                if let Lease::Taken(ask, _) = said {
-                    *said = Lease::Granted(*ask);
+            (Self::ForgetEpochs, Message::Hello { lineage, .. }) => keep_last_epoch(lineage),
+            (Self::GrantToAll, Message::Lease(lease)) => {
+                if let Lease::Taken(ask, _) = lease {
+                    *lease = Lease::Granted(*ask);
                 }
             }
             (Self::ForgetEpochs, Message::Manifest(manifest)) => {
-                forget(&mut Arc::make_mut(manifest).lineage)
+                keep_last_epoch(&mut Arc::make_mut(manifest).lineage)
             }
-            (Self::AnnounceUnheld, Message::Announce(told)) => {
+            (Self::AnnounceUnheld, Message::Announce(announcement)) => {
                 if let Some(LogItem::Fact { question, .. }) =
-                    Arc::make_mut(told).batch.items.last_mut()
+                    Arc::make_mut(announcement).batch.items.last_mut()
                 {
                     question[0] ^= 0xFF;
                 }
@@ -122,6 +126,7 @@ impl Mutation {
     }
 }
 
+/// The name of the variant in kebab case.
 impl fmt::Display for Mutation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (n, c) in format!("{self:?}").chars().enumerate() {
@@ -134,40 +139,34 @@ impl fmt::Display for Mutation {
 
 /// Accepts every signature.
 #[derive(Debug)]
-pub(super) struct Gullible;
+pub(super) struct AcceptAllVerifier;
 
-impl Verifier for Gullible {
+impl Verifier for AcceptAllVerifier {
     fn verify(&self, _: NodeId, _: &[u8], _: &Signature) -> bool {
         true
     }
 }
 
 /// A storage that only pretends to sync.
-pub(super) struct LyingStorage(pub(super) Arc<dyn Storage>);
+pub(super) struct NoSyncStorage(pub(super) Arc<dyn Storage>);
 
-impl fmt::Debug for LyingStorage {
+impl fmt::Debug for NoSyncStorage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("LyingStorage").field(&self.0).finish()
     }
 }
 
-impl Storage for LyingStorage {
+impl Storage for NoSyncStorage {
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         self.0.list(dir)
     }
 
     fn create_new(&self, path: &str) -> io::Result<Arc<dyn StorageFile>> {
-        Ok(Arc::new(LyingFile {
-            inner: self.0.create_new(path)?,
-            synced: std::sync::atomic::AtomicU32::new(0),
-        }))
+        Ok(Arc::new(NoSyncFile { inner: self.0.create_new(path)?, sync_calls: AtomicU32::new(0) }))
     }
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn StorageFile>> {
-        Ok(Arc::new(LyingFile {
-            inner: self.0.open(path)?,
-            synced: std::sync::atomic::AtomicU32::new(0),
-        }))
+        Ok(Arc::new(NoSyncFile { inner: self.0.open(path)?, sync_calls: AtomicU32::new(0) }))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
@@ -191,13 +190,13 @@ impl Storage for LyingStorage {
     }
 }
 
-struct LyingFile {
+struct NoSyncFile {
     inner: Arc<dyn StorageFile>,
     /// How many times `sync` was called.
-    synced: std::sync::atomic::AtomicU32,
+    sync_calls: AtomicU32,
 }
 
-impl StorageFile for LyingFile {
+impl StorageFile for NoSyncFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.inner.read_at(buffer, offset)
     }
@@ -215,8 +214,9 @@ impl StorageFile for LyingFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // The first sync is real: it makes the segment's header durable.
-        match self.synced.fetch_add(1, std::sync::atomic::Ordering::Relaxed) {
+        // The first sync is real: it makes the file's header durable, so that the bug loses records
+        // instead of the whole file.
+        match self.sync_calls.fetch_add(1, Ordering::Relaxed) {
             0 => self.inner.sync(),
             _ => Ok(()),
         }

@@ -16,30 +16,30 @@ use super::rng::{Purpose, Rng};
 use super::scenario;
 use crate::fabric::Time;
 
-/// The address at which a simulated node listens.
-pub(super) fn address(place: NodeIndex) -> SocketAddr {
-    let [.., a, b, c] = (place as u64).to_be_bytes();
+/// The address at which a simulated node listens: its index within 10.0.0.0/8, and any port.
+pub(super) fn address(node: NodeIndex) -> SocketAddr {
+    let [.., a, b, c] = (node as u64).to_be_bytes();
     SocketAddr::from(([10, a, b, c], 7))
 }
 
 /// How long a frame may wait until a link with limited bandwidth can send it. Frames that would
 /// have to wait longer are dropped, as the real node does when its queue is full.
-const QUEUE: Duration = Duration::from_secs(2);
+const MAX_QUEUE_DELAY: Duration = Duration::from_secs(2);
 
 /// One direction between two nodes. It outlives their connections.
 #[derive(Debug)]
 struct Link {
     rng: Rng,
-    /// The number of the open connection, called its generation. It is the same in both directions.
+    /// The id of the open connection, which is never reused. It is the same in both directions.
     connection: Option<u64>,
     /// How many active faults cut this direction.
     cuts: u32,
     /// When everything that was sent so far has left the sender.
-    busy: Time,
+    busy_until: Time,
     /// When the hello of the connection arrives. `None` until it was sent.
-    greeted: Option<Time>,
+    hello_arrival: Option<Time>,
     /// When the last frame arrives, of those sent so far.
-    last: Time,
+    last_arrival: Time,
 }
 
 /// Totals for the report.
@@ -54,7 +54,7 @@ pub(super) struct Traffic {
 pub(super) struct Arrival {
     pub(super) at: Time,
     pub(super) connection: u64,
-    pub(super) again: Option<Time>,
+    pub(super) duplicate_at: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -66,14 +66,21 @@ pub(super) struct Network {
     /// For each sender, its links to other nodes.
     links: Vec<HashMap<NodeIndex, Link, FixedState>>,
     /// How many connections were opened so far.
-    generations: u64,
+    connections_opened: u64,
     pub(super) traffic: Traffic,
 }
 
 impl Network {
     pub(super) fn new(settings: scenario::Network, seed: u64, nodes: usize) -> Self {
         let links = (0..nodes).map(|_| HashMap::default()).collect();
-        Self { settings, seed, faulty: true, links, generations: 0, traffic: Traffic::default() }
+        Self {
+            settings,
+            seed,
+            faulty: true,
+            links,
+            connections_opened: 0,
+            traffic: Traffic::default(),
+        }
     }
 
     /// Removes all faults: nothing is lost and no link is cut from now on.
@@ -90,52 +97,59 @@ impl Network {
                 rng,
                 connection: None,
                 cuts: 0,
-                busy: Time::default(),
-                greeted: None,
-                last: Time::default(),
+                busy_until: Time::default(),
+                hello_arrival: None,
+                last_arrival: Time::default(),
             }
         })
     }
 
-    /// Adds or removes one fault that cuts this direction.
-    pub(super) fn cut(&mut self, from: NodeIndex, to: NodeIndex, cut: bool) {
+    /// Cuts this direction. Cuts by overlapping faults add up.
+    pub(super) fn cut(&mut self, from: NodeIndex, to: NodeIndex) {
+        self.link(from, to).cuts += 1;
+    }
+
+    /// Undoes one [`Self::cut`].
+    pub(super) fn uncut(&mut self, from: NodeIndex, to: NodeIndex) {
         let cuts = &mut self.link(from, to).cuts;
-        *cuts = if cut { *cuts + 1 } else { cuts.saturating_sub(1) };
+        *cuts = cuts.saturating_sub(1);
     }
 
     /// Whether frames can pass in both directions.
-    pub(super) fn is_open(&mut self, a: NodeIndex, b: NodeIndex) -> bool {
+    fn is_reachable(&mut self, a: NodeIndex, b: NodeIndex) -> bool {
         self.link(a, b).cuts == 0 && self.link(b, a).cuts == 0
     }
 
     /// Opens a connection. Returns false if there is one already, or the link is cut.
     pub(super) fn open(&mut self, a: NodeIndex, b: NodeIndex) -> bool {
-        if self.generation(a, b).is_some() || !self.is_open(a, b) {
+        if self.connection_id(a, b).is_some() || !self.is_reachable(a, b) {
             return false;
         }
-        self.generations += 1;
-        let connection = Some(self.generations);
+        self.connections_opened += 1;
+        let connection = Some(self.connections_opened);
         for (from, to) in [(a, b), (b, a)] {
             let link = self.link(from, to);
-            (link.connection, link.greeted, link.last) = (connection, None, Time::default());
+            (link.connection, link.hello_arrival, link.last_arrival) =
+                (connection, None, Time::default());
         }
         true
     }
 
-    /// Closes the connection and returns its generation; `None` if there was none.
+    /// Closes the connection and returns its id; `None` if there was none.
     pub(super) fn close(&mut self, a: NodeIndex, b: NodeIndex) -> Option<u64> {
-        let ends = [(a, b), (b, a)].map(|(from, to)| {
+        let ids = [(a, b), (b, a)].map(|(from, to)| {
             self.links[from].get_mut(&to).and_then(|link| link.connection.take())
         });
-        ends[0]
+        ids[0]
     }
 
-    /// The generation of the open connection.
-    pub(super) fn generation(&self, a: NodeIndex, b: NodeIndex) -> Option<u64> {
+    /// The id of the open connection.
+    pub(super) fn connection_id(&self, a: NodeIndex, b: NodeIndex) -> Option<u64> {
         self.links[a].get(&b).and_then(|link| link.connection)
     }
 
-    /// Sends a frame of `len` bytes. Returns when it arrives. `None` if it is lost.
+    /// Sends a frame of `len` bytes. Returns when it arrives. `None` if it is lost or the nodes are
+    /// not connected.
     pub(super) fn send(
         &mut self,
         now: Time,
@@ -147,39 +161,44 @@ impl Network {
         let chance = |per_mille| if faulty { per_mille } else { 0 };
         let link = self.links[from].get_mut(&to)?;
         let connection = link.connection?;
-        // Drawn before it is known whether the frame is dropped, so that changes no later frame.
-        let mut travels = link.rng.within(&settings.latency);
+        // All random numbers are drawn even for a dropped frame, so that dropping it does not
+        // change the fate of later frames.
+        let mut latency = link.rng.within(&settings.latency);
         if link.rng.happens(settings.tail) {
-            travels *= 2 << link.rng.below(5);
+            // Tail latency: 2 to 32 times as long.
+            latency *= 2 << link.rng.below(5);
         }
-        let [lost, twice, overtakes] = [settings.loss, settings.duplicate, settings.reorder]
-            .map(|share| link.rng.happens(chance(share)));
-        let copy_after = link.rng.within(&settings.latency);
+        let [lost, duplicated, overtakes] = [settings.loss, settings.duplicate, settings.reorder]
+            .map(|per_mille| link.rng.happens(chance(per_mille)));
+        let duplicate_delay = link.rng.within(&settings.latency);
         let sent = match settings.bandwidth {
             0 => now,
-            rate => link.busy.max(now) + Duration::from_micros(len as u64 * 1000 / rate),
+            kilobytes_per_second => {
+                link.busy_until.max(now)
+                    + Duration::from_micros(len as u64 * 1000 / kilobytes_per_second)
+            }
         };
-        let is_hello = link.greeted.is_none();
-        let full = sent - now > QUEUE && !is_hello;
-        if !full {
-            link.busy = sent;
+        let is_hello = link.hello_arrival.is_none();
+        let queue_is_full = sent - now > MAX_QUEUE_DELAY && !is_hello;
+        if !queue_is_full {
+            link.busy_until = sent;
         }
-        let dropped = link.cuts > 0 || full || (lost && !is_hello);
-        let arrives = sent + travels;
-        let at = match link.greeted {
+        let dropped = link.cuts > 0 || queue_is_full || (lost && !is_hello);
+        let arrives = sent + latency;
+        let at = match link.hello_arrival {
             Some(hello) if overtakes => arrives.max(hello),
-            _ => arrives.max(link.last),
+            _ => arrives.max(link.last_arrival),
         };
-        let again = (twice && !is_hello && !dropped).then(|| at + copy_after);
+        let duplicate_at = (duplicated && !is_hello && !dropped).then(|| at + duplicate_delay);
         if !dropped {
-            link.last = link.last.max(at);
-            link.greeted = link.greeted.or(Some(at));
+            link.last_arrival = link.last_arrival.max(at);
+            link.hello_arrival = link.hello_arrival.or(Some(at));
         }
-        let counts = &mut self.traffic;
-        counts.frames += 1;
-        counts.bytes += len as u64;
-        counts.lost += u64::from(dropped);
-        (!dropped).then_some(Arrival { at, connection, again })
+        let traffic = &mut self.traffic;
+        traffic.frames += 1;
+        traffic.bytes += len as u64;
+        traffic.lost += u64::from(dropped);
+        (!dropped).then_some(Arrival { at, connection, duplicate_at })
     }
 }
 
@@ -188,8 +207,8 @@ mod tests {
     use super::*;
     use crate::sim::span::Span;
 
-    fn network(how: scenario::Network) -> Network {
-        let mut network = Network::new(how, 1, 3);
+    fn network(settings: scenario::Network) -> Network {
+        let mut network = Network::new(settings, 1, 3);
         assert!(network.open(0, 1) && !network.open(1, 0));
         network
     }
@@ -203,8 +222,8 @@ mod tests {
     #[test]
     fn frames_arrive_in_order_unless_reordering_is_on() {
         let latency = Span { from: Duration::ZERO, to: Duration::from_millis(50) };
-        let disorder = |how| {
-            let mut network = network(how);
+        let disorder = |settings| {
+            let mut network = network(settings);
             let times: Vec<_> = (0..200).filter_map(|now| at(&mut network, now, 10)).collect();
             assert_eq!(times.len(), 200);
             times.windows(2).filter(|pair| pair[0] > pair[1]).count()
@@ -216,10 +235,11 @@ mod tests {
 
     #[test]
     fn loss_and_copies_never_touch_the_hello() {
-        let how = scenario::Network { loss: 1000, duplicate: 1000, ..scenario::Network::default() };
-        let mut network = network(how);
+        let settings =
+            scenario::Network { loss: 1000, duplicate: 1000, ..scenario::Network::default() };
+        let mut network = network(settings);
         let hello = network.send(Time::default(), 0, 1, 10).expect("the hello arrives");
-        assert_eq!(hello.again, None);
+        assert_eq!(hello.duplicate_at, None);
         assert_eq!(at(&mut network, 1, 10), None);
         network.heal();
         assert!(at(&mut network, 2, 10).is_some());
@@ -240,14 +260,14 @@ mod tests {
     #[test]
     fn a_one_way_cut_stops_one_way_and_cuts_add_up() {
         let mut network = network(scenario::Network::default());
-        network.cut(0, 1, true);
-        network.cut(0, 1, true);
-        network.cut(0, 1, false);
+        network.cut(0, 1);
+        network.cut(0, 1);
+        network.uncut(0, 1);
         assert_eq!(at(&mut network, 0, 10), None);
         assert!(network.send(Time::default(), 1, 0, 10).is_some());
         assert_eq!(network.close(0, 1), Some(1));
         assert!(!network.open(0, 1), "nobody connects over a cut");
-        network.cut(0, 1, false);
+        network.uncut(0, 1);
         assert!(network.open(0, 1));
         assert!(network.send(Time::default(), 0, 2, 10).is_none(), "not connected");
     }

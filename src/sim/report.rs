@@ -1,10 +1,13 @@
-//! The figures of a run, such as how long callers waited, and the checks that failed. They are
-//! plain data, to print and to compare with earlier runs.
+//! The summary of a simulated run: statistics and failed checks, as plain data to print or compare.
+//! The field names are the keys of `evalmesh sim run --format json`.
+//!
+//! In a run, callers ask nodes questions. A node answers from its own records, fetches the answer
+//! from a peer, or evaluates the question. It logs each answer and announces its log to its peers.
 
 use serde::Serialize;
 
-use super::check::Phase;
-use super::history::{End, History, Source};
+use super::check::{Phase, Violation};
+use super::history::{Asked, History, Outcome, Source};
 use super::network::Traffic;
 use super::scenario::Scenario;
 use super::timeline::{Sample, millis};
@@ -41,7 +44,7 @@ pub struct Latency {
 /// How long after a log entry became durable other nodes knew of it, in microseconds. Only nodes
 /// that ran all that time are counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
-pub struct Spread {
+pub struct Propagation {
     /// The number of measurements.
     pub learned: u64,
     /// The median.
@@ -50,17 +53,6 @@ pub struct Spread {
     pub p99: u64,
     /// The maximum.
     pub max: u64,
-}
-
-/// A check that failed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Violation {
-    /// The name of the check.
-    pub check: &'static str,
-    /// The phase it belongs to.
-    pub phase: Phase,
-    /// What is wrong.
-    pub what: String,
 }
 
 /// The report of one run.
@@ -84,8 +76,8 @@ pub struct Report {
     pub duplicates: u64,
     /// How long callers waited.
     pub latency: Latency,
-    /// How fast log entries spread.
-    pub news: Spread,
+    /// How fast nodes learned of each other's new log entries.
+    pub news: Propagation,
     /// Frames sent.
     pub frames: u64,
     /// Bytes sent.
@@ -93,9 +85,9 @@ pub struct Report {
     /// Frames lost.
     pub lost: u64,
     /// How long after the faults all nodes knew all log entries of their neighbours, in
-    /// milliseconds. Looked at every half second. `None` if that never happened.
+    /// milliseconds. Sampled every half second. `None` if that never happened.
     pub settled: Option<u64>,
-    /// Failed checks; empty if the run is sound.
+    /// Failed checks; empty if all passed.
     pub violations: Vec<Violation>,
 }
 
@@ -118,7 +110,7 @@ impl Report {
             evaluations: history.evaluations.len() as u64,
             duplicates: duplicates(history),
             latency: latency(history),
-            news: Spread::default(),
+            news: Propagation::default(),
             frames: traffic.frames,
             bytes: traffic.bytes,
             lost: traffic.lost,
@@ -143,14 +135,14 @@ impl Report {
 
 fn outcomes(history: &History) -> Outcomes {
     let mut counts = Outcomes::default();
-    for (_, end) in history.asks.iter().filter_map(|ask| ask.ends.first()) {
-        let count = match end {
-            End::Answered { source: Source::Memory, .. } => &mut counts.hits,
-            End::Answered { source: Source::Peer(_), .. } => &mut counts.fetched,
-            End::Answered { source: Source::Computed, .. } => &mut counts.computed,
-            End::Error(_) => &mut counts.errors,
-            End::Abandoned => &mut counts.abandoned,
-            End::Crashed => &mut counts.crashed,
+    for (_, outcome) in history.asks.iter().filter_map(|ask| ask.outcomes.first()) {
+        let count = match outcome {
+            Outcome::Answered { source: Source::Memory, .. } => &mut counts.hits,
+            Outcome::Answered { source: Source::Peer(_), .. } => &mut counts.fetched,
+            Outcome::Answered { source: Source::Computed, .. } => &mut counts.computed,
+            Outcome::Error(_) => &mut counts.errors,
+            Outcome::Abandoned => &mut counts.abandoned,
+            Outcome::Crashed => &mut counts.crashed,
         };
         *count += 1;
     }
@@ -165,32 +157,32 @@ fn duplicates(history: &History) -> u64 {
 }
 
 fn latency(history: &History) -> Latency {
-    let answered = |ask: &super::history::Asked| match ask.ends.first() {
-        Some((at, End::Answered { .. })) => u64::try_from((*at - ask.at).as_micros()).ok(),
+    let answered = |ask: &Asked| match ask.outcomes.first() {
+        Some((at, Outcome::Answered { .. })) => u64::try_from((*at - ask.at).as_micros()).ok(),
         _ => None,
     };
     let mut waits: Vec<_> = history.asks.iter().filter_map(answered).collect();
     waits.sort_unstable();
-    let [p50, p99, max] = [50, 99, 100].map(|percent| rank(&waits, percent));
+    let [p50, p99, max] = [50, 99, 100].map(|percent| percentile(&waits, percent));
     Latency { p50, p99, max }
 }
 
-/// The given percentile of sorted values.
-pub(super) fn rank<T: Copy + Default>(sorted: &[T], percent: usize) -> T {
+/// The given percentile of sorted values, by the nearest-rank method. Zero if there are none.
+pub(super) fn percentile<T: Copy + Default>(sorted: &[T], percent: usize) -> T {
     sorted
         .get((sorted.len() * percent).div_ceil(100).saturating_sub(1))
         .copied()
         .unwrap_or_default()
 }
 
-/// The milliseconds from the end of the faults to the first sample from which on no node was
-/// behind.
+/// The milliseconds from the end of the faults to the sample at which all nodes had caught up with
+/// their neighbours' logs for good.
 fn settled(history: &History, samples: &[Sample]) -> Option<u64> {
-    let calm = millis(history.calm?);
-    let after: Vec<_> = samples.iter().filter(|sample| sample.at > calm).collect();
+    let healed_at = millis(history.healed_at?);
+    let after: Vec<_> = samples.iter().filter(|sample| sample.at > healed_at).collect();
     let last_behind = after.iter().rposition(|sample| sample.behind > 0);
     let settled = after.get(last_behind.map_or(0, |last| last + 1))?;
-    Some(settled.at - calm)
+    Some(settled.at - healed_at)
 }
 
 #[cfg(test)]
@@ -202,10 +194,10 @@ mod tests {
     use crate::sim::history::{Asked, Evaluated};
     use std::time::Duration;
 
-    fn ask(at: u64, took: u64, end: End) -> Asked {
+    fn ask(at: u64, took: u64, outcome: Outcome) -> Asked {
         let ms = |n| Time(Duration::from_millis(n));
-        let (class, answer_from, ends) =
-            (Class::Portable, AnswerFrom::Anywhere, vec![(ms(at + took), end)]);
+        let (class, answer_from, outcomes) =
+            (Class::Portable, AnswerFrom::Anywhere, vec![(ms(at + took), outcome)]);
         let id = ContentId::of(b"q");
         Asked {
             at: ms(at),
@@ -217,20 +209,20 @@ mod tests {
             steps: None,
             expected: None,
             probe: false,
-            ends,
+            outcomes,
         }
     }
 
     #[test]
     fn the_figures_of_a_known_history_are_right() {
-        let answered = |source| End::Answered { answer: Digest::of(b"a"), source };
+        let answered = |source| Outcome::Answered { answer: Digest::of(b"a"), source };
         let mut history =
-            History { calm: Some(Time(Duration::from_secs(10))), ..History::default() };
+            History { healed_at: Some(Time(Duration::from_secs(10))), ..History::default() };
         history.asks = vec![
             ask(0, 30, answered(Source::Memory)),
             ask(5, 10, answered(Source::Computed)),
             ask(7, 20, answered(Source::Peer(NodeId::from_bytes([1; 32])))),
-            ask(9, 99, End::Abandoned),
+            ask(9, 99, Outcome::Abandoned),
         ];
         let evaluation = |class| Evaluated {
             node: 0,

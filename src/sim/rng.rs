@@ -2,8 +2,8 @@
 //! and for each node, link or disk that owns one.
 //!
 //! Invariant: a stream depends on the seed, its purpose and its owner only. So if one fault is
-//! changed, or left out as `shrink` does, all others stay as they are. Only whole numbers are used:
-//! floating point might differ between machines.
+//! changed, or left out to minimize a failing run, all others stay as they are. Only whole numbers
+//! are used: floating point might differ between machines.
 
 use std::time::Duration;
 
@@ -18,12 +18,15 @@ pub(super) enum Purpose {
     Workload,
     Faults,
     Identity,
+    /// For the ids that a node's log gets at each start.
     Epochs,
     Clock,
+    /// For the messages that dishonest nodes falsify.
     Lies,
     Topology,
-    /// For what callers want, and for retractions.
+    /// For the options of callers, and for retractions.
     Callers,
+    /// For the files that a question reads.
     Workspaces,
     /// For the number of steps that a caller allows.
     Limits,
@@ -34,10 +37,11 @@ pub(super) enum Purpose {
 pub struct Rng(u64);
 
 impl Rng {
-    /// The stream for a purpose and its owner. `whose` is the number of the node, link or disk.
-    pub(super) fn stream(seed: u64, purpose: Purpose, whose: u64) -> Self {
+    /// The stream for a purpose and its owner. `owner` is the number of the node, link or disk.
+    pub(super) fn stream(seed: u64, purpose: Purpose, owner: u64) -> Self {
+        // Hash the three numbers into one state. The large odd factor spreads the purposes apart.
         let mixed = Self(seed).bits() ^ (purpose as u64).wrapping_mul(0xA076_1D64_78BD_642F);
-        Self(Self(Self(mixed).bits() ^ whose).bits())
+        Self(Self(Self(mixed).bits() ^ owner).bits())
     }
 
     /// A stream for your own workload.
@@ -102,7 +106,7 @@ mod tests {
 
     #[test]
     fn streams_are_independent_and_fixed() {
-        let first = |seed, purpose, whose| Rng::stream(seed, purpose, whose).bits();
+        let first = |seed, purpose, owner| Rng::stream(seed, purpose, owner).bits();
         assert_eq!(first(7, Purpose::Link, 3), first(7, Purpose::Link, 3));
         let all = [
             first(7, Purpose::Link, 3),

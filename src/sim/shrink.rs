@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use super::faults;
 use super::report::Report;
 use super::scenario::{Scenario, ScenarioError};
-use super::simulation::{Simulation, topology};
+use super::simulation::Simulation;
+use super::topology::topology;
 
 /// The smallest failing run that was found.
 #[derive(Debug, Clone)]
@@ -19,47 +20,56 @@ pub struct Shrunk {
     /// The numbers of the faults that are left out.
     pub skip: BTreeSet<usize>,
     /// The number of faults that are left.
-    pub left: usize,
+    pub remaining_faults: usize,
     /// The report of the reduced run.
     pub report: Report,
     /// How many runs were tried.
     pub runs: usize,
 }
 
-/// Reduces a failing run. Returns `None` if the run does not fail. `plant` changes each simulation
-/// before it runs, for example by a planted bug. `on_run` is called before each run, with the
-/// number of the run and the number of faults in it.
+/// Reduces a failing run. Returns `None` if the run does not fail. `configure` changes each
+/// simulation before it runs, for example by a planted bug. `on_run` is called before each run,
+/// with the number of the run and the number of faults in it.
 pub fn shrink(
     scenario: &Scenario,
-    plant: &dyn Fn(Simulation<'static>) -> Simulation<'static>,
+    configure: &dyn Fn(Simulation<'static>) -> Simulation<'static>,
     on_run: &mut dyn FnMut(usize, usize),
 ) -> Result<Option<Shrunk>, ScenarioError> {
     let mut runs = 0;
     // Returns the report if this check fails, or any check if none is given.
-    let mut fails =
-        |scenario: &Scenario, skip: &BTreeSet<usize>, check: Option<&str>, left: usize| {
-            runs += 1;
-            on_run(runs, left);
-            let run = plant(Simulation::new(scenario.clone())).skip(skip.iter().copied()).run()?;
-            let same =
-                |name: &str| run.report.violations.iter().any(|violation| violation.check == name);
-            let failed = check.map_or(!run.report.violations.is_empty(), same);
-            Ok::<_, ScenarioError>(failed.then_some(run.report))
-        };
-    let all: BTreeSet<usize> =
+    let mut failing_report = |scenario: &Scenario,
+                              skip: &BTreeSet<usize>,
+                              check: Option<&str>,
+                              remaining_faults: usize| {
+        runs += 1;
+        on_run(runs, remaining_faults);
+        let run = configure(Simulation::new(scenario.clone())).skip(skip.iter().copied()).run()?;
+        let has_failed =
+            |name: &str| run.report.violations.iter().any(|violation| violation.check == name);
+        let failed = check.map_or(!run.report.violations.is_empty(), has_failed);
+        Ok::<_, ScenarioError>(failed.then_some(run.report))
+    };
+    let all_faults: BTreeSet<usize> =
         faults::plan(scenario, &topology(scenario)).iter().map(|episode| episode.number).collect();
     let mut skip = BTreeSet::new();
-    let Some(mut report) = fails(scenario, &skip, None, all.len())? else { return Ok(None) };
+    let Some(mut report) = failing_report(scenario, &skip, None, all_faults.len())? else {
+        return Ok(None);
+    };
     let check = report.violations[0].check;
-    let mut group_size = all.len().div_ceil(2).max(1);
+    let mut group_size = all_faults.len().div_ceil(2).max(1);
     loop {
-        let left: Vec<usize> = all.difference(&skip).copied().collect();
+        let remaining_faults: Vec<usize> = all_faults.difference(&skip).copied().collect();
         let mut has_shrunk = false;
-        for group in left.chunks(group_size) {
-            let mut more = skip.clone();
-            more.extend(group);
-            if let Some(failed) = fails(scenario, &more, Some(check), all.len() - more.len())? {
-                (skip, report, has_shrunk) = (more, failed, true);
+        for group in remaining_faults.chunks(group_size) {
+            let mut larger_skip = skip.clone();
+            larger_skip.extend(group);
+            if let Some(failed) = failing_report(
+                scenario,
+                &larger_skip,
+                Some(check),
+                all_faults.len() - larger_skip.len(),
+            )? {
+                (skip, report, has_shrunk) = (larger_skip, failed, true);
             }
         }
         if group_size == 1 && !has_shrunk {
@@ -68,23 +78,25 @@ pub fn shrink(
         group_size = (group_size / 2).max(1);
     }
     let mut scenario = scenario.clone();
-    for simplify in SIMPLER {
+    for simplify in SIMPLIFICATIONS {
         let mut simpler = scenario.clone();
         simplify(&mut simpler);
         if simpler == scenario {
             continue;
         }
-        if let Some(failed) = fails(&simpler, &skip, Some(check), all.len() - skip.len())? {
+        if let Some(failed) =
+            failing_report(&simpler, &skip, Some(check), all_faults.len() - skip.len())?
+        {
             (scenario, report) = (simpler, failed);
         }
     }
-    let left = all.len() - skip.len();
-    Ok(Some(Shrunk { scenario, skip, left, report, runs }))
+    let remaining_faults = all_faults.len() - skip.len();
+    Ok(Some(Shrunk { scenario, skip, remaining_faults, report, runs }))
 }
 
 /// Steps that make a scenario simpler, tried one after the other. No step changes how faults are
-/// numbered.
-const SIMPLER: &[fn(&mut Scenario)] = &[
+/// numbered. The number of questions asked is halved up to three times.
+const SIMPLIFICATIONS: &[fn(&mut Scenario)] = &[
     |scenario| scenario.network.loss = 0,
     |scenario| scenario.network.duplicate = 0,
     |scenario| scenario.network.reorder = 0,

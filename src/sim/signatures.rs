@@ -1,7 +1,7 @@
-//! The keys of all nodes, with a shared cache of signatures that are known to be right.
+//! The signing keys of simulated nodes, with a shared cache of valid signatures.
 //!
-//! Signatures are real, but slow to verify. One that a simulated node made is right, so it is not
-//! verified. Invariant: a signature that no key of this simulation made is really verified.
+//! The signatures are real Ed25519, which is slow to verify. Signing therefore puts the signature
+//! into the cache as valid. Any other signature, such as a forged one, is really verified.
 
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use crate::identity::{Ed25519, Identity, MemoVerifier, Signature, Signer, Verifi
 
 /// The cache. It verifies signatures that are not in it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Checked(Arc<MemoVerifier<Ed25519>>);
+pub(super) struct SignatureCache(Arc<MemoVerifier<Ed25519>>);
 
-impl Verifier for Checked {
+impl Verifier for SignatureCache {
     fn verify(&self, node: NodeId, message: &[u8], signature: &Signature) -> bool {
         self.0.verify(node, message, signature)
     }
@@ -22,12 +22,12 @@ impl Verifier for Checked {
 #[derive(Debug, Clone)]
 pub(super) struct Key {
     identity: Identity,
-    checked: Checked,
+    cache: SignatureCache,
 }
 
 impl Key {
-    pub(super) fn new(seed: [u8; 32], checked: &Checked) -> Self {
-        Self { identity: Identity::from_seed(seed), checked: checked.clone() }
+    pub(super) fn new(seed: [u8; 32], cache: &SignatureCache) -> Self {
+        Self { identity: Identity::from_seed(seed), cache: cache.clone() }
     }
 
     /// The secret key.
@@ -43,17 +43,17 @@ impl Signer for Key {
 
     fn sign(&self, message: &[u8]) -> Signature {
         let signature = self.identity.sign(message);
-        self.checked.0.assume_valid(self.node(), message, &signature);
+        self.cache.0.assume_valid(self.node(), message, &signature);
         signature
     }
 }
 
 /// Whether these bytes contain a secret key. To be fast, the search first compares eight bytes at
 /// once, as a number.
-pub(super) fn contains(bytes: &[u8], secret: &[u8; 32]) -> bool {
-    let head = |part: &[u8]| part.first_chunk().map(|head| u64::from_le_bytes(*head));
-    let wanted = head(secret);
-    bytes.windows(secret.len()).any(|window| head(window) == wanted && window == secret)
+pub(super) fn contains_secret(bytes: &[u8], secret: &[u8; 32]) -> bool {
+    let prefix = |part: &[u8]| part.first_chunk().map(|prefix| u64::from_le_bytes(*prefix));
+    let secret_prefix = prefix(secret);
+    bytes.windows(secret.len()).any(|window| prefix(window) == secret_prefix && window == secret)
 }
 
 #[cfg(test)]
@@ -62,16 +62,16 @@ mod tests {
 
     #[test]
     fn what_was_made_here_holds_and_what_was_not_is_really_checked() {
-        let checked = Checked::default();
-        let (alice, bob) = (Key::new([1; 32], &checked), Key::new([2; 32], &checked));
+        let cache = SignatureCache::default();
+        let (alice, bob) = (Key::new([1; 32], &cache), Key::new([2; 32], &cache));
         let signature = alice.sign(b"message");
-        assert!(checked.verify(alice.node(), b"message", &signature));
+        assert!(cache.verify(alice.node(), b"message", &signature));
         assert!(Ed25519.verify(alice.node(), b"message", &signature), "it is a real one");
-        assert!(!checked.verify(bob.node(), b"message", &signature));
-        assert!(!checked.verify(alice.node(), b"another", &signature));
+        assert!(!cache.verify(bob.node(), b"message", &signature));
+        assert!(!cache.verify(alice.node(), b"another", &signature));
         let elsewhere = Identity::from_seed([3; 32]);
-        assert!(checked.verify(elsewhere.node(), b"message", &elsewhere.sign(b"message")));
-        assert!(!checked.verify(elsewhere.node(), b"message", &Signature::from_bytes([9; 64])));
+        assert!(cache.verify(elsewhere.node(), b"message", &elsewhere.sign(b"message")));
+        assert!(!cache.verify(elsewhere.node(), b"message", &Signature::from_bytes([9; 64])));
     }
 
     #[test]
@@ -79,9 +79,9 @@ mod tests {
         let secret: [u8; 32] = std::array::from_fn(|n| u8::try_from(n).expect("small"));
         for before in [0, 1, 7, 100] {
             let whole = [&vec![0; before][..], &secret, &[9]].concat();
-            assert!(contains(&whole, &secret), "{before} bytes before it");
-            assert!(!contains(&whole[..whole.len() - 2], &secret));
+            assert!(contains_secret(&whole, &secret), "{before} bytes before it");
+            assert!(!contains_secret(&whole[..whole.len() - 2], &secret));
         }
-        assert!(!contains(&[], &secret));
+        assert!(!contains_secret(&[], &secret));
     }
 }

@@ -49,13 +49,15 @@ pub fn parse(text: &str) -> Result<Duration, SpanError> {
     let (number, unit) =
         text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(error)?);
     let nanos = UNITS.iter().find(|(name, _)| *name == unit.trim()).ok_or_else(error)?.1;
-    let (whole, part) = number.trim().split_once('.').unwrap_or((number.trim(), ""));
+    let (whole, fraction) = number.trim().split_once('.').unwrap_or((number.trim(), ""));
     let whole: u64 = whole.parse().map_err(|_| error())?;
-    let digits = u32::try_from(part.len()).ok().filter(|digits| *digits <= 9).ok_or_else(error)?;
-    let part: u64 = if part.is_empty() { 0 } else { part.parse().map_err(|_| error())? };
-    let part = part.checked_mul(nanos).ok_or_else(error)? / 10_u64.pow(digits);
+    let digits =
+        u32::try_from(fraction.len()).ok().filter(|digits| *digits <= 9).ok_or_else(error)?;
+    let fraction: u64 =
+        if fraction.is_empty() { 0 } else { fraction.parse().map_err(|_| error())? };
+    let fraction = fraction.checked_mul(nanos).ok_or_else(error)? / 10_u64.pow(digits);
     let total =
-        whole.checked_mul(nanos).and_then(|whole| whole.checked_add(part)).ok_or_else(error)?;
+        whole.checked_mul(nanos).and_then(|whole| whole.checked_add(fraction)).ok_or_else(error)?;
     Ok(Duration::from_nanos(total))
 }
 
@@ -106,8 +108,9 @@ impl<'de> Deserialize<'de> for Span {
     }
 }
 
-/// Serialises a field that is a single duration, if the field has `#[serde(with = "span::one")]`.
-pub(super) mod one {
+/// Serialises a field that is a single duration, if the field has `#[serde(with =
+/// "span::duration")]`.
+pub(super) mod duration {
     use std::time::Duration;
 
     use serde::{Deserialize, Deserializer, Serializer};

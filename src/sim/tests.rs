@@ -69,7 +69,7 @@ fn full_nodes_let_newcomers_in_and_the_fleet_stays_whole() {
     for seed in 0..3 {
         let run = simulate(&full, seed);
         assert!(run.report.violations.is_empty(), "{:?}", run.report.violations);
-        let peers = || run.history.finals.iter().map(|last| last.peers.len());
+        let peers = || run.history.final_states.iter().map(|last| last.peers.len());
         assert!(peers().max() <= full.connections && peers().min() >= Some(4));
     }
 }
@@ -98,7 +98,7 @@ fn edited_files_are_asked_about_as_they_are_and_answers_come_back_with_them() {
     let (mut fetched, mut remembered) = (0, 0);
     for ask in about_files {
         nodes.entry(ask.expected).or_default().insert(ask.node);
-        if let Some((_, history::End::Answered { source, .. })) = ask.ends.first() {
+        if let Some((_, history::Outcome::Answered { source, .. })) = ask.outcomes.first() {
             fetched += usize::from(matches!(source, history::Source::Peer(_)));
             remembered += usize::from(*source == history::Source::Memory);
         }
@@ -120,12 +120,12 @@ fn nodes_that_know_one_address_meet_and_evaluate_for_each_other() {
         let run = simulate(&scenario, seed);
         assert_eq!(run.report.violations, [], "evalmesh sim replay {seed} --scenario devices");
         for ask in &run.history.asks {
-            let Some((_, end)) = ask.ends.first() else { continue };
+            let Some((_, end)) = ask.outcomes.first() else { continue };
             let fetched =
-                matches!(end, history::End::Answered { source: history::Source::Peer(_), .. });
+                matches!(end, history::Outcome::Answered { source: history::Source::Peer(_), .. });
             let without_gpu = ask.node >= scenario.devices.nodes;
             placed += usize::from(matches!(ask.class, Class::Device(_)) && without_gpu && fetched);
-            limited += usize::from(matches!(end, history::End::Error(EvalError::Limit(_))));
+            limited += usize::from(matches!(end, history::Outcome::Error(EvalError::Limit(_))));
         }
     }
     assert!(placed > 50 && limited > 20, "{placed} evaluated by peers, {limited} out of steps");
@@ -142,7 +142,8 @@ fn large_replies_come_whole_from_many_holders_and_past_wrong_ones() {
             brought.entry((chunk.to, chunk.blob)).or_default().insert(chunk.from);
         }
         // That no wrong chunk was delivered is checked by the checks of the history.
-        wrong += run.history.accused.iter().filter(|accused| accused.why.contains("chunk")).count();
+        wrong +=
+            run.history.accusations.iter().filter(|accused| accused.why.contains("chunk")).count();
         sources = brought.values().map(BTreeSet::len).max().unwrap_or(0).max(sources);
     }
     assert!(
@@ -208,7 +209,7 @@ fn a_seed_fixes_the_whole_run_and_watching_changes_nothing() {
         Simulation::new(storm.with_seed(7)).draw().watch(&mut count).run().expect("valid");
     assert_eq!(watched.report, first);
     assert_eq!(events, first.events);
-    assert!(!watched.hops.is_empty());
+    assert!(!watched.sent_frames.is_empty());
 }
 
 #[test]
@@ -239,8 +240,10 @@ fn a_run_that_is_stopped_early_is_not_judged_by_how_it_would_have_ended() {
         .run()
         .expect("valid");
     assert_eq!(run.report.violations, []);
-    assert_eq!(run.history.calm, None);
-    assert!(run.history.asks.iter().any(|ask| ask.ends.is_empty()) || run.history.asks.len() < 150);
+    assert_eq!(run.history.healed_at, None);
+    assert!(
+        run.history.asks.iter().any(|ask| ask.outcomes.is_empty()) || run.history.asks.len() < 150
+    );
 }
 
 #[test]
@@ -347,7 +350,7 @@ fn a_failing_run_shrinks_to_what_it_needs() {
     let shrunk =
         shrink(&ground.with_seed(seed), &plant, &mut |_, _| {}).expect("valid").expect("it fails");
     assert_eq!(shrunk.report.violations[0].check, "durable survives");
-    assert!(shrunk.left <= 2, "a crash is enough: {shrunk:?}");
+    assert!(shrunk.remaining_faults <= 2, "a crash is enough: {shrunk:?}");
     assert!(
         shrink(&Scenario::default(), &|simulation| simulation, &mut |_, _| {})
             .expect("valid")
@@ -417,7 +420,7 @@ fn black_holes_cost_a_miss_one_round_trip_and_two_milliseconds() {
             "too few to show anything: {waited} of {}",
             waits.len()
         );
-        let p99 = report::rank(&waits, 99);
+        let p99 = report::percentile(&waits, 99);
         assert!(
             p99 <= bound,
             "{p99:?} of at most {bound:?}, {:?} at most, from {from:?} to {to:?}",

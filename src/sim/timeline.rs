@@ -1,22 +1,22 @@
-//! What people can look at after a run or during it: the frames that were sent, figures over time,
-//! and events as text.
+//! Data for inspecting a simulated run: the frames that were sent and statistics over time, which
+//! the HTML report draws, and events as text, which `evalmesh sim replay --trace` prints.
 //!
-//! Invariant: recording this does not change the run. Its digest stays the same.
+//! Invariant: recording these does not change the run.
 
 use std::fmt;
 use std::time::Duration;
 
 use super::NodeIndex;
-use super::queue::Event;
+use super::event::Event;
 use crate::fabric::Time;
 use crate::message::Message;
 
 /// The maximum number of frames that are recorded. A picture cannot show more.
-const MAX_HOPS: usize = 6000;
+const MAX_FRAMES: usize = 6000;
 
-/// The way of a frame from one node to another.
+/// A frame (an encoded message) that one node sent to another.
 #[derive(Debug, Clone, Copy)]
-pub struct Hop {
+pub struct SentFrame {
     /// Sender and receiver.
     pub between: (NodeIndex, NodeIndex),
     /// When it was sent.
@@ -24,34 +24,34 @@ pub struct Hop {
     /// When it arrives; `None` if it was lost.
     pub arrives: Option<Time>,
     /// The kind of message.
-    pub what: &'static str,
+    pub kind: &'static str,
 }
 
-/// The frames that were sent: the first [`MAX_HOPS`], without heartbeats.
+/// The frames that were sent: the first [`MAX_FRAMES`], without heartbeats.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Hops(pub(super) Vec<Hop>);
+pub(super) struct FrameLog(pub(super) Vec<SentFrame>);
 
-impl Hops {
-    pub(super) fn note(
+impl FrameLog {
+    pub(super) fn record(
         &mut self,
         sent: Time,
         between: (NodeIndex, NodeIndex),
         arrives: Option<Time>,
         bytes: &[u8],
     ) {
-        if self.0.len() >= MAX_HOPS {
+        if self.0.len() >= MAX_FRAMES {
             return;
         }
-        let what = crate::wire::decode(bytes).map_or("garbage", |message| name(&message));
-        let is_heartbeat = matches!(what, "heads" | "pong");
+        let kind = crate::wire::decode(bytes).map_or("garbage", |message| message_kind(&message));
+        let is_heartbeat = matches!(kind, "heads" | "pong");
         if !is_heartbeat {
-            self.0.push(Hop { between, sent, arrives, what });
+            self.0.push(SentFrame { between, sent, arrives, kind });
         }
     }
 }
 
 /// The name of a kind of message.
-pub(super) fn name(message: &Message) -> &'static str {
+pub(super) fn message_kind(message: &Message) -> &'static str {
     match message {
         Message::Hello { .. } => "hello",
         Message::Heartbeat { .. } => "heads",
@@ -84,7 +84,7 @@ pub(super) fn name(message: &Message) -> &'static str {
     }
 }
 
-/// Figures of the whole fleet at one time.
+/// Statistics of the whole fleet at one time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize)]
 pub struct Sample {
     /// The time, in milliseconds.
@@ -103,42 +103,51 @@ pub struct Sample {
 }
 
 /// Displays an event as text, for people who watch a run.
-pub(super) struct Told<'a>(pub(super) &'a Event);
+pub(super) struct EventText<'a>(pub(super) &'a Event);
 
-impl fmt::Display for Told<'_> {
+impl fmt::Display for EventText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Event::Ask(number) => write!(f, "ask {number}"),
-            Event::Abandon(_, job) => write!(f, "caller {} goes away", job.0),
+            Event::Abandon(_, caller) => write!(f, "caller {} stops waiting", caller.0),
             Event::Frame { from, to, bytes, .. } => match crate::wire::decode(bytes) {
-                Ok(Message::Announce(told)) => {
-                    let (first, end) = (told.batch.first, told.batch.end());
+                Ok(Message::Announce(announcement)) => {
+                    let (first, end) = (announcement.batch.first, announcement.batch.end());
                     write!(f, "{from} -> {to} announce {first}..{end} ({} B)", bytes.len())
                 }
+                // A heartbeat, with the range of its log that the sender still has.
                 Ok(Message::Heartbeat { length, floor, .. }) => {
                     write!(f, "{from} -> {to} heads {floor}..{length}")
                 }
-                Ok(message) => write!(f, "{from} -> {to} {} ({} B)", name(&message), bytes.len()),
+                Ok(message) => {
+                    write!(f, "{from} -> {to} {} ({} B)", message_kind(&message), bytes.len())
+                }
                 Err(error) => write!(f, "{from} -> {to} garbage: {error}"),
             },
-            Event::Up(a, b) => write!(f, "{a} and {b} find each other"),
-            Event::Dial(place) => write!(f, "{place} looks for connections"),
-            Event::Down { place, peer, .. } => write!(f, "{place} notices that {peer} is gone"),
-            Event::Break(a, b) => write!(f, "the connection between {a} and {b} breaks"),
-            Event::Done(_, what, _) => write!(f, "off the loop: {what:?}"),
+            Event::Connect(a, b) => write!(f, "{a} and {b} try to connect"),
+            Event::Dial(node) => write!(f, "{node} looks for connections"),
+            Event::Disconnected { node, peer, .. } => {
+                write!(f, "{node} notices that {peer} is gone")
+            }
+            Event::Reset(a, b) => write!(f, "the connection between {a} and {b} breaks"),
+            Event::TaskFinished(_, task, _) => write!(f, "background task finishes: {task:?}"),
             Event::Computed(_, flight, _) => write!(f, "evaluation of flight {} ends", flight.0),
-            Event::Work(_, work, _) => write!(f, "work {} for a peer begins", work.0),
-            Event::Answered(_, work, ..) => write!(f, "work {} for a peer has its answer", work.0),
-            Event::Written(_) => f.write_str("written"),
-            Event::Synced(_) => f.write_str("synced"),
+            Event::PeerRequest(_, peer_eval, _) => {
+                write!(f, "work {} for a peer begins", peer_eval.0)
+            }
+            Event::PollDurable(_, peer_eval, ..) => {
+                write!(f, "work {} for a peer has its answer", peer_eval.0)
+            }
+            Event::WriteDisk(_) => f.write_str("written"),
+            Event::SyncDisk(_) => f.write_str("synced"),
             Event::Wake(..) => f.write_str("timer"),
             Event::Retract(_, question) => write!(f, "retracts its answer to question {question}"),
-            Event::Resume(place) => write!(f, "node {place} goes on"),
-            Event::Step(episode, step) => write!(f, "fault #{episode}, step {step}"),
-            Event::Restart(place) => write!(f, "node {place} comes up"),
+            Event::Resume(node) => write!(f, "node {node} resumes"),
+            Event::FaultStep(episode, step) => write!(f, "fault #{episode}, step {step}"),
+            Event::Start(node) => write!(f, "node {node} starts"),
             Event::Expel => f.write_str("the liars are expelled"),
-            Event::Calm => f.write_str("from now on nothing fails"),
-            Event::Sample => f.write_str("figures"),
+            Event::Heal => f.write_str("from now on nothing fails"),
+            Event::Sample => f.write_str("statistics are sampled"),
         }
     }
 }
@@ -150,6 +159,6 @@ pub(super) fn millis(at: Time) -> u64 {
 
 /// Formats a time as seconds with six decimal places.
 #[must_use]
-pub fn clock(at: Duration) -> String {
+pub fn format_time(at: Duration) -> String {
     format!("{:>4}.{:06}", at.as_secs(), at.subsec_micros())
 }

@@ -1,11 +1,15 @@
-//! The plan of a simulated run: which node is asked which question, and when.
+//! The workload of a simulated run, planned before it starts: which node is asked what, and when.
+//!
+//! A *question* is a request to evaluate a program. An *ask* is one caller putting a question to a
+//! node, so a question can have many asks. Each aspect of the plan draws from its own random
+//! stream, so that changing one setting leaves the rest of the plan as it was.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::NodeIndex;
-use super::node::device_class;
+use super::compute::{MAX_STEPS, device_class};
 use super::rng::{Purpose, Rng};
 use super::scenario::{Pattern, Scenario};
 use super::span::Span;
@@ -15,18 +19,17 @@ use crate::record::Resolved;
 use crate::request::{AnswerFrom, Class, Program, Request};
 
 /// How long after the end of all faults each node is asked whether it answers again.
-const PROBE: Duration = Duration::from_secs(1);
+const PROBE_DELAY: Duration = Duration::from_secs(1);
 /// The maximum number of files that a question is about.
 const MAX_FILES: usize = 3;
-/// Every evaluation needs fewer steps than this. Some callers allow fewer than it needs.
-pub(super) const MOST_STEPS: u64 = 256;
 /// A caller with a timeout, or one that gives up early, waits for less than this, in milliseconds.
-const IMPATIENT: u64 = 40;
+const MAX_SHORT_WAIT_MS: u64 = 40;
 
 /// A question with its id. Several callers may ask it.
 #[derive(Debug, Clone)]
 pub(super) struct Question {
     pub(super) id: ContentId,
+    /// The request, in the form in which a node evaluates it.
     pub(super) resolved: Arc<Resolved>,
 }
 
@@ -44,7 +47,7 @@ pub struct Ask {
 
 /// One caller of the plan: when it asks which node which question, and with which options.
 #[derive(Debug, Clone)]
-pub(super) struct Asking {
+pub(super) struct PlannedAsk {
     pub(super) at: Duration,
     pub(super) node: NodeIndex,
     /// An index in [`Workload::questions`]. Unused if there are `reads`.
@@ -53,12 +56,20 @@ pub(super) struct Asking {
     pub(super) reads: Vec<usize>,
     pub(super) answer_from: AnswerFrom,
     pub(super) timeout: Option<Duration>,
-    /// The number of steps that the caller allows.
+    /// The number of evaluation steps (fuel) that the caller allows.
     pub(super) steps: Option<u64>,
     /// The caller stops waiting after this time.
-    pub(super) leaves: Option<Duration>,
+    pub(super) abandon_after: Option<Duration>,
     /// Whether this only checks that the node answers again after all faults.
     pub(super) probe: bool,
+}
+
+/// At the time `at`, `node` retracts its answer to the question with this index, if it has one.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct PlannedRetraction {
+    pub(super) at: Duration,
+    pub(super) node: NodeIndex,
+    pub(super) question: usize,
 }
 
 /// All questions of a run, and who asks them when.
@@ -66,15 +77,15 @@ pub(super) struct Asking {
 pub(super) struct Workload {
     /// Each question once.
     pub(super) questions: Vec<Question>,
-    pub(super) asks: Vec<Asking>,
+    pub(super) asks: Vec<PlannedAsk>,
 }
 
 /// For the pattern `turns`: how long each node has for its questions.
-pub(super) const TURN: Duration = Duration::from_secs(12);
+pub(super) const TURN_DURATION: Duration = Duration::from_secs(12);
 
 impl Workload {
     /// The plan of a scenario.
-    pub(super) fn of(scenario: &Scenario) -> Self {
+    pub(super) fn from_scenario(scenario: &Scenario) -> Self {
         let mut plan = Self::default();
         let mut rng = Rng::stream(scenario.seed, Purpose::Workload, 0);
         let questions: Vec<_> = (0..scenario.questions.count)
@@ -83,46 +94,54 @@ impl Workload {
         let any_time = Span { from: Duration::ZERO, to: scenario.faulty };
         let (workload, askers) = (&scenario.workload, scenario.askers());
         match workload.pattern {
+            // One node after the other asks all questions.
             Pattern::Turns => {
                 for (turn, node) in askers.into_iter().enumerate() {
-                    let at = TURN * u32::try_from(turn + 1).unwrap_or(u32::MAX);
+                    let at = TURN_DURATION * u32::try_from(turn + 1).unwrap_or(u32::MAX);
                     plan.asks.extend(
-                        questions.iter().map(|question| Asking::plain(at, node, *question)),
+                        questions.iter().map(|question| PlannedAsk::new(at, node, *question)),
                     );
                 }
             }
             Pattern::Random => {
                 for _ in 0..workload.asks {
                     let (at, node) = (rng.within(&any_time), askers[rng.index(askers.len())]);
-                    plan.asks.push(Asking::plain(at, node, questions[rng.index(questions.len())]));
+                    plan.asks.push(PlannedAsk::new(
+                        at,
+                        node,
+                        questions[rng.index(questions.len())],
+                    ));
                 }
             }
+            // In each wave, all nodes ask the same questions at once.
             Pattern::Herd => {
                 for _ in 0..workload.asks {
                     let at = rng.within(&any_time);
                     for _ in 0..workload.together {
                         let question = questions[rng.index(questions.len())];
-                        let asks = askers.iter().map(|node| Asking::plain(at, *node, question));
+                        let asks = askers.iter().map(|node| PlannedAsk::new(at, *node, question));
                         plan.asks.extend(asks);
                     }
                 }
             }
-            Pattern::Steady => plan.steady(scenario, &mut rng),
+            Pattern::Steady => plan.add_steady_asks(scenario, &mut rng),
         }
-        let mut callers = Rng::stream(scenario.seed, Purpose::Callers, 0);
-        plan.asks.iter_mut().for_each(|ask| ask.add_wishes(&mut callers, workload.special));
-        let mut limits = Rng::stream(scenario.seed, Purpose::Limits, 0);
+        let mut options_rng = Rng::stream(scenario.seed, Purpose::Callers, 0);
+        plan.asks
+            .iter_mut()
+            .for_each(|ask| ask.randomize_options(&mut options_rng, workload.special));
+        let mut limits_rng = Rng::stream(scenario.seed, Purpose::Limits, 0);
         for ask in &mut plan.asks {
-            ask.steps = limits.happens(workload.frugal).then(|| limits.below(MOST_STEPS));
+            ask.steps = limits_rng.happens(workload.frugal).then(|| limits_rng.below(MAX_STEPS));
         }
-        let mut readers = Rng::stream(scenario.seed, Purpose::Workspaces, 0);
+        let mut files_rng = Rng::stream(scenario.seed, Purpose::Workspaces, 0);
         for ask in &mut plan.asks {
-            if !readers.happens(scenario.workspaces.asks) {
+            if !files_rng.happens(scenario.workspaces.asks) {
                 continue;
             }
             let mut files: Vec<_> = (0..scenario.workspaces.files).collect();
-            readers.shuffle(&mut files);
-            files.truncate(1 + readers.index(MAX_FILES));
+            files_rng.shuffle(&mut files);
+            files.truncate(1 + files_rng.index(MAX_FILES));
             files.sort_unstable();
             ask.reads = files;
         }
@@ -130,7 +149,7 @@ impl Workload {
     }
 
     /// Each node asks at a fixed rate: something new, or an earlier question of any node.
-    fn steady(&mut self, scenario: &Scenario, rng: &mut Rng) {
+    fn add_steady_asks(&mut self, scenario: &Scenario, rng: &mut Rng) {
         let every = scenario.workload.every;
         // The earlier questions are for the other patterns.
         let first = self.questions.len();
@@ -142,13 +161,13 @@ impl Workload {
                         from: Duration::ZERO,
                         to: every.min(scenario.faulty.saturating_sub(round)),
                     });
-                let old = self.questions.len() - first;
-                let question = if old > 0 && rng.happens(scenario.workload.repeats) {
-                    first + rng.index(old)
+                let asked_before = self.questions.len() - first;
+                let question = if asked_before > 0 && rng.happens(scenario.workload.repeats) {
+                    first + rng.index(asked_before)
                 } else {
                     self.add_random(scenario, self.questions.len() as u64)
                 };
-                self.asks.push(Asking::plain(at, node, question));
+                self.asks.push(PlannedAsk::new(at, node, question));
             }
             round += every;
         }
@@ -158,7 +177,9 @@ impl Workload {
     fn add_random(&mut self, scenario: &Scenario, number: u64) -> usize {
         let mut rng = Rng::stream(scenario.seed, Purpose::Workload, number + 1);
         let [observed, volatile] = [scenario.questions.observed, scenario.questions.volatile]
-            .map(|share| rng.happens(share));
+            .map(|per_mille| rng.happens(per_mille));
+        // Volatile answers are never recorded, observed ones differ with each evaluation, and
+        // portable ones are the same everywhere.
         let class = match (observed, volatile) {
             (_, true) => Class::Volatile,
             (true, false) => Class::Observed,
@@ -181,28 +202,42 @@ impl Workload {
     }
 
     /// The plan that asks only these questions, instead of those of a scenario.
-    pub(super) fn of_asks(asks: Vec<Ask>) -> Result<Self, RequestError> {
+    pub(super) fn from_asks(asks: Vec<Ask>) -> Result<Self, RequestError> {
         let mut plan = Self::default();
-        let mut known = BTreeMap::new();
+        let mut index_by_id = BTreeMap::new();
         for Ask { at, node, request } in asks {
             let options = request.options.clone();
             let id = request.id()?;
-            let question = match known.get(&id) {
+            let question = match index_by_id.get(&id) {
                 Some(question) => *question,
                 None => plan.add(request)?,
             };
-            known.insert(id, question);
+            index_by_id.insert(id, question);
             let (answer_from, timeout, steps) =
                 (options.answer_from, options.timeout, options.steps);
-            let usual = Asking::plain(at, node, question);
-            plan.asks.push(Asking { answer_from, timeout, steps, ..usual });
+            let default = PlannedAsk::new(at, node, question);
+            plan.asks.push(PlannedAsk { answer_from, timeout, steps, ..default });
         }
         Ok(plan)
     }
 
-    /// Adds questions that check that the fleet answers after all faults: each honest node is asked
-    /// something new and something old.
-    pub(super) fn probe(&mut self, calm: Duration, nodes: &[NodeIndex]) {
+    /// Plans retractions. Each follows a random ask, by up to a quarter of the period of faults.
+    pub(super) fn plan_retractions(&self, scenario: &Scenario) -> Vec<PlannedRetraction> {
+        let mut rng = Rng::stream(scenario.seed, Purpose::Callers, 1);
+        let fault_period = Span { from: Duration::ZERO, to: scenario.faulty };
+        let asks: Vec<_> = self.asks.iter().filter(|ask| !ask.probe).collect();
+        let retraction = |_| {
+            let delay = rng.within(&fault_period) / 4;
+            let ask = rng.pick(&asks)?;
+            let at = (ask.at + delay).min(scenario.faulty);
+            Some(PlannedRetraction { at, node: ask.node, question: ask.question })
+        };
+        (0..scenario.workload.retractions).filter_map(retraction).collect()
+    }
+
+    /// Adds questions that check that the fleet answers after all faults: each of `nodes` is asked
+    /// a new question and one from the workload.
+    pub(super) fn add_probes(&mut self, heal_at: Duration, nodes: &[NodeIndex]) {
         let old = self
             .questions
             .iter()
@@ -211,15 +246,18 @@ impl Workload {
             let request = Request::new(Program::wasm(&b"probe"[..])).arg(node.to_string());
             let fresh = self.add(request).expect("a short argument is well-formed");
             for question in [Some(fresh), old].into_iter().flatten() {
-                let probe = Asking { probe: true, ..Asking::plain(calm + PROBE, node, question) };
+                let probe = PlannedAsk {
+                    probe: true,
+                    ..PlannedAsk::new(heal_at + PROBE_DELAY, node, question)
+                };
                 self.asks.push(probe);
             }
         }
     }
 }
 
-impl Asking {
-    fn plain(at: Duration, node: NodeIndex, question: usize) -> Self {
+impl PlannedAsk {
+    fn new(at: Duration, node: NodeIndex, question: usize) -> Self {
         Self {
             at,
             node,
@@ -228,23 +266,24 @@ impl Asking {
             answer_from: AnswerFrom::Anywhere,
             timeout: None,
             steps: None,
-            leaves: None,
+            abandon_after: None,
             probe: false,
         }
     }
 
-    /// May give this caller special wishes: a recorded answer only, a new one only, a timeout, or
-    /// to stop waiting early. Of a thousand callers, `share` have each wish.
-    fn add_wishes(&mut self, rng: &mut Rng, share: u32) {
-        let [held, fresh, has_timeout, leaves] = [(); 4].map(|()| rng.happens(share));
-        let wait = |rng: &mut Rng| Duration::from_millis(rng.below(IMPATIENT));
-        let (timeout, patience) = (wait(rng), wait(rng));
-        self.answer_from = match (held, fresh) {
+    /// Sets each of four options with a chance of `per_mille`: accept only a recorded answer,
+    /// demand a fresh evaluation, time out, and give up early.
+    fn randomize_options(&mut self, rng: &mut Rng, per_mille: u32) {
+        let [held_only, computed_only, has_timeout, abandons] =
+            [(); 4].map(|()| rng.happens(per_mille));
+        let wait = |rng: &mut Rng| Duration::from_millis(rng.below(MAX_SHORT_WAIT_MS));
+        let (timeout, abandon_after) = (wait(rng), wait(rng));
+        self.answer_from = match (held_only, computed_only) {
             (true, _) => AnswerFrom::HeldOnly,
             (_, true) => AnswerFrom::ComputedOnly,
             _ => AnswerFrom::Anywhere,
         };
         self.timeout = has_timeout.then_some(timeout);
-        self.leaves = leaves.then_some(patience);
+        self.abandon_after = abandons.then_some(abandon_after);
     }
 }

@@ -1,5 +1,5 @@
-//! Simulated workspaces. Each node has a few files, and some questions are about them. Files are
-//! edited while such questions wait for their answers.
+//! Simulated workspaces. Each node has a few files, and some questions (requests to evaluate a
+//! program) take them as inputs. Files are edited while such questions wait for their answers.
 //!
 //! All nodes start with the same files, and edits sometimes restore an earlier text, so nodes can
 //! use each other's answers. A question contains the files as they are when it is asked. Invariant:
@@ -20,43 +20,44 @@ const PROGRAM: &[u8] = b"simulated reader of files";
 /// The files of one node.
 #[derive(Debug, Clone)]
 pub(super) struct Workspace {
-    /// For each file, the number of its text; see [`text`].
-    files: Vec<u64>,
-    /// For each file, the number of its text when a question was first about it. Only the planted
+    /// For each file, its current version; see [`text`].
+    versions: Vec<u64>,
+    /// For each file, its version when a question first read it. Only the planted
     /// bug `TrustOldFiles` uses this.
-    first_read: Vec<Option<u64>>,
+    first_read_versions: Vec<Option<u64>>,
     /// How many different texts a file may have.
     texts: u64,
 }
 
 impl Workspace {
-    pub(super) fn new(how: scenario::Workspaces) -> Self {
+    pub(super) fn new(settings: scenario::Workspaces) -> Self {
         Self {
-            files: vec![0; how.files],
-            first_read: vec![None; how.files],
-            texts: how.texts.max(1),
+            versions: vec![0; settings.files],
+            first_read_versions: vec![None; settings.files],
+            texts: settings.texts.max(1),
         }
     }
 
     /// Changes the text of a file. The seed determines the file and the text.
     pub(super) fn edit(&mut self, seed: u64) {
         let mut rng = Rng::new(seed);
-        let (file, text) = (rng.index(self.files.len()), rng.below(self.texts));
-        if let Some(file) = self.files.get_mut(file) {
+        let (file, text) = (rng.index(self.versions.len()), rng.below(self.texts));
+        if let Some(file) = self.versions.get_mut(file) {
             *file = text;
         }
     }
 
     /// A question about some files, and the digest of the only right answer. With `stale`, the
-    /// question wrongly contains the files as they were when a question was first about them.
+    /// question wrongly contains the files as they were when they were first read: a bug that is
+    /// planted to test the checks.
     pub(super) fn question(&mut self, reads: &[usize], stale: bool) -> (Request, Digest) {
         let request = reads.iter().fold(Request::new(Program::wasm(PROGRAM)), |request, &file| {
-            let now = self.files[file];
-            let first = *self.first_read[file].get_or_insert(now);
-            let content = text(file, if stale { first } else { now });
+            let current = self.versions[file];
+            let first = *self.first_read_versions[file].get_or_insert(current);
+            let content = text(file, if stale { first } else { current });
             request.file(&path(file), content).expect("a short path is well-formed")
         });
-        let texts = reads.iter().map(|&file| (path(file), text(file, self.files[file])));
+        let texts = reads.iter().map(|&file| (path(file), text(file, self.versions[file])));
         (request, reply_to(texts).answer())
     }
 }
@@ -65,8 +66,8 @@ fn path(file: usize) -> String {
     format!("src/file{file:03}.txt")
 }
 
-fn text(file: usize, number: u64) -> String {
-    format!("text {number} of file {file}\n")
+fn text(file: usize, version: u64) -> String {
+    format!("text {version} of file {file}\n")
 }
 
 /// The program's reply to these paths and texts. It depends on every byte of them.
@@ -85,14 +86,14 @@ fn reply_to<B: AsRef<[u8]>>(texts: impl Iterator<Item = (String, B)>) -> Reply {
 
 /// The reply to a question about files, computed from the files in it; `None` for other questions.
 pub(super) fn reply(request: &Request) -> Option<Reply> {
-    let is_ours = request.program == Program::wasm(PROGRAM);
+    let is_about_files = request.program == Program::wasm(PROGRAM);
     let path_and_text = |(slot, source): (&Slot, &Source)| match (slot, source) {
         (Slot::File(path), Source::Payload(Payload::Inline(text))) => {
             Some((path.to_string(), text.clone()))
         }
         _ => None,
     };
-    is_ours.then(|| reply_to(request.inputs.iter().filter_map(path_and_text)))
+    is_about_files.then(|| reply_to(request.inputs.iter().filter_map(path_and_text)))
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ fn a_planted_bug_ends_with_40_and_shrinks_to_a_command_that_shows_it_again() {
     ]);
     assert_eq!(run.status.code(), Some(40), "{}", text(&run.stdout));
     assert!(text(&run.stdout).contains("evalmesh sim replay 0 --scenario storm --plant skip-sync"));
-    assert!(fs::read_to_string(page).expect("a page").contains("Something wrong happened"));
+    assert!(fs::read_to_string(page).expect("a page").contains("A safety check failed"));
     let stuck = sim(&["run", "storm", "--seeds", "1", "--plant", "lose-deliveries"]);
     assert_eq!(stuck.status.code(), Some(41), "{}", text(&stuck.stdout));
 }

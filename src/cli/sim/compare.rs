@@ -1,12 +1,12 @@
 //! `evalmesh sim compare`: compares the results of this version with a baseline, which holds the
-//! quality figures of an earlier version.
+//! metrics (hit ratio, traffic, latency) of simulated runs of an earlier version.
 
 use std::fs;
 use std::path::PathBuf;
 
 use comfy_table::Table;
 
-use super::{Format, code, json, run_all, scenario, write};
+use super::{Format, exit_code, load_scenario, run_all, to_json, write_file};
 use crate::cli::{Failure, exit, print_text};
 use crate::sim::library::{self, Baseline, Quality};
 use crate::sim::{Report, Scenario};
@@ -40,55 +40,56 @@ pub(crate) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
-    let before = match &args.baseline {
+    let baseline = match &args.baseline {
         None => library::baseline(library::BASELINE)?,
         Some(path) => library::baseline(
             &fs::read_to_string(path).map_err(|error| Failure::unreadable(path, &error))?,
         )?,
     };
-    let names: Vec<String> = match (args.scenarios.is_empty(), before.is_empty()) {
+    let names: Vec<String> = match (args.scenarios.is_empty(), baseline.is_empty()) {
         (false, _) => args.scenarios.clone(),
-        (true, false) => before.keys().cloned().collect(),
+        (true, false) => baseline.keys().cloned().collect(),
         (true, true) => DEFAULT_SCENARIOS.map(str::to_owned).to_vec(),
     };
-    let mut now = Baseline::new();
+    let mut current = Baseline::new();
     let mut reports: Vec<Report> = Vec::new();
     for name in names {
-        let scenario = scenario(&name)?;
-        let seeds = args.seeds.or(before.get(&name).map(|old| old.seeds)).unwrap_or(10);
-        let all: Vec<Scenario> = (0..seeds).map(|seed| scenario.with_seed(seed)).collect();
-        let its_reports = run_all(&all, args.jobs, None)?;
-        now.insert(name, Quality::of(&its_reports));
-        reports.extend(its_reports);
+        let scenario = load_scenario(&name)?;
+        let seeds = args.seeds.or(baseline.get(&name).map(|old| old.seeds)).unwrap_or(10);
+        let runs: Vec<Scenario> = (0..seeds).map(|seed| scenario.with_seed(seed)).collect();
+        let scenario_reports = run_all(&runs, args.jobs, None)?;
+        current.insert(name, Quality::of(&scenario_reports));
+        reports.extend(scenario_reports);
     }
-    let (table, is_worse) = compare(&before, &now, args.tolerance);
+    let (table, is_worse) = compare(&baseline, &current, args.tolerance);
     let printed = match args.format {
-        Format::Json => json(&now)?,
+        Format::Json => to_json(&current)?,
         Format::Text => format!("{table}\n"),
     };
     print_text(&printed)?;
     if let Some(path) = &args.write {
-        write(path, &json(&now)?)?;
+        write_file(path, &to_json(&current)?)?;
     }
-    Ok(match code(&reports) {
+    Ok(match exit_code(&reports) {
         exit::OK if is_worse => exit::SIM_WORSE,
-        code => code,
+        exit_code => exit_code,
     })
 }
 
-/// A table of all figures, and whether any of them is worse than in the baseline.
-fn compare(before: &Baseline, now: &Baseline, tolerance: u64) -> (Table, bool) {
+/// A table of all metrics, and whether any of them is worse than in the baseline.
+fn compare(baseline: &Baseline, current: &Baseline, tolerance: u64) -> (Table, bool) {
     let mut table = Table::new();
-    table.set_header(["scenario", "figure", "before", "now", ""]);
+    table.set_header(["scenario", "metric", "before", "now", ""]);
     let mut is_worse = false;
-    for (name, quality) in now {
-        let old = before.get(name);
+    for (name, quality) in current {
+        let old = baseline.get(name);
         let worse = old.map_or_else(Vec::new, |old| quality.worse_than(old, tolerance));
-        for (position, (figure, value, _)) in quality.figures().into_iter().enumerate() {
-            let was = old.map_or("-".to_owned(), |old| old.figures()[position].1.to_string());
-            let verdict = if worse.iter().any(|(name, ..)| *name == figure) { "WORSE" } else { "" };
+        for (position, metric) in quality.metrics().into_iter().enumerate() {
+            let old_value =
+                old.map_or("-".to_owned(), |old| old.metrics()[position].value.to_string());
+            let verdict = if worse.contains(&metric.name) { "WORSE" } else { "" };
             is_worse |= !verdict.is_empty();
-            table.add_row([name, figure, &was, &value.to_string(), verdict]);
+            table.add_row([name, metric.name, &old_value, &metric.value.to_string(), verdict]);
         }
     }
     (table, is_worse)

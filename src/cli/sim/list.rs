@@ -1,8 +1,9 @@
-//! `evalmesh sim list`: scenarios, checks and planted bugs.
+//! `evalmesh sim list`: prints the built-in scenarios, the checks that judge each simulated run,
+//! and the bugs that `--plant` can add to test those checks.
 
 use comfy_table::Table;
 
-use super::{Format, json, scenario};
+use super::{Format, load_scenario, to_json};
 use crate::cli::{Failure, exit, print_text};
 use crate::sim::{Mutation, Scenario, check, library};
 
@@ -14,10 +15,12 @@ pub(crate) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
-    let all =
-        library::SCENARIOS.iter().map(|(name, _)| scenario(name)).collect::<Result<Vec<_>, _>>()?;
+    let all = library::SCENARIOS
+        .iter()
+        .map(|(name, _)| load_scenario(name))
+        .collect::<Result<Vec<_>, _>>()?;
     let text = match args.format {
-        Format::Json => json(&all)?,
+        Format::Json => to_json(&all)?,
         Format::Text => text(&all)?,
     };
     print_text(&text)?;
@@ -37,9 +40,10 @@ fn text(all: &[Scenario]) -> Result<String, Failure> {
         let phase = format!("{:?}", check.phase).to_lowercase();
         checks.add_row([check.name, &phase, check.about]);
     }
-    let failed = library::regressions(library::REGRESSIONS)?.len();
+    let regressions = library::regressions(library::REGRESSIONS)?.len();
     let bugs = Mutation::ALL.map(|mutation| mutation.to_string()).join(", ");
     Ok(format!(
-        "{scenarios}\n\n{checks}\n\n{failed} seeds that once failed run with every test.\nPlanted bugs: {bugs}.\n"
+        "{scenarios}\n\n{checks}\n\n{regressions} seeds that once failed run with every \
+         test.\nPlanted bugs: {bugs}.\n"
     ))
 }

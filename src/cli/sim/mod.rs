@@ -51,7 +51,7 @@ impl From<ScenarioError> for Failure {
 }
 
 /// Finds a scenario by name, or reads it from a file.
-fn scenario(name: &str) -> Result<Scenario, Failure> {
+fn load_scenario(name: &str) -> Result<Scenario, Failure> {
     if let Some(scenario) = library::scenario(name) {
         return Ok(scenario?);
     }
@@ -65,13 +65,13 @@ fn scenario(name: &str) -> Result<Scenario, Failure> {
 }
 
 /// Parses the name of a planted bug: a mistake that a simulation can add, to test its own checks.
-fn mutation(name: &str) -> Result<Mutation, String> {
+fn parse_mutation(name: &str) -> Result<Mutation, String> {
     let known = || Mutation::ALL.map(|mutation| mutation.to_string()).join(", ");
     Mutation::named(name).ok_or_else(|| format!("the planted bugs are: {}", known()))
 }
 
 /// A simulation, with a planted bug if one is wanted.
-fn simulation<'a>(scenario: Scenario, plant: Option<Mutation>) -> Simulation<'a> {
+fn new_simulation<'a>(scenario: Scenario, plant: Option<Mutation>) -> Simulation<'a> {
     let simulation = Simulation::new(scenario);
     match plant {
         Some(mutation) => simulation.mutate(mutation),
@@ -108,14 +108,14 @@ fn run_all(
 ) -> Result<Vec<Report>, Failure> {
     let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let threads = jobs.unwrap_or(cores).clamp(1, all.len().max(1));
-    let bar = progress(all.len() as u64);
+    let bar = progress_bar(all.len() as u64);
     let (next, reports) = (AtomicUsize::new(0), Mutex::new(vec![None; all.len()]));
     let is_interrupted = interrupted_flag()?;
     let work = || {
         while !is_interrupted.load(Ordering::Relaxed) {
             let position = next.fetch_add(1, Ordering::Relaxed);
             let Some(scenario) = all.get(position) else { break };
-            let report = simulation(scenario.clone(), plant).run().map(|run| run.report);
+            let report = new_simulation(scenario.clone(), plant).run().map(|run| run.report);
             reports.lock().expect("no code panics while it holds the reports")[position] =
                 Some(report);
             bar.set_message(scenario.name.clone());
@@ -133,13 +133,14 @@ fn run_all(
 }
 
 /// A progress bar. Hidden if stderr is not a terminal.
-fn progress(length: u64) -> ProgressBar {
+fn progress_bar(length: u64) -> ProgressBar {
     let style = ProgressStyle::with_template("{bar:30} {pos}/{len} {per_sec} {eta} {wide_msg}");
     ProgressBar::new(length).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
-/// The exit code for these runs. A failed safety check counts more than a failed liveness check.
-fn code(reports: &[Report]) -> u8 {
+/// The exit code for these runs. A failed safety check (something wrong happened) takes precedence
+/// over a failed liveness check (the fleet did not recover).
+fn exit_code(reports: &[Report]) -> u8 {
     if reports.iter().any(Report::is_unsafe) {
         exit::SIM_UNSAFE
     } else if reports.iter().any(|report| !report.violations.is_empty()) {
@@ -149,15 +150,15 @@ fn code(reports: &[Report]) -> u8 {
     }
 }
 
-fn json(value: &impl serde::Serialize) -> Result<String, Failure> {
+fn to_json(value: &impl serde::Serialize) -> Result<String, Failure> {
     serde_json::to_string_pretty(value).map(|text| text + "\n").map_err(|error| {
         Failure::new(exit::FAILED, format!("cannot print the report: {error}"), None)
     })
 }
 
-fn write(path: &std::path::Path, text: &str) -> Result<(), Failure> {
+fn write_file(path: &std::path::Path, text: &str) -> Result<(), Failure> {
     fs::write(path, text).map_err(|error| {
-        let hint = "check the folder and its permissions";
+        let hint = "check the directory and its permissions";
         Failure::new(exit::FAILED, format!("cannot write {}: {error}", path.display()), hint)
     })
 }

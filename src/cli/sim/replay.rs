@@ -5,10 +5,12 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{Format, code, json, mutation, scenario, simulation, text, write};
+use super::{
+    Format, exit_code, load_scenario, new_simulation, parse_mutation, text, to_json, write_file,
+};
 use crate::cli::{Failure, print_text};
 use crate::fabric::Time;
-use crate::sim::{Mutation, NodeIndex, html, moment};
+use crate::sim::{Mutation, NodeIndex, format_time, html};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -26,10 +28,10 @@ pub(crate) struct Args {
     /// Leave out the faults with these numbers, for example `2,5`.
     #[arg(long, value_delimiter = ',', value_name = "N,..")]
     skip: Vec<usize>,
-    /// Add a known bug (see `sim list`).
-    #[arg(long, value_name = "BUG", value_parser = mutation)]
+    /// Plant a deliberate bug (see `sim list`).
+    #[arg(long, value_name = "BUG", value_parser = parse_mutation)]
     plant: Option<Mutation>,
-    /// Write a report with pictures to this file.
+    /// Write an HTML report with charts to this file.
     #[arg(long, value_name = "FILE.html")]
     html: Option<PathBuf>,
     /// Output format.
@@ -51,7 +53,7 @@ fn parse_trace(text: &str) -> Result<Trace, String> {
 }
 
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
-    let scenario = scenario(&args.scenario)?.with_seed(args.seed);
+    let scenario = load_scenario(&args.scenario)?.with_seed(args.seed);
     let mut out = io::BufWriter::new(io::stdout().lock());
     // `node` is `None` if an event belongs to no single node, as when two nodes connect.
     let mut print = |time: Time, node: Option<NodeIndex>, event: &dyn fmt::Display| {
@@ -63,10 +65,11 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         if wanted {
             let node = node.map_or("-".to_owned(), |node| node.to_string());
             // A closed pipe is not an error.
-            let _ = writeln!(out, "{} {node:>3}  {event}", moment(time.0));
+            let _ = writeln!(out, "{} {node:>3}  {event}", format_time(time.0));
         }
     };
-    let mut simulation = simulation(scenario.clone(), args.plant).skip(args.skip.iter().copied());
+    let mut simulation =
+        new_simulation(scenario.clone(), args.plant).skip(args.skip.iter().copied());
     if let Some(until) = args.until {
         simulation = simulation.until(until);
     }
@@ -76,12 +79,12 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let run = simulation.watch(&mut print).run()?;
     drop(out);
     let printed = match args.format {
-        Format::Json => json(&run.report)?,
-        Format::Text => text::story(&run),
+        Format::Json => to_json(&run.report)?,
+        Format::Text => text::details(&run),
     };
     print_text(&printed)?;
     if let Some(path) = &args.html {
-        write(path, &html::page(&scenario, &run))?;
+        write_file(path, &html::page(&scenario, &run))?;
     }
-    Ok(code(&[run.report]))
+    Ok(exit_code(&[run.report]))
 }

@@ -2,7 +2,10 @@
 
 use std::path::PathBuf;
 
-use super::{Format, code, json, mutation, run_all, scenario, simulation, text, write};
+use super::{
+    Format, exit_code, load_scenario, new_simulation, parse_mutation, run_all, text, to_json,
+    write_file,
+};
 use crate::cli::{Failure, exit, print_text};
 use crate::sim::{Mutation, Report, Scenario, html, library};
 
@@ -25,10 +28,10 @@ pub(crate) struct Args {
     /// Number of threads [default: number of cores].
     #[arg(long)]
     jobs: Option<usize>,
-    /// Add a known bug (see `sim list`), which the checks must find.
-    #[arg(long, value_name = "BUG", value_parser = mutation)]
+    /// Plant a deliberate bug (see `sim list`), which the checks must find.
+    #[arg(long, value_name = "BUG", value_parser = parse_mutation)]
     plant: Option<Mutation>,
-    /// Write a report with pictures about the first failed run to this file.
+    /// Write an HTML report with charts about the first failed run to this file.
     #[arg(long, value_name = "FILE.html")]
     html: Option<PathBuf>,
     /// Output format.
@@ -37,19 +40,20 @@ pub(crate) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
-    let all = scenarios(args)?;
-    let reports = run_all(&all, args.jobs, args.plant)?;
-    let is_repeatable = rerun(&all, &reports, args.plant)?;
+    let runs = scenarios(args)?;
+    let reports = run_all(&runs, args.jobs, args.plant)?;
+    let is_repeatable = is_deterministic(&runs, &reports, args.plant)?;
     let printed = match args.format {
-        Format::Json => json(&reports)?,
+        Format::Json => to_json(&reports)?,
         Format::Text => text::summary(&reports, args.plant),
     };
     print_text(&printed)?;
     // The first run that failed, or the first of all.
-    let drawn = reports.iter().position(|report| !report.violations.is_empty()).unwrap_or(0);
-    if let (Some(path), Some(scenario)) = (&args.html, all.get(drawn)) {
-        let run = simulation(scenario.clone(), args.plant).draw().run()?;
-        write(path, &html::page(scenario, &run))?;
+    let index_to_draw =
+        reports.iter().position(|report| !report.violations.is_empty()).unwrap_or(0);
+    if let (Some(path), Some(scenario)) = (&args.html, runs.get(index_to_draw)) {
+        let run = new_simulation(scenario.clone(), args.plant).draw().run()?;
+        write_file(path, &html::page(scenario, &run))?;
         eprintln!(
             "evalmesh: the report about {}, seed {} is in {}",
             scenario.name,
@@ -61,35 +65,39 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         eprintln!("evalmesh: the same scenario and seed gave a different run");
         return Ok(exit::SIM_DIFFERS);
     }
-    Ok(code(&reports))
+    Ok(exit_code(&reports))
 }
 
 /// One scenario for each run that the command line asks for, with its seed.
 fn scenarios(args: &Args) -> Result<Vec<Scenario>, Failure> {
-    let known = || library::SCENARIOS.iter().map(|(name, _)| (*name).to_owned()).collect();
+    let built_in = || library::SCENARIOS.iter().map(|(name, _)| (*name).to_owned()).collect();
     let names: Vec<String> =
-        if args.scenarios.is_empty() { known() } else { args.scenarios.clone() };
-    let mut all = Vec::new();
+        if args.scenarios.is_empty() { built_in() } else { args.scenarios.clone() };
+    let mut runs = Vec::new();
     for name in &names {
-        let mut scenario = scenario(name)?;
+        let mut scenario = load_scenario(name)?;
         scenario.nodes = args.nodes.unwrap_or(scenario.nodes);
         scenario.validate()?;
         let first = args.seed.unwrap_or(scenario.seed);
         let seeds = args.seeds.unwrap_or(scenario.seeds);
-        all.extend((first..first.saturating_add(seeds)).map(|seed| scenario.with_seed(seed)));
+        runs.extend((first..first.saturating_add(seeds)).map(|seed| scenario.with_seed(seed)));
     }
     if args.regressions {
         for regression in library::regressions(library::REGRESSIONS)? {
-            all.push(scenario(&regression.scenario)?.with_seed(regression.seed));
+            runs.push(load_scenario(&regression.scenario)?.with_seed(regression.seed));
         }
     }
-    Ok(all)
+    Ok(runs)
 }
 
 /// Repeats the shortest run, and returns whether the result is the same, as it must be.
-fn rerun(all: &[Scenario], reports: &[Report], plant: Option<Mutation>) -> Result<bool, Failure> {
-    let shortest = all.iter().zip(reports).min_by_key(|(_, report)| report.events);
+fn is_deterministic(
+    runs: &[Scenario],
+    reports: &[Report],
+    plant: Option<Mutation>,
+) -> Result<bool, Failure> {
+    let shortest = runs.iter().zip(reports).min_by_key(|(_, report)| report.events);
     shortest.map_or(Ok(true), |(scenario, report)| {
-        Ok(simulation(scenario.clone(), plant).run()?.report == *report)
+        Ok(new_simulation(scenario.clone(), plant).run()?.report == *report)
     })
 }

@@ -1,4 +1,7 @@
-//! What `evalmesh sim` prints about its runs as text.
+//! Formats the results of `evalmesh sim` as text.
+//!
+//! A hit is an answer that needed no evaluation. `p50` and `p99` are how long callers waited.
+//! `settled` is how long after the last fault all nodes had caught up with their neighbours' logs.
 
 use std::fmt::Write;
 
@@ -7,7 +10,7 @@ use comfy_table::Table;
 use crate::sim::library::Quality;
 use crate::sim::{Mutation, Report, Run, check};
 
-/// At most so many failed runs are listed.
+/// At most this many failed runs are listed.
 const MAX_LISTED: usize = 10;
 
 /// The first failed check of a run, with the command that repeats the run.
@@ -49,24 +52,25 @@ pub(super) fn summary(reports: &[Report], plant: Option<Mutation>) -> String {
     }
     let mut failed = 0;
     for name in names {
-        let its_reports: Vec<_> =
+        let scenario_reports: Vec<_> =
             reports.iter().filter(|report| report.scenario == *name).cloned().collect();
-        let bad = its_reports.iter().filter(|report| !report.violations.is_empty()).count();
-        failed += bad;
-        let quality = Quality::of(&its_reports);
+        let failed_runs =
+            scenario_reports.iter().filter(|report| !report.violations.is_empty()).count();
+        failed += failed_runs;
+        let quality = Quality::of(&scenario_reports);
         let answers = |report: &Report| {
             report.outcomes.hits + report.outcomes.fetched + report.outcomes.computed
         };
         table.add_row([
             name.clone(),
-            its_reports.len().to_string(),
-            bad.to_string(),
-            its_reports.iter().map(|report| report.events).sum::<u64>().to_string(),
-            its_reports.iter().map(answers).sum::<u64>().to_string(),
+            scenario_reports.len().to_string(),
+            failed_runs.to_string(),
+            scenario_reports.iter().map(|report| report.events).sum::<u64>().to_string(),
+            scenario_reports.iter().map(answers).sum::<u64>().to_string(),
             format!("{}.{} %", quality.hits_per_mille / 10, quality.hits_per_mille % 10),
-            its_reports.iter().map(|report| report.evaluations).sum::<u64>().to_string(),
-            millis(quality.p50_us),
-            millis(quality.p99_us),
+            scenario_reports.iter().map(|report| report.evaluations).sum::<u64>().to_string(),
+            format_micros(quality.p50_us),
+            format_micros(quality.p99_us),
             if quality.settled_ms == u64::MAX {
                 "never".to_owned()
             } else {
@@ -81,15 +85,15 @@ pub(super) fn summary(reports: &[Report], plant: Option<Mutation>) -> String {
     format!("{table}\n{lines}{} runs, {} checks each: {verdict}\n", reports.len(), check::ALL.len())
 }
 
-/// One run in detail: a line for each figure, fault and failed check.
-pub(super) fn story(run: &Run) -> String {
+/// One run in detail: a line for each statistic, fault and failed check.
+pub(super) fn details(run: &Run) -> String {
     let report = &run.report;
     let mut text = String::new();
     let mut line = |name: &str, value: String| {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{name:<12}{value}");
     };
-    let o = report.outcomes;
+    let outcomes = report.outcomes;
     line(
         "run",
         format!(
@@ -100,19 +104,28 @@ pub(super) fn story(run: &Run) -> String {
     line("digest", report.trace_digest.clone());
     line(
         "answers",
-        format!("{} from memory, {} from a peer, {} evaluated", o.hits, o.fetched, o.computed),
+        format!(
+            "{} from memory, {} from a peer, {} evaluated",
+            outcomes.hits, outcomes.fetched, outcomes.computed
+        ),
     );
     line(
         "others",
-        format!("{} errors, {} callers gone, {} nodes gone", o.errors, o.abandoned, o.crashed),
+        format!(
+            "{} errors, {} abandoned, {} lost in crashes",
+            outcomes.errors, outcomes.abandoned, outcomes.crashed
+        ),
     );
-    line("evaluations", format!("{}, of them {} again", report.evaluations, report.duplicates));
+    line(
+        "evaluations",
+        format!("{}, including {} duplicates", report.evaluations, report.duplicates),
+    );
     line(
         "waits",
         format!(
             "{} median, {} 99th percentile",
-            millis(report.latency.p50),
-            millis(report.latency.p99)
+            format_micros(report.latency.p50),
+            format_micros(report.latency.p99)
         ),
     );
     line(
@@ -123,7 +136,7 @@ pub(super) fn story(run: &Run) -> String {
         "settled",
         report.settled.map_or("never".to_owned(), |after| format!("{after} ms after the faults")),
     );
-    for episode in run.episodes.iter().filter(|episode| episode.is_played()) {
+    for episode in run.episodes.iter().filter(|episode| episode.was_injected()) {
         line("fault", episode.describe());
     }
     for violation in &report.violations {
@@ -135,6 +148,6 @@ pub(super) fn story(run: &Run) -> String {
     text
 }
 
-fn millis(micros: u64) -> String {
+fn format_micros(micros: u64) -> String {
     format!("{}.{} ms", micros / 1000, micros % 1000 / 100)
 }

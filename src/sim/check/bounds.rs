@@ -1,4 +1,5 @@
-//! Invariant 8: no bound is ever exceeded.
+//! Checks the highest values seen in a run against their limits: questions in progress on one node,
+//! bytes in a network frame, and log entries (facts) in one announced batch.
 
 use super::{Check, Phase};
 use crate::limits::{BATCH_FACTS, MAX_FLIGHTS};
@@ -15,7 +16,7 @@ pub(super) const CHECK: Check = Check {
             ("bytes in a frame", peaks.frame, MAX_FRAME),
             ("facts in a batch", peaks.batch, BATCH_FACTS),
         ];
-        let beyond = all.into_iter().filter(|(_, peak, bound)| peak > bound);
-        beyond.map(|(what, peak, bound)| format!("{peak} {what}, the limit is {bound}")).collect()
+        let exceeded = all.into_iter().filter(|(_, peak, bound)| peak > bound);
+        exceeded.map(|(what, peak, bound)| format!("{peak} {what}, the limit is {bound}")).collect()
     },
 };

@@ -1,4 +1,4 @@
-//! A question with a timeout ends in time, unless the node was paused.
+//! Checks that a question with a timeout ends in time, unless a fault paused its node meanwhile.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::{Check, Phase};
 use crate::fabric::Time;
 use crate::sim::history::{Asked, History};
 
-/// The tolerance for late timers, in addition to a tenth for a slow clock.
+/// The tolerance for late timers.
 const GRACE: Duration = Duration::from_millis(20);
 
 pub(super) const CHECK: Check = Check {
@@ -17,22 +17,27 @@ pub(super) const CHECK: Check = Check {
 };
 
 fn run(history: &History) -> Vec<String> {
-    let late = |ask: &Asked| {
+    let overlong_wait = |ask: &Asked| {
         let timeout = ask.timeout?;
+        // The extra eighth allows for a node's clock, which may run up to 10% slow.
         let due = ask.at + timeout + timeout / 8 + GRACE;
-        let ended = ask.ends.first().map_or(history.end, |(at, _)| *at);
-        (ended > due && !paused(history, ask, ended)).then(|| ended - ask.at)
+        let ended = ask.outcomes.first().map_or(history.end, |(at, _)| *at);
+        (ended > due && !was_paused(history, ask, ended)).then(|| ended - ask.at)
     };
     let asks = history.asks.iter().enumerate();
-    asks.filter_map(|(n, ask)| {
-        Some(format!("ask {n} with timeout {:?} waited {:?}", ask.timeout?, late(ask)?))
+    asks.filter_map(|(number, ask)| {
+        Some(format!(
+            "ask {number} with timeout {:?} waited {:?}",
+            ask.timeout?,
+            overlong_wait(ask)?
+        ))
     })
     .collect()
 }
 
-fn paused(history: &History, ask: &Asked, ended: Time) -> bool {
+fn was_paused(history: &History, ask: &Asked, ended: Time) -> bool {
     history.nodes[ask.node]
         .pauses
         .iter()
-        .any(|(from, long)| *from <= ended && *from + *long >= ask.at)
+        .any(|(from, duration)| *from <= ended && *from + *duration >= ask.at)
 }

@@ -1,10 +1,11 @@
-//! Invariant 1: a delivered reply is the result of an evaluation of that question.
+//! Checks that every answer that an honest node gave to a caller came from an earlier evaluation of
+//! the same question. Answers are compared by digest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Check, Phase};
 use crate::id::ContentId;
-use crate::sim::history::{End, Evaluated, History, Source};
+use crate::sim::history::{Evaluated, History, Outcome, Source};
 
 pub(super) const CHECK: Check = Check {
     name: "delivered is evaluated",
@@ -14,49 +15,55 @@ pub(super) const CHECK: Check = Check {
 };
 
 fn run(history: &History) -> Vec<String> {
-    let mut outputs: BTreeMap<ContentId, Vec<&Evaluated>> = BTreeMap::new();
+    let mut by_question: BTreeMap<ContentId, Vec<&Evaluated>> = BTreeMap::new();
     history
         .evaluations
         .iter()
-        .for_each(|evaluated| outputs.entry(evaluated.id).or_default().push(evaluated));
-    let mut wrong = Vec::new();
-    for (n, ask) in history.asks.iter().enumerate().filter(|(_, ask)| history.is_honest(ask.node)) {
-        for (at, end) in &ask.ends {
-            let End::Answered { answer, source } = end else { continue };
-            let fits = |evaluated: &&Evaluated| {
-                let before = evaluated.to.is_some_and(|to| to <= *at);
-                // Questions without memory, and questions computed for this caller, were evaluated
-                // on this node.
-                let here = ask.class.is_memoised() && *source != Source::Computed
-                    || evaluated.node == ask.node;
-                before && here && evaluated.result == Some(Ok(*answer))
+        .for_each(|evaluated| by_question.entry(evaluated.id).or_default().push(evaluated));
+    let mut violations = Vec::new();
+    for (number, ask) in
+        history.asks.iter().enumerate().filter(|(_, ask)| history.is_honest(ask.node))
+    {
+        for (at, outcome) in &ask.outcomes {
+            let Outcome::Answered { answer, source } = outcome else { continue };
+            let explains_answer = |evaluated: &&Evaluated| {
+                let ended_before = evaluated.to.is_some_and(|to| to <= *at);
+                // The evaluation must be local if the node says that it computed the answer, or if
+                // answers of this class are never reused.
+                let may_be_remote = ask.class.is_memoised() && *source != Source::Computed;
+                let on_allowed_node = may_be_remote || evaluated.node == ask.node;
+                ended_before && on_allowed_node && evaluated.result == Some(Ok(*answer))
             };
-            if !outputs.get(&ask.id).is_some_and(|all| all.iter().any(fits)) {
+            if !by_question
+                .get(&ask.id)
+                .is_some_and(|evaluations| evaluations.iter().any(explains_answer))
+            {
                 let (id, node, answer) = (ask.id.short(), ask.node, answer.short());
-                wrong.push(format!(
-                    "ask {n} of {id} on node {node} got {answer}, which is no result of an evaluation ({source:?})"
+                violations.push(format!(
+                    "ask {number} of {id} on node {node} got {answer}, \
+                     which no evaluation produced ({source:?})"
                 ));
             }
         }
     }
-    for all in outputs.values_mut() {
-        all.retain(|one| history.is_honest(one.node));
+    for evaluations in by_question.values_mut() {
+        evaluations.retain(|evaluated| history.is_honest(evaluated.node));
     }
-    wrong.extend(disagreements(&outputs));
-    wrong
+    violations.extend(disagreements(&by_question));
+    violations
 }
 
 /// Honest evaluations of a reproducible question must agree.
-fn disagreements(outputs: &BTreeMap<ContentId, Vec<&Evaluated>>) -> Vec<String> {
-    let differ = |all: &&Vec<&Evaluated>| {
-        let reproducible = all.iter().filter(|evaluated| evaluated.class.is_reproducible());
+fn disagreements(by_question: &BTreeMap<ContentId, Vec<&Evaluated>>) -> Vec<String> {
+    let differ = |evaluations: &&Vec<&Evaluated>| {
+        let reproducible = evaluations.iter().filter(|evaluated| evaluated.class.is_reproducible());
         let answers: BTreeSet<_> =
             reproducible.filter_map(|evaluated| evaluated.result.as_ref()?.as_ref().ok()).collect();
         answers.len() > 1
     };
-    outputs
+    by_question
         .iter()
-        .filter(|(_, all)| differ(all))
+        .filter(|(_, evaluations)| differ(evaluations))
         .map(|(id, _)| format!("evaluations of {} differ", id.short()))
         .collect()
 }

@@ -1,5 +1,6 @@
-//! Invariant 4: what was acknowledged as durable survives every crash, and losses through flipped
-//! bits are reported.
+//! Checks that records that were acknowledged as durable survive every crash.
+//!
+//! Each time a node opens its ledger (its log on disk), the simulator lists the missing records.
 
 use super::{Check, Phase};
 use crate::sim::history::{Found, History, Missing, Opened};
@@ -7,28 +8,32 @@ use crate::sim::history::{Found, History, Missing, Opened};
 pub(super) const CHECK: Check = Check {
     name: "durable survives",
     phase: Phase::Safety,
-    about: "what was acknowledged as durable survives every crash; losses through flipped bits are reported",
+    about: "durable records survive every crash; losses through flipped bits are reported",
     run,
 };
 
 fn run(history: &History) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for opened in history.openings.iter().filter(|opened| history.is_honest(opened.node)) {
-        for gone in opened.missing.iter().filter(|gone| gone.durable && !explained(opened, gone)) {
-            let (node, id, seq) = (opened.node, gone.id.short(), gone.seq);
-            wrong.push(format!(
+        for missing in
+            opened.missing.iter().filter(|missing| missing.durable && !is_excused(opened, missing))
+        {
+            let (node, id, seq) = (opened.node, missing.id.short(), missing.seq);
+            violations.push(format!(
                 "node {node}: the durable record of {id} at {seq} is gone ({:?})",
-                gone.found
+                missing.found
             ));
         }
     }
-    wrong
+    violations
 }
 
-fn explained(opened: &Opened, gone: &Missing) -> bool {
-    match gone.found {
-        Found::Nothing => opened.restored || (opened.rotten && opened.reported),
-        Found::Quarantined => opened.rotten,
+/// Whether an injected fault excuses the loss: the disk was restored from an older snapshot, or
+/// bits were flipped and the ledger reported the damage. A quarantined entry is such a report.
+fn is_excused(opened: &Opened, missing: &Missing) -> bool {
+    match missing.found {
+        Found::Nothing => opened.restored || (opened.bit_rot && opened.damage_reported),
+        Found::Quarantined => opened.bit_rot,
         Found::Other => opened.restored,
     }
 }

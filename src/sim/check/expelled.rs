@@ -1,17 +1,20 @@
-//! Who was expelled is not believed any more.
+//! Checks that nodes that were expelled from the fleet are no longer trusted.
+//!
+//! In scenarios with an expulsion, the dishonest nodes compute wrong answers. Their answers can
+//! thus be recognized: no honest evaluation has the same result.
 
 use std::time::Duration;
 
 use super::{Check, Phase};
-use crate::sim::history::{Asked, End, History, Source};
+use crate::sim::history::{Asked, History, Outcome, Source};
 
-/// The tolerance for an answer that was checked just before the news came.
-const RACE: Duration = Duration::from_millis(10);
+/// The tolerance for an answer that was verified just before the node learned of the expulsion.
+const RACE_TOLERANCE: Duration = Duration::from_millis(10);
 
 pub(super) const CHECK: Check = Check {
     name: "expelled are not believed",
     phase: Phase::Liveness,
-    about: "every honest node hears who was expelled, and delivers no answer of theirs from then on",
+    about: "every honest node learns who was expelled, and then delivers none of their answers",
     run,
 };
 
@@ -19,25 +22,41 @@ fn run(history: &History) -> Vec<String> {
     if !history.expelled {
         return Vec::new();
     }
-    let honest = history.nodes.iter().enumerate().filter(|(_, story)| story.honest);
-    let deaf = honest.filter(|(_, story)| story.heard.is_none());
-    let mut wrong: Vec<_> =
-        deaf.map(|(place, _)| format!("node {place} has not heard who was expelled")).collect();
-    for (n, ask) in history.asks.iter().enumerate().filter(|(_, ask)| believes(history, ask)) {
+    let honest = history.nodes.iter().enumerate().filter(|(_, node)| node.honest);
+    let unaware = honest.filter(|(_, node)| node.learned_expulsion_at.is_none());
+    let mut violations: Vec<_> = unaware
+        .map(|(node_index, _)| format!("node {node_index} has not heard who was expelled"))
+        .collect();
+    for (number, ask) in
+        history.asks.iter().enumerate().filter(|(_, ask)| got_expelled_answer(history, ask))
+    {
         let (id, node) = (ask.id.short(), ask.node);
-        wrong.push(format!("ask {n} of {id} on node {node} got the answer of an expelled node"));
+        violations.push(format!(
+            "ask {number} of {id} on node {node} got the answer of an expelled node"
+        ));
     }
-    wrong
+    violations
 }
 
-/// Whether an honest node gave an answer that no honest node has computed, although it had heard.
-fn believes(history: &History, ask: &Asked) -> bool {
-    let Some((_, End::Answered { answer, source })) = ask.ends.first() else { return false };
-    let heard = history.nodes.get(ask.node).filter(|story| story.honest).and_then(|it| it.heard);
+/// Whether an honest node gave an answer that no honest node has computed, after it learned of the
+/// expulsion.
+fn got_expelled_answer(history: &History, ask: &Asked) -> bool {
+    let Some((_, Outcome::Answered { answer, source })) = ask.outcomes.first() else {
+        return false;
+    };
+    let learned_expulsion_at = history
+        .nodes
+        .get(ask.node)
+        .filter(|node| node.honest)
+        .and_then(|it| it.learned_expulsion_at);
     let by_honest = || {
-        history.evaluations.iter().any(|one| {
-            one.id == ask.id && one.result == Some(Ok(*answer)) && history.is_honest(one.node)
+        history.evaluations.iter().any(|evaluated| {
+            evaluated.id == ask.id
+                && evaluated.result == Some(Ok(*answer))
+                && history.is_honest(evaluated.node)
         })
     };
-    *source != Source::Computed && heard.is_some_and(|at| ask.at > at + RACE) && !by_honest()
+    *source != Source::Computed
+        && learned_expulsion_at.is_some_and(|at| ask.at > at + RACE_TOLERANCE)
+        && !by_honest()
 }

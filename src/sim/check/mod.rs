@@ -1,41 +1,42 @@
-//! The invariants of the design, one small check for each. After a run, a check sees the recorded
-//! [`History`] and nothing else.
+//! The invariants of a fleet, with one small check for each. After a simulated run, a check sees
+//! the recorded [`History`] and nothing else. Tests with real processes use some of the same
+//! checks.
 //!
-//! To add a check, add a file with a [`Check`] and list it in [`ALL`]. Tests with real processes
-//! use the same checks. Invariant: a check never fails because of an injected fault alone, and for
-//! each check there is a planted bug that makes it fail (see `sim::tests`).
+//! A check must never fail because of an injected fault alone. Most checks are themselves tested
+//! with a planted bug ([`Mutation`](super::Mutation)) that they must find.
+//!
+//! To add a check, add a file with a [`Check`] and list it in [`ALL`].
 
-mod accused;
-mod agreed;
-mod answers;
-mod asked_for;
-mod authors;
+mod accusations;
 mod bounds;
-mod broken;
+mod computed_once;
+mod connectivity;
 mod converged;
 mod deadlines;
 mod delivered;
 mod durable;
-mod ends;
 mod errors;
 mod expelled;
-mod once;
+mod observations;
+mod outcomes;
 mod positions;
 mod prefix;
+mod probes;
+mod producers;
 mod retracted;
 mod secrets;
 mod served;
-mod single;
-mod whole;
+mod single_flight;
+mod unexpected_failures;
+mod unrequested;
 mod workspaces;
 
 use serde::Serialize;
 
 use super::history::History;
-use super::report::Violation;
 
 /// The maximum number of violations that a check may report for one run.
-const MAX_LINES: usize = 20;
+const MAX_VIOLATIONS: usize = 20;
 
 /// When an invariant must hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -62,46 +63,57 @@ pub struct Check {
 
 /// All built-in checks.
 pub const ALL: &[Check] = &[
-    broken::CHECK,
-    ends::AT_MOST_ONCE,
-    ends::AT_LEAST_ONCE,
+    unexpected_failures::CHECK,
+    outcomes::AT_MOST_ONCE,
+    outcomes::AT_LEAST_ONCE,
     delivered::CHECK,
     workspaces::CHECK,
     errors::CHECK,
     deadlines::CHECK,
-    single::CHECK,
-    once::CHECK,
-    asked_for::CHECK,
+    single_flight::CHECK,
+    computed_once::CHECK,
+    unrequested::CHECK,
     durable::CHECK,
     prefix::CHECK,
     positions::CHECK,
-    authors::CHECK,
+    producers::CHECK,
     served::CHECK,
     retracted::CHECK,
-    accused::CHECK,
+    accusations::CHECK,
     bounds::CHECK,
     secrets::CHECK,
     expelled::CHECK,
-    whole::CHECK,
+    connectivity::CHECK,
     converged::CHECK,
-    agreed::CHECK,
-    answers::CHECK,
+    observations::CHECK,
+    probes::CHECK,
 ];
 
-/// Runs the checks on a history. `whole` says whether the run was completed. If not, liveness
-/// checks are left out.
+/// Runs the checks on a history. Liveness checks are skipped unless the run was `completed`, that
+/// is, not stopped before the fleet had its time to recover.
 #[must_use]
-pub fn judge(checks: &[Check], history: &History, whole: bool) -> Vec<Violation> {
-    let due = checks.iter().filter(|check| whole || check.phase == Phase::Safety);
-    let found = due.flat_map(|check| {
-        let lines = (check.run)(history).into_iter().take(MAX_LINES);
+pub fn find_violations(checks: &[Check], history: &History, completed: bool) -> Vec<Violation> {
+    let applicable = checks.iter().filter(|check| completed || check.phase == Phase::Safety);
+    let found = applicable.flat_map(|check| {
+        let lines = (check.run)(history).into_iter().take(MAX_VIOLATIONS);
         lines.map(|what| Violation { check: check.name, phase: check.phase, what })
     });
     found.collect()
 }
 
 /// The violation for a run that was stopped because it had too many events.
-pub(super) fn endless(events: u64) -> Violation {
+pub(super) fn event_limit_exceeded(events: u64) -> Violation {
     let what = format!("the run was stopped after {events} events");
     Violation { check: "comes to rest", phase: Phase::Liveness, what }
+}
+
+/// A check that failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Violation {
+    /// The name of the check.
+    pub check: &'static str,
+    /// The phase it belongs to.
+    pub phase: Phase,
+    /// What is wrong.
+    pub what: String,
 }

@@ -1,54 +1,58 @@
-//! A node does not serve or fetch a retracted answer again until it records it anew.
+//! Checks that a node that retracted an answer gives it to no later caller, whether from its own
+//! records or from a peer, unless the node itself computes the same answer again.
 
 use std::time::Duration;
 
 use super::{Check, Phase};
-use crate::sim::history::{Asked, End, History, Retracted, Source};
+use crate::sim::history::{Asked, History, Outcome, Retracted, Source};
 
-/// The tolerance for an answer that was checked just before the retraction.
-const RACE: Duration = Duration::from_millis(10);
+/// The tolerance for an answer that was verified just before the retraction.
+const RACE_TOLERANCE: Duration = Duration::from_millis(10);
 
 pub(super) const CHECK: Check = Check {
     name: "retracted is not served",
     phase: Phase::Safety,
-    about: "an answer is not served or fetched after its retraction, until the node records it anew",
+    about: "a retracted answer is not served or fetched until the node computes it again",
     run,
 };
 
 fn run(history: &History) -> Vec<String> {
-    let mut wrong = Vec::new();
-    for gone in history.retracted.iter().filter(|gone| gone.sure) {
+    let mut violations = Vec::new();
+    for retraction in history.retracted.iter().filter(|retraction| retraction.acknowledged) {
         let asks = history
             .asks
             .iter()
             .enumerate()
-            .filter(|(_, ask)| ask.node == gone.node && ask.id == gone.id);
-        for (n, ask) in asks.filter(|(_, ask)| serves(history, gone, ask)) {
-            wrong.push(format!(
-                "ask {n} on node {} got the retracted answer to {}",
+            .filter(|(_, ask)| ask.node == retraction.node && ask.id == retraction.id);
+        for (number, ask) in asks.filter(|(_, ask)| got_retracted_answer(history, retraction, ask))
+        {
+            violations.push(format!(
+                "ask {number} on node {} got the retracted answer to {}",
                 ask.node,
                 ask.id.short()
             ));
         }
     }
-    wrong
+    violations
 }
 
-fn serves(history: &History, gone: &Retracted, ask: &Asked) -> bool {
-    let Some((at, End::Answered { answer, source })) = ask.ends.first() else { return false };
-    // An older image of the disk does not contain the retraction.
-    let forgotten =
-        history.nodes.get(gone.node).is_some_and(|story| story.restored || story.rotten);
-    let anew = history.appended.iter().any(|entry| {
-        let here = entry.own
-            && entry.node == gone.node
-            && entry.id == gone.id
-            && entry.answer == gone.answer;
-        here && entry.at >= gone.at && entry.at <= *at
+fn got_retracted_answer(history: &History, retraction: &Retracted, ask: &Asked) -> bool {
+    let Some((at, Outcome::Answered { answer, source })) = ask.outcomes.first() else {
+        return false;
+    };
+    // A restored disk snapshot or a flipped bit may have erased the retraction.
+    let may_be_erased =
+        history.nodes.get(retraction.node).is_some_and(|node| node.restored || node.bit_rot);
+    let recomputed = history.appended.iter().any(|entry| {
+        let is_same_answer = entry.own
+            && entry.node == retraction.node
+            && entry.id == retraction.id
+            && entry.answer == retraction.answer;
+        is_same_answer && entry.at >= retraction.at && entry.at <= *at
     });
-    *answer == gone.answer
+    *answer == retraction.answer
         && *source != Source::Computed
-        && ask.at > gone.at + RACE
-        && !anew
-        && !forgotten
+        && ask.at > retraction.at + RACE_TOLERANCE
+        && !recomputed
+        && !may_be_erased
 }

@@ -1,4 +1,5 @@
-//! Invariant 9: a node's secret key appears in no frame and on no disk.
+//! Checks that a node's secret key appears in no network frame and on no disk. The simulator scans
+//! for the key, and notes in the history where it was found.
 
 use super::{Check, Phase};
 
@@ -7,14 +8,12 @@ pub(super) const CHECK: Check = Check {
     phase: Phase::Safety,
     about: "no frame and no ledger ever contains a node's secret key",
     run: |history| {
-        let leaks = history
-            .nodes
-            .iter()
-            .enumerate()
-            .flat_map(|(place, story)| story.leaks.iter().map(move |w| (place, w)));
+        let leaks = history.nodes.iter().enumerate().flat_map(|(node_index, node)| {
+            node.leaks.iter().map(move |location| (node_index, location))
+        });
         leaks
-            .map(|(place, place_of_leak)| {
-                format!("the secret key of node {place} was seen {place_of_leak}")
+            .map(|(node_index, location)| {
+                format!("the secret key of node {node_index} was seen {location}")
             })
             .collect()
     },

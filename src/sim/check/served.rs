@@ -1,4 +1,7 @@
-//! Invariant 5: a node announces only what it can serve.
+//! Checks that a node announces only answers that it can serve to its peers.
+//!
+//! An announcement lists facts: positions in the node's ledger (its log on disk), each with a
+//! fingerprint of the question that is answered there.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +16,12 @@ pub(super) const CHECK: Check = Check {
 };
 
 fn run(history: &History) -> Vec<String> {
-    let mut wrong = Vec::new();
+    [never_appended(history), unservable(history)].concat()
+}
+
+/// Announced facts that match no record that the node appended.
+fn never_appended(history: &History) -> Vec<String> {
+    let mut violations = Vec::new();
     let appended: BTreeSet<_> = history
         .appended
         .iter()
@@ -25,32 +33,47 @@ fn run(history: &History) -> Vec<String> {
             .facts
             .iter()
             .filter(|(seq, question)| !appended.contains(&(batch.node, *seq, *question)));
-        wrong.extend(not_there.map(|(seq, _)| {
+        violations.extend(not_there.map(|(seq, _)| {
             format!("node {} announced at {seq} an entry that it did not append", batch.node)
         }));
     }
-    for (place, last) in history.finals.iter().enumerate() {
-        let Some(story) = history.nodes.get(place).filter(|story| story.honest && !story.rotten)
+    violations
+}
+
+/// Announced answers that the node cannot serve at the end of the run, although they were not
+/// damaged by a fault, retracted, or produced by a node that was expelled.
+fn unservable(history: &History) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (node_index, state) in history.final_states.iter().enumerate() {
+        let Some(node) = history.nodes.get(node_index).filter(|node| node.honest && !node.bit_rot)
         else {
             continue;
         };
-        let torn = history
+        let damaged_by_crash = history
             .openings
             .iter()
-            .any(|opened| opened.node == place && opened.torn && opened.reported);
-        let retracted =
-            |id| history.retracted.iter().any(|gone| gone.node == place && gone.id == id);
-        // What came from an expelled node is not served.
+            .any(|opened| opened.node == node_index && opened.torn && opened.damage_reported);
+        let retracted = |id| {
+            history
+                .retracted
+                .iter()
+                .any(|retraction| retraction.node == node_index && retraction.id == id)
+        };
+
         let untrusted = |id| {
-            let by_liar = |name| history.nodes.iter().any(|one| !one.honest && one.name == name);
-            let mut entries = history.appended.iter().filter(|it| it.node == place && it.id == id);
+            let by_liar =
+                |producer| history.nodes.iter().any(|other| !other.honest && other.id == producer);
+            let mut entries =
+                history.appended.iter().filter(|it| it.node == node_index && it.id == id);
             history.expelled && entries.any(|entry| by_liar(entry.producer))
         };
-        let unserved =
-            last.unserved.iter().filter(|id| !torn && !retracted(**id) && !untrusted(**id));
-        wrong.extend(
-            unserved.map(|id| format!("node {} cannot serve {}", story.name.short(), id.short())),
+        let unserved = state
+            .unserved
+            .iter()
+            .filter(|id| !damaged_by_crash && !retracted(**id) && !untrusted(**id));
+        violations.extend(
+            unserved.map(|id| format!("node {} cannot serve {}", node.id.short(), id.short())),
         );
     }
-    wrong
+    violations
 }

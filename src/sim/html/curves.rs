@@ -1,18 +1,21 @@
-//! Draws two figures with curves over time: how far nodes are behind each other, and the share of
-//! answers that needed no evaluation.
+//! Draws two SVG line charts for the report of a simulated run: how many entries of each other's
+//! logs the nodes do not know yet, and the share of answers that needed no evaluation.
+//!
+//! Colours are CSS variables from `style.css`.
 
 use std::fmt::Write;
 
 use crate::sim::simulation::Run;
-use crate::sim::timeline::millis;
+use crate::sim::timeline::{Sample, millis};
 
 // All lengths are in units of the picture. The curves are between the margins.
 const WIDTH: f64 = 1100.0;
 const HEIGHT: f64 = 180.0;
-const LEFT: f64 = 46.0;
+const LEFT_MARGIN: f64 = 46.0;
 /// The last label of the time axis needs this space.
-const RIGHT: f64 = 36.0;
-const BOTTOM: f64 = 20.0;
+const RIGHT_MARGIN: f64 = 36.0;
+const TOP_MARGIN: f64 = 10.0;
+const BOTTOM_MARGIN: f64 = 20.0;
 
 struct Curve {
     colour: &'static str,
@@ -29,18 +32,18 @@ fn float(count: u64) -> f64 {
 
 /// How much of their neighbours' logs nodes do not know yet.
 pub(super) fn convergence(run: &Run) -> String {
-    let points = |value: fn(&crate::sim::Sample) -> u64| {
+    let points = |value: fn(&Sample) -> u64| {
         run.samples.iter().map(|sample| (sample.at, float(value(sample)))).collect()
     };
     let curves = [
         Curve {
-            colour: "var(--a)",
+            colour: "var(--blue)",
             name: "log positions not known",
             points: points(|sample| sample.behind),
         },
         Curve {
-            colour: "var(--b)",
-            name: "pairs behind",
+            colour: "var(--orange)",
+            name: "pairs of nodes in which one is behind",
             points: points(|sample| sample.pairs_behind),
         },
     ];
@@ -49,12 +52,12 @@ pub(super) fn convergence(run: &Run) -> String {
 
 /// The share of answers that needed no evaluation: between two samples, and since the start.
 pub(super) fn hit_ratio(run: &Run) -> String {
-    let between = |pair: &[crate::sim::Sample]| {
+    let between = |pair: &[Sample]| {
         let answered = pair[1].answered - pair[0].answered;
         (answered > 0)
             .then(|| (pair[1].at, float(pair[1].hits - pair[0].hits) * 100.0 / float(answered)))
     };
-    let so_far = |sample: &crate::sim::Sample| {
+    let so_far = |sample: &Sample| {
         (sample.answered > 0)
             .then(|| (sample.at, float(sample.hits) * 100.0 / float(sample.answered)))
     };
@@ -65,7 +68,7 @@ pub(super) fn hit_ratio(run: &Run) -> String {
             points: run.samples.windows(2).filter_map(between).collect(),
         },
         Curve {
-            colour: "var(--a)",
+            colour: "var(--blue)",
             name: "so far",
             points: run.samples.iter().filter_map(so_far).collect(),
         },
@@ -76,13 +79,14 @@ pub(super) fn hit_ratio(run: &Run) -> String {
 /// Draws curves in one picture. `unit` follows the labels of the vertical axis.
 fn draw(run: &Run, curves: &[Curve], unit: &str) -> String {
     let end = float(millis(run.history.end).max(1));
-    let top = curves
+    let max_value = curves
         .iter()
         .flat_map(|curve| &curve.points)
         .map(|(_, value)| *value)
         .fold(1.0_f64, f64::max);
-    let x = |at: u64| LEFT + float(at) / end * (WIDTH - LEFT - RIGHT);
-    let y = |value: f64| 10.0 + (1.0 - value / top) * (HEIGHT - BOTTOM - 10.0);
+    let x = |at: u64| LEFT_MARGIN + float(at) / end * (WIDTH - LEFT_MARGIN - RIGHT_MARGIN);
+    let y =
+        |value: f64| TOP_MARGIN + (1.0 - value / max_value) * (HEIGHT - BOTTOM_MARGIN - TOP_MARGIN);
     let mut svg = String::new();
     // Writing to a string cannot fail.
     let _ = write!(
@@ -90,24 +94,26 @@ fn draw(run: &Run, curves: &[Curve], unit: &str) -> String {
         "<svg width='100%' viewBox='0 0 {WIDTH} {HEIGHT}' role=img aria-label='curves over time'>"
     );
     for share in [0.0, 0.5, 1.0] {
-        let at = y(top * share);
+        let at = y(max_value * share);
         let _ = write!(
             svg,
-            "<line x1='{LEFT}' y1='{at:.1}' x2='{WIDTH}' y2='{at:.1}' stroke='var(--line)'/>"
+            "<line x1='{LEFT_MARGIN}' y1='{at:.1}' x2='{WIDTH}' y2='{at:.1}' stroke='var(--line)'/>"
         );
-        let _ = write!(svg, "<text x='0' y='{:.1}'>{:.0}{unit}</text>", at + 4.0, top * share);
+        let _ =
+            write!(svg, "<text x='0' y='{:.1}'>{:.0}{unit}</text>", at + 4.0, max_value * share);
     }
     let seconds = millis(run.history.end) / 1000;
     for second in (0..=seconds).step_by(usize::try_from((seconds / 10).max(1)).unwrap_or(1)) {
         let _ = write!(svg, "<text x='{:.1}' y='{HEIGHT}'>{second} s</text>", x(second * 1000));
     }
     // A dashed line marks the end of all faults.
-    if let Some(calm) = run.history.calm {
-        let at = x(millis(calm));
+    if let Some(healed_at) = run.history.healed_at {
+        let at = x(millis(healed_at));
         let _ = write!(
             svg,
-            "<line x1='{at:.1}' y1='0' x2='{at:.1}' y2='{:.0}' stroke='var(--good)' stroke-dasharray='6 3'/>",
-            HEIGHT - BOTTOM
+            "<line x1='{at:.1}' y1='0' x2='{at:.1}' y2='{:.0}' stroke='var(--good)' \
+             stroke-dasharray='6 3'/>",
+            HEIGHT - BOTTOM_MARGIN
         );
     }
     for curve in curves {

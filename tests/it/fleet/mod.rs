@@ -24,7 +24,7 @@ use evalmesh::ledger::{FileStorage, OpenParams};
 use evalmesh::request::{AnswerFrom, Class};
 use evalmesh::sim::check::{self, Check};
 use evalmesh::sim::history::{
-    Asked, End, Evaluated, Final, Found, History, Missing, NodeHistory, Opened, Source,
+    Asked, Evaluated, FinalState, Found, History, Missing, NodeHistory, Opened, Outcome, Source,
 };
 
 use self::halves::Halves;
@@ -117,15 +117,15 @@ impl Recording {
                     self.history.evaluations.push(evaluated);
                 }
                 self.answered.push((node, id, Instant::now()));
-                (id, End::Answered { answer, source })
+                (id, Outcome::Answered { answer, source })
             }
             Answer::Failed(why) => {
                 let id = ContentId::of(&n.to_le_bytes());
                 assert!(!probe, "node {node} does not answer: {why}");
-                (id, End::Error(EvalError::NotHeld { id, why: NotHeld::NeverSeen }))
+                (id, Outcome::Error(EvalError::NotHeld { id, why: NotHeld::NeverSeen }))
             }
         };
-        let (class, timeout, ends) = (Class::Portable, None, vec![(ended, end)]);
+        let (class, timeout, outcomes) = (Class::Portable, None, vec![(ended, end)]);
         self.history.asks.push(Asked {
             at,
             node,
@@ -136,7 +136,7 @@ impl Recording {
             steps: None,
             expected: None,
             probe,
-            ends,
+            outcomes,
         });
     }
 
@@ -161,7 +161,7 @@ impl Recording {
             let durable = self.durable.iter().filter(|(node, _)| *node == place).map(|(_, id)| *id);
             let opened = read(fleet.nodes[place].data(), &self.history, place, durable);
             self.history.openings.push(opened);
-            self.history.finals.push(Final { up: true, ..Final::default() });
+            self.history.final_states.push(FinalState { up: true, ..FinalState::default() });
         }
         assert!(!asked.is_empty());
         let due: Vec<Check> = check::ALL
@@ -170,7 +170,7 @@ impl Recording {
             .copied()
             .collect();
         assert_eq!(due.len(), SEEN_FROM_OUTSIDE.len(), "every name is that of a check");
-        assert_eq!(check::judge(&due, &self.history, true), []);
+        assert_eq!(check::find_violations(&due, &self.history, true), []);
     }
 }
 
@@ -185,7 +185,7 @@ fn read(
     durable: impl Iterator<Item = ContentId>,
 ) -> Opened {
     let storage = Arc::new(FileStorage::open(folder).expect("the process is gone"));
-    let opening = OpenParams::new(history.nodes[node].name, EpochId::from_bytes([0xEE; 16]), 1);
+    let opening = OpenParams::new(history.nodes[node].id, EpochId::from_bytes([0xEE; 16]), 1);
     let (writer, recovery) =
         CassetteWriter::open(storage, &opening, CassetteOptions::default()).expect("it opens");
     let cassette = writer.cassette();
@@ -197,8 +197,8 @@ fn read(
         found: Found::Nothing,
     });
     let missing = missing.collect();
-    let (restored, torn, rotten, reported) = (false, false, false, !recovery.is_clean());
-    Opened { node, at: history.end, restored, torn, rotten, reported, missing }
+    let (restored, torn, bit_rot, damage_reported) = (false, false, false, !recovery.is_clean());
+    Opened { node, at: history.end, restored, torn, bit_rot, damage_reported, missing }
 }
 
 #[test]
@@ -430,12 +430,12 @@ fn the_checks_find_errors_in_a_recorded_history() {
         at,
         restored: false,
         torn: false,
-        rotten: false,
-        reported: false,
+        bit_rot: false,
+        damage_reported: false,
         missing,
     });
     let answer = Digest::of(b"1");
-    let ends = vec![(at, End::Answered { answer, source: Source::Memory })];
+    let outcomes = vec![(at, Outcome::Answered { answer, source: Source::Memory })];
     let (class, answer_from) = (Class::Portable, AnswerFrom::Anywhere);
     history.asks.push(Asked {
         at,
@@ -447,9 +447,9 @@ fn the_checks_find_errors_in_a_recorded_history() {
         steps: None,
         expected: None,
         probe: false,
-        ends,
+        outcomes,
     });
-    let found: Vec<_> = check::judge(check::ALL, &history, true)
+    let found: Vec<_> = check::find_violations(check::ALL, &history, true)
         .into_iter()
         .map(|violation| violation.check)
         .collect();

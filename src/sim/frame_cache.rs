@@ -1,5 +1,6 @@
-//! A cache of frames that many nodes forward: an announcement or a manifest is encoded, decoded and
-//! verified once, and all nodes share the result.
+//! A cache of the network frames that many simulated nodes forward: announcements (new entries of a
+//! node's log) and manifests (lists of a log's segments). Each is encoded and decoded once, an
+//! announcement is also verified once, and all nodes share the result.
 //!
 //! Without the cache, ten thousand nodes would keep ten thousand copies of each announcement. All
 //! other frames are encoded and decoded each time. Invariant: what is shared was made by the real
@@ -23,23 +24,32 @@ const MAX_FRAMES: usize = 16 * 1024;
 const MAX_SEGMENTS: usize = 64 * 1024;
 
 /// A shared message with its frame. While it is kept here, no other value can have its address.
-struct Known {
+struct Cached {
     message: Message,
     bytes: Bytes,
-    /// The result of verifying it, once somebody asked.
+    /// The result of verifying its signature. `None` until a node has done so.
     verdict: Option<SignatureCheck>,
+}
+
+/// The keys under which one frame is cached.
+struct Addresses {
+    /// Of the message that was encoded.
+    sent: usize,
+    /// Of the message that the frame decodes to, which receivers may forward.
+    received: usize,
+    /// Of the frame's bytes.
+    frame: usize,
 }
 
 /// The cache.
 #[derive(Default)]
-pub(super) struct Frames {
+pub(super) struct FrameCache {
     /// Shared messages by their address.
-    known: BTreeMap<usize, Known>,
+    by_message: BTreeMap<usize, Cached>,
     /// For the address of each cached frame, the address of the message that it decodes to.
-    meanings: BTreeMap<usize, usize>,
-    /// Oldest first: the addresses of the message that was sent, of the message that its frame
-    /// decodes to, and of the frame.
-    order: VecDeque<[usize; 3]>,
+    decoded_by_frame: BTreeMap<usize, usize>,
+    /// The keys of the cached frames, oldest first.
+    eviction_queue: VecDeque<Addresses>,
     /// Checked parts of logs, by their digest.
     segments: BTreeMap<Digest, Bytes>,
 }
@@ -47,72 +57,80 @@ pub(super) struct Frames {
 /// The address of a message, if it is of a kind that is shared.
 fn address(message: &Message) -> Option<usize> {
     match message {
-        Message::Announce(told) => Some(Arc::as_ptr(told).addr()),
+        Message::Announce(announced) => Some(Arc::as_ptr(announced).addr()),
         Message::Manifest(manifest) => Some(Arc::as_ptr(manifest).addr()),
         _ => None,
     }
 }
 
-impl Frames {
+impl FrameCache {
     /// Encodes a message.
     pub(super) fn encode(&mut self, message: &Message) -> Result<Bytes, WireError> {
         let Some(sent) = address(message) else { return wire::encode(message) };
-        if let Some(known) = self.known.get(&sent) {
-            return Ok(known.bytes.clone());
+        if let Some(cached) = self.by_message.get(&sent) {
+            return Ok(cached.bytes.clone());
         }
         let bytes = wire::encode(message)?;
         // A frame that does not decode is left for the receiver to refuse.
         if let Ok(decoded) = wire::decode(&bytes)
             && let Some(received) = address(&decoded)
         {
-            let known = |message: &Message| Known {
+            let cached = |message: &Message| Cached {
                 message: message.clone(),
                 bytes: bytes.clone(),
                 verdict: None,
             };
-            self.known.insert(sent, known(message));
-            self.known.insert(received, known(&decoded));
-            self.meanings.insert(bytes.as_ptr().addr(), received);
-            self.order.push_back([sent, received, bytes.as_ptr().addr()]);
+            self.by_message.insert(sent, cached(message));
+            self.by_message.insert(received, cached(&decoded));
+            self.decoded_by_frame.insert(bytes.as_ptr().addr(), received);
+            self.eviction_queue.push_back(Addresses {
+                sent,
+                received,
+                frame: bytes.as_ptr().addr(),
+            });
         }
-        if self.order.len() > MAX_FRAMES
-            && let Some([sent, received, frame]) = self.order.pop_front()
+        if self.eviction_queue.len() > MAX_FRAMES
+            && let Some(Addresses { sent, received, frame }) = self.eviction_queue.pop_front()
         {
-            self.known.remove(&sent);
-            self.known.remove(&received);
-            self.meanings.remove(&frame);
+            self.by_message.remove(&sent);
+            self.by_message.remove(&received);
+            self.decoded_by_frame.remove(&frame);
         }
         Ok(bytes)
     }
 
     /// Decodes a frame.
     pub(super) fn decode(&self, bytes: &Bytes) -> Result<Message, WireError> {
-        let known =
-            self.meanings.get(&bytes.as_ptr().addr()).and_then(|message| self.known.get(message));
-        match known.filter(|known| known.bytes.len() == bytes.len()) {
-            Some(known) => Ok(known.message.clone()),
+        let cached = self
+            .decoded_by_frame
+            .get(&bytes.as_ptr().addr())
+            .and_then(|message| self.by_message.get(message));
+        // A prefix of a frame has the same address, so the length is compared too.
+        match cached.filter(|cached| cached.bytes.len() == bytes.len()) {
+            Some(cached) => Ok(cached.message.clone()),
             None => wire::decode(bytes),
         }
     }
 
-    /// The verdict on an announcement. `check` is called once for all nodes that share it.
-    pub(super) fn verdict(
+    /// Verifies the signature of an announcement. `verify` is called once for all nodes that share
+    /// it.
+    pub(super) fn verify_once(
         &mut self,
-        told: &Arc<Announcement>,
-        check: impl FnOnce() -> SignatureCheck,
+        announced: &Arc<Announcement>,
+        verify: impl FnOnce() -> SignatureCheck,
     ) -> SignatureCheck {
-        match self.known.get_mut(&Arc::as_ptr(told).addr()) {
-            Some(known) => *known.verdict.get_or_insert_with(check),
-            None => check(),
+        match self.by_message.get_mut(&Arc::as_ptr(announced).addr()) {
+            Some(cached) => *cached.verdict.get_or_insert_with(verify),
+            None => verify(),
         }
     }
 
     /// One shared copy of a segment that was checked.
-    pub(super) fn segment(&mut self, name: Digest, bytes: Bytes) -> Bytes {
+    pub(super) fn intern_segment(&mut self, digest: Digest, bytes: Bytes) -> Bytes {
         if self.segments.len() >= MAX_SEGMENTS {
             self.segments.clear();
         }
-        self.segments.entry(name).or_insert(bytes).clone()
+        self.segments.entry(digest).or_insert(bytes).clone()
     }
 }
 
@@ -134,18 +152,18 @@ mod tests {
 
     #[test]
     fn what_is_passed_on_is_one_value_and_one_frame() {
-        let mut frames = Frames::default();
-        let told = Message::Announce(announcement(0));
-        let frame = frames.encode(&told).expect("a frame");
-        assert_eq!(frame, wire::encode(&told).expect("the same"));
+        let mut frames = FrameCache::default();
+        let announced = Message::Announce(announcement(0));
+        let frame = frames.encode(&announced).expect("a frame");
+        assert_eq!(frame, wire::encode(&announced).expect("the same"));
         let [one, other] = [(); 2].map(|()| frames.decode(&frame).expect("a message"));
-        assert_eq!((&one, address(&one)), (&told, address(&other)));
+        assert_eq!((&one, address(&one)), (&announced, address(&other)));
         let passed_on = frames.encode(&one).expect("a frame");
         assert_eq!(passed_on.as_ptr(), frame.as_ptr());
         let Message::Announce(one) = one else { panic!("{one:?}") };
         let mut asked = 0;
         for _ in 0..3 {
-            let verdict = frames.verdict(&one, || {
+            let verdict = frames.verify_once(&one, || {
                 asked += 1;
                 SignatureCheck::Forged
             });
@@ -156,20 +174,20 @@ mod tests {
 
     #[test]
     fn other_bytes_mean_something_else_however_alike_they_are() {
-        let mut frames = Frames::default();
-        let told = Message::Announce(announcement(0));
-        let frame = frames.encode(&told).expect("a frame");
+        let mut frames = FrameCache::default();
+        let announced = Message::Announce(announcement(0));
+        let frame = frames.encode(&announced).expect("a frame");
         assert!(
             frames.decode(&frame.slice(..frame.len() - 1)).is_err(),
             "a part of it, at the same place"
         );
-        let mut twisted = frame.to_vec();
-        *twisted.last_mut().expect("bytes") ^= 1;
-        let twisted = frames.decode(&twisted.into()).expect("only the signature is another");
-        assert_ne!(twisted, told);
-        let Message::Announce(twisted) = twisted else { panic!("{twisted:?}") };
+        let mut tampered = frame.to_vec();
+        *tampered.last_mut().expect("bytes") ^= 1;
+        let tampered = frames.decode(&tampered.into()).expect("only the signature is another");
+        assert_ne!(tampered, announced);
+        let Message::Announce(tampered) = tampered else { panic!("{tampered:?}") };
         assert_eq!(
-            frames.verdict(&twisted, || SignatureCheck::Overloaded),
+            frames.verify_once(&tampered, || SignatureCheck::Overloaded),
             SignatureCheck::Overloaded
         );
         let elsewhere: NodeId = NodeId::from_bytes([9; 32]);
@@ -180,17 +198,20 @@ mod tests {
 
     #[test]
     fn what_is_remembered_is_bounded() {
-        let mut frames = Frames::default();
+        let mut frames = FrameCache::default();
         for first in 0..MAX_FRAMES as u64 + 10 {
             // Unsigned announcements are faster to make.
-            let mut told = announcement(0).as_ref().clone();
+            let mut announced = announcement(0).as_ref().clone();
             if first > 20 {
-                told.batch.items.clear();
+                announced.batch.items.clear();
             }
-            told.batch.first = first;
-            frames.encode(&Message::Announce(Arc::new(told))).expect("a frame");
+            announced.batch.first = first;
+            frames.encode(&Message::Announce(Arc::new(announced))).expect("a frame");
         }
-        assert_eq!(frames.order.len(), MAX_FRAMES);
-        assert!(frames.known.len() <= 2 * MAX_FRAMES && frames.meanings.len() <= MAX_FRAMES);
+        assert_eq!(frames.eviction_queue.len(), MAX_FRAMES);
+        assert!(
+            frames.by_message.len() <= 2 * MAX_FRAMES
+                && frames.decoded_by_frame.len() <= MAX_FRAMES
+        );
     }
 }

@@ -1,0 +1,230 @@
+//! [`Simulation`], the builder that configures and runs one simulation, and [`Run`], its result.
+//!
+//! A run has two phases. First, callers ask nodes questions (requests to evaluate a program) while
+//! faults are injected. Then all faults are healed, and the fleet gets time to recover. Afterwards
+//! checks look for violated invariants in the recorded [`History`].
+
+mod setup;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use super::NodeIndex;
+use super::check::{self, Check};
+use super::compute::Evaluator;
+use super::event::Event;
+use super::faults::{Action, Episode, FaultKind};
+use super::history::History;
+use super::mutate::Mutation;
+use super::report::Report;
+use super::scenario::{Pattern, Scenario, ScenarioError};
+use super::shared::Shared;
+use super::timeline::{Sample, SentFrame};
+use super::workload::{Ask, TURN_DURATION};
+use super::world::Watcher;
+use crate::fabric::Time;
+use crate::id::ContentId;
+
+/// A simulation that is ready to run.
+#[must_use = "a simulation does nothing until it is run"]
+pub struct Simulation<'a> {
+    scenario: Scenario,
+    /// Questions that replace those of the scenario.
+    asks: Option<Vec<Ask>>,
+    /// Replaces the built-in evaluator.
+    evaluator: Option<Box<dyn Evaluator>>,
+    checks: Vec<Check>,
+    /// The numbers of faults that are left out.
+    skip: BTreeSet<usize>,
+    /// Faults in addition to those of the scenario.
+    extra_faults: Vec<Episode>,
+    until: Option<Duration>,
+    /// A planted bug.
+    mutation: Option<Mutation>,
+    draw: bool,
+    watch: Option<Watcher<'a>>,
+}
+
+impl fmt::Debug for Simulation<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Simulation").field("scenario", &self.scenario.name).finish_non_exhaustive()
+    }
+}
+
+/// The result of a run.
+#[derive(Debug, Clone)]
+pub struct Run {
+    /// Statistics and failed checks.
+    pub report: Report,
+    /// Everything that happened, as the checks see it.
+    pub history: History,
+    /// The faults of the run.
+    pub episodes: Vec<Episode>,
+    /// Statistics sampled over time.
+    pub samples: Vec<Sample>,
+    /// For each pair `(observer, author)`, how many entries of the author's log the observer did
+    /// not know yet, summed over the samples.
+    pub lag: BTreeMap<(NodeIndex, NodeIndex), u64>,
+    /// The frames that were sent, if [`Simulation::draw`] was called.
+    pub sent_frames: Vec<SentFrame>,
+}
+
+impl<'a> Simulation<'a> {
+    /// Prepares a scenario.
+    pub fn new(scenario: Scenario) -> Self {
+        Self {
+            scenario,
+            asks: None,
+            evaluator: None,
+            checks: check::ALL.to_vec(),
+            skip: BTreeSet::new(),
+            extra_faults: Vec::new(),
+            until: None,
+            mutation: None,
+            draw: false,
+            watch: None,
+        }
+    }
+
+    /// Replaces the scenario's questions.
+    pub fn asks(mut self, asks: Vec<Ask>) -> Self {
+        self.asks = Some(asks);
+        self
+    }
+
+    /// Replaces the built-in evaluator.
+    pub fn evaluator(mut self, evaluator: impl Evaluator + 'static) -> Self {
+        self.evaluator = Some(Box::new(evaluator));
+        self
+    }
+
+    /// Adds a check.
+    pub fn check(mut self, check: Check) -> Self {
+        self.checks.push(check);
+        self
+    }
+
+    /// Leaves out the faults with these values of [`Episode::number`].
+    pub fn skip(mut self, episodes: impl IntoIterator<Item = usize>) -> Self {
+        self.skip.extend(episodes);
+        self
+    }
+
+    /// Drops all frames between these nodes and all others during this time, while their
+    /// connections seem to stay open.
+    pub fn black_holes(mut self, nodes: &[NodeIndex], from: Duration, to: Duration) -> Self {
+        let others =
+            (0..self.scenario.nodes).flat_map(|other| nodes.iter().map(move |node| (*node, other)));
+        let links =
+            others.filter(|(node, other)| node != other).flat_map(|(a, b)| [(a, b), (b, a)]);
+        let steps = links
+            .flat_map(|(a, b)| [(from, Action::Cut(a, b)), (to, Action::Uncut(a, b))])
+            .collect();
+        self.extra_faults.push(Episode {
+            // Not part of the numbered plan.
+            number: usize::MAX,
+            kind: FaultKind::OneWay,
+            from,
+            to,
+            nodes: nodes.to_vec(),
+            steps,
+        });
+        self
+    }
+
+    /// Stops the run at this time. If that is before its planned end, liveness checks are skipped.
+    pub fn until(mut self, until: Duration) -> Self {
+        self.until = Some(until);
+        self
+    }
+
+    /// Plants a bug, to see whether a check finds it.
+    pub fn mutate(mut self, mutation: Mutation) -> Self {
+        self.mutation = Some(mutation);
+        self
+    }
+
+    /// Records the frames that are sent, for the diagram in [`html::page`](super::html::page).
+    pub fn draw(mut self) -> Self {
+        self.draw = true;
+        self
+    }
+
+    /// Calls `watch` before each event with its time, its node and a description.
+    pub fn watch(mut self, watch: Watcher<'a>) -> Self {
+        self.watch = Some(watch);
+        self
+    }
+
+    /// Runs the simulation.
+    pub fn run(mut self) -> Result<Run, ScenarioError> {
+        self.scenario.validate()?;
+        let heal_at = self.heal_time();
+        let end = heal_at + self.scenario.settle;
+        let mut world = self.build_world(heal_at)?;
+        let retractions = world.workload.plan_retractions(&self.scenario);
+        world.schedule(heal_at, &retractions);
+        // When dishonest nodes are expelled from the fleet. Zero means never.
+        let expelled = self.scenario.liars.expelled;
+        if !expelled.is_zero() {
+            world.shared.queue.schedule_at(Time(expelled), Event::Expel);
+        }
+        let stop = self.until.map_or(end, |until| until.min(end));
+        world.run(Time(stop), self.watch.take());
+        let completed = stop == end && !world.event_limit_exceeded;
+        let asked: Vec<ContentId> =
+            world.workload.questions.iter().map(|question| question.id).collect();
+        let node_ids: Vec<_> = world.machines.iter().map(|machine| machine.id).collect();
+        for (node_index, machine) in world.machines.iter_mut().enumerate() {
+            let secret = machine.identity.seed();
+            let history = &mut world.shared.history;
+            if history.nodes[node_index].honest && machine.disk.contains(&secret) {
+                history.nodes[node_index].leaks.push("on its disk".to_owned());
+            }
+            let (state, opened) = machine.finish(node_index, &node_ids, history, &asked);
+            history.final_states.push(state);
+            history.openings.extend(opened);
+        }
+        let traffic = world.shared.network.traffic;
+        let Shared { mut queue, history, sent_frames, propagation, .. } = world.shared;
+        let mut violations = check::find_violations(&self.checks, &history, completed);
+        if world.event_limit_exceeded {
+            violations.push(check::event_limit_exceeded(queue.processed()));
+        }
+        let digest = queue.digest();
+        let report = Report::new(
+            &self.scenario,
+            (digest, queue.processed()),
+            &history,
+            &world.samples,
+            traffic,
+            violations,
+        );
+        let report = Report { news: propagation.summary(), ..report };
+        let sent_frames = sent_frames.map(|sent_frames| sent_frames.0).unwrap_or_default();
+        let lag = world.lag;
+        Ok(Run {
+            report,
+            history,
+            episodes: world.episodes,
+            samples: world.samples,
+            lag,
+            sent_frames,
+        })
+    }
+
+    /// When all faults end: after the scenario's `faulty` period, or later if the workload needs
+    /// longer to ask its questions.
+    fn heal_time(&self) -> Duration {
+        let turns = match (&self.asks, self.scenario.workload.pattern) {
+            // Each asking node gets one turn, after an idle one at the start.
+            (None, Pattern::Turns) => {
+                TURN_DURATION * u32::try_from(self.scenario.askers().len() + 1).unwrap_or(u32::MAX)
+            }
+            _ => Duration::ZERO,
+        };
+        let last = self.asks.iter().flatten().map(|ask| ask.at).max().unwrap_or_default();
+        self.scenario.faulty.max(turns).max(last + Duration::from_nanos(1))
+    }
+}

@@ -1,0 +1,191 @@
+//! Builds the initial [`World`] of a simulation from its scenario: machines, network, planned
+//! questions and planned faults (episodes). Everything random derives from the scenario's seed.
+//!
+//! The last `liars.count` nodes are liars, which falsify their messages. A [`Mutation`] is a bug
+//! that is planted in all nodes on purpose, to test the checks.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Simulation;
+use crate::fabric::Time;
+use crate::identity::{Signer, Verifier};
+use crate::membership::{Members, Role};
+use crate::sim::clock::Clock;
+use crate::sim::compute::SyntheticEvaluator;
+use crate::sim::disk::Disk;
+use crate::sim::frame_cache::FrameCache;
+use crate::sim::history::{History, NodeHistory};
+use crate::sim::liar::Liar;
+use crate::sim::machine::Machine;
+use crate::sim::mutate::{AcceptAllVerifier, Mutation};
+use crate::sim::network::Network;
+use crate::sim::propagation::PropagationMeter;
+use crate::sim::queue::Queue;
+use crate::sim::rng::{Purpose, Rng};
+use crate::sim::scenario::{Scenario, ScenarioError};
+use crate::sim::shared::{Environment, Shared};
+use crate::sim::signatures::{Key, SignatureCache};
+use crate::sim::timeline::FrameLog;
+use crate::sim::topology::topology;
+use crate::sim::workload::Workload;
+use crate::sim::workspace::Workspace;
+use crate::sim::world::World;
+use crate::sim::{NodeIndex, faults};
+
+impl Simulation<'_> {
+    /// Builds the world, with no event scheduled yet. `heal_at` is when all faults will end.
+    pub(super) fn build_world(&mut self, heal_at: Duration) -> Result<World, ScenarioError> {
+        let workload = self.build_workload(heal_at)?;
+        let scenario = &self.scenario;
+        let seed = scenario.seed;
+        let mutation = self.mutation;
+        let first_liar = scenario.nodes - scenario.liars.count;
+
+        let (neighbours, signatures) = (topology(scenario), SignatureCache::default());
+        let mut episodes = faults::plan(scenario, &neighbours);
+        let machines = build_machines(scenario, neighbours, &signatures, mutation);
+        let node_history = |(node_index, machine): (NodeIndex, &Machine)| NodeHistory {
+            honest: node_index < first_liar,
+            ..NodeHistory::new(machine.id)
+        };
+        let history = History {
+            nodes: machines.iter().enumerate().map(node_history).collect(),
+            expects_single_evaluation: scenario.expects_single_evaluation(),
+            ..History::default()
+        };
+        let verifier: Box<dyn Verifier> = match mutation {
+            Some(Mutation::TrustEverybody) => Box::new(AcceptAllVerifier),
+            _ => Box::new(signatures),
+        };
+        let synthetic =
+            SyntheticEvaluator { questions: scenario.questions, compute: scenario.compute };
+        let shared = Shared {
+            queue: Queue::default(),
+            frame_cache: FrameCache::default(),
+            network: Network::new(scenario.network, seed, scenario.nodes),
+            node_indexes: machines
+                .iter()
+                .enumerate()
+                .map(|(node_index, machine)| (machine.id, node_index))
+                .collect(),
+            verifier,
+            members: Arc::new(initial_members(&machines)),
+            history,
+            evaluator: self.evaluator.take().unwrap_or_else(|| Box::new(synthetic)),
+            disk: scenario.disk,
+            mesh_peers: scenario.mesh,
+            bootstrap: scenario.bootstrap,
+            max_connections: scenario.connections,
+            devices: scenario.devices,
+            threads: scenario.compute.threads.unwrap_or(usize::MAX),
+            event_duration: scenario.compute.event,
+            propagation: PropagationMeter::default(),
+            environments: (0..scenario.nodes)
+                .map(|node_index| environment(scenario, node_index))
+                .collect(),
+            mutation,
+            evaluations_started: 0,
+            deliveries: 0,
+            sent_frames: self.draw.then(FrameLog::default),
+        };
+        episodes.append(&mut self.extra_faults);
+        // Skipped faults stay in the list without steps, so that the others keep their indexes.
+        episodes.iter_mut().filter(|e| self.skip.contains(&e.number)).for_each(|e| e.steps.clear());
+        // The streams with low numbers belong to the kinds of faults.
+        let connection_rng = Rng::stream(seed, Purpose::Faults, u64::MAX);
+        Ok(World {
+            shared,
+            machines,
+            workload,
+            episodes,
+            connection_rng,
+            samples: Vec::new(),
+            event_limit_exceeded: false,
+            lag: BTreeMap::new(),
+        })
+    }
+
+    /// The plan of all questions, with those that are asked after all faults to check that the
+    /// nodes answer again.
+    fn build_workload(&mut self, heal_at: Duration) -> Result<Workload, ScenarioError> {
+        let scenario = &self.scenario;
+        let mut workload = match self.asks.take() {
+            None => Workload::from_scenario(scenario),
+            Some(asks) => Workload::from_asks(asks)
+                .map_err(|error| ScenarioError::Text(format!("a question: {error}")))?,
+        };
+        if let Some(wrong) = workload.asks.iter().find(|ask| ask.node >= scenario.nodes) {
+            let bound = format!("below the number of nodes, {}", scenario.nodes);
+            return Err(ScenarioError::Bound {
+                what: "node of a question",
+                found: wrong.node.to_string(),
+                bound,
+            });
+        }
+        let first_liar = scenario.nodes - scenario.liars.count;
+        let honest = scenario.askers().into_iter().filter(|node_index| *node_index < first_liar);
+        workload.add_probes(heal_at, &honest.collect::<Vec<_>>());
+        Ok(workload)
+    }
+}
+
+/// One machine for each node, with its key and an empty disk.
+fn build_machines(
+    scenario: &Scenario,
+    neighbours: Vec<Vec<NodeIndex>>,
+    signatures: &SignatureCache,
+    mutation: Option<Mutation>,
+) -> Vec<Machine> {
+    let askers = scenario.askers();
+    let machine = |(node_index, neighbours): (NodeIndex, Vec<NodeIndex>)| {
+        let stream = |purpose| Rng::stream(scenario.seed, purpose, node_index as u64);
+        let mut secret = [0; 32];
+        let mut rng = stream(Purpose::Identity);
+        secret[..16].copy_from_slice(&rng.bytes());
+        secret[16..].copy_from_slice(&rng.bytes());
+        // The nodes whose logs of answers this node must know at the end: its neighbours, plus all
+        // asking nodes if a gossip overlay relays logs, or all nodes if they discover each other.
+        let mut followed: BTreeSet<_> = neighbours.iter().copied().collect();
+        if scenario.is_overlay() {
+            followed.extend(askers.iter().filter(|author| **author != node_index));
+        }
+        if scenario.bootstrap {
+            followed.extend((0..scenario.nodes).filter(|other| *other != node_index));
+        }
+        let key = Key::new(secret, signatures);
+        let disk = Disk::new(scenario.disk, mutation);
+        Machine::new(key, disk, neighbours, followed.into_iter().collect(), stream(Purpose::Epochs))
+    };
+    neighbours.into_iter().enumerate().map(machine).collect()
+}
+
+/// The environment of a node at the start.
+fn environment(scenario: &Scenario, node_index: NodeIndex) -> Environment {
+    let stream = |purpose| Rng::stream(scenario.seed, purpose, node_index as u64);
+    let liars = &scenario.liars;
+    let liar = (node_index >= scenario.nodes - liars.count)
+        .then(|| Liar::new(stream(Purpose::Lies), liars));
+    Environment {
+        clock: Clock::new(scenario.clock, &mut stream(Purpose::Clock)),
+        compute_rng: stream(Purpose::Compute),
+        io_rng: stream(Purpose::Disk),
+        liar,
+        workspace: Workspace::new(scenario.workspaces),
+        disk_slowdown: 1,
+        paused_until: Time::default(),
+        backlog: VecDeque::new(),
+        trust: None,
+    }
+}
+
+/// The members of the fleet: the first node has invited all others.
+fn initial_members(machines: &[Machine]) -> Members {
+    let founder = &machines[0].identity;
+    let mut members = Members::new(founder.node());
+    let invite = |guest: &Machine| members.sign(founder, guest.id, Some(Role::Member));
+    let grants: Vec<_> = machines[1..].iter().map(invite).collect();
+    members.merge(founder.node(), grants);
+    members
+}
