@@ -180,6 +180,8 @@ mod tests {
                 && !page.contains("<script")
         );
         assert!(page.matches("<line").count() > 100, "frames are drawn");
+        let announcement = "stroke='var(--purple)' stroke-width='.7'><title>announce ";
+        assert!(page.contains(announcement), "announcements have the colour of the legend");
         assert_eq!(page.matches("<svg").count(), 4);
         assert_eq!(page.matches("<svg").count(), page.matches("</svg>").count());
         assert!(

@@ -27,8 +27,8 @@ const MAX_ROWS: usize = 60;
 /// messages are orange.
 const MESSAGE_GROUPS: [(&str, &str, &[&str]); 4] = [
     ("asks", "var(--blue)", &["ask", "get-chunk", "cancel"]),
-    ("answers", "var(--good)", &["held", "not-held", "chunk"]),
-    ("announcements", "var(--purple)", &["batch", "pull"]),
+    ("answers", "var(--good)", &["held", "not-held", "chunk", "leaves", "leaf"]),
+    ("announcements", "var(--purple)", &["announce", "pull"]),
     ("handshakes", "var(--dim)", &["hello"]),
 ];
 
