@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""What `evalmesh run` costs before a command: an answer from memory as a whole process, and the processor
-time of a run that is observed against the bare command.
+"""What `evalmesh run` costs before a command: an answer from memory as a whole process, and the
+processor time of a run that is observed against the bare command.
 
     cargo build --release && benches/commands.py target/release/evalmesh
 """
+
 import os
 import resource
 import shutil
@@ -35,15 +36,21 @@ def main():
     with tempfile.TemporaryDirectory() as folder:
         os.environ["EVALMESH_DATA"] = os.path.join(folder, "data")
         os.environ.pop("CARGO_TARGET_DIR", None)
-        first, second = (shutil.copytree(PROJECT, os.path.join(folder, name)) for name in ("a", "b"))
+        first, second = (
+            shutil.copytree(PROJECT, os.path.join(folder, name)) for name in ("a", "b")
+        )
         for clone in (first, second):
             os.makedirs(os.path.join(clone, ".git"))
         test = ["cargo", "test", "--quiet", "--offline"]
         run = [PROGRAM, "run"]
-        subprocess.run(run + test, cwd=first, stdin=subprocess.DEVNULL, capture_output=True, check=True)
+        subprocess.run(
+            run + test, cwd=first, stdin=subprocess.DEVNULL, capture_output=True, check=True
+        )
         print(f"{'answered from memory':32}{'wall ms':>9}{'cpu ms':>9}")
         for name, clone in (("in the same clone", first), ("in another clone", second)):
-            print(f"{name:32}{measure(run + test, clone)[0]:9.1f}{measure(run + test, clone)[1]:9.1f}")
+            print(
+                f"{name:32}{measure(run + test, clone)[0]:9.1f}{measure(run + test, clone)[1]:9.1f}"
+            )
         print(f"\n{'run and observed, cpu ms':32}{'bare':>9}{'observed':>9}{'ratio':>9}")
         target = os.path.join(first, "target")
         rows = [

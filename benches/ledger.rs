@@ -1,8 +1,8 @@
 //! Figures of the ledger alone: `cargo bench --no-default-features --bench ledger [-- PART
 //! [SCALE]]`.
 //!
-//! Parts: durable, bulk, get, open, verify, budget, all. `benches/peers` compares the same workload with
-//! other stores.
+//! Parts: durable, bulk, get, open, verify, budget, all. `benches/peers` compares the same workload
+//! with other stores.
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -89,7 +89,8 @@ fn bulk(records: u64) {
     let cpu = process_cpu().as_secs_f64() * 1e6 / records as f64;
     let amplification = (written() - before) as f64 / (records as f64 * VALUE as f64);
     println!(
-        "bulk appends: {rate:>9.0} /s, {cpu:.2} us CPU each, {amplification:.3} bytes written for each byte of payload"
+        "bulk appends: {rate:>9.0} /s, {cpu:.2} us CPU each, {amplification:.3} bytes \
+         written for each byte of payload"
     );
 }
 
@@ -114,9 +115,8 @@ fn get(records: u64) {
     let stats = store.cassette().stats();
     println!("random get, disk tier: {disk:.3} us CPU ({cold:.3} the first time)");
     println!("index: {:.1} bytes a record", stats.index_bytes as f64 / records as f64);
-    assert!(
-        matches!(store.cassette().lookup(key(1)), Ok(evalmesh::cassette::Lookup::Hit(held)) if held.tier == Tier::Disk)
-    );
+    assert!(matches!(store.cassette().lookup(key(1)), Ok(evalmesh::cassette::Lookup::Hit(held))
+            if held.tier == Tier::Disk));
 }
 
 /// How fast everything is checked: frames, payloads, leaves, roots.

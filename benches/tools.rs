@@ -1,5 +1,5 @@
-//! Measures how long a remembered answer of a tool takes that read some files, beside the time to ask
-//! the system about each of these files.
+//! Measures how long a remembered answer of a tool takes that read some files, beside the time to
+//! ask the system about each of these files.
 //!
 //! ```sh
 //! cargo bench --no-default-features --features node --bench tools

@@ -1,5 +1,5 @@
-//! A small agent that reads the documents of this repository. Its tools are remembered, so when it does
-//! its work again on another node, no tool runs.
+//! A small agent that reads the documents of this repository. Its tools are remembered, so when it
+//! does its work again on another node, no tool runs.
 //!
 //! ```sh
 //! cargo run --example agent_tool

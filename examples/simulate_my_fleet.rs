@@ -39,7 +39,8 @@ fn compiler(_node: usize, request: &Request, random: &mut Rng) -> Evaluation {
 const SAVED: Check = Check {
     name: "two of three builds are free",
     phase: Phase::Liveness,
-    about: "compilations that run to their end stay below a third of the asks: one that an answer overtakes is ended after a moment",
+    about: "compilations that run to their end stay below a third of the asks: one that \
+        an answer overtakes is ended after a moment",
     run: saved,
 };
 
@@ -54,7 +55,8 @@ fn saved(history: &History) -> Vec<String> {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let bad_switch = Scenario {
         name: "my build farm".to_owned(),
-        about: "twenty developers, sixty files, and a switch that drops one frame in twenty and splits the fleet twice"
+        about: "twenty developers, sixty files, and a switch that drops one frame in \
+            twenty and splits the fleet twice"
             .to_owned(),
         seed: 7,
         nodes: NODES,
@@ -71,7 +73,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .run()?;
     let report = &run.report;
     println!(
-        "{} asks: {} from memory, {} from a peer, {} compiled; half waited at most {} ms, 99 of 100 at most {} ms",
+        "{} asks: {} from memory, {} from a peer, {} compiled; half waited at most {} ms, \
+         99 of 100 at most {} ms",
         run.history.asks.len(),
         report.outcomes.hits,
         report.outcomes.fetched,

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Build tools that use the fleet as their cache: each builds a small project through one node. The same build
-through another node must come from the cache, also after the first node was stopped.
+"""Build tools that use the fleet as their cache: each builds a small project through one node. The
+same build through another node must come from the cache, also after the first node was stopped.
 
-    tests/build_tools.py                 all tools; moon, nx and turbo come from npm, into target/build_tools (300 MB)
+    tests/build_tools.py                 all tools; installs 300 MB from npm into target/build_tools
     tests/build_tools.py bazel ccache    only these
     EVALMESH=path tests/build_tools.py   with this executable instead of target/debug/evalmesh
 
@@ -25,7 +25,8 @@ PACKAGES = {"moon": "@moonrepo/cli@2.5.5", "nx": "nx@21", "turbo": "turbo@2"}
 
 BUILD = "mkdir -p dist && tr a-z A-Z < in > dist/out && echo built"
 PACKAGE = '{"name": "a", "version": "1.0.0", "scripts": {"build": "%s"}}' % BUILD
-# The files of a project, what builds it without what the last build left, and what it says when nothing was built.
+# The files of a project, what builds it without what the last build left, and what it says when
+# nothing was built.
 TOOLS = {
     "bazel": (
         {"WORKSPACE": "", "BUILD": 'genrule(name = "a", outs = ["o"], cmd = "echo built > $@")\n'},
@@ -34,33 +35,55 @@ TOOLS = {
     ),
     "ccache": (
         {"a.c": "int f(void) { return 1; }\n"},
-        ["sh", "-c", "CCACHE_DIR={fresh} ccache cc -c a.c && CCACHE_DIR={fresh} ccache --print-stats"],
+        [
+            "sh",
+            "-c",
+            "CCACHE_DIR={fresh} ccache cc -c a.c && CCACHE_DIR={fresh} ccache --print-stats",
+        ],
         r"remote_storage_hit\s+[1-9]",
     ),
     "moon": (
-        {".gitignore": ".moon/cache\n", "a/in": "a\n",
-         "a/moon.yml": "tasks:\n  build:\n    script: '%s'\n    inputs: ['in']\n    outputs: ['dist']\n" % BUILD},
+        {
+            ".gitignore": ".moon/cache\n",
+            "a/in": "a\n",
+            "a/moon.yml": "tasks:\n  build:\n    script: '%s'\n    inputs: ['in']\n    outputs: ['dist']\n"
+            % BUILD,
+        },
         ["moon", "run", "a:build"],
         "cached from remote",
     ),
     "nx": (
-        {"package.json": '{"name": "root", "private": true, "workspaces": ["packages/*"]}',
-         "nx.json": '{"targetDefaults": {"build": {"cache": true, "outputs": ["{projectRoot}/dist"]}}}',
-         "packages/a/package.json": PACKAGE, "packages/a/in": "a\n"},
+        {
+            "package.json": '{"name": "root", "private": true, "workspaces": ["packages/*"]}',
+            "nx.json": '{"targetDefaults": {"build": {"cache": true, "outputs": ["{projectRoot}/dist"]}}}',
+            "packages/a/package.json": PACKAGE,
+            "packages/a/in": "a\n",
+        },
         ["nx", "run", "a:build"],
         "remote cache",
     ),
     "turbo": (
-        {"package.json": '{"name": "root", "private": true, "packageManager": "npm@10.0.0", "workspaces": ["packages/*"]}',
-         "package-lock.json": '{"name": "root", "lockfileVersion": 3, "packages": {}}',
-         "turbo.json": '{"tasks": {"build": {"outputs": ["dist/**"]}}}',
-         "packages/a/package.json": PACKAGE, "packages/a/in": "a\n"},
+        {
+            "package.json": '{"name": "root", "private": true, "packageManager": "npm@10.0.0", "workspaces": ["packages/*"]}',
+            "package-lock.json": '{"name": "root", "lockfileVersion": 3, "packages": {}}',
+            "turbo.json": '{"tasks": {"build": {"outputs": ["dist/**"]}}}',
+            "packages/a/package.json": PACKAGE,
+            "packages/a/in": "a\n",
+        },
         ["turbo", "run", "build", "--cache=remote:rw"],
         "1 cached",
     ),
 }
 # Where tools keep what they built, beside the cache of the fleet.
-LOCAL = (".moon/cache", ".nx", ".turbo", "a/dist", "packages/a/dist", "node_modules/.cache", "packages/a/.turbo")
+LOCAL = (
+    ".moon/cache",
+    ".nx",
+    ".turbo",
+    "a/dist",
+    "packages/a/dist",
+    "node_modules/.cache",
+    "packages/a/.turbo",
+)
 
 
 def ran(*command, **more):
@@ -77,12 +100,14 @@ def node(folder):
 
 
 def configure(tool, folder, settings):
-    """Does what a person does with the settings that evalmesh prints: pastes them. Returns the variables."""
+    """Applies the settings that evalmesh prints, as a user would. Returns the variables."""
     if tool == "bazel":
         (folder / ".bazelrc").write_text(settings)
     if tool == "moon":
         (folder / ".moon").mkdir(exist_ok=True)
-        (folder / ".moon/workspace.yml").write_text("projects: ['a']\n" + re.sub("#.*\n", "", settings))
+        (folder / ".moon/workspace.yml").write_text(
+            "projects: ['a']\n" + re.sub("#.*\n", "", settings)
+        )
     return dict(re.findall(r"export (\w+)='?([^'\n]*)'?", settings))
 
 
@@ -108,7 +133,9 @@ def main():
     packages = [PACKAGES[tool] for tool in wanted if tool in PACKAGES]
     if packages:
         FROM_NPM.mkdir(parents=True, exist_ok=True)
-        ran("npm", "install", "--no-audit", "--no-fund", "--prefix", FROM_NPM, *packages, check=True)
+        ran(
+            "npm", "install", "--no-audit", "--no-fund", "--prefix", FROM_NPM, *packages, check=True
+        )
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]

@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
-# Puts three software Vulkan drivers into target/drivers, for machines without a GPU: two that are right (Mesa's lavapipe and SwiftShader) and
-# one that must be refused (Debian 12's own lavapipe, whose loops end after 65,535 iterations). Needs no root and changes nothing outside
-# that folder: packages are downloaded through apt, held against a version and a checksum, and taken apart there.
+# Puts three software Vulkan drivers into target/drivers, for machines without a GPU: two that are
+# right (Mesa's lavapipe and SwiftShader) and one that must be refused (Debian 12's own lavapipe,
+# whose loops end after 65,535 iterations). Needs no root and changes nothing outside that folder:
+# packages are downloaded through apt, held against a version and a checksum, and taken apart there.
 #
 #   tests/drivers.sh          makes what is missing; quick when nothing is
 #   tests/drivers.sh env      prints the variables under which programs load the two sound drivers: eval "$(tests/drivers.sh env)"
 #
-# Exit codes: 0 done; 3 this system has no pinned drivers (not Debian 12 on x86-64); 1 anything else, with a line that says what.
+# Exit codes: 0 done; 3 this system has no pinned drivers (not Debian 12 on x86-64); 1 anything
+# else, with a line that says what.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -20,7 +22,8 @@ drivers=(
     "old|mesa-vulkan-drivers|22.3.6-1+deb12u2|21f9ecf52886c88247d8ef92b635b8f670ab01fd7813c98f8200220aa138f4da|usr/lib/x86_64-linux-gnu/libvulkan_lvp.so"
     "swiftshader|chromium-common|150.0.7871.100-1~deb12u1|31326f6b71ce20a52e7bea9792bf7135d4ff802e1cdbc250960b1b46729998d2|usr/lib/chromium/libvk_swiftshader.so"
 )
-# What the drivers link to beyond the C library; taken from the distribution, in its current version, only where the system has none.
+# What the drivers link to beyond the C library; taken from the distribution, in its current
+# version, only where the system has none.
 libraries=(libllvm15 libz3-4 libxml2 libicu72 libedit2 libffi8 libdrm2 libexpat1 libzstd1 zlib1g libwayland-client0 libx11-xcb1 libxcb1
     libxcb-dri3-0 libxcb-present0 libxcb-randr0 libxcb-shm0 libxcb-sync1 libxcb-xfixes0 libxshmfence1 libxau6 libxdmcp6 libbsd0 libmd0 libtinfo6
     liblzma5 libstdc++6)
@@ -46,7 +49,8 @@ private_apt() {
     echo "deb $site bookworm-backports main" >"$work/backports.list"
     apt_options=(-q -o "Dir::Etc::sourcelist=$work/backports.list" -o "Dir::State::lists=$work/lists" -o "Dir::Cache=$work/cache"
         -o APT::Sandbox::User=root)
-    # The private lists start empty, so the system's own sources are read as well, whatever its last update was.
+    # The private lists start empty, so the system's own sources are read as well, whatever its last
+    # update was.
     apt-get "${apt_options[@]}" update >"$work/update.log" 2>&1 || die "apt cannot read its sources: $(tail -n 3 "$work/update.log")"
 }
 

@@ -68,16 +68,45 @@ SYNTHESISE = "read_verilog blinky.v; synth_ice40 -json blinky.json"
 CASES = [
     ("python", PYTHON, "python", ["s.py"], "one two three", {"s.py": SCRIPT}),
     ("python 3.11", OLD_PYTHON, "python", ["s.py"], "one two three", {"s.py": SCRIPT}),
-    ("ruby", RUBY, "ruby", ["-e", "puts (1..50).inject(:*); File.write('out', [1, 2.5].inspect)"], "", {}),
-    ("esbuild", ESBUILD, "esbuild", ["--bundle", "a.js", "--minify", "--outfile=out/b.js"], "",
-     {"a.js": 'import { f } from "./b.js"; console.log(f(1))', "b.js": "export const f = (x) => x + 1"}),
-    ("php", PHP, "php-cgi", ["-q", "a.php"], "", {"a.php": "<?php echo md5('a'), json_encode([1, 2.5]);"}),
+    (
+        "ruby",
+        RUBY,
+        "ruby",
+        ["-e", "puts (1..50).inject(:*); File.write('out', [1, 2.5].inspect)"],
+        "",
+        {},
+    ),
+    (
+        "esbuild",
+        ESBUILD,
+        "esbuild",
+        ["--bundle", "a.js", "--minify", "--outfile=out/b.js"],
+        "",
+        {
+            "a.js": 'import { f } from "./b.js"; console.log(f(1))',
+            "b.js": "export const f = (x) => x + 1",
+        },
+    ),
+    (
+        "php",
+        PHP,
+        "php-cgi",
+        ["-q", "a.php"],
+        "",
+        {"a.php": "<?php echo md5('a'), json_encode([1, 2.5]);"},
+    ),
     ("resvg", RESVG, "resvg", ["a.svg", "a.png"], "", {"a.svg": SVG}),
     ("usvg", USVG, "usvg", ["a.svg", "b.svg"], "", {"a.svg": SVG}),
     ("yosys 0.40", OLD_YOSYS, "yosys", ["-q", "-p", SYNTHESISE], "", {"blinky.v": VERILOG}),
     ("yosys", YOSYS, "yosys", ["-q", "-p", SYNTHESISE], "", {"blinky.v": VERILOG}),
-    ("nextpnr", NEXTPNR, "nextpnr-ice40", ["--hx1k", "--json", "blinky.json", "--asc", "blinky.asc", "--seed", "1"],
-     "", "yosys 0.40"),
+    (
+        "nextpnr",
+        NEXTPNR,
+        "nextpnr-ice40",
+        ["--hx1k", "--json", "blinky.json", "--asc", "blinky.asc", "--seed", "1"],
+        "",
+        "yosys 0.40",
+    ),
     ("icepack", ICEPACK, "icepack", ["blinky.asc", "blinky.bin"], "", "nextpnr"),
     ("icepll", ICEPLL, "icepll", ["-i", "12", "-o", "60"], "", {}),
 ]
@@ -125,7 +154,12 @@ def fetch(source):
     with tempfile.TemporaryDirectory(dir=HOME) as made:
         made = pathlib.Path(made)
         if registry == NPM:
-            subprocess.run(["npm", "pack", "--silent", package], cwd=made, check=True, stdout=subprocess.DEVNULL)
+            subprocess.run(
+                ["npm", "pack", "--silent", package],
+                cwd=made,
+                check=True,
+                stdout=subprocess.DEVNULL,
+            )
         else:
             pip = [HOME / "venv/bin/pip", "download", "--quiet", "--no-deps", package]
             subprocess.run(pip, cwd=made, check=True)
@@ -163,10 +197,25 @@ def compare(case, results):
         for path, content in given.items():
             (work / path).write_bytes(content if isinstance(content, bytes) else content.encode())
         if peer:
-            command = [HOME / "venv/bin/python", "-c", REFERENCE, program, called, work, share or "", *args]
+            command = [
+                HOME / "venv/bin/python",
+                "-c",
+                REFERENCE,
+                program,
+                called,
+                work,
+                share or "",
+                *args,
+            ]
         else:
             command = [EVALMESH, "run", "--argv0", called]
-            command += ["--dir", f"/={work}", *(["--dir", f"share={share}"] if share else []), program, *args]
+            command += [
+                "--dir",
+                f"/={work}",
+                *(["--dir", f"share={share}"] if share else []),
+                program,
+                *args,
+            ]
         code, out, told, took = run(command, stdin)
         outcomes.append((code, out, files(work)))
         if not peer and code >= 125:
@@ -177,11 +226,23 @@ def compare(case, results):
                 (work / path).unlink()
             again = run(command, stdin)
             outcomes.append((*again[:2], files(work)))
-            print(f"{name}: exit {code}, {len(out)} bytes, {took:.1f} s, then {again[3] * 1000:.0f} ms", flush=True)
+            print(
+                f"{name}: exit {code}, {len(out)} bytes, {took:.1f} s, then {again[3] * 1000:.0f} ms",
+                flush=True,
+            )
     wanted, *found = outcomes
-    differ = [what for one in found for what, a, b in zip(("exit status", "output"), wanted, one) if a != b]
+    differ = [
+        what
+        for one in found
+        for what, a, b in zip(("exit status", "output"), wanted, one)
+        if a != b
+    ]
     for one in found:
-        differ += [path for path in wanted[2].keys() | one[2].keys() if wanted[2].get(path) != one[2].get(path)]
+        differ += [
+            path
+            for path in wanted[2].keys() | one[2].keys()
+            if wanted[2].get(path) != one[2].get(path)
+        ]
     return differ
 
 

@@ -30,15 +30,38 @@ PATHS = ["a", "b", "d", "d/a", "d/e", "e/x", ".", "d/..", "d/../a", "a/", "d/", 
 EVERY_RIGHT = (1 << 30) - 1
 RESULT, SLOT = 0x8000, 80
 BUFFER = 0x100
-ERRNO = {0: "ok", 8: "badf", 20: "exist", 28: "inval", 31: "isdir", 44: "noent", 54: "notdir", 55: "notempty",
-         63: "perm", 70: "spipe", 76: "notcapable"}
+ERRNO = {
+    0: "ok",
+    8: "badf",
+    20: "exist",
+    28: "inval",
+    31: "isdir",
+    44: "noent",
+    54: "notdir",
+    55: "notempty",
+    63: "perm",
+    70: "spipe",
+    76: "notcapable",
+}
 CALLS = {
-    "fd_write": "i32 i32 i32 i32", "fd_read": "i32 i32 i32 i32", "fd_pread": "i32 i32 i32 i64 i32",
-    "fd_pwrite": "i32 i32 i32 i64 i32", "fd_close": "i32", "fd_renumber": "i32 i32",
-    "path_open": "i32 i32 i32 i32 i32 i64 i64 i32 i32", "fd_seek": "i32 i64 i32 i32", "fd_tell": "i32 i32",
-    "fd_filestat_get": "i32 i32", "path_filestat_get": "i32 i32 i32 i32 i32", "fd_fdstat_get": "i32 i32",
-    "path_create_directory": "i32 i32 i32", "path_remove_directory": "i32 i32 i32", "path_unlink_file": "i32 i32 i32",
-    "path_rename": "i32 i32 i32 i32 i32 i32", "fd_filestat_set_size": "i32 i64", "fd_prestat_get": "i32 i32",
+    "fd_write": "i32 i32 i32 i32",
+    "fd_read": "i32 i32 i32 i32",
+    "fd_pread": "i32 i32 i32 i64 i32",
+    "fd_pwrite": "i32 i32 i32 i64 i32",
+    "fd_close": "i32",
+    "fd_renumber": "i32 i32",
+    "path_open": "i32 i32 i32 i32 i32 i64 i64 i32 i32",
+    "fd_seek": "i32 i64 i32 i32",
+    "fd_tell": "i32 i32",
+    "fd_filestat_get": "i32 i32",
+    "path_filestat_get": "i32 i32 i32 i32 i32",
+    "fd_fdstat_get": "i32 i32",
+    "path_create_directory": "i32 i32 i32",
+    "path_remove_directory": "i32 i32 i32",
+    "path_unlink_file": "i32 i32 i32",
+    "path_rename": "i32 i32 i32 i32 i32 i32",
+    "fd_filestat_set_size": "i32 i64",
+    "fd_prestat_get": "i32 i32",
 }
 
 
@@ -68,25 +91,41 @@ class Sequence:
         # The result is written through descriptor 3, and nobody gives the program an input.
         free = fd if fd != 3 else 4
         arguments = {
-            "fd_write": lambda: (free, 8, 1, BUFFER), "fd_read": lambda: (fd or 4, 0, 1, BUFFER),
-            "fd_pread": lambda: (fd, 0, 1, size, BUFFER), "fd_pwrite": lambda: (free, 8, 1, size, BUFFER),
-            "fd_close": lambda: (free,), "fd_renumber": lambda: (free, pick.choice([0, 1, 4, 5, 6, 12])),
-            "path_open": lambda: (3, 1, *self.name(), pick.choice([0, 1, 1, 1, 2, 5, 8, 9]),
-                                  EVERY_RIGHT if pick.random() < 0.8 else 2, 0, int(self.appends), BUFFER),
+            "fd_write": lambda: (free, 8, 1, BUFFER),
+            "fd_read": lambda: (fd or 4, 0, 1, BUFFER),
+            "fd_pread": lambda: (fd, 0, 1, size, BUFFER),
+            "fd_pwrite": lambda: (free, 8, 1, size, BUFFER),
+            "fd_close": lambda: (free,),
+            "fd_renumber": lambda: (free, pick.choice([0, 1, 4, 5, 6, 12])),
+            "path_open": lambda: (
+                3,
+                1,
+                *self.name(),
+                pick.choice([0, 1, 1, 1, 2, 5, 8, 9]),
+                EVERY_RIGHT if pick.random() < 0.8 else 2,
+                0,
+                int(self.appends),
+                BUFFER,
+            ),
             "fd_seek": lambda: (fd, pick.choice([0, 2, 50, -1]), pick.randint(0, 2), BUFFER),
-            "fd_tell": lambda: (fd, BUFFER), "fd_filestat_get": lambda: (fd, BUFFER),
-            "path_filestat_get": lambda: (3, 1, *self.name(), BUFFER), "fd_fdstat_get": lambda: (fd, BUFFER),
-            "path_create_directory": lambda: (3, *self.name()), "path_remove_directory": lambda: (3, *self.name()),
+            "fd_tell": lambda: (fd, BUFFER),
+            "fd_filestat_get": lambda: (fd, BUFFER),
+            "path_filestat_get": lambda: (3, 1, *self.name(), BUFFER),
+            "fd_fdstat_get": lambda: (fd, BUFFER),
+            "path_create_directory": lambda: (3, *self.name()),
+            "path_remove_directory": lambda: (3, *self.name()),
             "path_unlink_file": lambda: (3, *self.name()),
             "path_rename": lambda: (3, *self.name(), 3, *self.name()),
-            "fd_filestat_set_size": lambda: (free, size), "fd_prestat_get": lambda: (fd, BUFFER),
+            "fd_filestat_set_size": lambda: (free, size),
+            "fd_prestat_get": lambda: (fd, BUFFER),
         }[name]()
         return name, arguments
 
     def module(self):
         imports = "".join(
             f'(import "wasi_snapshot_preview1" "{name}" (func ${name} (param {types}) (result i32)))'
-            for name, types in CALLS.items())
+            for name, types in CALLS.items()
+        )
         data = "".join(f'(data (i32.const {at}) "{path}")' for path, at in self.names.items())
 
         def called(name, arguments):
@@ -115,7 +154,7 @@ class Sequence:
         """For each call its errno, and of the rest what must be equal."""
         found = []
         for index, (name, _) in enumerate(self.calls):
-            slot = result[index * SLOT:(index + 1) * SLOT]
+            slot = result[index * SLOT : (index + 1) * SLOT]
             errno, rest = int.from_bytes(slot[:4], "little"), slot[4:]
             if errno or name == "fd_prestat_get":
                 rest = b""
@@ -148,12 +187,18 @@ def here(module, work):
         raise RuntimeError(run.stderr.decode())
 
 
-# Differences that are meant: (call, here, wasmtime). `dup2` accepts a closed number, a folder can be
-# told from a closed number by reading it, and rights are those that a program asked for.
+# Differences that are meant: (call, here, wasmtime). `dup2` accepts a closed number, a folder can
+# be told from a closed number by reading it, and rights are those that a program asked for.
 MEANT = {
-    ("fd_renumber", "ok", "badf"), ("fd_read", "isdir", "badf"), ("fd_pread", "isdir", "badf"),
-    ("fd_write", "badf", "ok"), ("fd_pwrite", "badf", "ok"), ("fd_filestat_set_size", "badf", "ok"),
-    ("fd_filestat_set_size", "spipe", "badf"), ("fd_filestat_set_size", "badf", "inval"), ("path_rename", "isdir", "notempty"),
+    ("fd_renumber", "ok", "badf"),
+    ("fd_read", "isdir", "badf"),
+    ("fd_pread", "isdir", "badf"),
+    ("fd_write", "badf", "ok"),
+    ("fd_pwrite", "badf", "ok"),
+    ("fd_filestat_set_size", "badf", "ok"),
+    ("fd_filestat_set_size", "spipe", "badf"),
+    ("fd_filestat_set_size", "badf", "inval"),
+    ("path_rename", "isdir", "notempty"),
     # No file gets the number of a standard stream.
     ("path_open", "ok", "ok"),
 }
@@ -183,14 +228,18 @@ def main():
         for index, (mine, other) in enumerate(zip(*results)):
             name, arguments = sequence.calls[index]
             if mine != other and (name, mine[0], other[0]) not in MEANT:
-                seen.setdefault((name, mine[0], other[0]), []).append((seed, index, arguments, mine[1], other[1]))
+                seen.setdefault((name, mine[0], other[0]), []).append(
+                    (seed, index, arguments, mine[1], other[1])
+                )
                 # What follows may differ because of this.
                 break
             if mine != other:
                 break
     for (name, mine, other), cases in sorted(seen.items(), key=lambda item: -len(item[1])):
         seed, index, arguments, one, two = cases[0]
-        print(f"{len(cases):4} {name}: {mine} here, {other} in wasmtime; seed {seed}, call {index}: {arguments}")
+        print(
+            f"{len(cases):4} {name}: {mine} here, {other} in wasmtime; seed {seed}, call {index}: {arguments}"
+        )
         if mine == other:
             print(f"     {one} and {two}")
     print(f"{count} sequences, {sum(map(len, seen.values()))} differ")

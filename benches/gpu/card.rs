@@ -14,19 +14,26 @@ const HEAD: &str = "@group(0) @binding(0) var<storage, read> a: array<f32>;
     @group(0) @binding(1) var<storage, read_write> b: array<f32>;";
 
 /// Multiplies and adds in registers: the arithmetic peak.
-const PEAK: &str = "@compute @workgroup_size(256) fn main(@builtin(global_invocation_id) id: vec3u) {
+const PEAK: &str = "@compute @workgroup_size(256)
+    fn main(@builtin(global_invocation_id) id: vec3u) {
         var x = vec4f(a[id.x & 1023u]); var y = x + 0.1; var z = x + 0.2; var w = x + 0.3;
-        for (var i = 0u; i < 256u; i++) { x = fma(x, y, z); y = fma(y, z, w); z = fma(z, w, x); w = fma(w, x, y); }
+        for (var i = 0u; i < 256u; i++) {
+            x = fma(x, y, z); y = fma(y, z, w); z = fma(z, w, x); w = fma(w, x, y);
+        }
         b[id.x] = dot(x + y + z + w, vec4f(1.0));
     }";
 
-const COPY: &str = "@compute @workgroup_size(256) fn main(@builtin(global_invocation_id) id: vec3u, @builtin(num_workgroups) groups: vec3u) {
+const COPY: &str = "@compute @workgroup_size(256)
+    fn main(@builtin(global_invocation_id) id: vec3u, @builtin(num_workgroups) groups: vec3u) {
         b[id.x] = a[id.x];
     }";
 
-const HASH: &str = "@compute @workgroup_size(256) fn main(@builtin(global_invocation_id) id: vec3u) {
+const HASH: &str = "@compute @workgroup_size(256)
+    fn main(@builtin(global_invocation_id) id: vec3u) {
         var x = id.x;
-        for (var i = 0u; i < 256u; i++) { x = (x ^ (x >> 16u)) * 0x85ebca6bu; x = (x ^ (x >> 13u)) * 0xc2b2ae35u; }
+        for (var i = 0u; i < 256u; i++) {
+            x = (x ^ (x >> 16u)) * 0x85ebca6bu; x = (x ^ (x >> 13u)) * 0xc2b2ae35u;
+        }
         b[id.x] = a[0] + bitcast<f32>(x & 0x007fffffu);
     }";
 
@@ -34,7 +41,8 @@ const HASH: &str = "@compute @workgroup_size(256) fn main(@builtin(global_invoca
 const PRODUCT: &str = "const SIDE = 1024u;
     var<workgroup> left: array<array<f32, 16>, 64>;
     var<workgroup> right: array<array<f32, 16>, 16>;
-    @compute @workgroup_size(16, 16) fn main(@builtin(workgroup_id) group: vec3u, @builtin(local_invocation_id) at: vec3u) {
+    @compute @workgroup_size(16, 16)
+    fn main(@builtin(workgroup_id) group: vec3u, @builtin(local_invocation_id) at: vec3u) {
         let place = vec2u(group.x % (SIDE / 16u), group.x / (SIDE / 16u));
         let column = place.x * 16u + at.x;
         let row = place.y * 64u + at.y;
@@ -47,11 +55,14 @@ const PRODUCT: &str = "const SIDE = 1024u;
             workgroupBarrier();
             for (var k = 0u; k < 16u; k++) {
                 let one = right[k][at.x];
-                sums += vec4f(left[at.y][k], left[at.y + 16u][k], left[at.y + 32u][k], left[at.y + 48u][k]) * one;
+                sums += vec4f(left[at.y][k], left[at.y + 16u][k],
+                    left[at.y + 32u][k], left[at.y + 48u][k]) * one;
             }
             workgroupBarrier();
         }
-        for (var part = 0u; part < 4u; part++) { b[(row + part * 16u) * SIDE + column] = sums[part]; }
+        for (var part = 0u; part < 4u; part++) {
+            b[(row + part * 16u) * SIDE + column] = sums[part];
+        }
     }";
 
 pub(crate) fn measure(node: &Node, runtime: &tokio::runtime::Runtime, class: &Class, quick: bool) {

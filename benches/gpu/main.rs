@@ -182,7 +182,8 @@ fn overhead(
     let ratio = eval.as_secs_f64() / bare.as_secs_f64();
     let over = eval.saturating_sub(bare);
     println!(
-        "{bytes:>12} {bare:>12.1?} {eval:>12.1?} {over:>12.1?} {ratio:>8.2} {block:>12} {single:>12.1?} {inside:>12.1?}"
+        "{bytes:>12} {bare:>12.1?} {eval:>12.1?} {over:>12.1?} {ratio:>8.2} {block:>12} \
+         {single:>12.1?} {inside:>12.1?}"
     );
 }
 
@@ -232,7 +233,8 @@ fn row(node: &Node, runtime: &tokio::runtime::Runtime, adapter: &str, class: &Cl
     };
     let (bare, eval, block) = (settled(bares), settled(evals), settled(blocked));
     println!(
-        "\n4096 bytes, {IN_A_ROW} in a row: bare {bare:.1?}, eval {eval:.1?}, {:.1?} more, blocking {block:.1?}, {:.1?} more",
+        "\n4096 bytes, {IN_A_ROW} in a row: bare {bare:.1?}, eval {eval:.1?}, {:.1?} \
+         more, blocking {block:.1?}, {:.1?} more",
         eval.saturating_sub(bare),
         block.saturating_sub(bare)
     );
@@ -243,7 +245,9 @@ fn respawn(node: &Node, runtime: &tokio::runtime::Runtime, class: &Class, rounds
     let hung = "@group(0) @binding(0) var<storage, read> a: array<u32>;
         @group(0) @binding(1) var<storage, read_write> b: array<u32>;
         @compute @workgroup_size(64) fn main(@builtin(global_invocation_id) id: vec3u) {
-            var x = a[0]; for (var i = 0u; i < 200000000u; i++) { x = x * 1664525u + i; } b[id.x] = x;
+            var x = a[0]; for (var i = 0u; i < 200000000u; i++) {
+                x = x * 1664525u + i;
+            } b[id.x] = x;
         }";
     let ask = |shader: &str, groups: u32, n: u32, timeout: Duration| {
         let program = program(shader, u64::from(groups) * 256, groups, 1);

@@ -66,7 +66,8 @@ fn filter() -> Job {
 /// Calls one after the other on one thread.
 fn calls(evaluator: &WasmEvaluator) {
     println!(
-        "one call, fresh instance each (median of {ROUNDS} rounds of {CALLS})   ours us   bare us   ratio"
+        "one call, fresh instance each (median of {ROUNDS} rounds of {CALLS})   ours us   \
+         bare us   ratio"
     );
     let bare = bare::Bare::new();
     let rows: [(&str, Job, &dyn Fn()); 4] = [

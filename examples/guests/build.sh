@@ -1,7 +1,7 @@
 #!/bin/sh
-# Rebuilds every guest in this folder. Debian packages:
-#   clang-19 lld-19 wasi-libc libclang-rt-19-dev-wasm32 binaryen wabt
-# Nobody needs them to use the guests: the .wasm files are committed, and the tests compare what they compute, not their bytes.
+# Rebuilds every guest in this folder. Debian packages: clang-19 lld-19 wasi-libc
+# libclang-rt-19-dev-wasm32 binaryen wabt. Nobody needs them to use the guests: the .wasm files are
+# committed, and the tests compare what they compute, not their bytes.
 set -eu
 cd "$(dirname "$0")"
 

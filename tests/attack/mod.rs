@@ -1,5 +1,5 @@
-//! Code that runs in the midst of a worker's work, as that of a stranger would who has found a fault
-//! in a compiler or a driver.
+//! Code that runs in the midst of a worker's work, as that of a stranger would who has found a
+//! fault in a compiler or a driver.
 //!
 //! They log through the crate `log`, whose logger is here. Only a process whose executable has the
 //! name [`NAME`] attacks.

@@ -162,6 +162,8 @@ pub(crate) fn shader(body: &str) -> String {
     format!(
         "@group(0) @binding(0) var<storage, read> a: array<u32>;
         @group(0) @binding(1) var<storage, read_write> b: array<u32>;
-        @compute @workgroup_size(64) fn main(@builtin(global_invocation_id) id: vec3u, @builtin(local_invocation_index) at: u32) {{ {body} }}"
+        @compute @workgroup_size(64)
+        fn main(@builtin(global_invocation_id) id: vec3u,
+                @builtin(local_invocation_index) at: u32) {{ {body} }}"
     )
 }

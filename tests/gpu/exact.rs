@@ -18,6 +18,7 @@ pub(crate) const CHECKS: &[Check] = &[
     ("reused buffers hold the data of their evaluation", used_again),
     ("large payloads", large_buffers),
     ("a machine without drivers has no devices", no_driver),
+    ("programs that race are refused as portable, and no others", races_are_found),
 ];
 
 fn two_are_sound_and_one_is_refused() {
@@ -80,7 +81,8 @@ fn float_kernels_keep_to_their_class() {
     let request = request(&program(&shader(body), 4096, 64), &(0..4096).collect::<Vec<_>>());
     let refused = run(&COMMON, request.clone());
     assert!(
-        matches!(&refused, Err(EvalError::Refused(Refusal::ClassNotProven(why))) if why.contains("float")),
+        matches!(&refused, Err(EvalError::Refused(Refusal::ClassNotProven(why)))
+            if why.contains("float")),
         "{refused:?}"
     );
     let answers = [Driver::Lavapipe, Driver::SwiftShader]
@@ -98,8 +100,14 @@ fn several_dispatches_share_buffers() {
     let shader = "@group(0) @binding(0) var<storage, read_write> a: array<u32>;
         @group(1) @binding(5) var<storage, read_write> b: array<u32>;
         @group(0) @binding(2) var<uniform> by: vec4u;
-        @compute @workgroup_size(32) fn there(@builtin(global_invocation_id) id: vec3u) { b[id.x] = a[(id.x + 1u) % 128u] * by.x; }
-        @compute @workgroup_size(32) fn back(@builtin(global_invocation_id) id: vec3u) { a[id.x] = b[(id.x + 1u) % 128u] + by.y; }";
+        @compute @workgroup_size(32)
+        fn there(@builtin(global_invocation_id) id: vec3u) {
+            b[id.x] = a[(id.x + 1u) % 128u] * by.x;
+        }
+        @compute @workgroup_size(32)
+        fn back(@builtin(global_invocation_id) id: vec3u) {
+            a[id.x] = b[(id.x + 1u) % 128u] + by.y;
+        }";
     let name = |name: &str| name.parse().expect("a name");
     let cover = |entry: &str| Dispatch {
         entry: entry.to_owned(),
@@ -248,7 +256,95 @@ fn no_driver() {
     assert!(devices.summary().contains("no adapter"), "{}", devices.summary());
     let refused = run(&none, request(&program(&shader(HASH), 64, 1), &[1]));
     assert!(
-        matches!(&refused, Err(EvalError::Refused(Refusal::NoDevice { why, .. })) if why.contains("no adapter")),
+        matches!(&refused, Err(EvalError::Refused(Refusal::NoDevice { why, .. }))
+            if why.contains("no adapter")),
         "{refused:?}"
     );
+}
+
+/// Whether invocations race is known after one run, whatever the device did.
+fn races_are_found() {
+    let (w, v) = ("var<workgroup> w: array<u32, 64>;", "var<workgroup> v: array<vec2<bool>, 64>;");
+    let sums = "fn sum(at: u32) -> u32 { return b[at] + b[(at + 1u) % 256u]; }";
+    let cases = [
+        ("", "b[id.x] = a[id.x]; b[id.x] += b[(id.x + 1u) % 256u];", Some("b")),
+        ("", "b[id.x / 2u] = id.x;", Some("b")),
+        ("", "b[id.x] = 1u; storageBarrier(); b[id.x] += b[(id.x + 64u) % 256u];", Some("b")),
+        ("", "if (id.x == 0u) { b[7] = 1u; } else if (id.x == 200u) { b[8] = b[7]; }", Some("b")),
+        (
+            "",
+            "for (var i = 0u; i < 9u; i++) { b[id.x] = i; } b[(id.x * 7u) % 255u] = 1u;",
+            Some("b"),
+        ),
+        (w, "w[at] = id.x; b[id.x] = w[63u - at];", Some("w")),
+        (w, "w[at] = id.x; storageBarrier(); b[id.x] = w[63u - at];", Some("w")),
+        (w, "w[at] = id.x; workgroupBarrier(); b[id.x] = w[63u - at]; w[at] = 1u;", Some("w")),
+        (w, "w[at % 63u] = id.x; b[id.x] = 1u;", Some("w")),
+        (v, "v[at / 2u].x = true; b[id.x] = 1u;", Some("v")),
+        (v, "v[at / 2u][at % 2u] = true; b[id.x] = 1u;", Some("v")),
+        (sums, "b[id.x] = 1u; b[id.x] = sum(id.x);", Some("b")),
+        // These do not race.
+        ("", "b[id.x] = a[0] + a[1]; b[id.x] *= 3u;", None),
+        ("", "b[(id.x * 7u) % 256u] = id.x;", None),
+        (
+            "",
+            "b[id.x] = id.x; storageBarrier(); let x = b[id.x ^ 1u]; storageBarrier(); \
+             b[id.x] += x;",
+            None,
+        ),
+        (
+            w,
+            "w[at] = id.x; workgroupBarrier(); b[id.x] = w[63u - at] + w[3]; \
+             workgroupBarrier(); w[at ^ 1u] = 1u;",
+            None,
+        ),
+        (
+            w,
+            "for (var s = 32u; s > 0u; s >>= 1u) { if (at < s) { w[at] += w[at + s] + 1u; \
+             } workgroupBarrier(); } b[id.x] = w[0];",
+            None,
+        ),
+        (
+            w,
+            "if (at == 5u) { w[3] = 8u; } b[id.x] = workgroupUniformLoad(&w[3]); w[at] = 2u;",
+            None,
+        ),
+        (
+            v,
+            "v[at][id.x % 2u] = true; workgroupBarrier(); b[id.x] = select(0u, 1u, all(v[9]));",
+            None,
+        ),
+        (
+            sums,
+            "let x = sum(id.x); storageBarrier(); if (id.x < 64u) { b[id.x] = 1u; } else \
+             { b[id.x] = x; }",
+            Some("b"),
+        ),
+        ("", "if (a[0] == 2u) { b[0] = id.x; } else { b[id.x] = 5u; }", None),
+    ];
+    let each = [Driver::Lavapipe, Driver::SwiftShader].map(|driver| evaluator(&[driver]));
+    let asked_of_each = cases.iter().flat_map(|case| each.iter().map(move |own| (case, own)));
+    for ((declarations, body, racy), own) in asked_of_each {
+        let program = program(&format!("{declarations} {}", shader(body)), 256, 4);
+        let asked = request(&program, &[1, 2]);
+        let found = run(own, asked.clone());
+        match (racy, &found) {
+            (None, Ok(reply)) => {
+                for driver in [Driver::Lavapipe, Driver::SwiftShader] {
+                    let other = on(&COMMON, driver, &asked).expect("a reply");
+                    assert_eq!(other.answer(), reply.answer(), "{driver:?}: {body}");
+                }
+            }
+            (Some(name), Err(EvalError::Refused(Refusal::ClassNotProven(why))))
+                if why.contains(&format!("race for `{name}`")) => {}
+            _ => panic!("{body}: {found:?}"),
+        }
+    }
+    // A question that races takes nothing from the program's others.
+    let program =
+        program(&shader("if (a[0] == 2u) { b[0] = id.x; } else { b[id.x] = 5u; }"), 64, 1);
+    for n in [1, 2, 3, 2, 4] {
+        assert_eq!(run(&COMMON, request(&program, &[n])).is_ok(), n != 2, "{n}");
+    }
+    on(&COMMON, Driver::Lavapipe, &request(&program, &[2])).expect("in a device class it may race");
 }

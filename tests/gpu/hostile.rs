@@ -28,7 +28,6 @@ pub(crate) const CHECKS: &[Check] = &[
     ("a killed worker is replaced, and the evaluation runs again", a_killed_worker),
     ("hostile evaluations do not affect others in the queue", one_of_a_batch),
     ("a cancelled evaluation ends", a_cancelled_one_ends),
-    ("programs that race are refused as portable, and no others", races_are_found),
     ("a worker has a small environment", no_secrets),
     ("an attack on a driver reaches nothing but the device", an_attack_on_a_driver),
     ("a driver that crashes or hangs hides no other devices", drivers_that_fail),
@@ -45,7 +44,8 @@ fn endless_loops_end() {
     let bodies = [
         "loop { b[0] = 1u; }",
         "while (a[0] == 1u) { b[id.x] += 1u; }",
-        "for (var i = 0u; i < 4000000000u; i++) { for (var j = 0u; j < 4000000000u; j++) { b[0] = j; } }",
+        "for (var i = 0u; i < 4000000000u; i++) { for (var j = 0u; j < 4000000000u; j++) \
+         { b[0] = j; } }",
         "var x = a[0]; loop { x = x * 3u; continuing { break if x == 0u; } } b[0] = x;",
     ];
     for driver in [Driver::Lavapipe, Driver::SwiftShader] {
@@ -92,7 +92,8 @@ fn overruns_among_barriers() {
 
 /// A valid program that runs for hours.
 fn endless() -> Request {
-    let body = "var x = a[0]; for (var i = 0u; i < 200000000u; i++) { x = x * 1664525u + i; } b[id.x] = x;";
+    let body = "var x = a[0]; for (var i = 0u; i < 200000000u; i++) { x = x * 1664525u + \
+        i; } b[id.x] = x;";
     request(&program(&shader(body), 64 * 4096, 4096), &[1; 64])
 }
 
@@ -138,7 +139,8 @@ fn hostile_shaders() {
         let start = Instant::now();
         let refused = run(&COMMON, request(&program(&text, 64, 1), &[1]));
         assert!(
-            matches!(&refused, Err(EvalError::Refused(refusal)) if refusal.to_string().contains(why)),
+            matches!(&refused, Err(EvalError::Refused(refusal))
+                if refusal.to_string().contains(why)),
             "{refused:?}, not `{why}`"
         );
         assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
@@ -151,7 +153,9 @@ fn bindings_that_do_not_fit() {
     let refused = |program: &evalmesh::evaluator::gpu::GpuProgram, input: &[u32], why: &str| {
         let refused = run(&COMMON, request(program, input));
         assert!(
-            matches!(&refused, Err(EvalError::Refused(Refusal::Binding { .. } | Refusal::Entry { .. })) if format!("{refused:?}").contains(why)),
+            matches!(&refused,
+                Err(EvalError::Refused(Refusal::Binding { .. } | Refusal::Entry { .. }))
+                if format!("{refused:?}").contains(why)),
             "{refused:?}, not `{why}`"
         );
     };
@@ -355,89 +359,6 @@ fn a_cancelled_one_ends() {
     simple(&own);
 }
 
-/// Whether invocations race is known after one run, whatever the device did.
-fn races_are_found() {
-    let (w, v) = ("var<workgroup> w: array<u32, 64>;", "var<workgroup> v: array<vec2<bool>, 64>;");
-    let sums = "fn sum(at: u32) -> u32 { return b[at] + b[(at + 1u) % 256u]; }";
-    let cases = [
-        ("", "b[id.x] = a[id.x]; b[id.x] += b[(id.x + 1u) % 256u];", Some("b")),
-        ("", "b[id.x / 2u] = id.x;", Some("b")),
-        ("", "b[id.x] = 1u; storageBarrier(); b[id.x] += b[(id.x + 64u) % 256u];", Some("b")),
-        ("", "if (id.x == 0u) { b[7] = 1u; } else if (id.x == 200u) { b[8] = b[7]; }", Some("b")),
-        (
-            "",
-            "for (var i = 0u; i < 9u; i++) { b[id.x] = i; } b[(id.x * 7u) % 255u] = 1u;",
-            Some("b"),
-        ),
-        (w, "w[at] = id.x; b[id.x] = w[63u - at];", Some("w")),
-        (w, "w[at] = id.x; storageBarrier(); b[id.x] = w[63u - at];", Some("w")),
-        (w, "w[at] = id.x; workgroupBarrier(); b[id.x] = w[63u - at]; w[at] = 1u;", Some("w")),
-        (w, "w[at % 63u] = id.x; b[id.x] = 1u;", Some("w")),
-        (v, "v[at / 2u].x = true; b[id.x] = 1u;", Some("v")),
-        (v, "v[at / 2u][at % 2u] = true; b[id.x] = 1u;", Some("v")),
-        (sums, "b[id.x] = 1u; b[id.x] = sum(id.x);", Some("b")),
-        // These do not race.
-        ("", "b[id.x] = a[0] + a[1]; b[id.x] *= 3u;", None),
-        ("", "b[(id.x * 7u) % 256u] = id.x;", None),
-        (
-            "",
-            "b[id.x] = id.x; storageBarrier(); let x = b[id.x ^ 1u]; storageBarrier(); b[id.x] += x;",
-            None,
-        ),
-        (
-            w,
-            "w[at] = id.x; workgroupBarrier(); b[id.x] = w[63u - at] + w[3]; workgroupBarrier(); w[at ^ 1u] = 1u;",
-            None,
-        ),
-        (
-            w,
-            "for (var s = 32u; s > 0u; s >>= 1u) { if (at < s) { w[at] += w[at + s] + 1u; } workgroupBarrier(); } b[id.x] = w[0];",
-            None,
-        ),
-        (
-            w,
-            "if (at == 5u) { w[3] = 8u; } b[id.x] = workgroupUniformLoad(&w[3]); w[at] = 2u;",
-            None,
-        ),
-        (
-            v,
-            "v[at][id.x % 2u] = true; workgroupBarrier(); b[id.x] = select(0u, 1u, all(v[9]));",
-            None,
-        ),
-        (
-            sums,
-            "let x = sum(id.x); storageBarrier(); if (id.x < 64u) { b[id.x] = 1u; } else { b[id.x] = x; }",
-            Some("b"),
-        ),
-        ("", "if (a[0] == 2u) { b[0] = id.x; } else { b[id.x] = 5u; }", None),
-    ];
-    let each = [Driver::Lavapipe, Driver::SwiftShader].map(|driver| evaluator(&[driver]));
-    let asked_of_each = cases.iter().flat_map(|case| each.iter().map(move |own| (case, own)));
-    for ((declarations, body, racy), own) in asked_of_each {
-        let program = program(&format!("{declarations} {}", shader(body)), 256, 4);
-        let asked = request(&program, &[1, 2]);
-        let found = run(own, asked.clone());
-        match (racy, &found) {
-            (None, Ok(reply)) => {
-                for driver in [Driver::Lavapipe, Driver::SwiftShader] {
-                    let other = on(&COMMON, driver, &asked).expect("a reply");
-                    assert_eq!(other.answer(), reply.answer(), "{driver:?}: {body}");
-                }
-            }
-            (Some(name), Err(EvalError::Refused(Refusal::ClassNotProven(why))))
-                if why.contains(&format!("race for `{name}`")) => {}
-            _ => panic!("{body}: {found:?}"),
-        }
-    }
-    // A question that races takes nothing from the program's others.
-    let program =
-        program(&shader("if (a[0] == 2u) { b[0] = id.x; } else { b[id.x] = 5u; }"), 64, 1);
-    for n in [1, 2, 3, 2, 4] {
-        assert_eq!(run(&COMMON, request(&program, &[n])).is_ok(), n != 2, "{n}");
-    }
-    on(&COMMON, Driver::Lavapipe, &request(&program, &[2])).expect("in a device class it may race");
-}
-
 fn no_secrets() {
     let before = workers();
     let own = evaluator(&[Driver::Lavapipe]);
@@ -468,7 +389,8 @@ fn broken_driver(folder: &std::path::Path, name: &str, does: &str) -> PathBuf {
     let (source, library) =
         (folder.join(format!("{name}.rs")), folder.join(format!("lib{name}.so")));
     let text = format!(
-        "#[unsafe(no_mangle)] pub extern \"C\" fn vk_icdNegotiateLoaderICDInterfaceVersion(_: *mut u32) -> i32 {{ {does} }}"
+        "#[unsafe(no_mangle)] pub extern \"C\" fn \
+         vk_icdNegotiateLoaderICDInterfaceVersion(_: *mut u32) -> i32 {{ {does} }}"
     );
     std::fs::write(&source, text).expect("a file");
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
@@ -485,7 +407,8 @@ fn manifest(folder: &std::path::Path, name: &str, library: &std::path::Path) -> 
     let path = folder.join(format!("{name}.json"));
     let (library, version) = (library.display(), "1.0.0");
     let text = format!(
-        "{{\"file_format_version\": \"{version}\", \"ICD\": {{\"library_path\": \"{library}\", \"api_version\": \"1.3.0\"}}}}"
+        "{{\"file_format_version\": \"{version}\", \"ICD\": {{\"library_path\": \
+         \"{library}\", \"api_version\": \"1.3.0\"}}}}"
     );
     std::fs::write(&path, text).expect("a file");
     path

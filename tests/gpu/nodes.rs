@@ -212,7 +212,8 @@ fn placed() {
 fn placed_for_nobody() {
     let (able, unable) = able_and_unable();
     ask_a_peer(&unable, &request(&program(&shader("b[id.x] = a[id.x] + 7u;"), 64, 1), &[1; 64]));
-    let long = "var x = a[0]; for (var i = 0u; i < 250000000u; i++) { x = x * 1664525u + i; } b[id.x & 63u] = x;";
+    let long = "var x = a[0]; for (var i = 0u; i < 250000000u; i++) { x = x * 1664525u + \
+        i; } b[id.x & 63u] = x;";
     let long = program(&shader(long), 64, 60_000);
     let start = std::time::Instant::now();
     // One runs at the peer, and the others wait in its queue.

@@ -1,5 +1,6 @@
-//! The programs of `tests/strangers`: each costs its own limits and nothing else. While one runs, an
-//! honest caller is answered as fast as before, and the node needs no more memory than the limits say.
+//! The programs of `tests/strangers`: each costs its own limits and nothing else. While one runs,
+//! an honest caller is answered as fast as before, and the node needs no more memory than the
+//! limits say.
 //!
 //! The first line of each program says how it must end.
 
@@ -24,7 +25,8 @@ pub(crate) const CHECKS: &[Check] =
 
 /// What a program may make the node hold, all limits together: memory, output, names, tables.
 const HELD: u64 = 64 << 20;
-/// What other processes of the machine may add. A stranger that is in the way adds its whole time limit.
+/// What other processes of the machine may add. A stranger that is in the way adds its whole time
+/// limit.
 const OTHER_LOAD: Duration = Duration::from_millis(10);
 /// How often a program may be asked again because the machine was busy with something else.
 const TRIES: usize = 4;

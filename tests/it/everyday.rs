@@ -143,7 +143,8 @@ fn a_program_has_its_own_exit_status_arguments_and_name() {
     let exits = |code: u32| {
         let text = format!(
             r#"(module (import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))
-              (memory (export "memory") 1) (func (export "_start") (call $exit (i32.const {code}))))"#
+              (memory (export "memory") 1)
+              (func (export "_start") (call $exit (i32.const {code}))))"#
         );
         home.ran(&["run", &home.module("exits.wasm", &text)]).2
     };

@@ -5,7 +5,9 @@ use proptest::prelude::*;
 use crate::fuzz_bodies;
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 150, failure_persistence: None, ..ProptestConfig::default()
+    })]
 
     #[test]
     fn entries(bytes in prop::collection::vec(any::<u8>(), 0..300), kind in 0..7u8) {

@@ -60,8 +60,8 @@ fn run(evaluator: &WasmEvaluator, request: &Request) -> Result<Reply, EvalError>
     Ok(Reply { facts: evalmesh::reply::Facts { duration: Duration::ZERO, ..reply.facts }, ..reply })
 }
 
-/// Asks every export of a module, and holds two evaluators to the same outcome. An edited module may
-/// have lost what ends it.
+/// Asks every export of a module, and holds two evaluators to the same outcome. An edited module
+/// may have lost what ends it.
 fn check(bytes: &[u8], is_edited: bool) {
     let found = inspect(bytes, &limits());
     let exports = found.exports.iter().filter(|item| item.what.starts_with("func"));
@@ -119,7 +119,9 @@ mod tests {
     use super::module;
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig {
+            cases: 60, failure_persistence: None, ..ProptestConfig::default()
+        })]
 
         #[test]
         fn briefly(bytes in prop::collection::vec(any::<u8>(), 100..3_000)) {

@@ -96,7 +96,8 @@ fn fill(recorder: &RecorderHandle, first: u64, acknowledged: &mut Vec<u64>) -> u
             }
             Err(full) => {
                 assert!(
-                    matches!(&full, LedgerError::Io { source, .. } if source.kind() == std::io::ErrorKind::StorageFull),
+                    matches!(&full, LedgerError::Io { source, .. }
+                        if source.kind() == std::io::ErrorKind::StorageFull),
                     "{full}"
                 );
                 assert!(full.hint().is_some_and(|hint| hint.contains("full")), "{full}");
@@ -144,7 +145,8 @@ fn a_full_disk_costs_nothing_acknowledged_and_recording_goes_on_when_there_is_sp
         };
         assert_eq!(held.reply().stdout, reply(*n).stdout, "{n}");
     }
-    // Payload files go first. There is no space for copies of segments until the oldest one is dropped.
+    // Payload files go first. There is no space for copies of segments until the oldest one is
+    // dropped.
     let freed = writer.evict(20 << 20, 1).expect("frees");
     assert!(freed.payloads > 100 && freed.deleted_segments == 0, "{freed:?}");
     let freed = writer.evict(6 << 20, 1).expect("frees");

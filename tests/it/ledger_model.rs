@@ -217,8 +217,8 @@ impl World {
             },
             Step::Kill => return self.reopen(|_| (), false),
             Step::Crash(torn) => {
-                // An earlier torn write may have left bytes behind, so that there is a hole between what
-                // is synced and what survives of the last write.
+                // An earlier torn write may have left bytes behind, so that there is a hole between
+                // what is synced and what survives of the last write.
                 return self.reopen(|disk| disk.crash_torn(usize::from(*torn)), *torn > 0);
             }
             Step::Tear(bits) => {

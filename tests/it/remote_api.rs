@@ -1,4 +1,5 @@
-//! Bazel's remote API, as its clients speak it: what goes in through one node comes out of another one.
+//! Bazel's remote API, as its clients speak it: what goes in through one node comes out of another
+//! one.
 
 use bazel_remote_apis::build::bazel::remote::execution::v2 as api;
 use bazel_remote_apis::google::bytestream::byte_stream_client::ByteStreamClient;

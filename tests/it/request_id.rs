@@ -64,14 +64,16 @@ fn slots() -> impl Strategy<Value = Slot> {
 prop_compose! {
     fn requests()(
         program in programs(),
-        inputs in proptest::collection::btree_map(slots(), payloads().prop_map(Source::Payload), 0..4),
+        inputs in proptest::collection::btree_map(
+            slots(), payloads().prop_map(Source::Payload), 0..4),
         args in proptest::collection::vec("[ -~]{0,12}", 0..4),
         env in proptest::collection::btree_map("[A-Z]{1,6}", "[ -~]{0,12}", 0..4),
         capabilities in proptest::collection::btree_set(names(), 0..4),
         class in classes(),
         scope in proptest::option::of(names()),
     ) -> Request {
-        Request { program, inputs, args, env, capabilities, class, scope, options: Options::default() }
+        let options = Options::default();
+        Request { program, inputs, args, env, capabilities, class, scope, options }
     }
 }
 

@@ -1,5 +1,5 @@
-//! The build cache as the library of a task runner: results of tasks go in at one node and come out of
-//! another one, whole or not at all.
+//! The build cache as the library of a task runner: results of tasks go in at one node and come out
+//! of another one, whole or not at all.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};

@@ -6,8 +6,9 @@
 //!     [--casd buildbox-casd] [--nginx nginx]
 //! ```
 //!
-//! Over gRPC each value is one `ByteStream` call, as Bazel makes them; over HTTP one request. All servers
-//! have what was written in the page cache. `per CPU second` counts the processor time of the server alone.
+//! Over gRPC each value is one `ByteStream` call, as Bazel makes them; over HTTP one request. All
+//! servers have what was written in the page cache. `per CPU second` counts the processor time of
+//! the server alone.
 
 mod grpc;
 mod http;

@@ -2,8 +2,8 @@
 //! and how fast their indexes are equal after a partition.
 //!
 //! ```sh
-//! cargo run --release --manifest-path benches/fleet/Cargo.toml [-- NODES]      # as root, for network namespaces
-//! cargo run --release --manifest-path benches/fleet/Cargo.toml -- once 32      # what all ask at the same moment
+//! cargo run --release --manifest-path benches/fleet/Cargo.toml [-- NODES]   # needs root
+//! cargo run --release --manifest-path benches/fleet/Cargo.toml -- once 32   # all ask at once
 //! ```
 //!
 //! Half of the nodes are in one network namespace and half in another. Their ledgers are in memory.
@@ -109,7 +109,8 @@ fn partitions(halves: &mut Halves) {
         let (last, spent) = (waits.iter().max().copied().unwrap_or_default(), cpu() - before);
         let differences = halves.differences();
         println!(
-            "after a partition of {PARTITION:?}: all indexes are complete after {:.0} ms ({:.0} ms of CPU), {} differences",
+            "after a partition of {PARTITION:?}: all indexes are complete after {:.0} ms \
+             ({:.0} ms of CPU), {} differences",
             ms(last),
             ms(spent),
             differences.len()

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use evalmesh::id::NodeId;
 use evalmesh::identity::Identity;
-use evalmesh::net::{TransportKind, FleetSecret, Net, NetConfig, NetEvent};
+use evalmesh::net::{FleetSecret, Net, NetConfig, NetEvent, TransportKind};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -17,7 +17,15 @@ fn start(seed: u8, peers: Vec<String>) -> Result<(Net, mpsc::Receiver<NetEvent>)
     let peers = peers.iter().map(|peer| peer.parse()).collect::<Result<_, _>>()?;
     let (identity, secret) = (Identity::from_seed([seed; 32]), FleetSecret::from_bytes([3; 32]));
     let net = Net::start(
-        NetConfig { identity, secret, listen, peers, known_peers: None, mdns: false, transport: TransportKind::default() },
+        NetConfig {
+            identity,
+            secret,
+            listen,
+            peers,
+            known_peers: None,
+            mdns: false,
+            transport: TransportKind::default(),
+        },
         sender,
     )?;
     Ok((net, events))

@@ -69,8 +69,8 @@ async fn until(what: &str, holds: impl AsyncFn() -> bool) -> Result<(), Failure>
     Ok(())
 }
 
-/// `large|both ADDRESS INVITATION`: holds the large reply, or also the small ones. Prints its id, its
-/// address and the invitation. Without one it makes it.
+/// `large|both ADDRESS INVITATION`: holds the large reply, or also the small ones. Prints its id,
+/// its address and the invitation. Without one it makes it.
 pub(crate) async fn serve(args: &[&str]) -> Result<(), Failure> {
     let node = start(Vec::new(), Some(args.get(1).unwrap_or(&"127.0.0.1:0")))?;
     let invitation = if let Some(line) = args.get(2) {

@@ -163,8 +163,8 @@ impl Halves {
         began.checked_duration_since(asked).expect("it was computed again")
     }
 
-    /// Asks every node the same new questions, each of 100 ms, all at the same moment. Returns how many
-    /// computations were begun, and how many of them gave an answer.
+    /// Asks every node the same new questions, each of 100 ms, all at the same moment. Returns how
+    /// many computations were begun, and how many of them gave an answer.
     pub(super) fn ask_everybody(&self, questions: usize) -> (usize, usize) {
         let ask = |node: &Node, question: usize| {
             let request = Request::new(Program::host("fact", 1).expect("a name"));

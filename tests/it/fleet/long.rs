@@ -1,4 +1,5 @@
-//! A fleet with everything that happens to fleets, for twenty minutes. As root, and with nothing beside:
+//! A fleet with everything that happens to fleets, for twenty minutes. As root, and with nothing
+//! beside:
 //!
 //!     cargo test --test it -- --ignored --nocapture --test-threads 1 thirty_two
 

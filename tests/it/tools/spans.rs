@@ -27,8 +27,8 @@ async fn a_tool_logs_in_the_span_of_its_caller() {
         tracing::info!("inside");
         Ok::<_, ToolError>(())
     });
-    // Other tests run in this process, without a subscriber. What one of them logs for the first time just
-    // while this one begins is never logged, so these lines are reached before.
+    // Other tests run in this process, without a subscriber. What one of them logs for the first
+    // time just while this one begins is never logged, so these lines are reached before.
     tool.call(&()).await.expect("an answer");
     let log = Log::default();
     let writer = log.clone();
