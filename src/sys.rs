@@ -1,6 +1,6 @@
 //! System calls for which no library has a safe interface.
 //!
-//! This is the only module outside of the evaluators that may contain `unsafe`.
+//! All other `unsafe` code is where foreign programs run: in the evaluators, and in `observe`.
 
 #![expect(unsafe_code, reason = "these system calls have no safe interface")]
 

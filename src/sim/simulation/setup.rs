@@ -126,7 +126,10 @@ impl Simulation<'_> {
         }
         let first_liar = scenario.nodes - scenario.liars.count;
         let honest = scenario.askers().into_iter().filter(|node_index| *node_index < first_liar);
-        workload.add_probes(heal_at, &honest.collect::<Vec<_>>());
+        // Slow nodes must first work off their backlog: until then they look paused to their peers.
+        let catch_up =
+            if scenario.compute.event.is_zero() { Duration::ZERO } else { scenario.settle / 2 };
+        workload.add_probes(heal_at + catch_up, &honest.collect::<Vec<_>>());
         Ok(workload)
     }
 }

@@ -33,8 +33,6 @@ const JOIN_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The interval between samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// With a backlog of this many events, a busy node responds so late that its peers time out.
-const OVERLOAD_BACKLOG: usize = 100;
 
 /// Called before each event with its time, its node and a description.
 pub(super) type Watcher<'a> = &'a mut dyn FnMut(Time, Option<NodeIndex>, &dyn std::fmt::Display);
@@ -120,10 +118,6 @@ impl World {
                     self.shared
                         .queue
                         .schedule_at(environment.paused_until, Event::Resume(node_index));
-                }
-                if environment.backlog.len() == OVERLOAD_BACKLOG && events_take_time {
-                    // To its peers the node looks paused, so the checks must allow for a fault.
-                    self.shared.history.fault_times.push(self.shared.queue.now());
                 }
                 return environment.backlog.push_back(event);
             }
