@@ -29,7 +29,7 @@ use crate::request::{Accept, AnswerFrom, Name, Program, Request, Slot, Source};
 #[cfg(unix)]
 use crate::tools::Policy;
 
-/// The default time limit of wasm programs. It is long, because whoever runs one can also stop it.
+/// Generous, because the user can interrupt the program at any time.
 const DEFAULT_WASM_TIMEOUT: Duration = Duration::from_hours(24);
 /// The first bytes of every wasm binary.
 const WASM_MAGIC: [u8; 4] = *b"\0asm";
@@ -87,9 +87,9 @@ pub(super) struct Args {
     /// Never run the program; fail if there is no answer.
     #[arg(long)]
     cached_only: bool,
-    /// Whose recorded answers to accept: `own`, `members` of the fleet, or the ids of some nodes
-    /// with commas between them, as `evalmesh peers --format json` prints them [default: as given
-    /// to `up`, else `members`].
+    /// Whose cached answers to trust: `own`, all `members` of this node's fleet, or node ids
+    /// separated by commas, as `evalmesh peers --format json` prints them [default: as given to
+    /// `up`, else `members`].
     #[arg(long, value_name = "WHOSE", conflicts_with = "fresh")]
     accept: Option<Accept>,
     /// Fail before the program runs if its answer could not be stored on disk.
@@ -302,6 +302,7 @@ fn apply_args(
     }
     if let Some(name) = &args.argv0 {
         let name = Source::Payload(Payload::Inline(name.clone().into()));
+        // A slot says where the program finds an input. This one is `argv[0]`.
         request = request.input(Slot::Name, name);
     }
     request = files::add_files(request, &args.files)?;

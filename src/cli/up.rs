@@ -158,6 +158,7 @@ fn configure(args: &Args, directory: &Path, peers: Vec<PeerAddr>) -> Result<Node
         // An explicit address must not fall back to another port.
         network.any_port = false;
     }
+    // `control` opens the local socket through which other subcommands reach the node.
     let mut builder =
         Node::builder().data_dir(directory).control().network(network).accept(args.accept.clone());
     builder = args.grants.iter().cloned().fold(builder, NodeBuilder::grant);

@@ -41,6 +41,7 @@ const READ_AHEAD_CHUNKS: usize = 2;
 /// Maximum number of concurrent writes. Further ones wait here, because the ledger (the node's log
 /// on disk) rejects writes when its queue is full.
 const MAX_CONCURRENT_WRITES: usize = 32;
+
 /// The outcome of [`Store::write`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriteOutcome {
@@ -59,6 +60,7 @@ pub(super) struct Store {
 
 /// A question that serves only as a key: no program exists that could compute its answer.
 fn question(kind: &str, scope: Option<&Name>, key: Bytes) -> Result<Request, EvalError> {
+    // `version` and `abi` are hashed into the id. Changing them would orphan all stored values.
     let code = Code::Opaque { key, kind: kind.parse()?, version: 0 };
     let program = Program { engine: Engine::Host, abi: 1, code, entry: String::new() };
     Ok(Request { scope: scope.cloned(), ..Request::new(program) })
@@ -111,6 +113,7 @@ impl Store {
     ) -> Result<WriteOutcome, EvalError> {
         let request = value_question(rights.writable(), key)?;
         let (id, reply) = (request.id()?, value.to_reply()?);
+        // The digest of a reply covers its bytes, but not the reported duration.
         let new_digest = reply.answer();
         if let Some(existing) = self.lookup(id).await? {
             if existing.answer() == new_digest {

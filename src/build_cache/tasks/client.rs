@@ -240,6 +240,7 @@ impl Client {
         mut writer: impl AsyncWrite + Unpin,
         path: &Path,
     ) -> Result<(), TaskError> {
+        // Servers do not store the empty blob.
         if digest.size_bytes == 0 {
             return Ok(());
         }
@@ -256,6 +257,7 @@ impl Client {
         let (mut hasher, mut len) = (Sha256::new(), 0);
         while let Some(message) = with_timeout(messages.message()).await.map_err(missing)? {
             len += message.data.len() as u64;
+            // Stop a server that sends too much. What was written so far is still verified below.
             if len > u64::try_from(digest.size_bytes).unwrap_or(0) {
                 break;
             }

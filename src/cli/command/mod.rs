@@ -212,7 +212,8 @@ fn lookup_failure(error: NoAnswer) -> Failure {
     }
 }
 
-/// Prints whether the inputs are the same as when the command last ran, or what differs.
+/// `--explain`: prints the id of the cached output if the inputs are unchanged, and otherwise what
+/// differs. A [`Verdict`] is the stored exit status and output id of a run.
 fn explain(found: Result<(Verdict, ContentId), NoAnswer>) -> Result<u8, Failure> {
     let lines = match found {
         Ok((verdict, _)) => vec![format!("its inputs are the same as for {}", verdict.output)],
