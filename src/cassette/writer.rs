@@ -438,9 +438,13 @@ impl CassetteWriter {
     fn finish_write(&mut self, outcome: Result<u64, LedgerError>) -> Result<u64, LedgerError> {
         self.written = self.ledger.next_seq();
         if outcome.is_err() {
-            let Self { written, pending, last_pending, .. } = self;
-            pending.retain(|pending| pending.ticket.seq < *written);
-            last_pending.retain(|_, state| state.seq < *written);
+            // A dropped change may have hidden an earlier one of the same answer in `last_pending`.
+            self.last_pending.clear();
+            for pending in std::mem::take(&mut self.pending) {
+                if pending.ticket.seq < self.written {
+                    self.add_pending(pending);
+                }
+            }
             self.cassette.inner.counters.reset_to(&self.ledger.reader().totals());
         }
         self.apply_complete();

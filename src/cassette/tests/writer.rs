@@ -192,6 +192,24 @@ fn a_retraction_counts_once_even_if_a_write_fails_before_it_is_durable() {
 }
 
 #[test]
+fn a_pending_retraction_holds_if_a_later_record_of_its_answer_cannot_be_written() {
+    let storage = FaultyStorage::new(MemoryStorage::new());
+    let options = CassetteOptions::default();
+    let (mut writer, _) =
+        CassetteWriter::open(Arc::new(storage.clone()), &opening(1), options).expect("opens");
+    let (record, bytes) = portable(1, "wrong");
+    let answer = record.answer();
+    writer.retract(id(1), answer, 5).expect("retracts");
+    writer.flush().expect("writes");
+    writer.record(record, bytes).expect("appends");
+    storage.fail(Some(Op::Write), 0, std::io::ErrorKind::StorageFull);
+    writer.flush().expect_err("the disk is full");
+    // Only a retraction that is in effect is copied.
+    let copy = Entry::Retracted { request: id(1), answer, at: 5 };
+    assert!(writer.append_eviction_entries(vec![copy]).expect("appends").appended);
+}
+
+#[test]
 fn a_ticket_says_whether_anything_was_appended() {
     let mut writer = open(&MemoryStorage::new(), 1);
     assert!(!writer.append_eviction_entries(Vec::new()).expect("appends").appended);
