@@ -140,8 +140,10 @@ pub(in crate::build_cache) fn duration(result: &api::ActionResult) -> Duration {
     let times = metadata
         .and_then(|it| Some((it.execution_start_timestamp?, it.execution_completed_timestamp?)));
     times.map_or(Duration::ZERO, |(start, end)| {
-        let millis =
-            (end.seconds - start.seconds) * 1000 + i64::from(end.nanos - start.nanos) / 1_000_000;
+        // Clients may send any numbers; with 128 bits none overflows.
+        let [start, end] = [start, end]
+            .map(|time| i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanos));
+        let millis = (end - start) / 1_000_000;
         Duration::from_millis(u64::try_from(millis).unwrap_or(0))
     })
 }
