@@ -201,6 +201,10 @@ fn run_native(args: &Args) -> Result<u8, Failure> {
 /// Runs a native command uncached: commands are cached only on Unix.
 #[cfg(not(unix))]
 fn run_native(args: &Args) -> Result<u8, Failure> {
+    if args.cached_only {
+        let message = "commands are not cached on this system, so there is no answer";
+        return Err(Failure::new(exit::NOT_HELD, message, None));
+    }
     let line = &args.command;
     let program = Path::new(&line[0]);
     let status = std::process::Command::new(program).args(&line[1..]).status();
