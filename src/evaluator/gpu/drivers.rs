@@ -1,65 +1,67 @@
-//! Finds the manifests of Vulkan drivers. Each of these JSON files says where a driver is.
+//! Finds the installed Vulkan drivers by their ICD manifests, the JSON files that point to driver
+//! libraries.
 //!
-//! With them each driver can be loaded alone. Otherwise one that crashes or hangs would hide the
-//! devices of all others. The search follows the rules of the Vulkan loader: environment variables
-//! name manifests, or else they are in folders of the system.
+//! The GPU evaluator needs the list for two things: to load each driver alone when one of them
+//! crashes or hangs, and to keep drivers readable inside a worker's sandbox. The search mirrors the
+//! Vulkan loader: environment variables first, or else the XDG and system directories.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// The variable that names manifests, or folders of them. Then only these are used.
-const DRIVERS: &str = "VK_DRIVER_FILES";
-/// The old name of the same variable. It counts only if the new one is not set.
-const OLD_NAME: &str = "VK_ICD_FILENAMES";
-/// The variable that names more manifests, in addition to all others.
-const MORE: &str = "VK_ADD_DRIVER_FILES";
-/// Where manifests are in the system's data and configuration folders.
-const FOLDER: &str = "vulkan/icd.d";
-/// More manifests are ignored, since each driver is loaded in a process of its own.
+/// Lists manifests or directories of manifests, and replaces the default search.
+const DRIVER_FILES_VAR: &str = "VK_DRIVER_FILES";
+/// The deprecated name of [`DRIVER_FILES_VAR`], used only if that is unset or empty.
+const LEGACY_DRIVER_FILES_VAR: &str = "VK_ICD_FILENAMES";
+/// Lists additional manifests.
+const ADD_DRIVER_FILES_VAR: &str = "VK_ADD_DRIVER_FILES";
+/// The subdirectory for manifests in each data and configuration directory.
+const MANIFEST_SUBDIR: &str = "vulkan/icd.d";
+/// Manifests beyond this number are ignored, since probing a driver costs a process.
 const MAX_DRIVERS: usize = 16;
 
-/// The manifests that the loader would read, in its order. `variable` reads the environment.
-pub(super) fn manifests(variable: impl Fn(&str) -> Option<OsString>) -> Vec<PathBuf> {
+/// The paths of the installed manifests. `env_var` looks up an environment variable.
+pub(super) fn manifests(env_var: impl Fn(&str) -> Option<OsString>) -> Vec<PathBuf> {
     let paths = |name: &str| -> Vec<PathBuf> {
-        let value = variable(name).filter(|value| !value.is_empty());
+        let value = env_var(name).filter(|value| !value.is_empty());
         value.map(|value| std::env::split_paths(&value).collect()).unwrap_or_default()
     };
-    let mut given = paths(DRIVERS);
-    if given.is_empty() {
-        given = paths(OLD_NAME);
+    let mut search_paths = paths(DRIVER_FILES_VAR);
+    if search_paths.is_empty() {
+        search_paths = paths(LEGACY_DRIVER_FILES_VAR);
     }
-    if given.is_empty() {
-        let user_folder = |name: &str, default: &str| {
-            let path = variable(name).map(PathBuf::from);
-            path.or_else(|| variable("HOME").map(|home| PathBuf::from(home).join(default)))
+    if search_paths.is_empty() {
+        let xdg_dir = |name: &str, default: &str| {
+            let path = env_var(name).map(PathBuf::from);
+            path.or_else(|| env_var("HOME").map(|home| PathBuf::from(home).join(default)))
         };
-        given.extend(user_folder("XDG_CONFIG_HOME", ".config"));
-        given.extend(["/etc/xdg", "/usr/local/etc", "/etc"].map(PathBuf::from));
-        given.extend(user_folder("XDG_DATA_HOME", ".local/share"));
+        search_paths.extend(xdg_dir("XDG_CONFIG_HOME", ".config"));
+        search_paths.extend(["/etc/xdg", "/usr/local/etc", "/etc"].map(PathBuf::from));
+        search_paths.extend(xdg_dir("XDG_DATA_HOME", ".local/share"));
         let data = paths("XDG_DATA_DIRS");
-        given.extend(if data.is_empty() {
+        search_paths.extend(if data.is_empty() {
             ["/usr/local/share", "/usr/share"].map(PathBuf::from).to_vec()
         } else {
             data
         });
-        for path in &mut given {
-            path.push(FOLDER);
+        for path in &mut search_paths {
+            path.push(MANIFEST_SUBDIR);
         }
     }
-    given.extend(paths(MORE));
+    search_paths.extend(paths(ADD_DRIVER_FILES_VAR));
     let mut found: Vec<PathBuf> = Vec::new();
-    for path in given {
+    for path in search_paths {
         let files = match std::fs::read_dir(&path) {
             Ok(files) => {
                 let mut files: Vec<_> = files.flatten().map(|entry| entry.path()).collect();
                 files.sort();
                 files
             }
+            // Not a directory, so it may be a manifest itself.
             Err(_) => vec![path],
         };
         for file in files {
             if file.is_file()
-                && file.extension().is_some_and(|ending| ending == "json")
+                && file.extension().is_some_and(|extension| extension == "json")
                 && !found.contains(&file)
             {
                 found.push(file);
@@ -70,14 +72,14 @@ pub(super) fn manifests(variable: impl Fn(&str) -> Option<OsString>) -> Vec<Path
     found
 }
 
-/// The variables with which the loader reads only these manifests. `None` if a path contains the
-/// separator of lists.
-pub(super) fn only(manifests: &[PathBuf]) -> Option<Vec<(OsString, OsString)>> {
+/// The environment that makes the loader read only these manifests. `None` if a path contains the
+/// path list separator.
+pub(super) fn env_for_only(manifests: &[PathBuf]) -> Option<Vec<(OsString, OsString)>> {
     let list = std::env::join_paths(manifests).ok()?;
     Some(vec![
-        (DRIVERS.into(), list),
-        (OLD_NAME.into(), OsString::new()),
-        (MORE.into(), OsString::new()),
+        (DRIVER_FILES_VAR.into(), list),
+        (LEGACY_DRIVER_FILES_VAR.into(), OsString::new()),
+        (ADD_DRIVER_FILES_VAR.into(), OsString::new()),
     ])
 }
 
@@ -107,32 +109,39 @@ mod tests {
         };
         let list = |paths: &[&PathBuf]| std::env::join_paths(paths).unwrap();
         let data = || ("XDG_DATA_DIRS", folder.path().join("share").into_os_string());
-        assert_eq!(with(&[(DRIVERS, list(&[&two, &one])), data()]), [two.clone(), one.clone()]);
         assert_eq!(
-            with(&[(DRIVERS, folder.path().join("a").into())]),
+            with(&[(DRIVER_FILES_VAR, list(&[&two, &one])), data()]),
+            [two.clone(), one.clone()]
+        );
+        assert_eq!(
+            with(&[(DRIVER_FILES_VAR, folder.path().join("a").into())]),
             [one.clone(), two.clone()],
             "a folder"
         );
         assert_eq!(
-            with(&[(OLD_NAME, list(&[&two])), (DRIVERS, list(&[&one]))]).as_slice(),
+            with(&[(LEGACY_DRIVER_FILES_VAR, list(&[&two])), (DRIVER_FILES_VAR, list(&[&one]))])
+                .as_slice(),
             std::slice::from_ref(&one)
         );
         assert_eq!(
-            with(&[(OLD_NAME, list(&[&two])), (MORE, list(&[&more, &two]))]),
+            with(&[
+                (LEGACY_DRIVER_FILES_VAR, list(&[&two])),
+                (ADD_DRIVER_FILES_VAR, list(&[&more, &two]))
+            ]),
             [two.clone(), more.clone()]
         );
         let found = with(&[
             data(),
             ("HOME", folder.path().join("home").into()),
-            (DRIVERS, OsString::new()),
+            (DRIVER_FILES_VAR, OsString::new()),
         ]);
         assert_eq!(
             found.iter().filter(|path| path.starts_with(&folder)).collect::<Vec<_>>(),
             [&home, &system]
         );
         let missing = folder.path().join("none.json");
-        assert!(with(&[(DRIVERS, list(&[&missing]))]).is_empty());
-        let only = only(&[one.clone(), two.clone()]).unwrap();
+        assert!(with(&[(DRIVER_FILES_VAR, list(&[&missing]))]).is_empty());
+        let only = env_for_only(&[one.clone(), two.clone()]).unwrap();
         assert_eq!(
             manifests(|name| only
                 .iter()

@@ -1,5 +1,11 @@
-//! One evaluation of a GPU program. Before a device gets it, its request is checked against the
-//! program. Afterwards the device's outputs become a reply.
+//! Translates between the node's generic requests and a GPU worker process, for one run of a
+//! [`GpuProgram`]. The device's queue uses it before and after the run.
+//!
+//! [`Evaluation::new`] checks a [`Job`] (a request with the bytes of its program and inputs) and
+//! builds the worker's command. [`Evaluation::reply`] turns the output buffers into a [`Reply`].
+//!
+//! Requests and replies are shaped like those of a process, with stdin, stdout and files. Buffers
+//! map to them by name: `stdin` and `stdout` are those streams, and any other name is a file.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -7,27 +13,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use smol_str::SmolStr;
 
-use super::GpuLimits;
-use super::limits::STEPS;
+use super::limits::{GpuLimits, MAX_STEPS};
 use super::program::{Binding, GpuProgram};
 use super::shader::check_nesting;
-use super::worker::protocol::Order;
+use super::worker::protocol::Command;
 use crate::error::{EvalError, LimitHit, Refusal};
 use crate::evaluator::Job;
 use crate::limits::MAX_PAYLOAD;
 use crate::reply::{Facts, OutputFile, Payload, Reply, Status};
 use crate::request::{Class, Slot};
 
-/// What replies name as the place where they were computed.
+/// The platform that is recorded in a reply's metadata, for example `x86_64-linux`.
 static HOST: LazyLock<SmolStr> = LazyLock::new(|| {
     smol_str::format_smolstr!("{}-{}", std::env::consts::ARCH, std::env::consts::OS)
 });
 
-/// A request that fits its program and the limits.
+/// A request that was checked against its program and the limits.
 pub(super) struct Evaluation {
-    /// What the worker of the device is told to do.
-    pub(super) order: Order,
-    /// The program's bytes, then the inputs in the order of its bindings.
+    /// The command for the worker.
+    pub(super) command: Command,
+    /// The data sent with the command: the encoded program, then the inputs in binding order.
     pub(super) payloads: Vec<Bytes>,
     /// The bindings that are outputs, with their sizes in bytes.
     outputs: Vec<(Binding, u64)>,
@@ -37,6 +42,8 @@ impl Evaluation {
     /// Checks a request, and prepares what its worker needs.
     pub(super) fn new(job: &Job, limits: &GpuLimits) -> Result<Self, EvalError> {
         let program = GpuProgram::decode(&job.code)?;
+        // A cheap check, so that text that would overflow the parser's stack never reaches a
+        // worker.
         check_nesting(&program.shader)?;
         let is_input = |name: &str| {
             program
@@ -44,7 +51,7 @@ impl Evaluation {
                 .iter()
                 .any(|binding| binding.is_input() && binding.name.as_str() == name)
         };
-        let names = job.inputs.iter().map(|(slot, _)| name_of(slot).unwrap_or("a folder or name"));
+        let names = job.inputs.iter().map(|(slot, _)| binding_name(slot).unwrap_or("(not a file)"));
         if let Some(name) = names.into_iter().find(|name| !is_input(name)) {
             let why = "the program has no such input".to_owned();
             return Err(Refusal::Binding { name: name.to_owned(), why }.into());
@@ -61,10 +68,13 @@ impl Evaluation {
         let payloads = [job.code.clone()].into_iter().chain(inputs).collect();
         let outputs = program.bindings.into_iter().zip(sizes);
         let outputs = outputs.filter(|(binding, _)| binding.is_output()).collect();
-        let steps = options.steps.and_then(|steps| u32::try_from(steps).ok()).unwrap_or(STEPS);
+        // The budget of loop iterations for each invocation.
+        let steps = options.steps.and_then(|steps| u32::try_from(steps).ok()).unwrap_or(MAX_STEPS);
+        // A portable request must give identical results on every device, which the worker
+        // enforces.
         let portable = job.request.class == Class::Portable;
-        let order = Order::Run { portable, steps: steps.min(STEPS) };
-        let evaluation = Self { order, payloads, outputs };
+        let command = Command::Run { portable, max_steps: steps.min(MAX_STEPS) };
+        let evaluation = Self { command, payloads, outputs };
         let bound = options.output.unwrap_or(MAX_PAYLOAD).min(MAX_PAYLOAD);
         if evaluation.output_bytes() > bound {
             return Err(LimitHit::Output { bound }.into());
@@ -77,7 +87,8 @@ impl Evaluation {
         self.outputs.iter().map(|(_, size)| size).sum()
     }
 
-    /// The reply for these outputs of a device.
+    /// Builds the reply from the worker's outputs, which are in binding order. `duration` and
+    /// `evaluator` (its version and device class) are only metadata.
     pub(super) fn reply(
         &self,
         outputs: Vec<Bytes>,
@@ -109,11 +120,12 @@ impl Evaluation {
 
 /// The input of this name.
 fn input<'a>(job: &'a Job, wanted: &str) -> Option<&'a Bytes> {
-    job.inputs.iter().find(|(slot, _)| name_of(slot) == Some(wanted)).map(|(_, bytes)| bytes)
+    job.inputs.iter().find(|(slot, _)| binding_name(slot) == Some(wanted)).map(|(_, bytes)| bytes)
 }
 
-/// The name of an input in a program. `None` for inputs that no GPU program can have.
-fn name_of(slot: &Slot) -> Option<&str> {
+/// The binding name for the destination of an input. `None` for kinds of input that GPU programs do
+/// not support.
+fn binding_name(slot: &Slot) -> Option<&str> {
     match slot {
         Slot::Stdin => Some("stdin"),
         Slot::File(path) => Some(path.as_str()),

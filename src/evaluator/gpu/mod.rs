@@ -1,11 +1,18 @@
-//! The GPU evaluator: WGSL compute programs on devices that passed their tests.
+//! The GPU evaluator: runs WGSL compute programs.
 //!
-//! A program ([`GpuProgram`]) is a shader with its buffers and dispatches. Drivers are loaded only
-//! in child processes (`worker`), which list and test devices, check and rewrite shaders (`shader`),
-//! and run them (`device`). The node's own process finds the devices (`registry`) and has a queue
-//! and a thread for each (`queue`). Invariants: a device that failed a test answers nothing; a reply
-//! for a device class comes from a device of that class; an evaluation beyond a limit is an error
-//! and never a reply. `docs/gpu.md` is the contract in full.
+//! A [`GpuProgram`] is a shader with its buffers and dispatches. GPU drivers can crash or hang, so
+//! they are loaded only in child processes (`worker`). A worker validates and rewrites shaders
+//! (`shader`) and runs them (`device`). The node's own process discovers the devices (`registry`)
+//! and keeps a queue and a thread for each (`queue`).
+//!
+//! Results are cached and shared between machines, so they must be reproducible. A request is
+//! either *portable*, with identical results on every device, or names a *device class*: a set of
+//! devices that give identical results. `docs/gpu.md` has the full contract.
+//!
+//! Invariants:
+//! 1. A device that failed a self-test is never used.
+//! 2. A request for a device class runs only on a device of that class.
+//! 3. Exceeding a limit gives an error, never a result that could be cached.
 
 #[cfg(feature = "gpu")]
 mod device;
@@ -15,7 +22,7 @@ mod drivers;
 mod evaluation;
 #[cfg_attr(
     not(feature = "gpu"),
-    expect(dead_code, reason = "the limits of devices stand beside those of programs")
+    expect(dead_code, reason = "without the feature, only the limits of `program` are used")
 )]
 mod limits;
 mod program;
@@ -29,14 +36,16 @@ mod shader;
 #[cfg(feature = "gpu")]
 pub(in crate::evaluator) mod worker;
 
+#[cfg(feature = "gpu")]
+pub use self::limits::GpuLimits;
 pub use self::program::{Binding, Dispatch, GpuProgram, Groups, Kind, Size, Stage};
 #[cfg(feature = "gpu")]
-pub use self::registry::{GpuConfig, GpuEvaluator, GpuLimits};
+pub use self::registry::{GpuConfig, GpuEvaluator};
 pub use self::report::{AdapterFacts, DeviceLimits, DeviceReport, Devices, Speed, Verdict};
 
-/// The contract between programs and this evaluator; part of every request's id.
+/// The version of the semantics of GPU programs. It is hashed into every request's id.
 #[cfg(feature = "gpu")]
 const ABI: u32 = 2;
-/// How records name the evaluator, before the device class.
+/// The evaluator's name in the metadata of a result, where the device class follows it.
 #[cfg(feature = "gpu")]
 const VERSION: &str = "wgpu 30";

@@ -1,9 +1,12 @@
-//! A GPU program as a value: WGSL text, the buffers it uses, and its dispatches.
+//! [`GpuProgram`]: a WGSL shader with its buffers and dispatches, and its serialized form.
 //!
-//! A [`Request`] contains the program as its *canonical bytes*: equal programs have equal bytes.
-//! Inputs belong to the request, so one program is compiled once for all inputs. Invariant: a
-//! decoded program is within all `limits`, and all indices in it are valid. Whether the text is
-//! WGSL is not checked here.
+//! Results are cached under the hash of a [`Request`], which contains the serialized program. So
+//! the encoding is *canonical*: each program has exactly one. Input data belongs to the request and
+//! not to the program, so a program is compiled once for all inputs. Output buffers become the
+//! files of the *reply*, the request's result.
+//!
+//! Invariant: a decoded program is within its `limits`, and all binding indices in it are valid.
+//! The shader text is not parsed here.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,11 +14,13 @@ use super::limits;
 use crate::error::{EvalError, Refusal};
 use crate::request::{Program, RelPath, Request};
 
-/// The first canonical byte. It says in which format the others are.
+/// The format version, which is the first byte of the encoding.
 const PROGRAM_V1: u8 = 1;
 
-/// A WGSL compute program. Its canonical bytes depend on the order of fields and variants. So these
-/// are *append-only*: they are never reordered, removed or inserted.
+/// A WGSL compute program.
+///
+/// The encoding depends on the order of fields and variants in this and the nested types. They are
+/// therefore *append-only*: never reorder, remove or insert any.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuProgram {
     /// The WGSL text.
@@ -61,7 +66,8 @@ pub enum Size {
     /// The size of another buffer, times `times`, divided by `over`, rounded up to a multiple of
     /// four.
     Of {
-        /// The index of the other binding, which is an input or has a fixed size.
+        /// The other buffer's index in [`GpuProgram::bindings`]. It must be an input or have a
+        /// fixed size.
         binding: u32,
         /// The factor.
         times: u32,
@@ -73,9 +79,9 @@ pub enum Size {
 /// Dispatches that are repeated together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stage {
-    /// How often, at least once.
+    /// How many times the dispatches run. At least 1.
     pub repeat: u32,
-    /// In order.
+    /// The dispatches of one repetition, in order.
     pub dispatches: Vec<Dispatch>,
 }
 
@@ -93,9 +99,9 @@ pub struct Dispatch {
 pub enum Groups {
     /// Numbers in x, y and z.
     Fixed([u32; 3]),
-    /// Enough in x for one invocation for every `stride` bytes of a buffer.
+    /// Enough workgroups along x to give one invocation to every `stride` bytes of a buffer.
     Cover {
-        /// The index of the binding.
+        /// The buffer's index in [`GpuProgram::bindings`].
         binding: u32,
         /// Bytes of one element.
         stride: u32,
@@ -103,7 +109,8 @@ pub enum Groups {
 }
 
 impl GpuProgram {
-    /// A request for this program's outputs, without inputs. Its class is `Portable`.
+    /// A request to run this program, to which the caller adds the inputs. Its class is `Portable`:
+    /// the shader must give identical results on every device.
     pub fn request(&self) -> Result<Request, EvalError> {
         Ok(Request::new(Program::gpu(self.encode()?)))
     }
@@ -118,7 +125,7 @@ impl GpuProgram {
     /// Decodes a program from its canonical bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, EvalError> {
         let malformed = |why: &str| Refusal::Shader(format!("not a GPU program: {why}"));
-        bound("bytes of the program", bytes.len(), limits::PROGRAM_BYTES)?;
+        check_limit("bytes of the program", bytes.len(), limits::MAX_PROGRAM_BYTES)?;
         let (&version, body) = bytes.split_first().ok_or_else(|| malformed("it is empty"))?;
         if version != PROGRAM_V1 {
             return Err(malformed(&format!("format version {version} is not supported")).into());
@@ -129,22 +136,23 @@ impl GpuProgram {
             return Err(malformed("there are bytes after its end").into());
         }
         program.check()?;
-        // Postcard also reads numbers with needless zero bytes, and one program must have one id.
+        // Postcard accepts overlong varints, which would give one program several hashes.
         if program.encode()? != bytes {
             return Err(malformed("its encoding is not canonical").into());
         }
         Ok(program)
     }
 
-    /// The bytes of every buffer. `input` returns the length of an input by its name.
-    pub fn sizes(&self, input: impl Fn(&str) -> Option<u64>) -> Result<Vec<u64>, EvalError> {
+    /// The size in bytes of each binding's buffer. `input_len` returns the length of the input with
+    /// a given name.
+    pub fn sizes(&self, input_len: impl Fn(&str) -> Option<u64>) -> Result<Vec<u64>, EvalError> {
         let refuse = |binding: &Binding, why: &str| Refusal::Binding {
             name: binding.name.as_str().to_owned(),
             why: why.to_owned(),
         };
-        let own_size = |binding: &Binding| match &binding.kind {
+        let independent_size = |binding: &Binding| match &binding.kind {
             Kind::Input | Kind::InOut => {
-                let len = input(binding.name.as_str())
+                let len = input_len(binding.name.as_str())
                     .ok_or_else(|| refuse(binding, "the request has no such input"))?;
                 let padded = len.checked_next_multiple_of(4).filter(|len| *len > 0);
                 padded.map(Some).ok_or_else(|| refuse(binding, "an input may not be empty"))
@@ -155,28 +163,26 @@ impl GpuProgram {
             Kind::Output(Size::Of { .. }) | Kind::Scratch(Size::Of { .. }) => Ok(None),
         };
         // First the sizes that do not depend on another buffer's, then the others.
-        let own_sizes = self.bindings.iter().map(own_size).collect::<Result<Vec<_>, Refusal>>()?;
-        let size = |(binding, own): (&Binding, &Option<u64>)| match (own, &binding.kind) {
-            (Some(bytes), _) => Ok(*bytes),
-            (
-                None,
-                Kind::Output(Size::Of { binding: other, times, over })
-                | Kind::Scratch(Size::Of { binding: other, times, over }),
-            ) => {
-                let other = own_sizes.get(*other as usize).copied().flatten().unwrap_or(0);
-                let bytes = other
-                    .checked_mul(u64::from(*times))
-                    .map(|bytes| bytes.div_ceil(u64::from((*over).max(1))));
-                let bytes = bytes
-                    .and_then(|bytes| bytes.checked_next_multiple_of(4))
-                    .filter(|bytes| *bytes > 0);
-                bytes.ok_or_else(|| refuse(binding, "its size is zero or too large"))
-            }
-            (None, Kind::Input | Kind::InOut | Kind::Output(_) | Kind::Scratch(_)) => {
-                Err(refuse(binding, "it has no size"))
-            }
+        let independent_sizes =
+            self.bindings.iter().map(independent_size).collect::<Result<Vec<_>, Refusal>>()?;
+        let size = |(binding, independent): (&Binding, &Option<u64>)| {
+            let Some(&Size::Of { binding: base, times, over }) = binding.declared_size() else {
+                return independent.ok_or_else(|| refuse(binding, "it has no size"));
+            };
+            let base_size = independent_sizes.get(base as usize).copied().flatten().unwrap_or(0);
+            base_size
+                .checked_mul(u64::from(times))
+                .map(|bytes| bytes.div_ceil(u64::from(over.max(1))))
+                .and_then(|bytes| bytes.checked_next_multiple_of(4))
+                .filter(|bytes| *bytes > 0)
+                .ok_or_else(|| refuse(binding, "its size is zero or too large"))
         };
-        Ok(self.bindings.iter().zip(&own_sizes).map(size).collect::<Result<_, Refusal>>()?)
+        Ok(self
+            .bindings
+            .iter()
+            .zip(&independent_sizes)
+            .map(size)
+            .collect::<Result<_, Refusal>>()?)
     }
 
     /// The entry points in use, each once.
@@ -197,10 +203,10 @@ impl GpuProgram {
 
     /// Checks the invariant of this module.
     fn check(&self) -> Result<(), EvalError> {
-        bound("bytes of the shader", self.shader.len(), limits::SHADER_BYTES)?;
-        bound("bindings", self.bindings.len(), limits::BINDINGS)?;
+        check_limit("bytes of the shader", self.shader.len(), limits::MAX_SHADER_BYTES)?;
+        check_limit("bindings", self.bindings.len(), limits::MAX_BINDINGS)?;
         let count = self.stages.iter().map(|stage| stage.dispatches.len() + 1).sum::<usize>();
-        bound("stages and dispatches", count, limits::STAGES)?;
+        check_limit("stages and dispatches", count, limits::MAX_STAGES_AND_DISPATCHES)?;
         for (index, binding) in self.bindings.iter().enumerate() {
             self.check_binding(binding, &self.bindings[..index])?;
         }
@@ -218,18 +224,20 @@ impl GpuProgram {
             dispatches += u64::from(stage.repeat) * stage.dispatches.len() as u64;
             stage.dispatches.iter().try_for_each(|dispatch| self.check_dispatch(dispatch))?;
         }
-        bound("dispatches", dispatches, limits::DISPATCHES)
+        check_limit("dispatches", dispatches, limits::MAX_DISPATCHES)
     }
 
     fn check_binding(&self, binding: &Binding, earlier: &[Binding]) -> Result<(), EvalError> {
         let name = binding.name.as_str();
         let refuse =
             |why: &str| Err(Refusal::Binding { name: name.to_owned(), why: why.to_owned() }.into());
-        if binding.group >= limits::GROUPS || binding.binding >= limits::BINDING_NUMBER {
+        if binding.group >= limits::MAX_BIND_GROUPS
+            || binding.binding >= limits::BINDING_NUMBER_LIMIT
+        {
             return refuse(&format!(
                 "groups go up to {}, bindings to {}",
-                limits::GROUPS - 1,
-                limits::BINDING_NUMBER - 1
+                limits::MAX_BIND_GROUPS - 1,
+                limits::BINDING_NUMBER_LIMIT - 1
             ));
         }
         if earlier
@@ -255,16 +263,9 @@ impl GpuProgram {
             }
             Kind::Output(Size::Of { binding: other, over, .. })
             | Kind::Scratch(Size::Of { binding: other, over, .. }) => {
-                let has_own_size = |other: &Binding| {
-                    matches!(
-                        other.kind,
-                        Kind::Input
-                            | Kind::InOut
-                            | Kind::Output(Size::Bytes(_))
-                            | Kind::Scratch(Size::Bytes(_))
-                    )
-                };
-                let found = self.bindings.get(*other as usize).is_some_and(has_own_size);
+                let is_independent =
+                    |other: &Binding| !matches!(other.declared_size(), Some(Size::Of { .. }));
+                let found = self.bindings.get(*other as usize).is_some_and(is_independent);
                 if found && *over > 0 {
                     Ok(())
                 } else {
@@ -280,9 +281,14 @@ impl GpuProgram {
         };
         match dispatch.groups {
             Groups::Fixed(groups)
-                if groups.iter().any(|count| *count == 0 || *count > limits::WORKGROUPS) =>
+                if groups
+                    .iter()
+                    .any(|count| *count == 0 || *count > limits::MAX_WORKGROUPS_PER_DIMENSION) =>
             {
-                refuse(&format!("workgroups go from 1 to {} in each direction", limits::WORKGROUPS))
+                refuse(&format!(
+                    "workgroups go from 1 to {} in each direction",
+                    limits::MAX_WORKGROUPS_PER_DIMENSION
+                ))
             }
             Groups::Cover { stride: 0, .. } => refuse("its `stride` is zero"),
             Groups::Cover { binding, .. } if binding as usize >= self.bindings.len() => {
@@ -305,10 +311,22 @@ impl Binding {
     pub fn is_output(&self) -> bool {
         matches!(self.kind, Kind::Output(_) | Kind::InOut)
     }
+
+    /// The size that the program declares. `None` if the size is that of an input.
+    fn declared_size(&self) -> Option<&Size> {
+        match &self.kind {
+            Kind::Input | Kind::InOut => None,
+            Kind::Output(size) | Kind::Scratch(size) => Some(size),
+        }
+    }
 }
 
-/// Refuses a program in which something exceeds its bound. `rule` says what.
-fn bound(rule: &str, found: impl TryInto<u64>, bound: impl TryInto<u64>) -> Result<(), EvalError> {
+/// Fails if `found` exceeds `bound`. `rule` names the quantity in the error message.
+fn check_limit(
+    rule: &str,
+    found: impl TryInto<u64>,
+    bound: impl TryInto<u64>,
+) -> Result<(), EvalError> {
     let (found, bound) =
         (found.try_into().unwrap_or(u64::MAX), bound.try_into().unwrap_or(u64::MAX));
     if found > bound {

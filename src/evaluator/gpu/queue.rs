@@ -1,12 +1,11 @@
-//! The queue of one GPU. Evaluations wait in it, and a thread runs them one by one.
+//! The queue of one GPU, and the thread that runs its evaluations one at a time. An *evaluation* is
+//! one run of a WGSL program; the device registry submits them.
 //!
-//! - A worker is a child process that uses the GPU, because GPU drivers may crash. The thread sends
-//!   it one program at a time.
-//! - A spare worker is started before it is needed, since that takes long.
-//! - A device is lost when its driver gives it up. Another worker may be able to open it again.
+//! GPU drivers can crash, so the thread sends each evaluation to a *worker*, a child process that
+//! has the device open. If the worker crashes or loses the device, the evaluation is retried once
+//! in another worker. Starting a worker is slow, so a *spare* one can be kept ready.
 //!
-//! If the worker ends or the device is lost, the evaluation is tried once more in another worker.
-//! Invariant: every evaluation ends exactly once, with a reply or a typed error.
+//! Invariant: the `done` callback of every evaluation is called exactly once.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -14,27 +13,28 @@ use std::thread::{self, JoinHandle};
 
 use smol_str::{SmolStr, format_smolstr};
 
-use super::device::Fault;
+use super::VERSION;
+use super::device::DeviceError;
 use super::evaluation::Evaluation;
-use super::limits::QUEUE;
+use super::limits::{GpuLimits, MAX_QUEUED_EVALUATIONS};
 use super::report::DeviceReport;
-use super::worker::{Ended, Guard, Setup, Why, Worker};
-use super::{GpuLimits, VERSION};
+use super::worker::{Deadline, KillReason, Worker, WorkerConfig, WorkerError};
 use crate::error::{EvalError, LimitHit};
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::evaluator::{Cancel, Done, Job};
 use crate::reply::Reply;
 
-/// How often an evaluation is tried if its worker ends or the device is lost.
-const TRIES: usize = 2;
+/// Attempts at an evaluation whose worker crashes or loses the device.
+const MAX_ATTEMPTS: usize = 2;
 
 /// An evaluation that waits for its device.
-pub(super) struct Pending {
+pub(super) struct PendingJob {
+    /// The request with its program and inputs, its timeout and its cancellation flag.
     pub(super) job: Job,
     /// Called with the result.
     pub(super) done: Done,
-    /// Started when the request came. The time limit counts from then.
-    pub(super) since: Stopwatch,
+    /// The time since the evaluation was submitted, which counts against its timeout.
+    pub(super) age: Stopwatch,
 }
 
 /// The queue of a device that passed its tests. All clones are the same queue. Its thread runs
@@ -51,18 +51,18 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    waiting: VecDeque<Pending>,
+    waiting: VecDeque<PendingJob>,
     /// Cancels the evaluation that runs now.
     running: Option<Cancel>,
     closed: bool,
 }
 
 /// What the thread of a queue needs.
-pub(super) struct QueueSetup {
+pub(super) struct QueueConfig {
     /// Which of several identical cards this is, from 0.
     pub(super) index: u32,
     /// How workers are started.
-    pub(super) worker: Setup,
+    pub(super) worker: WorkerConfig,
     pub(super) limits: GpuLimits,
     /// Whether there is a spare worker.
     pub(super) spare: bool,
@@ -73,7 +73,7 @@ impl DeviceQueue {
     pub(super) fn start(
         report: DeviceReport,
         worker: Worker,
-        setup: QueueSetup,
+        config: QueueConfig,
     ) -> std::io::Result<Self> {
         let class = report.class.as_ref().map_or("", |class| class.as_str());
         let evaluator = format_smolstr!("{VERSION} {class}");
@@ -81,11 +81,11 @@ impl DeviceQueue {
         let shared = Arc::new(Shared { report, state, changed });
         let queue = Self(Arc::clone(&shared));
         thread::Builder::new().name("evalmesh-gpu".to_owned()).spawn(move || {
-            let QueueSetup { index, worker: worker_setup, limits, spare } = setup;
+            let QueueConfig { index, worker: worker_config, limits, spare } = config;
             let (adapter, memory) = (shared.report.adapter.clone(), limits.memory);
             let start_worker = move || {
-                let mut worker = Worker::start(&worker_setup)?;
-                let opened = worker.open(&worker_setup, (&adapter, index), memory);
+                let mut worker = Worker::start(&worker_config)?;
+                let opened = worker.open(&worker_config, &adapter, index, memory);
                 opened.map(|()| worker).map_err(|why| {
                     EvalError::Failed(format!("the device cannot be opened again: {why}"))
                 })
@@ -100,7 +100,7 @@ impl DeviceQueue {
         Ok(queue)
     }
 
-    /// What the driver says of the device, and what the tests showed.
+    /// The description of the device and its test results.
     pub(super) fn report(&self) -> &DeviceReport {
         &self.0.report
     }
@@ -112,13 +112,13 @@ impl DeviceQueue {
     }
 
     /// Adds an evaluation. It ends with an error at once if too many wait or the queue is closed.
-    pub(super) fn push(&self, pending: Pending) {
+    pub(super) fn push(&self, pending: PendingJob) {
         let mut state = self.0.state();
         let error = if state.closed {
             EvalError::Closed
-        } else if state.waiting.len() >= QUEUE {
+        } else if state.waiting.len() >= MAX_QUEUED_EVALUATIONS {
             let what = "evaluations that wait for the device".to_owned();
-            EvalError::Busy { what, bound: QUEUE as u64 }
+            EvalError::Busy { what, bound: MAX_QUEUED_EVALUATIONS as u64 }
         } else {
             state.waiting.push_back(pending);
             drop(state);
@@ -128,7 +128,8 @@ impl DeviceQueue {
         (pending.done)(Err(error));
     }
 
-    /// Ends all evaluations with an error, and then the thread and its workers.
+    /// Fails the waiting evaluations and cancels the running one. The thread then exits and kills
+    /// its workers.
     pub(super) fn close(&self) {
         let mut state = self.0.state();
         state.closed = true;
@@ -149,8 +150,9 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the next evaluation. `None` once the queue is closed.
-    fn next(&self) -> Option<Pending> {
+    /// Marks the previous evaluation as finished and blocks until the next one. `None` once the
+    /// queue is closed.
+    fn next(&self) -> Option<PendingJob> {
         let mut state = self.state();
         state.running = None;
         loop {
@@ -170,51 +172,53 @@ impl Shared {
 struct DeviceThread {
     workers: Workers<Worker>,
     limits: GpuLimits,
-    /// What replies name as their evaluator: its version and the device's class. Devices of one
-    /// class give equal results.
+    /// The evaluator's version and the device's class name, recorded in each reply's metadata.
     evaluator: SmolStr,
 }
 
 impl DeviceThread {
-    /// Runs one evaluation. The time limit includes the wait in the queue and the first try.
-    fn evaluate(&mut self, pending: &Pending) -> Result<Reply, EvalError> {
+    /// Runs one evaluation. Its timeout covers the wait in the queue and all attempts.
+    fn evaluate(&mut self, pending: &PendingJob) -> Result<Reply, EvalError> {
         let job = &pending.job;
         let evaluation = Evaluation::new(job, &self.limits)?;
-        let time = job.timeout.unwrap_or(self.limits.time);
-        let too_late = || {
-            let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let timeout = job.timeout.unwrap_or(self.limits.time);
+        let timed_out = || {
+            let ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
             EvalError::from(LimitHit::Deadline { ms })
         };
-        for _ in 0..TRIES {
-            // Starting a worker may use up the time. Then the next evaluation gets the worker.
+        for _ in 0..MAX_ATTEMPTS {
+            // This may block while a worker starts, so the timeout is checked afterwards.
             let mut worker = self.workers.take()?;
-            let left = time.saturating_sub(pending.since.elapsed());
-            if left.is_zero() || job.cancel.is_cancelled() {
+            let remaining = timeout.saturating_sub(pending.age.elapsed());
+            if remaining.is_zero() || job.cancel.is_cancelled() {
                 self.workers.put_back(worker);
-                return Err(if left.is_zero() { too_late() } else { EvalError::Cancelled });
+                return Err(if remaining.is_zero() { timed_out() } else { EvalError::Cancelled });
             }
             // The worker is killed when the time is over or the evaluation is cancelled.
-            let guard = Guard::new(left, job.cancel.clone());
+            let deadline = Deadline::new(remaining, job.cancel.clone());
             let max_output = evaluation.output_bytes();
-            let ran = worker.run(&evaluation.order, &evaluation.payloads, max_output, guard);
-            let cause = match ran {
-                Ok(Ok((took, outputs))) => {
+            let result =
+                worker.run(&evaluation.command, &evaluation.payloads, max_output, deadline);
+            let cause = match result {
+                Ok(Ok((duration, outputs))) => {
                     self.workers.put_back(worker);
-                    return evaluation.reply(outputs, took, &self.evaluator);
+                    return evaluation.reply(outputs, duration, &self.evaluator);
                 }
-                // The program is wrong or hit a limit. The worker can run the next one.
-                Ok(Err(Fault::Error(error))) => {
+                // The program is invalid or hit a limit. The worker is still usable.
+                Ok(Err(DeviceError::Eval(error))) => {
                     self.workers.put_back(worker);
                     return Err(error);
                 }
-                Err(Ended::Killed(Why::Deadline)) => return Err(too_late()),
-                Err(Ended::Killed(Why::Cancelled)) => return Err(EvalError::Cancelled),
-                Ok(Err(Fault::Lost(cause))) | Err(Ended::Died(cause)) => cause,
+                Err(WorkerError::Killed(KillReason::TimedOut)) => return Err(timed_out()),
+                Err(WorkerError::Killed(KillReason::Cancelled)) => {
+                    return Err(EvalError::Cancelled);
+                }
+                Ok(Err(DeviceError::Lost(cause))) | Err(WorkerError::Died(cause)) => cause,
             };
-            // A worker that lost its device still runs. It is dropped here, which kills it.
+            // The worker is not put back. Dropping it kills the process, if that is still running.
             tracing::warn!(why = cause, "a GPU worker ended while it ran a program");
         }
-        Err(EvalError::Failed(format!("the device was lost {TRIES} times")))
+        Err(EvalError::Failed(format!("the device was lost {MAX_ATTEMPTS} times")))
     }
 }
 
@@ -229,7 +233,7 @@ struct Workers<W> {
     spare: Option<JoinHandle<Result<W, EvalError>>>,
 }
 
-/// A worker process, or what stands for one in tests.
+/// A worker process, or a fake in tests.
 trait Process: Send + 'static {
     fn is_alive(&self) -> bool;
 }
@@ -273,7 +277,7 @@ impl<W: Process> Workers<W> {
         if self.with_spare {
             let start = Arc::clone(&self.start);
             let thread = thread::Builder::new().name("evalmesh-gpu-spare".to_owned());
-            // If there is no thread for it, the next worker is started when it is needed.
+            // If the thread cannot be spawned, the next worker is started on demand.
             self.spare = thread.spawn(move || start()).ok();
         }
     }

@@ -1,11 +1,14 @@
-//! The GPU evaluator: it finds and tests the devices of this machine once, and gives each
-//! evaluation to the queue of a device.
+//! [`GpuEvaluator`]: discovers and tests this machine's GPUs once, then routes each evaluation (one
+//! run of a WGSL program) to the queue of a suitable device.
 //!
-//! - An *adapter* is a GPU as its driver shows it. A *device* is an adapter that was opened.
-//! - A *worker* is a child process that uses a GPU, because drivers may crash or hang.
+//! Drivers can crash or hang, so all GPU calls are made in *workers*, which are child processes. A
+//! device that passes its self-tests is *sound* and gets a [`DeviceQueue`]. It also gets a *device
+//! class*, a name shared by devices that give identical results. A request either names a class, or
+//! is *portable* and may run on any sound device.
 //!
-//! The search for devices begins with the first GPU program, or when somebody asks for the devices.
-//! Evaluations that come during the search wait until it is over.
+//! Discovery is lazy: it starts with the first evaluation, or the first call of
+//! [`GpuEvaluator::prepare`] or [`GpuEvaluator::devices`]. Evaluations that arrive meanwhile wait
+//! for it.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -13,39 +16,18 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::Duration;
 
-use super::device::adapters::untested;
+use super::device::adapters::failure_report;
 use super::drivers;
-use super::limits::QUEUE;
-use super::queue::{DeviceQueue, Pending, QueueSetup};
+use super::limits::{GpuLimits, MAX_QUEUED_EVALUATIONS};
+use super::queue::{DeviceQueue, PendingJob, QueueConfig};
 use super::report::{AdapterFacts, DeviceReport, Devices, Speed};
-use super::worker::{Setup, Worker};
+use super::worker::{Worker, WorkerConfig};
 use super::{ABI, VERSION};
 use crate::error::{EvalError, Refusal};
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::evaluator::{Done, Evaluator, Job};
 use crate::request::{Class, Code, Engine, Request};
-
-/// Limits for evaluations, devices and workers.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GpuLimits {
-    /// Time from the request to its reply, unless the job has a `budget` of its own.
-    pub time: Duration,
-    /// Bytes of all buffers on one device at one time.
-    pub memory: u64,
-    /// Bytes of memory that one worker process may allocate.
-    pub process_memory: u64,
-    /// How long a worker may take to start, to list adapters, or to open or test one.
-    pub start: Duration,
-}
-
-impl Default for GpuLimits {
-    fn default() -> Self {
-        let time = Duration::from_mins(1);
-        Self { time, memory: 4 << 30, process_memory: 16 << 30, start: Duration::from_secs(30) }
-    }
-}
 
 /// How the evaluator is set up. The default uses all devices, and starts workers from this
 /// executable, whose `main` must call
@@ -54,16 +36,15 @@ impl Default for GpuLimits {
 pub struct GpuConfig {
     /// Limits for evaluations, devices and workers.
     pub limits: GpuLimits,
-    /// Another executable for workers, whose `main` calls
+    /// The executable for workers, if it is not the current one. Its `main` must call
     /// [`enter_worker_role`](crate::evaluator::worker::enter_worker_role).
     pub worker_exe: Option<PathBuf>,
-    /// Variables of the workers' environment that replace those of this process;
-    /// `VK_DRIVER_FILES` names drivers.
+    /// Overrides for the workers' environment, for example `VK_DRIVER_FILES` to select drivers.
     pub env: Vec<(OsString, OsString)>,
-    /// Whether each device has a second worker, which is ready if the first one must be killed.
+    /// Whether each device has a standby worker, which takes over if the active one is killed.
     pub spare: bool,
-    /// A folder for what outlives this process. Its subfolder `workers` has the process ids of
-    /// running workers, and `cache` the shaders that drivers have compiled.
+    /// A directory for persistent state. `workers` in it lists the process ids of running workers,
+    /// so that a later process can kill orphans. `cache` is the drivers' shader cache.
     pub folder: Option<PathBuf>,
 }
 
@@ -76,32 +57,33 @@ impl Default for GpuConfig {
 
 /// Runs WGSL compute programs on the devices of this machine.
 #[derive(Clone)]
-pub struct GpuEvaluator(Arc<Handle>);
+pub struct GpuEvaluator(Arc<CloseOnDrop>);
 
-/// Closes the registry when the last clone of the evaluator is dropped.
-struct Handle(Arc<DeviceRegistry>);
+/// Closes the registry when the last clone of the evaluator is dropped. The registry's own `Drop`
+/// would come too late, since the discovery thread holds a reference to it.
+struct CloseOnDrop(Arc<DeviceRegistry>);
 
 /// The devices of this machine.
 struct DeviceRegistry {
     config: GpuConfig,
     /// How workers are started.
-    worker: Setup,
+    worker_config: WorkerConfig,
     state: Mutex<State>,
-    /// Notified when the search is over, or the evaluator is closed.
+    /// Notified when discovery ends or the evaluator is closed.
     changed: Condvar,
     on_ready: Mutex<Option<OnReady>>,
 }
 
-/// Called once, when the search is over.
+/// Called once, when discovery ends.
 type OnReady = Box<dyn FnOnce(&Devices) + Send>;
 
 #[derive(Default)]
 enum State {
     #[default]
-    NotSearched,
-    /// With the evaluations that wait for its end.
-    Searching(Vec<Pending>),
-    /// The search is over. The queues are those of devices that may answer, the fastest first.
+    NotStarted,
+    /// Discovery is running. Holds the evaluations that wait for it.
+    Discovering(Vec<PendingJob>),
+    /// Discovery has ended. Holds the queue of each sound device, the fastest first.
     Ready(Devices, Vec<DeviceQueue>),
     Closed,
 }
@@ -110,75 +92,82 @@ impl GpuEvaluator {
     /// An evaluator. Nothing is started yet.
     #[must_use]
     pub fn new(config: GpuConfig) -> Self {
-        let in_folder = |name: &str| config.folder.as_ref().map(|folder| folder.join(name));
-        let worker = Setup {
+        let subdirectory = |name: &str| config.folder.as_ref().map(|folder| folder.join(name));
+        let worker_config = WorkerConfig {
             exe: config.worker_exe.clone(),
             env: config.env.clone(),
             process_memory: config.limits.process_memory,
-            start: config.limits.start,
-            folder: in_folder("workers"),
-            // Workers that only list adapters are not confined. For others see `start_device`.
-            confined: false,
-            cache: in_folder("cache"),
+            start_timeout: config.limits.start,
+            pid_dir: subdirectory("workers"),
+            // Listing adapters needs no sandbox. `start_device` enables it for workers that run
+            // programs.
+            sandboxed: false,
+            cache_dir: subdirectory("cache"),
         };
-        Self(Arc::new(Handle(Arc::new(DeviceRegistry {
+        Self(Arc::new(CloseOnDrop(Arc::new(DeviceRegistry {
             config,
-            worker,
+            worker_config,
             state: Mutex::default(),
             changed: Condvar::new(),
             on_ready: Mutex::default(),
         }))))
     }
 
-    /// Starts the search for devices, unless it was started before. Returns at once.
+    /// Starts device discovery in the background, unless it has started already.
     pub fn prepare(&self) {
-        self.0.0.search();
+        self.registry().start_discovery();
     }
 
-    /// The devices of this machine with the results of their tests. Waits for the search.
+    /// The devices of this machine with their test results. Blocks until discovery ends.
     #[must_use]
     pub fn devices(&self) -> Devices {
         self.prepare();
-        let registry = &self.0.0;
+        let registry = self.registry();
         let mut state = registry.state();
-        while matches!(*state, State::Searching(_)) {
+        while matches!(*state, State::Discovering(_)) {
             state = registry.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         state.devices().unwrap_or_default()
     }
 
-    /// Calls `on_ready` once, when the search is over. Must be called before the search starts.
-    /// Replaces an earlier `on_ready`.
+    /// Sets the callback for the end of discovery, replacing an earlier one. Must be called before
+    /// discovery starts.
     pub fn when_ready(&self, on_ready: impl FnOnce(&Devices) + Send + 'static) {
-        *self.0.0.on_ready.lock().unwrap_or_else(PoisonError::into_inner) =
+        *self.registry().on_ready.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(Box::new(on_ready));
     }
 
-    /// The devices, if the search is over.
+    /// Like [`Self::devices`], but never blocks: `None` until discovery has ended.
     #[must_use]
     pub fn devices_so_far(&self) -> Option<Devices> {
-        self.0.0.state().devices()
+        self.registry().state().devices()
+    }
+
+    fn registry(&self) -> &Arc<DeviceRegistry> {
+        &self.0.0
     }
 }
 
 impl fmt::Debug for GpuEvaluator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GpuEvaluator").field("config", &self.0.0.config).finish_non_exhaustive()
+        f.debug_struct("GpuEvaluator")
+            .field("config", &self.registry().config)
+            .finish_non_exhaustive()
     }
 }
 
-impl Drop for Handle {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         let state = std::mem::replace(&mut *self.0.state(), State::Closed);
         self.0.changed.notify_all();
         match state {
             State::Ready(_, queues) => queues.iter().for_each(DeviceQueue::close),
-            State::Searching(waiting) => {
+            State::Discovering(waiting) => {
                 for pending in waiting {
                     (pending.done)(Err(EvalError::Closed));
                 }
             }
-            State::NotSearched | State::Closed => {}
+            State::NotStarted | State::Closed => {}
         }
     }
 }
@@ -187,7 +176,7 @@ impl State {
     fn devices(&self) -> Option<Devices> {
         match self {
             Self::Ready(devices, _) => Some(devices.clone()),
-            Self::NotSearched | Self::Searching(_) | Self::Closed => None,
+            Self::NotStarted | Self::Discovering(_) | Self::Closed => None,
         }
     }
 }
@@ -227,7 +216,8 @@ impl Evaluator for GpuEvaluator {
         }
         match &request.class {
             Class::Portable => Ok(()),
-            // Whether a device of this class is here matters later: a peer may hold the answer.
+            // A local device of this class is not required yet: the result may be cached, or a peer
+            // may compute it.
             Class::Device(name) if name.as_str().starts_with("gpu:") => Ok(()),
             other => {
                 let why = format!("a GPU program is portable or of a device class, not {other}");
@@ -240,9 +230,9 @@ impl Evaluator for GpuEvaluator {
         if let Err(error) = Evaluator::admit(self, &job.request) {
             return done(Err(error));
         }
-        let registry = &self.0.0;
-        registry.search();
-        registry.push(Pending { job, done, since: Stopwatch::start() });
+        let registry = self.registry();
+        registry.start_discovery();
+        registry.submit(PendingJob { job, done, age: Stopwatch::start() });
     }
 }
 
@@ -251,51 +241,53 @@ impl DeviceRegistry {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives an evaluation to a device, or has it wait for the search.
-    fn push(&self, pending: Pending) {
+    /// Queues an evaluation on a device, or parks it until discovery ends.
+    fn submit(&self, pending: PendingJob) {
         let mut state = self.state();
         let error = match &mut *state {
             State::Ready(devices, queues) => {
-                let queue = choose(devices, queues, &pending.job.request.class);
+                let queue = choose_queue(devices, queues, &pending.job.request.class);
                 drop(state);
                 match queue {
                     Ok(queue) => return queue.push(pending),
                     Err(error) => return (pending.done)(Err(error)),
                 }
             }
-            State::Searching(waiting) if waiting.len() < QUEUE => return waiting.push(pending),
-            State::Searching(_) => {
-                let what = "evaluations that wait for the search for devices".to_owned();
-                EvalError::Busy { what, bound: QUEUE as u64 }
+            State::Discovering(waiting) if waiting.len() < MAX_QUEUED_EVALUATIONS => {
+                return waiting.push(pending);
             }
-            State::NotSearched | State::Closed => EvalError::Closed,
+            State::Discovering(_) => {
+                let what = "evaluations that wait for device discovery".to_owned();
+                EvalError::Busy { what, bound: MAX_QUEUED_EVALUATIONS as u64 }
+            }
+            State::NotStarted | State::Closed => EvalError::Closed,
         };
         drop(state);
         (pending.done)(Err(error));
     }
 
-    /// Starts the search on a thread of its own, unless it was started before.
-    fn search(self: &Arc<Self>) {
+    /// Starts discovery on a new thread, unless it has started already.
+    fn start_discovery(self: &Arc<Self>) {
         let mut state = self.state();
-        if !matches!(*state, State::NotSearched) {
+        if !matches!(*state, State::NotStarted) {
             return;
         }
-        *state = State::Searching(Vec::new());
+        *state = State::Discovering(Vec::new());
         drop(state);
         let this = Arc::clone(self);
-        let search = move || {
+        let discover = move || {
             let (devices, queues) = this.find_devices();
-            this.end_search(devices, queues);
+            this.finish_discovery(devices, queues);
         };
         let thread = thread::Builder::new().name("evalmesh-gpu-find".to_owned());
-        if let Err(error) = thread.spawn(search) {
-            let trouble = Some(format!("no thread for the search for devices: {error}"));
-            self.end_search(Devices { devices: Vec::new(), trouble }, Vec::new());
+        if let Err(error) = thread.spawn(discover) {
+            let trouble = Some(format!("cannot spawn the device discovery thread: {error}"));
+            self.finish_discovery(Devices { devices: Vec::new(), trouble }, Vec::new());
         }
     }
 
-    /// Ends the search: the evaluations that waited go to the devices.
-    fn end_search(&self, devices: Devices, queues: Vec<DeviceQueue>) {
+    /// Publishes the result of discovery, and submits the parked evaluations.
+    fn finish_discovery(&self, devices: Devices, queues: Vec<DeviceQueue>) {
         let mut state = self.state();
         if matches!(*state, State::Closed) {
             drop(state);
@@ -309,26 +301,26 @@ impl DeviceRegistry {
         if let Some(on_ready) = on_ready {
             on_ready(&found);
         }
-        if let State::Searching(waiting) = before {
+        if let State::Discovering(waiting) = before {
             for pending in waiting {
-                self.push(pending);
+                self.submit(pending);
             }
         }
     }
 
     /// Lists the adapters and tests each in a worker of its own, all at the same time.
     fn find_devices(&self) -> (Devices, Vec<DeviceQueue>) {
-        if let Some(folder) = &self.worker.folder
+        if let Some(folder) = &self.worker_config.pid_dir
             && let Err(error) = crate::evaluator::subprocess::kill_orphans(folder)
         {
             tracing::warn!(%error, "GPU workers of an earlier process cannot be killed");
         }
         let mut devices = Devices::default();
-        let (setup, adapters) = match list(&self.worker) {
-            Ok(adapters) => (self.worker.clone(), adapters),
+        let (config, adapters) = match list_adapters(&self.worker_config) {
+            Ok(adapters) => (self.worker_config.clone(), adapters),
             Err(failure) => self.list_by_driver(failure, &mut devices),
         };
-        // Adapters with equal facts are numbered from 0.
+        // Identical cards have equal `AdapterFacts`, so they are numbered from 0.
         let mut seen = BTreeMap::new();
         let indexed = adapters.into_iter().map(|facts| {
             let next = seen.entry(facts.clone()).or_insert(0_u32);
@@ -338,8 +330,8 @@ impl DeviceRegistry {
         let indexed: Vec<_> = indexed.collect();
         let started: Vec<_> = thread::scope(|scope| {
             let start = |(facts, index): &(AdapterFacts, u32)| {
-                let (setup, facts, index) = (&setup, facts.clone(), *index);
-                scope.spawn(move || self.start_device(setup, &facts, index))
+                let (config, facts, index) = (&config, facts.clone(), *index);
+                scope.spawn(move || self.start_device(config, &facts, index))
             };
             let threads: Vec<_> = indexed.iter().map(start).collect();
             threads.into_iter().map(thread::ScopedJoinHandle::join).collect()
@@ -352,9 +344,10 @@ impl DeviceRegistry {
                     devices.devices.push(report);
                     queues.extend(queue);
                 }
-                Err(why) => devices.devices.push(untested(facts, "opening it", why)),
+                Err(why) => devices.devices.push(failure_report(facts, "opening it", why)),
             }
         }
+        // Devices are ranked by their throughput in an integer hashing benchmark.
         let by_speed =
             |speed: Option<Speed>| std::cmp::Reverse(speed.map_or(0, |speed| speed.hashed));
         devices.devices.sort_by_key(|device| (!device.is_sound(), by_speed(device.speed)));
@@ -362,30 +355,31 @@ impl DeviceRegistry {
         (devices, queues)
     }
 
-    /// Tests one adapter, and starts its queue if it passes. `index` tells equal adapters apart.
+    /// Tests one adapter, and starts its queue if it passes. `index` tells identical cards apart.
     fn start_device(
         &self,
-        setup: &Setup,
+        config: &WorkerConfig,
         facts: &AdapterFacts,
         index: u32,
     ) -> Result<(DeviceReport, Option<DeviceQueue>), String> {
-        let test = |setup: &Setup| {
-            let mut worker = Worker::start(setup).map_err(|error| error.to_string())?;
-            worker.open(setup, (facts, index), self.config.limits.memory)?;
-            Ok::<_, String>((worker.test(setup)?, worker))
+        let test = |config: &WorkerConfig| {
+            let mut worker = Worker::start(config).map_err(|error| error.to_string())?;
+            worker.open(config, facts, index, self.config.limits.memory)?;
+            Ok::<_, String>((worker.test(config)?, worker))
         };
-        let mut setup = Setup { confined: true, ..setup.clone() };
-        let (report, worker) = match test(&setup) {
+        let mut config = WorkerConfig { sandboxed: true, ..config.clone() };
+        let (report, worker) = match test(&config) {
             Ok(tested) => tested,
             Err(why) => {
-                // Some drivers need more rights. Giving them is safe: no stranger's program has run
-                // yet, so none can have made the test fail to get these rights.
-                setup.confined = false;
-                let tested = test(&setup)?;
+                // Some drivers do not work in the sandbox, so the test is retried without it. An
+                // attacker cannot force this downgrade: no untrusted program has run yet.
+                config.sandboxed = false;
+                let tested = test(&config)?;
                 tracing::warn!(
                     device = facts.name,
                     why,
-                    "this GPU works only if its driver can reach the files of this user and the network"
+                    "this GPU works only if its driver can reach the files of this user \
+                     and the network"
                 );
                 tested
             }
@@ -393,66 +387,69 @@ impl DeviceRegistry {
         if !report.is_sound() {
             return Ok((report, None));
         }
-        let setup = QueueSetup {
+        let config = QueueConfig {
             index,
-            worker: setup,
+            worker: config,
             limits: self.config.limits.clone(),
             spare: self.config.spare,
         };
-        let queue = DeviceQueue::start(report.clone(), worker, setup);
-        Ok((report, Some(queue.map_err(|error| format!("no thread for it: {error}"))?)))
+        let queue = DeviceQueue::start(report.clone(), worker, config);
+        Ok((report, Some(queue.map_err(|error| format!("cannot spawn its thread: {error}"))?)))
     }
 
-    /// Lists the adapters of each driver in a worker of its own, after a worker failed that had
-    /// loaded all drivers. Returns a setup with only the drivers that work, and their adapters.
-    /// Adds the drivers that fail to `devices`.
+    /// The fallback for when listing with all drivers loaded has failed: loads each driver alone,
+    /// to isolate the broken ones, and adds a failure report for each of those to `devices`.
+    ///
+    /// Returns a worker configuration that loads only the working drivers, and their adapters.
     fn list_by_driver(
         &self,
         failure: ListFailure,
         devices: &mut Devices,
-    ) -> (Setup, Vec<AdapterFacts>) {
+    ) -> (WorkerConfig, Vec<AdapterFacts>) {
         let why = match failure {
             ListFailure::NoWorker(why) => {
                 devices.trouble = Some(why);
-                return (self.worker.clone(), Vec::new());
+                return (self.worker_config.clone(), Vec::new());
             }
             ListFailure::Driver(why) => why,
         };
-        let setup_with =
-            |manifests: &[PathBuf]| drivers::only(manifests).map(|env| self.worker.with(env));
-        let (mut sound, mut adapters) = (Vec::new(), Vec::new());
-        for manifest in drivers::manifests(|name| self.worker.variable(name)) {
-            let Some(alone) = setup_with(std::slice::from_ref(&manifest)) else { continue };
-            match list(&alone) {
+        let config_for = |manifests: &[PathBuf]| {
+            drivers::env_for_only(manifests).map(|env| self.worker_config.with_env(env))
+        };
+        let (mut working_manifests, mut adapters) = (Vec::new(), Vec::new());
+        // Each Vulkan driver has a manifest, a JSON file that points to its library.
+        for manifest in drivers::manifests(|name| self.worker_config.env_var(name)) {
+            let Some(alone) = config_for(std::slice::from_ref(&manifest)) else { continue };
+            match list_adapters(&alone) {
                 Ok(found) => {
                     adapters.extend(found);
-                    sound.push(manifest);
+                    working_manifests.push(manifest);
                 }
                 Err(ListFailure::Driver(why) | ListFailure::NoWorker(why)) => {
                     tracing::warn!(
                         manifest = %manifest.display(), why,
                         "a GPU driver fails to list its devices"
                     );
-                    let facts = AdapterFacts::of_driver(&manifest);
-                    devices.devices.push(untested(&facts, "listing its devices", why));
+                    let facts = AdapterFacts::for_failed_driver(&manifest);
+                    devices.devices.push(failure_report(&facts, "listing its devices", why));
                 }
             }
         }
         if devices.devices.is_empty() {
-            // The drivers fail only together, or none was found. So no GPU is used.
+            // No single driver is to blame: they fail only together, or no manifest was found.
             devices.trouble = Some(format!("a driver fails to list its devices: {why}"));
-            return (self.worker.clone(), Vec::new());
+            return (self.worker_config.clone(), Vec::new());
         }
         adapters.sort();
-        (setup_with(&sound).unwrap_or_else(|| self.worker.clone()), adapters)
+        (config_for(&working_manifests).unwrap_or_else(|| self.worker_config.clone()), adapters)
     }
 }
 
 /// Lists the adapters in a new worker.
-fn list(setup: &Setup) -> Result<Vec<AdapterFacts>, ListFailure> {
-    let worker = Worker::start(setup);
+fn list_adapters(config: &WorkerConfig) -> Result<Vec<AdapterFacts>, ListFailure> {
+    let worker = Worker::start(config);
     let mut worker = worker.map_err(|error| ListFailure::NoWorker(error.to_string()))?;
-    worker.list(setup).map_err(|ended| ListFailure::Driver(ended.text()))
+    worker.list_adapters(config).map_err(|error| ListFailure::Driver(error.to_string()))
 }
 
 /// Why adapters could not be listed.
@@ -463,9 +460,9 @@ enum ListFailure {
     Driver(String),
 }
 
-/// The device for an evaluation: one of the wanted class, or for portable programs any. Of several,
-/// it is the one with the shortest queue, and of those the fastest, which is the first.
-fn choose(
+/// Picks the least loaded queue among the devices that match `class`. Ties go to the fastest
+/// device, because `queues` is sorted by speed.
+fn choose_queue(
     devices: &Devices,
     queues: &[DeviceQueue],
     class: &Class,
@@ -474,6 +471,11 @@ fn choose(
         Class::Device(name) => queue.report().class.as_ref() == Some(name),
         _ => true,
     };
-    let none = || Refusal::NoDevice { wanted: class.to_string(), why: devices.summary() };
-    Ok(queues.iter().filter(fits).min_by_key(|queue| queue.load()).cloned().ok_or_else(none)?)
+    let no_device = || Refusal::NoDevice { wanted: class.to_string(), why: devices.summary() };
+    Ok(queues
+        .iter()
+        .filter(fits)
+        .min_by_key(|queue| queue.load())
+        .cloned()
+        .ok_or_else(no_device)?)
 }

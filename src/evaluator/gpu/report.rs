@@ -1,7 +1,8 @@
-//! Reports about GPUs: what drivers say of them, whether they passed their tests, and how fast they
-//! are. Plain data for the worker's protocol, the control socket, and people.
+//! Descriptions of GPUs: what the driver reports, the result of the self-tests, and a rough speed.
+//! This is plain data. Worker processes send it to the node, and `evalmesh devices` prints it.
 //!
-//! An *adapter* is a GPU as its driver shows it. A *device* is an opened adapter.
+//! As in wgpu, an *adapter* is a GPU as its driver lists it, and a *device* is an opened adapter. A
+//! device is *sound* if it passed its self-tests. Only sound devices run programs ("may answer").
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::request::Name;
 
-/// What a driver says of an adapter. It does not depend on the slot that the card is in.
+/// What a driver reports about an adapter. Identical cards have equal values.
+///
+/// The `Debug` output is hashed into [`DeviceReport::class`], so renaming the type or a field
+/// changes every class.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AdapterFacts {
     /// Its name.
@@ -23,18 +27,19 @@ pub struct AdapterFacts {
     pub driver: String,
     /// The driver's version, in the driver's own words.
     pub driver_version: String,
-    /// The vendor's number.
+    /// The vendor id, usually the PCI one.
     pub vendor: u32,
-    /// The number that the vendor gave to this model.
+    /// The vendor's id for this model.
     pub device: u32,
     /// The smallest and the largest number of invocations in a subgroup.
     pub subgroups: (u32, u32),
 }
 
 impl AdapterFacts {
-    /// Stands for the adapters of a driver that fails to list them. Only its manifest is known.
+    /// A placeholder for a Vulkan driver that fails to list its adapters, made from the path of its
+    /// ICD manifest.
     #[cfg(feature = "gpu")]
-    pub(super) fn of_driver(manifest: &std::path::Path) -> Self {
+    pub(super) fn for_failed_driver(manifest: &std::path::Path) -> Self {
         let name = manifest.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let (kind, backend) = ("unknown".to_owned(), "vulkan".to_owned());
         let driver = manifest.display().to_string();
@@ -62,35 +67,36 @@ impl fmt::Display for AdapterFacts {
 pub struct DeviceReport {
     /// What its driver says of it.
     pub adapter: AdapterFacts,
-    /// Whether it may answer.
+    /// The result of its self-tests.
     pub verdict: Verdict,
-    /// Its device class. Devices of one class give equal results. `None` if it may not answer.
+    /// Its device class: a name shared by devices that give bit-identical results. `None` unless it
+    /// is sound.
     pub class: Option<Name>,
     /// What a program may use on it.
     pub limits: DeviceLimits,
-    /// How fast it is, if it may answer.
+    /// Its measured speed. `None` if it is not sound, or the measurement failed.
     pub speed: Option<Speed>,
 }
 
 impl DeviceReport {
-    /// Whether it may answer.
+    /// Whether it passed its self-tests and may run programs.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.verdict == Verdict::Sound && self.class.is_some()
     }
 }
 
-/// Whether a device may answer.
+/// The result of a device's self-tests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
     /// It passed every test.
     Sound,
-    /// It may not answer.
+    /// It failed a test or could not be tested, and is not used.
     Refused {
         /// The test that it failed.
         test: String,
-        /// What it did.
+        /// How the test failed.
         why: String,
         /// What its user can do.
         advice: String,
@@ -126,25 +132,25 @@ pub struct Speed {
 /// The devices of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Devices {
-    /// All adapters, the fastest one that may answer first.
+    /// All adapters: the sound ones first, fastest to slowest.
     pub devices: Vec<DeviceReport>,
-    /// What went wrong during the search for devices. `None` if nothing did.
+    /// An error that stopped device discovery as a whole, if there was one.
     pub trouble: Option<String>,
 }
 
 impl Devices {
-    /// The devices that may answer.
+    /// The devices that passed their self-tests.
     pub fn sound(&self) -> impl Iterator<Item = &DeviceReport> {
         self.devices.iter().filter(|device| device.is_sound())
     }
 
-    /// The class of the fastest device that may answer.
+    /// The class of the fastest sound device.
     #[must_use]
     pub fn best_class(&self) -> Option<&Name> {
         self.sound().find_map(|device| device.class.as_ref())
     }
 
-    /// One line: how many devices may answer, or why none may.
+    /// One line that says how many devices are sound, or why none is.
     #[must_use]
     pub fn summary(&self) -> String {
         let (sound, all) = (self.sound().count(), self.devices.len());

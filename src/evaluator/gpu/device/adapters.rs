@@ -1,29 +1,33 @@
-//! Finds adapters, opens one, and names its device class. Devices of one class give equal results.
+//! Lists wgpu adapters, opens one, and computes its device class. Runs in a GPU worker process.
 //!
-//! The name of a class is made from everything that may change a bit of an answer: what the driver
-//! says of itself, features, limits, the versions of the shader compiler and of this evaluator's
-//! rewriting, and the results of floating-point probes. The slot of a card does not matter.
+//! Floating-point results differ between GPUs, so cached results are keyed by a *device class*: a
+//! name shared by devices that give bit-identical results. It contains a hash of everything that
+//! may affect a result: the driver's description of the adapter, its features and limits,
+//! [`COMPILER`], and the output of floating-point probe shaders. Identical cards with the same
+//! driver get the same class.
 
 use wgpu::{Adapter, Features, Instance, InstanceDescriptor, InstanceFlags, Limits};
 
 use super::run::Device;
-use super::{Gpu, probes, ready, selftest};
+use super::{Gpu, poll_once, probes, selftest};
 use crate::evaluator::gpu::report::{AdapterFacts, DeviceLimits, DeviceReport, Verdict};
 use crate::id::Digest;
 use crate::request::Name;
 
-/// The shader compiler, and the version of this evaluator's rewriting. Part of every device class.
+/// The versions of the shader compiler and of this crate's shader rewriting pass
+/// (`shader/rewrite`).
 const COMPILER: &str = "naga 30.0.1, rewriting 2";
 
-/// All adapters that the drivers of this machine show, in a fixed order.
-pub(in crate::evaluator::gpu) fn all() -> Vec<(AdapterFacts, Adapter)> {
+/// All adapters of this machine, sorted by their descriptions.
+pub(in crate::evaluator::gpu) fn list() -> Vec<(AdapterFacts, Adapter)> {
     let instance = Instance::new(InstanceDescriptor {
         backends: wgpu::Backends::PRIMARY,
         // Drivers may call an adapter non-conformant. Our own tests decide whether it is used.
         flags: InstanceFlags::ALLOW_UNDERLYING_NONCOMPLIANT_ADAPTER,
         ..InstanceDescriptor::new_without_display_handle()
     });
-    let adapters = ready(instance.enumerate_adapters(wgpu::Backends::PRIMARY)).unwrap_or_default();
+    let adapters =
+        poll_once(instance.enumerate_adapters(wgpu::Backends::PRIMARY)).unwrap_or_default();
     let mut found: Vec<_> =
         adapters.into_iter().map(|adapter| (facts(&adapter), adapter)).collect();
     found.sort_by(|(one, _), (other, _)| one.cmp(other));
@@ -52,39 +56,39 @@ fn facts(adapter: &Adapter) -> AdapterFacts {
 }
 
 impl Device {
-    /// Opens the adapter with these facts, the `index`-th of several identical ones. All buffers on
-    /// it may have `memory` bytes together.
+    /// Opens the adapter that `facts` describes. `index` picks one of several identical cards.
+    /// `memory` is the budget in bytes for all buffers on the device.
     pub(in crate::evaluator::gpu) fn open(
         facts: &AdapterFacts,
         index: usize,
         memory: u64,
     ) -> Result<Self, String> {
-        let identical = all().into_iter().filter(|(found, _)| found == facts);
-        let (_, adapter) = { identical }.nth(index).ok_or("the adapter is gone")?;
-        let offered = adapter.limits();
-        let wanted = limits(&offered)?;
+        let mut identical = list().into_iter().filter(|(found, _)| found == facts);
+        let (_, adapter) = identical.nth(index).ok_or("the adapter is gone")?;
+        let supported = adapter.limits();
+        let required = required_limits(&supported)?;
         let features = adapter.features() & Features::SUBGROUP;
-        let opened = ready(adapter.request_device(&wgpu::DeviceDescriptor {
+        let opened = poll_once(adapter.request_device(&wgpu::DeviceDescriptor {
             required_features: features,
-            required_limits: wanted.clone(),
+            required_limits: required.clone(),
             memory_hints: wgpu::MemoryHints::Performance,
             ..wgpu::DeviceDescriptor::default()
         }));
         let (device, queue) =
-            opened.ok_or("the driver does not answer")?.map_err(|error| error.to_string())?;
+            opened.ok_or("the driver does not respond")?.map_err(|error| error.to_string())?;
         let limits = DeviceLimits {
-            buffer: wanted.max_storage_buffer_binding_size.min(wanted.max_buffer_size),
+            buffer: required.max_storage_buffer_binding_size.min(required.max_buffer_size),
             memory,
-            workgroup: wanted.max_compute_invocations_per_workgroup,
-            workgroup_bytes: wanted.max_compute_workgroup_storage_size,
+            workgroup: required.max_compute_invocations_per_workgroup,
+            workgroup_bytes: required.max_compute_workgroup_storage_size,
             subgroups: features.contains(Features::SUBGROUP),
         };
-        let identity =
-            format!("{COMPILER}\n{facts:?}\n{:?}\n{features:?}\n{offered:?}", adapter.features());
-        Ok(Self::new(facts.clone(), identity, Gpu::new(device, queue, limits)))
+        let class_input =
+            format!("{COMPILER}\n{facts:?}\n{:?}\n{features:?}\n{supported:?}", adapter.features());
+        Ok(Self::new(facts.clone(), class_input, Gpu::new(device, queue, limits)))
     }
 
-    /// Tests the device and describes it.
+    /// Runs the self-tests. If they pass, also computes the device's class and measures its speed.
     pub(in crate::evaluator::gpu) fn test(&mut self) -> DeviceReport {
         let mut report = DeviceReport {
             adapter: self.facts.clone(),
@@ -93,12 +97,12 @@ impl Device {
             limits: self.gpu.limits,
             speed: None,
         };
-        match selftest::run(self).and_then(|()| probes::run(self)) {
+        match selftest::run(self).and_then(|()| probes::float_fingerprint(self)) {
             Ok(probes) => {
                 report.class = self.class(&probes);
                 report.speed = probes::speed(self).ok();
             }
-            Err((test, why)) => {
+            Err(selftest::TestFailure { test, why }) => {
                 report.verdict =
                     Verdict::Refused { test: test.to_owned(), why, advice: advice(&self.facts) };
             }
@@ -106,57 +110,59 @@ impl Device {
         report
     }
 
-    /// The name of the device class.
+    /// The name of the device class, `gpu:<adapter>:<hash>`. `probes` is the output of the
+    /// floating-point probes.
     fn class(&self, probes: &[u8]) -> Option<Name> {
-        let digest = Digest::of(&[self.identity.as_bytes(), b"\n", probes].concat()).to_string();
+        let digest = Digest::of(&[self.class_input.as_bytes(), b"\n", probes].concat()).to_string();
         format!("gpu:{}:{}", slug(&self.facts), &digest[..16]).parse().ok()
     }
 }
 
-/// The limits to request: the defaults of wgpu, but with the largest buffers that the device
-/// allows, and twice the workgroup memory. The second half is for notes of who accesses the first
-/// (`shader/races`).
-fn limits(offered: &Limits) -> Result<Limits, String> {
+/// The limits to request: wgpu's defaults, but with the largest buffers that the device allows, and
+/// up to twice the workgroup memory. The extra half is shadow memory for race detection
+/// (`shader/races`). Fails if the device is below a default that programs rely on.
+fn required_limits(supported: &Limits) -> Result<Limits, String> {
     let defaults = Limits::default();
     let needed = [
         (
             "storage buffers",
             defaults.max_storage_buffers_per_shader_stage,
-            offered.max_storage_buffers_per_shader_stage,
+            supported.max_storage_buffers_per_shader_stage,
         ),
-        ("bind groups", defaults.max_bind_groups, offered.max_bind_groups),
+        ("bind groups", defaults.max_bind_groups, supported.max_bind_groups),
         (
             "workgroup memory",
             defaults.max_compute_workgroup_storage_size,
-            offered.max_compute_workgroup_storage_size,
+            supported.max_compute_workgroup_storage_size,
         ),
         (
             "invocations of a workgroup",
             defaults.max_compute_invocations_per_workgroup,
-            offered.max_compute_invocations_per_workgroup,
+            supported.max_compute_invocations_per_workgroup,
         ),
         (
             "workgroups",
             defaults.max_compute_workgroups_per_dimension,
-            offered.max_compute_workgroups_per_dimension,
+            supported.max_compute_workgroups_per_dimension,
         ),
     ];
-    if let Some((what, wanted, found)) =
-        needed.into_iter().find(|(_, wanted, found)| found < wanted)
+    if let Some((what, required, found)) =
+        needed.into_iter().find(|(_, required, found)| found < required)
     {
-        return Err(format!("it has {found} {what}, and {wanted} are needed"));
+        return Err(format!("it has {found} {what}, and {required} are needed"));
     }
     let group_memory = 2 * defaults.max_compute_workgroup_storage_size;
-    let mut wanted = defaults.or_worse_values_from(offered);
-    wanted.max_compute_workgroup_storage_size =
-        offered.max_compute_workgroup_storage_size.min(group_memory);
-    wanted.max_buffer_size = offered.max_buffer_size;
-    wanted.max_storage_buffer_binding_size = offered.max_storage_buffer_binding_size;
-    Ok(wanted)
+    let mut required = defaults.or_worse_values_from(supported);
+    required.max_compute_workgroup_storage_size =
+        supported.max_compute_workgroup_storage_size.min(group_memory);
+    required.max_buffer_size = supported.max_buffer_size;
+    required.max_storage_buffer_binding_size = supported.max_storage_buffer_binding_size;
+    Ok(required)
 }
 
-/// The report of an adapter that could not be tested.
-pub(in crate::evaluator::gpu) fn untested(
+/// The report for an adapter that failed before its self-tests ended. `test` names the step that
+/// failed, for example "opening it".
+pub(in crate::evaluator::gpu) fn failure_report(
     facts: &AdapterFacts,
     test: &str,
     why: String,
@@ -172,7 +178,7 @@ pub(in crate::evaluator::gpu) fn untested(
 
 /// The readable part of a class: the beginning of the adapter's name.
 fn slug(facts: &AdapterFacts) -> String {
-    const LEN: usize = 32;
+    const MAX_LEN: usize = 32;
     let mut slug = String::new();
     for letter in facts.name.chars() {
         match letter {
@@ -183,7 +189,7 @@ fn slug(facts: &AdapterFacts) -> String {
             _ => slug.push('-'),
         }
     }
-    slug.truncate(LEN);
+    slug.truncate(MAX_LEN);
     slug.trim_end_matches('-').to_owned()
 }
 

@@ -1,12 +1,16 @@
-//! The buffers of one program for inputs and outputs of given sizes, with their bind groups.
+//! The GPU buffers and bind groups for running one program with inputs of given sizes.
 //!
-//! - Inputs and outputs pass through an *upload* and a *download* buffer, since the memory of most
-//!   devices cannot be mapped.
-//! - The *control buffer* begins with [`CONTROL_WORDS`], such as the steps that are allowed. In
-//!   portable programs *notes* follow. They say who accessed what, and show races.
+//! Besides one buffer per binding, a [`BufferSet`] has two staging buffers, `upload` and
+//! `download`, and the *control buffer*, which the evaluator adds to every shader. The control
+//! buffer starts with a header of [`CONTROL_HEADER_WORDS`] words, which passes a loop budget in and
+//! error flags out. If the shader checks itself for data races, *shadow memory* follows, in which
+//! it records the last access to each element of its writable buffers.
 //!
-//! A program keeps its buffers for its next run, since new ones take longer than many programs run.
-//! Invariant: before the first dispatch every buffer holds its input, or zeros.
+//! A run calls [`BufferSet::stage_inputs`] and [`BufferSet::encode_init`], encodes its dispatches,
+//! calls [`BufferSet::encode_download`], submits, and ends with [`BufferSet::read_outputs`].
+//!
+//! Sets are reused between runs, since allocating takes longer than many programs run. Invariant:
+//! before the first dispatch every buffer holds its input or zeros, never data of an earlier run.
 
 use std::io::Read;
 use std::sync::mpsc::sync_channel;
@@ -16,51 +20,47 @@ use wgpu::{
     BufferView, CommandEncoder, MapMode,
 };
 
-use super::program::CompiledProgram;
-use super::{Fault, Gpu};
+use super::program::{CompiledProgram, ShadowLayout};
+use super::{DeviceError, Gpu};
 use crate::error::LimitHit;
 use crate::evaluator::gpu::program::Binding;
-use crate::evaluator::gpu::shader::{Access, CONTROL_GROUP, CONTROL_WORDS};
+use crate::evaluator::gpu::shader::{Access, CONTROL_GROUP, CONTROL_HEADER_WORDS, control_word};
 
-/// Bytes of the control buffer before the notes.
-const CONTROL_BYTES: u64 = CONTROL_WORDS as u64 * 4;
-/// Bytes of an input that are copied at a time: as many as a pipe holds.
-const CHUNK: usize = 64 * 1024;
+/// The size of the control buffer's header.
+const CONTROL_HEADER_BYTES: u64 = CONTROL_HEADER_WORDS as u64 * 4;
+/// Inputs are read from a pipe in chunks of this size, the pipe's capacity.
+const CHUNK_BYTES: usize = 64 * 1024;
 
-/// See the module's documentation.
+/// All buffers for one run of a program.
 pub(super) struct BufferSet {
     /// Bytes of each binding's buffer.
     pub(super) sizes: Vec<u64>,
     /// The buffer of each binding.
     buffers: Vec<Buffer>,
     control: Buffer,
-    notes: Notes,
+    shadow: ShadowLayout,
+    /// The bind groups, each with its `@group` number.
     pub(super) groups: Vec<(u32, BindGroup)>,
-    /// The control words, then the inputs.
+    /// Staging for the control header, followed by the inputs.
     upload: Buffer,
-    /// The control words, then the outputs.
+    /// Staging for the control header, followed by the outputs.
     download: Buffer,
 }
 
-/// Where in the control buffer the notes are.
-pub(super) struct Notes {
-    /// Where those of each buffer begin, in words after the [`CONTROL_WORDS`].
-    pub(super) starts: Vec<u64>,
-    /// Bytes of all notes.
-    pub(super) bytes: u64,
-}
-
 impl BufferSet {
+    /// Allocates the buffers. `sizes` has the bytes of each binding.
     pub(super) fn new(
         gpu: &Gpu,
         program: &CompiledProgram,
         sizes: Vec<u64>,
-    ) -> Result<Self, Fault> {
-        let notes = program.notes(&sizes);
-        let control_bytes = CONTROL_BYTES + notes.bytes;
-        // Positions of notes have 32 bits.
-        let too_many = control_bytes / 4 > u64::from(u32::MAX);
-        if too_many || sizes.iter().chain([&control_bytes]).any(|size| *size > gpu.limits.buffer) {
+    ) -> Result<Self, DeviceError> {
+        let shadow = program.shadow_layout(&sizes);
+        let control_bytes = CONTROL_HEADER_BYTES + shadow.bytes;
+        // The shader indexes shadow memory with a `u32`.
+        let index_overflows = control_bytes / 4 > u64::from(u32::MAX);
+        if index_overflows
+            || sizes.iter().chain([&control_bytes]).any(|size| *size > gpu.limits.buffer)
+        {
             return Err(LimitHit::DeviceMemory { bound: gpu.limits.buffer }.into());
         }
         let buffer = |size, usage| {
@@ -72,11 +72,11 @@ impl BufferSet {
         let staging_bytes = |wanted: fn(&Binding) -> bool| {
             let bindings = program.program.bindings.iter().zip(&sizes);
             let sizes = bindings.filter(|(binding, _)| wanted(binding)).map(|(_, size)| size);
-            CONTROL_BYTES + sizes.copied().map(aligned).sum::<u64>()
+            CONTROL_HEADER_BYTES + sizes.copied().map(aligned).sum::<u64>()
         };
         let (uploaded, downloaded) =
             (staging_bytes(Binding::is_input), staging_bytes(Binding::is_output));
-        gpu.guarded(|| {
+        gpu.with_error_scopes(|| {
             let buffers: Vec<_> = program
                 .resources
                 .iter()
@@ -92,45 +92,47 @@ impl BufferSet {
             let groups = bind_groups(gpu, program, &buffers, &control);
             let upload = buffer(uploaded, BufferUsages::MAP_WRITE | BufferUsages::COPY_SRC);
             let download = buffer(downloaded, BufferUsages::MAP_READ | BufferUsages::COPY_DST);
-            Ok(Self { sizes, buffers, control, notes, groups, upload, download })
+            Ok(Self { sizes, buffers, control, shadow, groups, upload, download })
         })
     }
 
-    /// Bytes of all buffers but those for upload and download.
+    /// The bytes that count against the device's memory budget: bindings and shadow memory.
     pub(super) fn bytes(&self) -> u64 {
-        self.sizes.iter().sum::<u64>() + self.notes.bytes
+        self.sizes.iter().sum::<u64>() + self.shadow.bytes
     }
 
-    /// Writes the control words and the inputs, padded with zeros, to the upload buffer. `lengths`
-    /// are those of the inputs.
-    pub(super) fn write(
+    /// Writes the control header and the zero-padded inputs to the upload buffer. `max_steps` is
+    /// each invocation's budget of loop iterations. `inputs` yields the inputs back to back, with
+    /// these `lengths`.
+    pub(super) fn stage_inputs(
         &self,
         gpu: &Gpu,
-        steps: u32,
+        max_steps: u32,
         lengths: &[u64],
         inputs: &mut dyn Read,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), DeviceError> {
         map(gpu, &self.upload, MapMode::Write)?;
         let view = self.upload.get_mapped_range_mut(..);
-        let mut view = view.map_err(|error| Fault::Lost(error.to_string()))?;
-        let mut control = [0; CONTROL_WORDS];
-        control[0] = steps;
-        for (word, start) in control[4..].iter_mut().zip(&self.notes.starts) {
+        let mut view = view.map_err(|error| DeviceError::Lost(error.to_string()))?;
+        let mut control = [0; CONTROL_HEADER_WORDS];
+        control[control_word::MAX_STEPS as usize] = max_steps;
+        let offset_words = &mut control[control_word::SHADOW_OFFSETS as usize..];
+        for (word, start) in offset_words.iter_mut().zip(&self.shadow.offsets) {
             *word = u32::try_from(*start).unwrap_or(u32::MAX);
         }
         let control: Vec<u8> = control.into_iter().flat_map(u32::to_le_bytes).collect();
         view.slice(..control.len()).copy_from_slice(&control);
-        let (mut offset, mut chunk) = (control.len(), vec![0; CHUNK]);
+        let (mut offset, mut chunk) = (control.len(), vec![0; CHUNK_BYTES]);
         for len in lengths {
-            let mut left = usize::try_from(*len).unwrap_or(usize::MAX);
-            let end = offset + left.next_multiple_of(8);
-            while left > 0 {
-                let chunk = &mut chunk[..left.min(CHUNK)];
+            let mut remaining = usize::try_from(*len).unwrap_or(usize::MAX);
+            let end = offset + remaining.next_multiple_of(8);
+            while remaining > 0 {
+                let chunk = &mut chunk[..remaining.min(CHUNK_BYTES)];
                 let read = inputs.read_exact(chunk);
-                read.map_err(|error| Fault::Lost(format!("no more inputs: {error}")))?;
+                read.map_err(|error| DeviceError::Lost(format!("no more inputs: {error}")))?;
                 view.slice(offset..offset + chunk.len()).copy_from_slice(chunk);
                 offset += chunk.len();
-                left -= chunk.len();
+                remaining -= chunk.len();
             }
             view.slice(offset..end).fill(0);
             offset = end;
@@ -140,10 +142,11 @@ impl BufferSet {
         Ok(())
     }
 
-    /// Fills the program's buffers from the upload buffer, or with zeros.
-    pub(super) fn fill(&self, bindings: &[Binding], encoder: &mut CommandEncoder) {
-        encoder.copy_buffer_to_buffer(&self.upload, 0, &self.control, 0, CONTROL_BYTES);
-        let mut offset = CONTROL_BYTES;
+    /// Encodes commands that copy the header and inputs from the upload buffer, and zero all other
+    /// bindings.
+    pub(super) fn encode_init(&self, bindings: &[Binding], encoder: &mut CommandEncoder) {
+        encoder.copy_buffer_to_buffer(&self.upload, 0, &self.control, 0, CONTROL_HEADER_BYTES);
+        let mut offset = CONTROL_HEADER_BYTES;
         for ((binding, buffer), size) in bindings.iter().zip(&self.buffers).zip(&self.sizes) {
             if binding.is_input() {
                 encoder.copy_buffer_to_buffer(&self.upload, offset, buffer, 0, *size);
@@ -154,17 +157,18 @@ impl BufferSet {
         }
     }
 
-    /// Clears the notes. This comes before each dispatch: dispatches do not race with each other.
-    pub(super) fn clear_notes(&self, encoder: &mut CommandEncoder) {
-        if self.notes.bytes > 0 {
-            encoder.clear_buffer(&self.control, CONTROL_BYTES, Some(self.notes.bytes));
+    /// Encodes a reset of the shadow memory. Needed before each dispatch, because accesses in
+    /// different dispatches do not race.
+    pub(super) fn encode_clear_shadow(&self, encoder: &mut CommandEncoder) {
+        if self.shadow.bytes > 0 {
+            encoder.clear_buffer(&self.control, CONTROL_HEADER_BYTES, Some(self.shadow.bytes));
         }
     }
 
-    /// Copies the control words and the outputs to the download buffer.
-    pub(super) fn copy_out(&self, bindings: &[Binding], encoder: &mut CommandEncoder) {
-        encoder.copy_buffer_to_buffer(&self.control, 0, &self.download, 0, CONTROL_BYTES);
-        let mut offset = CONTROL_BYTES;
+    /// Encodes commands that copy the control header and the outputs to the download buffer.
+    pub(super) fn encode_download(&self, bindings: &[Binding], encoder: &mut CommandEncoder) {
+        encoder.copy_buffer_to_buffer(&self.control, 0, &self.download, 0, CONTROL_HEADER_BYTES);
+        let mut offset = CONTROL_HEADER_BYTES;
         for ((binding, buffer), size) in bindings.iter().zip(&self.buffers).zip(&self.sizes) {
             if binding.is_output() {
                 encoder.copy_buffer_to_buffer(buffer, 0, &self.download, offset, *size);
@@ -174,10 +178,14 @@ impl BufferSet {
     }
 
     /// Waits for the device and maps the outputs.
-    pub(super) fn read(&self, gpu: &Gpu, bindings: &[Binding]) -> Result<Outputs, Fault> {
+    pub(super) fn read_outputs(
+        &self,
+        gpu: &Gpu,
+        bindings: &[Binding],
+    ) -> Result<Outputs, DeviceError> {
         map(gpu, &self.download, MapMode::Read)?;
         let view = self.download.get_mapped_range(..);
-        let view = Some(view.map_err(|error| Fault::Lost(error.to_string()))?);
+        let view = Some(view.map_err(|error| DeviceError::Lost(error.to_string()))?);
         let sizes = bindings.iter().zip(&self.sizes).filter(|(binding, _)| binding.is_output());
         let sizes = sizes.filter_map(|(_, size)| usize::try_from(*size).ok()).collect();
         Ok(Outputs { buffer: self.download.clone(), view, sizes })
@@ -198,16 +206,24 @@ impl Outputs {
         self.view.as_deref().unwrap_or_default()
     }
 
-    /// Whether an invocation had no steps left, and the mark of a race, or 0 if there was none.
-    pub(super) fn marks(&self) -> (bool, u32) {
-        let words = self.bytes().as_chunks().0;
-        let word = |index: usize| words.get(index).map_or(0, |word| u32::from_le_bytes(*word));
-        (word(1) != 0, word(2))
+    /// Whether an invocation exceeded its budget of loop iterations.
+    pub(super) fn ran_out_of_steps(&self) -> bool {
+        self.header_word(control_word::OUT_OF_STEPS) != 0
+    }
+
+    /// The code with which the shader reported a data race, if it did.
+    pub(super) fn race_code(&self) -> Option<u32> {
+        Some(self.header_word(control_word::RACE_CODE)).filter(|code| *code != 0)
+    }
+
+    fn header_word(&self, index: u32) -> u32 {
+        let (words, _) = self.bytes().as_chunks();
+        words.get(index as usize).map_or(0, |word| u32::from_le_bytes(*word))
     }
 
     /// The outputs in the order of the program's bindings.
     pub(in crate::evaluator::gpu) fn payloads(&self) -> Vec<&[u8]> {
-        let mut offset = CONTROL_WORDS * 4;
+        let mut offset = CONTROL_HEADER_WORDS * 4;
         let mut next = |size: &usize| {
             let output = &self.bytes()[offset..offset + size];
             offset += size.next_multiple_of(8);
@@ -219,7 +235,7 @@ impl Outputs {
 
 impl Drop for Outputs {
     fn drop(&mut self) {
-        // A buffer can be unmapped only when nobody looks at it.
+        // The view must be dropped before the buffer is unmapped.
         self.view = None;
         self.buffer.unmap();
     }
@@ -228,20 +244,20 @@ impl Drop for Outputs {
 impl Drop for BufferSet {
     /// Frees the memory at once; otherwise wgpu would do so at some later call.
     fn drop(&mut self) {
-        let own = [&self.control, &self.upload, &self.download];
-        self.buffers.iter().chain(own).for_each(Buffer::destroy);
+        let internal = [&self.control, &self.upload, &self.download];
+        self.buffers.iter().chain(internal).for_each(Buffer::destroy);
     }
 }
 
 /// Maps a buffer, which first waits for everything that was submitted.
-fn map(gpu: &Gpu, buffer: &Buffer, mode: MapMode) -> Result<(), Fault> {
+fn map(gpu: &Gpu, buffer: &Buffer, mode: MapMode) -> Result<(), DeviceError> {
     let (done, mapped) = sync_channel(1);
     buffer.map_async(mode, .., move |result| drop(done.try_send(result)));
     gpu.wait()?;
     match mapped.try_recv() {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(Fault::Lost(format!("a buffer cannot be mapped: {error}"))),
-        Err(_) => Err(Fault::Lost("a buffer was not mapped".to_owned())),
+        Ok(Err(error)) => Err(DeviceError::Lost(format!("a buffer cannot be mapped: {error}"))),
+        Err(_) => Err(DeviceError::Lost("a buffer was not mapped".to_owned())),
     }
 }
 
@@ -252,9 +268,9 @@ fn bind_groups(
     control: &Buffer,
 ) -> Vec<(u32, BindGroup)> {
     let group = |(number, layout): &(u32, wgpu::BindGroupLayout)| {
-        let own = program.resources.iter().zip(buffers);
-        let own = own.filter(|(resource, _)| resource.group == *number);
-        let mut entries: Vec<_> = own
+        let in_group = program.resources.iter().zip(buffers);
+        let in_group = in_group.filter(|(resource, _)| resource.group == *number);
+        let mut entries: Vec<_> = in_group
             .map(|(resource, buffer)| BindGroupEntry {
                 binding: resource.binding,
                 resource: buffer.as_entire_binding(),

@@ -1,8 +1,8 @@
-//! What a worker process does with GPUs: it lists, opens and tests them, and runs programs on them.
+//! All use of wgpu: listing, opening and testing GPUs, and running compute programs on them.
 //!
-//! An *adapter* is a GPU as its driver shows it. A *device* is an adapter that was opened.
-//! Nothing in here runs in the node's own process. Errors of wgpu outside of an error scope would
-//! end the process, so every call that can fail is made within [`Gpu::guarded`].
+//! This code runs only in a *worker*, a child process that the node kills if it hangs. An error
+//! that wgpu raises outside of an error scope makes the device unusable, so every call that can
+//! fail is made within [`Gpu::with_error_scopes`].
 
 pub(super) mod adapters;
 mod buffers;
@@ -19,85 +19,95 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::run::{Device, Task};
 use super::report::DeviceLimits;
-use super::shader::clip;
+use super::shader::truncate_for_error;
 use crate::error::{EvalError, LimitHit};
 
-/// Why a device did not do something.
+/// Why an operation on a device failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Fault {
-    /// The program is wrong, or a limit was hit.
-    Error(EvalError),
+pub(super) enum DeviceError {
+    /// The program is invalid or hit a limit. The device is still usable.
+    Eval(EvalError),
     /// The device is lost. Another process may be able to open it again.
     Lost(String),
 }
 
-impl<E: Into<EvalError>> From<E> for Fault {
+impl<E: Into<EvalError>> From<E> for DeviceError {
     fn from(error: E) -> Self {
-        Self::Error(error.into())
+        Self::Eval(error.into())
     }
 }
 
-/// The part of a [`Device`] that belongs to wgpu.
+/// The wgpu handles of an open device. [`Device`] adds caches of programs and buffers.
 struct Gpu {
     device: wgpu::Device,
     queue: wgpu::Queue,
     limits: DeviceLimits,
     /// Why the device cannot be used any more. `None` while it works.
-    lost: Arc<Mutex<Option<String>>>,
+    lost_reason: Arc<Mutex<Option<String>>>,
 }
 
 impl Gpu {
     fn new(device: wgpu::Device, queue: wgpu::Queue, limits: DeviceLimits) -> Self {
-        let lost = Arc::new(Mutex::new(None));
-        let set_lost = |lost: &Mutex<Option<String>>, text: String| {
-            lost.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(text);
+        let lost_reason = Arc::new(Mutex::new(None));
+        let set_lost = |lost_reason: &Mutex<Option<String>>, text: String| {
+            lost_reason.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(text);
         };
-        let (by_driver, by_error) = (Arc::clone(&lost), Arc::clone(&lost));
+        let (for_lost_callback, for_error_callback) =
+            (Arc::clone(&lost_reason), Arc::clone(&lost_reason));
         device.set_device_lost_callback(move |reason, text| {
-            set_lost(&by_driver, format!("{reason:?}: {text}"));
+            set_lost(&for_lost_callback, format!("{reason:?}: {text}"));
         });
-        // All errors should be caught by `guarded`. After any other one the state of the device is
-        // unknown.
-        device.on_uncaptured_error(Arc::new(move |error| set_lost(&by_error, error.to_string())));
-        Self { device, queue, limits, lost }
+        // All errors should be caught by `with_error_scopes`. After any other one the state of the
+        // device is unknown.
+        device.on_uncaptured_error(Arc::new(move |error| {
+            set_lost(&for_error_callback, error.to_string())
+        }));
+        Self { device, queue, limits, lost_reason }
     }
 
     /// Calls `work`. Fails if `work` does, or if wgpu reports an error meanwhile.
-    fn guarded<T>(&self, work: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
+    fn with_error_scopes<T>(
+        &self,
+        work: impl FnOnce() -> Result<T, DeviceError>,
+    ) -> Result<T, DeviceError> {
         use wgpu::ErrorFilter;
 
         let internal = self.device.push_error_scope(ErrorFilter::Internal);
         let validation = self.device.push_error_scope(ErrorFilter::Validation);
         let memory = self.device.push_error_scope(ErrorFilter::OutOfMemory);
         let result = work();
-        let errors = [ready(memory.pop()), ready(validation.pop()), ready(internal.pop())];
-        if let Some(lost) = self.lost.lock().unwrap_or_else(PoisonError::into_inner).clone() {
-            return Err(Fault::Lost(clip(&lost)));
+        let errors =
+            [poll_once(memory.pop()), poll_once(validation.pop()), poll_once(internal.pop())];
+        if let Some(lost_reason) =
+            self.lost_reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        {
+            return Err(DeviceError::Lost(truncate_for_error(&lost_reason)));
         }
-        // An error of wgpu comes first, since `work` may have failed because of it.
+        // A wgpu error takes precedence, since `work` may have failed because of it.
         match errors.into_iter().flatten().flatten().next() {
             None => result,
             Some(wgpu::Error::OutOfMemory { .. }) => {
                 Err(LimitHit::DeviceMemory { bound: self.limits.memory }.into())
             }
             Some(error) => {
-                let error = clip(&error.to_string());
+                let error = truncate_for_error(&error.to_string());
                 Err(EvalError::Failed(format!("the device reports an error: {error}")).into())
             }
         }
     }
 
-    /// Waits until the device has done all that was submitted. The node's watchdog bounds the time.
-    fn wait(&self) -> Result<(), Fault> {
+    /// Blocks until all submitted work is done. There is no timeout: the node kills a worker that
+    /// takes too long.
+    fn wait(&self) -> Result<(), DeviceError> {
         match self.device.poll(wgpu::PollType::wait_indefinitely()) {
             Ok(_) => Ok(()),
-            Err(error) => Err(Fault::Lost(error.to_string())),
+            Err(error) => Err(DeviceError::Lost(error.to_string())),
         }
     }
 }
 
-/// The value of a future of wgpu. Outside of browsers they are all ready at once.
-fn ready<T>(future: impl Future<Output = T>) -> Option<T> {
+/// Polls a future once. On native backends, wgpu's futures are ready immediately.
+fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(value) => Some(value),
         Poll::Pending => None,

@@ -1,5 +1,13 @@
-//! A program compiled for one device: its shader is checked and rewritten, its variables are
-//! matched with the program's bindings, and a pipeline exists for each entry point.
+//! Compiles a [`GpuProgram`] (a WGSL shader with its bindings and dispatches) for one device, and
+//! works out the buffer sizes and workgroup counts of a run.
+//!
+//! Compiling validates and rewrites the shader, matches its variables with the program's bindings,
+//! and creates a pipeline for each entry point in use.
+//!
+//! The rewritten shader has one extra binding, the *control buffer*, whose header holds a loop
+//! budget and error flags. A *portable* program, which must give identical results on every device,
+//! also checks itself for data races while it runs. It records its accesses in *shadow memory*,
+//! which follows that header.
 
 use std::collections::BTreeMap;
 
@@ -9,38 +17,47 @@ use wgpu::{
     ShaderModuleDescriptor, ShaderSource, ShaderStages,
 };
 
-use super::buffers::{BufferSet, Notes};
-use super::{Fault, Gpu};
+use super::{DeviceError, Gpu};
 use crate::error::{EvalError, Refusal};
 use crate::evaluator::gpu::limits;
 use crate::evaluator::gpu::program::{Binding, Dispatch, GpuProgram, Groups, Kind};
 use crate::evaluator::gpu::shader::{
-    self, Access, Admitted, CONTROL_GROUP, CONTROL_WORDS, Resource, Shared,
+    self, Access, CONTROL_GROUP, CONTROL_HEADER_WORDS, PreparedShader, RaceDetector, Resource,
 };
 
-/// See the module's documentation.
+/// A program that is ready to run on one device.
 pub(super) struct CompiledProgram {
     pub(super) program: GpuProgram,
     /// The shader's variable for each binding.
     pub(super) resources: Vec<Resource>,
-    /// Layouts of the bind groups in use, the control group last.
+    /// The layout of each bind group in use, with its `@group` number. The control buffer's group
+    /// is last.
     pub(super) layouts: Vec<(u32, BindGroupLayout)>,
     /// The pipeline of each entry point, and the size of its workgroups.
     pipelines: BTreeMap<String, (ComputePipeline, [u32; 3])>,
-    /// For a portable program: the variables for which invocations may race. It takes notes of
-    /// accesses to them.
-    pub(super) shared: Option<Shared>,
-    /// The buffers of the last run. The next one uses them again if the sizes are equal.
-    pub(super) buffers: Option<BufferSet>,
+    /// The variables that the shader checks for data races. `None` if it checks none.
+    pub(super) race_detector: Option<RaceDetector>,
+}
+
+/// A dispatch whose workgroup count is known.
+#[derive(Clone, Copy)]
+pub(super) struct ResolvedDispatch<'a> {
+    pub(super) pipeline: &'a ComputePipeline,
+    /// The number of workgroups in x, y and z.
+    pub(super) workgroups: [u32; 3],
+    /// The number of invocations in all workgroups together.
+    invocations: u64,
 }
 
 impl CompiledProgram {
     /// Compiles a program. If it is to be `portable`, refuses a shader whose results may differ
     /// between devices. Races are noticed only when the program runs.
-    pub(super) fn new(gpu: &Gpu, program: GpuProgram, portable: bool) -> Result<Self, Fault> {
-        let Admitted { module, resources, entries, shared } =
-            shader::admit(&program.shader, gpu.limits.subgroups, portable)?;
-        shared.as_ref().map_or(Ok(()), |shared| shared.fits(gpu.limits.workgroup_bytes))?;
+    pub(super) fn new(gpu: &Gpu, program: GpuProgram, portable: bool) -> Result<Self, DeviceError> {
+        let PreparedShader { module, resources, entries, race_detector } =
+            shader::prepare(&program.shader, gpu.limits.subgroups, portable)?;
+        race_detector.as_ref().map_or(Ok(()), |race_detector| {
+            race_detector.check_workgroup_memory(gpu.limits.workgroup_bytes)
+        })?;
         let resources = match_bindings(&program, &resources)?;
         let entry = |name: &str| {
             let found = entries.iter().find(|(entry, _)| entry == name).cloned();
@@ -49,9 +66,9 @@ impl CompiledProgram {
                 why: format!("the shader has {}", names(&entries)),
             })
         };
-        let wanted = program.entries().map(entry).collect::<Result<Vec<_>, Refusal>>()?;
-        let layouts = layouts(gpu, &resources, shared.is_some())?;
-        let pipelines = gpu.guarded(|| {
+        let used_entries = program.entries().map(entry).collect::<Result<Vec<_>, Refusal>>()?;
+        let layouts = layouts(gpu, &resources, race_detector.is_some())?;
+        let pipelines = gpu.with_error_scopes(|| {
             let source = ShaderSource::Naga(std::borrow::Cow::Owned(module));
             let module =
                 gpu.device.create_shader_module(ShaderModuleDescriptor { label: None, source });
@@ -75,42 +92,45 @@ impl CompiledProgram {
                 });
                 (name, (pipeline, size))
             };
-            Ok(wanted.into_iter().map(pipeline).collect())
+            Ok(used_entries.into_iter().map(pipeline).collect())
         })?;
-        Ok(Self { program, resources, layouts, pipelines, shared, buffers: None })
+        Ok(Self { program, resources, layouts, pipelines, race_detector })
     }
 
-    /// Where the control buffer has notes of accesses to buffers of these sizes.
-    pub(super) fn notes(&self, sizes: &[u64]) -> Notes {
-        let mut notes = Notes { starts: Vec::new(), bytes: 0 };
-        for (group, binding) in self.shared.iter().flat_map(Shared::buffers) {
-            let is_it =
+    /// Lays out the shadow memory, given the size in bytes of each binding.
+    pub(super) fn shadow_layout(&self, sizes: &[u64]) -> ShadowLayout {
+        let mut shadow = ShadowLayout { offsets: Vec::new(), bytes: 0 };
+        for (group, binding) in self.race_detector.iter().flat_map(RaceDetector::buffers) {
+            let is_this_buffer =
                 |resource: &Resource| (resource.group, resource.binding) == (group, binding);
-            let size = self.resources.iter().zip(sizes).find(|(resource, _)| is_it(resource));
-            let notes_per_word = self.shared.as_ref().map_or(0, Shared::notes_of_a_word);
-            notes.starts.push(notes.bytes / 4);
-            notes.bytes += size.map_or(0, |(_, size)| size * notes_per_word);
+            let size =
+                self.resources.iter().zip(sizes).find(|(resource, _)| is_this_buffer(resource));
+            let shadow_words_per_cell =
+                self.race_detector.as_ref().map_or(0, RaceDetector::shadow_words_per_cell);
+            shadow.offsets.push(shadow.bytes / 4);
+            shadow.bytes += size.map_or(0, |(_, size)| size * shadow_words_per_cell);
         }
-        if self.shared.is_some() {
-            // The shader's array of notes has at least one element.
-            notes.bytes = notes.bytes.max(4);
+        if self.race_detector.is_some() {
+            // A runtime-sized array needs at least one element, even if no buffer is checked.
+            shadow.bytes = shadow.bytes.max(4);
         }
-        notes
+        shadow
     }
 
-    /// The bytes of every buffer, each large enough for the shader's variable.
-    pub(super) fn sizes(&self, inputs: &[u64]) -> Result<Vec<u64>, EvalError> {
+    /// The size in bytes of each binding, given the lengths of the inputs in binding order. Fails
+    /// if a size does not fit the shader's variable.
+    pub(super) fn sizes(&self, input_lengths: &[u64]) -> Result<Vec<u64>, EvalError> {
         let named = self.program.bindings.iter().filter(|binding| binding.is_input());
         let lengths: BTreeMap<_, _> =
-            named.zip(inputs).map(|(binding, len)| (binding.name.as_str(), *len)).collect();
+            named.zip(input_lengths).map(|(binding, len)| (binding.name.as_str(), *len)).collect();
         let sizes = self.program.sizes(|name| lengths.get(name).copied())?;
         for ((binding, resource), size) in
             self.program.bindings.iter().zip(&self.resources).zip(&sizes)
         {
             let why = if *size < resource.bytes {
                 format!("it has {size} bytes, the shader's variable {}", resource.bytes)
-            } else if resource.access == Access::Uniform && *size > limits::UNIFORM_BYTES {
-                format!("it has {size} bytes, a uniform at most {}", limits::UNIFORM_BYTES)
+            } else if resource.access == Access::Uniform && *size > limits::MAX_UNIFORM_BYTES {
+                format!("it has {size} bytes, a uniform at most {}", limits::MAX_UNIFORM_BYTES)
             } else {
                 continue;
             };
@@ -119,24 +139,22 @@ impl CompiledProgram {
         Ok(sizes)
     }
 
-    /// All dispatches in order, repeats included: the pipeline, and the workgroups in x, y and z.
-    pub(super) fn dispatches(
-        &self,
-        sizes: &[u64],
-    ) -> Result<Vec<(&ComputePipeline, [u32; 3])>, EvalError> {
+    /// All dispatches of a run in order, with repeats expanded. `sizes` has the bytes of each
+    /// binding.
+    pub(super) fn dispatches(&self, sizes: &[u64]) -> Result<Vec<ResolvedDispatch<'_>>, EvalError> {
         let mut all = Vec::new();
         let mut invocations = 0_u64;
         for stage in &self.program.stages {
-            let once = stage
+            let one_repetition = stage
                 .dispatches
                 .iter()
-                .map(|dispatch| self.dispatch(dispatch, sizes))
+                .map(|dispatch| self.resolve_dispatch(dispatch, sizes))
                 .collect::<Result<Vec<_>, _>>()?;
-            for (_, _, count) in &once {
-                invocations =
-                    invocations.saturating_add(count.saturating_mul(u64::from(stage.repeat)));
+            for dispatch in &one_repetition {
+                let with_repeats = dispatch.invocations.saturating_mul(u64::from(stage.repeat));
+                invocations = invocations.saturating_add(with_repeats);
             }
-            let bound = limits::INVOCATIONS;
+            let bound = limits::MAX_INVOCATIONS;
             if invocations > bound {
                 return Err(Refusal::TooLarge {
                     rule: "invocations of all dispatches".to_owned(),
@@ -146,18 +164,18 @@ impl CompiledProgram {
                 .into());
             }
             for _ in 0..stage.repeat {
-                all.extend(once.iter().map(|(pipeline, groups, _)| (*pipeline, *groups)));
+                all.extend_from_slice(&one_repetition);
             }
         }
         Ok(all)
     }
 
-    /// The pipeline of a dispatch, its workgroups in x, y and z, and the number of its invocations.
-    fn dispatch(
+    /// Finds the pipeline of a dispatch and computes its workgroup count.
+    fn resolve_dispatch(
         &self,
         dispatch: &Dispatch,
         sizes: &[u64],
-    ) -> Result<(&ComputePipeline, [u32; 3], u64), EvalError> {
+    ) -> Result<ResolvedDispatch<'_>, EvalError> {
         let missing = || Refusal::Entry {
             entry: dispatch.entry.clone(),
             why: "it was not compiled".to_owned(),
@@ -165,17 +183,19 @@ impl CompiledProgram {
         let (pipeline, size) = self.pipelines.get(&dispatch.entry).ok_or_else(missing)?;
         let groups = match dispatch.groups {
             Groups::Fixed(groups) => groups,
+            // One invocation for every `stride` bytes of the buffer.
             Groups::Cover { binding, stride } => {
                 let bytes = sizes.get(binding as usize).copied().unwrap_or(0);
                 let groups = bytes.div_ceil(u64::from(stride)).div_ceil(u64::from(size[0])).max(1);
-                let bound = u64::from(limits::WORKGROUPS);
+                let bound = u64::from(limits::MAX_WORKGROUPS_PER_DIMENSION);
                 let too_large = || Refusal::TooLarge {
                     rule: "workgroups that cover a buffer".to_owned(),
                     found: groups,
                     bound,
                 };
-                let within =
-                    u32::try_from(groups).ok().filter(|groups| *groups <= limits::WORKGROUPS);
+                let within = u32::try_from(groups)
+                    .ok()
+                    .filter(|groups| *groups <= limits::MAX_WORKGROUPS_PER_DIMENSION);
                 [within.ok_or_else(too_large)?, 1, 1]
             }
         };
@@ -183,21 +203,25 @@ impl CompiledProgram {
             counts.iter().fold(1_u64, |product, count| product.saturating_mul(u64::from(*count)))
         };
         let found = product(&groups);
-        if self.shared.is_some() && found > limits::PORTABLE_WORKGROUPS {
+        if self.race_detector.is_some() && found > limits::MAX_RACE_CHECKED_WORKGROUPS {
             let rule = "workgroups of a portable dispatch".to_owned();
-            return Err(
-                Refusal::TooLarge { rule, found, bound: limits::PORTABLE_WORKGROUPS }.into()
-            );
+            return Err(Refusal::TooLarge {
+                rule,
+                found,
+                bound: limits::MAX_RACE_CHECKED_WORKGROUPS,
+            }
+            .into());
         }
-        Ok((pipeline, groups, found.saturating_mul(product(size))))
+        let invocations = found.saturating_mul(product(size));
+        Ok(ResolvedDispatch { pipeline, workgroups: groups, invocations })
     }
 }
 
-/// Finds the shader's variable for every binding. No variable may be left without one.
+/// Returns the shader's variable for each binding. Fails unless they match one to one.
 fn match_bindings(program: &GpuProgram, resources: &[Resource]) -> Result<Vec<Resource>, Refusal> {
     let unbound = resources
         .iter()
-        .find(|resource| !program.bindings.iter().any(|binding| is_for(binding, resource)));
+        .find(|resource| !program.bindings.iter().any(|binding| is_same_slot(binding, resource)));
     if let Some(resource) = unbound {
         let name = format!("@group({}) @binding({})", resource.group, resource.binding);
         return Err(Refusal::Binding {
@@ -206,20 +230,20 @@ fn match_bindings(program: &GpuProgram, resources: &[Resource]) -> Result<Vec<Re
         });
     }
     let storage = resources.iter().filter(|resource| resource.access != Access::Uniform).count();
-    if storage > limits::STORAGE_BINDINGS {
-        let bound = limits::STORAGE_BINDINGS as u64;
+    if storage > limits::MAX_STORAGE_BINDINGS {
+        let bound = limits::MAX_STORAGE_BINDINGS as u64;
         return Err(Refusal::TooLarge {
             rule: "storage buffers".to_owned(),
             found: storage as u64,
             bound,
         });
     }
-    let fits = |binding: &Binding| {
+    let find_variable = |binding: &Binding| {
         let refuse = |why: &str| Refusal::Binding {
             name: binding.name.as_str().to_owned(),
             why: why.to_owned(),
         };
-        let mut found = resources.iter().filter(|resource| is_for(binding, resource));
+        let mut found = resources.iter().filter(|resource| is_same_slot(binding, resource));
         let resource = found.next().ok_or_else(|| {
             refuse(&format!(
                 "the shader has no variable at @group({}) @binding({})",
@@ -236,10 +260,10 @@ fn match_bindings(program: &GpuProgram, resources: &[Resource]) -> Result<Vec<Re
             }
         }
     };
-    program.bindings.iter().map(fits).collect()
+    program.bindings.iter().map(find_variable).collect()
 }
 
-fn is_for(binding: &Binding, resource: &Resource) -> bool {
+fn is_same_slot(binding: &Binding, resource: &Resource) -> bool {
     (binding.group, binding.binding) == (resource.group, resource.binding)
 }
 
@@ -247,10 +271,12 @@ fn is_for(binding: &Binding, resource: &Resource) -> bool {
 fn layouts(
     gpu: &Gpu,
     resources: &[Resource],
-    with_notes: bool,
-) -> Result<Vec<(u32, BindGroupLayout)>, Fault> {
+    has_shadow: bool,
+) -> Result<Vec<(u32, BindGroupLayout)>, DeviceError> {
     let mut entries: BTreeMap<u32, Vec<BindGroupLayoutEntry>> = BTreeMap::new();
-    let (access, bytes) = (Access::ReadWrite, (CONTROL_WORDS + usize::from(with_notes)) as u64 * 4);
+    // The minimum size is the header, plus one element of the shadow array if there is one.
+    let (access, bytes) =
+        (Access::ReadWrite, (CONTROL_HEADER_WORDS + usize::from(has_shadow)) as u64 * 4);
     let control = Resource { group: CONTROL_GROUP, binding: 0, access, bytes };
     for resource in resources.iter().chain([&control]) {
         let ty = match resource.access {
@@ -278,18 +304,26 @@ fn layouts(
             }),
         )
     };
-    gpu.guarded(|| Ok(entries.into_iter().map(layout).collect()))
+    gpu.with_error_scopes(|| Ok(entries.into_iter().map(layout).collect()))
 }
 
-/// The names of entry points, for an error message.
+/// The names of the first few entry points, for an error message.
 fn names(entries: &[(String, [u32; 3])]) -> String {
     match entries {
         [] => "no compute entry point".to_owned(),
         entries => entries
             .iter()
             .take(8)
-            .map(|(name, _)| format!("`{}`", shader::clip(name)))
+            .map(|(name, _)| format!("`{}`", shader::truncate_for_error(name)))
             .collect::<Vec<_>>()
             .join(", "),
     }
+}
+
+/// The layout of the shadow memory in the control buffer.
+pub(super) struct ShadowLayout {
+    /// Where the shadow of each checked buffer begins, in 32-bit words after the header.
+    pub(super) offsets: Vec<u64>,
+    /// The total size of the shadow memory.
+    pub(super) bytes: u64,
 }

@@ -1,18 +1,21 @@
-//! An open device. To run a program, it fills buffers, submits dispatches, and reads outputs.
+//! Runs programs on an open GPU, inside a worker process: compiles the shader, uploads the inputs,
+//! submits the dispatches, and maps the outputs. Compiled programs and their buffers are cached.
 //!
-//! A *step* is one iteration of a loop. Programs stay compiled, each with the buffers of its last
-//! run. Invariant: if an invocation has no steps left, or invocations of a portable program race,
-//! the run returns an error and no outputs.
+//! Shaders are instrumented to report two errors. Each invocation has a budget of *steps* (loop
+//! iterations). A *portable* program, which must give identical results on every device, also
+//! detects its own data races by recording accesses in shadow memory.
+//!
+//! Invariant: a run that exceeds its step budget or detects a race returns an error and no outputs.
 
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::time::Duration;
 
 use super::buffers::{BufferSet, Outputs};
-use super::program::CompiledProgram;
-use super::{Fault, Gpu};
-use crate::error::{EvalError, LimitHit};
-use crate::evaluator::gpu::limits::COMPILED_PROGRAMS;
+use super::program::{CompiledProgram, ResolvedDispatch};
+use super::{DeviceError, Gpu};
+use crate::error::LimitHit;
+use crate::evaluator::gpu::limits::MAX_CACHED_PROGRAMS;
 use crate::evaluator::gpu::program::GpuProgram;
 use crate::evaluator::gpu::report::AdapterFacts;
 use crate::evaluator::stopwatch::Stopwatch;
@@ -20,77 +23,84 @@ use crate::id::Digest;
 
 /// A program with its inputs.
 pub(in crate::evaluator::gpu) struct Task<'a> {
-    /// The canonical bytes of a [`GpuProgram`].
+    /// An encoded [`GpuProgram`].
     pub(in crate::evaluator::gpu) program: &'a [u8],
     /// The lengths of the inputs, in the order of the program's bindings.
     pub(in crate::evaluator::gpu) lengths: &'a [u64],
-    /// Gives the inputs, one after the other.
+    /// Yields the inputs back to back.
     pub(in crate::evaluator::gpu) inputs: &'a mut dyn Read,
     /// Whether the results must be equal on every device.
     pub(in crate::evaluator::gpu) portable: bool,
     /// The steps that each invocation may take in each dispatch.
-    pub(in crate::evaluator::gpu) steps: u32,
+    pub(in crate::evaluator::gpu) max_steps: u32,
 }
 
-/// The digest of a program's canonical bytes, and whether it was compiled as portable.
-type Key = (Digest, bool);
+/// The hash of an encoded program, and whether it was compiled as portable.
+type ProgramKey = (Digest, bool);
 
 /// An open device.
 pub(in crate::evaluator::gpu) struct Device {
+    /// The driver's description of the GPU.
     pub(super) facts: AdapterFacts,
-    /// What its device class is made of, apart from the probes.
-    pub(super) identity: String,
+    /// Compiler versions, features and limits as text. `adapters` hashes it into the *device
+    /// class*, the name shared by GPUs that give identical results.
+    pub(super) class_input: String,
     pub(super) gpu: Gpu,
-    /// The compiled programs.
-    programs: BTreeMap<Key, CompiledProgram>,
+    /// The compiled programs. The cache is emptied when it is full.
+    programs: BTreeMap<ProgramKey, CompiledProgram>,
+    /// The buffers of each program's last successful run.
+    cached_buffers: BTreeMap<ProgramKey, BufferSet>,
 }
 
 impl Device {
-    pub(super) fn new(facts: AdapterFacts, identity: String, gpu: Gpu) -> Self {
-        Self { facts, identity, gpu, programs: BTreeMap::new() }
+    pub(super) fn new(facts: AdapterFacts, class_input: String, gpu: Gpu) -> Self {
+        Self { facts, class_input, gpu, programs: BTreeMap::new(), cached_buffers: BTreeMap::new() }
     }
 
-    /// Runs a program. Returns how long the device worked, and the outputs. These must be dropped
-    /// before the next run.
+    /// Runs a program. Returns the time on the device, and the outputs. The outputs keep a cached
+    /// buffer mapped, so they must be dropped before the next run.
     pub(in crate::evaluator::gpu) fn run(
         &mut self,
         task: &mut Task<'_>,
-    ) -> Result<(Duration, Outputs), Fault> {
+    ) -> Result<(Duration, Outputs), DeviceError> {
         let key = (Digest::of(task.program), task.portable);
         if !self.programs.contains_key(&key) {
             let program = GpuProgram::decode(task.program)?;
             let compiled = CompiledProgram::new(&self.gpu, program, task.portable)?;
-            if self.programs.len() >= COMPILED_PROGRAMS {
+            if self.programs.len() >= MAX_CACHED_PROGRAMS {
                 self.programs.clear();
+                self.cached_buffers.clear();
             }
             self.programs.insert(key, compiled);
         }
-        let buffers = self.buffers(key, task)?;
-        let program = self.programs.get_mut(&key).ok_or_else(missing)?;
-        let done = execute(&self.gpu, program, &buffers, task)?;
-        program.buffers = Some(buffers);
-        Ok(done)
+        let buffers = self.take_buffers(key, task)?;
+        let program = &self.programs[&key];
+        let result = execute(&self.gpu, program, &buffers, task)?;
+        self.cached_buffers.insert(key, buffers);
+        Ok(result)
     }
 
-    /// Checks the inputs and gets buffers for them: those of the last run, if sizes are equal.
-    fn buffers(&mut self, key: Key, task: &Task<'_>) -> Result<BufferSet, Fault> {
-        let program = self.programs.get_mut(&key).ok_or_else(missing)?;
+    /// Gets buffers for the compiled program `key`: its cached ones if the sizes match, else new
+    /// ones. Evicts all cached buffers if the memory budget requires it.
+    fn take_buffers(&mut self, key: ProgramKey, task: &Task<'_>) -> Result<BufferSet, DeviceError> {
+        let program = &self.programs[&key];
         let sizes = program.sizes(task.lengths)?;
-        if let Some(buffers) = program.buffers.take()
+        if let Some(buffers) = self.cached_buffers.remove(&key)
             && buffers.sizes == sizes
         {
             return Ok(buffers);
         }
-        let (wanted, bound) =
-            (sizes.iter().sum::<u64>() + program.notes(&sizes).bytes, self.gpu.limits.memory);
-        if wanted > bound {
+        let (needed_bytes, bound) = (
+            sizes.iter().sum::<u64>() + program.shadow_layout(&sizes).bytes,
+            self.gpu.limits.memory,
+        );
+        if needed_bytes > bound {
             return Err(LimitHit::DeviceMemory { bound }.into());
         }
-        let kept = self.programs.values().filter_map(|program| program.buffers.as_ref());
-        if kept.map(BufferSet::bytes).sum::<u64>() + wanted > bound {
-            self.programs.values_mut().for_each(|program| program.buffers = None);
+        let cached_bytes: u64 = self.cached_buffers.values().map(BufferSet::bytes).sum();
+        if cached_bytes + needed_bytes > bound {
+            self.cached_buffers.clear();
         }
-        let program = self.programs.get(&key).ok_or_else(missing)?;
         BufferSet::new(&self.gpu, program, sizes)
     }
 }
@@ -101,39 +111,39 @@ fn execute(
     program: &CompiledProgram,
     buffers: &BufferSet,
     task: &mut Task<'_>,
-) -> Result<(Duration, Outputs), Fault> {
+) -> Result<(Duration, Outputs), DeviceError> {
     let dispatches = program.dispatches(&buffers.sizes)?;
     let bindings = &program.program.bindings;
-    gpu.guarded(|| {
-        buffers.write(gpu, task.steps, task.lengths, task.inputs)?;
+    gpu.with_error_scopes(|| {
+        buffers.stage_inputs(gpu, task.max_steps, task.lengths, task.inputs)?;
         let watch = Stopwatch::start();
         let mut encoder =
             gpu.device.create_command_encoder(&wgpu::CommandEncoderDescriptor::default());
-        buffers.fill(bindings, &mut encoder);
-        // Notes can only be cleared between passes, so each portable dispatch has its own.
-        let dispatches_per_pass = if program.shared.is_some() { 1 } else { dispatches.len() };
+        buffers.encode_init(bindings, &mut encoder);
+        // Shadow memory must be cleared before each dispatch, which is possible only between
+        // passes.
+        let dispatches_per_pass =
+            if program.race_detector.is_some() { 1 } else { dispatches.len() };
         for dispatches in dispatches.chunks(dispatches_per_pass.max(1)) {
-            buffers.clear_notes(&mut encoder);
+            buffers.encode_clear_shadow(&mut encoder);
             let mut pass = encoder.begin_compute_pass(&wgpu::ComputePassDescriptor::default());
-            for (group, bound) in &buffers.groups {
-                pass.set_bind_group(*group, bound, &[]);
+            for (group, bind_group) in &buffers.groups {
+                pass.set_bind_group(*group, bind_group, &[]);
             }
-            for (pipeline, [x, y, z]) in dispatches {
+            for ResolvedDispatch { pipeline, workgroups: [x, y, z], .. } in dispatches {
                 pass.set_pipeline(pipeline);
                 pass.dispatch_workgroups(*x, *y, *z);
             }
         }
-        buffers.copy_out(bindings, &mut encoder);
+        buffers.encode_download(bindings, &mut encoder);
         gpu.queue.submit([encoder.finish()]);
-        let outputs = buffers.read(gpu, bindings)?;
-        match (outputs.marks(), &program.shared) {
-            ((true, _), _) => Err(LimitHit::Steps { bound: u64::from(task.steps) }.into()),
-            ((false, mark), Some(shared)) if mark != 0 => Err(shared.refusal(mark).into()),
-            _ => Ok((watch.elapsed(), outputs)),
+        let outputs = buffers.read_outputs(gpu, bindings)?;
+        if outputs.ran_out_of_steps() {
+            return Err(LimitHit::Steps { bound: u64::from(task.max_steps) }.into());
         }
+        if let (Some(code), Some(detector)) = (outputs.race_code(), &program.race_detector) {
+            return Err(detector.race_error(code).into());
+        }
+        Ok((watch.elapsed(), outputs))
     })
-}
-
-fn missing() -> Fault {
-    EvalError::Failed("a compiled program is missing".to_owned()).into()
 }

@@ -1,11 +1,14 @@
-//! Checks that all invocations of a workgroup reach every barrier together. WGSL demands this, but
-//! the shader compiler naga does not check it.
+//! Uniformity analysis: checks that all invocations of a workgroup reach every barrier together.
+//! WGSL requires this, but the shader compiler naga does not check it. A violation hangs some
+//! devices, and makes others read half-written memory.
 //!
-//! Otherwise a workgroup hangs on some devices and reads half-written memory on others. A value is
-//! *uniform* if it is equal in all invocations of a workgroup. Constants, uniform and read-only
-//! buffers, the workgroup's id, and `workgroupUniformLoad` are uniform, and so is what is computed
-//! from them. The analysis is that of the WGSL standard, but coarser: a local variable is uniform
-//! if everything stored in it is. Invariant: what is not known to be uniform counts as not uniform.
+//! A value is *uniform* if it is equal in all invocations of a workgroup: constants, uniform and
+//! read-only buffers, the workgroup id, `workgroupUniformLoad`, and whatever is computed from them.
+//! Control flow *diverges* where it depends on a non-uniform value, so that only some invocations
+//! may reach a statement. A barrier in divergent control flow is an error.
+//!
+//! The analysis follows the WGSL standard but is coarser: a local variable is uniform only if every
+//! store to it is. Invariant: what is not known to be uniform counts as non-uniform.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +17,12 @@ use naga::{
     StorageAccess, TypeInner,
 };
 
-use super::clip;
+use super::truncate_for_error;
 use crate::error::Refusal;
 
 /// Refuses a shader with a barrier that not all invocations of a workgroup may reach together.
 pub(super) fn check(module: &Module) -> Result<(), Refusal> {
-    let mut calls = Calls { module, known: BTreeMap::new() };
+    let mut analyzer = Analyzer { module, summaries: BTreeMap::new() };
     for entry in &module.entry_points {
         let arguments: Vec<_> = entry
             .function
@@ -27,11 +30,12 @@ pub(super) fn check(module: &Module) -> Result<(), Refusal> {
             .iter()
             .map(|argument| is_uniform_builtin(argument.binding.as_ref()))
             .collect();
-        let outcome = calls.analyse(&entry.function, &arguments, true);
-        if let Some(why) = outcome.missed {
-            let name = clip(&entry.name);
+        let summary = analyzer.analyse(&entry.function, &arguments, None);
+        if let Some(divergence) = summary.divergent_barrier {
+            let name = truncate_for_error(&entry.name);
             return Err(Refusal::Shader(format!(
-                "`{name}` has a barrier that not all invocations of a workgroup reach together: it is {why}"
+                "`{name}` has a barrier that not all invocations of a workgroup reach together: \
+                 it is {divergence}"
             )));
         }
     }
@@ -48,38 +52,49 @@ fn is_uniform_builtin(binding: Option<&Binding>) -> bool {
     )
 }
 
-/// Why some invocations do not reach a statement, in words that complete "it is ".
-type Why = &'static str;
+/// The cause of divergence, worded to complete the error message in [`check`]. An
+/// `Option<Divergence>` is `None` where control flow is uniform.
+type Divergence = &'static str;
 
-const BRANCH: Why = "in a branch that only some of them take";
-const RETURNED: Why = "after a `return` that only some of them take";
-const LOOP: Why = "in a loop that some of them leave earlier";
-const ELEMENTS: Why = "a `workgroupUniformLoad` of different elements";
+const IN_BRANCH: Divergence = "in a branch that only some of them take";
+const AFTER_RETURN: Divergence = "after a `return` that only some of them take";
+const IN_LOOP: Divergence = "in a loop that some of them leave earlier";
+const DIFFERENT_ELEMENTS: Divergence = "a `workgroupUniformLoad` of different elements";
 
-/// What is known of one way to call a function.
+/// The result of analysing a function in one [`CallContext`].
 #[derive(Clone, Copy)]
-struct Outcome {
+struct Summary {
     /// Whether the returned value is uniform.
-    uniform: bool,
-    /// Why some invocations do not reach a barrier in it.
-    missed: Option<Why>,
+    returns_uniform: bool,
+    /// Set if the function or one of its callees has a barrier in divergent control flow.
+    divergent_barrier: Option<Divergence>,
 }
 
-/// The outcomes of function calls that were analysed.
-struct Calls<'a> {
+/// Analyses functions, and memoizes the results.
+struct Analyzer<'a> {
     module: &'a Module,
-    /// By the function, which arguments are uniform, and whether all invocations call it.
-    known: BTreeMap<(usize, Vec<bool>, bool), Outcome>,
+    summaries: BTreeMap<CallContext, Summary>,
 }
 
-impl Calls<'_> {
-    /// The outcome of a call. `by_all` says whether all invocations call the function.
-    fn outcome_of(
+/// Everything about a call that its [`Summary`] depends on.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CallContext {
+    function: Handle<Function>,
+    /// Whether each argument is uniform.
+    uniform_arguments: Vec<bool>,
+    /// Whether all invocations make the call.
+    called_by_all: bool,
+}
+
+impl Analyzer<'_> {
+    /// Analyses a call, or returns the memoized result. `arguments` says which arguments are
+    /// uniform.
+    fn analyse_call(
         &mut self,
         handle: Handle<Function>,
         mut arguments: Vec<bool>,
-        by_all: bool,
-    ) -> Outcome {
+        called_by_all: bool,
+    ) -> Summary {
         // Stores through pointers are not followed, so what they point to is not uniform.
         for (argument, uniform) in
             self.module.functions[handle].arguments.iter().zip(&mut arguments)
@@ -89,48 +104,74 @@ impl Calls<'_> {
                 TypeInner::Pointer { .. } | TypeInner::ValuePointer { .. }
             );
         }
-        let key = (handle.index(), arguments, by_all);
-        if let Some(known) = self.known.get(&key) {
-            return *known;
+        let key = CallContext { function: handle, uniform_arguments: arguments, called_by_all };
+        if let Some(summary) = self.summaries.get(&key) {
+            return *summary;
         }
         let module = self.module;
-        let outcome = self.analyse(&module.functions[handle], &key.1, by_all);
-        self.known.insert(key, outcome);
-        outcome
+        let summary = self.analyse(
+            &module.functions[handle],
+            &key.uniform_arguments,
+            (!called_by_all).then_some(IN_BRANCH),
+        );
+        self.summaries.insert(key, summary);
+        summary
     }
 
-    fn analyse(&mut self, function: &Function, arguments: &[bool], by_all: bool) -> Outcome {
-        // In a loop a variable may be read before the statement that stores into it. So the
-        // function is walked again until no more values are found that are not uniform.
-        let (mut variables, mut results) = (BTreeSet::new(), BTreeSet::new());
+    /// Analyses a function body, given which `arguments` are uniform and the `divergence` at its
+    /// start.
+    fn analyse(
+        &mut self,
+        function: &Function,
+        arguments: &[bool],
+        divergence: Option<Divergence>,
+    ) -> Summary {
+        // In a loop, a variable may be read before the statement that stores into it. So the body
+        // is walked until the non-uniform sets reach a fixed point.
+        let (mut non_uniform_locals, mut non_uniform_results) = (BTreeSet::new(), BTreeSet::new());
         loop {
-            let values = values(self.module, function, arguments, &variables, &results);
-            let (found_before, outcome) =
-                (variables.len() + results.len(), Outcome { uniform: true, missed: None });
-            let mut walk = Walk { calls: self, function, values, variables, results, outcome };
-            walk.block(&function.body, (!by_all).then_some(BRANCH));
-            let Walk { variables: all_variables, results: all_results, outcome, .. } = walk;
-            if all_variables.len() + all_results.len() == found_before {
-                return outcome;
+            let uniformity = uniform_expressions(
+                self.module,
+                function,
+                arguments,
+                &non_uniform_locals,
+                &non_uniform_results,
+            );
+            let found_before = non_uniform_locals.len() + non_uniform_results.len();
+            let summary = Summary { returns_uniform: true, divergent_barrier: None };
+            let mut walk = Walk {
+                analyzer: self,
+                function,
+                uniformity,
+                non_uniform_locals,
+                non_uniform_results,
+                summary,
+            };
+            walk.check_block(&function.body, divergence);
+            (non_uniform_locals, non_uniform_results) =
+                (walk.non_uniform_locals, walk.non_uniform_results);
+            if non_uniform_locals.len() + non_uniform_results.len() == found_before {
+                return walk.summary;
             }
-            (variables, results) = (all_variables, all_results);
         }
     }
 }
 
-/// Whether each expression is uniform, given the local variables and call results that are not.
-fn values(
+/// Whether each expression is uniform, by expression index. For a pointer this describes the value
+/// behind it.
+fn uniform_expressions(
     module: &Module,
     function: &Function,
     arguments: &[bool],
-    variables: &BTreeSet<usize>,
-    results: &BTreeSet<usize>,
+    non_uniform_locals: &BTreeSet<usize>,
+    non_uniform_results: &BTreeSet<usize>,
 ) -> Vec<bool> {
-    let mut values: Vec<bool> = Vec::with_capacity(function.expressions.len());
-    for (at, expression) in function.expressions.iter() {
+    let mut uniformity: Vec<bool> = Vec::with_capacity(function.expressions.len());
+    for (handle, expression) in function.expressions.iter() {
         // Expressions refer to earlier ones only.
-        let is_uniform =
-            |operand: &Handle<Expression>| values.get(operand.index()).copied().unwrap_or(false);
+        let is_uniform = |operand: &Handle<Expression>| {
+            uniformity.get(operand.index()).copied().unwrap_or(false)
+        };
         let uniform = match expression {
             Expression::Literal(_)
             | Expression::Constant(_)
@@ -140,7 +181,7 @@ fn values(
             Expression::FunctionArgument(index) => {
                 arguments.get(*index as usize).copied().unwrap_or(false)
             }
-            Expression::LocalVariable(variable) => !variables.contains(&variable.index()),
+            Expression::LocalVariable(variable) => !non_uniform_locals.contains(&variable.index()),
             Expression::GlobalVariable(variable) => {
                 match module.global_variables[*variable].space {
                     AddressSpace::Uniform => true,
@@ -148,18 +189,18 @@ fn values(
                     _ => false,
                 }
             }
-            Expression::CallResult(_) => !results.contains(&at.index()),
+            Expression::CallResult(_) => !non_uniform_results.contains(&handle.index()),
             Expression::Compose { components, .. } => components.iter().all(is_uniform),
             Expression::Access { base, index } => is_uniform(base) && is_uniform(index),
             Expression::AccessIndex { base, index } => {
                 is_uniform(base) || is_uniform_member(module, function, *base, *index)
             }
-            Expression::Splat { value: one, .. }
-            | Expression::Swizzle { vector: one, .. }
-            | Expression::Load { pointer: one }
-            | Expression::Unary { expr: one, .. }
-            | Expression::Relational { argument: one, .. }
-            | Expression::As { expr: one, .. } => is_uniform(one),
+            Expression::Splat { value: operand, .. }
+            | Expression::Swizzle { vector: operand, .. }
+            | Expression::Load { pointer: operand }
+            | Expression::Unary { expr: operand, .. }
+            | Expression::Relational { argument: operand, .. }
+            | Expression::As { expr: operand, .. } => is_uniform(operand),
             Expression::Binary { left, right, .. } => is_uniform(left) && is_uniform(right),
             Expression::Select { condition, accept, reject } => {
                 [condition, accept, reject].into_iter().all(is_uniform)
@@ -170,9 +211,9 @@ fn values(
             // Results of atomic operations and of subgroups, and kinds that are not known here.
             _ => false,
         };
-        values.push(uniform);
+        uniformity.push(uniform);
     }
-    values
+    uniformity
 }
 
 /// Whether a member of an entry point's argument structure is uniform.
@@ -190,26 +231,26 @@ fn is_uniform_member(
 
 /// One pass over the statements of a function.
 struct Walk<'a, 'b> {
-    calls: &'b mut Calls<'a>,
+    analyzer: &'b mut Analyzer<'a>,
     function: &'b Function,
     /// Whether each expression is uniform.
-    values: Vec<bool>,
-    /// Local variables that are not uniform.
-    variables: BTreeSet<usize>,
-    /// Results of calls that are not uniform.
-    results: BTreeSet<usize>,
-    outcome: Outcome,
+    uniformity: Vec<bool>,
+    /// The indices of the local variables found to be non-uniform so far.
+    non_uniform_locals: BTreeSet<usize>,
+    /// The indices of the `CallResult` expressions found to be non-uniform so far.
+    non_uniform_results: BTreeSet<usize>,
+    summary: Summary,
 }
 
-/// Which exits out of a block only some invocations take.
+/// The kinds of jump out of a block that only some invocations may take.
 #[derive(Default, Clone, Copy)]
-struct Exits {
+struct DivergentExits {
     returns: bool,
     breaks: bool,
     continues: bool,
 }
 
-impl Exits {
+impl DivergentExits {
     fn or(self, other: Self) -> Self {
         Self {
             returns: self.returns || other.returns,
@@ -218,125 +259,157 @@ impl Exits {
         }
     }
 
-    /// Why only some invocations reach the rest of the block.
-    fn why(self) -> Option<Why> {
+    /// The divergence that these exits cause in the statements after them.
+    fn divergence(self) -> Option<Divergence> {
         match self {
-            Self { returns: true, .. } => Some(RETURNED),
+            Self { returns: true, .. } => Some(AFTER_RETURN),
             Self { breaks: false, continues: false, .. } => None,
-            _ => Some(LOOP),
+            _ => Some(IN_LOOP),
         }
     }
 }
 
 impl Walk<'_, '_> {
-    /// Checks a block. `entered` says why only some invocations enter it. `None` if all do.
-    fn block(&mut self, block: &Block, entered: Option<Why>) -> Exits {
-        let (mut why, mut exits) = (entered, Exits::default());
+    /// Checks a block that is entered with the divergence `on_entry`.
+    fn check_block(&mut self, block: &Block, on_entry: Option<Divergence>) -> DivergentExits {
+        let (mut divergence, mut exits) = (on_entry, DivergentExits::default());
         for statement in block {
-            let found = self.statement(statement, why);
+            let found = self.check_statement(statement, divergence);
             exits = exits.or(found);
-            why = why.or(found.why());
+            divergence = divergence.or(found.divergence());
         }
         exits
     }
 
-    /// Checks a statement. `why` says why only some invocations reach it. `None` if all do.
-    fn statement(&mut self, statement: &Statement, why: Option<Why>) -> Exits {
-        let some_only = why.is_some();
+    /// Checks a statement that is reached with the given divergence.
+    fn check_statement(
+        &mut self,
+        statement: &Statement,
+        divergence: Option<Divergence>,
+    ) -> DivergentExits {
+        let is_divergent = divergence.is_some();
         match statement {
             Statement::ControlBarrier(_) | Statement::MemoryBarrier(_) => {
-                self.outcome.missed = self.outcome.missed.or(why);
+                self.summary.divergent_barrier = self.summary.divergent_barrier.or(divergence);
             }
             Statement::WorkGroupUniformLoad { pointer, .. } => {
-                let differs = (!self.is_uniform_pointer(*pointer)).then_some(ELEMENTS);
-                self.outcome.missed = self.outcome.missed.or(why).or(differs);
+                let differs = (!self.is_uniform_pointer(*pointer)).then_some(DIFFERENT_ELEMENTS);
+                self.summary.divergent_barrier =
+                    self.summary.divergent_barrier.or(divergence).or(differs);
             }
-            Statement::Block(block) => return self.block(block, why),
+            Statement::Block(block) => return self.check_block(block, divergence),
             Statement::If { condition, accept, reject } => {
-                let inside = why.or((!self.is_uniform(*condition)).then_some(BRANCH));
-                return self.block(accept, inside).or(self.block(reject, inside));
+                let inside = divergence.or((!self.is_uniform(*condition)).then_some(IN_BRANCH));
+                return self.check_block(accept, inside).or(self.check_block(reject, inside));
             }
             Statement::Switch { selector, cases } => {
-                let inside = why.or((!self.is_uniform(*selector)).then_some(BRANCH));
-                let (mut exits, mut falls) = (Exits::default(), None);
+                let inside = divergence.or((!self.is_uniform(*selector)).then_some(IN_BRANCH));
+                let (mut exits, mut fall_through) = (DivergentExits::default(), None);
                 for case in cases {
-                    let of_case = self.block(&case.body, inside.or(falls));
-                    falls = if case.fall_through { of_case.why() } else { None };
-                    exits = exits.or(of_case);
+                    let case_exits = self.check_block(&case.body, inside.or(fall_through));
+                    fall_through = if case.fall_through { case_exits.divergence() } else { None };
+                    exits = exits.or(case_exits);
                 }
                 // A `break` leaves the switch only.
-                return Exits { breaks: false, ..exits };
+                return DivergentExits { breaks: false, ..exits };
             }
             Statement::Loop { body, continuing, break_if } => {
-                return self.check_loop(body, continuing, *break_if, why);
+                return self.check_loop(body, continuing, *break_if, divergence);
             }
-            Statement::Break => return Exits { breaks: some_only, ..Exits::default() },
-            Statement::Continue => return Exits { continues: some_only, ..Exits::default() },
+            Statement::Break => {
+                return DivergentExits { breaks: is_divergent, ..DivergentExits::default() };
+            }
+            Statement::Continue => {
+                return DivergentExits { continues: is_divergent, ..DivergentExits::default() };
+            }
             Statement::Return { value } => {
                 let uniform = value.is_none_or(|value| self.is_uniform(value));
-                self.outcome.uniform &= uniform && !some_only;
-                return Exits { returns: some_only, ..Exits::default() };
+                self.summary.returns_uniform &= uniform && !is_divergent;
+                return DivergentExits { returns: is_divergent, ..DivergentExits::default() };
             }
-            Statement::Kill => return Exits { returns: true, ..Exits::default() },
+            Statement::Kill => {
+                return DivergentExits { returns: true, ..DivergentExits::default() };
+            }
             Statement::Store { pointer, value }
-                if some_only || !self.is_uniform(*value) || !self.is_uniform_pointer(*pointer) =>
+                if is_divergent
+                    || !self.is_uniform(*value)
+                    || !self.is_uniform_pointer(*pointer) =>
             {
-                self.mark_variable(*pointer);
+                self.mark_non_uniform(*pointer);
             }
             Statement::Call { function, arguments, result } => {
-                let uniform: Vec<bool> =
-                    arguments.iter().map(|argument| self.is_uniform(*argument)).collect();
-                let outcome = self.calls.outcome_of(*function, uniform, !some_only);
-                // The function may store anything through a pointer.
-                for argument in arguments {
-                    self.mark_variable(*argument);
-                }
-                self.outcome.missed =
-                    self.outcome.missed.or(outcome.missed.map(|inside| why.unwrap_or(inside)));
-                if let Some(result) = result.filter(|_| some_only || !outcome.uniform) {
-                    self.results.insert(result.index());
-                }
+                self.check_call(*function, arguments, *result, divergence);
             }
             _ => {}
         }
-        Exits::default()
+        DivergentExits::default()
     }
 
-    /// Checks a loop. `why` is as for [`Self::statement`].
+    /// Checks a call that is reached with the given divergence.
+    fn check_call(
+        &mut self,
+        function: Handle<Function>,
+        arguments: &[Handle<Expression>],
+        result: Option<Handle<Expression>>,
+        divergence: Option<Divergence>,
+    ) {
+        let called_by_all = divergence.is_none();
+        let uniform = arguments.iter().map(|argument| self.is_uniform(*argument)).collect();
+        let callee = self.analyzer.analyse_call(function, uniform, called_by_all);
+        // The callee may store anything through a pointer argument.
+        for argument in arguments {
+            self.mark_non_uniform(*argument);
+        }
+        if let Some(cause_in_callee) = callee.divergent_barrier {
+            // If the call itself is divergent, that is the cause to report.
+            self.summary.divergent_barrier.get_or_insert(divergence.unwrap_or(cause_in_callee));
+        }
+        if let Some(result) = result.filter(|_| !called_by_all || !callee.returns_uniform) {
+            self.non_uniform_results.insert(result.index());
+        }
+    }
+
+    /// Checks a loop that is entered with the given divergence.
     fn check_loop(
         &mut self,
         body: &Block,
         continuing: &Block,
         break_if: Option<Handle<Expression>>,
-        why: Option<Why>,
-    ) -> Exits {
-        let mut iteration = |why: Option<Why>| {
-            let of_body = self.block(body, why);
-            // After `continue` the invocations meet again.
-            let left = Exits { continues: false, ..of_body };
-            let of_continuing = self.block(continuing, why.or(left.why()));
+        divergence: Option<Divergence>,
+    ) -> DivergentExits {
+        let mut iteration = |divergence: Option<Divergence>| {
+            let body_exits = self.check_block(body, divergence);
+            // Invocations that took `continue` reconverge at the `continuing` block.
+            let loop_exits = DivergentExits { continues: false, ..body_exits };
+            let continuing_exits =
+                self.check_block(continuing, divergence.or(loop_exits.divergence()));
             let differs = break_if.is_some_and(|condition| !self.is_uniform(condition));
-            left.or(of_continuing).or(Exits { breaks: differs, ..Exits::default() })
+            loop_exits
+                .or(continuing_exits)
+                .or(DivergentExits { breaks: differs, ..DivergentExits::default() })
         };
-        let exits = iteration(why);
+        let exits = iteration(divergence);
         // If some invocations left in one iteration, only some take part in the next one.
-        let exits =
-            exits.why().filter(|_| why.is_none()).map_or(exits, |left| iteration(Some(left)));
-        // After the loop, all invocations that did not return meet again.
-        Exits { returns: exits.returns, ..Exits::default() }
+        let exits = match (divergence, exits.divergence()) {
+            (None, Some(cause)) => iteration(Some(cause)),
+            _ => exits,
+        };
+        // After the loop, all invocations that did not return reconverge.
+        DivergentExits { returns: exits.returns, ..DivergentExits::default() }
     }
 
-    /// Notes that the variable behind a pointer is not uniform.
-    fn mark_variable(&mut self, pointer: Handle<Expression>) {
-        if let Some(variable) = self.local(pointer) {
-            self.variables.insert(variable);
+    /// Marks the local variable behind `pointer` as non-uniform. Does nothing for other
+    /// expressions.
+    fn mark_non_uniform(&mut self, pointer: Handle<Expression>) {
+        if let Some(variable) = self.local_behind(pointer) {
+            self.non_uniform_locals.insert(variable);
         }
     }
 
     /// The local variable that a pointer points into.
-    fn local(&self, mut at: Handle<Expression>) -> Option<usize> {
+    fn local_behind(&self, mut handle: Handle<Expression>) -> Option<usize> {
         loop {
-            at = match &self.function.expressions[at] {
+            handle = match &self.function.expressions[handle] {
                 Expression::LocalVariable(variable) => return Some(variable.index()),
                 Expression::Access { base, .. } | Expression::AccessIndex { base, .. } => *base,
                 _ => return None,
@@ -345,7 +418,7 @@ impl Walk<'_, '_> {
     }
 
     /// Whether a pointer points to the same element in all invocations.
-    fn is_uniform_pointer(&mut self, pointer: Handle<Expression>) -> bool {
+    fn is_uniform_pointer(&self, pointer: Handle<Expression>) -> bool {
         match self.function.expressions[pointer] {
             Expression::Access { base, index } => {
                 self.is_uniform(index) && self.is_uniform_pointer(base)
@@ -355,7 +428,7 @@ impl Walk<'_, '_> {
         }
     }
 
-    fn is_uniform(&self, at: Handle<Expression>) -> bool {
-        self.values.get(at.index()).copied().unwrap_or(false)
+    fn is_uniform(&self, handle: Handle<Expression>) -> bool {
+        self.uniformity.get(handle.index()).copied().unwrap_or(false)
     }
 }

@@ -1,8 +1,9 @@
 //! Limits the size of a shader with all calls inlined, and the memory of its workgroups and
 //! invocations.
 //!
-//! Drivers inline calls, so a few short functions that call each other twice can take a driver
-//! minutes and gigabytes to compile.
+//! Drivers inline calls, so code size can be exponential: a chain of 30 short functions, each of
+//! which calls the next twice, exhausts a driver's time and memory. Such shaders are rejected
+//! before a driver sees them.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ struct Cost {
     /// Statements and expressions.
     size: u64,
     /// Bytes of local variables.
-    locals: u64,
+    local_bytes: u64,
 }
 
 /// Refuses a shader that is too large. Returns its entry points with their workgroup sizes.
@@ -27,21 +28,21 @@ pub(super) fn check(
     module: &Module,
     info: &ModuleInfo,
 ) -> Result<Vec<(String, [u32; 3])>, Refusal> {
-    let bytes =
+    let type_size =
         |handle: Handle<naga::Type>| u64::from(module.types[handle].inner.size(module.to_ctx()));
     let mut functions = BTreeMap::new();
-    // A function comes after those that it calls, and the validator refuses recursion.
+    // naga orders callees before their callers, and rejects recursion.
     for (handle, function) in module.functions.iter() {
-        functions.insert(handle.index(), cost(function, &functions, bytes));
+        functions.insert(handle.index(), cost(function, &functions, type_size));
     }
     // Bytes of the global variables in one address space that an entry point uses.
-    let globals =
+    let global_bytes =
         |space: AddressSpace, used: &dyn Fn(Handle<naga::GlobalVariable>) -> bool| -> u64 {
             let of_space = module
                 .global_variables
                 .iter()
                 .filter(|(handle, variable)| variable.space == space && used(*handle));
-            of_space.map(|(_, variable)| bytes(variable.ty)).sum()
+            of_space.map(|(_, variable)| type_size(variable.ty)).sum()
         };
     let mut entries = Vec::new();
     for (index, entry) in module.entry_points.iter().enumerate() {
@@ -50,27 +51,30 @@ pub(super) fn check(
         }
         let entry_info = info.get_entry_point(index);
         let used = |handle: Handle<naga::GlobalVariable>| !entry_info[handle].is_empty();
-        let total = cost(&entry.function, &functions, bytes);
-        within("size of an entry point with its calls inlined", total.size, limits::INLINED_SIZE)?;
-        within(
-            "bytes of local and private variables",
-            total.locals + globals(AddressSpace::Private, &used),
-            limits::PRIVATE_BYTES,
+        let total = cost(&entry.function, &functions, type_size);
+        check_limit(
+            "size of an entry point with its calls inlined",
+            total.size,
+            limits::MAX_INLINED_SIZE,
         )?;
-        within(
+        check_limit(
+            "bytes of local and private variables",
+            total.local_bytes + global_bytes(AddressSpace::Private, &used),
+            limits::MAX_PRIVATE_BYTES,
+        )?;
+        check_limit(
             "bytes of workgroup memory",
-            globals(AddressSpace::WorkGroup, &used),
-            limits::WORKGROUP_BYTES,
+            global_bytes(AddressSpace::WorkGroup, &used),
+            limits::MAX_WORKGROUP_BYTES,
         )?;
         let [x, y, z] = entry.workgroup_size.map(u64::from);
         let invocations = x.saturating_mul(y).saturating_mul(z);
-        within(
+        check_limit(
             "invocations of a workgroup",
             invocations,
-            u64::from(limits::WORKGROUP_INVOCATIONS),
+            u64::from(limits::MAX_WORKGROUP_INVOCATIONS),
         )?;
-        // As on every device.
-        within("depth of a workgroup", z, 64)?;
+        check_limit("depth of a workgroup", z, limits::MAX_WORKGROUP_SIZE_Z)?;
         if invocations == 0 {
             return Err(Refusal::Shader(format!("`{}` has an empty workgroup", entry.name)));
         }
@@ -79,30 +83,31 @@ pub(super) fn check(
     Ok(entries)
 }
 
-/// The cost of a function, given that of the functions that it calls.
+/// The cost of a function. `callee_costs` has the costs of its callees, by function index.
 fn cost(
     function: &Function,
-    called: &BTreeMap<usize, Cost>,
-    bytes: impl Fn(Handle<naga::Type>) -> u64,
+    callee_costs: &BTreeMap<usize, Cost>,
+    type_size: impl Fn(Handle<naga::Type>) -> u64,
 ) -> Cost {
-    let mut cost = Cost { size: function.expressions.len() as u64, locals: 0 };
-    cost.locals = function
+    let mut cost = Cost { size: function.expressions.len() as u64, local_bytes: 0 };
+    cost.local_bytes = function
         .local_variables
         .iter()
-        .map(|(_, variable)| bytes(variable.ty))
+        .map(|(_, variable)| type_size(variable.ty))
         .fold(0, u64::saturating_add);
     walk(&function.body, &mut |statement| {
         cost.size = cost.size.saturating_add(1);
         if let Statement::Call { function, .. } = statement {
-            let its_cost = called.get(&function.index()).copied().unwrap_or_default();
-            cost.size = cost.size.saturating_add(its_cost.size);
-            cost.locals = cost.locals.saturating_add(its_cost.locals);
+            let callee = callee_costs.get(&function.index()).copied().unwrap_or_default();
+            cost.size = cost.size.saturating_add(callee.size);
+            cost.local_bytes = cost.local_bytes.saturating_add(callee.local_bytes);
         }
     });
     cost
 }
 
-fn within(rule: &str, found: u64, bound: u64) -> Result<(), Refusal> {
+/// Fails if `found` exceeds `bound`. `rule` names the quantity in the error message.
+fn check_limit(rule: &str, found: u64, bound: u64) -> Result<(), Refusal> {
     if found <= bound {
         Ok(())
     } else {

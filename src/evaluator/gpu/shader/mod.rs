@@ -1,9 +1,15 @@
-//! Turns the WGSL text of a shader into a form that is safe to run: a [`Module`] of the shader
-//! compiler naga, which was parsed, validated, checked and rewritten.
+//! Turns untrusted WGSL text into a naga [`Module`] that is safe to run. [`prepare`] parses,
+//! validates and rewrites it. That happens in a worker process, since parsers can crash; only the
+//! cheap [`check_nesting`] also runs in the node.
 //!
-//! All of this happens in a worker process, as parsers can crash too. Only [`check_nesting`] runs
-//! in the node. A *step* is one iteration of a loop. Invariant: an [`Admitted`] shader ends, since
-//! every loop counts its steps, and it accesses no memory outside of its buffers.
+//! Every rewritten shader gets one extra binding, the *control buffer*, through which the host
+//! passes a budget of *steps* (loop iterations) and reads back error flags.
+//!
+//! A *portable* shader must give identical results on every device. It gets additional static
+//! checks (`portable`), and detects its own data races while it runs (`races`).
+//!
+//! Invariant: an [`PreparedShader`] shader terminates, and accesses no memory outside of its
+//! buffers.
 
 mod barriers;
 mod cost;
@@ -19,21 +25,21 @@ use naga::valid::{Capabilities, ModuleInfo, ValidationFlags, Validator};
 use naga::{AddressSpace, ArraySize, Module, StorageAccess, TypeInner};
 
 pub(super) use self::nesting::check_nesting;
-pub(super) use self::races::Shared;
+pub(super) use self::races::RaceDetector;
 use super::limits;
 use crate::error::Refusal;
 
-/// A shader that may run.
-pub(super) struct Admitted {
+/// A shader that passed all checks and was rewritten.
+pub(super) struct PreparedShader {
     /// The rewritten shader.
     pub(super) module: Module,
     /// The variables that buffers are bound to.
     pub(super) resources: Vec<Resource>,
     /// The compute entry points with their workgroup sizes.
     pub(super) entries: Vec<(String, [u32; 3])>,
-    /// The variables for which invocations of a portable shader may race. The shader itself notices
-    /// if they do. `None` if there are no such variables, or the shader need not be portable.
-    pub(super) shared: Option<Shared>,
+    /// The variables that the shader checks for data races. `None` if it need not be portable, or
+    /// writes no shared memory.
+    pub(super) race_detector: Option<RaceDetector>,
 }
 
 /// A variable that a buffer is bound to.
@@ -42,7 +48,7 @@ pub(super) struct Resource {
     pub(super) group: u32,
     pub(super) binding: u32,
     pub(super) access: Access,
-    /// The least number of bytes of its buffer. An array of dynamic length needs one element.
+    /// The minimum size of its buffer. A runtime-sized array needs one element.
     pub(super) bytes: u64,
 }
 
@@ -55,19 +61,30 @@ pub(super) enum Access {
 }
 
 /// The bind group of the control buffer. Its binding is 0.
-pub(super) const CONTROL_GROUP: u32 = limits::GROUPS;
-/// Words of 32 bits at the beginning of the control buffer, before the notes, which say who
-/// accessed what (`races`):
-/// - 0: how many steps each invocation may take
-/// - 1: whether an invocation needed more
-/// - 2: for which variable invocations race, from 1
-/// - 3: unused
-/// - 4 to 11: where the notes of each buffer begin
-pub(super) const CONTROL_WORDS: usize = 12;
+pub(super) const CONTROL_GROUP: u32 = limits::MAX_BIND_GROUPS;
+/// The length of the control buffer's header in 32-bit words. The race detector's shadow memory
+/// follows it.
+pub(super) const CONTROL_HEADER_WORDS: usize = 12;
 
-/// Checks and rewrites a shader. `subgroups` says whether the device has them, `portable` whether
-/// results must be equal on every device. Needs a stack of `limits::PARSE_STACK`.
-pub(super) fn admit(text: &str, subgroups: bool, portable: bool) -> Result<Admitted, Refusal> {
+/// Indices of the words in the control buffer's header. `races.wgsl` declares the same layout.
+pub(super) mod control_word {
+    /// Input: the steps that each invocation may take.
+    pub(crate) const MAX_STEPS: u32 = 0;
+    /// Output: nonzero if an invocation needed more steps.
+    pub(crate) const OUT_OF_STEPS: u32 = 1;
+    /// Output: nonzero if a race was detected. The value identifies the variable.
+    pub(crate) const RACE_CODE: u32 = 2;
+    /// Input: the first of eight offsets, at which the shadow memory of each buffer begins.
+    pub(crate) const SHADOW_OFFSETS: u32 = 4;
+}
+
+/// Checks and rewrites a shader. `has_subgroups` says whether the device has them, `portable`
+/// whether results must be equal on every device. Needs a stack of `limits::PARSER_STACK_BYTES`.
+pub(super) fn prepare(
+    text: &str,
+    has_subgroups: bool,
+    portable: bool,
+) -> Result<PreparedShader, Refusal> {
     check_nesting(text)?;
     let mut module = parse(text)?;
     if !module.overrides.is_empty() {
@@ -75,7 +92,7 @@ pub(super) fn admit(text: &str, subgroups: bool, portable: bool) -> Result<Admit
             "`override` is not supported: use `const`, or a uniform".to_owned(),
         ));
     }
-    let info = validate(&module, subgroups)?;
+    let info = validate(&module, has_subgroups)?;
     let entries = cost::check(&module, &info)?;
     barriers::check(&module)?;
     let resources = resources(&module)?;
@@ -83,40 +100,46 @@ pub(super) fn admit(text: &str, subgroups: bool, portable: bool) -> Result<Admit
         portable::check(&module, &info).map_err(|why| {
             Refusal::ClassNotProven(format!("this shader is not portable: {why}"))
         })?;
-        // If races are possible, functions that notice them are added to the text, with the control
-        // buffer. So the text is parsed again. Otherwise `rewrite` adds that buffer.
-        if let Some(new_text) = races::with_functions(text, &module, &info) {
+        // The race detector's runtime is WGSL source that is prepended to the text, so the text is
+        // parsed again. The runtime declares the control buffer; without it, `rewrite` does.
+        if let Some(new_text) = races::prepend_runtime(text, &module, &info) {
             let mut new_module = parse(&new_text)?;
-            let new_info = validate(&new_module, subgroups)?;
-            let (control, shared) =
-                (races::control(&new_module), Shared::find(&new_module, &new_info));
+            let new_info = validate(&new_module, has_subgroups)?;
+            let (control, race_detector) =
+                (races::control_buffer(&new_module), RaceDetector::new(&new_module, &new_info));
             rewrite::rewrite(&mut new_module, &new_info, control)?;
-            // `new_info` still tells rightly which variables each entry point uses.
-            races::take_notes(&mut new_module, &new_info, &shared)?;
-            return Ok(Admitted { module: new_module, resources, entries, shared: Some(shared) });
+            // `new_info` predates the rewriting, but only its use of global variables is read,
+            // which has not changed.
+            races::instrument_module(&mut new_module, &new_info, &race_detector)?;
+            return Ok(PreparedShader {
+                module: new_module,
+                resources,
+                entries,
+                race_detector: Some(race_detector),
+            });
         }
     }
     rewrite::rewrite(&mut module, &info, None)?;
-    Ok(Admitted { module, resources, entries, shared: None })
+    Ok(PreparedShader { module, resources, entries, race_detector: None })
 }
 
 fn parse(text: &str) -> Result<Module, Refusal> {
     naga::front::wgsl::parse_str(text).map_err(|error| {
-        let at = error
+        let location = error
             .location(text)
-            .map_or_else(String::new, |at| format!(" in line {}", at.line_number));
-        Refusal::Shader(clip(&format!("{}{at}", error.message())))
+            .map_or_else(String::new, |location| format!(" in line {}", location.line_number));
+        Refusal::Shader(truncate_for_error(&format!("{}{location}", error.message())))
     })
 }
 
-fn validate(module: &Module, subgroups: bool) -> Result<ModuleInfo, Refusal> {
-    let capabilities = if subgroups {
+fn validate(module: &Module, has_subgroups: bool) -> Result<ModuleInfo, Refusal> {
+    let capabilities = if has_subgroups {
         Capabilities::SUBGROUP | Capabilities::SUBGROUP_BARRIER
     } else {
         Capabilities::empty()
     };
     let mut validator = Validator::new(ValidationFlags::all(), capabilities);
-    if subgroups {
+    if has_subgroups {
         validator.subgroup_stages(naga::valid::ShaderStages::COMPUTE);
         validator.subgroup_operations(naga::valid::SubgroupOperationSet::all());
     }
@@ -127,19 +150,25 @@ fn validate(module: &Module, subgroups: bool) -> Result<ModuleInfo, Refusal> {
             text = format!("{text}: {error}");
             source = error.source();
         }
-        Refusal::Shader(clip(&text))
+        Refusal::Shader(truncate_for_error(&text))
     })
 }
 
 /// The variables of a shader that buffers are bound to.
 fn resources(module: &Module) -> Result<Vec<Resource>, Refusal> {
     let mut layouter = naga::proc::Layouter::default();
-    layouter.update(module.to_ctx()).map_err(|error| Refusal::Shader(clip(&error.to_string())))?;
+    layouter
+        .update(module.to_ctx())
+        .map_err(|error| Refusal::Shader(truncate_for_error(&error.to_string())))?;
     let mut resources = Vec::new();
     for (_, variable) in module.global_variables.iter() {
-        let Some(at) = variable.binding else { continue };
-        let name =
-            || variable.name.clone().unwrap_or_else(|| format!("{}.{}", at.group, at.binding));
+        let Some(location) = variable.binding else { continue };
+        let name = || {
+            variable
+                .name
+                .clone()
+                .unwrap_or_else(|| format!("{}.{}", location.group, location.binding))
+        };
         let refuse = |why: &str| Refusal::Binding { name: name(), why: why.to_owned() };
         let access = match variable.space {
             AddressSpace::Uniform => Access::Uniform,
@@ -151,8 +180,8 @@ fn resources(module: &Module) -> Result<Vec<Resource>, Refusal> {
                 ));
             }
         };
-        if at.group >= limits::GROUPS {
-            return Err(refuse(&format!("groups go up to {}", limits::GROUPS - 1)));
+        if location.group >= limits::MAX_BIND_GROUPS {
+            return Err(refuse(&format!("groups go up to {}", limits::MAX_BIND_GROUPS - 1)));
         }
         let size = u64::from(layouter[variable.ty].size);
         let element = match &module.types[variable.ty].inner {
@@ -163,17 +192,22 @@ fn resources(module: &Module) -> Result<Vec<Resource>, Refusal> {
             _ => 0,
         };
         resources.push(Resource {
-            group: at.group,
-            binding: at.binding,
+            group: location.group,
+            binding: location.binding,
             access,
-            bytes: size.max(element).max(4), // no buffer is shorter
+            bytes: size.max(element).max(4), // Buffers hold at least one word.
         });
     }
     Ok(resources)
 }
 
-/// The beginning of a text of any length, for error messages.
-pub(super) fn clip(text: &str) -> String {
-    const TEXT: usize = 500;
-    text[..text.floor_char_boundary(TEXT)].to_owned()
+/// Truncates untrusted text for use in an error message.
+pub(super) fn truncate_for_error(text: &str) -> String {
+    const MAX_BYTES: usize = 500;
+    text[..text.floor_char_boundary(MAX_BYTES)].to_owned()
+}
+
+/// The error for a bug in the rewriting passes.
+fn internal_error() -> Refusal {
+    Refusal::Shader("internal error of the shader rewriting".to_owned())
 }

@@ -1,7 +1,9 @@
-//! Limits how deep a shader's text nests, by counting tokens before the text is parsed.
+//! Limits the nesting depth of untrusted WGSL text, by counting tokens before it is parsed.
 //!
-//! Parsers, validators and drivers are recursive: 80 KB of `x + x + ...` overflow their stacks.
-//! Text that passes may still not be valid WGSL.
+//! Parsers, validators and drivers recurse over the syntax tree, and 80 KB of `x + x + ...`
+//! overflow their stacks. This scan estimates the tree's depth without building it. It is only a
+//! first filter: text that passes may be invalid, and is parsed in a worker process that may crash
+//! safely.
 
 use crate::error::Refusal;
 use crate::evaluator::gpu::limits;
@@ -10,22 +12,22 @@ use crate::evaluator::gpu::limits;
 pub(in crate::evaluator::gpu) fn check_nesting(text: &str) -> Result<(), Refusal> {
     let mut counts = Counts::default();
     let bytes = text.as_bytes();
-    let mut at = 0;
-    while let Some(&byte) = bytes.get(at) {
-        at = match byte {
-            b'/' if bytes.get(at + 1) == Some(&b'/') => line_end(bytes, at),
-            b'/' if bytes.get(at + 1) == Some(&b'*') => comment_end(bytes, at)?,
-            byte if is_word(byte) => {
-                let end = bytes[at..]
+    let mut offset = 0;
+    while let Some(&byte) = bytes.get(offset) {
+        offset = match byte {
+            b'/' if bytes.get(offset + 1) == Some(&b'/') => line_end(bytes, offset),
+            b'/' if bytes.get(offset + 1) == Some(&b'*') => block_comment_end(bytes, offset)?,
+            byte if is_word_byte(byte) => {
+                let end = bytes[offset..]
                     .iter()
-                    .position(|byte| !is_word(*byte))
-                    .map_or(bytes.len(), |len| at + len);
-                counts.word(&bytes[at..end])?;
+                    .position(|byte| !is_word_byte(*byte))
+                    .map_or(bytes.len(), |len| offset + len);
+                counts.count_word(&bytes[offset..end])?;
                 end
             }
             byte => {
-                counts.punctuation(byte)?;
-                at + 1
+                counts.count_punctuation(byte)?;
+                offset + 1
             }
         };
     }
@@ -35,24 +37,25 @@ pub(in crate::evaluator::gpu) fn check_nesting(text: &str) -> Result<(), Refusal
 /// What was counted up to the current token.
 #[derive(Default)]
 struct Counts {
-    /// For every open bracket, how many operators are before it in its statement. What is inside
-    /// the bracket is nested below these operators.
-    open: Vec<usize>,
-    /// Operators of this statement so far.
+    /// A stack with one entry per open bracket: the value of `operators` when it was opened. A
+    /// comma or the closing bracket restores that value, since list items are siblings in the tree.
+    open_brackets: Vec<usize>,
+    /// Operator characters in the current expression and those that enclose it.
     operators: usize,
-    /// `<` in this statement. Each may begin a nested type, which a comma does not end.
+    /// The number of `<` in this statement. Each may open a nested type, as in `a<1, a<1, ...`, so
+    /// a comma does not reset this count.
     angles: usize,
-    /// `else if` in this chain.
+    /// The number of `else if` since the last plain `if`.
     else_ifs: usize,
     /// Whether the last word was `else`.
     after_else: bool,
 }
 
 impl Counts {
-    fn word(&mut self, word: &[u8]) -> Result<(), Refusal> {
+    fn count_word(&mut self, word: &[u8]) -> Result<(), Refusal> {
         if self.after_else && word == b"if" {
             self.else_ifs += 1;
-            within("`else if` in one chain", self.else_ifs, limits::ELSE_IFS)?;
+            check_limit("`else if` in one chain", self.else_ifs, limits::MAX_ELSE_IFS)?;
         } else if word == b"if" {
             self.else_ifs = 0;
         }
@@ -60,30 +63,32 @@ impl Counts {
         Ok(())
     }
 
-    fn punctuation(&mut self, byte: u8) -> Result<(), Refusal> {
+    fn count_punctuation(&mut self, byte: u8) -> Result<(), Refusal> {
         match byte {
             b'(' | b'[' | b'{' => {
                 if byte == b'{' {
                     (self.operators, self.angles) = (0, 0);
                 }
-                self.open.push(self.operators);
-                within("depth of brackets", self.open.len(), limits::NESTING)?;
+                self.open_brackets.push(self.operators);
+                check_limit("depth of brackets", self.open_brackets.len(), limits::MAX_NESTING)?;
             }
-            b')' | b']' => self.operators = self.open.pop().unwrap_or(0),
+            b')' | b']' => self.operators = self.open_brackets.pop().unwrap_or(0),
             b'}' => {
-                self.open.pop();
+                self.open_brackets.pop();
                 (self.operators, self.angles) = (0, 0);
             }
-            b',' => self.operators = self.open.last().copied().unwrap_or(0),
-            b';' => (self.operators, self.angles) = (self.open.last().copied().unwrap_or(0), 0),
+            b',' => self.operators = self.open_brackets.last().copied().unwrap_or(0),
+            b';' => {
+                (self.operators, self.angles) = (self.open_brackets.last().copied().unwrap_or(0), 0)
+            }
             b'+' | b'-' | b'*' | b'/' | b'%' | b'&' | b'|' | b'^' | b'!' | b'~' | b'<' | b'>'
             | b'=' | b'.' => {
                 self.operators += 1;
                 self.angles += usize::from(byte == b'<');
-                within(
+                check_limit(
                     "operators in one statement",
                     self.operators.max(self.angles),
-                    limits::OPERATORS,
+                    limits::MAX_OPERATORS,
                 )?;
             }
             _ => {}
@@ -93,44 +98,45 @@ impl Counts {
 }
 
 /// The end of a block comment. Block comments nest.
-fn comment_end(bytes: &[u8], start: usize) -> Result<usize, Refusal> {
-    let (mut at, mut open) = (start, 0_usize);
-    while at < bytes.len() {
-        match bytes.get(at..at + 2) {
+fn block_comment_end(bytes: &[u8], start: usize) -> Result<usize, Refusal> {
+    let (mut offset, mut depth) = (start, 0_usize);
+    while offset < bytes.len() {
+        match bytes.get(offset..offset + 2) {
             Some(b"/*") => {
-                open += 1;
-                at += 2;
+                depth += 1;
+                offset += 2;
             }
             Some(b"*/") => {
-                open -= 1;
-                at += 2;
-                if open == 0 {
-                    return Ok(at);
+                depth -= 1;
+                offset += 2;
+                if depth == 0 {
+                    return Ok(offset);
                 }
             }
-            _ => at += 1,
+            _ => offset += 1,
         }
-        within("comments within comments", open, limits::NESTING)?;
+        check_limit("comments within comments", depth, limits::MAX_NESTING)?;
     }
-    Ok(at)
+    Ok(offset)
 }
 
 /// The end of a comment that begins with `//`.
-fn line_end(bytes: &[u8], at: usize) -> usize {
+fn line_end(bytes: &[u8], offset: usize) -> usize {
     // WGSL also has line ends of several bytes, which begin with 0xc2 or 0xe2. Other characters
     // begin with these, too. Then the rest of the comment is counted as text, which does no harm.
-    let text = &bytes[at..];
+    let text = &bytes[offset..];
     let end =
         text.iter().position(|byte| matches!(byte, b'\n' | b'\r' | 0x0b | 0x0c | 0xc2 | 0xe2));
-    end.map_or(bytes.len(), |len| at + len.max(2))
+    end.map_or(bytes.len(), |len| offset + len.max(2))
 }
 
 /// Whether this byte can be part of a name, a number or a keyword.
-fn is_word(byte: u8) -> bool {
+fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte >= 0x80
 }
 
-fn within(rule: &str, found: usize, bound: usize) -> Result<(), Refusal> {
+/// Fails if `found` exceeds `bound`. `rule` names the quantity in the error message.
+fn check_limit(rule: &str, found: usize, bound: usize) -> Result<(), Refusal> {
     if found <= bound {
         return Ok(());
     }
@@ -143,7 +149,8 @@ mod tests {
 
     #[test]
     fn ordinary_text_passes() {
-        let text = "/* a /* nested */ comment */ @compute @workgroup_size(64) fn main() { // }}}}\n if x { } else if y { } else { a = b + c; } }";
+        let text = "/* a /* nested */ comment */ @compute @workgroup_size(64) fn main() { \
+            // }}}}\n if x { } else if y { } else { a = b + c; } }";
         assert_eq!(check_nesting(text), Ok(()));
         assert_eq!(check_nesting(&"if a { x = x + 1; } ".repeat(5000)), Ok(()));
         assert_eq!(

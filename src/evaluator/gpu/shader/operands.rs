@@ -1,7 +1,8 @@
-//! Finds the operands of the expressions and statements in a shader that naga has parsed.
+//! Traversal helpers for naga's shader IR, used by the passes that check and rewrite shaders.
 //!
-//! Only the kinds that are listed here are allowed. All others are refused, so a new version of
-//! naga cannot add any that our checks overlook.
+//! The two operand visitors double as an allowlist: they fail on any kind of expression or
+//! statement that is not listed, such as texture operations. So a new version of naga cannot add
+//! one that the passes overlook.
 
 use naga::{AtomicFunction, Expression, GatherMode, Handle, Statement};
 
@@ -10,14 +11,14 @@ use crate::error::Refusal;
 /// An operand is another expression.
 type Operand = Handle<Expression>;
 
-/// Calls `change` for every operand of an expression and replaces it with the result.
-pub(super) fn expression(
+/// Calls `map` for every operand of an expression and replaces it with the result.
+pub(super) fn map_in_expression(
     expression: &mut Expression,
-    change: &mut impl FnMut(Operand) -> Operand,
+    map: &mut impl FnMut(Operand) -> Operand,
 ) -> Result<(), Refusal> {
     use Expression as E;
 
-    let mut replace = |operand: &mut Operand| *operand = change(*operand);
+    let mut replace = |operand: &mut Operand| *operand = map(*operand);
     match expression {
         E::Literal(_)
         | E::Constant(_)
@@ -35,14 +36,14 @@ pub(super) fn expression(
             replace(base);
             replace(index);
         }
-        E::AccessIndex { base: one, .. }
-        | E::Splat { value: one, .. }
-        | E::Swizzle { vector: one, .. }
-        | E::Load { pointer: one }
-        | E::Unary { expr: one, .. }
-        | E::Relational { argument: one, .. }
-        | E::As { expr: one, .. }
-        | E::ArrayLength(one) => replace(one),
+        E::AccessIndex { base: operand, .. }
+        | E::Splat { value: operand, .. }
+        | E::Swizzle { vector: operand, .. }
+        | E::Load { pointer: operand }
+        | E::Unary { expr: operand, .. }
+        | E::Relational { argument: operand, .. }
+        | E::As { expr: operand, .. }
+        | E::ArrayLength(operand) => replace(operand),
         E::Binary { left, right, .. } => {
             replace(left);
             replace(right);
@@ -59,22 +60,22 @@ pub(super) fn expression(
         _ => {
             return Err(Refusal::Shader(format!(
                 "this kind of expression is not supported: {}",
-                kind(expression)
+                variant_name(expression)
             )));
         }
     }
     Ok(())
 }
 
-/// Calls `change` for every operand of a statement and replaces it with the result. `Emit` and
-/// nested blocks are left out.
-pub(super) fn statement(
+/// Replaces every expression handle in a statement, including result handles, by `map(handle)`.
+/// The ranges of `Emit` and nested blocks are left to the caller.
+pub(super) fn map_in_statement(
     statement: &mut Statement,
-    change: &mut impl FnMut(Operand) -> Operand,
+    map: &mut impl FnMut(Operand) -> Operand,
 ) -> Result<(), Refusal> {
     use Statement as S;
 
-    let mut replace = |operand: &mut Operand| *operand = change(*operand);
+    let mut replace = |operand: &mut Operand| *operand = map(*operand);
     match statement {
         S::Emit(_)
         | S::Block(_)
@@ -82,9 +83,9 @@ pub(super) fn statement(
         | S::Continue
         | S::ControlBarrier(_)
         | S::MemoryBarrier(_) => {}
-        S::If { condition: one, .. } | S::Switch { selector: one, .. } => replace(one),
-        S::Loop { break_if: maybe, .. } | S::Return { value: maybe } => {
-            maybe.iter_mut().for_each(replace)
+        S::If { condition: operand, .. } | S::Switch { selector: operand, .. } => replace(operand),
+        S::Loop { break_if: optional, .. } | S::Return { value: optional } => {
+            optional.iter_mut().for_each(replace)
         }
         S::Store { pointer, value } => {
             replace(pointer);
@@ -111,13 +112,13 @@ pub(super) fn statement(
             use GatherMode as G;
             match mode {
                 G::BroadcastFirst | G::QuadSwap(_) => {}
-                G::Broadcast(one)
-                | G::Shuffle(one)
-                | G::ShuffleDown(one)
-                | G::ShuffleUp(one)
-                | G::ShuffleXor(one)
-                | G::QuadBroadcast(one) => {
-                    replace(one);
+                G::Broadcast(operand)
+                | G::Shuffle(operand)
+                | G::ShuffleDown(operand)
+                | G::ShuffleUp(operand)
+                | G::ShuffleXor(operand)
+                | G::QuadBroadcast(operand) => {
+                    replace(operand);
                 }
             }
             replace(argument);
@@ -130,7 +131,7 @@ pub(super) fn statement(
         _ => {
             return Err(Refusal::Shader(format!(
                 "this kind of statement is not supported: {}",
-                kind(statement)
+                variant_name(statement)
             )));
         }
     }
@@ -161,8 +162,8 @@ pub(super) fn walk(block: &naga::Block, visit: &mut impl FnMut(&Statement)) {
     }
 }
 
-/// The name of a variant.
-fn kind(value: &impl std::fmt::Debug) -> String {
+/// The name of an enum variant, taken from its `Debug` output.
+fn variant_name(value: &impl std::fmt::Debug) -> String {
     let text = format!("{value:?}");
     text.split([' ', '(', '{']).next().unwrap_or_default().to_owned()
 }

@@ -1,10 +1,14 @@
-//! Checks whether a shader is *portable*: it gives equal results on every device. So it may compute
-//! only with integers, and nothing may depend on the order or grouping of invocations.
+//! Static checks that a shader is *portable*: it gives bit-identical results on every GPU, so that
+//! a cached result is valid on any machine. A portable shader
+//! - uses only integers and booleans,
+//! - uses no subgroups, whose size depends on the device,
+//! - never uses the value returned by an atomic read-modify-write, and
+//! - applies only one kind of operation to each atomic variable per entry point. Additions commute
+//!   with each other, for example, but not with `atomicMax` or a load.
 //!
-//! Two things are done elsewhere. Whether invocations race for ordinary variables depends on the
-//! inputs, so the shader finds it out while it runs (`races`). Indices out of bounds, long shifts
-//! and endless loops get a fixed meaning in `rewrite`. WGSL itself defines integer overflow and
-//! division by zero.
+//! Other sources of differences are handled elsewhere. Data races depend on the inputs, so they are
+//! detected at run time (`races`). Out-of-bounds indices, oversized shifts and endless loops get a
+//! fixed meaning in `rewrite`. WGSL itself defines integer overflow and division by zero.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +23,10 @@ use super::operands;
 /// Why a shader is not portable.
 type Reason = String;
 
+const USES_SUBGROUPS: &str = "it uses subgroups, whose size differs between devices";
+const USES_ATOMIC_RESULT: &str =
+    "it uses the result of an atomic operation, which depends on the order of invocations";
+
 /// Returns an error unless the shader is portable.
 pub(super) fn check(module: &Module, info: &ModuleInfo) -> Result<(), Reason> {
     for (_, ty) in module.types.iter() {
@@ -32,26 +40,32 @@ pub(super) fn check(module: &Module, info: &ModuleInfo) -> Result<(), Reason> {
     for (_, expression) in module.global_expressions.iter() {
         check_integer(expression)?;
     }
-    let mut uses = BTreeMap::new();
+    // naga orders callees before their callers.
+    let mut atomics_by_function = BTreeMap::new();
     for (handle, function) in module.functions.iter() {
-        let own = check_function(function, module, &info[handle], &uses)?;
-        uses.insert(handle.index(), own);
+        let atomics = check_function(function, module, &info[handle], &atomics_by_function)?;
+        atomics_by_function.insert(handle.index(), atomics);
     }
     for (index, entry) in module.entry_points.iter().enumerate() {
-        let own = check_function(&entry.function, module, info.get_entry_point(index), &uses)?;
-        own.check_order(&entry.name, module)?;
+        let atomics = check_function(
+            &entry.function,
+            module,
+            info.get_entry_point(index),
+            &atomics_by_function,
+        )?;
+        atomics.check_order(&entry.name, module)?;
     }
     Ok(())
 }
 
 /// The operations on each atomic variable, in one function and in those that it calls.
 #[derive(Default, Clone)]
-struct Atomics(BTreeMap<usize, (Handle<GlobalVariable>, BTreeSet<Op>)>);
+struct AtomicUses(BTreeMap<Handle<GlobalVariable>, BTreeSet<AtomicOp>>);
 
-/// An operation on an atomic variable. The order does not matter if all are of one kind. Only
-/// several `Store`s race, which `races` notices.
+/// A kind of atomic operation. Operations of one kind commute, except for `Store`: conflicting
+/// stores are caught at run time by `races`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Op {
+enum AtomicOp {
     Add,
     And,
     Or,
@@ -62,18 +76,19 @@ enum Op {
     Store,
 }
 
-impl Atomics {
-    fn add(&mut self, variable: Handle<GlobalVariable>, op: Op) {
-        self.0.entry(variable.index()).or_insert_with(|| (variable, BTreeSet::new())).1.insert(op);
+impl AtomicUses {
+    fn add(&mut self, variable: Handle<GlobalVariable>, op: AtomicOp) {
+        self.0.entry(variable).or_default().insert(op);
     }
 
     /// Returns an error if the result depends on the order of invocations.
     fn check_order(&self, entry: &str, module: &Module) -> Result<(), Reason> {
-        for (variable, ops) in self.0.values() {
+        for (variable, ops) in &self.0 {
             if ops.len() > 1 {
                 let name = module.global_variables[*variable].name.as_deref().unwrap_or("?");
                 return Err(format!(
-                    "`{entry}` has different operations on the atomic `{name}`, so their order matters"
+                    "`{entry}` has different operations on the atomic `{name}`, \
+                     so their order matters"
                 ));
             }
         }
@@ -81,49 +96,59 @@ impl Atomics {
     }
 }
 
-/// Checks a function, and returns its atomic operations. `called` has those of earlier functions.
+/// Checks a function, and returns its atomic operations including those of its callees.
+/// `atomics_by_function` has the operations of the functions checked so far, by function index.
 fn check_function(
     function: &Function,
     module: &Module,
     info: &FunctionInfo,
-    called: &BTreeMap<usize, Atomics>,
-) -> Result<Atomics, Reason> {
+    atomics_by_function: &BTreeMap<usize, AtomicUses>,
+) -> Result<AtomicUses, Reason> {
     function.arguments.iter().try_for_each(|argument| check_builtin(argument.binding.as_ref()))?;
-    let mut atomics = Atomics::default();
+    let mut atomics = AtomicUses::default();
     // The expressions that are operands of others, or of statements.
-    let mut used = BTreeSet::new();
+    let mut used_expressions = BTreeSet::new();
     for (_, expression) in function.expressions.iter() {
         check_integer(expression)?;
+        // The operand visitor needs `&mut`, so it runs on a copy, with the identity mapping.
         let mut copy = expression.clone();
-        let seen = operands::expression(&mut copy, &mut |at| {
-            used.insert(at.index());
-            at
+        let visited = operands::map_in_expression(&mut copy, &mut |operand| {
+            used_expressions.insert(operand.index());
+            operand
         });
-        seen.map_err(|refusal| refusal.to_string())?;
+        visited.map_err(|refusal| refusal.to_string())?;
         if let Expression::Load { pointer } = expression
             && let TypeInner::Pointer { base, .. } = info[*pointer].ty.inner_with(&module.types)
             && matches!(module.types[*base].inner, TypeInner::Atomic(_))
         {
-            atomics.add(atomic_variable(function, *pointer)?, Op::Load);
+            atomics.add(atomic_variable(function, *pointer)?, AtomicOp::Load);
         }
     }
     let mut outcome = Ok(());
     operands::walk(&function.body, &mut |statement| {
         if outcome.is_ok() {
-            outcome = check_statement(statement, function, module, info, &mut used, &mut atomics);
+            outcome = check_statement(
+                statement,
+                function,
+                module,
+                info,
+                &mut used_expressions,
+                &mut atomics,
+            );
         }
     });
     outcome?;
     // A later statement may use the result of an atomic operation, so this needs a second pass.
     let mut outcome = Ok(());
     operands::walk(&function.body, &mut |statement| match statement {
-        Statement::Atomic { result: Some(result), .. } if used.contains(&result.index()) => {
-            outcome =
-                Err("it uses the result of an atomic operation, which depends on the order of invocations".to_owned());
+        Statement::Atomic { result: Some(result), .. }
+            if used_expressions.contains(&result.index()) =>
+        {
+            outcome = Err(USES_ATOMIC_RESULT.to_owned());
         }
         Statement::Call { function, .. } => {
             for (variable, ops) in
-                called.get(&function.index()).iter().flat_map(|callee| callee.0.values())
+                atomics_by_function.get(&function.index()).iter().flat_map(|callee| &callee.0)
             {
                 for op in ops {
                     atomics.add(*variable, *op);
@@ -135,25 +160,26 @@ fn check_function(
     outcome.map(|()| atomics)
 }
 
-/// Checks a statement. Adds its operands to `used`, and its atomic operation to `atomics`.
+/// Checks a statement. Adds its operands to `used_expressions`, and its atomic operation to
+/// `atomics`.
 fn check_statement(
     statement: &Statement,
     function: &Function,
     module: &Module,
     info: &FunctionInfo,
-    used: &mut BTreeSet<usize>,
-    atomics: &mut Atomics,
+    used_expressions: &mut BTreeSet<usize>,
+    atomics: &mut AtomicUses,
 ) -> Result<(), Reason> {
     match statement {
         Statement::Atomic { pointer, fun, value, .. } => {
-            used.insert(value.index());
+            used_expressions.insert(value.index());
             let op = match fun {
-                AtomicFunction::Add | AtomicFunction::Subtract => Op::Add,
-                AtomicFunction::And => Op::And,
-                AtomicFunction::InclusiveOr => Op::Or,
-                AtomicFunction::ExclusiveOr => Op::Xor,
-                AtomicFunction::Min => Op::Min,
-                AtomicFunction::Max => Op::Max,
+                AtomicFunction::Add | AtomicFunction::Subtract => AtomicOp::Add,
+                AtomicFunction::And => AtomicOp::And,
+                AtomicFunction::InclusiveOr => AtomicOp::Or,
+                AtomicFunction::ExclusiveOr => AtomicOp::Xor,
+                AtomicFunction::Min => AtomicOp::Min,
+                AtomicFunction::Max => AtomicOp::Max,
                 AtomicFunction::Exchange { .. } => {
                     return Err(
                         "it exchanges atomic values, which depends on the order of invocations"
@@ -162,36 +188,36 @@ fn check_statement(
                 }
             };
             atomics.add(atomic_variable(function, *pointer)?, op);
+            // Returns early, since the visitor below would count the operation's own result as
+            // used.
             return Ok(());
         }
         Statement::Store { pointer, .. } => {
             if let TypeInner::Pointer { base, .. } = info[*pointer].ty.inner_with(&module.types)
                 && matches!(module.types[*base].inner, TypeInner::Atomic(_))
             {
-                atomics.add(atomic_variable(function, *pointer)?, Op::Store);
+                atomics.add(atomic_variable(function, *pointer)?, AtomicOp::Store);
             }
         }
         Statement::ControlBarrier(barrier) | Statement::MemoryBarrier(barrier)
             if barrier.contains(Barrier::SUB_GROUP) =>
         {
-            return Err(SUBGROUPS.to_owned());
+            return Err(USES_SUBGROUPS.to_owned());
         }
         Statement::SubgroupBallot { .. }
         | Statement::SubgroupGather { .. }
         | Statement::SubgroupCollectiveOperation { .. } => {
-            return Err(SUBGROUPS.to_owned());
+            return Err(USES_SUBGROUPS.to_owned());
         }
         _ => {}
     }
     let mut copy = statement.clone();
-    let seen = operands::statement(&mut copy, &mut |at| {
-        used.insert(at.index());
-        at
+    let visited = operands::map_in_statement(&mut copy, &mut |operand| {
+        used_expressions.insert(operand.index());
+        operand
     });
-    seen.map_err(|refusal| refusal.to_string())
+    visited.map_err(|refusal| refusal.to_string())
 }
-
-const SUBGROUPS: &str = "it uses subgroups, whose size differs between devices";
 
 /// The variable that a pointer to an atomic points into.
 fn atomic_variable(
@@ -207,13 +233,14 @@ fn atomic_variable(
     }
 }
 
+/// Rejects the built-in values that describe subgroups.
 fn check_builtin(binding: Option<&Binding>) -> Result<(), Reason> {
     use BuiltIn as B;
 
     match binding {
         Some(Binding::BuiltIn(
             B::NumSubgroups | B::SubgroupId | B::SubgroupSize | B::SubgroupInvocationId,
-        )) => Err(SUBGROUPS.to_owned()),
+        )) => Err(USES_SUBGROUPS.to_owned()),
         _ => Ok(()),
     }
 }
@@ -233,7 +260,7 @@ fn check_integer(expression: &Expression) -> Result<(), Reason> {
             ..
         } => floats(),
         Expression::SubgroupBallotResult | Expression::SubgroupOperationResult { .. } => {
-            Err(SUBGROUPS.to_owned())
+            Err(USES_SUBGROUPS.to_owned())
         }
         Expression::Math { fun, .. } => match fun {
             M::Abs

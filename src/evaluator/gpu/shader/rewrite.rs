@@ -1,16 +1,18 @@
-//! Rewrites a shader so that it is safe on any driver: what reads beyond the end of an array reads
-//! its last element, what writes there writes nothing, shift amounts are masked, and every loop
-//! counts the steps of its invocation.
+//! Rewrites the naga IR of an untrusted shader, so that it terminates and behaves the same on every
+//! driver:
 //!
-//! A *step* is one iteration of a loop. The step counter is a private variable that starts at a
-//! value from the control buffer, a buffer that every shader gets in addition to its own. A loop
-//! that finds the counter at zero sets a mark in the control buffer and ends, and so do all later
-//! loops. The evaluator then discards the outputs.
+//! - Indices are clamped: `a[i]` becomes `a[min(i, len - 1)]`. An out-of-bounds store is skipped,
+//!   while loads and atomic read-modify-writes use the last element.
+//! - Shift amounts are masked: for 32 bits, `x << n` becomes `x << (n & 31)`.
+//! - Every loop iteration costs one *step*. Each invocation reads its budget of steps from the
+//!   *control buffer*, an extra binding that the host fills. A loop that finds the budget exhausted
+//!   sets a flag in that buffer and breaks. The host then discards the outputs.
 //!
-//! In the shader compiler naga, an `Emit` statement says when a range of expressions is computed.
-//! The rewriting keeps naga's rules: (1) expressions stay in order, and new ones stand right before
-//! the one that needs them, so each `Emit` still covers one range; (2) literals and variables are
-//! outside of such ranges.
+//! naga keeps a function's expressions in an arena, and evaluates a contiguous range of them at
+//! each `Emit` statement. So the arena is rebuilt in order, with helper expressions (such as the
+//! `min`) directly before the expression that needs them, and each `Emit` is widened to include
+//! them. Literals and variables must not be emitted, so the added ones go at the start of the
+//! arena.
 
 use std::collections::BTreeMap;
 
@@ -21,25 +23,34 @@ use naga::{
     Statement, StorageAccess, Type, TypeInner, UniqueArena,
 };
 
-use super::{CONTROL_GROUP, operands, races};
+use super::{CONTROL_GROUP, control_word, internal_error, operands, races};
 use crate::error::Refusal;
 
 type ExprHandle = Handle<Expression>;
 
-/// Rewrites all functions of a validated shader. If `races` has added functions, which then stay as
-/// they are, `control` is the control buffer that it added with them.
+/// Rewrites all functions of a validated shader.
+///
+/// `control` is `Some` if the race detector's WGSL runtime (`races`) was prepended to the shader.
+/// That runtime declares the control buffer itself, and its functions are trusted and left
+/// unchanged.
 pub(super) fn rewrite(
     module: &mut Module,
     info: &ModuleInfo,
     control: Option<Handle<GlobalVariable>>,
 ) -> Result<(), Refusal> {
-    let variables = Variables::add_to(module, control)?;
+    let globals = AddedGlobals::add_to(module, control);
     let handles = module.functions.iter();
-    let handles = handles.filter(|(_, function)| control.is_none() || !races::is_added(function));
+    let handles =
+        handles.filter(|(_, function)| control.is_none() || !races::is_runtime_function(function));
     let handles: Vec<_> = handles.map(|(handle, _)| handle).collect();
     for handle in handles {
-        let rewritten =
-            Rewriter::rewrite(&module.functions[handle], module, &info[handle], variables, false)?;
+        let rewritten = Rewriter::rewrite(
+            &module.functions[handle],
+            module,
+            &info[handle],
+            globals,
+            FunctionKind::Helper,
+        )?;
         *module.functions.get_mut(handle) = rewritten;
     }
     for index in 0..module.entry_points.len() {
@@ -47,8 +58,8 @@ pub(super) fn rewrite(
             &module.entry_points[index].function,
             module,
             info.get_entry_point(index),
-            variables,
-            true,
+            globals,
+            FunctionKind::EntryPoint,
         )?;
         module.entry_points[index].function = rewritten;
     }
@@ -57,24 +68,21 @@ pub(super) fn rewrite(
 
 /// The variables that are added to a shader.
 #[derive(Clone, Copy)]
-struct Variables {
+struct AddedGlobals {
     /// The control buffer: the steps allowed, and whether an invocation needed more.
     control: Handle<GlobalVariable>,
     /// Steps that this invocation has left.
-    steps: Handle<GlobalVariable>,
+    steps_left: Handle<GlobalVariable>,
 }
 
-impl Variables {
+impl AddedGlobals {
     /// Adds the step counter, and the control buffer if `control` is `None`.
-    fn add_to(
-        module: &mut Module,
-        control: Option<Handle<GlobalVariable>>,
-    ) -> Result<Self, Refusal> {
+    fn add_to(module: &mut Module, control: Option<Handle<GlobalVariable>>) -> Self {
         let word = module
             .types
             .insert(Type { name: None, inner: TypeInner::Scalar(Scalar::U32) }, Span::UNDEFINED);
-        let two = std::num::NonZeroU32::new(2)
-            .ok_or_else(|| Refusal::Shader("two is zero".to_owned()))?;
+        // This pass needs only the first two words of the control buffer.
+        let two = const { std::num::NonZeroU32::new(2).expect("2 is not zero") };
         let pair = TypeInner::Array { base: word, size: ArraySize::Constant(two), stride: 4 };
         let pair = module.types.insert(Type { name: None, inner: pair }, Span::UNDEFINED);
         let variable = |name: &str, space, binding, ty| GlobalVariable {
@@ -87,10 +95,13 @@ impl Variables {
         };
         let space = AddressSpace::Storage { access: StorageAccess::LOAD | StorageAccess::STORE };
         let binding = ResourceBinding { group: CONTROL_GROUP, binding: 0 };
-        let own = variable("evalmesh_control", space, Some(binding), pair);
-        let steps = variable("evalmesh_steps", AddressSpace::Private, None, word);
+        let new_control = variable("evalmesh_control", space, Some(binding), pair);
+        let steps_left = variable("evalmesh_steps", AddressSpace::Private, None, word);
         let mut append = |variable| module.global_variables.append(variable, Span::UNDEFINED);
-        Ok(Self { control: control.unwrap_or_else(|| append(own)), steps: append(steps) })
+        Self {
+            control: control.unwrap_or_else(|| append(new_control)),
+            steps_left: append(steps_left),
+        }
     }
 }
 
@@ -102,23 +113,47 @@ struct Rewriter<'a> {
     info: &'a FunctionInfo,
     /// The expressions of the rewritten function.
     new: Arena<Expression>,
-    /// For every old expression: the first new one that was added for it, and its own new handle.
-    replaced: Vec<(ExprHandle, ExprHandle)>,
+    /// The replacement of each old expression, by its index.
+    replacements: Vec<Replacement>,
     /// The literals that may be needed, by value.
     literals: BTreeMap<u32, ExprHandle>,
-    /// The first expression that was added for the current one.
-    first: Option<ExprHandle>,
-    /// The wanted and the clamped index of accesses that may be out of bounds.
-    clamped: BTreeMap<ExprHandle, (ExprHandle, ExprHandle)>,
+    /// The first helper that was appended for the expression being rewritten.
+    first_helper: Option<ExprHandle>,
+    /// The index of each new `Access` expression that was clamped.
+    clamped: BTreeMap<ExprHandle, ClampedIndex>,
+    /// A pointer to the control buffer.
     control: ExprHandle,
-    steps: ExprHandle,
+    /// A pointer to the step counter.
+    steps_left: ExprHandle,
 }
 
-/// How many elements a value has. `None` if it is no array, vector or matrix.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FunctionKind {
+    EntryPoint,
+    Helper,
+}
+
+/// What an old expression became in the new arena.
+struct Replacement {
+    /// Its first helper expression, or `handle` if it has none.
+    emit_start: ExprHandle,
+    /// The rewritten expression itself.
+    handle: ExprHandle,
+}
+
+/// An index before and after clamping, both as `u32` expressions.
+#[derive(Clone, Copy)]
+struct ClampedIndex {
+    requested: ExprHandle,
+    clamped: ExprHandle,
+}
+
+/// The number of elements of an array, vector or matrix.
 enum Length {
     Known(u32),
+    /// A runtime-sized array.
     Dynamic,
-    None,
+    NotIndexable,
 }
 
 impl<'a> Rewriter<'a> {
@@ -126,53 +161,55 @@ impl<'a> Rewriter<'a> {
         function: &'a Function,
         module: &'a Module,
         info: &'a FunctionInfo,
-        variables: Variables,
-        entry: bool,
+        globals: AddedGlobals,
+        kind: FunctionKind,
     ) -> Result<Function, Refusal> {
         let mut new = Arena::new();
-        let control = new.append(Expression::GlobalVariable(variables.control), Span::UNDEFINED);
-        let steps = new.append(Expression::GlobalVariable(variables.steps), Span::UNDEFINED);
+        let control = new.append(Expression::GlobalVariable(globals.control), Span::UNDEFINED);
+        let steps_left =
+            new.append(Expression::GlobalVariable(globals.steps_left), Span::UNDEFINED);
         let (old, types) = (&function.expressions, &module.types);
         let mut this = Self {
             old,
             types,
             info,
             new,
-            replaced: Vec::new(),
+            replacements: Vec::new(),
             literals: BTreeMap::new(),
-            first: None,
+            first_helper: None,
             clamped: BTreeMap::new(),
             control,
-            steps,
+            steps_left,
         };
         this.add_literals();
-        for (at, expression) in old.iter() {
-            let (first, own) = this.expression(at, expression)?;
-            this.replaced.push((first, own));
+        for (handle, expression) in old.iter() {
+            let replacement = this.rewrite_expression(handle, expression)?;
+            this.replacements.push(replacement);
         }
-        let mut changed = function.clone();
-        // These names only serve readers of generated code.
-        changed.named_expressions.clear();
-        for (_, variable) in changed.local_variables.iter_mut() {
+        let mut rewritten = function.clone();
+        // These debug names are keyed by old handles, and are not needed.
+        rewritten.named_expressions.clear();
+        for (_, variable) in rewritten.local_variables.iter_mut() {
             variable.init = variable.init.map(|init| this.new_handle(init));
         }
-        this.block(&mut changed.body)?;
-        if entry {
-            let start = this.fill_steps();
-            changed.body.splice(0..0, start);
+        this.rewrite_block(&mut rewritten.body)?;
+        if kind == FunctionKind::EntryPoint {
+            let start = this.init_step_counter();
+            rewritten.body.splice(0..0, start);
         }
-        changed.expressions = this.new;
-        Ok(changed)
+        rewritten.expressions = this.new;
+        Ok(rewritten)
     }
 
-    /// Literals may not stand inside an emitted range, so all that may be needed come first.
+    /// Adds every literal that the rewriting may need: 0, 1, last indices, constant indices and
+    /// shift masks.
     fn add_literals(&mut self) {
         let mut wanted = vec![0, 1];
         for (_, expression) in self.old.iter() {
             match expression {
                 Expression::Access { base, .. } => match self.length(*base) {
                     Length::Known(length) => wanted.push(length.saturating_sub(1)),
-                    Length::Dynamic | Length::None => {}
+                    Length::Dynamic | Length::NotIndexable => {}
                 },
                 Expression::AccessIndex { base, index }
                     if matches!(self.length(*base), Length::Dynamic) =>
@@ -196,16 +233,18 @@ impl<'a> Rewriter<'a> {
         }
     }
 
-    /// Rewrites an expression. Returns what [`Self::replaced`] has for it.
-    fn expression(
+    /// Copies an expression to the new arena, clamping its index or masking its shift amount.
+    fn rewrite_expression(
         &mut self,
-        at: ExprHandle,
+        handle: ExprHandle,
         expression: &Expression,
-    ) -> Result<(ExprHandle, ExprHandle), Refusal> {
+    ) -> Result<Replacement, Refusal> {
         let mut copy = expression.clone();
-        let replaced = &self.replaced;
-        operands::expression(&mut copy, &mut |operand| replaced[operand.index()].1)?;
-        self.first = None;
+        let replacements = &self.replacements;
+        operands::map_in_expression(&mut copy, &mut |operand| {
+            replacements[operand.index()].handle
+        })?;
+        self.first_helper = None;
         let mut indices = None;
         match &mut copy {
             Expression::Access { base, index } => {
@@ -213,10 +252,11 @@ impl<'a> Rewriter<'a> {
                     return Err(internal_error());
                 };
                 indices = self.clamp(*old_base, *base, Some(*old_index), *index)?;
-                if let Some((_, clamped)) = indices {
+                if let Some(ClampedIndex { clamped, .. }) = indices {
                     *index = clamped;
                 }
             }
+            // naga has checked constant indices, except those into runtime-sized arrays.
             Expression::AccessIndex { base, index } => {
                 let Expression::AccessIndex { base: old_base, .. } = expression else {
                     return Err(internal_error());
@@ -225,7 +265,7 @@ impl<'a> Rewriter<'a> {
                 if matches!(self.length(old_base), Length::Dynamic) {
                     let index = self.literal(*index)?;
                     indices = self.clamp(old_base, base, None, index)?;
-                    let (_, index) = indices.ok_or_else(internal_error)?;
+                    let index = indices.ok_or_else(internal_error)?.clamped;
                     copy = Expression::Access { base, index };
                 }
             }
@@ -251,22 +291,25 @@ impl<'a> Rewriter<'a> {
             }
             _ => {}
         }
-        let own = self.new.append(copy, self.old.get_span(at));
+        let new_handle = self.new.append(copy, self.old.get_span(handle));
         if let Some(indices) = indices {
-            self.clamped.insert(own, indices);
+            self.clamped.insert(new_handle, indices);
         }
-        Ok((self.first.unwrap_or(own), own))
+        Ok(Replacement { emit_start: self.first_helper.unwrap_or(new_handle), handle: new_handle })
     }
 
-    /// The index as an unsigned number, and the same clamped to the last element. `None` if it is
-    /// always in bounds.
+    /// Appends the helpers that clamp `index` to the last element of `base`. Returns `None` if no
+    /// clamping is needed.
+    ///
+    /// The `old_` handles are the same expressions in the old arena, for which types are known.
+    /// `old_index` is `None` if the index was the constant of an `AccessIndex`.
     fn clamp(
         &mut self,
         old_base: ExprHandle,
         base: ExprHandle,
         old_index: Option<ExprHandle>,
         index: ExprHandle,
-    ) -> Result<Option<(ExprHandle, ExprHandle)>, Refusal> {
+    ) -> Result<Option<ClampedIndex>, Refusal> {
         let last = match self.length(old_base) {
             Length::Known(length) => {
                 let fits = |literal: &Literal| match literal {
@@ -274,15 +317,16 @@ impl<'a> Rewriter<'a> {
                     Literal::I32(value) => u32::try_from(*value).is_ok_and(|value| value < length),
                     _ => false,
                 };
-                if old_index.is_some_and(
-                    |at| matches!(&self.old[at], Expression::Literal(literal) if fits(literal)),
-                ) {
+                if let Some(old_index) = old_index
+                    && let Expression::Literal(literal) = &self.old[old_index]
+                    && fits(literal)
+                {
                     return Ok(None);
                 }
                 self.literal(length.saturating_sub(1))?
             }
             Length::Dynamic => {
-                if !self.is_whole_variable(old_base) {
+                if !self.supports_array_length(old_base) {
                     return Err(Refusal::Shader(
                         "passing an array of dynamic length to a function is not supported"
                             .to_owned(),
@@ -296,14 +340,15 @@ impl<'a> Rewriter<'a> {
                     right: one,
                 })
             }
-            Length::None => return Ok(None),
+            Length::NotIndexable => return Ok(None),
         };
-        let is_signed = old_index.is_some_and(|at| {
+        let is_signed = old_index.is_some_and(|handle| {
             matches!(
-                self.info[at].ty.inner_with(self.types),
+                self.info[handle].ty.inner_with(self.types),
                 TypeInner::Scalar(Scalar { kind: ScalarKind::Sint, .. })
             )
         });
+        // A negative index becomes a large one, and so is clamped to the last element too.
         let index = if is_signed {
             self.append(Expression::As { expr: index, kind: ScalarKind::Uint, convert: None })
         } else {
@@ -311,29 +356,30 @@ impl<'a> Rewriter<'a> {
         };
         let (fun, arg1) = (MathFunction::Min, Some(last));
         let clamped = Expression::Math { fun, arg: index, arg1, arg2: None, arg3: None };
-        Ok(Some((index, self.append(clamped))))
+        Ok(Some(ClampedIndex { requested: index, clamped: self.append(clamped) }))
     }
 
     /// A statement that stores a value only if the pointer is in bounds. `None` if it always is.
     fn guarded_store(&mut self, pointer: ExprHandle, value: ExprHandle) -> Option<Statement> {
-        let (mut at, mut indices) = (pointer, Vec::new());
+        let (mut handle, mut indices) = (pointer, Vec::new());
         while let Expression::Access { base, .. } | Expression::AccessIndex { base, .. } =
-            &self.new[at]
+            &self.new[handle]
         {
-            indices.extend(self.clamped.get(&at).copied());
-            at = *base;
+            indices.extend(self.clamped.get(&handle).copied());
+            handle = *base;
         }
-        // The first expression that is added here, and the condition so far.
-        let mut all_within: Option<(ExprHandle, ExprHandle)> = None;
-        for (left, right) in indices {
+        // The start of the range to emit, and the conjunction of the bounds checks so far.
+        let mut all_in_bounds: Option<(ExprHandle, ExprHandle)> = None;
+        for ClampedIndex { requested, clamped } in indices {
+            // An index is in bounds if clamping did not change it.
             let op = BinaryOperator::Equal;
-            let within = self.append(Expression::Binary { op, left, right });
-            all_within = Some(all_within.map_or((within, within), |(first, left)| {
+            let in_bounds = self.append(Expression::Binary { op, left: requested, right: clamped });
+            all_in_bounds = Some(all_in_bounds.map_or((in_bounds, in_bounds), |(first, left)| {
                 let op = BinaryOperator::LogicalAnd;
-                (first, self.append(Expression::Binary { op, left, right: within }))
+                (first, self.append(Expression::Binary { op, left, right: in_bounds }))
             }));
         }
-        let (first, condition) = all_within?;
+        let (first, condition) = all_in_bounds?;
         let accept = Block::from_vec(vec![Statement::Store { pointer, value }]);
         Some(Statement::Block(Block::from_vec(vec![
             Statement::Emit(Range::new_from_bounds(first, condition)),
@@ -342,8 +388,8 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Whether `arrayLength` works on this pointer: it points to a variable, or to a member of one.
-    fn is_whole_variable(&self, at: ExprHandle) -> bool {
-        match &self.old[at] {
+    fn supports_array_length(&self, handle: ExprHandle) -> bool {
+        match &self.old[handle] {
             Expression::GlobalVariable(_) => true,
             Expression::AccessIndex { base, .. } => {
                 matches!(self.old[*base], Expression::GlobalVariable(_))
@@ -352,9 +398,9 @@ impl<'a> Rewriter<'a> {
         }
     }
 
-    /// How many elements a value has, or what a pointer points to.
-    fn length(&self, at: ExprHandle) -> Length {
-        let mut inner = self.info[at].ty.inner_with(self.types);
+    /// The length of an old expression's value, or of its target if it is a pointer.
+    fn length(&self, handle: ExprHandle) -> Length {
+        let mut inner = self.info[handle].ty.inner_with(self.types);
         if let TypeInner::Pointer { base, .. } = inner {
             inner = &self.types[*base].inner;
         }
@@ -365,13 +411,13 @@ impl<'a> Rewriter<'a> {
             TypeInner::Matrix { columns, .. } => Length::Known(*columns as u32),
             TypeInner::Array { size: ArraySize::Constant(size), .. } => Length::Known(size.get()),
             TypeInner::Array { size: ArraySize::Dynamic, .. } => Length::Dynamic,
-            _ => Length::None,
+            _ => Length::NotIndexable,
         }
     }
 
-    /// The size of a vector, or `None` for a scalar, and the bits of each component.
-    fn shape(&self, at: ExprHandle) -> Option<(Option<naga::VectorSize>, u32)> {
-        match self.info[at].ty.inner_with(self.types) {
+    /// The vector size (`None` for a scalar) and the bit width of a shift's left operand.
+    fn shape(&self, handle: ExprHandle) -> Option<(Option<naga::VectorSize>, u32)> {
+        match self.info[handle].ty.inner_with(self.types) {
             TypeInner::Scalar(scalar) => Some((None, u32::from(scalar.width) * 8)),
             TypeInner::Vector { size, scalar } => Some((Some(*size), u32::from(scalar.width) * 8)),
             _ => None,
@@ -379,16 +425,18 @@ impl<'a> Rewriter<'a> {
     }
 
     /// Rewrites the statements of a block.
-    fn block(&mut self, block: &mut Block) -> Result<(), Refusal> {
+    fn rewrite_block(&mut self, block: &mut Block) -> Result<(), Refusal> {
         for statement in block.iter_mut() {
-            let replaced = &self.replaced;
-            operands::statement(statement, &mut |at| replaced[at.index()].1)?;
+            let replacements = &self.replacements;
+            operands::map_in_statement(statement, &mut |handle| {
+                replacements[handle.index()].handle
+            })?;
             match statement {
                 Statement::Emit(range) => {
                     let Some((first, last)) = range.first_and_last() else { continue };
                     *range = Range::new_from_bounds(
-                        self.replaced[first.index()].0,
-                        self.replaced[last.index()].1,
+                        self.replacements[first.index()].emit_start,
+                        self.replacements[last.index()].handle,
                     );
                 }
                 Statement::Store { pointer, value } => {
@@ -396,19 +444,19 @@ impl<'a> Rewriter<'a> {
                         *statement = guarded;
                     }
                 }
-                Statement::Block(block) => self.block(block)?,
+                Statement::Block(block) => self.rewrite_block(block)?,
                 Statement::If { accept, reject, .. } => {
-                    self.block(accept)?;
-                    self.block(reject)?;
+                    self.rewrite_block(accept)?;
+                    self.rewrite_block(reject)?;
                 }
                 Statement::Switch { cases, .. } => {
-                    cases.iter_mut().try_for_each(|case| self.block(&mut case.body))?
+                    cases.iter_mut().try_for_each(|case| self.rewrite_block(&mut case.body))?
                 }
                 Statement::Loop { body, continuing, .. } => {
-                    self.block(body)?;
-                    self.block(continuing)?;
-                    let count = self.count()?;
-                    body.splice(0..0, count);
+                    self.rewrite_block(body)?;
+                    self.rewrite_block(continuing)?;
+                    let prologue = self.charge_step()?;
+                    body.splice(0..0, prologue);
                 }
                 _ => {}
             }
@@ -416,54 +464,64 @@ impl<'a> Rewriter<'a> {
         Ok(())
     }
 
-    /// What every entry point begins with: it fills the step counter from the control buffer.
-    fn fill_steps(&mut self) -> Block {
-        let allowed = self.append(Expression::AccessIndex { base: self.control, index: 0 });
+    /// The prologue of an entry point: `steps_left = control[MAX_STEPS];`.
+    fn init_step_counter(&mut self) -> Block {
+        let allowed = self
+            .append(Expression::AccessIndex { base: self.control, index: control_word::MAX_STEPS });
         let value = self.append(Expression::Load { pointer: allowed });
         Block::from_vec(vec![
             Statement::Emit(Range::new_from_bounds(allowed, value)),
-            Statement::Store { pointer: self.steps, value },
+            Statement::Store { pointer: self.steps_left, value },
         ])
     }
 
-    /// What every iteration begins with: it takes a step off the counter, or if there is none left,
-    /// sets the mark and leaves the loop.
-    fn count(&mut self) -> Result<Block, Refusal> {
+    /// The prologue of a loop body: `if steps == 0 { control[OUT_OF_STEPS] = 1; break; } steps -=
+    /// 1;`.
+    fn charge_step(&mut self) -> Result<Block, Refusal> {
         let (zero, one) = (self.literal(0)?, self.literal(1)?);
-        let left = self.append(Expression::Load { pointer: self.steps });
-        let over = self.append(Expression::Binary { op: BinaryOperator::Equal, left, right: zero });
-        let mark = self.append(Expression::AccessIndex { base: self.control, index: 1 });
-        let rest =
-            self.append(Expression::Binary { op: BinaryOperator::Subtract, left, right: one });
-        let end = vec![
-            Statement::Emit(Range::new_from_bounds(mark, mark)),
-            Statement::Store { pointer: mark, value: one },
+        let remaining = self.append(Expression::Load { pointer: self.steps_left });
+        let exhausted = self.append(Expression::Binary {
+            op: BinaryOperator::Equal,
+            left: remaining,
+            right: zero,
+        });
+        let flag = self.append(Expression::AccessIndex {
+            base: self.control,
+            index: control_word::OUT_OF_STEPS,
+        });
+        let decremented = self.append(Expression::Binary {
+            op: BinaryOperator::Subtract,
+            left: remaining,
+            right: one,
+        });
+        let flag_and_break = vec![
+            Statement::Emit(Range::new_from_bounds(flag, flag)),
+            Statement::Store { pointer: flag, value: one },
             Statement::Break,
         ];
         Ok(Block::from_vec(vec![
-            Statement::Emit(Range::new_from_bounds(left, over)),
-            Statement::If { condition: over, accept: Block::from_vec(end), reject: Block::new() },
-            Statement::Emit(Range::new_from_bounds(rest, rest)),
-            Statement::Store { pointer: self.steps, value: rest },
+            Statement::Emit(Range::new_from_bounds(remaining, exhausted)),
+            Statement::If {
+                condition: exhausted,
+                accept: Block::from_vec(flag_and_break),
+                reject: Block::new(),
+            },
+            Statement::Emit(Range::new_from_bounds(decremented, decremented)),
+            Statement::Store { pointer: self.steps_left, value: decremented },
         ]))
     }
 
     fn append(&mut self, expression: Expression) -> ExprHandle {
-        let at = self.new.append(expression, Span::UNDEFINED);
-        self.first.get_or_insert(at);
-        at
+        let handle = self.new.append(expression, Span::UNDEFINED);
+        self.first_helper.get_or_insert(handle);
+        handle
     }
 
     fn literal(&self, value: u32) -> Result<ExprHandle, Refusal> {
         self.literals.get(&value).copied().ok_or_else(internal_error)
     }
 
-    fn new_handle(&self, at: ExprHandle) -> ExprHandle {
-        self.replaced[at.index()].1
+    fn new_handle(&self, handle: ExprHandle) -> ExprHandle {
+        self.replacements[handle.index()].handle
     }
-}
-
-/// An error that only a bug of this module can cause.
-pub(super) fn internal_error() -> Refusal {
-    Refusal::Shader("internal error of the shader rewriting".to_owned())
 }

@@ -14,8 +14,8 @@ const HEAD: &str = "@group(0) @binding(0) var<storage, read> a: array<u32>;
 fn portable(text: &str) -> Result<(), String> {
     for portable in [false, true] {
         match with_large_stack(text.to_owned(), portable) {
-            Ok(admitted) => {
-                if let Err(refusal) = validate(&admitted.module, true) {
+            Ok(prepared) => {
+                if let Err(refusal) = validate(&prepared.module, true) {
                     panic!("the rewriting of this is not valid: {refusal}\n{text}");
                 }
             }
@@ -26,14 +26,14 @@ fn portable(text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn on_a_large_stack(text: String) -> Result<Admitted, Refusal> {
+fn on_a_large_stack(text: String) -> Result<PreparedShader, Refusal> {
     with_large_stack(text, false)
 }
 
-fn with_large_stack(text: String, portable: bool) -> Result<Admitted, Refusal> {
+fn with_large_stack(text: String, portable: bool) -> Result<PreparedShader, Refusal> {
     let thread = std::thread::Builder::new()
-        .stack_size(limits::PARSE_STACK)
-        .spawn(move || admit(&text, true, portable));
+        .stack_size(limits::PARSER_STACK_BYTES)
+        .spawn(move || prepare(&text, true, portable));
     thread.expect("a thread").join().expect("it does not panic")
 }
 
@@ -45,7 +45,8 @@ fn main(body: &str) -> String {
     });
     let head: String = lines.collect();
     format!(
-        "{head} @compute @workgroup_size(64) fn main(@builtin(global_invocation_id) id: vec3u, @builtin(local_invocation_index) at: u32) {{ {body} }}"
+        "{head} @compute @workgroup_size(64) fn main(@builtin(global_invocation_id) id: vec3u, \
+         @builtin(local_invocation_index) at: u32) {{ {body} }}"
     )
 }
 
@@ -55,14 +56,18 @@ fn integers_are_portable() {
         "b[id.x] = a[id.x] * 3u + (a[id.x] >> (id.x & 7u));",
         "for (var i = 0u; i < 10u; i++) { b[id.x] += a[i]; }",
         "var i = 0u; loop { if (i > 9u) { break; } b[i] = i; continuing { i++; } }",
-        "var i = 0; while (i < 10) { i += 1; if (a[i] == 3u) { continue; } switch a[i] { case 1u: { b[i] = 1u; } default: { break; } } }",
+        "var i = 0; while (i < 10) { i += 1; if (a[i] == 3u) { continue; } switch a[i] { \
+         case 1u: { b[i] = 1u; } default: { break; } } }",
         "w[at] = a[id.x]; workgroupBarrier(); b[id.x] = w[63u - at];",
-        "b[id.x] = u32(dot(vec3i(1, 2, 3), vec3i(4, 5, i32(a[id.x])))) + countOneBits(a[id.x]) + extractBits(a[id.x], 3u, 5u);",
+        "b[id.x] = u32(dot(vec3i(1, 2, 3), vec3i(4, 5, i32(a[id.x])))) + \
+         countOneBits(a[id.x]) + extractBits(a[id.x], 3u, 5u);",
         "atomicAdd(&sums[id.x & 3u], 1u);",
         "atomicAdd(&sums[0], 1u); atomicSub(&sums[1], a[id.x]);",
         "b[id.x] = atomicLoad(&sums[0]);",
-        "let x = vec4u(a[0], a[1], a[2], a[3]); b[id.x] = x[a[id.x]] + (x << vec4u(a[0]))[a[1] & 3u];",
-        "var t = array<vec2u, 4>(); t[a[0]][a[1]] = 4u; b[id.x] = t[a[1]].y + select(1u, 2u, any(t[0] == t[1]));",
+        "let x = vec4u(a[0], a[1], a[2], a[3]); b[id.x] = x[a[id.x]] + \
+         (x << vec4u(a[0]))[a[1] & 3u];",
+        "var t = array<vec2u, 4>(); t[a[0]][a[1]] = 4u; b[id.x] = t[a[1]].y + select(1u, 2u, \
+         any(t[0] == t[1]));",
         "let p = &b[a[0]]; *p = 4u; b[5] = pack4xU8(vec4u(1u, 2u, 3u, 4u));",
         "b[id.x] = workgroupUniformLoad(&w[3]);",
     ];
@@ -139,25 +144,48 @@ fn hostile_shaders_are_refused_within_two_seconds() {
         (main(&format!("{} {}", long(5000, "if (a[0] > 1u) {"), long(5000, "}"))), "brackets"),
         (main(&format!("if (a[0] > 1u) {{}} {}", long(5000, "else if (a[0] > 2u) {}"))), "else if"),
         (doubling + &main("b[0] = f29(a[0]);"), "calls inlined"),
-        (main("w2[at] = 1u; b[0] = w2[at + 1u];") + "var<workgroup> w2: array<u32, 1000000>;", "workgroup memory"),
-        (main("p[at] = 1u; b[0] = p[at + 1u];") + "var<private> p: array<u32, 1000000>;", "private"),
+        (
+            main("w2[at] = 1u; b[0] = w2[at + 1u];") + "var<workgroup> w2: array<u32, 1000000>;",
+            "workgroup memory",
+        ),
+        (
+            main("p[at] = 1u; b[0] = p[at + 1u];") + "var<private> p: array<u32, 1000000>;",
+            "private",
+        ),
         (main("var p: array<u32, 1000000>; p[at] = 1u; b[0] = p[at + 1u];"), "private"),
         ("@compute @workgroup_size(1024) fn main() {}".to_owned(), "invocations"),
-        ("@vertex fn main() -> @builtin(position) vec4f { return vec4f(); }".to_owned(), "no compute"),
+        (
+            "@vertex fn main() -> @builtin(position) vec4f { return vec4f(); }".to_owned(),
+            "no compute",
+        ),
         ("override n: u32 = 4; @compute @workgroup_size(n) fn main() {}".to_owned(), "override"),
-        ("@group(0) @binding(0) var t: texture_2d<f32>; @compute @workgroup_size(1) fn main() { _ = textureLoad(t, vec2u(), 0); }".to_owned(), ""),
-        ("@group(3) @binding(0) var<storage, read_write> b: array<u32>; @compute @workgroup_size(1) fn main() { b[0] = 1u; }".to_owned(), "groups"),
+        (
+            "@group(0) @binding(0) var t: texture_2d<f32>; \
+         @compute @workgroup_size(1) fn main() { _ = textureLoad(t, vec2u(), 0); }"
+                .to_owned(),
+            "",
+        ),
+        (
+            "@group(3) @binding(0) var<storage, read_write> b: array<u32>; \
+         @compute @workgroup_size(1) fn main() { b[0] = 1u; }"
+                .to_owned(),
+            "groups",
+        ),
         ("fn main() {".to_owned(), ""),
         ("\u{0}".to_owned(), ""),
         (main("b[0] = 1 / 0;"), ""),
         (main("let t = array<u32, 4>(); b[0] = t[9];"), ""),
-        ("const big = array<array<array<u32, 1000>, 1000>, 1000>(); ".to_owned() + &main("b[0] = big[a[0]][1][2];"), ""),
+        (
+            "const big = array<array<array<u32, 1000>, 1000>, 1000>(); ".to_owned()
+                + &main("b[0] = big[a[0]][1][2];"),
+            "",
+        ),
     ];
     for (text, why) in cases {
         let start = crate::evaluator::stopwatch::Stopwatch::start();
         let found = refusal(&text);
-        assert!(found.contains(why), "{found}, not `{why}`: {}", clip(&text));
-        assert!(start.elapsed() < watch, "{:?}: {}", start.elapsed(), clip(&text));
+        assert!(found.contains(why), "{found}, not `{why}`: {}", truncate_for_error(&text));
+        assert!(start.elapsed() < watch, "{:?}: {}", start.elapsed(), truncate_for_error(&text));
         assert!(found.len() < 1500, "an error is short: {}", found.len());
     }
 }
@@ -165,10 +193,11 @@ fn hostile_shaders_are_refused_within_two_seconds() {
 #[test]
 fn every_loop_counts_and_every_index_is_clamped() {
     let text = main(
-        "for (var i = 0u; i < a[0]; i++) { var j = 0; loop { j++; if (j > 4) { break; } } b[a[i]] = 1u << a[1]; }",
+        "for (var i = 0u; i < a[0]; i++) { var j = 0; loop { j++; if (j > 4) { break; \
+         } } b[a[i]] = 1u << a[1]; }",
     );
-    let admitted = on_a_large_stack(text).unwrap();
-    let function = &admitted.module.entry_points[0].function;
+    let prepared = on_a_large_stack(text).unwrap();
+    let function = &prepared.module.entry_points[0].function;
     let count = |wanted: fn(&naga::Expression) -> bool| {
         function.expressions.iter().filter(|(_, one)| wanted(one)).count()
     };
@@ -182,7 +211,7 @@ fn every_loop_counts_and_every_index_is_clamped() {
         breaks += usize::from(matches!(statement, naga::Statement::Break))
     });
     assert!(breaks >= 4, "two of the shader's own, two of the counter: {breaks}");
-    assert_eq!(admitted.resources.len(), 2, "the control buffer is not listed");
+    assert_eq!(prepared.resources.len(), 2, "the control buffer is not listed");
 }
 
 /// Whether naga accepts a shader.
@@ -208,12 +237,14 @@ fn barriers_that_only_some_invocations_reach_are_refused_here_but_not_by_naga() 
         ("for (var i = 0u; i < 4u; i++) { if (at == i) { continue; } workgroupBarrier(); }", LOOP),
         ("var i = 0u; loop { workgroupBarrier(); continuing { i++; break if i > at; } }", LOOP),
         (
-            "var n = 4u; if (at == 3u) { n = 5u; } for (var i = 0u; i < n; i++) { workgroupBarrier(); }",
+            "var n = 4u; if (at == 3u) { n = 5u; } for (var i = 0u; i < n; i++) { \
+             workgroupBarrier(); }",
             LOOP,
         ),
         // Stored later than it is read.
         (
-            "var n = 0u; for (var i = 0u; i < 9u; i++) { if (n == 1u) { workgroupBarrier(); } n = at; }",
+            "var n = 0u; for (var i = 0u; i < 9u; i++) { if (n == 1u) { workgroupBarrier(); \
+             } n = at; }",
             BRANCH,
         ),
         (
@@ -236,7 +267,8 @@ fn barriers_that_only_some_invocations_reach_are_refused_here_but_not_by_naga() 
     let calls = "fn wait(n: u32) -> u32 { if (n == 1u) { workgroupBarrier(); } return n; }
         fn early(n: u32) -> u32 { if (n == 1u) { return 2u; } return 3u; }
         fn put(p: ptr<function, u32>, n: u32) { *p = n; }
-        fn through(p: ptr<function, u32>, n: u32) { *p = n; if (*p == 1u) { workgroupBarrier(); } }";
+        fn through(p: ptr<function, u32>, n: u32) { *p = n; if (*p == 1u) { \
+         workgroupBarrier(); } }";
     for (body, refused) in [
         ("b[id.x] = wait(a[0]);", None),
         ("b[id.x] = wait(at);", Some(BRANCH)),
@@ -266,14 +298,20 @@ const LOOP: &str = "in a loop that some";
 #[test]
 fn barriers_that_all_invocations_reach_are_allowed() {
     let bodies = [
-        "for (var s = 32u; s > 0u; s >>= 1u) { if (at < s) { w[at] += w[at + s]; } workgroupBarrier(); } b[id.x] = w[0];",
-        "for (var i = 0u; i < a[0]; i++) { w[at] = i; workgroupBarrier(); if (w[0] == 7u) { b[id.x] = i; } workgroupBarrier(); }",
-        "var i = 0u; loop { if (i >= arrayLength(&a)) { break; } workgroupBarrier(); if (i == 3u) { continue; } continuing { i++; } }",
+        "for (var s = 32u; s > 0u; s >>= 1u) { if (at < s) { w[at] += w[at + s]; \
+         } workgroupBarrier(); } b[id.x] = w[0];",
+        "for (var i = 0u; i < a[0]; i++) { w[at] = i; workgroupBarrier(); if (w[0] == 7u) { \
+         b[id.x] = i; } workgroupBarrier(); }",
+        "var i = 0u; loop { if (i >= arrayLength(&a)) { break; } workgroupBarrier(); \
+         if (i == 3u) { continue; } continuing { i++; } }",
         "for (var i = 0u; i < at; i++) { b[i] = i; } workgroupBarrier();",
         "loop { if (at > 3u) { break; } b[0] = at; } workgroupBarrier();",
-        "for (var i = 0u; i < 4u; i++) { if (at == i) { continue; } b[i] = 1u; } workgroupBarrier();",
-        "for (var i = 0u; i < 4u; i++) { for (var j = 0u; j < 4u; j++) { if (at == j) { break; } } workgroupBarrier(); }",
-        "switch a[0] { case 1u: { workgroupBarrier(); } default: { if (at == 1u) { break; } b[0] = 1u; } } workgroupBarrier();",
+        "for (var i = 0u; i < 4u; i++) { if (at == i) { continue; } b[i] = 1u; \
+         } workgroupBarrier();",
+        "for (var i = 0u; i < 4u; i++) { for (var j = 0u; j < 4u; j++) { if (at == j) { break; \
+         } } workgroupBarrier(); }",
+        "switch a[0] { case 1u: { workgroupBarrier(); } default: { if (at == 1u) { break; \
+         } b[0] = 1u; } } workgroupBarrier();",
         "let n = workgroupUniformLoad(&w[3]); if (n == 2u) { workgroupBarrier(); }",
         "var t = array<u32, 4>(1u, 2u, 3u, 4u); if (t[a[0] & 3u] == 1u) { storageBarrier(); }",
         "if (a[0] == 1u) { return; } workgroupBarrier(); b[id.x] = 1u;",
@@ -282,8 +320,10 @@ fn barriers_that_all_invocations_reach_are_allowed() {
     for body in bodies {
         assert_eq!(on_a_large_stack(main(body)).map(drop), Ok(()), "{body}");
     }
-    let members = "struct In { @builtin(workgroup_id) group: vec3u, @builtin(local_invocation_index) at: u32 }
-        @compute @workgroup_size(64) fn main(in: In) { if (in.group.x == 1u) { workgroupBarrier(); } }";
+    let members = "struct In { @builtin(workgroup_id) group: vec3u, \
+     @builtin(local_invocation_index) at: u32 }
+        @compute @workgroup_size(64) fn main(in: In) { if (in.group.x == 1u) { \
+         workgroupBarrier(); } }";
     assert_eq!(on_a_large_stack(members.to_owned()).map(drop), Ok(()));
     assert!(on_a_large_stack(members.replace("in.group.x", "in.at")).is_err());
     // Nested loops and a chain of variables need many passes, which must not take long.

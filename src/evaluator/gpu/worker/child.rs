@@ -1,9 +1,9 @@
-//! What runs in the worker process: it takes orders from standard input until that is closed.
+//! The main loop of a GPU worker: a child process that loads GPU drivers and runs untrusted
+//! shaders, so that a crash or hang does not take the node down.
 //!
-//! Drivers may print to standard output, so the worker keeps the pipe to the node under another
-//! file descriptor. Before it loads a driver, it limits its own memory, and gives up the network,
-//! other processes, and the files that drivers do not need. It has no key, no secret, and only the
-//! environment variables that drivers need.
+//! The worker reads [`Command`]s from standard input and writes one [`Response`] for each, until
+//! the node closes the pipe. Before it loads a driver it limits its own memory and, on Linux and if
+//! the node asks for it, enters a sandbox without network access or the user's files.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -11,87 +11,96 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::process::exit;
 use std::thread;
 
-use super::protocol::{Answer, BUILD, NONE, Order, read_exactly, receive_header, send};
-use crate::evaluator::gpu::device::{Device, Fault, Task, adapters};
-use crate::evaluator::gpu::limits::PARSE_STACK;
+use super::protocol::{
+    Command, NO_PAYLOADS, PROTOCOL_VERSION, Response, read_exactly, receive_header, send,
+};
+use crate::evaluator::gpu::device::{Device, DeviceError, Task, adapters};
+use crate::evaluator::gpu::limits::PARSER_STACK_BYTES;
 
-/// Exit codes of a worker. `MISUSED` is for wrong arguments.
-const OK: i32 = 0;
-const MISUSED: i32 = 64;
-const FAILED: i32 = 70;
+// Exit codes, as in `sysexits.h`.
+const EXIT_OK: i32 = 0;
+const EXIT_USAGE: i32 = 64;
+const EXIT_FAILURE: i32 = 70;
 
-/// Runs the worker, and then ends the process. `args` are those after the role.
+/// Runs the worker and exits. `args` follow the argument that selects worker mode: the memory limit
+/// in bytes and, only for a sandboxed worker, its shader cache directory (which may be empty).
 pub(in crate::evaluator) fn run(mut args: impl Iterator<Item = OsString>) -> ! {
     let memory = args.next().and_then(|memory| memory.to_str()?.parse().ok());
-    let Some(memory) = memory else { exit(MISUSED) };
+    let Some(memory) = memory else { exit(EXIT_USAGE) };
     #[cfg(target_os = "linux")]
     {
         crate::evaluator::subprocess::confine::close_inherited_files();
-        // A worker that is not confined gets no cache folder, and keeps all its rights.
-        if let Some(cache) = args.next() {
-            super::files::keep_only_needed(cache);
+        if let Some(cache_dir) = args.next() {
+            super::sandbox::enter(cache_dir);
         }
     }
-    let worker = thread::Builder::new().stack_size(PARSE_STACK).spawn(move || work(memory));
+    // The shader parser recurses, and needs a larger stack than the main thread has.
+    let worker = thread::Builder::new().stack_size(PARSER_STACK_BYTES).spawn(move || serve(memory));
     exit(match worker.map(thread::JoinHandle::join) {
-        Ok(Ok(Ok(()))) => OK,
-        _ => FAILED,
+        Ok(Ok(Ok(()))) => EXIT_OK,
+        _ => EXIT_FAILURE,
     })
 }
 
-/// Answers orders. `memory` is how many bytes this process may allocate.
-fn work(memory: u64) -> io::Result<()> {
-    let (from, to) = take_pipes()?;
-    let (mut from, mut to) = (BufReader::new(from), BufWriter::new(to));
+/// Executes commands until the node closes the pipe. `memory` is how many bytes this process may
+/// allocate.
+fn serve(memory: u64) -> io::Result<()> {
+    let (from_node, to_node) = take_pipes()?;
+    #[cfg(unix)]
+    exit_with_parent()?;
+    let (mut from_node, mut to_node) = (BufReader::new(from_node), BufWriter::new(to_node));
     limit_memory(memory)?;
-    send(&mut to, &Answer::Hello(BUILD.to_owned()), NONE)?;
+    send(&mut to_node, &Response::Hello(PROTOCOL_VERSION.to_owned()), NO_PAYLOADS)?;
     let mut device: Option<Device> = None;
     loop {
-        let (order, lengths) = match receive_header(&mut from) {
-            Ok(order) => order,
+        let (command, lengths) = match receive_header(&mut from_node) {
+            Ok(command) => command,
             // The node has closed the pipe.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
             Err(error) => return Err(error),
         };
-        let mut payloads = from.by_ref().take(lengths.iter().sum());
-        if let Order::Run { portable, steps } = order {
+        let mut payloads = from_node.by_ref().take(lengths.iter().sum());
+        if let Command::Run { portable, max_steps } = command {
             let device = device.as_mut().ok_or_else(no_device)?;
+            // The first payload is the program. The rest are its inputs, which the device reads
+            // straight from the pipe.
             let (program, lengths) = lengths.split_first().ok_or(io::ErrorKind::InvalidData)?;
             let program = &read_exactly(&mut payloads, *program)?;
             let inputs = &mut payloads;
-            match device.run(&mut Task { program, lengths, inputs, portable, steps }) {
-                Ok((took, outputs)) => {
-                    send(&mut to, &Answer::Ran(Ok(took)), &outputs.payloads())?;
+            match device.run(&mut Task { program, lengths, inputs, portable, max_steps }) {
+                Ok((duration, outputs)) => {
+                    send(&mut to_node, &Response::Ran(Ok(duration)), &outputs.payloads())?;
                 }
-                Err(fault) => {
-                    // The program may have been refused before its inputs were read.
+                Err(error) => {
+                    // Skips unread inputs, so that the next read starts at a message.
                     io::copy(&mut payloads, &mut io::sink())?;
-                    let is_lost = matches!(fault, Fault::Lost(_));
-                    send(&mut to, &Answer::Ran(Err(fault)), NONE)?;
+                    let is_lost = matches!(error, DeviceError::Lost(_));
+                    send(&mut to_node, &Response::Ran(Err(error)), NO_PAYLOADS)?;
                     if is_lost {
-                        // Drivers may hang when a lost device is closed, so nothing is dropped.
-                        exit(FAILED);
+                        // Exits without running destructors: a driver may hang when it closes a
+                        // lost device.
+                        exit(EXIT_FAILURE);
                     }
                 }
             }
         } else {
-            send(&mut to, &answer(&order, &mut device)?, NONE)?;
+            send(&mut to_node, &execute(&command, &mut device)?, NO_PAYLOADS)?;
         }
     }
 }
 
-/// Answers any order but [`Order::Run`].
-fn answer(order: &Order, device: &mut Option<Device>) -> io::Result<Answer> {
-    Ok(match order {
-        Order::List => {
-            Answer::Adapters(adapters::all().into_iter().map(|(facts, _)| facts).collect())
+/// Executes any command except [`Command::Run`], the only one with payloads.
+fn execute(command: &Command, device: &mut Option<Device>) -> io::Result<Response> {
+    Ok(match command {
+        Command::List => {
+            Response::Adapters(adapters::list().into_iter().map(|(facts, _)| facts).collect())
         }
-        Order::Open { facts, index, memory } => {
+        Command::Open { facts, index, memory } => {
             let opened = Device::open(facts, *index as usize, *memory);
-            Answer::Opened(opened.map(|opened| *device = Some(opened)))
+            Response::Opened(opened.map(|opened| *device = Some(opened)))
         }
-        Order::Test => Answer::Tested(Box::new(device.as_mut().ok_or_else(no_device)?.test())),
-        Order::Run { .. } => return Err(io::ErrorKind::InvalidInput.into()),
+        Command::Test => Response::Tested(Box::new(device.as_mut().ok_or_else(no_device)?.test())),
+        Command::Run { .. } => return Err(io::ErrorKind::InvalidInput.into()),
     })
 }
 
@@ -99,26 +108,31 @@ fn no_device() -> io::Error {
     io::Error::other("no device is open")
 }
 
-/// Takes standard input and output as the pipes from and to the node, and puts `/dev/null` in the
-/// place of standard output.
+/// Returns the pipes from and to the node. Standard output is redirected to `/dev/null`, so that a
+/// driver that prints cannot corrupt the protocol.
 #[cfg(unix)]
 fn take_pipes() -> io::Result<(impl Read, impl Write)> {
     use std::os::fd::AsFd;
 
-    let from = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let to = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let from_node = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let to_node = File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let null = File::options().write(true).open("/dev/null")?;
     rustix::stdio::dup2_stdout(&null)?;
+    Ok((from_node, to_node))
+}
+
+/// Spawns a thread that exits the process when the node dies. A worker that is stuck in a shader
+/// would not notice the closed pipe.
+#[cfg(unix)]
+fn exit_with_parent() -> io::Result<()> {
     let parent = rustix::process::getppid();
-    // While a shader hangs, only a second thread can see that the node has ended.
     let watch = move || {
         while rustix::process::getppid() == parent {
             thread::sleep(std::time::Duration::from_secs(1));
         }
-        exit(FAILED);
+        exit(EXIT_FAILURE);
     };
-    thread::Builder::new().stack_size(64 << 10).spawn(watch)?;
-    Ok((from, to))
+    thread::Builder::new().stack_size(64 << 10).spawn(watch).map(drop)
 }
 
 #[cfg(not(unix))]
@@ -126,7 +140,7 @@ fn take_pipes() -> io::Result<(impl Read, impl Write)> {
     Ok((io::stdin(), io::stdout()))
 }
 
-/// Limits the memory that this process can allocate. Memory of the device has limits of its own.
+/// Limits the heap of this process, and disables core dumps. GPU memory has a separate limit.
 #[cfg(unix)]
 fn limit_memory(memory: u64) -> io::Result<()> {
     use rustix::process::{Resource, Rlimit, setrlimit};

@@ -1,14 +1,15 @@
-//! The node's side of a GPU worker: a child process that loads drivers and runs shaders.
+//! The node's handle on a GPU worker: a child process that loads drivers and runs shaders.
 //!
-//! Drivers crash and shaders hang, so neither runs in the node's own process. A worker gets one
-//! order at a time, for example to run a program. A watchdog kills the worker if that takes too
-//! long. Invariant: every order ends with an answer or with the worker's end. The process runs
-//! `child`.
+//! Drivers crash and shaders hang, so neither runs in the node's own process. A [`Worker`] sends
+//! one [`Command`] at a time over a pipe and blocks for the [`Response`], while a watchdog thread
+//! kills the process if that takes too long. `child` is the code on the other side of the pipe.
+//!
+//! Invariant: every call returns, with a response or with a [`WorkerError`].
 
 pub(in crate::evaluator) mod child;
-#[cfg(target_os = "linux")]
-mod files;
 pub(super) mod protocol;
+#[cfg(target_os = "linux")]
+mod sandbox;
 mod watchdog;
 
 use std::ffi::OsString;
@@ -19,21 +20,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::protocol::{Answer, BUILD, Order};
+use self::protocol::{Command, PROTOCOL_VERSION, Response};
 use self::watchdog::Watchdog;
-pub(super) use self::watchdog::{Guard, Why};
-use super::device::Fault;
+pub(super) use self::watchdog::{Deadline, KillReason};
+use super::device::DeviceError;
 use super::report::{AdapterFacts, DeviceReport};
 use crate::error::EvalError;
 use crate::evaluator::Cancel;
 use crate::evaluator::subprocess::{PidFile, Subprocess, WorkerCommand, own_exe, unavailable};
 
-/// The first argument of a worker. It tells the executable that it is to be one.
+/// The first command-line argument, which makes the executable run as a GPU worker.
 pub(in crate::evaluator) const ROLE: &str = "__evalmesh-gpu-worker";
 
-/// The variables that a worker gets from the node's environment: how drivers are found, and where
-/// drivers cache compiled shaders.
-const ENVIRONMENT: &[&str] = &[
+/// The only environment variables that a worker inherits: those that locate and configure drivers.
+const INHERITED_ENV_VARS: &[&str] = &[
     "VK_DRIVER_FILES",
     "VK_ADD_DRIVER_FILES",
     "VK_ICD_FILENAMES",
@@ -53,71 +53,76 @@ const ENVIRONMENT: &[&str] = &[
     "SystemRoot",
 ];
 
-/// Variables that name the folder for compiled shaders: of Mesa, of NVIDIA's driver, and of others.
-const CACHES: [&str; 3] =
+/// The variables that set the shader cache directory of Mesa, NVIDIA and other drivers.
+const CACHE_DIR_ENV_VARS: [&str; 3] =
     ["MESA_SHADER_CACHE_DIR", "__GL_SHADER_DISK_CACHE_PATH", "XDG_CACHE_HOME"];
 
 /// How workers are started.
 #[derive(Debug, Clone)]
-pub(super) struct Setup {
-    /// The executable. Without one there are no workers.
+pub(super) struct WorkerConfig {
+    /// The worker's executable. `None` means the current one.
     pub(super) exe: Option<PathBuf>,
-    /// Variables that replace those of this process.
+    /// Environment variables that are set in addition to, or instead of, the inherited ones.
     pub(super) env: Vec<(OsString, OsString)>,
     /// Bytes of memory that one worker may allocate.
     pub(super) process_memory: u64,
     /// How long a worker may take to start, to list adapters, or to open or test one.
-    pub(super) start: Duration,
-    /// Where the process ids of running workers are noted.
-    pub(super) folder: Option<PathBuf>,
-    /// Whether workers give up the files of this user, the network and other processes. One that
-    /// only lists adapters does not: it sees no programs, and the first use of a driver may have to
-    /// load a module of the kernel.
-    pub(super) confined: bool,
-    /// Where drivers of confined workers cache compiled shaders.
-    pub(super) cache: Option<PathBuf>,
+    pub(super) start_timeout: Duration,
+    /// The directory in which process ids are registered, so that a later node can kill orphaned
+    /// workers.
+    pub(super) pid_dir: Option<PathBuf>,
+    /// Whether the worker loses access to the user's files, the network and other processes. A
+    /// worker that only lists adapters is not sandboxed: it sees no untrusted code, and the first
+    /// use of a driver may have to load a kernel module.
+    pub(super) sandboxed: bool,
+    /// The shader cache directory of sandboxed workers.
+    pub(super) cache_dir: Option<PathBuf>,
 }
 
-impl Setup {
-    /// A variable of the workers' environment.
-    pub(super) fn variable(&self, name: &str) -> Option<OsString> {
-        let own = self.env.iter().find(|(other, _)| other == name).map(|(_, value)| value.clone());
-        own.or_else(|| std::env::var_os(name))
+impl WorkerConfig {
+    /// Looks up a variable in `env`, or else in this process's environment.
+    pub(super) fn env_var(&self, name: &str) -> Option<OsString> {
+        let overridden =
+            self.env.iter().find(|(other, _)| other == name).map(|(_, value)| value.clone());
+        overridden.or_else(|| std::env::var_os(name))
     }
 
-    /// The same setup with these variables replaced.
-    pub(super) fn with(&self, env: Vec<(OsString, OsString)>) -> Self {
-        let mut setup = self.clone();
-        setup.env.retain(|(name, _)| !env.iter().any(|(other, _)| other == name));
-        setup.env.extend(env);
-        setup
+    /// A copy of this configuration with these environment variables overridden.
+    pub(super) fn with_env(&self, env: Vec<(OsString, OsString)>) -> Self {
+        let mut config = self.clone();
+        config.env.retain(|(name, _)| !env.iter().any(|(other, _)| other == name));
+        config.env.extend(env);
+        config
     }
 
-    /// The time limit for all orders but those that run programs.
-    fn guard(&self) -> Guard {
-        Guard::new(self.start, Cancel::default())
+    /// The deadline for starting, and for every command except [`Command::Run`].
+    fn start_deadline(&self) -> Deadline {
+        Deadline::new(self.start_timeout, Cancel::default())
     }
 
     /// All environment variables of a worker.
     fn environment(&self) -> Vec<(OsString, OsString)> {
         let replaced = |name: &str| self.env.iter().any(|(other, _)| other == name);
-        let inherited = ENVIRONMENT.iter().filter(|name| !replaced(name));
+        let inherited = INHERITED_ENV_VARS.iter().filter(|name| !replaced(name));
         let inherited =
             inherited.filter_map(|name| Some((OsString::from(name), std::env::var_os(name)?)));
-        // Of two variables with one name the last one counts. A worker has its own cache folder,
-        // since no other program may load code from a stranger's shader.
-        let cache = self.cache.iter().filter(|_| self.confined);
-        let cache = cache.flat_map(|cache| CACHES.map(|name| (name.into(), cache.into())));
+        // These come last, so they override the rest. The cache is private so that a compromised
+        // worker cannot plant compiled shaders for other programs.
+        let cache = self.cache_dir.iter().filter(|_| self.sandboxed);
+        let cache =
+            cache.flat_map(|cache| CACHE_DIR_ENV_VARS.map(|name| (name.into(), cache.into())));
         inherited.chain(self.env.iter().cloned()).chain(cache).collect()
     }
 }
 
-/// Why an order has no answer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Ended {
+/// Why a command got no response. The worker cannot be used afterwards.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum WorkerError {
     /// The watchdog killed the worker.
-    Killed(Why),
-    /// The worker ended by itself, or broke the protocol.
+    #[error(transparent)]
+    Killed(KillReason),
+    /// The worker exited, crashed or broke the protocol.
+    #[error("the worker ended by itself: {0}")]
     Died(String),
 }
 
@@ -126,79 +131,86 @@ pub(super) struct Worker {
     stdin: BufWriter<ChildStdin>,
     stdout: BufReader<ChildStdout>,
     watchdog: Watchdog,
+    /// Removes the worker's entry in `pid_dir` on drop.
     _pid_file: Option<PidFile>,
 }
 
 impl Worker {
     /// Starts a worker and waits for its first message.
-    pub(super) fn start(setup: &Setup) -> Result<Self, EvalError> {
-        let exe = setup.exe.clone().or_else(own_exe).ok_or_else(|| {
+    pub(super) fn start(config: &WorkerConfig) -> Result<Self, EvalError> {
+        let exe = config.exe.clone().or_else(own_exe).ok_or_else(|| {
             unavailable("`main` of this process does not call `enter_worker_role` first")
         })?;
-        let mut args = vec![ROLE.into(), setup.process_memory.to_string().into()];
-        if setup.confined {
-            args.push(setup.cache.clone().unwrap_or_default().into());
+        let mut args = vec![ROLE.into(), config.process_memory.to_string().into()];
+        if config.sandboxed {
+            args.push(config.cache_dir.clone().unwrap_or_default().into());
         }
-        let (env, folder) = (setup.environment(), setup.folder.as_deref());
+        let (env, pid_dir) = (config.environment(), config.pid_dir.as_deref());
         let Subprocess { child, stdin, stdout, pid_file } =
-            WorkerCommand { exe: &exe, args, env, stderr: Stdio::null(), pid_dir: folder }
-                .spawn()?;
-        let watchdog =
-            Watchdog::start(child).map_err(|error| unavailable(&format!("no thread: {error}")))?;
+            WorkerCommand { exe: &exe, args, env, stderr: Stdio::null(), pid_dir }.spawn()?;
+        let watchdog = Watchdog::start(child)
+            .map_err(|error| unavailable(&format!("cannot spawn a thread: {error}")))?;
         let (stdin, stdout) = (BufWriter::new(stdin), BufReader::new(stdout));
         let mut worker = Self { stdin, stdout, watchdog, _pid_file: pid_file };
-        worker.watchdog.arm(setup.guard());
+        worker.watchdog.arm(config.start_deadline());
         match worker.receive(0) {
-            Ok((Answer::Hello(build), _)) if build == BUILD => Ok(worker),
+            Ok((Response::Hello(build), _)) if build == PROTOCOL_VERSION => Ok(worker),
             Ok(_) => Err(unavailable("the executable has another version")),
-            Err(ended) => Err(unavailable(&format!("it does not start: {}", ended.text()))),
+            Err(error) => Err(unavailable(&format!("it does not start: {error}"))),
         }
     }
 
     /// Lists the adapters that drivers show to this worker.
-    pub(super) fn list(&mut self, setup: &Setup) -> Result<Vec<AdapterFacts>, Ended> {
-        match self.ask(&Order::List, &[], 0, setup.guard())? {
-            (Answer::Adapters(adapters), _) => Ok(adapters),
-            _ => Err(unexpected()),
+    pub(super) fn list_adapters(
+        &mut self,
+        config: &WorkerConfig,
+    ) -> Result<Vec<AdapterFacts>, WorkerError> {
+        match self.call(&Command::List, &[], 0, config.start_deadline())? {
+            (Response::Adapters(adapters), _) => Ok(adapters),
+            _ => Err(unexpected_response()),
         }
     }
 
-    /// Opens an adapter, the `index`-th of those with these facts, for buffers of `memory` bytes.
+    /// Opens the adapter that `facts` describes. `index` picks one of several identical cards.
+    /// `memory` is the budget in bytes for all buffers on the device.
     pub(super) fn open(
         &mut self,
-        setup: &Setup,
-        (facts, index): (&AdapterFacts, u32),
+        config: &WorkerConfig,
+        facts: &AdapterFacts,
+        index: u32,
         memory: u64,
     ) -> Result<(), String> {
-        let order = Order::Open { facts: facts.clone(), index, memory };
-        match self.ask(&order, &[], 0, setup.guard()) {
-            Ok((Answer::Opened(result), _)) => result,
-            Ok(_) => Err(unexpected().text()),
-            Err(ended) => Err(ended.text()),
+        let command = Command::Open { facts: facts.clone(), index, memory };
+        match self.call(&command, &[], 0, config.start_deadline()) {
+            Ok((Response::Opened(result), _)) => result,
+            Ok(_) => Err(unexpected_response().to_string()),
+            Err(error) => Err(error.to_string()),
         }
     }
 
-    /// Tests the open device.
-    pub(super) fn test(&mut self, setup: &Setup) -> Result<DeviceReport, String> {
-        match self.ask(&Order::Test, &[], 0, setup.guard()) {
-            Ok((Answer::Tested(report), _)) => Ok(*report),
-            Ok(_) => Err(unexpected().text()),
-            Err(ended) => Err(ended.text()),
+    /// Runs the self-tests on the open device.
+    pub(super) fn test(&mut self, config: &WorkerConfig) -> Result<DeviceReport, String> {
+        match self.call(&Command::Test, &[], 0, config.start_deadline()) {
+            Ok((Response::Tested(report), _)) => Ok(*report),
+            Ok(_) => Err(unexpected_response().to_string()),
+            Err(error) => Err(error.to_string()),
         }
     }
 
-    /// Runs a program on its inputs. Returns its outputs, which have at most `bound` bytes, and how
-    /// long the device worked.
+    /// Executes a [`Command::Run`]. Returns the time on the device and the outputs.
+    ///
+    /// The outer error is a failure of the worker process; the inner one was reported by the
+    /// worker.
     pub(super) fn run(
         &mut self,
-        order: &Order,
+        command: &Command,
         program_and_inputs: &[Bytes],
-        bound: u64,
-        guard: Guard,
-    ) -> Result<Result<(Duration, Vec<Bytes>), Fault>, Ended> {
-        match self.ask(order, program_and_inputs, bound, guard)? {
-            (Answer::Ran(result), outputs) => Ok(result.map(|took| (took, outputs))),
-            _ => Err(unexpected()),
+        max_output_bytes: u64,
+        deadline: Deadline,
+    ) -> Result<Result<(Duration, Vec<Bytes>), DeviceError>, WorkerError> {
+        match self.call(command, program_and_inputs, max_output_bytes, deadline)? {
+            (Response::Ran(result), outputs) => Ok(result.map(|duration| (duration, outputs))),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -207,46 +219,41 @@ impl Worker {
         self.watchdog.is_alive()
     }
 
-    /// Gives an order, and waits for the answer. `bound` is the most bytes of outputs.
-    fn ask(
+    /// Sends a command with its raw `payloads`, and waits for the response and its outputs.
+    fn call(
         &mut self,
-        order: &Order,
+        command: &Command,
         payloads: &[Bytes],
-        bound: u64,
-        guard: Guard,
-    ) -> Result<(Answer, Vec<Bytes>), Ended> {
-        self.watchdog.arm(guard);
-        // A worker that has died cannot read the order. So no answer is read either.
-        if let Err(error) = protocol::send(&mut self.stdin, order, payloads) {
-            return Err(self.ended(&error));
+        max_output_bytes: u64,
+        deadline: Deadline,
+    ) -> Result<(Response, Vec<Bytes>), WorkerError> {
+        self.watchdog.arm(deadline);
+        if let Err(error) = protocol::send(&mut self.stdin, command, payloads) {
+            return Err(self.classify_io_error(&error));
         }
-        self.receive(bound)
+        self.receive(max_output_bytes)
     }
 
-    /// Receives the answer to an order for which the watchdog is armed.
-    fn receive(&mut self, bound: u64) -> Result<(Answer, Vec<Bytes>), Ended> {
-        match protocol::receive(&mut self.stdout, bound) {
-            Ok(answer) => self.watchdog.disarm().map_or(Ok(answer), |why| Err(Ended::Killed(why))),
-            Err(error) => Err(self.ended(&error)),
+    /// Reads a response and disarms the watchdog. A response is discarded if the watchdog has fired
+    /// meanwhile.
+    fn receive(&mut self, max_output_bytes: u64) -> Result<(Response, Vec<Bytes>), WorkerError> {
+        match protocol::receive(&mut self.stdout, max_output_bytes) {
+            Ok(response) => {
+                self.watchdog.disarm().map_or(Ok(response), |why| Err(WorkerError::Killed(why)))
+            }
+            Err(error) => Err(self.classify_io_error(&error)),
         }
     }
 
-    /// Why the worker ended: the watchdog killed it, or else this error tells.
-    fn ended(&self, error: &std::io::Error) -> Ended {
-        self.watchdog.disarm().map_or_else(|| Ended::Died(error.to_string()), Ended::Killed)
+    /// Disarms the watchdog and explains an I/O error on a pipe: the worker was killed, or else it
+    /// died.
+    fn classify_io_error(&self, error: &std::io::Error) -> WorkerError {
+        self.watchdog
+            .disarm()
+            .map_or_else(|| WorkerError::Died(error.to_string()), WorkerError::Killed)
     }
 }
 
-impl Ended {
-    pub(super) fn text(&self) -> String {
-        match self {
-            Self::Killed(Why::Deadline) => "it took too long and was killed".to_owned(),
-            Self::Killed(Why::Cancelled) => "it was cancelled".to_owned(),
-            Self::Died(error) => format!("the worker ended by itself: {error}"),
-        }
-    }
-}
-
-fn unexpected() -> Ended {
-    Ended::Died("it gave an answer to another question".to_owned())
+fn unexpected_response() -> WorkerError {
+    WorkerError::Died("its response does not match the command".to_owned())
 }

@@ -1,8 +1,14 @@
-//! Messages between a node and its GPU worker, over the worker's standard input and output.
+//! The protocol between a node and its GPU worker, a child process that runs shaders. It uses the
+//! worker's standard input and output. The worker sends [`Response::Hello`], and then one
+//! [`Response`] for each [`Command`].
 //!
-//! A message is a header in postcard's format, then payloads as plain bytes. The worker's first
-//! message shows that both ends are the same version of evalmesh. The node limits all lengths that
-//! it receives, since a driver may make the worker send anything.
+//! A message consists of:
+//! 1. the length of the header, as a little-endian `u32`;
+//! 2. the header in postcard format: the command or response, and the length of each payload;
+//! 3. the *payloads*, which are raw byte strings.
+//!
+//! The node bounds every length that it receives, since a buggy or exploited driver can make the
+//! worker send anything.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -11,32 +17,34 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::evaluator::gpu::device::Fault;
-use crate::evaluator::gpu::limits::HEADER_BYTES;
+use crate::evaluator::gpu::device::DeviceError;
+use crate::evaluator::gpu::limits::MAX_HEADER_BYTES;
 use crate::evaluator::gpu::report::{AdapterFacts, DeviceReport};
 
-/// The version of this executable and of the messages. A node refuses a worker of another version.
-pub(super) const BUILD: &str = concat!("evalmesh ", env!("CARGO_PKG_VERSION"), " gpu worker 6");
+/// The crate's version and the protocol's revision. A node rejects a worker with another value.
+pub(super) const PROTOCOL_VERSION: &str =
+    concat!("evalmesh ", env!("CARGO_PKG_VERSION"), " gpu worker 6");
 
 /// What a node tells a worker to do.
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::evaluator::gpu) enum Order {
+pub(in crate::evaluator::gpu) enum Command {
     /// List the adapters.
     List,
-    /// Open an adapter. Of several with equal facts, `index` says which one. All buffers on it may
-    /// have `memory` bytes together.
+    /// Open the adapter that `facts` describes. `index` picks one of several identical cards.
+    /// `memory` is the budget in bytes for all buffers on it.
     Open { facts: AdapterFacts, index: u32, memory: u64 },
-    /// Test the open device.
+    /// Run the self-tests on the open device.
     Test,
-    /// Run a program. The payloads are the program and its inputs. `steps` is how many loop
-    /// iterations each invocation may take.
-    Run { portable: bool, steps: u32 },
+    /// Run a program. The payloads are the program and its inputs. If `portable`, a shader whose
+    /// results could differ between GPUs is rejected. `max_steps` is the budget of loop iterations
+    /// for each invocation.
+    Run { portable: bool, max_steps: u32 },
 }
 
-/// What a worker answers.
+/// A message from the worker.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Answer {
-    /// The first message: see [`BUILD`].
+pub(super) enum Response {
+    /// The first message, with the worker's [`PROTOCOL_VERSION`].
     Hello(String),
     /// The adapters, sorted.
     Adapters(Vec<AdapterFacts>),
@@ -45,11 +53,11 @@ pub(super) enum Answer {
     /// The result of the tests.
     Tested(Box<DeviceReport>),
     /// How long the device worked. The payloads are the outputs.
-    Ran(Result<Duration, Fault>),
+    Ran(Result<Duration, DeviceError>),
 }
 
 /// No payloads.
-pub(super) const NONE: &[&[u8]] = &[];
+pub(super) const NO_PAYLOADS: &[&[u8]] = &[];
 
 /// Sends one message.
 pub(super) fn send(
@@ -87,7 +95,7 @@ pub(super) fn receive_header<T: DeserializeOwned>(
     let mut len = [0; 4];
     from.read_exact(&mut len)?;
     let len = u64::from(u32::from_le_bytes(len));
-    if len > HEADER_BYTES {
+    if len > MAX_HEADER_BYTES {
         return Err(invalid(&format!("a header of {len} bytes")));
     }
     postcard::from_bytes(&read_exactly(from, len)?)

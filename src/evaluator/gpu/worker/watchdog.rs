@@ -1,8 +1,8 @@
-//! Kills a worker that exceeds its deadline, or whose caller has gone away.
+//! Kills a GPU worker (a child process) whose current command has timed out or was cancelled.
 //!
-//! The thread that waits for a worker's answer blocks on a pipe, so a second thread looks at the
-//! clock. A worker whose caller has gone away may go on for a short time: most evaluations end by
-//! then, and to start another worker would take longer.
+//! The thread that sent the command is blocked on the worker's pipe, so each worker has a watchdog
+//! thread. After a cancellation the worker gets a short grace period: most commands finish within
+//! it, which is cheaper than starting a new worker.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -11,51 +11,53 @@ use std::time::{Duration, Instant};
 use crate::evaluator::Cancel;
 use crate::evaluator::subprocess::KillOnDrop;
 
-/// How often the watchdog looks whether the caller still waits.
-const TICK: Duration = Duration::from_millis(20);
-/// How long a worker may go on after its caller has gone away.
-const GRACE: Duration = Duration::from_millis(100);
+/// How often the cancellation flag is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a worker may keep running after a cancellation.
+const CANCEL_GRACE: Duration = Duration::from_millis(100);
 
-/// Says when a worker must be killed: after a deadline, or after a cancellation.
+/// The timeout and the cancellation flag of one command.
 #[derive(Debug)]
-pub(in crate::evaluator::gpu) struct Guard {
-    deadline: Instant,
+pub(in crate::evaluator::gpu) struct Deadline {
+    expires_at: Instant,
     cancel: Cancel,
-    /// When the worker must end after a cancellation. `None` until that is seen.
+    /// The end of the grace period. `None` until a cancellation is noticed.
     grace_ends: Option<Instant>,
 }
 
 /// Why a worker was killed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::evaluator::gpu) enum Why {
-    Deadline,
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(in crate::evaluator::gpu) enum KillReason {
+    #[error("it took too long and was killed")]
+    TimedOut,
+    #[error("it was cancelled")]
     Cancelled,
 }
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "an evaluator is an edge: deadlines are measured here"
+    reason = "a real process needs the real clock, and this code is never simulated"
 )]
 fn now() -> Instant {
     Instant::now()
 }
 
-impl Guard {
-    /// Allows this much time from now on, unless `cancel` is raised.
-    pub(in crate::evaluator::gpu) fn new(time: Duration, cancel: Cancel) -> Self {
-        // `Instant` cannot hold every sum. Nothing runs for a year.
-        let time = time.min(Duration::from_hours(24 * 365));
-        Self { deadline: now() + time, cancel, grace_ends: None }
+impl Deadline {
+    /// A deadline that expires after `timeout`, or shortly after `cancel` is set.
+    pub(in crate::evaluator::gpu) fn new(timeout: Duration, cancel: Cancel) -> Self {
+        // Capped at a year, so that adding it to an `Instant` cannot overflow.
+        let timeout = timeout.min(Duration::from_hours(24 * 365));
+        Self { expires_at: now() + timeout, cancel, grace_ends: None }
     }
 
-    /// The time that is left, or why there is none.
-    fn check(&mut self) -> Result<Duration, Why> {
+    /// The time until the timeout, or the reason to kill the worker now.
+    fn check(&mut self) -> Result<Duration, KillReason> {
         let now = now();
-        if self.cancel.is_cancelled() && *self.grace_ends.get_or_insert(now + GRACE) <= now {
-            return Err(Why::Cancelled);
+        if self.cancel.is_cancelled() && *self.grace_ends.get_or_insert(now + CANCEL_GRACE) <= now {
+            return Err(KillReason::Cancelled);
         }
-        let left = self.deadline.saturating_duration_since(now);
-        if left.is_zero() { Err(Why::Deadline) } else { Ok(left) }
+        let remaining = self.expires_at.saturating_duration_since(now);
+        if remaining.is_zero() { Err(KillReason::TimedOut) } else { Ok(remaining) }
     }
 }
 
@@ -73,10 +75,10 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    /// `None` while the worker has no order.
-    guard: Option<Guard>,
+    /// `None` while no command is in progress.
+    deadline: Option<Deadline>,
     /// Why the worker was killed, if it was.
-    killed: Option<Why>,
+    killed: Option<KillReason>,
     /// Whether the thread is to end.
     closed: bool,
 }
@@ -93,18 +95,18 @@ impl Watchdog {
         Ok(Self(shared))
     }
 
-    /// Begins to watch, for one order.
-    pub(super) fn arm(&self, guard: Guard) {
+    /// Starts watching one command.
+    pub(super) fn arm(&self, deadline: Deadline) {
         let mut state = lock(&self.0.state);
-        state.guard = Some(guard);
+        state.deadline = Some(deadline);
         state.killed = None;
         self.0.changed.notify_one();
     }
 
     /// Stops watching. Returns why the worker was killed, if it was.
-    pub(super) fn disarm(&self) -> Option<Why> {
+    pub(super) fn disarm(&self) -> Option<KillReason> {
         let mut state = lock(&self.0.state);
-        state.guard = None;
+        state.deadline = None;
         state.killed.take()
     }
 
@@ -118,7 +120,7 @@ impl Drop for Watchdog {
     fn drop(&mut self) {
         lock(&self.0.state).closed = true;
         self.0.changed.notify_one();
-        // The thread may hold the child for another moment.
+        // Kills the worker now, rather than when the watchdog thread drops its `Arc`.
         drop(lock(&self.0.child).kill());
     }
 }
@@ -127,15 +129,15 @@ impl Shared {
     fn watch(&self) {
         let mut state = lock(&self.state);
         while !state.closed {
-            state = match state.guard.as_mut().map(Guard::check) {
+            state = match state.deadline.as_mut().map(Deadline::check) {
                 None => self.changed.wait(state).unwrap_or_else(PoisonError::into_inner),
-                Some(Ok(left)) => {
-                    let wait = self.changed.wait_timeout(state, left.min(TICK));
+                Some(Ok(remaining)) => {
+                    let wait = self.changed.wait_timeout(state, remaining.min(POLL_INTERVAL));
                     wait.unwrap_or_else(PoisonError::into_inner).0
                 }
-                Some(Err(why)) => {
-                    (state.guard, state.killed) = (None, Some(why));
-                    // The thread that reads the worker's answer now finds the pipe closed.
+                Some(Err(reason)) => {
+                    (state.deadline, state.killed) = (None, Some(reason));
+                    // The thread that reads the worker's response now finds the pipe closed.
                     drop(lock(&self.child).kill());
                     state
                 }
@@ -156,13 +158,13 @@ mod tests {
     #[test]
     fn a_worker_may_go_on_for_a_moment_after_its_caller_has_gone() {
         let cancel = Cancel::default();
-        let mut guard = Guard::new(Duration::from_mins(1), cancel.clone());
-        assert!(guard.check().is_ok() && guard.grace_ends.is_none());
+        let mut deadline = Deadline::new(Duration::from_mins(1), cancel.clone());
+        assert!(deadline.check().is_ok() && deadline.grace_ends.is_none());
         cancel.cancel();
-        assert!(guard.check().is_ok(), "it may be about to end");
-        guard.grace_ends = guard.grace_ends.and_then(|until| until.checked_sub(GRACE));
-        assert_eq!(guard.check(), Err(Why::Cancelled));
-        let mut late = Guard::new(Duration::ZERO, Cancel::default());
-        assert_eq!(late.check(), Err(Why::Deadline));
+        assert!(deadline.check().is_ok(), "it may be about to end");
+        deadline.grace_ends = deadline.grace_ends.and_then(|until| until.checked_sub(CANCEL_GRACE));
+        assert_eq!(deadline.check(), Err(KillReason::Cancelled));
+        let mut late = Deadline::new(Duration::ZERO, Cancel::default());
+        assert_eq!(late.check(), Err(KillReason::TimedOut));
     }
 }
