@@ -102,7 +102,7 @@ pub(super) fn prepare(
         })?;
         // The race detector's runtime is WGSL source that is prepended to the text, so the text is
         // parsed again. The runtime declares the control buffer; without it, `rewrite` does.
-        if let Some(new_text) = races::prepend_runtime(text, &module, &info) {
+        if let Some(new_text) = races::prepend_runtime(text, &module, &info)? {
             let mut new_module = parse(&new_text)?;
             let new_info = validate(&new_module, has_subgroups)?;
             let (control, race_detector) =

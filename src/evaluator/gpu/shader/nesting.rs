@@ -14,9 +14,11 @@ pub(in crate::evaluator::gpu) fn check_nesting(text: &str) -> Result<(), Refusal
     let bytes = text.as_bytes();
     let mut offset = 0;
     while let Some(&byte) = bytes.get(offset) {
+        if let Some(end) = comment_end(text, offset)? {
+            offset = end;
+            continue;
+        }
         offset = match byte {
-            b'/' if bytes.get(offset + 1) == Some(&b'/') => line_end(bytes, offset),
-            b'/' if bytes.get(offset + 1) == Some(&b'*') => block_comment_end(bytes, offset)?,
             byte if is_word_byte(byte) => {
                 let end = bytes[offset..]
                     .iter()
@@ -97,6 +99,18 @@ impl Counts {
     }
 }
 
+/// The offset after the comment that begins at `start`. `None` if no comment begins there.
+///
+/// This must agree exactly with the WGSL parser, or a comment could hide code from a check.
+pub(super) fn comment_end(text: &str, start: usize) -> Result<Option<usize>, Refusal> {
+    let is_line_break = |c| matches!(c, '\n'..='\r' | '\u{85}' | '\u{2028}' | '\u{2029}');
+    Ok(match text.get(start..start + 2) {
+        Some("//") => Some(text[start..].find(is_line_break).map_or(text.len(), |len| start + len)),
+        Some("/*") => Some(block_comment_end(text.as_bytes(), start)?),
+        _ => None,
+    })
+}
+
 /// The end of a block comment. Block comments nest.
 fn block_comment_end(bytes: &[u8], start: usize) -> Result<usize, Refusal> {
     let (mut offset, mut depth) = (start, 0_usize);
@@ -118,16 +132,6 @@ fn block_comment_end(bytes: &[u8], start: usize) -> Result<usize, Refusal> {
         check_limit("comments within comments", depth, limits::MAX_NESTING)?;
     }
     Ok(offset)
-}
-
-/// The end of a comment that begins with `//`.
-fn line_end(bytes: &[u8], offset: usize) -> usize {
-    // WGSL also has line ends of several bytes, which begin with 0xc2 or 0xe2. Other characters
-    // begin with these, too. Then the rest of the comment is counted as text, which does no harm.
-    let text = &bytes[offset..];
-    let end =
-        text.iter().position(|byte| matches!(byte, b'\n' | b'\r' | 0x0b | 0x0c | 0xc2 | 0xe2));
-    end.map_or(bytes.len(), |len| offset + len.max(2))
 }
 
 /// Whether this byte can be part of a name, a number or a keyword.

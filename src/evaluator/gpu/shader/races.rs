@@ -21,6 +21,7 @@ use naga::{
 };
 
 pub(super) use self::instrument::instrument_module;
+use super::nesting::comment_end;
 use crate::error::Refusal;
 
 /// The WGSL source of the runtime.
@@ -167,48 +168,41 @@ impl RaceDetector {
 }
 
 /// Prepends the runtime to the text of a valid shader. `None` if there is no variable to check.
-pub(super) fn prepend_runtime(text: &str, module: &Module, info: &ModuleInfo) -> Option<String> {
+pub(super) fn prepend_runtime(
+    text: &str,
+    module: &Module,
+    info: &ModuleInfo,
+) -> Result<Option<String>, Refusal> {
     let detector = RaceDetector::new(module, info);
-    let functions = RUNTIME_WGSL
+    if detector.variables.is_empty() {
+        return Ok(None);
+    }
+    let runtime = RUNTIME_WGSL
         .replace("WORKGROUP_SHADOW_WORDS", &detector.workgroup_shadow_words.max(1).to_string());
-    (!detector.variables.is_empty()).then(|| format!("{functions}\n{}", strip_directives(text)))
+    Ok(Some(format!("{runtime}\n{}", strip_directives(text)?)))
 }
 
 /// Strips the leading directives (`enable`, `requires`, `diagnostic`) of a valid shader. WGSL
 /// allows none after the runtime's declarations, and a portable shader does not depend on them.
-fn strip_directives(mut text: &str) -> &str {
-    loop {
-        text = text.trim_start();
-        let end = match text.get(..2) {
-            Some("//") => text.find('\n'),
-            Some("/*") => end_of_comment(text),
-            _ => {
-                let word = text.split(|letter: char| !letter.is_alphanumeric()).next();
-                let is_directive = matches!(word, Some("enable" | "requires" | "diagnostic"));
-                is_directive.then(|| text.find(';').map(|end| end + 1)).flatten()
-            }
-        };
-        let Some(end) = end else { return text };
-        text = &text[end..];
-    }
-}
-
-/// The position after a comment that begins the text. Comments may contain others.
-fn end_of_comment(text: &str) -> Option<usize> {
-    let mut depth = 0_usize;
-    let mut pairs = text.as_bytes().windows(2).enumerate();
-    while let Some((at, pair)) = pairs.next() {
-        match pair {
-            b"/*" => depth += 1,
-            b"*/" => depth -= 1,
-            _ => continue,
+fn strip_directives(mut text: &str) -> Result<&str, Refusal> {
+    let mut in_directive = false;
+    while let Some(next) = text.chars().next() {
+        if let Some(end) = comment_end(text, 0)? {
+            text = &text[end..];
+            continue;
         }
-        if depth == 0 {
-            return Some(at + 2);
+        // WGSL also counts the two text direction marks as blank.
+        let is_blank = next.is_whitespace() || matches!(next, '\u{200e}' | '\u{200f}');
+        if in_directive {
+            in_directive = next != ';';
+        } else if ["enable", "requires", "diagnostic"].iter().any(|word| text.starts_with(word)) {
+            in_directive = true;
+        } else if !is_blank {
+            break;
         }
-        pairs.next();
+        text = &text[next.len_utf8()..];
     }
-    None
+    Ok(text)
 }
 
 /// Whether a function of a shader made by [`prepend_runtime`] belongs to the runtime. A user

@@ -342,3 +342,25 @@ fn barriers_that_all_invocations_reach_are_allowed() {
         .is_err()
     );
 }
+
+/// A portable shader is parsed again without its directives, and must still be the same program.
+#[test]
+fn stripping_directives_neither_drops_nor_uncovers_code() {
+    let own_max = "fn max(x: u32, y: u32) -> u32 { return 7u; }";
+    let has_own_max = |prefix: &str| {
+        let text = format!("{prefix}\n{}", main("b[id.x] = max(a[0], a[1]);"));
+        let module = with_large_stack(text, true).unwrap().module;
+        module.functions.iter().any(|(_, function)| function.name.as_deref() == Some("max"))
+    };
+    for line_break in ['\n', '\r', '\x0b', '\x0c', '\u{85}', '\u{2028}', '\u{2029}'] {
+        assert!(has_own_max(&format!("// comment{line_break}{own_max}")), "{line_break:?}");
+    }
+    assert!(!has_own_max(&format!("diagnostic(off, /* ; {own_max} // */ derivative_uniformity);")));
+    assert!(has_own_max(&format!("\u{200e}diagnostic(off, derivative_uniformity); {own_max}")));
+}
+
+#[test]
+fn a_line_comment_cannot_hide_nesting() {
+    assert!(check_nesting(&format!("// \u{2014} /*\n{}", "(".repeat(100))).is_err());
+    assert_eq!(check_nesting(&"// \u{2014} (\n".repeat(100)), Ok(()));
+}
