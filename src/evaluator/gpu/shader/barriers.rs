@@ -166,6 +166,10 @@ fn uniform_expressions(
     non_uniform_locals: &BTreeSet<usize>,
     non_uniform_results: &BTreeSet<usize>,
 ) -> Vec<bool> {
+    // Only an entry point gets real built-ins. Any other function gets what its caller has put into
+    // the structure, whatever attributes the members have.
+    let is_entry_point =
+        module.entry_points.iter().any(|entry| std::ptr::eq(&raw const entry.function, function));
     let mut uniformity: Vec<bool> = Vec::with_capacity(function.expressions.len());
     for (handle, expression) in function.expressions.iter() {
         // Expressions refer to earlier ones only.
@@ -193,7 +197,8 @@ fn uniform_expressions(
             Expression::Compose { components, .. } => components.iter().all(is_uniform),
             Expression::Access { base, index } => is_uniform(base) && is_uniform(index),
             Expression::AccessIndex { base, index } => {
-                is_uniform(base) || is_uniform_member(module, function, *base, *index)
+                is_uniform(base)
+                    || (is_entry_point && is_uniform_member(module, function, *base, *index))
             }
             Expression::Splat { value: operand, .. }
             | Expression::Swizzle { vector: operand, .. }

@@ -364,3 +364,11 @@ fn a_line_comment_cannot_hide_nesting() {
     assert!(check_nesting(&format!("// \u{2014} /*\n{}", "(".repeat(100))).is_err());
     assert_eq!(check_nesting(&"// \u{2014} (\n".repeat(100)), Ok(()));
 }
+
+#[test]
+fn builtin_attributes_make_nothing_uniform_outside_of_entry_points() {
+    let helper = "struct In { @builtin(workgroup_id) group: vec3u }
+        fn wait(in: In) { if (in.group.x == 1u) { workgroupBarrier(); } }";
+    assert!(refusal(&format!("{helper} {}", main("wait(In(id));"))).contains(BRANCH));
+    assert!(on_a_large_stack(format!("{helper} {}", main("wait(In(vec3u(a[0])));"))).is_ok());
+}
