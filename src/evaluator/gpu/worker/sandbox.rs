@@ -87,11 +87,33 @@ fn library_of(manifest: &Path) -> Option<PathBuf> {
 /// The shared libraries in a directory. The directory is not allowed as a whole, since it may be a
 /// user's home.
 fn libraries_in(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let is_library = |path: &PathBuf| path.to_string_lossy().contains(".so");
+    let is_library = |path: &PathBuf| {
+        // `libfoo.so` or `libfoo.so.1.2`.
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.split('.').skip(1).any(|part| part == "so") && path.is_file()
+    };
     entries(dir).filter(is_library)
 }
 
 /// The entries of a directory. Errors are ignored.
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_shared_libraries_are_allowed_in_a_library_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let home = root.path().join("j.sommer");
+        fs::create_dir_all(home.join("directory.so")).unwrap();
+        for name in ["liba.so", "libb.so.1.2", "id_ed25519", "secrets.sops.yaml"] {
+            fs::write(home.join(name), "").unwrap();
+        }
+        let mut allowed: Vec<_> = libraries_in(&home).collect();
+        allowed.sort();
+        assert_eq!(allowed, [home.join("liba.so"), home.join("libb.so.1.2")]);
+    }
 }
