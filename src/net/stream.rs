@@ -357,16 +357,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
     fn tick(&mut self) -> Option<DownReason> {
         let reading = self.stream.started.load(Ordering::Acquire) && !self.read_paused;
         let recently_used = self.stream.recently_used.swap(false, Ordering::Relaxed);
+        let unsent = !self.framed.write_buffer().is_empty();
         let (expects_data, timeout_reason) = match self.stream.kind {
             StreamKind::Main => (reading, DownReason::Silent),
             // A bulk stream has no heartbeats. It times out only while this node does not use it
             // either.
-            StreamKind::Bulk => (reading && !recently_used, DownReason::Idle),
+            StreamKind::Bulk => (reading && !recently_used && !unsent, DownReason::Idle),
         };
         if self.receive_watchdog.tick(expects_data) {
             return Some(timeout_reason);
         }
-        let unsent = !self.framed.write_buffer().is_empty();
         self.send_watchdog.tick(unsent).then_some(DownReason::Stalled)
     }
 }
@@ -385,7 +385,31 @@ fn end_reason(error: &io::Error) -> DownReason {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncReadExt;
+    use tokio_util::compat::TokioAsyncReadCompatExt;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_bulk_stream_is_not_idle_while_it_drains_over_a_slow_link() {
+        const BYTES_PER_TICK: usize = 1000;
+        let (near, mut far) = tokio::io::duplex(BYTES_PER_TICK);
+        let stream = Arc::new(PeerStream::new(NodeId::from_bytes([1; 32]), StreamKind::Bulk));
+        stream.start();
+        stream.send(vec![0; 20 * BYTES_PER_TICK].into()).unwrap();
+        let (events, _receiver) = tokio::sync::mpsc::channel(1);
+        let partial = PartialFrame::new(Arc::default(), [127, 0, 0, 1].into());
+        let mut io =
+            StreamIo::new(near.compat(), stream, events, partial, &Timings::DEFAULT, true, &[]);
+        let mut cx = Context::from_waker(std::task::Waker::noop());
+        while io.poll_write(&mut cx).is_pending() {
+            assert_eq!(io.tick(), None);
+            far.read_exact(&mut [0; BYTES_PER_TICK]).await.unwrap();
+            // Renews tokio's cooperative budget, so that the next write is not deferred.
+            tokio::task::yield_now().await;
+        }
+        assert_eq!((0..10).find_map(|_| io.tick()), Some(DownReason::Idle));
+    }
 
     #[test]
     fn the_send_queue_is_bounded_in_frames_and_in_bytes() {
