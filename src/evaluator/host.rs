@@ -1,8 +1,10 @@
-//! The host evaluator: it runs functions of this process, which requests call by name and version.
+//! The host evaluator: runs Rust functions of this process, which requests call by name and
+//! version.
 //!
-//! A function gets a [`Job`] and returns a reply. It is registered with a [`Class`], which says
-//! where its replies are valid. Nothing checks that: a `Portable` function must return the same
-//! bytes on every machine.
+//! A function gets a [`Job`] (the request with its input bytes) and returns a reply. It is
+//! registered with a [`Class`], which says how reproducible its replies are, and so how far nodes
+//! may share them. The class is trusted, not verified: the author of a `Portable` function must
+//! ensure that it returns the same bytes on every machine.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +42,8 @@ impl HostEvaluator {
         self
     }
 
-    /// Finds the function of a request. Its name is the `kind` of the program's code.
+    /// Looks up the function that a request calls. Such a request has no program bytes, only a
+    /// [`Code::Opaque`] whose `kind` is the function's name.
     fn find(&self, request: &Request) -> Result<&(Class, Function), EvalError> {
         match &request.program.code {
             Code::Opaque { kind, version, .. } => {
@@ -49,7 +52,7 @@ impl HostEvaluator {
                 })
             }
             Code::Bytes(_) => Err(Refusal::Malformed(
-                "a request names a host function and contains no code".to_owned(),
+                "a request for a host function must name it, not contain code".to_owned(),
             )
             .into()),
         }

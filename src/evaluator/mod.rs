@@ -1,9 +1,13 @@
 //! Evaluators run programs. They compute the reply to a request if no node has a recorded one.
 //!
-//! [`Evaluator::start`] returns at once and calls [`Done`] with an [`Evaluated`] later. So an
-//! evaluator may use threads of its own, an async runtime, or a child process that can be killed.
-//! A running program may show its output through [`Job::output`]. Evaluators use no ledger, no
-//! peers and no other part of a node.
+//! There is one [`Evaluator`] for each kind of program: WebAssembly (`wasm`), GPU shaders (`gpu`),
+//! and Rust functions of this process (`host`). A node passes it a [`Job`]. [`Evaluator::start`]
+//! returns at once and reports the result through a callback, so an evaluator is free to use
+//! threads or child processes.
+//!
+//! Evaluators know nothing of storage or peers. Their only way back into the node is the [`Asker`],
+//! through which a running program makes *nested* requests: it has other programs evaluated and
+//! waits for their replies.
 
 pub mod gpu;
 pub mod host;
@@ -41,10 +45,10 @@ use crate::thread_pool::ThreadPool;
 
 /// Computes replies.
 pub trait Evaluator: Send + Sync {
-    /// The programs it runs.
+    /// The kind of program that this evaluator runs.
     fn engine(&self) -> Engine;
 
-    /// Its name and version, for people.
+    /// A human-readable name and version.
     fn version(&self) -> String;
 
     /// Returns an error if it would not run this request. This is fast: it compiles nothing and
@@ -56,51 +60,52 @@ pub trait Evaluator: Send + Sync {
     fn start(&self, job: Job, done: Done);
 }
 
-/// Called with the outcome of an evaluation.
+/// The completion callback of an evaluation. [`Evaluated`] is the reply with its dependencies.
 pub type Done = Box<dyn FnOnce(Result<Evaluated, EvalError>) + Send>;
 
 /// One evaluation: a request with the bytes of its program and inputs.
 #[derive(Debug, Clone)]
 pub struct Job {
-    /// The request's id.
+    /// The hash of the request.
     pub id: ContentId,
     /// The request. `code` and `inputs` hold the bytes that it refers to.
     pub request: Arc<Request>,
-    /// The program's bytes; empty for [`Code::Opaque`].
+    /// The program's bytes. Empty if the request only names its program ([`Code::Opaque`]).
     pub code: Bytes,
     /// The inputs' bytes. The [`Slot`] says where they go, for example to standard input.
     pub inputs: Vec<(Slot, Bytes)>,
     /// Time after which the evaluation ends with an error; `None` means the evaluator's default.
     pub timeout: Option<Duration>,
-    /// Raised when the reply is not needed any more.
+    /// Set when the reply is no longer needed.
     pub cancel: Cancel,
-    /// Evaluates other requests for the program. `None` if the request lacks the capability
-    /// [`NESTING`], or if there is nobody who evaluates them.
+    /// Evaluates nested requests. `None` if the request lacks the capability [`NESTING`], or if the
+    /// evaluator is used without a node.
     pub asker: Option<Arc<dyn Asker>>,
     /// Where the evaluation may write its output while it runs.
     pub output: OutputSink,
 }
 
-/// The capability that a program needs to evaluate other requests while it runs.
+/// The name of the capability (a permission that a request lists) to make nested requests.
 pub const NESTING: &str = "eval";
 
-/// Evaluates the requests of a running program.
+/// Evaluates the nested requests of one running program.
 pub trait Asker: fmt::Debug + Send + Sync {
-    /// Evaluates one request while this thread waits. Calls `go_on` every few milliseconds. If that
-    /// fails, stops waiting and returns the error.
+    /// Evaluates a request and blocks until it is answered. Calls `check_deadline` every few
+    /// milliseconds, and gives up with its error if it fails.
     fn ask(
         &self,
         request: Request,
-        go_on: &dyn Fn() -> Result<(), EvalError>,
+        check_deadline: &dyn Fn() -> Result<(), EvalError>,
     ) -> Result<Answer, EvalError>;
 
-    /// How deeply this evaluation is nested: 0 if no other evaluation waits for it, 1 if one does,
-    /// 2 if yet another one waits for that one, and so on.
+    /// The nesting depth of the running program: 0 for a top-level request, 1 for a request made by
+    /// a top-level program, and so on.
     fn depth(&self) -> usize;
 }
 
 impl Job {
-    /// The job for a request that contains the bytes of its program and inputs, not only digests.
+    /// Creates the job for a self-contained request. Fails if the program or an input is only a
+    /// reference to stored bytes or to another request's output, which only a node can resolve.
     pub fn inline(request: Request) -> Result<Self, EvalError> {
         let id = request.id()?;
         let bytes = |payload: &Payload| match payload {
@@ -131,7 +136,8 @@ impl Job {
         })
     }
 
-    /// See [`Asker::depth`]. Without an asker it is 0, even if another evaluation waits.
+    /// The nesting depth, which is the job's priority in the thread pool. Only the [`Asker`] knows
+    /// it, so a job without one reports 0.
     #[must_use]
     pub fn depth(&self) -> usize {
         self.asker.as_ref().map_or(0, |asker| asker.depth())
@@ -170,7 +176,7 @@ fn run_on<T, D: FnOnce(Result<T, EvalError>) + Send + 'static>(
     work: impl FnOnce() -> Result<T, EvalError> + Send + 'static,
     done: D,
 ) {
-    // Shared, since either the task calls it or this function.
+    // The task calls `done`, unless the pool rejects the task. Then this function must call it.
     let done = Arc::new(Mutex::new(Some(done)));
     let finish = |done: &Mutex<Option<D>>, result| {
         let done = done.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -198,7 +204,7 @@ impl Drop for CancelOnDrop {
     }
 }
 
-/// An evaluator can answer requests without a node. It computes each reply anew.
+/// Lets an evaluator answer requests directly, without a node. Nothing is cached or recorded.
 impl<E: Evaluator> Eval for E {
     fn admit(&self, request: &Request) -> Result<(), EvalError> {
         Evaluator::admit(self, request)

@@ -1,9 +1,10 @@
-//! The output of an evaluation while it still runs.
+//! A channel that streams the standard output and error of a program while it is still running.
 //!
-//! A program writes to an [`OutputSink`], and whoever is interested reads an [`OutputReader`].
-//! Writing never waits and never fails. The sink holds a bounded number of unread bytes. The first
-//! write that does not fit is cut, and the sink drops everything after it. So a reader gets the
-//! beginning of each stream without gaps. The reply of the evaluation has the complete output.
+//! The evaluator writes to an [`OutputSink`], and an observer reads from the [`OutputReader`].
+//! Writing never blocks or fails, so a slow reader cannot affect the program. The buffer is
+//! bounded: the first write that does not fit is truncated, and all later ones are discarded. The
+//! reader therefore always gets a prefix of the output, without gaps. The complete output is in the
+//! evaluation's reply.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -35,19 +36,20 @@ struct Writer(Arc<Mutex<Unread>>);
 #[derive(Debug)]
 struct Unread {
     /// In the order of writing. Consecutive writes to one stream are joined.
-    pieces: VecDeque<(Stream, Vec<u8>)>,
+    chunks: VecDeque<(Stream, Vec<u8>)>,
     /// How many more bytes fit.
-    free: usize,
+    free_bytes: usize,
     /// Whether nothing more will be added.
     ended: bool,
     /// Wakes the reader, if it waits.
     waker: Option<Waker>,
 }
 
-/// A sink that holds at most `bound` unread bytes, and its reader.
+/// A sink that holds at most `capacity` unread bytes, and its reader.
 #[must_use]
-pub fn channel(bound: usize) -> (OutputSink, OutputReader) {
-    let unread = Unread { pieces: VecDeque::new(), free: bound, ended: false, waker: None };
+pub fn channel(capacity: usize) -> (OutputSink, OutputReader) {
+    let unread =
+        Unread { chunks: VecDeque::new(), free_bytes: capacity, ended: false, waker: None };
     let unread = Arc::new(Mutex::new(unread));
     (OutputSink(Some(Arc::new(Writer(Arc::clone(&unread))))), OutputReader(unread))
 }
@@ -65,13 +67,13 @@ impl OutputSink {
         if unread.ended || bytes.is_empty() {
             return;
         }
-        let fits = &bytes[..bytes.len().min(unread.free)];
-        unread.free -= fits.len();
-        unread.ended = fits.len() < bytes.len();
-        match unread.pieces.back_mut() {
-            Some((last, piece)) if *last == stream => piece.extend_from_slice(fits),
-            _ if fits.is_empty() => {}
-            _ => unread.pieces.push_back((stream, fits.to_vec())),
+        let accepted = &bytes[..bytes.len().min(unread.free_bytes)];
+        unread.free_bytes -= accepted.len();
+        unread.ended = accepted.len() < bytes.len();
+        match unread.chunks.back_mut() {
+            Some((last, chunk)) if *last == stream => chunk.extend_from_slice(accepted),
+            _ if accepted.is_empty() => {}
+            _ => unread.chunks.push_back((stream, accepted.to_vec())),
         }
         wake_reader(unread);
     }
@@ -96,13 +98,13 @@ fn wake_reader(mut unread: MutexGuard<'_, Unread>) {
 
 impl OutputReader {
     /// Waits for the next bytes. Returns `None` after the evaluation has ended, or after the output
-    /// was cut. Cancel-safe.
+    /// was truncated. Cancel-safe.
     pub async fn next(&mut self) -> Option<(Stream, Vec<u8>)> {
         poll_fn(|cx| {
             let mut unread = lock(&self.0);
-            if let Some((stream, piece)) = unread.pieces.pop_front() {
-                unread.free += piece.len();
-                return Poll::Ready(Some((stream, piece)));
+            if let Some((stream, chunk)) = unread.chunks.pop_front() {
+                unread.free_bytes += chunk.len();
+                return Poll::Ready(Some((stream, chunk)));
             }
             if unread.ended {
                 return Poll::Ready(None);
@@ -122,7 +124,7 @@ mod tests {
         tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
     }
 
-    fn piece(stream: Stream, text: &str) -> (Stream, Vec<u8>) {
+    fn chunk(stream: Stream, text: &str) -> (Stream, Vec<u8>) {
         (stream, text.as_bytes().to_vec())
     }
 
@@ -134,11 +136,11 @@ mod tests {
         other.write(Stream::Stdout, b"b");
         other.write(Stream::Stderr, b"c");
         drop(sink);
-        assert_eq!(block_on(reader.next()), Some(piece(Stream::Stdout, "ab")));
-        assert_eq!(block_on(reader.next()), Some(piece(Stream::Stderr, "c")));
+        assert_eq!(block_on(reader.next()), Some(chunk(Stream::Stdout, "ab")));
+        assert_eq!(block_on(reader.next()), Some(chunk(Stream::Stderr, "c")));
         std::thread::scope(|scope| {
             scope.spawn(move || other.write(Stream::Stdout, b"d"));
-            assert_eq!(block_on(reader.next()), Some(piece(Stream::Stdout, "d")));
+            assert_eq!(block_on(reader.next()), Some(chunk(Stream::Stdout, "d")));
             assert_eq!(block_on(reader.next()), None);
         });
     }
@@ -147,10 +149,10 @@ mod tests {
     fn a_full_sink_keeps_a_prefix_and_takes_nothing_more() {
         let (sink, mut reader) = channel(4);
         sink.write(Stream::Stdout, b"abc");
-        assert_eq!(block_on(reader.next()), Some(piece(Stream::Stdout, "abc")));
+        assert_eq!(block_on(reader.next()), Some(chunk(Stream::Stdout, "abc")));
         sink.write(Stream::Stdout, b"defgh");
         sink.write(Stream::Stderr, b"i");
-        assert_eq!(block_on(reader.next()), Some(piece(Stream::Stdout, "defg")));
+        assert_eq!(block_on(reader.next()), Some(chunk(Stream::Stdout, "defg")));
         sink.write(Stream::Stdout, b"j");
         assert_eq!(block_on(reader.next()), None, "a later byte would leave a gap");
     }

@@ -1,16 +1,16 @@
-//! Measures how long evaluations take. Evaluators read no clock elsewhere.
+//! Measures durations and timeouts for evaluators.
+//!
+//! Clippy forbids `Instant::now` in this crate, because most of it must also run on the virtual
+//! clock of a simulator. Evaluators run real programs and need real time, which they get here.
 
 use std::time::{Duration, Instant};
 
-/// Runs since it was started.
+/// Measures the monotonic time since its start.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Stopwatch(Instant);
 
 impl Stopwatch {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "an evaluator is an edge: durations and deadlines are measured here"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "evaluators need real time")]
     pub(super) fn start() -> Self {
         Self(Instant::now())
     }

@@ -1,15 +1,21 @@
-//! Slots: named programs that can be replaced while they are called.
+//! Slots: named wasm programs that can be replaced while they are in use, like plug-ins.
 //!
-//! The kind of a slot says which function its program must export, with which parameters and
-//! result. This is checked at registration. A call uses the version that is current when it starts.
-//! Requests contain the program's digest and not the slot's name. Invariants: (1) version numbers
-//! start at 1 and rise by one when program or limits change; (2) a registration that fails changes
-//! nothing.
+//! A slot's [`SlotKind`] says how its program is called with input bytes: a *filter* accepts or
+//! rejects them, a *shape* program transforms them, an *observe* program returns nothing, and a
+//! *command* is a WASI program that reads them from standard input. Registration compiles the
+//! program, checks its exports, and runs it on the *probe*, an optional test input.
+//!
+//! A call uses the [`Version`] that is current when it starts. Its request contains the program and
+//! not the slot's name, so a reply of a replaced program is never mistaken for a current one.
+//!
+//! Invariants: version numbers start at 1 and rise by one when the program or its limits change; a
+//! registration that fails changes nothing.
 
 mod table;
 #[cfg(test)]
 mod tests;
 
+// `table` takes its lock types from `super::sync`, which its tests replace.
 use std::sync::{self, Arc};
 
 use bytes::Bytes;
@@ -17,7 +23,7 @@ use bytes::Bytes;
 use self::table::Table;
 use super::wasm::WasmEvaluator;
 use super::wasm::functions::ACCEPTED;
-use super::wasm::program::{FILTER, OBSERVE, SHAPE};
+use super::wasm::program::{FILTER_ENTRY, OBSERVE_ENTRY, SHAPE_ENTRY};
 use super::{Cancel, Job};
 use crate::error::EvalError;
 use crate::evaluator::output::OutputSink;
@@ -30,11 +36,11 @@ pub use crate::slot::{Registration, SlotError, SlotKind, SlotLimits};
 pub const MAX_SLOTS: usize = 4_096;
 
 /// The entry point that a request for a slot of this kind names.
-fn entry(kind: SlotKind) -> &'static str {
+fn entry_name(kind: SlotKind) -> &'static str {
     match kind {
-        SlotKind::Filter => FILTER,
-        SlotKind::Shape => SHAPE,
-        SlotKind::Observe => OBSERVE,
+        SlotKind::Filter => FILTER_ENTRY,
+        SlotKind::Shape => SHAPE_ENTRY,
+        SlotKind::Observe => OBSERVE_ENTRY,
         SlotKind::Command => "_start",
     }
 }
@@ -44,32 +50,34 @@ fn entry(kind: SlotKind) -> &'static str {
 pub struct Version {
     /// The slot's name.
     pub name: Name,
-    /// The kind.
+    /// How the program is called.
     pub kind: SlotKind,
     /// 1 for the first version. Rises by one when program or limits change.
     pub number: u64,
     /// The digest of the program.
     pub digest: Digest,
-    /// What a call may use.
+    /// The resource limits of each call.
     pub limits: SlotLimits,
     code: Bytes,
 }
 
 impl Version {
-    fn new(wanted: &Registration, digest: Digest, number: u64) -> Self {
-        let Registration { name, kind, code, limits, .. } = wanted.clone();
+    fn new(registration: &Registration, digest: Digest, number: u64) -> Self {
+        let Registration { name, kind, code, limits, .. } = registration.clone();
         Self { name, kind, number, digest, limits, code }
     }
 
-    /// Whether it has the program and limits of a registration. `digest` is that of its program.
-    fn is(&self, wanted: &Registration, digest: Digest) -> bool {
-        self.digest == digest && self.limits == wanted.limits
+    /// Whether this version has the same program and limits as a registration, whose program has
+    /// the hash `digest`.
+    fn matches(&self, registration: &Registration, digest: Digest) -> bool {
+        self.digest == digest && self.limits == registration.limits
     }
 
     /// The request of a call with these arguments and this standard input.
     #[must_use]
     pub fn request(&self, args: Vec<String>, input: Option<Bytes>) -> Request {
-        let mut request = Request::new(Program::wasm(self.code.clone()).entry(entry(self.kind)));
+        let mut request =
+            Request::new(Program::wasm(self.code.clone()).entry(entry_name(self.kind)));
         request.args = args;
         if let Some(input) = input {
             request = request.stdin(input);
@@ -123,22 +131,22 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// No slots. Their programs will run on this evaluator.
+    /// Creates an empty set of slots whose programs run on this evaluator.
     #[must_use]
     pub fn new(evaluator: WasmEvaluator) -> Self {
         Self { evaluator, table: Table::default() }
     }
 
-    /// Registers a program, or replaces the slot's current one. If program and limits are those of
-    /// the current version, that stays.
-    pub fn register(&self, wanted: &Registration) -> Result<Arc<Version>, SlotError> {
-        self.table.register(wanted, self.prepare(wanted)?)
+    /// Creates a slot or replaces its program. If the program and limits are unchanged, returns the
+    /// current version.
+    pub fn register(&self, registration: &Registration) -> Result<Arc<Version>, SlotError> {
+        self.table.register(registration, self.prepare(registration)?)
     }
 
-    /// Adds a version that an earlier process had, with its old number. Its program is compiled at
-    /// the first call.
-    pub fn restore(&self, earlier: &Registration, number: u64) -> Result<Arc<Version>, SlotError> {
-        self.table.restore(Version::new(earlier, Digest::of(&earlier.code), number))
+    /// Inserts a version that was saved before a restart, keeping its number. Its program is
+    /// compiled at the first call.
+    pub fn restore(&self, saved: &Registration, number: u64) -> Result<Arc<Version>, SlotError> {
+        self.table.restore(Version::new(saved, Digest::of(&saved.code), number))
     }
 
     /// Removes a slot. Returns whether it existed.
@@ -146,10 +154,14 @@ impl Slots {
         self.table.evict(name)
     }
 
-    /// Replaces all slots with these. If one registration fails, nothing changes.
-    pub fn reconcile(&self, wanted: &[Registration]) -> Result<Reconciled, SlotError> {
-        let digests = wanted.iter().map(|one| self.prepare(one)).collect::<Result<Vec<_>, _>>()?;
-        self.table.reconcile(wanted, digests)
+    /// Registers all of these programs and removes every other slot. If one registration fails,
+    /// nothing changes.
+    pub fn reconcile(&self, registrations: &[Registration]) -> Result<Reconciled, SlotError> {
+        let digests = registrations
+            .iter()
+            .map(|registration| self.prepare(registration))
+            .collect::<Result<Vec<_>, _>>()?;
+        self.table.reconcile(registrations, digests)
     }
 
     /// The current versions, by name.
@@ -169,19 +181,19 @@ impl Slots {
         self.table.get(name, wanted)
     }
 
-    /// Calls a filter.
+    /// Calls a filter slot. Returns whether it accepts the input.
     pub fn filter(&self, name: &Name, input: impl Into<Bytes>) -> Result<bool, SlotError> {
         let reply = self.call(name, SlotKind::Filter, input.into())?;
-        Ok(output(&reply) == ACCEPTED)
+        Ok(returned_bytes(&reply) == ACCEPTED)
     }
 
-    /// Calls a program that returns bytes.
+    /// Calls a shape slot. Returns the transformed input.
     pub fn shape(&self, name: &Name, input: impl Into<Bytes>) -> Result<Bytes, SlotError> {
         let reply = self.call(name, SlotKind::Shape, input.into())?;
-        Ok(Bytes::copy_from_slice(output(&reply)))
+        Ok(Bytes::copy_from_slice(returned_bytes(&reply)))
     }
 
-    /// Calls a program that returns nothing.
+    /// Calls an observe slot. The only result is whether the call succeeded.
     pub fn observe(&self, name: &Name, input: impl Into<Bytes>) -> Result<(), SlotError> {
         self.call(name, SlotKind::Observe, input.into()).map(drop)
     }
@@ -204,31 +216,48 @@ impl Slots {
     }
 
     /// Compiles a program and checks it, without the table's lock. Returns the program's digest.
-    fn prepare(&self, wanted: &Registration) -> Result<Digest, SlotError> {
-        self.table.accepts(wanted)?;
-        let refused =
-            |source| SlotError::Refused { slot: wanted.name.clone(), kind: wanted.kind, source };
-        let digest = self.evaluator.prepare(&wanted.code, entry(wanted.kind)).map_err(refused)?;
-        self.probe(wanted, digest)?;
+    fn prepare(&self, registration: &Registration) -> Result<Digest, SlotError> {
+        self.table.check_kind(registration)?;
+        let refused = |source| SlotError::Refused {
+            slot: registration.name.clone(),
+            kind: registration.kind,
+            source,
+        };
+        let digest = self
+            .evaluator
+            .prepare(&registration.code, entry_name(registration.kind))
+            .map_err(refused)?;
+        self.probe(registration, digest)?;
         Ok(digest)
     }
 
-    /// Runs the program on its test input, unless it has none or is the current version already.
-    fn probe(&self, wanted: &Registration, digest: Digest) -> Result<(), SlotError> {
-        let Some(input) = &wanted.probe else { return Ok(()) };
-        if self.table.find(&wanted.name).is_some_and(|version| version.is(wanted, digest)) {
+    /// Runs the program on the registration's test input, and fails if it traps. Skipped if there
+    /// is no such input or the program is already the current version.
+    fn probe(&self, registration: &Registration, digest: Digest) -> Result<(), SlotError> {
+        let Some(input) = &registration.probe else { return Ok(()) };
+        if self
+            .table
+            .find(&registration.name)
+            .is_some_and(|version| version.matches(registration, digest))
+        {
             return Ok(());
         }
-        let refused =
-            |source| SlotError::Refused { slot: wanted.name.clone(), kind: wanted.kind, source };
-        let version = Version::new(wanted, digest, 0);
+        let refused = |source| SlotError::Refused {
+            slot: registration.name.clone(),
+            kind: registration.kind,
+            source,
+        };
+        // This version never enters the table, so its number does not matter.
+        let version = Version::new(registration, digest, 0);
         let reply = job(&version, input.clone())
             .and_then(|job| self.evaluator.evaluate(&job))
             .map_err(refused)?;
         match reply.status {
-            Status::Trap(trap) => {
-                Err(SlotError::Probe { slot: wanted.name.clone(), kind: wanted.kind, trap })
-            }
+            Status::Trap(trap) => Err(SlotError::Probe {
+                slot: registration.name.clone(),
+                kind: registration.kind,
+                trap,
+            }),
             Status::Exit(_) => Ok(()),
         }
     }
@@ -253,6 +282,6 @@ fn job(version: &Version, input: Bytes) -> Result<Job, EvalError> {
 }
 
 /// The bytes that a program returned, which are its standard output.
-fn output(reply: &Reply) -> &[u8] {
+fn returned_bytes(reply: &Reply) -> &[u8] {
     reply.stdout.as_ref().and_then(Payload::bytes).map_or(&[], |bytes| bytes)
 }

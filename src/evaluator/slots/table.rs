@@ -1,4 +1,8 @@
-//! The table of slots. Many threads can read it while one thread changes it.
+//! The copy-on-write table of slots.
+//!
+//! A *slot* is a name for a wasm program that can be replaced at run time. Each replacement is a
+//! new [`Version`] with the next number. A slot's *kind*, the signature with which its program is
+//! called, never changes.
 //!
 //! Readers clone an `Arc` of the current map. A writer copies the map, changes the copy, and then
 //! replaces the `Arc`. The lock types come from `super::sync`, so that `tests/interleavings` can
@@ -12,99 +16,101 @@ use crate::id::Digest;
 use crate::request::Name;
 
 /// The current versions by the names of their slots.
-type View = BTreeMap<Name, Arc<Version>>;
+type Snapshot = BTreeMap<Name, Arc<Version>>;
 
-/// See the module's documentation.
+/// The current version of every slot.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     /// Locked only to clone or replace the `Arc`.
-    view: RwLock<Arc<View>>,
+    snapshot: RwLock<Arc<Snapshot>>,
     /// Locked during a whole change, so that there is one writer at a time.
     writer: Mutex<()>,
 }
 
 impl Table {
-    /// Makes a program the current version of its slot. The caller has compiled and checked it.
+    /// Makes a program the current version of its slot. The caller has compiled the program, and
+    /// `digest` is its hash.
     pub(super) fn register(
         &self,
-        wanted: &Registration,
+        registration: &Registration,
         digest: Digest,
     ) -> Result<Arc<Version>, SlotError> {
-        let _writer = self.lock_for_change();
-        let mut view = View::clone(&self.view());
-        let version = put(&mut view, wanted, digest)?;
-        self.publish(view);
+        let _writer = self.lock_writer();
+        let mut snapshot = Snapshot::clone(&self.snapshot());
+        let version = insert_version(&mut snapshot, registration, digest)?;
+        self.publish(snapshot);
         Ok(version)
     }
 
-    /// Adds a version that an earlier process had.
+    /// Inserts a version that was saved before a restart, keeping its number.
     pub(super) fn restore(&self, version: Version) -> Result<Arc<Version>, SlotError> {
-        let _writer = self.lock_for_change();
-        let mut view = View::clone(&self.view());
-        if view.len() >= MAX_SLOTS && !view.contains_key(&version.name) {
+        let _writer = self.lock_writer();
+        let mut snapshot = Snapshot::clone(&self.snapshot());
+        if snapshot.len() >= MAX_SLOTS && !snapshot.contains_key(&version.name) {
             return Err(SlotError::Full { bound: MAX_SLOTS });
         }
         let version = Arc::new(version);
-        view.insert(version.name.clone(), Arc::clone(&version));
-        self.publish(view);
+        snapshot.insert(version.name.clone(), Arc::clone(&version));
+        self.publish(snapshot);
         Ok(version)
     }
 
     /// Removes a slot. Returns whether it existed.
     pub(super) fn evict(&self, name: &Name) -> bool {
-        let _writer = self.lock_for_change();
-        let mut view = View::clone(&self.view());
-        let was_there = view.remove(name).is_some();
-        if was_there {
-            self.publish(view);
+        let _writer = self.lock_writer();
+        let mut snapshot = Snapshot::clone(&self.snapshot());
+        let existed = snapshot.remove(name).is_some();
+        if existed {
+            self.publish(snapshot);
         }
-        was_there
+        existed
     }
 
-    /// Replaces all slots with these programs, or changes nothing. `digests` are those of the
-    /// programs. New slots appear before old ones are removed, so readers find one or the other.
+    /// Makes the table contain exactly these programs. On an error nothing changes. `digests[i]` is
+    /// the hash of the program of `registrations[i]`.
     pub(super) fn reconcile(
         &self,
-        wanted: &[Registration],
+        registrations: &[Registration],
         digests: Vec<Digest>,
     ) -> Result<Reconciled, SlotError> {
-        let _writer = self.lock_for_change();
-        let before = self.view();
-        let mut view = View::clone(&before);
-        let mut done = Reconciled::default();
-        let mut named = BTreeSet::new();
-        for (one, digest) in wanted.iter().zip(digests) {
-            if !named.insert(one.name.clone()) {
-                return Err(SlotError::Twice { slot: one.name.clone() });
+        let _writer = self.lock_writer();
+        let before = self.snapshot();
+        let mut snapshot = Snapshot::clone(&before);
+        let mut changes = Reconciled::default();
+        let mut names = BTreeSet::new();
+        for (registration, digest) in registrations.iter().zip(digests) {
+            if !names.insert(registration.name.clone()) {
+                return Err(SlotError::Twice { slot: registration.name.clone() });
             }
-            let version = put(&mut view, one, digest)?;
-            let list = match before.get(&one.name) {
-                None => &mut done.added,
-                Some(old) if old.number == version.number => &mut done.unchanged,
-                Some(_) => &mut done.replaced,
+            let version = insert_version(&mut snapshot, registration, digest)?;
+            let list = match before.get(&registration.name) {
+                None => &mut changes.added,
+                Some(old) if old.number == version.number => &mut changes.unchanged,
+                Some(_) => &mut changes.replaced,
             };
-            list.push(one.name.clone());
+            list.push(registration.name.clone());
         }
-        self.publish(view.clone());
-        done.evicted = view.keys().filter(|name| !named.contains(*name)).cloned().collect();
-        view.retain(|name, _| named.contains(name));
-        self.publish(view);
-        Ok(done)
+        // Publish in two steps, so that new slots appear before obsolete ones disappear.
+        self.publish(snapshot.clone());
+        changes.evicted = snapshot.keys().filter(|name| !names.contains(*name)).cloned().collect();
+        snapshot.retain(|name, _| names.contains(name));
+        self.publish(snapshot);
+        Ok(changes)
     }
 
     /// All current versions, sorted by name.
     pub(super) fn list(&self) -> Vec<Arc<Version>> {
-        self.view().values().cloned().collect()
+        self.snapshot().values().cloned().collect()
     }
 
     /// The current version of a slot.
     pub(super) fn find(&self, name: &Name) -> Option<Arc<Version>> {
-        self.view().get(name).cloned()
+        self.snapshot().get(name).cloned()
     }
 
     /// The current version of a slot, which must be of this kind.
     pub(super) fn get(&self, name: &Name, wanted: SlotKind) -> Result<Arc<Version>, SlotError> {
-        match self.view().get(name) {
+        match self.snapshot().get(name) {
             Some(version) if version.kind == wanted => Ok(Arc::clone(version)),
             Some(version) => {
                 Err(SlotError::OtherKind { slot: name.clone(), kind: version.kind, wanted })
@@ -114,40 +120,53 @@ impl Table {
     }
 
     /// Returns an error if the slot exists with another kind. Called before a program is compiled.
-    pub(super) fn accepts(&self, wanted: &Registration) -> Result<(), SlotError> {
-        match self.view().get(&wanted.name) {
-            Some(version) if version.kind != wanted.kind => Err(kind_change(version, wanted)),
+    pub(super) fn check_kind(&self, registration: &Registration) -> Result<(), SlotError> {
+        match self.snapshot().get(&registration.name) {
+            Some(version) if version.kind != registration.kind => {
+                Err(kind_change_error(version, registration))
+            }
             _ => Ok(()),
         }
     }
 
-    fn view(&self) -> Arc<View> {
-        Arc::clone(&self.view.read().unwrap_or_else(PoisonError::into_inner))
+    fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.snapshot.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn publish(&self, view: View) {
-        *self.view.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(view);
+    fn publish(&self, snapshot: Snapshot) {
+        *self.snapshot.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(snapshot);
     }
 
-    fn lock_for_change(&self) -> MutexGuard<'_, ()> {
+    fn lock_writer(&self) -> MutexGuard<'_, ()> {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Makes a program the current version in a writer's copy, unless it is already.
-fn put(view: &mut View, wanted: &Registration, digest: Digest) -> Result<Arc<Version>, SlotError> {
-    let number = match view.get(&wanted.name) {
-        Some(version) if version.kind != wanted.kind => return Err(kind_change(version, wanted)),
-        Some(version) if version.is(wanted, digest) => return Ok(Arc::clone(version)),
+/// Makes a program the current version in a writer's copy of the map. If its digest and limits are
+/// unchanged, the existing version stays.
+fn insert_version(
+    snapshot: &mut Snapshot,
+    registration: &Registration,
+    digest: Digest,
+) -> Result<Arc<Version>, SlotError> {
+    let number = match snapshot.get(&registration.name) {
+        Some(version) if version.kind != registration.kind => {
+            return Err(kind_change_error(version, registration));
+        }
+        Some(version) if version.matches(registration, digest) => return Ok(Arc::clone(version)),
         Some(version) => version.number + 1,
-        None if view.len() >= MAX_SLOTS => return Err(SlotError::Full { bound: MAX_SLOTS }),
+        None if snapshot.len() >= MAX_SLOTS => return Err(SlotError::Full { bound: MAX_SLOTS }),
         None => 1,
     };
-    let version = Arc::new(Version::new(wanted, digest, number));
-    view.insert(version.name.clone(), Arc::clone(&version));
+    let version = Arc::new(Version::new(registration, digest, number));
+    snapshot.insert(version.name.clone(), Arc::clone(&version));
     Ok(version)
 }
 
-fn kind_change(version: &Version, wanted: &Registration) -> SlotError {
-    SlotError::KindChange { slot: version.name.clone(), kind: version.kind, wanted: wanted.kind }
+fn kind_change_error(version: &Version, registration: &Registration) -> SlotError {
+    SlotError::KindChange {
+        slot: version.name.clone(),
+        kind: version.kind,
+        wanted: registration.kind,
+    }
 }

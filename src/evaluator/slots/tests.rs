@@ -13,7 +13,8 @@ use crate::evaluator::wasm::WasmLimits;
 use crate::reply::TrapCode;
 use crate::thread_pool::ThreadPool;
 
-const ALLOC: &str = "(memory (export \"memory\") 1) (func (export \"alloc\") (param i32) (result i32) (i32.const 64))";
+const ALLOC: &str = "(memory (export \"memory\") 1)
+    (func (export \"alloc\") (param i32) (result i32) (i32.const 64))";
 
 fn slots() -> Slots {
     Slots::new(
@@ -33,7 +34,8 @@ fn registration(slot: &str, kind: SlotKind, functions: &str) -> Registration {
 /// A filter that accepts inputs of this length.
 fn filter(slot: &str, len: u32) -> Registration {
     let function = format!(
-        "(func (export \"filter\") (param i32 i32) (result i32) (i32.eq (local.get 1) (i32.const {len})))"
+        "(func (export \"filter\") (param i32 i32) (result i32)
+         (i32.eq (local.get 1) (i32.const {len})))"
     );
     registration(slot, SlotKind::Filter, &function)
 }
@@ -262,7 +264,7 @@ fn a_call_uses_one_version_from_start_to_end() {
     slots.register(&shape("s", 2)).unwrap();
     assert!(slots.evict(&name("s")));
     let reply = slots.evaluator.evaluate(&job(&begun, "abc".into()).unwrap()).unwrap();
-    assert_eq!(output(&reply), b"a");
+    assert_eq!(returned_bytes(&reply), b"a");
 }
 
 #[test]

@@ -1,32 +1,36 @@
-//! Counts the bytes that the host keeps for one evaluation, outside of the program's own memory.
+//! Accounts for the host memory that one wasm evaluation uses outside its linear memory.
 //!
-//! One budget counts all of them: standard output, standard error, files, names, directory
-//! listings, nested requests and their replies. What a program frees is not counted any more.
-//! Beyond a limit the evaluation ends with an error, so no output is ever cut. Invariant: bytes are
-//! counted before they are copied.
+//! Host functions charge the [`Budget`] for what they store on the program's behalf, and refund it
+//! when the program frees something. There are two separate limits. *Contents* are standard output
+//! and error, file data, and the requests that the program makes with their replies. *Names* are
+//! paths and the entries of directory listings; their limit stops a program from exhausting memory
+//! with empty files.
+//!
+//! Exceeding a limit ends the evaluation with an error, so output is never truncated. Invariant:
+//! bytes are charged before they are copied from the program.
 
 use std::cell::Cell;
 use std::ops::{Add, AddAssign};
 use std::rc::Rc;
 
-use super::limits::{HELD_NAMES, NAME_OVERHEAD};
+use super::limits::{MAX_TOTAL_NAME_BYTES, NAME_OVERHEAD};
 use crate::error::LimitHit;
 use crate::reply::Reply;
 
-/// See the module's documentation. All clones share one count.
+/// The account of one evaluation. Clones share it.
 #[derive(Debug, Clone)]
-pub(super) struct Budget(Rc<Counts>);
+pub(super) struct Budget(Rc<Account>);
 
 #[derive(Debug)]
-struct Counts {
-    /// The limit for `Size::contents`. The limit for names is [`HELD_NAMES`].
-    bound: u64,
-    held: Cell<Size>,
+struct Account {
+    /// The evaluation's output limit. The limit for names is always [`MAX_TOTAL_NAME_BYTES`].
+    max_contents: u64,
+    used: Cell<Usage>,
 }
 
-/// How much the host holds.
+/// An amount of host memory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Size {
+pub(super) struct Usage {
     /// Bytes of outputs, files, requests and replies.
     contents: u64,
     /// Bytes of names, and [`NAME_OVERHEAD`] for each.
@@ -34,51 +38,52 @@ pub(super) struct Size {
 }
 
 impl Budget {
-    pub(super) fn new(bound: u64) -> Self {
-        Self(Rc::new(Counts { bound, held: Cell::default() }))
+    pub(super) fn new(max_contents: u64) -> Self {
+        Self(Rc::new(Account { max_contents, used: Cell::default() }))
     }
 
-    /// Counts something that the host is about to hold. Returns an error beyond a limit.
-    pub(super) fn take(&self, size: Size) -> Result<(), LimitHit> {
-        let held = self.0.held.get() + size;
-        self.0.held.set(held);
-        if held.contents > self.0.bound {
-            Err(LimitHit::Output { bound: self.0.bound })
-        } else if held.names > HELD_NAMES {
-            Err(LimitHit::Names { bound: HELD_NAMES })
+    /// Adds to the usage and fails if that exceeds a limit. A failed charge is not rolled back,
+    /// because it ends the evaluation.
+    pub(super) fn charge(&self, usage: Usage) -> Result<(), LimitHit> {
+        let used = self.0.used.get() + usage;
+        self.0.used.set(used);
+        if used.contents > self.0.max_contents {
+            Err(LimitHit::Output { bound: self.0.max_contents })
+        } else if used.names > MAX_TOTAL_NAME_BYTES {
+            Err(LimitHit::Names { bound: MAX_TOTAL_NAME_BYTES })
         } else {
             Ok(())
         }
     }
 
-    /// Counts something that the host holds no more.
-    pub(super) fn give_back(&self, size: Size) {
-        let held = self.0.held.get();
-        self.0.held.set(Size {
-            contents: held.contents.saturating_sub(size.contents),
-            names: held.names.saturating_sub(size.names),
+    /// Subtracts memory that the host has freed.
+    pub(super) fn refund(&self, usage: Usage) {
+        let used = self.0.used.get();
+        self.0.used.set(Usage {
+            contents: used.contents.saturating_sub(usage.contents),
+            names: used.names.saturating_sub(usage.names),
         });
     }
 
-    /// What is held now, for [`Self::reset`].
+    /// The current usage, as a checkpoint for [`Self::reset`].
     #[cfg(feature = "component")]
-    pub(super) fn held(&self) -> Size {
-        self.0.held.get()
+    pub(super) fn used(&self) -> Usage {
+        self.0.used.get()
     }
 
-    /// Counts everything as released that was taken after [`Self::held`] returned this size.
+    /// Refunds everything that was charged since [`Self::used`] returned `earlier`.
     #[cfg(feature = "component")]
-    pub(super) fn reset(&self, to: Size) {
-        self.0.held.set(to);
+    pub(super) fn reset(&self, earlier: Usage) {
+        self.0.used.set(earlier);
     }
 
     /// How many bytes of contents may still be added.
-    pub(super) fn left(&self) -> u64 {
-        self.0.bound.saturating_sub(self.0.held.get().contents)
+    pub(super) fn remaining(&self) -> u64 {
+        self.0.max_contents.saturating_sub(self.0.used.get().contents)
     }
 }
 
-impl Size {
+impl Usage {
     pub(super) fn contents(bytes: u64) -> Self {
         Self { contents: bytes, names: 0 }
     }
@@ -87,13 +92,18 @@ impl Size {
         Self { contents: 0, names: name.len() as u64 + NAME_OVERHEAD }
     }
 
+    /// The fixed cost of an entry in a list or map. It keeps empty entries from being free.
+    pub(super) fn entry_overhead() -> Self {
+        Self { contents: 0, names: NAME_OVERHEAD }
+    }
+
     pub(super) fn reply(reply: &Reply) -> Self {
         let names = reply.files.iter().map(|file| Self::name(file.path.as_str()));
         names.fold(Self::contents(reply.len()), Add::add)
     }
 }
 
-impl Add for Size {
+impl Add for Usage {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
@@ -104,7 +114,7 @@ impl Add for Size {
     }
 }
 
-impl AddAssign for Size {
+impl AddAssign for Usage {
     fn add_assign(&mut self, other: Self) {
         *self = *self + other;
     }

@@ -1,23 +1,23 @@
-//! Compiled programs in memory. Each is compiled once, however many evaluations need it at the same
-//! time.
+//! An in-memory LRU cache of compiled wasm programs. Concurrent evaluations of one program share a
+//! single compilation.
 //!
-//! The first caller starts the compilation on another thread. All callers wait for it until their
-//! own deadline. A caller can block its thread ([`Place::wait`]), or leave a function that is
-//! called later ([`ProgramCache::park`]). Errors are cached too if compiling again would give the
-//! same one. The lock types come from `super::sync`, so that `tests/interleavings` can compile this
-//! file with the locks of a model checker.
+//! Each entry is a write-once cell. The first caller for a key creates it and passes its writing
+//! end, a [`PendingProgram`], to the compiler. Every caller gets a reading end, a
+//! [`ProgramHandle`]. It can then block ([`ProgramHandle::wait`]), or *park*: leave a callback and
+//! release its thread ([`ProgramCache::park`]). Errors are cached too, unless they are transient.
 //!
 //! Invariants: every compilation has exactly one outcome, even if the compiler panics; every parked
-//! evaluation is resumed once.
+//! evaluation is resumed exactly once.
+//!
+//! The lock types come from `super::sync`, so that `tests/interleavings` can compile this file with
+//! the locks of a model checker.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use bytes::Bytes;
-
 use super::cache_report::{Counters, Layer, Miss};
 use super::engine::Flavour;
-use super::limits::{CACHED_MODULES, KNOWN_BYTES, KNOWN_PROGRAMS, TICK};
+use super::limits::{MAX_CACHED_PROGRAMS, TICK};
 use super::program::Program;
 use super::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use crate::error::{EvalError, LimitHit, Refusal};
@@ -31,26 +31,24 @@ pub(super) type Outcome = Result<Arc<Program>, EvalError>;
 pub(super) struct Key {
     /// The digest of the wasm bytes.
     pub(super) digest: Digest,
-    /// How the program is compiled: for equal results everywhere, or for speed.
+    /// The compiler settings: with canonical NaNs for portability, or without for speed.
     pub(super) flavour: Flavour,
 }
 
-/// The cache; see the module's documentation.
+/// The cached programs, and the evaluations that wait for one.
 pub(super) struct ProgramCache {
     entries: Mutex<Entries>,
-    /// The digests of programs that were hashed before.
-    known: Mutex<KnownDigests>,
     /// Evaluations that wait for their program and have no thread.
     parked: Mutex<Vec<Parked>>,
-    /// The maximum number of bytes of machine code.
-    bytes_bound: u64,
+    /// The maximum number of bytes of native code.
+    max_bytes: u64,
 }
 
 #[derive(Default)]
 struct Entries {
     by_key: BTreeMap<Key, Entry>,
     /// Counts uses. The entry with the smallest `last_use` is the least recently used one.
-    uses: u64,
+    use_counter: u64,
 }
 
 struct Entry {
@@ -60,95 +58,91 @@ struct Entry {
 
 /// An evaluation that waits for its program and has no thread.
 struct Parked {
-    place: Place,
-    /// Whether the evaluation is cancelled, or its time is over.
-    is_over: Box<dyn Fn() -> bool + Send>,
-    resume: Box<dyn FnOnce(Place) + Send>,
+    handle: ProgramHandle,
+    /// Whether the evaluation is cancelled or has timed out.
+    should_stop: Box<dyn Fn() -> bool + Send>,
+    resume: Box<dyn FnOnce(ProgramHandle) + Send>,
 }
 
 /// A caller's handle to a program in the cache, which may not be compiled yet. Every caller that
 /// waits for a program holds one.
-pub(super) struct Place(Arc<OutcomeCell>);
+pub(super) struct ProgramHandle(Arc<OutcomeCell>);
 
 /// Holds the outcome of one compilation. It is empty until the compilation ends.
 #[derive(Default)]
 struct OutcomeCell {
     outcome: OnceLock<Outcome>,
     /// Locked while the outcome is set, so that no waiting caller misses the notification.
-    filling: Mutex<()>,
+    fill_lock: Mutex<()>,
     filled: Condvar,
 }
 
-/// A compilation that has not ended. It must fill its cell. If it is dropped before, for example
-/// because the queue for compilations is full, the cell gets the error `Busy`. If the compiler
-/// panics, `compile.rs` catches that and fills the cell with another error.
+/// The compiler's handle for delivering the outcome of one compilation. The compiler drops it
+/// unfinished if its queue is full, and all waiters then get [`EvalError::Busy`].
 pub(super) struct PendingProgram {
-    programs: Arc<ProgramCache>,
+    cache: Arc<ProgramCache>,
     key: Key,
     cell: Arc<OutcomeCell>,
-    /// The length of the queue, for the error `Busy`.
-    bound: u64,
+    /// The capacity of the compiler's queue. Only used in the `Busy` error.
+    queue_capacity: u64,
 }
 
 impl ProgramCache {
-    /// An empty cache for at most this many bytes of machine code.
-    pub(super) fn new(bytes_bound: u64) -> Arc<Self> {
-        Arc::new(Self {
-            entries: Mutex::default(),
-            known: Mutex::default(),
-            parked: Mutex::default(),
-            bytes_bound,
-        })
+    /// An empty cache for at most this many bytes of native code.
+    pub(super) fn new(max_bytes: u64) -> Arc<Self> {
+        Arc::new(Self { entries: Mutex::default(), parked: Mutex::default(), max_bytes })
     }
 
-    /// Returns a handle to a program. If the program is not in the cache, `begin` is called and
-    /// must start its compilation. `queue` is how many compilations may wait to start.
-    pub(super) fn find(
+    /// Returns a handle to a program without blocking. On a miss, calls `start_compilation`.
+    /// `queue_capacity` is only reported in the error for a full compile queue.
+    pub(super) fn get_or_compile(
         self: &Arc<Self>,
         key: Key,
-        queue: u64,
+        queue_capacity: u64,
         counters: &Counters,
-        begin: impl FnOnce(PendingProgram),
-    ) -> Place {
-        let (cell, is_new) = self.with(|entries| entries.touch(key));
+        start_compilation: impl FnOnce(PendingProgram),
+    ) -> ProgramHandle {
+        let (cell, is_new) = self.with_entries(|entries| entries.touch(key));
         if cell.outcome.get().is_some() {
-            counters.ram_hit();
+            counters.count_ram_hit();
         } else if is_new {
-            counters.missed(Layer::Ram, Miss::Absent);
-            begin(PendingProgram {
-                programs: Arc::clone(self),
+            counters.count_miss(Layer::Ram, Miss::Absent);
+            start_compilation(PendingProgram {
+                cache: Arc::clone(self),
                 key,
                 cell: Arc::clone(&cell),
-                bound: queue,
+                queue_capacity,
             });
         }
-        Place(cell)
+        ProgramHandle(cell)
     }
 
-    /// Calls `resume` once the program is compiled, or soon after `is_over` returns true.
+    /// Calls `resume` once the program is compiled, or soon after `should_stop` returns true.
     pub(super) fn park(
         &self,
-        place: Place,
-        is_over: impl Fn() -> bool + Send + 'static,
-        resume: impl FnOnce(Place) + Send + 'static,
+        handle: ProgramHandle,
+        should_stop: impl Fn() -> bool + Send + 'static,
+        resume: impl FnOnce(ProgramHandle) + Send + 'static,
     ) {
-        let (is_over, resume) = (Box::new(is_over), Box::new(resume));
-        self.parked().push(Parked { place, is_over, resume });
+        let (should_stop, resume) = (Box::new(should_stop), Box::new(resume));
+        self.parked().push(Parked { handle, should_stop, resume });
         // The compilation may have ended just before.
-        self.wake();
+        self.resume_due();
     }
 
-    /// Resumes the parked evaluations whose program is compiled or whose time is over.
-    pub(super) fn wake(&self) {
-        let is_due = |parked: &mut Parked| parked.place.outcome().is_some() || (parked.is_over)();
+    /// Resumes the parked evaluations that have an outcome or should stop. Called when a
+    /// compilation ends, and every [`TICK`] while evaluations are parked.
+    pub(super) fn resume_due(&self) {
+        let is_due =
+            |parked: &mut Parked| parked.handle.outcome().is_some() || (parked.should_stop)();
         let due: Vec<_> = self.parked().extract_if(.., is_due).collect();
-        for Parked { place, resume, .. } in due {
-            resume(place);
+        for Parked { handle, resume, .. } in due {
+            resume(handle);
         }
     }
 
     /// How many evaluations are parked.
-    pub(super) fn waiting(&self) -> usize {
+    pub(super) fn parked_count(&self) -> usize {
         self.parked().len()
     }
 
@@ -156,46 +150,14 @@ impl ProgramCache {
         self.parked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The digest of a program. The program is hashed only if these bytes were not hashed before.
-    pub(super) fn digest(&self, code: &Bytes) -> Digest {
-        let location = (code.as_ptr() as usize, code.len());
-        let known = || self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, digest)) = known().programs.get(&location) {
-            return *digest;
-        }
-        let digest = Digest::of(code);
-        known().remember(location, code, digest);
-        digest
-    }
-
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.with(|entries| entries.by_key.len())
+        self.with_entries(|entries| entries.by_key.len())
     }
 
-    fn with<R>(&self, work: impl FnOnce(&mut Entries) -> R) -> R {
+    fn with_entries<R>(&self, work: impl FnOnce(&mut Entries) -> R) -> R {
         // No change panics half-way, so a poisoned lock still guards a consistent map.
         work(&mut self.entries.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-}
-
-/// Digests of programs by address and length of their bytes. The bytes are kept, so that no other
-/// program can get that address.
-#[derive(Default)]
-struct KnownDigests {
-    programs: BTreeMap<(usize, usize), (Bytes, Digest)>,
-    bytes: usize,
-}
-
-impl KnownDigests {
-    fn remember(&mut self, location: (usize, usize), code: &Bytes, digest: Digest) {
-        if self.programs.len() >= KNOWN_PROGRAMS || self.bytes + code.len() > KNOWN_BYTES {
-            // Forgets all programs. Each is hashed again when it is used next.
-            *self = Self::default();
-        }
-        if self.programs.insert(location, (code.clone(), digest)).is_none() {
-            self.bytes += code.len();
-        }
     }
 }
 
@@ -205,42 +167,36 @@ impl PendingProgram {
         self.fill(outcome.map(Arc::new));
     }
 
-    /// Fills the cell. All callers that wait now get the outcome. It stays in the cache for later
-    /// ones only if another compilation would end in the same way.
+    /// Delivers the outcome to all current waiters, and keeps it for later callers if it is
+    /// cacheable.
     fn fill(&self, outcome: Outcome) {
-        let too_costly = matches!(
-            outcome,
-            Err(EvalError::Limit(LimitHit::CompileTime { .. } | LimitHit::CompileMemory { .. }))
-        );
-        let no_worker = matches!(outcome, Err(EvalError::Refused(Refusal::WorkerUnavailable(_))));
-        let is_decided = matches!(outcome, Ok(_) | Err(EvalError::Refused(_)));
-        let keep = too_costly || is_decided && !no_worker;
+        let keep = is_cacheable(&outcome);
         {
-            let _filling = self.cell.filling.lock().unwrap_or_else(PoisonError::into_inner);
+            let _guard = self.cell.fill_lock.lock().unwrap_or_else(PoisonError::into_inner);
             if self.cell.outcome.set(outcome).is_err() {
                 return;
             }
             self.cell.filled.notify_all();
         }
-        self.programs.with(|entries| {
+        self.cache.with_entries(|entries| {
             if !keep && self.is_cached(entries) {
                 entries.by_key.remove(&self.key);
             }
-            entries.shrink(self.programs.bytes_bound);
+            entries.evict(self.cache.max_bytes);
         });
-        self.programs.wake();
+        self.cache.resume_due();
     }
 
     /// How many callers wait for the program.
-    pub(super) fn callers(&self) -> usize {
-        self.programs.with(|entries| self.callers_among(entries))
+    pub(super) fn waiters(&self) -> usize {
+        self.cache.with_entries(|entries| self.count_waiters(entries))
     }
 
-    /// Whether nobody waits for the program any more. If so, it is removed from the cache, and the
-    /// next caller starts a new compilation.
-    pub(super) fn is_abandoned(&self) -> bool {
-        self.programs.with(|entries| {
-            let abandoned = self.callers_among(entries) == 0;
+    /// If nobody waits for the program any more, removes its entry and returns true. The next
+    /// caller then starts a new compilation.
+    pub(super) fn remove_if_abandoned(&self) -> bool {
+        self.cache.with_entries(|entries| {
+            let abandoned = self.count_waiters(entries) == 0;
             if abandoned && self.is_cached(entries) {
                 entries.by_key.remove(&self.key);
             }
@@ -248,9 +204,10 @@ impl PendingProgram {
         })
     }
 
-    /// Counts the references to the cell, without those of the cache and of `self`. New callers
-    /// come only while the cache is locked, so the number cannot rise meanwhile.
-    fn callers_among(&self, entries: &Entries) -> usize {
+    /// Counts the [`ProgramHandle`]s: all references to the cell except those of `self` and of the
+    /// cache entry. Creating a handle needs the lock on `entries`, so the count cannot rise while
+    /// the caller holds it.
+    fn count_waiters(&self, entries: &Entries) -> usize {
         Arc::strong_count(&self.cell) - 1 - usize::from(self.is_cached(entries))
     }
 
@@ -263,27 +220,32 @@ impl PendingProgram {
 impl Drop for PendingProgram {
     fn drop(&mut self) {
         if self.cell.outcome.get().is_none() {
-            self.fill(Err(EvalError::Busy { what: "compile queue".to_owned(), bound: self.bound }));
+            self.fill(Err(EvalError::Busy {
+                what: "compile queue".to_owned(),
+                bound: self.queue_capacity,
+            }));
         }
     }
 }
 
-impl Place {
-    /// The program, or why there is none. `None` while it is compiled.
+impl ProgramHandle {
+    /// `None` while the compilation is still in progress.
     pub(super) fn outcome(&self) -> Option<&Outcome> {
         self.0.outcome.get()
     }
 
-    /// Blocks this thread until the program is compiled, or until `go_on` returns an error.
-    pub(super) fn wait(&self, go_on: impl Fn() -> Result<(), EvalError>) -> Outcome {
-        let OutcomeCell { outcome, filling, filled } = &*self.0;
-        let mut filling = filling.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Blocks this thread until the program is compiled, or until `check_deadline` returns an
+    /// error.
+    pub(super) fn wait(&self, check_deadline: impl Fn() -> Result<(), EvalError>) -> Outcome {
+        let OutcomeCell { outcome, fill_lock, filled } = &*self.0;
+        let mut fill_lock = fill_lock.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             if let Some(outcome) = outcome.get() {
                 return outcome.clone();
             }
-            go_on()?;
-            filling = filled.wait_timeout(filling, TICK).unwrap_or_else(PoisonError::into_inner).0;
+            check_deadline()?;
+            fill_lock =
+                filled.wait_timeout(fill_lock, TICK).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 }
@@ -291,26 +253,29 @@ impl Place {
 impl Entries {
     /// Finds or adds the cell of a key, and counts a use. Returns the cell and whether it is new.
     fn touch(&mut self, key: Key) -> (Arc<OutcomeCell>, bool) {
-        self.uses += 1;
+        self.use_counter += 1;
         let mut is_new = false;
         let entry = self.by_key.entry(key).or_insert_with(|| {
             is_new = true;
             Entry { cell: Arc::default(), last_use: 0 }
         });
-        entry.last_use = self.uses;
+        entry.last_use = self.use_counter;
         (Arc::clone(&entry.cell), is_new)
     }
 
     /// Removes the least recently used entries until the cache is within its limits. Evaluations
     /// that still use a removed program keep it alive. If it is still being compiled, the callers
     /// that wait for it get it, and the next caller compiles it again.
-    fn shrink(&mut self, bytes_bound: u64) {
+    fn evict(&mut self, max_bytes: u64) {
         let size = |entry: &Entry| match entry.cell.outcome.get() {
             Some(Ok(program)) => program.compiled_bytes(),
             _ => 0,
         };
         let mut bytes: u64 = self.by_key.values().map(size).sum();
-        while self.by_key.len() > CACHED_MODULES || (bytes > bytes_bound && self.by_key.len() > 1) {
+        // The most recently used program stays, even if it alone exceeds `max_bytes`.
+        while self.by_key.len() > MAX_CACHED_PROGRAMS
+            || (bytes > max_bytes && self.by_key.len() > 1)
+        {
             let Some(oldest) =
                 self.by_key.iter().min_by_key(|(_, entry)| entry.last_use).map(|(key, _)| *key)
             else {
@@ -318,5 +283,18 @@ impl Entries {
             };
             bytes -= self.by_key.remove(&oldest).as_ref().map_or(0, size);
         }
+    }
+}
+
+/// Whether compiling the program again would have the same outcome.
+fn is_cacheable(outcome: &Outcome) -> bool {
+    match outcome {
+        Ok(_) => true,
+        // An invalid program stays invalid, but a compiler process may start the next time.
+        Err(EvalError::Refused(refusal)) => !matches!(refusal, Refusal::WorkerUnavailable(_)),
+        Err(EvalError::Limit(limit)) => {
+            matches!(limit, LimitHit::CompileTime { .. } | LimitHit::CompileMemory { .. })
+        }
+        Err(_) => false,
     }
 }

@@ -1,4 +1,8 @@
-//! Counts in which cache compiled programs were found, and why they were missing in the others.
+//! Hit and miss statistics for the caches of compiled wasm programs, shown by `evalmesh status`.
+//!
+//! An *artifact* is the native code of one program. The evaluator looks for it in three [`Layer`]s,
+//! and compiles the program only if all of them miss. Native code is not sandboxed, so files are
+//! authenticated first: local ones by a keyed hash, remote ones by a signature.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +18,7 @@ pub enum Layer {
     Ram,
     /// On this node's disk.
     Disk,
-    /// In a folder or on a server, signed by a node that this one trusts.
+    /// In a directory or on a server, signed by a node that this one trusts.
     Remote,
 }
 
@@ -34,7 +38,7 @@ impl fmt::Display for Layer {
 )]
 #[non_exhaustive]
 pub enum Miss {
-    /// There is no such file.
+    /// The cache has no entry for the program.
     #[error("absent")]
     Absent,
     /// The file cannot be read.
@@ -46,7 +50,7 @@ pub enum Miss {
     /// Its keyed hash or signature is wrong: it is damaged, forged, or from another node.
     #[error("not authentic")]
     NotAuthentic,
-    /// It was made for another program, another engine, or other rules of validation.
+    /// It was compiled from another program, or with other engine settings or validation rules.
     #[error("other fingerprint")]
     OtherFingerprint,
     /// The engine refused to load it.
@@ -58,10 +62,10 @@ pub enum Miss {
     /// Its signer is not trusted.
     #[error("signer not listed")]
     SignerNotListed,
-    /// It names another source than this node is configured to accept.
+    /// Its `source` label, which the signer chooses freely, is not the one that this node requires.
     #[error("other provenance")]
     OtherProvenance,
-    /// It was made for another machine or engine version.
+    /// The platform or engine that a remote file's metadata names is not this node's.
     #[error("other machine")]
     OtherMachine,
     /// It is longer than allowed.
@@ -85,17 +89,17 @@ pub(super) struct Counters {
 
 impl Counters {
     /// Counts a program that was in memory. Called for every evaluation, so it takes no lock.
-    pub(super) fn ram_hit(&self) {
+    pub(super) fn count_ram_hit(&self) {
         self.ram_hits.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Changes one or more of the other numbers.
-    pub(super) fn count(&self, change: impl FnOnce(&mut ArtifactReport)) {
+    pub(super) fn update(&self, change: impl FnOnce(&mut ArtifactReport)) {
         change(&mut self.others.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    pub(super) fn missed(&self, layer: Layer, why: Miss) {
-        self.count(|report| *report.misses.entry((layer, why)).or_default() += 1);
+    pub(super) fn count_miss(&self, layer: Layer, reason: Miss) {
+        self.update(|report| *report.misses.entry((layer, reason)).or_default() += 1);
     }
 
     pub(super) fn report(&self) -> ArtifactReport {
@@ -115,7 +119,8 @@ pub struct ArtifactReport {
     pub remote_hits: u64,
     /// Programs that were compiled here.
     pub compiled: u64,
-    /// How often a program was copied to a faster cache: from remote to disk, or to memory.
+    /// Copies into a faster layer. A disk hit counts once (into memory). A remote hit counts twice
+    /// if it is also written to disk.
     pub promoted: u64,
     /// Files written to this node's disk.
     pub stored: u64,
@@ -136,19 +141,19 @@ mod rows {
 
     pub(super) fn serialize<S: Serializer>(
         map: &BTreeMap<(Layer, Miss), u64>,
-        to: S,
+        serializer: S,
     ) -> Result<S::Ok, S::Error> {
         map.iter()
-            .map(|((layer, why), count)| (*layer, *why, *count))
+            .map(|((layer, reason), count)| (*layer, *reason, *count))
             .collect::<Vec<_>>()
-            .serialize(to)
+            .serialize(serializer)
     }
 
     pub(super) fn deserialize<'a, D: Deserializer<'a>>(
-        from: D,
+        deserializer: D,
     ) -> Result<BTreeMap<(Layer, Miss), u64>, D::Error> {
-        let rows = Vec::<(Layer, Miss, u64)>::deserialize(from)?;
-        Ok(rows.into_iter().map(|(layer, why, count)| ((layer, why), count)).collect())
+        let rows = Vec::<(Layer, Miss, u64)>::deserialize(deserializer)?;
+        Ok(rows.into_iter().map(|(layer, reason, count)| ((layer, reason), count)).collect())
     }
 }
 
@@ -173,8 +178,8 @@ impl fmt::Display for ArtifactReport {
             f,
             "promoted {promoted}, stored {stored}, not stored {not_stored}, removed {removed}"
         )?;
-        misses
-            .iter()
-            .try_for_each(|((layer, why), count)| write!(f, "\nmiss: {layer}: {why}: {count}"))
+        misses.iter().try_for_each(|((layer, reason), count)| {
+            write!(f, "\nmiss: {layer}: {reason}: {count}")
+        })
     }
 }

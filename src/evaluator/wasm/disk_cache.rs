@@ -1,9 +1,13 @@
-//! Compiled programs on this node's disk, so that a restart compiles nothing.
+//! Caches the native code of wasm programs on this node's disk, so that a restart compiles nothing.
 //!
-//! Each program is one file. It holds the native code, then facts about the code (see [`FACTS`]),
-//! then a keyed hash over both. The key never leaves the node, so the node only loads files that it
-//! wrote itself. Invariant: a file is mapped into memory only if its hash and its [`Fingerprint`]
-//! are right. Otherwise the file is removed, and the program is compiled again.
+//! Each program is one file, named after its [`Fingerprint`] (the program, engine and validation
+//! rules that the code was compiled for). The file holds the native code, a fixed-size trailer that
+//! describes it, and a MAC (keyed BLAKE3) over both. The code comes first, so that wasmtime can map
+//! the file directly. The key never leaves the node, so the node only loads files that it wrote
+//! itself.
+//!
+//! Invariant: code is loaded only if its MAC and fingerprint are right. Otherwise the file is
+//! removed and counts as a miss. That also covers files torn by a crash, so none is synced.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, Write};
@@ -13,34 +17,36 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use wasmtime::Engine;
 
+use super::artifact::{Artifact, Fingerprint};
 use super::cache_report::{Counters, Miss};
-use super::limits::ARTIFACT_BYTES;
+use super::limits::MAX_ARTIFACT_BYTES;
 use super::native_code::{self, Compiled};
 use super::validate::ProgramInfo;
 use crate::id::Digest;
 use crate::private_files;
 
 /// The extension of complete files.
-const FINISHED: &str = "aot";
+const EXTENSION: &str = "aot";
 /// The extension of files that are still being written.
-const UNFINISHED: &str = "unfinished";
-/// Bytes of the keyed hash.
-const TAG: usize = 32;
-/// Bytes that are read and hashed at a time: few enough for the processor's cache.
-const READ_CHUNK: usize = 256 * 1024;
-/// The beginning of the facts; the last byte is their version.
+const TEMP_EXTENSION: &str = "unfinished";
+/// The length of the MAC at the end of a file.
+const MAC_LEN: usize = 32;
+/// Bytes that are read and hashed at a time: few enough for the CPU cache.
+const READ_CHUNK_LEN: usize = 256 * 1024;
+/// The start of the trailer. The last byte is the format version.
 const MAGIC: [u8; 8] = *b"EMAOT\0\0\x02";
-/// Bytes of the facts: magic, program, engine, policy, bits of [`ProgramInfo`], length of the code.
-const FACTS: usize = 8 + 32 + 32 + 4 + 1 + 8;
+/// The trailer consists of the magic, the three fields of the [`Fingerprint`], the flags that
+/// validation found ([`ProgramInfo`]), and the length of the code. Integers are little-endian.
+const TRAILER_LEN: usize = 8 + 32 + 32 + 4 + 1 + 8;
 
-/// Where this node keeps compiled programs.
+/// Configures the disk cache of ahead-of-time (AOT) compiled programs.
 #[derive(Clone)]
 pub struct AotConfig {
-    /// A folder for nothing else. It is created if it is missing.
+    /// A directory that only the cache uses. It is created if it is missing.
     pub folder: PathBuf,
-    /// The key of the files' hashes: a secret of this node.
+    /// The secret key with which files are authenticated.
     pub key: [u8; 32],
-    /// Bytes of all files together. Beyond, the least recently used ones are removed.
+    /// The maximum size of all files together. The least recently used ones are evicted.
     pub bytes: u64,
 }
 
@@ -62,58 +68,29 @@ impl std::fmt::Debug for AotConfig {
     }
 }
 
-/// What native code was compiled for. The code runs only if all of this matches.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Fingerprint {
-    /// The digest of the wasm program.
-    pub(super) program: Digest,
-    /// The digest of the engine: compiler version, settings, processor features.
-    pub(super) engine: Digest,
-    /// The version of the validation rules, `limits::POLICY`.
-    pub(super) policy: u32,
-}
-
-impl Fingerprint {
-    /// The name of the file with the code, on this node's disk and in remotes.
-    pub(super) fn name(&self) -> Digest {
-        let mut hasher = blake3::Hasher::new_derive_key("evalmesh 2026-11-21 artifact name v1");
-        hasher
-            .update(self.program.as_bytes())
-            .update(self.engine.as_bytes())
-            .update(&self.policy.to_le_bytes());
-        Digest::from_bytes(*hasher.finalize().as_bytes())
-    }
-}
-
-/// Native code, with what validation found out about its program.
-#[derive(Debug)]
-pub(super) struct Artifact {
-    pub(super) info: ProgramInfo,
-    pub(super) code: Vec<u8>,
-}
-
-/// See the module's documentation.
+/// An open cache directory.
 #[derive(Debug)]
 pub(super) struct DiskCache {
     config: AotConfig,
-    /// The number of the next unfinished file, so that each has a name of its own.
-    next: AtomicU64,
-    /// Held while old files are removed.
+    /// Makes the names of temporary files unique.
+    next_temp_number: AtomicU64,
+    /// Held during eviction. A thread that finds it locked skips its own eviction.
     evicting: Mutex<()>,
 }
 
 impl DiskCache {
-    /// Opens the cache and removes files that a killed process left unfinished.
+    /// Opens the cache, and removes temporary files that an earlier process left behind.
     pub(super) fn open(config: AotConfig, counters: &Counters) -> io::Result<Self> {
         private_files::create_dir_all(&config.folder)?;
-        let cache = Self { config, next: AtomicU64::new(0), evicting: Mutex::new(()) };
+        let cache = Self { config, next_temp_number: AtomicU64::new(0), evicting: Mutex::new(()) };
         // Files of this process stay, since another evaluator may be writing them.
-        let own = format!("-{}-", std::process::id());
+        let own_pid = format!("-{}-", std::process::id());
         for entry in fs::read_dir(&cache.config.folder)? {
             let path = entry?.path();
-            let unfinished = path.extension().is_some_and(|extension| extension == UNFINISHED);
-            let is_own = path.file_name().is_some_and(|name| name.to_string_lossy().contains(&own));
-            if unfinished && !is_own {
+            let is_temp = path.extension().is_some_and(|extension| extension == TEMP_EXTENSION);
+            let is_own =
+                path.file_name().is_some_and(|name| name.to_string_lossy().contains(&own_pid));
+            if is_temp && !is_own {
                 cache.remove(&path, counters);
             }
         }
@@ -121,25 +98,29 @@ impl DiskCache {
         Ok(cache)
     }
 
-    /// Maps the code for this fingerprint.
+    /// Verifies and loads the code for a fingerprint. Removes the file if it is invalid.
     pub(super) fn load(
         &self,
         engine: &Engine,
-        wanted: &Fingerprint,
+        expected: &Fingerprint,
         counters: &Counters,
     ) -> Result<(Compiled, ProgramInfo), Miss> {
-        let path = self.path(&wanted.name());
-        let loaded = self.open_checked(&path).and_then(|(file, len, facts)| {
-            // Eviction goes by this time. If it cannot be set, the file is only evicted earlier.
+        let path = self.path(&expected.name());
+        let loaded = self.open_verified(&path).and_then(|(file, code_len, trailer)| {
+            // The modification time records the last use. A failure only causes earlier eviction.
             drop(file.set_modified(now()));
-            let info = parse(&facts, wanted, len)?;
-            let compiled = native_code::map(engine, file, len, info.component)?;
+            let info = parse_trailer(&trailer, expected, code_len)?;
+            let compiled = native_code::load_file(engine, file, code_len, info.is_component)?;
             Ok((compiled, info))
         });
         if let Err(why) = &loaded
             && !matches!(why, Miss::Absent | Miss::Unreadable)
         {
-            tracing::warn!(file = %path.display(), %why, "compiled code on disk is unusable and is removed");
+            tracing::warn!(
+                file = %path.display(),
+                %why,
+                "compiled code on disk is unusable and is removed"
+            );
             self.remove(&path, counters);
         }
         loaded
@@ -148,25 +129,25 @@ impl DiskCache {
     /// Writes code to a file, which appears complete or not at all.
     pub(super) fn store(
         &self,
-        made_for: &Fingerprint,
+        fingerprint: &Fingerprint,
         artifact: &Artifact,
         counters: &Counters,
     ) -> io::Result<()> {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let unfinished = format!("wasm-{}-{number}.{UNFINISHED}", std::process::id());
-        let unfinished = self.config.folder.join(unfinished);
-        let facts = facts(made_for, artifact.info, artifact.code.len() as u64);
+        let number = self.next_temp_number.fetch_add(1, Ordering::Relaxed);
+        let temp_name = format!("wasm-{}-{number}.{TEMP_EXTENSION}", std::process::id());
+        let temp_path = self.config.folder.join(temp_name);
+        let trailer = encode_trailer(fingerprint, artifact.info, artifact.code.len() as u64);
         let mut hasher = blake3::Hasher::new_keyed(&self.config.key);
-        hasher.update(&artifact.code).update(&facts);
-        let file = private_files::options().write(true).create_new(true).open(&unfinished);
+        hasher.update(&artifact.code).update(&trailer);
+        let file = private_files::options().write(true).create_new(true).open(&temp_path);
         let written = file.and_then(|mut file| {
             file.write_all(&artifact.code)?;
-            file.write_all(&facts)?;
+            file.write_all(&trailer)?;
             file.write_all(hasher.finalize().as_bytes())
         });
-        let stored = written.and_then(|()| fs::rename(&unfinished, self.path(&made_for.name())));
+        let stored = written.and_then(|()| fs::rename(&temp_path, self.path(&fingerprint.name())));
         if stored.is_err() {
-            drop(fs::remove_file(&unfinished));
+            drop(fs::remove_file(&temp_path));
         } else {
             self.evict(counters);
         }
@@ -174,32 +155,34 @@ impl DiskCache {
     }
 
     fn path(&self, name: &Digest) -> PathBuf {
-        self.config.folder.join(format!("{name}.{FINISHED}"))
+        self.config.folder.join(format!("{name}.{EXTENSION}"))
     }
 
-    /// Opens a file and checks its hash. Returns it with the length of the code and the facts.
-    fn open_checked(&self, path: &Path) -> Result<(File, u64, Vec<u8>), Miss> {
+    /// Opens a file and verifies its MAC. Returns the file, the length of its code, and its
+    /// trailer.
+    fn open_verified(&self, path: &Path) -> Result<(File, u64, Vec<u8>), Miss> {
         let mut file = File::open(path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Miss::Absent,
             _ => Miss::Unreadable,
         })?;
-        let all = file.metadata().map_err(|_| Miss::Unreadable)?.len();
-        let len = all.checked_sub((FACTS + TAG) as u64).ok_or(Miss::Truncated)?;
-        if len > ARTIFACT_BYTES {
+        let file_len = file.metadata().map_err(|_| Miss::Unreadable)?.len();
+        let code_len =
+            file_len.checked_sub((TRAILER_LEN + MAC_LEN) as u64).ok_or(Miss::Truncated)?;
+        if code_len > MAX_ARTIFACT_BYTES {
             return Err(Miss::TooLarge);
         }
         let mut hasher = blake3::Hasher::new_keyed(&self.config.key);
-        hash_exactly(&mut file, len, &mut hasher)?;
-        let (mut facts, mut tag) = (vec![0; FACTS], [0; TAG]);
-        file.read_exact(&mut facts)
-            .and_then(|()| file.read_exact(&mut tag))
+        hash_exactly(&mut file, code_len, &mut hasher)?;
+        let (mut trailer, mut mac) = (vec![0; TRAILER_LEN], [0; MAC_LEN]);
+        file.read_exact(&mut trailer)
+            .and_then(|()| file.read_exact(&mut mac))
             .map_err(|_| Miss::Truncated)?;
         // This comparison takes constant time.
-        if hasher.update(&facts).finalize() != blake3::Hash::from_bytes(tag) {
+        if hasher.update(&trailer).finalize() != blake3::Hash::from_bytes(mac) {
             return Err(Miss::NotAuthentic);
         }
         file.rewind().map_err(|_| Miss::Unreadable)?;
-        Ok((file, len, facts))
+        Ok((file, code_len, trailer))
     }
 
     /// Removes the least recently used files until the others fit into [`AotConfig::bytes`].
@@ -208,11 +191,11 @@ impl DiskCache {
         let Ok(entries) = fs::read_dir(&self.config.folder) else { return };
         let finished = entries
             .flatten()
-            .filter(|entry| entry.path().extension().is_some_and(|e| e == FINISHED));
+            .filter(|entry| entry.path().extension().is_some_and(|e| e == EXTENSION));
         let mut files: Vec<_> = finished
             .filter_map(|entry| {
-                let data = entry.metadata().ok()?;
-                Some((data.modified().ok()?, data.len(), entry.path()))
+                let metadata = entry.metadata().ok()?;
+                Some((metadata.modified().ok()?, metadata.len(), entry.path()))
             })
             .collect();
         files.sort();
@@ -229,20 +212,20 @@ impl DiskCache {
     fn remove(&self, path: &Path, counters: &Counters) {
         debug_assert!(path.starts_with(&self.config.folder), "only own files are removed");
         if fs::remove_file(path).is_ok() {
-            counters.count(|report| report.removed += 1);
+            counters.update(|report| report.removed += 1);
         }
     }
 }
 
 /// Hashes the next `len` bytes of a file.
 fn hash_exactly(file: &mut File, len: u64, hasher: &mut blake3::Hasher) -> Result<(), Miss> {
-    let mut buffer = vec![0; READ_CHUNK];
-    let mut left = len;
-    while left > 0 {
-        let chunk = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
+    let mut buffer = vec![0; READ_CHUNK_LEN];
+    let mut remaining = len;
+    while remaining > 0 {
+        let chunk = buffer.len().min(usize::try_from(remaining).unwrap_or(usize::MAX));
         file.read_exact(&mut buffer[..chunk]).map_err(|_| Miss::Truncated)?;
         hasher.update(&buffer[..chunk]);
-        left -= chunk as u64;
+        remaining -= chunk as u64;
     }
     Ok(())
 }
@@ -252,20 +235,25 @@ fn now() -> std::time::SystemTime {
     std::time::SystemTime::now()
 }
 
-fn facts(made_for: &Fingerprint, info: ProgramInfo, code_len: u64) -> Vec<u8> {
-    let mut facts = Vec::with_capacity(FACTS);
-    facts.extend(MAGIC);
-    facts.extend(made_for.program.as_bytes());
-    facts.extend(made_for.engine.as_bytes());
-    facts.extend(made_for.policy.to_le_bytes());
-    facts.push(info.bits());
-    facts.extend(code_len.to_le_bytes());
-    facts
+fn encode_trailer(fingerprint: &Fingerprint, info: ProgramInfo, code_len: u64) -> Vec<u8> {
+    let mut trailer = Vec::with_capacity(TRAILER_LEN);
+    trailer.extend(MAGIC);
+    trailer.extend(fingerprint.program.as_bytes());
+    trailer.extend(fingerprint.engine.as_bytes());
+    trailer.extend(fingerprint.policy.to_le_bytes());
+    trailer.push(info.to_bits());
+    trailer.extend(code_len.to_le_bytes());
+    trailer
 }
 
-/// Parses facts. Returns an error if they are about another program, engine or policy.
-fn parse(facts: &[u8], wanted: &Fingerprint, code_len: u64) -> Result<ProgramInfo, Miss> {
-    let mut rest = facts;
+/// Parses a trailer and checks it against the expected fingerprint and length. [`Miss::Truncated`]
+/// stands for any malformed trailer.
+fn parse_trailer(
+    trailer: &[u8],
+    expected: &Fingerprint,
+    code_len: u64,
+) -> Result<ProgramInfo, Miss> {
+    let mut rest = trailer;
     let mut take = |len: usize| {
         let (part, tail) = rest.split_at_checked(len).ok_or(Miss::Truncated)?;
         rest = tail;
@@ -279,8 +267,8 @@ fn parse(facts: &[u8], wanted: &Fingerprint, code_len: u64) -> Result<ProgramInf
     let policy = u32::from_le_bytes(take(4)?.try_into().map_err(|_| Miss::Truncated)?);
     let bits = take(1)?[0];
     let found_len = u64::from_le_bytes(take(8)?.try_into().map_err(|_| Miss::Truncated)?);
-    if (Fingerprint { program, engine, policy }) != *wanted || found_len != code_len {
+    if (Fingerprint { program, engine, policy }) != *expected || found_len != code_len {
         return Err(Miss::OtherFingerprint);
     }
-    ProgramInfo::of(bits).ok_or(Miss::Truncated)
+    ProgramInfo::from_bits(bits).ok_or(Miss::Truncated)
 }

@@ -1,96 +1,102 @@
-//! Calls exported functions of modules: functions on bytes, or functions of numbers.
+//! Calls the exported functions of core modules that are not WASI commands. There are two calling
+//! conventions, and with both the result becomes the standard output of the evaluation.
 //!
-//! On bytes: `alloc(len)` returns the address for the input, then `run(ptr, len)` returns address
-//! and length of the output as `ptr << 32 | len`. An address outside the module's memory is a trap.
+//! A *bytes function* receives the request's standard input. The host calls the module's
+//! `alloc(len)`, copies the input to the returned address, and calls one of these:
 //!
-//! Of numbers: each argument is parsed by the type of its parameter, and each result is printed on
-//! a line. Integers are printed as signed ones, floats as the shortest decimal that parses to the
-//! same float, and every NaN as `NaN`.
+//! - `run(ptr, len) -> i64` returns the location of its output as `ptr << 32 | len`.
+//! - `filter(ptr, len) -> i32` returns 1 to accept the input and 0 to reject it.
+//! - `observe(ptr, len)` returns nothing.
+//!
+//! A *numeric function* receives the request's arguments, parsed by the types of its parameters.
+//! Each result is printed on a line: integers as signed, floats as the shortest decimal that
+//! round-trips, and every NaN as `NaN`.
 
 use std::fmt::Write as _;
 
 use bytes::Bytes;
 use wasmtime::{Error, FuncType, Instance, Result, Store, Val, ValType};
 
-use super::program::{BytesCall, BytesEntry};
-use super::run::{State, Stop};
+use super::program::{BytesCall, BytesFunction};
+use super::store_data::StoreData;
+use super::termination::{Stop, contract_violation};
 use crate::error::{LimitHit, Refusal};
-use crate::reply::TrapCode;
 
 /// The output of a filter that returns 1.
 pub(in crate::evaluator) const ACCEPTED: &[u8] = b"1\n";
 /// The output of a filter that returns 0.
 pub(in crate::evaluator) const REJECTED: &[u8] = b"0\n";
 
-/// Calls a function on bytes and returns its output, which may have at most `bound` bytes. The
-/// output of a filter is [`ACCEPTED`] or [`REJECTED`].
-pub(super) fn bytes(
-    store: &mut Store<State>,
+/// Calls a bytes function and returns its output. A pointer outside the module's memory is a trap,
+/// and a result of `run` with more than `max_output` bytes is a limit error.
+pub(super) fn call_with_bytes(
+    store: &mut Store<StoreData>,
     instance: Instance,
     call: &BytesCall,
     input: &[u8],
-    bound: u64,
+    max_output: u64,
 ) -> Result<Bytes> {
-    let broken = |why| Error::new(Stop::Trap(TrapCode::Contract, why));
-    let gone = || broken("an export is gone");
-    let export = |store: &mut Store<State>, export| {
-        instance.get_module_export(store, export).ok_or_else(gone)
+    // Not expected: the exports were checked when `call` was resolved.
+    let missing = || contract_violation("an export is missing");
+    let export = |store: &mut Store<StoreData>, export| {
+        instance.get_module_export(store, export).ok_or_else(missing)
     };
     let alloc =
-        export(store, &call.alloc)?.into_func().ok_or_else(gone)?.typed::<u32, u32>(&*store)?;
-    let memory = export(store, &call.memory)?.into_memory().ok_or_else(gone)?;
-    let function = export(store, &call.function)?.into_func().ok_or_else(gone)?;
-    let len =
-        u32::try_from(input.len()).map_err(|_| broken("the input is larger than any memory"))?;
-    let at = alloc.call(&mut *store, len)?;
-    let input_range = range(at, len, memory.data_size(&*store))
-        .ok_or_else(|| broken("alloc: outside its memory"))?;
+        export(store, &call.alloc)?.into_func().ok_or_else(missing)?.typed::<u32, u32>(&*store)?;
+    let memory = export(store, &call.memory)?.into_memory().ok_or_else(missing)?;
+    let function = export(store, &call.function)?.into_func().ok_or_else(missing)?;
+    let len = u32::try_from(input.len())
+        .map_err(|_| contract_violation("the input is larger than any memory"))?;
+    let ptr = alloc.call(&mut *store, len)?;
+    let input_range = checked_range(ptr, len, memory.data_size(&*store))
+        .ok_or_else(|| contract_violation("alloc: outside its memory"))?;
     memory.data_mut(&mut *store)[input_range].copy_from_slice(input);
-    let result = match call.entry {
-        BytesEntry::Run => {
-            function.typed::<(u32, u32), u64>(&*store)?.call(&mut *store, (at, len))?
+    let result = match call.kind {
+        BytesFunction::Run => {
+            function.typed::<(u32, u32), u64>(&*store)?.call(&mut *store, (ptr, len))?
         }
-        BytesEntry::Filter => {
+        BytesFunction::Filter => {
             let filter = function.typed::<(u32, u32), u32>(&*store)?;
-            return match filter.call(&mut *store, (at, len))? {
+            return match filter.call(&mut *store, (ptr, len))? {
                 0 => Ok(Bytes::from_static(REJECTED)),
                 1 => Ok(Bytes::from_static(ACCEPTED)),
-                _ => Err(broken("filter: a verdict other than 0 and 1")),
+                _ => Err(contract_violation("filter: a verdict other than 0 and 1")),
             };
         }
-        BytesEntry::Observe => {
-            function.typed::<(u32, u32), ()>(&*store)?.call(&mut *store, (at, len))?;
+        BytesFunction::Observe => {
+            function.typed::<(u32, u32), ()>(&*store)?.call(&mut *store, (ptr, len))?;
             return Ok(Bytes::new());
         }
     };
     #[expect(clippy::cast_possible_truncation, reason = "the two halves of the result")]
-    let (at, len) = ((result >> 32) as u32, result as u32);
+    let (ptr, len) = ((result >> 32) as u32, result as u32);
     let data = memory.data(&*store);
-    let output_range =
-        range(at, len, data.len()).ok_or_else(|| broken("run: a result outside its memory"))?;
-    if u64::from(len) > bound {
-        return Err(Error::new(Stop::from(LimitHit::Output { bound })));
+    let output_range = checked_range(ptr, len, data.len())
+        .ok_or_else(|| contract_violation("run: a result outside its memory"))?;
+    if u64::from(len) > max_output {
+        return Err(Error::new(Stop::from(LimitHit::Output { bound: max_output })));
     }
     Ok(Bytes::copy_from_slice(&data[output_range]))
 }
 
 /// The range of `len` bytes at an address. `None` if it does not fit into a memory of this size.
-fn range(at: u32, len: u32, size: usize) -> Option<std::ops::Range<usize>> {
-    let (start, end) = (at as usize, (at as usize).checked_add(len as usize)?);
-    (end <= size).then_some(start..end)
+fn checked_range(ptr: u32, len: u32, memory_size: usize) -> Option<std::ops::Range<usize>> {
+    let (start, end) = (ptr as usize, (ptr as usize).checked_add(len as usize)?);
+    (end <= memory_size).then_some(start..end)
 }
 
 /// Parses arguments by the types of the parameters.
-pub(super) fn arguments(ty: &FuncType, args: &[String]) -> Result<Vec<Val>, Refusal> {
+pub(super) fn parse_arguments(ty: &FuncType, args: &[String]) -> Result<Vec<Val>, Refusal> {
     if ty.params().len() != args.len() {
         let why = format!("it takes {} and got {}", ty.params().len(), args.len());
         return Err(Refusal::Arguments(why));
     }
-    ty.params().zip(args).map(|(ty, text)| number(&ty, text)).collect()
+    ty.params().zip(args).map(|(ty, text)| parse_number(&ty, text)).collect()
 }
 
-/// Parses a number. Integers may be signed or unsigned.
-fn number(ty: &ValType, text: &str) -> Result<Val, Refusal> {
+/// Parses a number. Integers may be signed or unsigned, and NaNs are made canonical. An error
+/// quotes only the start of the text.
+fn parse_number(ty: &ValType, text: &str) -> Result<Val, Refusal> {
     let value = match ty {
         ValType::I32 => text
             .parse::<i32>()
@@ -117,12 +123,12 @@ fn number(ty: &ValType, text: &str) -> Result<Val, Refusal> {
     })
 }
 
-/// A module without `_start` may export this function. It is called before any other.
+/// The optional initializer of a WASI reactor module. It is called before a numeric function.
 const INITIALIZE: &str = "_initialize";
 
 /// Calls a function with numbers and prints its results.
-pub(super) fn call(
-    store: &mut Store<State>,
+pub(super) fn call_with_numbers(
+    store: &mut Store<StoreData>,
     instance: Instance,
     name: &str,
     ty: &FuncType,
@@ -135,7 +141,7 @@ pub(super) fn call(
     }
     let function = instance
         .get_func(&mut *store, name)
-        .ok_or_else(|| Error::new(Stop::Trap(TrapCode::Contract, "the entry is gone")))?;
+        .ok_or_else(|| contract_violation("the entry point is missing"))?;
     let mut results = vec![Val::I32(0); ty.results().len()];
     function.call(store, args, &mut results)?;
     let mut text = String::new();

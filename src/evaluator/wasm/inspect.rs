@@ -1,7 +1,8 @@
-//! Describes a wasm file without compiling or running it: its kind, imports, exports and needs, and
-//! whether a node with these limits would run it.
+//! Describes a wasm file for `evalmesh inspect`, without compiling or running it: its kind,
+//! imports, exports and resource needs, and whether a node would accept it.
 //!
-//! A malformed file is described as far as it can be parsed.
+//! A malformed file is described as far as it can be parsed. Lists and texts are truncated, so that
+//! a hostile file cannot produce a huge report.
 
 use std::fmt;
 
@@ -11,7 +12,7 @@ use wasmparser::{
     KnownCustom, Name, Parser, Payload, TypeRef, ValType,
 };
 
-use super::limits::{SHOWN, WasmLimits};
+use super::limits::{MAX_INSPECTED_ITEMS, MAX_INSPECTED_TEXT_BYTES, WasmLimits};
 use super::validate;
 use super::wasi;
 use crate::error::Refusal;
@@ -35,19 +36,20 @@ pub struct Inspection {
     pub metadata: Vec<Item>,
     /// What it needs to run.
     pub needs: Needs,
-    /// Why a node would not run it, if so.
+    /// Why validation rejects the file. `None` if a node would accept it.
     pub refused: Option<Refusal>,
 }
 
-/// The kind of a program, or guest. It decides how the program can be called.
+/// The kind of a wasm program, which decides how it is called.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum GuestKind {
     /// A WASI preview 1 program with `_start`.
     Command,
-    /// A module with `memory`, `alloc` and `run`: a function on bytes.
+    /// A filter in the Unix sense: a module without imports whose `run(ptr, len)` maps input bytes
+    /// to output bytes. It also exports `memory`, and `alloc` to make room for the input.
     Filter,
-    /// A module whose exports are called with numbers.
+    /// A module with exported functions whose parameters and results are all numbers.
     PlainExports,
     /// A module without a function that could be called.
     Library,
@@ -70,12 +72,12 @@ impl fmt::Display for GuestKind {
     }
 }
 
-/// A name with its type or value.
+/// An import, an export or an entry of metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Item {
     /// The name.
     pub name: String,
-    /// Its type or value.
+    /// The type of an import or export, such as `func (i32) -> i32`, or the value of metadata.
     pub what: String,
 }
 
@@ -84,7 +86,7 @@ pub struct Item {
 pub struct Needs {
     /// Initial bytes of memory.
     pub memory: u64,
-    /// Maximum bytes of memory, if it declares one.
+    /// Maximum bytes of memory, if declared. With several memories, that of the last one.
     pub memory_maximum: Option<u64>,
     /// Initial table elements.
     pub table_elements: u64,
@@ -96,15 +98,15 @@ pub struct Needs {
     pub data: u64,
 }
 
-/// Inspects a file. `refused` says whether a node with these limits would run it.
+/// Inspects a file, and validates it as a node with these limits would.
 #[must_use]
 pub fn inspect(bytes: &[u8], limits: &WasmLimits) -> Inspection {
-    let mut gathered = Gathered::default();
-    // Validation finds the same error, and `refused` contains it.
-    let _ = gathered.read(bytes);
+    let mut inspector = Inspector::default();
+    // A parse error is ignored here, because validation reports it below.
+    let _ = inspector.read(bytes);
     let refused = validate::validate(bytes, limits).err();
-    let kind = gathered.kind(bytes);
-    let Gathered { imports, exports, metadata, needs, .. } = gathered;
+    let kind = inspector.kind(bytes);
+    let Inspector { imports, exports, metadata, needs, .. } = inspector;
     Inspection {
         digest: Digest::of(bytes),
         bytes: bytes.len() as u64,
@@ -117,45 +119,45 @@ pub fn inspect(bytes: &[u8], limits: &WasmLimits) -> Inspection {
     }
 }
 
-/// What was read of a file so far.
+/// Collects the parts of an [`Inspection`] in one pass over the sections.
 #[derive(Default)]
-struct Gathered {
-    component: bool,
+struct Inspector {
+    is_component: bool,
     /// How many modules and components contain the current section.
     depth: usize,
-    /// The types of the current module. `None` for a type that is no function.
+    /// The types of the current module. `None` for one that is not a function type.
     types: Vec<Option<FuncType>>,
     /// For each function its index in `types`, imported functions first.
-    functions: Vec<u32>,
+    function_types: Vec<u32>,
     imports: Vec<Item>,
     exports: Vec<Item>,
     metadata: Vec<Item>,
     needs: Needs,
     /// How many exported functions have only numbers as parameters and results.
-    callable: usize,
+    numeric_exports: usize,
 }
 
-impl Gathered {
+impl Inspector {
     fn read(&mut self, bytes: &[u8]) -> Result<(), BinaryReaderError> {
         for payload in Parser::new(0).parse_all(bytes) {
             let payload = payload?;
             match &payload {
                 Payload::Version { encoding, .. } => {
-                    self.component |= *encoding == Encoding::Component;
+                    self.is_component |= *encoding == Encoding::Component;
                     self.depth += 1;
                 }
                 Payload::End(_) => {
                     self.depth -= 1;
                     // The next section belongs to the component around it.
                     self.types.clear();
-                    self.functions.clear();
+                    self.function_types.clear();
                 }
                 _ => {}
             }
-            if !self.component {
-                self.module_section(&payload)?;
+            if !self.is_component {
+                self.read_module_section(&payload)?;
             } else if self.depth == 1 {
-                self.component_section(&payload)?;
+                self.read_component_section(&payload)?;
             } else {
                 self.add_needs(&payload)?;
             }
@@ -163,8 +165,8 @@ impl Gathered {
         Ok(())
     }
 
-    /// Reads a section of a module that is no part of a component.
-    fn module_section(&mut self, payload: &Payload<'_>) -> Result<(), BinaryReaderError> {
+    /// Reads a section of a standalone core module.
+    fn read_module_section(&mut self, payload: &Payload<'_>) -> Result<(), BinaryReaderError> {
         match payload {
             Payload::TypeSection(types) => {
                 for group in types.clone() {
@@ -180,60 +182,64 @@ impl Gathered {
                 for import in imports.clone().into_imports() {
                     let import = import?;
                     if let TypeRef::Func(ty) = import.ty {
-                        self.functions.push(ty);
+                        self.function_types.push(ty);
                     }
                     let what = match import.ty {
                         TypeRef::Func(ty) => self.signature(ty),
                         other => format!("{other:?}"),
                     };
-                    push(&mut self.imports, format!("{}::{}", import.module, import.name), what);
+                    push_bounded(
+                        &mut self.imports,
+                        format!("{}::{}", import.module, import.name),
+                        what,
+                    );
                 }
             }
             Payload::FunctionSection(functions) => {
                 for ty in functions.clone() {
-                    self.functions.push(ty?);
+                    self.function_types.push(ty?);
                 }
             }
             Payload::ExportSection(exports) => {
                 for export in exports.clone() {
                     let export = export?;
                     let what = match export.kind {
-                        ExternalKind::Func => self.exported_function(export.index),
+                        ExternalKind::Func => self.read_exported_function(export.index),
                         other => format!("{other:?}").to_lowercase(),
                     };
-                    push(&mut self.exports, export.name.to_owned(), what);
+                    push_bounded(&mut self.exports, export.name.to_owned(), what);
                 }
             }
-            Payload::CustomSection(section) => self.custom_section(section.as_known())?,
+            Payload::CustomSection(section) => self.read_custom_section(section.as_known())?,
             _ => {}
         }
         self.add_needs(payload)
     }
 
     /// Reads a section of the outermost component.
-    fn component_section(&mut self, payload: &Payload<'_>) -> Result<(), BinaryReaderError> {
+    fn read_component_section(&mut self, payload: &Payload<'_>) -> Result<(), BinaryReaderError> {
         match payload {
             Payload::ComponentImportSection(imports) => {
                 for import in imports.clone() {
                     let import = import?;
-                    push(
+                    push_bounded(
                         &mut self.imports,
                         import.name.name.to_owned(),
-                        kind_of(&import.ty).to_owned(),
+                        import_kind(&import.ty).to_owned(),
                     );
                 }
             }
             Payload::ComponentExportSection(exports) => {
                 for export in exports.clone() {
                     let export = export?;
-                    push(
+                    push_bounded(
                         &mut self.exports,
                         export.name.name.to_owned(),
                         format!("{:?}", export.kind).to_lowercase(),
                     );
                 }
             }
-            Payload::CustomSection(section) => self.custom_section(section.as_known())?,
+            Payload::CustomSection(section) => self.read_custom_section(section.as_known())?,
             _ => {}
         }
         Ok(())
@@ -254,10 +260,10 @@ impl Gathered {
             Payload::MemorySection(memories) => {
                 for memory in memories.clone() {
                     let memory = memory?;
-                    let initial = memory.initial.saturating_mul(validate::PAGE);
+                    let initial = memory.initial.saturating_mul(validate::PAGE_BYTES);
                     self.needs.memory = self.needs.memory.saturating_add(initial);
                     self.needs.memory_maximum =
-                        memory.maximum.map(|pages| pages.saturating_mul(validate::PAGE));
+                        memory.maximum.map(|pages| pages.saturating_mul(validate::PAGE_BYTES));
                 }
             }
             Payload::CodeSectionStart { size, .. } => self.needs.code += u64::from(*size),
@@ -268,12 +274,12 @@ impl Gathered {
     }
 
     /// Reads the module's name and the tools that made it.
-    fn custom_section(&mut self, section: KnownCustom<'_>) -> Result<(), BinaryReaderError> {
+    fn read_custom_section(&mut self, section: KnownCustom<'_>) -> Result<(), BinaryReaderError> {
         match section {
             KnownCustom::Name(names) => {
                 for name in names {
                     if let Name::Module { name, .. } = name? {
-                        push(&mut self.metadata, "name".to_owned(), name.to_owned());
+                        push_bounded(&mut self.metadata, "name".to_owned(), name.to_owned());
                     }
                 }
             }
@@ -282,7 +288,7 @@ impl Gathered {
                     let field = field?;
                     for value in field.values {
                         let value = value?;
-                        push(
+                        push_bounded(
                             &mut self.metadata,
                             field.name.to_owned(),
                             format!("{} {}", value.name, value.version),
@@ -295,20 +301,21 @@ impl Gathered {
         Ok(())
     }
 
-    /// Returns the type of an exported function as text. Counts the function if it is callable.
-    fn exported_function(&mut self, function: u32) -> String {
-        let ty = self.functions.get(function as usize).copied();
-        let numbers = |ty: &FuncType| {
+    /// Returns the signature of an exported function, and updates `numeric_exports`.
+    fn read_exported_function(&mut self, function: u32) -> String {
+        let ty = self.function_types.get(function as usize).copied();
+        let has_only_numbers = |ty: &FuncType| {
             ty.params().iter().chain(ty.results()).all(|value| {
                 matches!(value, ValType::I32 | ValType::I64 | ValType::F32 | ValType::F64)
             })
         };
-        let is_callable =
-            ty.and_then(|ty| self.types.get(ty as usize)?.as_ref()).is_some_and(numbers);
-        self.callable += usize::from(is_callable);
+        let is_numeric =
+            ty.and_then(|ty| self.types.get(ty as usize)?.as_ref()).is_some_and(has_only_numbers);
+        self.numeric_exports += usize::from(is_numeric);
         ty.map_or_else(|| "func".to_owned(), |ty| self.signature(ty))
     }
 
+    /// Formats the function type with this index. [`Self::kind`] matches on the text.
     fn signature(&self, ty: u32) -> String {
         let Some(Some(ty)) = self.types.get(ty as usize) else { return "func".to_owned() };
         let list = |values: &[ValType]| {
@@ -327,11 +334,11 @@ impl Gathered {
         };
         if !bytes.starts_with(b"\0asm") {
             GuestKind::Unknown
-        } else if self.component {
+        } else if self.is_component {
             GuestKind::Component
         } else if exports(wasi::START, "func") {
             GuestKind::Command
-        } else if self.callable == 0 {
+        } else if self.numeric_exports == 0 {
             GuestKind::Library
         } else if self.imports.is_empty()
             && exports("memory", "memory")
@@ -346,7 +353,7 @@ impl Gathered {
 }
 
 /// What a component imports, in a word.
-fn kind_of(ty: &ComponentTypeRef) -> &'static str {
+fn import_kind(ty: &ComponentTypeRef) -> &'static str {
     match ty {
         ComponentTypeRef::Module(_) => "module",
         ComponentTypeRef::Func(_) => "func",
@@ -357,11 +364,11 @@ fn kind_of(ty: &ComponentTypeRef) -> &'static str {
     }
 }
 
-/// Adds an item, unless the list is full. Long texts are cut.
-fn push(items: &mut Vec<Item>, mut name: String, mut what: String) {
-    if items.len() < SHOWN {
+/// Adds an item, unless the list is full. Long texts are truncated.
+fn push_bounded(items: &mut Vec<Item>, mut name: String, mut what: String) {
+    if items.len() < MAX_INSPECTED_ITEMS {
         for text in [&mut name, &mut what] {
-            text.truncate(text.floor_char_boundary(SHOWN));
+            text.truncate(text.floor_char_boundary(MAX_INSPECTED_TEXT_BYTES));
         }
         items.push(Item { name, what });
     }
@@ -375,13 +382,14 @@ fn as_text<S: serde::Serializer>(digest: &Digest, serializer: S) -> Result<S::Ok
 mod tests {
     use super::*;
 
-    fn look(text: &str) -> Inspection {
+    fn inspect_wat(text: &str) -> Inspection {
         inspect(&wat::parse_str(text).unwrap(), &WasmLimits::default())
     }
 
     #[test]
     fn each_kind_is_recognised() {
-        let filter = r#"(memory (export "memory") 1) (func (export "alloc") (param i32) (result i32) (i32.const 0))
+        let filter = r#"(memory (export "memory") 1)
+            (func (export "alloc") (param i32) (result i32) (i32.const 0))
             (func (export "run") (param i32 i32) (result i64) (i64.const 0))"#;
         let kinds = [
             (format!("(module {filter})"), GuestKind::Filter),
@@ -392,7 +400,7 @@ mod tests {
             ("(component)".to_owned(), GuestKind::Component),
         ];
         for (text, kind) in kinds {
-            assert_eq!(look(&text).kind, kind, "{text}");
+            assert_eq!(inspect_wat(&text).kind, kind, "{text}");
         }
         let text = inspect(b"#!/bin/sh", &WasmLimits::default());
         assert_eq!(text.kind, GuestKind::Unknown);
@@ -401,9 +409,11 @@ mod tests {
 
     #[test]
     fn an_inspection_lists_needs_and_the_reason_of_a_refusal() {
-        let found = look(
-            "(module $m (import \"env\" \"socket\" (func (param i32))) (memory 2 9) (table 7 funcref)
-                (data (i32.const 0) \"abc\") (func (export \"f\") (param i64 f32) (result i32) (i32.const 1)))",
+        let found = inspect_wat(
+            "(module $m (import \"env\" \"socket\" (func (param i32))) (memory 2 9)
+             (table 7 funcref)
+                (data (i32.const 0) \"abc\")
+                (func (export \"f\") (param i64 f32) (result i32) (i32.const 1)))",
         );
         let item = |name: &str, what: &str| Item { name: name.to_owned(), what: what.to_owned() };
         assert_eq!(found.imports, [item("env::socket", "func (i32)")]);
@@ -416,20 +426,20 @@ mod tests {
         );
         let refusal = Refusal::Import { module: "env".to_owned(), name: "socket".to_owned() };
         assert_eq!(found.refused, Some(refusal));
-        assert_eq!(look("(module (func (export \"f\")))").refused, None);
+        assert_eq!(inspect_wat("(module (func (export \"f\")))").refused, None);
     }
 
     #[test]
     fn damaged_files_are_described_as_far_as_they_can_be_parsed() {
         let guest = include_bytes!("../../../examples/guests/wordfreq.wasm");
-        let look = |len: usize| inspect(&guest[..len], &WasmLimits::default());
+        let inspect_prefix = |len: usize| inspect(&guest[..len], &WasmLimits::default());
         for len in 0..600 {
-            assert_eq!(look(len).bytes, len as u64, "{len} bytes");
+            assert_eq!(inspect_prefix(len).bytes, len as u64, "{len} bytes");
         }
         // These are cut within the code or the data section.
         for len in (guest.len() / 2..guest.len()).step_by(97) {
-            assert!(look(len).refused.is_some(), "{len} bytes are no module");
-            assert_eq!(look(len).kind, GuestKind::Command);
+            assert!(inspect_prefix(len).refused.is_some(), "{len} bytes are no module");
+            assert_eq!(inspect_prefix(len).kind, GuestKind::Command);
         }
         assert_eq!(inspect(guest, &WasmLimits::default()).refused, None);
     }

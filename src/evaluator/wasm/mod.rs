@@ -1,22 +1,33 @@
-//! The wasm evaluator: WebAssembly programs on wasmtime, with a deterministic WASI preview 1.
+//! The wasm evaluator: runs WebAssembly programs on wasmtime, with a deterministic WASI preview 1.
 //!
-//! A program is validated (`validate`), compiled once (`compile`, `cache`), and runs in a new
-//! instance for each evaluation (`run`). It is a WASI command (`wasi`), a module whose functions
-//! are called directly (`functions`), or a component (`component`). Invariant: a reply depends on
-//! the request alone. So programs see a virtual clock and seeded random numbers. If a program
-//! reaches a limit of this node, the evaluation ends with an error that the program cannot observe.
-//! `docs/wasm.md` describes everything that a program can rely on.
+//! An evaluation looks its program up in `cache`. On a miss, `compile` has it validated
+//! (`validate`) and compiled (`worker`) on other threads. Then `run` calls it in a fresh instance.
+//! A program is a WASI command (`wasi`), a module whose functions are called directly
+//! (`functions`), or a component (`component`).
+//!
+//! A request's [`Class`] says where its reply must be reproducible. This evaluator supports two,
+//! each with its own compiler settings (*flavour*) and its own engine and linker (*toolchain*):
+//! `Portable`, which is bit-identical everywhere, and the faster [`WasmEvaluator::native_class`].
+//!
+//! Invariant: a reply depends on the request alone. Programs see a virtual clock and seeded random
+//! numbers. If a program reaches a limit of this node, the evaluation ends with an error that the
+//! program cannot observe. `docs/wasm.md` describes everything that a program can rely on.
 
+mod artifact;
 mod budget;
 mod cache;
 mod cache_report;
 mod compile;
 #[cfg(feature = "component")]
 mod component;
+mod deadline;
+mod digest_cache;
 mod disk_cache;
 mod engine;
 pub(super) mod functions;
+mod host_call;
 mod inspect;
+mod limiter;
 mod limits;
 mod native_code;
 mod nested;
@@ -26,46 +37,53 @@ mod remote_cache;
 #[cfg(feature = "artifacts-http")]
 mod remote_http;
 mod run;
+mod setup;
+mod store_data;
+mod termination;
 #[cfg(test)]
 mod tests;
+mod ticker;
+mod toolchain;
 mod validate;
 mod wasi;
 pub mod worker;
 
 use std::fmt;
+// `cache` takes its lock types from `super::sync`, which its tests replace.
 use std::sync::{self, Arc, OnceLock};
 
 use bytes::Bytes;
 
-use self::cache::{Key, Place, ProgramCache};
+use self::cache::{Key, ProgramCache, ProgramHandle};
 pub use self::cache_report::{ArtifactReport, Layer, Miss};
-pub use self::compile::{Compilation, WasmSetup};
-use self::compile::{Compiler, Toolchain};
+use self::compile::Compiler;
+use self::deadline::Deadline;
+use self::digest_cache::DigestCache;
 pub use self::disk_cache::AotConfig;
 #[cfg(all(feature = "cli", target_os = "linux"))]
 pub(crate) use self::engine::open_page_map;
 use self::engine::{Flavour, VERSION};
 pub use self::inspect::{GuestKind, Inspection, Item, Needs, inspect};
-use self::limits::MEMORY_BYTES;
 pub use self::limits::WasmLimits;
 use self::permits::InstancePermits;
 pub use self::permits::PoolGauges;
 pub use self::remote_cache::{Fetch, Folder, Publication, RemoteConfig};
 #[cfg(feature = "artifacts-http")]
 pub use self::remote_http::{AddressError, Https};
-use self::run::{Bounds, Watch};
+pub use self::setup::{Compilation, WasmSetup};
+use self::toolchain::Toolchain;
 use crate::error::{EvalError, Refusal};
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::evaluator::{Done, Evaluated, Evaluator, Job, NESTING, run_on};
 use crate::id::Digest;
 use crate::identity::Signer;
-use crate::limits::{MAX_OUTPUT_FILES, MAX_PAYLOAD};
 use crate::reply::{Payload, Reply};
 use crate::request::{Class, Code, Engine, Request};
 use crate::thread_pool::{MAX_QUEUED_TASKS, ThreadPool};
 
-/// The version of what programs can observe of this evaluator. It is part of every request's id.
-const ABI: u32 = 2;
+/// The version of all behaviour that programs can observe. It is hashed into every request's id, so
+/// replies are never shared between versions.
+const ABI_VERSION: u32 = 2;
 
 /// Runs WebAssembly programs on the threads of a pool.
 #[derive(Clone)]
@@ -73,6 +91,7 @@ pub struct WasmEvaluator {
     shared: Arc<Shared>,
 }
 
+/// The state that clones of the evaluator and its running jobs share.
 struct Shared {
     pool: ThreadPool,
     /// For the class `Portable`.
@@ -80,7 +99,9 @@ struct Shared {
     /// For [`WasmEvaluator::native_class`]. Created at its first use.
     native: OnceLock<Result<Arc<Toolchain>, EvalError>>,
     programs: Arc<ProgramCache>,
+    digests: DigestCache,
     compiler: Arc<Compiler>,
+    /// Limits how many programs are instantiated at a time.
     permits: InstancePermits,
     limits: WasmLimits,
 }
@@ -96,10 +117,10 @@ impl WasmEvaluator {
         let limits = setup.limits.clone();
         let programs = ProgramCache::new(limits.compiled_bytes);
         let weak_programs = Arc::downgrade(&programs);
-        // Evaluations that wait for a compiler have no thread. This ends them at their deadline.
+        // Jobs that wait for a compiler have no thread, so a periodic tick checks their deadlines.
         let on_tick = move || {
             if let Some(programs) = weak_programs.upgrade() {
-                programs.wake();
+                programs.resume_due();
             }
         };
         let shared = Shared {
@@ -107,6 +128,7 @@ impl WasmEvaluator {
             portable: Arc::new(Toolchain::new(Flavour::Portable, &limits, on_tick)?),
             native: OnceLock::new(),
             programs,
+            digests: DigestCache::default(),
             compiler: Arc::new(Compiler::new(setup)?),
             permits: InstancePermits::new(limits.instances),
             limits,
@@ -114,7 +136,7 @@ impl WasmEvaluator {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Where compiled programs came from so far.
+    /// Hit and miss statistics for the caches of compiled programs.
     #[must_use]
     pub fn artifacts(&self) -> ArtifactReport {
         self.shared.compiler.counters.report()
@@ -123,32 +145,35 @@ impl WasmEvaluator {
     /// Runs one evaluation on this thread, and waits while the program is compiled.
     pub fn evaluate(&self, job: &Job) -> Result<Reply, EvalError> {
         Evaluator::admit(self, &job.request)?;
-        let mut waited = None;
+        let mut resumed = None;
         loop {
-            match self.shared.attempt(job, waited)? {
-                Attempt::Ended(evaluated) => return Ok(evaluated.reply),
+            match self.shared.attempt(job, resumed)? {
+                Attempt::Finished(evaluated) => return Ok(evaluated.reply),
                 Attempt::NotCompiled(waiting) => {
-                    let is_over = || self.shared.is_over(job, waiting.since);
-                    // Any error ends the wait. The next attempt finds out why it ended.
-                    let go_on = || if is_over() { Err(EvalError::Cancelled) } else { Ok(()) };
-                    drop(waiting.place.wait(go_on));
-                    waited = Some(waiting);
+                    let should_stop = || self.shared.should_stop(job, waiting.started);
+                    // The result is ignored. The next attempt checks the deadline and the outcome
+                    // of the compilation again, and reports the precise error.
+                    let check_deadline =
+                        || if should_stop() { Err(EvalError::Cancelled) } else { Ok(()) };
+                    drop(waiting.handle.wait(check_deadline));
+                    resumed = Some(waiting);
                 }
             }
         }
     }
 
-    /// Compiles a program and checks that it has this entry point. Runs nothing.
+    /// Compiles a program and checks that it has this entry point, without running it. Returns the
+    /// program's digest.
     pub fn prepare(&self, code: &Bytes, entry: &str) -> Result<Digest, EvalError> {
-        let digest = self.shared.programs.digest(code);
+        let digest = self.shared.digests.digest(code);
         let key = Key { digest, flavour: Flavour::Portable };
-        let place = self.shared.find(&self.shared.portable, key, code);
-        place.wait(|| Ok(()))?.entry(entry)?;
+        let handle = self.shared.get_or_compile(&self.shared.portable, key, code);
+        handle.wait(|| Ok(()))?.entry(entry)?;
         Ok(digest)
     }
 
-    /// Compiles a program and signs the code, for nodes that trust the signer. `source` says where
-    /// the program comes from.
+    /// Compiles a program into a signed file, which nodes that trust the signer can load instead of
+    /// compiling. `source` is a free-form label for the program's origin, such as a repository.
     pub fn publish(
         &self,
         code: &Bytes,
@@ -158,12 +183,13 @@ impl WasmEvaluator {
         if source.trim().is_empty() {
             return Err(Refusal::Arguments("a published program needs a source".to_owned()).into());
         }
-        let digest = self.shared.programs.digest(code);
+        let digest = self.shared.digests.digest(code);
         self.shared.compiler.publish(&self.shared.portable, digest, code, source, signer)
     }
 
-    /// The class for floating-point results of this processor architecture: faster than `Portable`,
-    /// but equal only on equal architectures and versions.
+    /// The class that skips NaN canonicalization. It is faster than `Portable`, but its replies are
+    /// only shared between nodes with the same CPU architecture and wasmtime version. `None` if
+    /// these do not form a valid class name.
     #[must_use]
     pub fn native_class() -> Option<Class> {
         engine::native_class().parse().ok().map(Class::Device)
@@ -196,9 +222,9 @@ impl Evaluator for WasmEvaluator {
         if program.engine != Engine::Wasm {
             return Err(Refusal::NoEvaluator(program.engine).into());
         }
-        if program.abi != ABI {
+        if program.abi != ABI_VERSION {
             return Err(Refusal::Malformed(format!(
-                "it needs ABI {}, this evaluator has {ABI}",
+                "it needs ABI {}, this evaluator has {ABI_VERSION}",
                 program.abi
             ))
             .into());
@@ -209,7 +235,7 @@ impl Evaluator for WasmEvaluator {
             )
             .into());
         }
-        if Flavour::of(&request.class).is_none() {
+        if Flavour::for_class(&request.class).is_none() {
             let native = engine::native_class();
             let why = format!(
                 "wasm here is portable or device:{native}, the request says {}",
@@ -217,6 +243,7 @@ impl Evaluator for WasmEvaluator {
             );
             return Err(Refusal::ClassNotProven(why).into());
         }
+        // The only supported capability is that of making nested requests.
         match request.capabilities.iter().find(|capability| capability.as_str() != NESTING) {
             Some(capability) => Err(Refusal::Capability(capability.to_string()).into()),
             None => Ok(()),
@@ -227,14 +254,14 @@ impl Evaluator for WasmEvaluator {
         if let Err(error) = Evaluator::admit(self, &job.request) {
             return done(Err(error));
         }
-        Arc::clone(&self.shared).begin(Arc::new(job), None, done);
+        Arc::clone(&self.shared).schedule(Arc::new(job), None, done);
     }
 }
 
 /// The result of an attempt to run a program.
 #[expect(clippy::large_enum_variant, reason = "a box would cost each evaluation an allocation")]
 enum Attempt {
-    Ended(Evaluated),
+    Finished(Evaluated),
     /// The program is not compiled yet.
     NotCompiled(Waiting),
 }
@@ -242,73 +269,84 @@ enum Attempt {
 /// An evaluation that waits until its program is compiled.
 struct Waiting {
     /// Gives the program once it is compiled.
-    place: Place,
-    /// Runs since the evaluation began.
-    since: Stopwatch,
+    handle: ProgramHandle,
+    /// Started at the first attempt, so that the wait counts towards the timeout.
+    started: Stopwatch,
 }
 
 impl Shared {
-    /// Runs an evaluation on the pool. It has no thread while its program is compiled.
-    fn begin(self: Arc<Self>, job: Arc<Job>, waited: Option<Waiting>, done: Done) {
-        let (this, same) = (Arc::clone(&self), Arc::clone(&job));
-        let attempt = move || this.attempt(&same, waited);
+    /// Queues an attempt to run a job. If the program is not compiled yet, the job is parked
+    /// without a thread, and is queued again when the compilation ends or the job should stop.
+    fn schedule(self: Arc<Self>, job: Arc<Job>, resumed: Option<Waiting>, done: Done) {
+        let attempt = {
+            let (shared, job) = (Arc::clone(&self), Arc::clone(&job));
+            move || shared.attempt(&job, resumed)
+        };
         run_on(&self.pool.clone(), job.depth(), attempt, move |result| match result {
-            Ok(Attempt::Ended(evaluated)) => done(Ok(evaluated)),
-            Ok(Attempt::NotCompiled(Waiting { place, since })) => {
-                let (this, same) = (Arc::clone(&self), Arc::clone(&job));
-                let is_over = move || this.is_over(&same, since);
-                let this = Arc::clone(&self);
-                let ticking = self.portable.ticker.keep_awake();
-                let resume = move |place| {
-                    drop(ticking);
-                    this.begin(job, Some(Waiting { place, since }), done);
-                };
-                self.programs.park(place, is_over, resume);
-            }
+            Ok(Attempt::Finished(evaluated)) => done(Ok(evaluated)),
+            Ok(Attempt::NotCompiled(waiting)) => self.park(job, waiting, done),
             Err(error) => done(Err(error)),
         });
     }
 
-    /// Whether an evaluation is cancelled, or its time is over. Its time began at `since`.
-    fn is_over(&self, job: &Job, since: Stopwatch) -> bool {
-        job.cancel.is_cancelled() || since.elapsed() >= self.bounds(job).time
+    fn park(self: &Arc<Self>, job: Arc<Job>, waiting: Waiting, done: Done) {
+        let Waiting { handle, started } = waiting;
+        let should_stop = {
+            let (shared, job) = (Arc::clone(self), Arc::clone(&job));
+            move || shared.should_stop(&job, started)
+        };
+        // The ticker thread of the portable engine polls `should_stop` for all parked jobs.
+        let awake = self.portable.ticker.keep_awake();
+        let shared = Arc::clone(self);
+        let resume = move |handle| {
+            drop(awake);
+            shared.schedule(job, Some(Waiting { handle, started }), done);
+        };
+        self.programs.park(handle, should_stop, resume);
     }
 
-    /// Runs the program if it is compiled. `waited` is the result of an earlier attempt, if any.
-    fn attempt(&self, job: &Job, waited: Option<Waiting>) -> Result<Attempt, EvalError> {
-        let bounds = self.bounds(job);
-        let since = waited.as_ref().map_or_else(Stopwatch::start, |waited| waited.since);
-        let watch = Watch::start(&bounds, &job.cancel, since);
-        let go_on = || Ok(watch.go_on()?);
-        go_on()?;
+    /// Whether a job is cancelled or has timed out.
+    fn should_stop(&self, job: &Job, started: Stopwatch) -> bool {
+        job.cancel.is_cancelled() || started.elapsed() >= self.limits.for_job(job).timeout
+    }
+
+    /// Runs the program if it is compiled. `resumed` comes from the job's previous attempt, if any.
+    fn attempt(&self, job: &Job, resumed: Option<Waiting>) -> Result<Attempt, EvalError> {
+        let limits = self.limits.for_job(job);
+        let started = resumed.as_ref().map_or_else(Stopwatch::start, |resumed| resumed.started);
+        let deadline = Deadline::start(&limits, &job.cancel, started);
+        let check_deadline = || Ok(deadline.check()?);
+        check_deadline()?;
         let digest = match &job.request.program.code {
             Code::Bytes(Payload::Stored(blob)) => blob.digest,
-            _ => self.programs.digest(&job.code),
+            _ => self.digests.digest(&job.code),
         };
-        let flavour = Flavour::of(&job.request.class)
+        let flavour = Flavour::for_class(&job.request.class)
             .ok_or_else(|| Refusal::ClassNotProven(format!("wasm is not {}", job.request.class)))?;
         let toolchain = self.toolchain(flavour)?;
-        let place = match waited {
-            Some(waited) => waited.place,
-            None => self.find(toolchain, Key { digest, flavour }, &job.code),
+        let handle = match resumed {
+            Some(resumed) => resumed.handle,
+            None => self.get_or_compile(toolchain, Key { digest, flavour }, &job.code),
         };
-        let Some(program) = place.outcome() else {
-            if self.programs.waiting() >= MAX_QUEUED_TASKS {
+        let Some(program) = handle.outcome() else {
+            // Parked jobs have left the thread pool's queue, but are held to the same bound.
+            if self.programs.parked_count() >= MAX_QUEUED_TASKS {
                 let what = "evaluations that wait for a compiler".to_owned();
                 return Err(EvalError::Busy { what, bound: MAX_QUEUED_TASKS as u64 });
             }
-            return Ok(Attempt::NotCompiled(Waiting { place, since }));
+            return Ok(Attempt::NotCompiled(Waiting { handle, started }));
         };
         let program = program.clone()?;
         let entry = program.entry(&job.request.program.entry)?;
-        let _permit = self.permits.take(go_on)?;
-        self.run(job, toolchain, &program, &entry, &bounds, &watch).map(Attempt::Ended)
+        let _permit = self.permits.acquire(check_deadline)?;
+        self.run(job, toolchain, &program, &entry, &limits, &deadline).map(Attempt::Finished)
     }
 
     /// Looks a program up in the cache. If it is not there, its compilation begins.
-    fn find(&self, toolchain: &Arc<Toolchain>, key: Key, code: &Bytes) -> Place {
-        let begin = |making| self.compiler.begin(Arc::clone(toolchain), code.clone(), key, making);
-        self.programs.find(key, MAX_QUEUED_TASKS as u64, &self.compiler.counters, begin)
+    fn get_or_compile(&self, toolchain: &Arc<Toolchain>, key: Key, code: &Bytes) -> ProgramHandle {
+        let enqueue =
+            |pending| self.compiler.enqueue(Arc::clone(toolchain), code.clone(), key, pending);
+        self.programs.get_or_compile(key, MAX_QUEUED_TASKS as u64, &self.compiler.counters, enqueue)
     }
 
     fn toolchain(&self, flavour: Flavour) -> Result<&Arc<Toolchain>, EvalError> {
@@ -318,20 +356,6 @@ impl Shared {
                 let make = || Toolchain::new(flavour, &self.limits, || ()).map(Arc::new);
                 self.native.get_or_init(make).as_ref().map_err(Clone::clone)
             }
-        }
-    }
-
-    /// The limits of an evaluation: those of the request, else the defaults of this node. Of two
-    /// limits for processor time the lower one counts.
-    fn bounds(&self, job: &Job) -> Bounds {
-        let (limits, options) = (&self.limits, &job.request.options);
-        Bounds {
-            memory: options.memory.unwrap_or(limits.memory).min(MEMORY_BYTES as u64),
-            table_elements: limits.table_elements,
-            output: options.output.unwrap_or(limits.output).min(MAX_PAYLOAD),
-            files: options.files.unwrap_or(u64::MAX).min(MAX_OUTPUT_FILES as u64),
-            time: job.timeout.unwrap_or(limits.time),
-            cpu: [options.cpu, limits.cpu].into_iter().flatten().min(),
         }
     }
 }

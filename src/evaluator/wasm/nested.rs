@@ -1,24 +1,29 @@
-//! Host functions with which a program evaluates other requests while it runs.
+//! Host functions for *nested requests*: requests that a running wasm program sends to its node.
 //!
-//! A program sets the fields of a nested request one by one, sends it, and reads the reply.
-//! `docs/wasm.md` describes the functions. If the nested evaluation ends with an error, the outer
-//! one does too, since errors may differ between nodes. Invariants: a nested request has the class
-//! and scope of the outer one, and at most its capabilities. A nested evaluation uses the time,
-//! memory and output that the outer one has left, so a program gets no more by nesting.
+//! The program starts a draft request with `program` or `program_self`, sets its fields one call at
+//! a time, and submits it with `ask`. That blocks and returns a handle to the reply, which the
+//! program reads with `status` and `output_*` and frees with `forget`. Each function returns a WASI
+//! errno and writes any other result to `result_ptr`. `docs/wasm.md` specifies them.
+//!
+//! If a nested evaluation fails with an error, the outer one does too. Errors such as timeouts
+//! differ between nodes, so a deterministic program must not see them.
+//!
+//! Invariant: a program gains nothing by nesting. A nested request has at most the capabilities of
+//! the outer one, and only the time, memory and output that the outer one has left.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use wasmtime::{Caller, Linker, Result};
+use wasmtime::{Caller, Linker};
 
-use super::budget::{Budget, Size};
-use super::limits::ASKS;
-use super::run::{Bounds, State, Stop, Watch, ms};
-use super::wasi::abi::{Errno, Fault, Memory, Outcome};
-use super::wasi::with_memory;
+use super::budget::{Budget, Usage};
+use super::deadline::{Deadline, millis};
+use super::host_call::{Dispatch, Errno, GuestMemory, HostError, HostResult};
+use super::limits::{MAX_NESTED_REQUESTS, RunLimits};
+use super::termination::Stop;
 use crate::error::{EvalError, LimitHit, Refusal};
 use crate::eval::{Answer, Origin};
-use crate::evaluator::{Asker, Job};
+use crate::evaluator::{Asker, Job, NESTING};
 use crate::record::Upstream;
 use crate::reply::{OutputFile, Payload, Reply, Status};
 use crate::request::{Name, Program, RelPath, Request, Slot, Source};
@@ -29,60 +34,68 @@ pub(super) const MODULE: &str = "evalmesh";
 
 /// The nested requests of one evaluation.
 pub(super) struct NestedRequests {
+    /// The node, which answers nested requests like any others.
     asker: Arc<dyn Asker>,
     pool: ThreadPool,
+    /// The request of the running program.
     outer: Arc<Request>,
-    /// The running program, for requests that use it again.
+    /// The wasm bytes of the running program, for `program_self`.
     code: Bytes,
-    bounds: Bounds,
-    watch: Watch,
-    /// How many bytes the program's memory may still grow. See [`lend`].
-    memory: u64,
-    /// The request whose fields the program is setting, and its size.
-    draft: Option<(Request, Size)>,
-    /// The replies by their numbers. `None` after the program has released one.
+    limits: RunLimits,
+    deadline: Deadline,
+    /// The part of its memory limit that the program has not used. Updated before each host call.
+    pub(super) remaining_memory: u64,
+    /// The request under construction, and what has been charged to `budget` for it.
+    draft: Option<(Request, Usage)>,
+    /// The replies, indexed by handle. A freed reply leaves `None`, and handles are not reused.
     replies: Vec<Option<Reply>>,
+    /// Limits the host memory that the evaluation uses, including the draft and the replies.
     budget: Budget,
-    /// The requests with their answers, for the record; each once.
+    /// The id and answer digest of each distinct nested request. They are recorded as the
+    /// dependencies of the outer result.
     pub(super) upstream: Vec<Upstream>,
 }
 
 impl NestedRequests {
-    /// `None` if the job has no [`Asker`].
+    /// Fails unless the request has the capability [`NESTING`] and the job runs on a node.
     pub(super) fn new(
         job: &Job,
         pool: &ThreadPool,
-        bounds: &Bounds,
-        watch: &Watch,
+        limits: &RunLimits,
+        deadline: &Deadline,
         budget: &Budget,
-    ) -> Option<Box<Self>> {
-        Some(Box::new(Self {
-            asker: Arc::clone(job.asker.as_ref()?),
+    ) -> Result<Self, Refusal> {
+        let granted =
+            job.request.capabilities.iter().any(|capability| capability.as_str() == NESTING);
+        let asker = job.asker.clone().filter(|_| granted);
+        Ok(Self {
+            asker: asker.ok_or_else(|| Refusal::Capability(NESTING.to_owned()))?,
             pool: pool.clone(),
             outer: Arc::clone(&job.request),
             code: job.code.clone(),
-            bounds: bounds.clone(),
-            watch: watch.clone(),
-            memory: 0,
+            limits: limits.clone(),
+            deadline: deadline.clone(),
+            remaining_memory: 0,
             draft: None,
             replies: Vec::new(),
             budget: budget.clone(),
             upstream: Vec::new(),
-        }))
+        })
     }
 
-    /// A new request for this program. `None` means the running one.
-    pub(super) fn question(&self, program: Option<Bytes>) -> Request {
+    /// Creates a request for `program`, or for the running program if `None`. It inherits the class
+    /// (where the reply is reproducible) and scope (cache namespace) of the outer request.
+    pub(super) fn new_request(&self, program: Option<Bytes>) -> Request {
         let mut request = Request::new(Program::wasm(program.unwrap_or_else(|| self.code.clone())));
         request.class = self.outer.class.clone();
         request.scope.clone_from(&self.outer.scope);
         request
     }
 
-    /// Evaluates a request and stores the reply. Returns the number of the reply.
-    fn evaluate(&mut self, mut request: Request) -> std::result::Result<u32, Fault> {
-        if self.replies.len() >= ASKS {
-            return Err(LimitHit::FanOut { bound: ASKS as u64 }.into());
+    /// Evaluates a request, stores the reply, and returns its handle.
+    fn evaluate(&mut self, mut request: Request) -> Result<u32, HostError> {
+        if self.replies.len() >= MAX_NESTED_REQUESTS {
+            return Err(LimitHit::FanOut { bound: MAX_NESTED_REQUESTS as u64 }.into());
         }
         if let Some(capability) = request.capabilities.difference(&self.outer.capabilities).next() {
             return Err(
@@ -90,21 +103,25 @@ impl NestedRequests {
             );
         }
         let options = &mut request.options;
-        options.timeout = Some(self.watch.left());
-        options.cpu = self.watch.cpu_left();
-        options.memory = Some(self.memory);
-        options.output = Some(self.budget.left());
-        options.files = Some(self.bounds.files);
-        let (asker, watch) = (Arc::clone(&self.asker), self.watch.clone());
-        let go_on = move || Ok(watch.go_on()?);
-        let answered =
-            self.pool.blocking(move || asker.ask(request, &go_on)).and_then(|answer| answer);
+        options.timeout = Some(self.deadline.remaining());
+        options.cpu = self.deadline.remaining_cpu();
+        options.memory = Some(self.remaining_memory);
+        options.output = Some(self.budget.remaining());
+        options.files = Some(self.limits.files);
+        let (asker, deadline) = (Arc::clone(&self.asker), self.deadline.clone());
+        let check_deadline = move || Ok(deadline.check()?);
+        // The pool runs another task while this one blocks, so nesting cannot deadlock it.
+        let answered = self
+            .pool
+            .blocking(move || asker.ask(request, &check_deadline))
+            .and_then(|answer| answer);
         let Answer { id, reply, origin, .. } =
-            answered.map_err(|error| Stop::Error(Box::new(self.as_own_limit(error))))?;
+            answered.map_err(|error| Stop::Error(Box::new(self.restate_limit(error))))?;
+        // A reply from a cache costs no CPU time.
         if origin == Origin::Computed {
-            self.watch.add_nested(reply.facts.duration);
+            self.deadline.charge_nested(reply.facts.duration);
         }
-        self.budget.take(Size::reply(&reply))?;
+        self.budget.charge(Usage::reply(&reply))?;
         let upstream = Upstream { request: id, answer: reply.answer() };
         if !self.upstream.contains(&upstream) {
             self.upstream.push(upstream);
@@ -113,139 +130,44 @@ impl NestedRequests {
         u32::try_from(self.replies.len() - 1).map_err(|_| Errno::Inval.into())
     }
 
-    /// Turns a limit that a nested evaluation reached into the same limit of this one. The nested
-    /// one had only what this one had left, so both are used up.
-    fn as_own_limit(&self, error: EvalError) -> EvalError {
+    /// Restates a limit error of a nested evaluation with the limit of the outer request. The
+    /// nested limit was only the unused remainder, a number that the user never set.
+    fn restate_limit(&self, error: EvalError) -> EvalError {
         let EvalError::Limit(hit) = error else { return error };
-        let Bounds { memory, output, files, cpu, .. } = self.bounds;
+        let RunLimits { memory, output, files, cpu, .. } = self.limits;
         EvalError::Limit(match hit {
             LimitHit::Memory { .. } => LimitHit::Memory { bound: memory },
             LimitHit::Output { .. } => LimitHit::Output { bound: output },
             LimitHit::Files { .. } => LimitHit::Files { bound: files },
-            LimitHit::CpuTime { ms: left } => LimitHit::CpuTime { ms: cpu.map_or(left, ms) },
+            LimitHit::CpuTime { ms: remaining } => {
+                LimitHit::CpuTime { ms: cpu.map_or(remaining, millis) }
+            }
             hit => hit,
         })
     }
 
-    /// Evaluates a request and returns the reply without storing it, for components.
+    /// Evaluates a request and returns the reply by value, for components, which use no handles.
+    /// The caller must refund the reply to the budget.
     #[cfg(feature = "component")]
-    pub(super) fn put_and_take(&mut self, request: Request) -> std::result::Result<Reply, Fault> {
-        let number = self.evaluate(request)?;
-        self.replies[number as usize].take().ok_or_else(|| Errno::Badf.into())
+    pub(super) fn evaluate_and_take(&mut self, request: Request) -> Result<Reply, HostError> {
+        let handle = self.evaluate(request)?;
+        self.replies[handle as usize].take().ok_or_else(|| Errno::Badf.into())
     }
 
-    fn reply(&self, number: u32) -> std::result::Result<&Reply, Errno> {
-        self.replies.get(number as usize).and_then(Option::as_ref).ok_or(Errno::Badf)
-    }
-
-    /// Sets a field of the draft. `bytes` is the size of the field.
-    fn edit(&mut self, bytes: u32, change: impl FnOnce(&mut Request)) -> Outcome {
-        let (request, held) = self.draft.as_mut().ok_or(Errno::Inval)?;
-        let field = Size::contents(bytes.into()) + Size::name("");
-        self.budget.take(field)?;
-        *held += field;
-        change(request);
-        Ok(())
-    }
-
-    /// Replaces the draft by a new request for this program. `None` means the running one.
-    fn begin(&mut self, program: Option<&[u8]>) -> Outcome {
-        if let Some((_, held)) = self.draft.take() {
-            self.budget.give_back(held);
-        }
-        let held = Size::contents(program.map_or(0, <[u8]>::len) as u64);
-        self.budget.take(held)?;
-        self.draft = Some((self.question(program.map(Bytes::copy_from_slice)), held));
-        Ok(())
-    }
-
-    fn program(&mut self, memory: &mut Memory<'_>, at: u32, len: u32) -> Outcome {
-        self.begin(Some(memory.bytes(at, len)?))
-    }
-
-    fn program_self(&mut self, _: &mut Memory<'_>) -> Outcome {
-        self.begin(None)
-    }
-
-    fn entry(&mut self, memory: &mut Memory<'_>, at: u32, len: u32) -> Outcome {
-        let entry = memory.text(at, len)?;
-        self.edit(len, |request| entry.clone_into(&mut request.program.entry))
-    }
-
-    fn argument(&mut self, memory: &mut Memory<'_>, at: u32, len: u32) -> Outcome {
-        let argument = memory.text(at, len)?;
-        self.edit(len, |request| request.args.push(argument.to_owned()))
-    }
-
-    fn variable(
-        &mut self,
-        memory: &mut Memory<'_>,
-        name: u32,
-        name_len: u32,
-        at: u32,
-        len: u32,
-    ) -> Outcome {
-        let (name, value) = (memory.text(name, name_len)?, memory.text(at, len)?);
-        self.edit(name_len.saturating_add(len), |request| {
-            request.env.insert(name.to_owned(), value.to_owned());
-        })
-    }
-
-    fn input(&mut self, memory: &mut Memory<'_>, at: u32, len: u32) -> Outcome {
-        let input = memory.bytes(at, len)?;
-        self.edit(len, |request| drop(request.inputs.insert(Slot::Stdin, inline(input))))
-    }
-
-    fn file(
-        &mut self,
-        memory: &mut Memory<'_>,
-        path: u32,
-        path_len: u32,
-        at: u32,
-        len: u32,
-    ) -> Outcome {
-        let path: RelPath = memory.path(path, path_len)?.parse().map_err(|_| Errno::Inval)?;
-        let bytes = memory.bytes(at, len)?;
-        self.edit(path_len.saturating_add(len), |request| {
-            request.inputs.insert(Slot::File(path), inline(bytes));
-        })
-    }
-
-    fn capability(&mut self, memory: &mut Memory<'_>, at: u32, len: u32) -> Outcome {
-        let capability: Name = memory.text(at, len)?.parse().map_err(|_| Errno::Inval)?;
-        self.edit(len, |request| {
-            request.capabilities.insert(capability);
-        })
-    }
-
-    fn ask(&mut self, memory: &mut Memory<'_>, result: u32) -> Outcome {
-        memory.put_u32(result, 0)?;
-        let (request, held) = self.draft.take().ok_or(Errno::Inval)?;
-        let number = self.evaluate(request);
-        self.budget.give_back(held);
-        memory.put_u32(result, number?)
-    }
-
-    /// Writes two numbers: 0 and the exit status, or 1 and the trap's code.
-    fn status(&mut self, memory: &mut Memory<'_>, reply: u32, result: u32) -> Outcome {
-        let (kind, code) = match self.reply(reply)?.status {
-            Status::Exit(code) => (0, code.cast_unsigned()),
-            Status::Trap(code) => (1, code as u32),
-        };
-        memory.put_u32(result, kind)?;
-        memory.put_u32(result.wrapping_add(4), code)
+    fn reply(&self, handle: u32) -> Result<&Reply, Errno> {
+        self.replies.get(handle as usize).and_then(Option::as_ref).ok_or(Errno::Badf)
     }
 
     /// An output of a reply: standard output if the path is empty, else a file.
-    fn output(
+    fn find_output(
         &self,
-        memory: &Memory<'_>,
-        reply: u32,
-        path: u32,
+        memory: &GuestMemory<'_>,
+        handle: u32,
+        path_ptr: u32,
         path_len: u32,
-    ) -> std::result::Result<&Bytes, Fault> {
-        let path = memory.path(path, path_len)?;
-        let reply = self.reply(reply)?;
+    ) -> Result<&Bytes, HostError> {
+        let path = memory.path(path_ptr, path_len)?;
+        let reply = self.reply(handle)?;
         let named = |file: &&OutputFile| file.path.as_str() == path;
         let data = match path {
             "" => reply.stdout.as_ref(),
@@ -254,84 +176,173 @@ impl NestedRequests {
         data.and_then(Payload::bytes).ok_or_else(|| Errno::Noent.into())
     }
 
-    fn output_len(
-        &mut self,
-        memory: &mut Memory<'_>,
-        reply: u32,
-        path: u32,
-        path_len: u32,
-        result: u32,
-    ) -> Outcome {
-        let len = self.output(memory, reply, path, path_len)?.len();
-        memory.put_u64(result, len as u64)
+    /// Charges the budget for a field of `len` bytes and applies `change` to the draft.
+    fn edit_draft(&mut self, len: u32, change: impl FnOnce(&mut Request)) -> HostResult {
+        let (request, charged) = self.draft.as_mut().ok_or(Errno::Inval)?;
+        let field = Usage::contents(len.into()) + Usage::entry_overhead();
+        self.budget.charge(field)?;
+        *charged += field;
+        change(request);
+        Ok(())
     }
 
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "a path, a place in a file, a buffer and a result"
-    )]
-    fn output_read(
-        &mut self,
-        memory: &mut Memory<'_>,
-        reply: u32,
-        path: u32,
-        path_len: u32,
-        at: u64,
-        buffer: u32,
-        len: u32,
-        result: u32,
-    ) -> Outcome {
-        let data = self.output(memory, reply, path, path_len)?;
-        let at = usize::try_from(at).unwrap_or(usize::MAX).min(data.len());
-        let piece = &data[at..data.len().min(at.saturating_add(len as usize))];
-        memory.bytes(buffer, len)?;
-        memory.put(buffer, piece)?;
-        memory.put_len(result, piece.len())
-    }
-
-    fn forget(&mut self, _: &mut Memory<'_>, reply: u32) -> Outcome {
-        let reply =
-            self.replies.get_mut(reply as usize).and_then(Option::take).ok_or(Errno::Badf)?;
-        self.budget.give_back(Size::reply(&reply));
+    /// Replaces the draft by a new request for this program. `None` means the running one.
+    fn start_draft(&mut self, program: Option<&[u8]>) -> HostResult {
+        if let Some((_, charged)) = self.draft.take() {
+            self.budget.refund(charged);
+        }
+        let charged = Usage::contents(program.map_or(0, <[u8]>::len) as u64);
+        self.budget.charge(charged)?;
+        self.draft = Some((self.new_request(program.map(Bytes::copy_from_slice)), charged));
         Ok(())
     }
 }
 
-fn inline(bytes: &[u8]) -> Source {
-    Source::Payload(Payload::Inline(Bytes::copy_from_slice(bytes)))
-}
+/// The host functions, under the names by which programs import them.
+impl NestedRequests {
+    fn program(&mut self, memory: &mut GuestMemory<'_>, ptr: u32, len: u32) -> HostResult {
+        self.start_draft(Some(memory.bytes(ptr, len)?))
+    }
 
-/// Calls one of the functions below with the program's memory.
-fn call(
-    mut caller: Caller<'_, State>,
-    function: impl FnOnce(&mut NestedRequests, &mut Memory<'_>) -> Outcome,
-) -> Result<i32> {
-    lend(caller.data_mut());
-    with_memory(&mut caller, |state, memory| match &mut state.nested {
-        Some(nested) => function(nested, memory),
-        None => Err(Errno::Notcapable.into()),
-    })
-}
+    fn program_self(&mut self, _: &mut GuestMemory<'_>) -> HostResult {
+        self.start_draft(None)
+    }
 
-/// Updates how much memory nested evaluations may use: what the program itself has left.
-pub(super) fn lend(state: &mut State) {
-    let memory = state.memory_left();
-    if let Some(nested) = &mut state.nested {
-        nested.memory = memory;
+    /// Sets the name of the entry point.
+    fn entry(&mut self, memory: &mut GuestMemory<'_>, ptr: u32, len: u32) -> HostResult {
+        let entry = memory.text(ptr, len)?;
+        self.edit_draft(len, |request| entry.clone_into(&mut request.program.entry))
+    }
+
+    fn argument(&mut self, memory: &mut GuestMemory<'_>, ptr: u32, len: u32) -> HostResult {
+        let argument = memory.text(ptr, len)?;
+        self.edit_draft(len, |request| request.args.push(argument.to_owned()))
+    }
+
+    /// Sets an environment variable.
+    fn variable(
+        &mut self,
+        memory: &mut GuestMemory<'_>,
+        name_ptr: u32,
+        name_len: u32,
+        ptr: u32,
+        len: u32,
+    ) -> HostResult {
+        let (name, value) = (memory.text(name_ptr, name_len)?, memory.text(ptr, len)?);
+        self.edit_draft(name_len.saturating_add(len), |request| {
+            request.env.insert(name.to_owned(), value.to_owned());
+        })
+    }
+
+    /// Sets standard input.
+    fn input(&mut self, memory: &mut GuestMemory<'_>, ptr: u32, len: u32) -> HostResult {
+        let input = memory.bytes(ptr, len)?;
+        self.edit_draft(len, |request| {
+            drop(request.inputs.insert(Slot::Stdin, inline_source(input)))
+        })
+    }
+
+    /// Adds an input file.
+    fn file(
+        &mut self,
+        memory: &mut GuestMemory<'_>,
+        path_ptr: u32,
+        path_len: u32,
+        ptr: u32,
+        len: u32,
+    ) -> HostResult {
+        let path: RelPath = memory.path(path_ptr, path_len)?.parse().map_err(|_| Errno::Inval)?;
+        let bytes = memory.bytes(ptr, len)?;
+        self.edit_draft(path_len.saturating_add(len), |request| {
+            request.inputs.insert(Slot::File(path), inline_source(bytes));
+        })
+    }
+
+    fn capability(&mut self, memory: &mut GuestMemory<'_>, ptr: u32, len: u32) -> HostResult {
+        let capability: Name = memory.text(ptr, len)?.parse().map_err(|_| Errno::Inval)?;
+        self.edit_draft(len, |request| {
+            request.capabilities.insert(capability);
+        })
+    }
+
+    /// Evaluates the draft and writes the handle of the reply.
+    fn ask(&mut self, memory: &mut GuestMemory<'_>, result_ptr: u32) -> HostResult {
+        // Trap on a bad pointer before doing any work.
+        memory.write_u32(result_ptr, 0)?;
+        let (request, charged) = self.draft.take().ok_or(Errno::Inval)?;
+        let handle = self.evaluate(request);
+        self.budget.refund(charged);
+        memory.write_u32(result_ptr, handle?)
+    }
+
+    /// Writes two numbers: 0 and the exit status, or 1 and the trap's code.
+    fn status(&mut self, memory: &mut GuestMemory<'_>, handle: u32, result_ptr: u32) -> HostResult {
+        let (kind, code) = match self.reply(handle)?.status {
+            Status::Exit(code) => (0, code.cast_unsigned()),
+            Status::Trap(code) => (1, code as u32),
+        };
+        memory.write_u32(result_ptr, kind)?;
+        memory.write_u32(result_ptr.wrapping_add(4), code)
+    }
+
+    fn output_len(
+        &mut self,
+        memory: &mut GuestMemory<'_>,
+        handle: u32,
+        path_ptr: u32,
+        path_len: u32,
+        result_ptr: u32,
+    ) -> HostResult {
+        let len = self.find_output(memory, handle, path_ptr, path_len)?.len();
+        memory.write_u64(result_ptr, len as u64)
+    }
+
+    #[expect(clippy::too_many_arguments, reason = "programs import this signature")]
+    fn output_read(
+        &mut self,
+        memory: &mut GuestMemory<'_>,
+        handle: u32,
+        path_ptr: u32,
+        path_len: u32,
+        offset: u64,
+        buffer_ptr: u32,
+        len: u32,
+        result_ptr: u32,
+    ) -> HostResult {
+        let data = self.find_output(memory, handle, path_ptr, path_len)?;
+        let offset = usize::try_from(offset).unwrap_or(usize::MAX).min(data.len());
+        let piece = &data[offset..data.len().min(offset.saturating_add(len as usize))];
+        memory.check_range(buffer_ptr, len)?;
+        memory.write(buffer_ptr, piece)?;
+        memory.write_len(result_ptr, piece.len())
+    }
+
+    fn forget(&mut self, _: &mut GuestMemory<'_>, handle: u32) -> HostResult {
+        let reply =
+            self.replies.get_mut(handle as usize).and_then(Option::take).ok_or(Errno::Badf)?;
+        self.budget.refund(Usage::reply(&reply));
+        Ok(())
     }
 }
 
-/// Lists the functions once, for their names and for their definitions.
+fn inline_source(bytes: &[u8]) -> Source {
+    Source::Payload(Payload::Inline(Bytes::copy_from_slice(bytes)))
+}
+
+/// Generates `FUNCTION_NAMES` and `add_to_linker` from one list of signatures.
 macro_rules! functions {
     ($($name:ident($($arg:ident: $ty:ty),*);)+) => {
-        const OFFERED: &[&str] = &[$(stringify!($name)),+];
+        const FUNCTION_NAMES: &[&str] = &[$(stringify!($name)),+];
 
         /// Adds all functions to a linker.
-        pub(super) fn define(linker: &mut Linker<State>) -> Result<()> {
+        pub(super) fn add_to_linker<T: Dispatch<NestedRequests>>(
+            linker: &mut Linker<T>,
+        ) -> wasmtime::Result<()> {
             $(
-                linker.func_wrap(MODULE, stringify!($name), |caller: Caller<'_, State>, $($arg: $ty),*| {
-                    call(caller, |nested, memory| nested.$name(memory, $($arg),*))
-                })?;
+                let function = |caller: Caller<'_, T>, $($arg: $ty),*| {
+                    T::dispatch(caller, |nested, memory| nested.$name(memory, $($arg),*))
+                };
+                linker.func_wrap(MODULE, stringify!($name), function)?;
             )+
             Ok(())
         }
@@ -339,22 +350,25 @@ macro_rules! functions {
 }
 
 functions! {
-    program(at: u32, len: u32);
+    program(ptr: u32, len: u32);
     program_self();
-    entry(at: u32, len: u32);
-    argument(at: u32, len: u32);
-    variable(name: u32, name_len: u32, at: u32, len: u32);
-    input(at: u32, len: u32);
-    file(path: u32, path_len: u32, at: u32, len: u32);
-    capability(at: u32, len: u32);
-    ask(result: u32);
-    status(reply: u32, result: u32);
-    output_len(reply: u32, path: u32, path_len: u32, result: u32);
-    output_read(reply: u32, path: u32, path_len: u32, at: u64, buffer: u32, len: u32, result: u32);
-    forget(reply: u32);
+    entry(ptr: u32, len: u32);
+    argument(ptr: u32, len: u32);
+    variable(name_ptr: u32, name_len: u32, ptr: u32, len: u32);
+    input(ptr: u32, len: u32);
+    file(path_ptr: u32, path_len: u32, ptr: u32, len: u32);
+    capability(ptr: u32, len: u32);
+    ask(result_ptr: u32);
+    status(handle: u32, result_ptr: u32);
+    output_len(handle: u32, path_ptr: u32, path_len: u32, result_ptr: u32);
+    output_read(
+        handle: u32, path_ptr: u32, path_len: u32, offset: u64,
+        buffer_ptr: u32, len: u32, result_ptr: u32
+    );
+    forget(handle: u32);
 }
 
-/// Whether a function has this name.
-pub(super) fn is_offered(name: &str) -> bool {
-    OFFERED.contains(&name)
+/// Whether [`MODULE`] has a function of this name.
+pub(super) fn provides(name: &str) -> bool {
+    FUNCTION_NAMES.contains(&name)
 }

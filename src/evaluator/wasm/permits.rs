@@ -1,52 +1,54 @@
-//! A semaphore for wasmtime's pool of instances. Each running program has a permit.
+//! A blocking semaphore for wasmtime's instance pool.
 //!
-//! If all permits are taken, up to [`WAITING`] evaluations wait for one until their deadline.
-//! Further evaluations get the error `Busy`.
+//! The pool has a fixed size and fails when it is exhausted, so an evaluation acquires a permit
+//! before it instantiates a program. If none is free, up to [`MAX_PERMIT_WAITERS`] evaluations
+//! wait, each until its deadline. Further ones fail with [`EvalError::Busy`].
 
 use std::sync::{Condvar, Mutex, PoisonError};
 
 use wasmtime::Engine;
 
-use super::limits::{TICK, WAITING};
+use super::limits::{MAX_PERMIT_WAITERS, TICK};
 use crate::error::EvalError;
 
-/// See the module's documentation.
+/// The semaphore.
 #[derive(Debug)]
 pub(super) struct InstancePermits {
     state: Mutex<State>,
     freed: Condvar,
     /// How many permits there are.
-    bound: u32,
+    capacity: u32,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    taken: u32,
+    in_use: u32,
     waiting: usize,
 }
 
-/// Allows its owner to have one instance. It is given back when it is dropped.
+/// The right to one instance. Released on drop.
 #[derive(Debug)]
 pub(super) struct InstancePermit<'a>(&'a InstancePermits);
 
 impl InstancePermits {
-    pub(super) fn new(bound: u32) -> Self {
-        Self { state: Mutex::default(), freed: Condvar::new(), bound }
+    pub(super) fn new(capacity: u32) -> Self {
+        Self { state: Mutex::default(), freed: Condvar::new(), capacity }
     }
 
-    /// Takes a permit. If none is free, waits until one is, or until `go_on` returns an error.
-    pub(super) fn take(
+    /// Acquires a permit. While none is free, blocks and calls `check_deadline` every [`TICK`]; an
+    /// error from it ends the wait.
+    pub(super) fn acquire(
         &self,
-        go_on: impl Fn() -> Result<(), EvalError>,
+        check_deadline: impl Fn() -> Result<(), EvalError>,
     ) -> Result<InstancePermit<'_>, EvalError> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.taken >= self.bound {
-            if state.waiting >= WAITING {
-                return Err(self.full());
+        if state.in_use >= self.capacity {
+            if state.waiting >= MAX_PERMIT_WAITERS {
+                return Err(self.busy_error());
             }
             state.waiting += 1;
-            while state.taken >= self.bound {
-                if let Err(error) = go_on() {
+            while state.in_use >= self.capacity {
+                if let Err(error) = check_deadline() {
                     state.waiting -= 1;
                     return Err(error);
                 }
@@ -55,24 +57,24 @@ impl InstancePermits {
             }
             state.waiting -= 1;
         }
-        state.taken += 1;
+        state.in_use += 1;
         Ok(InstancePermit(self))
     }
 
     /// The error for an evaluation that can neither run nor wait.
-    pub(super) fn full(&self) -> EvalError {
-        EvalError::Busy { what: "wasm instance pool".to_owned(), bound: self.bound.into() }
+    pub(super) fn busy_error(&self) -> EvalError {
+        EvalError::Busy { what: "wasm instance pool".to_owned(), bound: self.capacity.into() }
     }
 
-    fn taken(&self) -> u32 {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).taken
+    fn in_use(&self) -> u32 {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).in_use
     }
 }
 
 impl Drop for InstancePermit<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.taken -= 1;
+        state.in_use -= 1;
         if state.waiting > 0 {
             self.0.freed.notify_one();
         }
@@ -90,10 +92,15 @@ pub struct PoolGauges {
 
 impl PoolGauges {
     pub(super) fn read(permits: &InstancePermits, engine: &Engine) -> Self {
-        let share = |used: f64, bound: u32| (used / f64::from(bound.max(1))).clamp(0.0, 1.0);
-        let instances = share(f64::from(permits.taken()), permits.bound);
+        let fraction =
+            |used: f64, capacity: u32| (used / f64::from(capacity.max(1))).clamp(0.0, 1.0);
+        let instances = fraction(f64::from(permits.in_use()), permits.capacity);
+        // An engine without a pool has no metrics. Assume one memory per instance then.
         let memories = engine.pooling_allocator_metrics().map_or(instances, |metrics| {
-            share(f64::from(u32::try_from(metrics.memories()).unwrap_or(u32::MAX)), permits.bound)
+            fraction(
+                f64::from(u32::try_from(metrics.memories()).unwrap_or(u32::MAX)),
+                permits.capacity,
+            )
         });
         Self { instances, memories }
     }
@@ -108,26 +115,29 @@ mod tests {
     #[test]
     fn a_waiting_evaluation_gets_the_next_permit() {
         let permits = InstancePermits::new(1);
-        let permit = permits.take(|| Ok(())).unwrap();
+        let permit = permits.acquire(|| Ok(())).unwrap();
         thread::scope(|scope| {
-            let waiting = scope.spawn(|| permits.take(|| Ok(())).map(drop));
+            let waiting = scope.spawn(|| permits.acquire(|| Ok(())).map(drop));
             while permits.state.lock().unwrap().waiting == 0 {
                 thread::yield_now();
             }
             drop(permit);
             assert_eq!(waiting.join().unwrap(), Ok(()));
         });
-        assert_eq!(permits.taken(), 0);
+        assert_eq!(permits.in_use(), 0);
     }
 
     #[test]
     fn waiting_ends_with_the_deadline_and_the_queue_has_a_bound() {
         let permits = InstancePermits::new(1);
-        let _permit = permits.take(|| Ok(())).unwrap();
-        assert_eq!(permits.take(|| Err(EvalError::Cancelled)).map(drop), Err(EvalError::Cancelled));
+        let _permit = permits.acquire(|| Ok(())).unwrap();
+        assert_eq!(
+            permits.acquire(|| Err(EvalError::Cancelled)).map(drop),
+            Err(EvalError::Cancelled)
+        );
         assert_eq!(permits.state.lock().unwrap().waiting, 0, "it is not counted as waiting");
-        permits.state.lock().unwrap().waiting = WAITING;
-        let full = EvalError::Busy { what: "wasm instance pool".to_owned(), bound: 1 };
-        assert_eq!(permits.take(|| Ok(())).map(drop), Err(full));
+        permits.state.lock().unwrap().waiting = MAX_PERMIT_WAITERS;
+        let busy_error = EvalError::Busy { what: "wasm instance pool".to_owned(), bound: 1 };
+        assert_eq!(permits.acquire(|| Ok(())).map(drop), Err(busy_error));
     }
 }

@@ -1,7 +1,13 @@
-//! A compiled program and its entry points: the functions at which an evaluation can begin.
+//! A compiled and linked wasm program, and how the entry point that a request names is found in it.
 //!
-//! What a module exports decides how it can be called: as a WASI command (`_start`), on bytes
-//! (`memory`, `alloc`, and a function that takes address and length), or with numbers.
+//! The exports of a core module decide how it can be called:
+//!
+//! - As a WASI *command*, if it exports `_start`.
+//! - As a *bytes function*, if it has no imports and exports `memory`, `alloc`, and one of the
+//!   [`BytesFunction`]s, which take the address and length of their input.
+//! - As a *numeric function*: any export whose parameters and results are all numbers.
+//!
+//! A component has a single entry point, `evaluate`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -10,8 +16,8 @@ use wasmtime::{FuncType, InstancePre, Module, ModuleExport, ValType};
 
 #[cfg(feature = "component")]
 use super::component;
-use super::limits::NAMED_EXPORTS;
-use super::run::State;
+use super::limits::MAX_EXPORTS_IN_ERROR;
+use super::store_data::StoreData;
 use super::validate::ProgramInfo;
 use super::wasi;
 use crate::error::Refusal;
@@ -19,19 +25,20 @@ use crate::error::Refusal;
 /// A program that is ready to be instantiated.
 pub(super) struct Program {
     /// The program, linked with the host functions.
-    pub(super) pre: Ready,
+    pub(super) linked: Linked,
+    /// What validation found out, for example whether the program has imports.
     pub(super) info: ProgramInfo,
-    /// The entry points that were used before, by the names in requests.
-    entries: RwLock<BTreeMap<String, Arc<Entry>>>,
+    /// Caches [`Self::entry`] by name.
+    resolved_entries: RwLock<BTreeMap<String, Arc<Entry>>>,
 }
 
 /// A linked module or component.
-pub(super) enum Ready {
+pub(super) enum Linked {
     /// A core module.
-    Module(InstancePre<State>),
+    Module(InstancePre<StoreData>),
     /// A component.
     #[cfg(feature = "component")]
-    Component(component::Ready),
+    Component(component::LinkedComponent),
 }
 
 /// An entry point.
@@ -41,23 +48,23 @@ pub(super) enum Entry {
     Component,
     /// `_start` of a WASI preview 1 command.
     Command,
-    /// A function on bytes.
+    /// A bytes function.
     Bytes(BytesCall),
-    /// A function of numbers: its name and type.
-    Call(String, FuncType),
+    /// A numeric function, with its export name and type.
+    Numeric(String, FuncType),
 }
 
-/// A function on bytes, with the exports that a call needs.
+/// The exports that are needed to call a bytes function.
 pub(super) struct BytesCall {
-    pub(super) entry: BytesEntry,
+    pub(super) kind: BytesFunction,
     pub(super) memory: ModuleExport,
     pub(super) alloc: ModuleExport,
     pub(super) function: ModuleExport,
 }
 
-/// The functions on bytes.
+/// The kinds of bytes functions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum BytesEntry {
+pub(super) enum BytesFunction {
     /// `run(ptr, len) -> i64` returns bytes.
     Run,
     /// `filter(ptr, len) -> i32` returns 0 or 1.
@@ -66,7 +73,7 @@ pub(super) enum BytesEntry {
     Observe,
 }
 
-impl BytesEntry {
+impl BytesFunction {
     /// The name of the export and its result type.
     pub(super) fn export(self) -> (&'static str, Option<ValType>) {
         match self {
@@ -76,79 +83,83 @@ impl BytesEntry {
         }
     }
 
-    /// The function for an entry point that is named in the request of a slot.
-    fn named(entry: &str) -> Option<Self> {
+    /// The function that a reserved entry name selects. `None` for any other name.
+    fn from_entry_name(entry: &str) -> Option<Self> {
         match entry {
-            SHAPE => Some(Self::Run),
-            FILTER => Some(Self::Filter),
-            OBSERVE => Some(Self::Observe),
+            SHAPE_ENTRY => Some(Self::Run),
+            FILTER_ENTRY => Some(Self::Filter),
+            OBSERVE_ENTRY => Some(Self::Observe),
             _ => None,
         }
     }
 }
 
-/// The names of entry points in requests for slots (see `evaluator::slots`). They are no names of
-/// exports: each means one of the functions on bytes.
-pub(in crate::evaluator) const SHAPE: &str = "slot:shape";
-/// See [`SHAPE`].
-pub(in crate::evaluator) const FILTER: &str = "slot:filter";
-/// See [`SHAPE`].
-pub(in crate::evaluator) const OBSERVE: &str = "slot:observe";
+// Reserved entry names that select a bytes function; the plain export name would call it as a
+// numeric function. They are used by `evaluator::slots`, the registry of replaceable programs.
+
+/// Selects the export `run`, which transforms ("shapes") its input.
+pub(in crate::evaluator) const SHAPE_ENTRY: &str = "slot:shape";
+/// Selects the export `filter`.
+pub(in crate::evaluator) const FILTER_ENTRY: &str = "slot:filter";
+/// Selects the export `observe`.
+pub(in crate::evaluator) const OBSERVE_ENTRY: &str = "slot:observe";
 
 impl Program {
-    pub(super) fn new(pre: Ready, info: ProgramInfo) -> Self {
-        Self { pre, info, entries: RwLock::default() }
+    pub(super) fn new(linked: Linked, info: ProgramInfo) -> Self {
+        Self { linked, info, resolved_entries: RwLock::default() }
     }
 
-    /// The size of its machine code.
+    /// The size of its native code.
     pub(super) fn compiled_bytes(&self) -> u64 {
-        match &self.pre {
-            Ready::Module(pre) => {
+        match &self.linked {
+            Linked::Module(pre) => {
                 let image = pre.module().image_range();
                 (image.end as usize).saturating_sub(image.start as usize) as u64
             }
             #[cfg(feature = "component")]
-            Ready::Component(ready) => ready.compiled_bytes(),
+            Linked::Component(component) => component.compiled_bytes(),
         }
     }
 
     /// The entry point of this name. An empty name means the default one: `evaluate` of a
     /// component, else `_start`, else `run`.
     pub(super) fn entry(&self, name: &str) -> Result<Arc<Entry>, Refusal> {
-        if let Some(entry) = self.entries.read().unwrap_or_else(PoisonError::into_inner).get(name) {
+        if let Some(entry) =
+            self.resolved_entries.read().unwrap_or_else(PoisonError::into_inner).get(name)
+        {
             return Ok(Arc::clone(entry));
         }
-        let entry = Arc::new(self.find(name)?);
-        self.entries
+        let entry = Arc::new(self.resolve_entry(name)?);
+        self.resolved_entries
             .write()
             .unwrap_or_else(PoisonError::into_inner)
             .insert(name.to_owned(), Arc::clone(&entry));
         Ok(entry)
     }
 
-    fn find(&self, name: &str) -> Result<Entry, Refusal> {
+    fn resolve_entry(&self, name: &str) -> Result<Entry, Refusal> {
         let refuse = |why: String| Refusal::Entry { entry: name.to_owned(), why };
-        let module = match &self.pre {
-            Ready::Module(pre) => pre.module(),
+        let module = match &self.linked {
+            Linked::Module(pre) => pre.module(),
             #[cfg(feature = "component")]
-            Ready::Component(_) if name.is_empty() || name == component::EVALUATE => {
+            Linked::Component(_) if name.is_empty() || name == component::EVALUATE => {
                 return Ok(Entry::Component);
             }
             #[cfg(feature = "component")]
-            Ready::Component(_) => {
+            Linked::Component(_) => {
                 return Err(refuse(format!(
                     "the entry of a component is `{}`",
                     component::EVALUATE
                 )));
             }
         };
-        if let Some(entry) = BytesEntry::named(name) {
+        if let Some(entry) = BytesFunction::from_entry_name(name) {
             return self.find_bytes_call(module, entry).map(Entry::Bytes).map_err(refuse);
         }
         let is_command = module.get_export(wasi::START).is_some();
         if name.is_empty()
             && !is_command
-            && let Ok(call) = self.find_bytes_call(module, BytesEntry::Run)
+            && let Ok(call) = self.find_bytes_call(module, BytesFunction::Run)
         {
             return Ok(Entry::Bytes(call));
         }
@@ -166,22 +177,22 @@ impl Program {
         if !ty.params().chain(ty.results()).all(|value| is_number(&value)) {
             return Err(refuse(format!("it is {ty}, not a function of numbers")));
         }
-        Ok(Entry::Call(name.to_owned(), ty))
+        Ok(Entry::Numeric(name.to_owned(), ty))
     }
 
-    /// Finds a function on bytes and the other exports that a call needs.
-    fn find_bytes_call(&self, module: &Module, entry: BytesEntry) -> Result<BytesCall, String> {
+    /// Checks that a module can be called as this kind of bytes function. The error says why not.
+    fn find_bytes_call(&self, module: &Module, kind: BytesFunction) -> Result<BytesCall, String> {
         let has_function = |name: &str, parameters: usize, result: Option<&ValType>| {
             let ty = module.get_export(name).and_then(|export| export.func().cloned());
             ty.is_some_and(|ty| {
                 ty.params().len() == parameters
                     && ty.params().all(|ty| ty.is_i32())
                     && ty.results().len() == usize::from(result.is_some())
-                    && ty.results().zip(result).all(|(ty, wanted)| ValType::eq(&ty, wanted))
+                    && ty.results().zip(result).all(|(ty, expected)| ValType::eq(&ty, expected))
             })
         };
-        let (name, result) = entry.export();
-        if self.info.imports {
+        let (name, result) = kind.export();
+        if self.info.has_imports {
             return Err("a module with such a function may have no imports".to_owned());
         }
         if module.get_export("memory").is_none_or(|export| export.memory().is_none()) {
@@ -198,7 +209,7 @@ impl Program {
             module.get_export_index(name).ok_or_else(|| format!("it exports no `{name}`"))
         };
         Ok(BytesCall {
-            entry,
+            kind,
             memory: export("memory")?,
             alloc: export("alloc")?,
             function: export(name)?,
@@ -209,9 +220,10 @@ impl Program {
 /// Lists the functions that a module exports, for an error.
 fn list_exports(module: &Module) -> String {
     let functions = module.exports().filter(|export| export.ty().func().is_some());
-    let mut names: Vec<_> = functions.map(|export| format!("`{}`", clip(export.name()))).collect();
-    let more = names.len().saturating_sub(NAMED_EXPORTS);
-    names.truncate(NAMED_EXPORTS);
+    let mut names: Vec<_> =
+        functions.map(|export| format!("`{}`", truncate_name(export.name()))).collect();
+    let more = names.len().saturating_sub(MAX_EXPORTS_IN_ERROR);
+    names.truncate(MAX_EXPORTS_IN_ERROR);
     match (names.is_empty(), more) {
         (true, _) => "the module exports no function".to_owned(),
         (false, 0) => format!("the module exports {}", names.join(", ")),
@@ -223,7 +235,7 @@ fn is_number(ty: &ValType) -> bool {
     matches!(ty, ValType::I32 | ValType::I64 | ValType::F32 | ValType::F64)
 }
 
-/// The beginning of a name.
-fn clip(name: &str) -> &str {
+/// Shortens a name for an error message.
+fn truncate_name(name: &str) -> &str {
     &name[..name.floor_char_boundary(64)]
 }

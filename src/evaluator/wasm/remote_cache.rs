@@ -1,9 +1,14 @@
-//! Compiled programs from trusted signers, loaded from a remote: a folder or a server.
+//! Shares the native code of wasm programs between nodes through signed files in a directory or on
+//! a server.
 //!
-//! Native code can do everything that this process can, so there are no trusted signers by default.
-//! Invariant: code is used only if its metadata is complete and matches this node, and if the
-//! signature of metadata and code is right. Everything else counts as a miss. This module only
-//! reads remotes. [`Publication`] makes signed files for them.
+//! `evalmesh publish` writes such a file ([`Publication`]), and nodes with a [`RemoteConfig`] load
+//! it instead of compiling. The file is named after the code's [`Fingerprint`]: the program, engine
+//! and validation rules that it was compiled for. It holds a header with an Ed25519 signature,
+//! metadata as lines of `key: value`, and the code.
+//!
+//! Native code can do anything that this process can, so no signer is trusted by default.
+//! Invariant: code is used only if its metadata is complete and matches this node, and a trusted
+//! signer has signed both. Anything else is a cache [`Miss`]; a malformed file is `Truncated`.
 
 use std::collections::BTreeMap;
 use std::env::consts::{ARCH, OS};
@@ -13,42 +18,48 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::artifact::{Artifact, Fingerprint};
 use super::cache_report::Miss;
-use super::disk_cache::{Artifact, Fingerprint};
 use super::engine::VERSION;
-use super::limits::{ARTIFACT_BYTES, METADATA_BYTES};
+use super::limits::{MAX_ARTIFACT_BYTES, MAX_METADATA_BYTES};
 use super::validate::ProgramInfo;
 use crate::id::{Digest, NodeId};
 use crate::identity::{Ed25519, Signature, Signer, Verifier};
 
 /// The beginning of a file; the last byte is its version.
 const MAGIC: [u8; 8] = *b"EMART\0\0\x01";
-/// Magic, length of the metadata, signature.
-const HEAD: usize = 8 + 4 + 64;
-/// The derive-key context of the signed hash.
+/// The header consists of the magic, the length of the metadata (little-endian), and the signature.
+const HEADER_LEN: usize = 8 + 4 + 64;
+/// The BLAKE3 domain separation string of the signed hash.
 const SIGNED_CONTEXT: &str = "evalmesh 2026-11-21 signed artifact v1";
 
-/// The keys of the metadata. Each must have a value. This one has [`Fingerprint::name`].
-const FINGERPRINT: &str = "fingerprint";
-const SIGNER: &str = "signer";
-const SOURCE: &str = "source";
-const DEVICE: &str = "device";
-const ENGINE: &str = "engine";
-/// The bits of [`ProgramInfo`].
-const SHAPE: &str = "shape";
+// The keys of the metadata. All are required.
 
-/// Loads files by name.
+/// [`Fingerprint::name`] in hex.
+const KEY_FINGERPRINT: &str = "fingerprint";
+/// The signer's node id, which is its public key.
+const KEY_SIGNER: &str = "signer";
+/// A free-form label for the program's origin, such as a repository or a build job.
+const KEY_SOURCE: &str = "source";
+/// The architecture and operating system.
+const KEY_PLATFORM: &str = "device";
+/// The version of wasmtime and the digest of its settings.
+const KEY_ENGINE: &str = "engine";
+/// [`ProgramInfo::to_bits`] in decimal: for example, whether the program is a component.
+const KEY_PROGRAM_FLAGS: &str = "shape";
+
+/// The transport of a remote cache.
 pub trait Fetch: fmt::Debug + Send + Sync {
-    /// Loads the file `HEX.bin` for this name. The caller checks its content.
+    /// Returns the contents of the file `{name}.bin`. The caller verifies them.
     fn fetch(&self, name: &Digest) -> Result<Vec<u8>, Miss>;
 }
 
-/// A remote from which this node loads compiled programs.
+/// A remote cache from which this node loads compiled programs.
 #[derive(Debug, Clone)]
 pub struct RemoteConfig {
     /// Trusted signers.
     pub signers: Vec<NodeId>,
-    /// The source that files must name: where the program came from. `None` allows every source.
+    /// If set, only files that were published with this origin label are accepted.
     pub source: Option<String>,
     /// Where the files are.
     pub fetch: Arc<dyn Fetch>,
@@ -56,12 +67,13 @@ pub struct RemoteConfig {
 
 impl RemoteConfig {
     /// Loads and checks the code for this fingerprint.
-    pub(super) fn load(&self, wanted: &Fingerprint) -> Result<Artifact, Miss> {
-        let file = self.fetch.fetch(&wanted.name())?;
-        let (metadata, signature, code) = split(&file)?;
-        let info = self.check(&parse(metadata)?, wanted)?;
-        let signer = parse(metadata)?
-            .get(SIGNER)
+    pub(super) fn load(&self, expected: &Fingerprint) -> Result<Artifact, Miss> {
+        let file = self.fetch.fetch(&expected.name())?;
+        let (metadata, signature, code) = split_file(&file)?;
+        let fields = parse_metadata(metadata)?;
+        let info = self.check_metadata(&fields, expected)?;
+        let signer = fields
+            .get(KEY_SIGNER)
             .and_then(|signer| signer.parse().ok())
             .ok_or(Miss::SignerNotListed)?;
         if !Ed25519.verify(signer, &signed_hash(metadata, code), &signature) {
@@ -71,36 +83,38 @@ impl RemoteConfig {
     }
 
     /// Checks that the metadata is complete and matches this node. The signature is checked later.
-    fn check(
+    fn check_metadata(
         &self,
         metadata: &BTreeMap<String, String>,
-        wanted: &Fingerprint,
+        expected: &Fingerprint,
     ) -> Result<ProgramInfo, Miss> {
         let get = |key: &str| {
             metadata.get(key).filter(|value| !value.trim().is_empty()).ok_or(Miss::MetadataMissing)
         };
-        let (fingerprint, signer, source) = (get(FINGERPRINT)?, get(SIGNER)?, get(SOURCE)?);
-        let (device, engine, bits) = (get(DEVICE)?, get(ENGINE)?, get(SHAPE)?);
-        if *fingerprint != wanted.name().to_string() {
+        let (fingerprint, signer, source) =
+            (get(KEY_FINGERPRINT)?, get(KEY_SIGNER)?, get(KEY_SOURCE)?);
+        let (platform, engine, bits) =
+            (get(KEY_PLATFORM)?, get(KEY_ENGINE)?, get(KEY_PROGRAM_FLAGS)?);
+        if *fingerprint != expected.name().to_string() {
             return Err(Miss::OtherFingerprint);
         }
-        if !self.signers.iter().any(|listed| listed.to_string() == *signer) {
+        if !self.signers.iter().any(|trusted| trusted.to_string() == *signer) {
             return Err(Miss::SignerNotListed);
         }
-        if self.source.as_ref().is_some_and(|wanted| wanted != source) {
+        if self.source.as_ref().is_some_and(|required| required != source) {
             return Err(Miss::OtherProvenance);
         }
-        if *device != own_device() || *engine != own_engine(wanted) {
+        if *platform != platform_label() || *engine != engine_label(expected) {
             return Err(Miss::OtherMachine);
         }
-        bits.parse().ok().and_then(ProgramInfo::of).ok_or(Miss::Truncated)
+        bits.parse().ok().and_then(ProgramInfo::from_bits).ok_or(Miss::Truncated)
     }
 }
 
 /// Signed code, ready to be stored where other nodes load it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publication {
-    /// The name of the file is `HEX.bin`.
+    /// The file must be stored as `{name}.bin`.
     pub name: Digest,
     /// The content of the file.
     pub bytes: Vec<u8>,
@@ -109,24 +123,24 @@ pub struct Publication {
 impl Publication {
     /// Signs code. `source` says where the program comes from and must not be empty.
     pub(super) fn sign(
-        made_for: &Fingerprint,
+        fingerprint: &Fingerprint,
         artifact: &Artifact,
         source: &str,
         signer: &dyn Signer,
     ) -> Self {
         let metadata = [
-            (FINGERPRINT, made_for.name().to_string()),
-            (SIGNER, signer.node().to_string()),
-            (SOURCE, source.to_owned()),
-            (DEVICE, own_device()),
-            (ENGINE, own_engine(made_for)),
-            (SHAPE, artifact.info.bits().to_string()),
+            (KEY_FINGERPRINT, fingerprint.name().to_string()),
+            (KEY_SIGNER, signer.node().to_string()),
+            (KEY_SOURCE, source.to_owned()),
+            (KEY_PLATFORM, platform_label()),
+            (KEY_ENGINE, engine_label(fingerprint)),
+            (KEY_PROGRAM_FLAGS, artifact.info.to_bits().to_string()),
         ];
-        Self::of(made_for.name(), &metadata, &artifact.code, signer)
+        Self::encode(fingerprint.name(), &metadata, &artifact.code, signer)
     }
 
-    /// Signs code with this metadata.
-    fn of(name: Digest, metadata: &[(&str, String)], code: &[u8], signer: &dyn Signer) -> Self {
+    /// Encodes and signs a file.
+    fn encode(name: Digest, metadata: &[(&str, String)], code: &[u8], signer: &dyn Signer) -> Self {
         let metadata: String = metadata
             .iter()
             .map(|(key, value)| [key, ": ", &value.replace('\n', " "), "\n"].concat())
@@ -137,21 +151,21 @@ impl Publication {
         Self { name, bytes }
     }
 
-    /// Writes the file to a folder. It appears whole or not at all.
+    /// Writes the file to a directory. It appears whole or not at all.
     pub fn write(&self, folder: &std::path::Path) -> io::Result<PathBuf> {
         fs::create_dir_all(folder)?;
         let path = folder.join(file_name(&self.name));
-        let unfinished = folder.join(format!("{}.{}.unfinished", self.name, std::process::id()));
-        fs::write(&unfinished, &self.bytes)?;
-        fs::rename(&unfinished, &path)?;
+        let temp_path = folder.join(format!("{}.{}.unfinished", self.name, std::process::id()));
+        fs::write(&temp_path, &self.bytes)?;
+        fs::rename(&temp_path, &path)?;
         Ok(path)
     }
 }
 
-/// A folder with signed code, for example on a network drive.
+/// A directory with signed code, for example on a network drive.
 #[derive(Debug, Clone)]
 pub struct Folder(
-    /// The folder.
+    /// The directory.
     pub PathBuf,
 );
 
@@ -166,25 +180,25 @@ impl Fetch for Folder {
     }
 }
 
-/// The name of a file in a folder or on a server.
+/// The name of a file in a directory or on a server.
 pub(super) fn file_name(name: &Digest) -> String {
     format!("{name}.bin")
 }
 
 /// Reads to the end. `None` if there are more bytes than a file may have.
 pub(super) fn read_bounded(reader: impl Read) -> io::Result<Option<Vec<u8>>> {
-    let bound = ARTIFACT_BYTES + HEAD as u64 + METADATA_BYTES as u64;
+    let max_len = MAX_ARTIFACT_BYTES + HEADER_LEN as u64 + MAX_METADATA_BYTES as u64;
     let mut bytes = Vec::new();
-    reader.take(bound + 1).read_to_end(&mut bytes)?;
-    Ok((bytes.len() as u64 <= bound).then_some(bytes))
+    reader.take(max_len + 1).read_to_end(&mut bytes)?;
+    Ok((bytes.len() as u64 <= max_len).then_some(bytes))
 }
 
-fn own_device() -> String {
+fn platform_label() -> String {
     format!("{ARCH}-{OS}")
 }
 
-fn own_engine(made_for: &Fingerprint) -> String {
-    format!("{VERSION} {}", made_for.engine)
+fn engine_label(fingerprint: &Fingerprint) -> String {
+    format!("{VERSION} {}", fingerprint.engine)
 }
 
 /// The hash that is signed. It covers metadata and code.
@@ -195,11 +209,11 @@ fn signed_hash(metadata: &[u8], code: &[u8]) -> [u8; 32] {
 }
 
 /// Splits a file into metadata, signature and code.
-fn split(file: &[u8]) -> Result<(&[u8], Signature, &[u8]), Miss> {
-    let (head, body) = file.split_at_checked(HEAD).ok_or(Miss::Truncated)?;
-    let (len, signature) = head.strip_prefix(&MAGIC).ok_or(Miss::Truncated)?.split_at(4);
+fn split_file(file: &[u8]) -> Result<(&[u8], Signature, &[u8]), Miss> {
+    let (header, body) = file.split_at_checked(HEADER_LEN).ok_or(Miss::Truncated)?;
+    let (len, signature) = header.strip_prefix(&MAGIC).ok_or(Miss::Truncated)?.split_at(4);
     let len = u32::from_le_bytes(len.try_into().map_err(|_| Miss::Truncated)?) as usize;
-    if len > METADATA_BYTES {
+    if len > MAX_METADATA_BYTES {
         return Err(Miss::TooLarge);
     }
     let (metadata, code) = body.split_at_checked(len).ok_or(Miss::Truncated)?;
@@ -208,7 +222,7 @@ fn split(file: &[u8]) -> Result<(&[u8], Signature, &[u8]), Miss> {
 }
 
 /// Parses lines of `key: value`.
-fn parse(metadata: &[u8]) -> Result<BTreeMap<String, String>, Miss> {
+fn parse_metadata(metadata: &[u8]) -> Result<BTreeMap<String, String>, Miss> {
     let text = str::from_utf8(metadata).map_err(|_| Miss::Truncated)?;
     let pair = |line: &str| {
         line.split_once(':').map(|(key, value)| (key.to_owned(), value.trim().to_owned()))
@@ -230,7 +244,7 @@ mod tests {
         }
     }
 
-    fn wanted() -> Fingerprint {
+    fn expected() -> Fingerprint {
         Fingerprint { program: Digest::of(b"program"), engine: Digest::of(b"engine"), policy: 1 }
     }
 
@@ -238,55 +252,55 @@ mod tests {
         Identity::from_seed([3; 32])
     }
 
-    fn right() -> Vec<(&'static str, String)> {
+    fn valid_metadata() -> Vec<(&'static str, String)> {
         vec![
-            (FINGERPRINT, wanted().name().to_string()),
-            (SIGNER, signer().node().to_string()),
-            (SOURCE, "the fleet's builder".to_owned()),
-            (DEVICE, own_device()),
-            (ENGINE, own_engine(&wanted())),
-            (SHAPE, "1".to_owned()),
+            (KEY_FINGERPRINT, expected().name().to_string()),
+            (KEY_SIGNER, signer().node().to_string()),
+            (KEY_SOURCE, "the fleet's builder".to_owned()),
+            (KEY_PLATFORM, platform_label()),
+            (KEY_ENGINE, engine_label(&expected())),
+            (KEY_PROGRAM_FLAGS, "1".to_owned()),
         ]
     }
 
-    fn load(copy: Vec<u8>, source: Option<&str>) -> Result<Artifact, Miss> {
-        let fetch = Arc::new(Served(Ok(copy)));
+    fn load(signed_file: Vec<u8>, source: Option<&str>) -> Result<Artifact, Miss> {
+        let fetch = Arc::new(Served(Ok(signed_file)));
         RemoteConfig { signers: vec![signer().node()], source: source.map(str::to_owned), fetch }
-            .load(&wanted())
+            .load(&expected())
     }
 
-    fn copy(metadata: &[(&str, String)]) -> Vec<u8> {
-        Publication::of(wanted().name(), metadata, b"native code", &signer()).bytes
+    fn signed_file(metadata: &[(&str, String)]) -> Vec<u8> {
+        Publication::encode(expected().name(), metadata, b"native code", &signer()).bytes
     }
 
     #[test]
     fn complete_metadata_and_a_good_signature_are_a_hit() {
         for source in [None, Some("the fleet's builder")] {
-            let artifact = load(copy(&right()), source).unwrap();
+            let artifact = load(signed_file(&valid_metadata()), source).unwrap();
             assert_eq!(&artifact.code[..], b"native code");
-            assert!(artifact.info.imports);
+            assert!(artifact.info.has_imports);
         }
         let artifact = Artifact {
-            info: ProgramInfo { imports: false, asks: false, component: false },
+            info: ProgramInfo { has_imports: false, nests_requests: false, is_component: false },
             code: b"native code".to_vec(),
         };
-        let published = Publication::sign(&wanted(), &artifact, "a\nb", &signer());
+        let published = Publication::sign(&expected(), &artifact, "a\nb", &signer());
         assert_eq!(load(published.bytes, Some("a b")).unwrap().info, artifact.info);
     }
 
     #[test]
     fn missing_or_empty_metadata_is_a_miss() {
-        for left_out in 0..right().len() {
-            let mut metadata = right();
+        for left_out in 0..valid_metadata().len() {
+            let mut metadata = valid_metadata();
             metadata[left_out].1 = "  ".to_owned();
             assert_eq!(
-                load(copy(&metadata), None).unwrap_err(),
+                load(signed_file(&metadata), None).unwrap_err(),
                 Miss::MetadataMissing,
                 "empty {}",
                 metadata[left_out].0
             );
             metadata.remove(left_out);
-            assert_eq!(load(copy(&metadata), None).unwrap_err(), Miss::MetadataMissing);
+            assert_eq!(load(signed_file(&metadata), None).unwrap_err(), Miss::MetadataMissing);
         }
     }
 
@@ -294,51 +308,53 @@ mod tests {
     fn metadata_that_does_not_match_is_a_miss() {
         let other = Identity::from_seed([4; 32]);
         let cases = [
-            (FINGERPRINT, Digest::of(b"x").to_string(), Miss::OtherFingerprint),
-            (SIGNER, other.node().to_string(), Miss::SignerNotListed),
-            (SIGNER, "somebody".to_owned(), Miss::SignerNotListed),
-            (SOURCE, "the fleet's Builder".to_owned(), Miss::OtherProvenance),
-            (DEVICE, "vax-vms".to_owned(), Miss::OtherMachine),
-            (ENGINE, VERSION.to_owned(), Miss::OtherMachine),
+            (KEY_FINGERPRINT, Digest::of(b"x").to_string(), Miss::OtherFingerprint),
+            (KEY_SIGNER, other.node().to_string(), Miss::SignerNotListed),
+            (KEY_SIGNER, "somebody".to_owned(), Miss::SignerNotListed),
+            (KEY_SOURCE, "the fleet's Builder".to_owned(), Miss::OtherProvenance),
+            (KEY_PLATFORM, "vax-vms".to_owned(), Miss::OtherMachine),
+            (KEY_ENGINE, VERSION.to_owned(), Miss::OtherMachine),
         ];
         for (key, value, why) in cases {
-            let metadata: Vec<_> = right()
+            let metadata: Vec<_> = valid_metadata()
                 .into_iter()
                 .map(|(k, v)| (k, if k == key { value.clone() } else { v }))
                 .collect();
             assert_eq!(
-                load(copy(&metadata), Some("the fleet's builder")).unwrap_err(),
+                load(signed_file(&metadata), Some("the fleet's builder")).unwrap_err(),
                 why,
                 "{key}: {value}"
             );
         }
         // Signed by another key than the one it names.
-        let forged = Publication::of(wanted().name(), &right(), b"native code", &other).bytes;
+        let forged =
+            Publication::encode(expected().name(), &valid_metadata(), b"native code", &other).bytes;
         assert_eq!(load(forged, None).unwrap_err(), Miss::NotAuthentic);
     }
 
     #[test]
     fn a_changed_or_missing_byte_is_a_miss() {
-        let sound = copy(&right());
-        for at in 0..sound.len() {
-            let mut damaged = sound.clone();
+        let intact = signed_file(&valid_metadata());
+        for at in 0..intact.len() {
+            let mut damaged = intact.clone();
             damaged[at] ^= 1;
             assert!(load(damaged, None).is_err(), "byte {at}");
-            assert!(load(sound[..at].to_vec(), None).is_err(), "cut at {at}");
+            assert!(load(intact[..at].to_vec(), None).is_err(), "cut at {at}");
         }
-        let longer = [&sound[..], b"x"].concat();
+        let longer = [&intact[..], b"x"].concat();
         assert_eq!(load(longer, None).unwrap_err(), Miss::NotAuthentic);
     }
 
     #[test]
     fn a_folder_returns_what_was_written_to_it() {
         let folder = tempfile::tempdir().unwrap();
-        let published = Publication::of(wanted().name(), &right(), b"native code", &signer());
+        let published =
+            Publication::encode(expected().name(), &valid_metadata(), b"native code", &signer());
         let remote = Folder(folder.path().join("public"));
-        assert_eq!(remote.fetch(&wanted().name()), Err(Miss::Absent));
+        assert_eq!(remote.fetch(&expected().name()), Err(Miss::Absent));
         let path = published.write(&remote.0).unwrap();
-        assert!(path.to_string_lossy().ends_with(&format!("{}.bin", wanted().name())));
-        assert_eq!(remote.fetch(&wanted().name()), Ok(published.bytes));
+        assert!(path.to_string_lossy().ends_with(&format!("{}.bin", expected().name())));
+        assert_eq!(remote.fetch(&expected().name()), Ok(published.bytes));
         assert_eq!(fs::read_dir(&remote.0).unwrap().count(), 1);
     }
 }

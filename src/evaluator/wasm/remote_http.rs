@@ -1,8 +1,9 @@
-//! Loads signed native code over HTTPS from `BASE/HEX.bin`.
+//! The HTTPS transport of the remote cache for compiled wasm programs: `GET {base}/{digest}.bin`.
 //!
-//! Plain HTTP is allowed only on this machine, and redirects are not followed. Signatures protect
-//! the code, but not the names in requests, which tell what programs a node runs. Time and length
-//! of a response have limits.
+//! The caller verifies each file's signature, so TLS is only needed for privacy: the requested
+//! digests reveal which programs a node runs. Therefore plain HTTP is allowed only to the loopback
+//! interface, and redirects are not followed. Every failure is a cache [`Miss`], after which the
+//! node compiles the program itself.
 
 use std::time::Duration;
 
@@ -11,14 +12,14 @@ use super::remote_cache::{Fetch, file_name, read_bounded};
 use crate::id::Digest;
 
 /// Time for one request: plenty for 40 MB within a data centre.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time to connect. If the server is down the program is compiled instead.
-const CONNECT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A server with signed native code.
 #[derive(Debug, Clone)]
 pub struct Https {
-    /// The address before `/HEX.bin`.
+    /// The base URL, without a trailing slash.
     base: String,
     client: ureq::Agent,
 }
@@ -29,16 +30,18 @@ pub struct Https {
 pub struct AddressError(String);
 
 impl Https {
-    /// Loads files below this address.
+    /// Creates a client for the files below this base URL.
     pub fn new(base: &str) -> Result<Self, AddressError> {
         let base = base.trim_end_matches('/');
-        let local = ["http://127.0.0.1:", "http://[::1]:", "http://localhost:"];
-        if !base.starts_with("https://") && !local.iter().any(|prefix| base.starts_with(prefix)) {
+        let loopback_prefixes = ["http://127.0.0.1:", "http://[::1]:", "http://localhost:"];
+        if !base.starts_with("https://")
+            && !loopback_prefixes.iter().any(|prefix| base.starts_with(prefix))
+        {
             return Err(AddressError(base.to_owned()));
         }
         let config = ureq::Agent::config_builder()
-            .timeout_global(Some(PATIENCE))
-            .timeout_connect(Some(CONNECT))
+            .timeout_global(Some(REQUEST_TIMEOUT))
+            .timeout_connect(Some(CONNECT_TIMEOUT))
             .max_redirects(0)
             .http_status_as_error(false)
             .build();
@@ -69,18 +72,22 @@ mod tests {
     use super::*;
 
     /// Sends the next of these responses to each connection, and returns the request lines.
-    fn serve(answers: Vec<&'static [u8]>) -> (String, thread::JoinHandle<Vec<String>>) {
+    fn serve(responses: Vec<&'static [u8]>) -> (String, thread::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let base = format!("http://{}/copies/", listener.local_addr().unwrap());
         let server = thread::spawn(move || {
-            let answer = |bytes: &&[u8]| {
+            let respond = |bytes: &&[u8]| {
                 let (mut stream, _) = listener.accept().unwrap();
-                let mut asked = [0; 2048];
-                let len = stream.read(&mut asked).unwrap();
+                let mut received = [0; 2048];
+                let len = stream.read(&mut received).unwrap();
                 stream.write_all(bytes).unwrap();
-                String::from_utf8_lossy(&asked[..len]).lines().next().unwrap_or_default().to_owned()
+                String::from_utf8_lossy(&received[..len])
+                    .lines()
+                    .next()
+                    .unwrap_or_default()
+                    .to_owned()
             };
-            answers.iter().map(answer).collect()
+            responses.iter().map(respond).collect()
         });
         (base, server)
     }
@@ -91,7 +98,8 @@ mod tests {
             b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\nConnection: close\r\n\r\ncopy",
             b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
             b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
-            b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
+            b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\n\
+              Content-Length: 0\r\nConnection: close\r\n\r\n",
             b"HTTP/1.1 200 OK\r\nContent-Length: 400\r\nConnection: close\r\n\r\nbroken off",
             b"not HTTP",
         ]);
@@ -107,10 +115,10 @@ mod tests {
             transport(),
         ];
         assert_eq!(found, expected);
-        let asked = server.join().unwrap();
+        let received = server.join().unwrap();
         assert!(
-            asked.iter().all(|line| *line == format!("GET /copies/{name}.bin HTTP/1.1")),
-            "{asked:?}"
+            received.iter().all(|line| *line == format!("GET /copies/{name}.bin HTTP/1.1")),
+            "{received:?}"
         );
         assert_eq!(source.fetch(&name), transport(), "the server has ended");
     }

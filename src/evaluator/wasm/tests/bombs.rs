@@ -1,7 +1,7 @@
 //! Small modules that a compiler would work on for minutes: validation refuses them quickly.
 
 use super::super::WasmLimits;
-use super::super::limits::LOOPS;
+use super::super::limits::MAX_LOOPS;
 use super::super::validate::validate;
 use crate::error::Refusal;
 use crate::evaluator::stopwatch::Stopwatch;
@@ -73,5 +73,5 @@ fn functions_as_large_as_in_real_programs_are_valid() {
     for bytes in [branches, loops] {
         validate(&bytes, &WasmLimits::default()).unwrap();
     }
-    const { assert!(LOOPS >= 2 * 586) };
+    const { assert!(MAX_LOOPS >= 2 * 586) };
 }

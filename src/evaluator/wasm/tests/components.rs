@@ -35,21 +35,27 @@ fn component(body: &str) -> Request {
           (core module $memory (memory (export "memory") 1) (global $top (mut i32) (i32.const 4096))
             (func (export "realloc") (param i32 i32 i32 i32) (result i32)
               (global.get $top)
-              (global.set $top (i32.and (i32.const -8) (i32.add (i32.const 7) (i32.add (global.get $top) (local.get 3)))))))
+              (global.set $top (i32.and (i32.const -8)
+                (i32.add (i32.const 7) (i32.add (global.get $top) (local.get 3)))))))
           (core instance $memory (instantiate $memory))
           (core func $log (canon lower (func $host "log") (memory $memory "memory")))
           (core func $now (canon lower (func $host "now")))
-          (core func $random (canon lower (func $host "random") (memory $memory "memory") (realloc (func $memory "realloc"))))
+          (core func $random (canon lower (func $host "random") (memory $memory "memory")
+            (realloc (func $memory "realloc"))))
           (core module $program
             (import "m" "memory" (memory 1))
             (import "h" "log" (func $log (param i32 i32)))
             (import "h" "now" (func $now (result i64)))
             (import "h" "random" (func $random (param i32 i32)))
-            (func (export "evaluate") (param i32 i32 i32 i32 i32 i32 i32 i32 i32) (result i32) {body}))
-          (core instance $host (export "log" (func $log)) (export "now" (func $now)) (export "random" (func $random)))
-          (core instance $program (instantiate $program (with "m" (instance $memory)) (with "h" (instance $host))))
+            (func (export "evaluate") (param i32 i32 i32 i32 i32 i32 i32 i32 i32) (result i32)
+              {body}))
+          (core instance $host (export "log" (func $log)) (export "now" (func $now))
+            (export "random" (func $random)))
+          (core instance $program (instantiate $program (with "m" (instance $memory))
+            (with "h" (instance $host))))
           (func (export "evaluate") (param "question" $question) (result $answer)
-            (canon lift (core func $program "evaluate") (memory $memory "memory") (realloc (func $memory "realloc")))))"#
+            (canon lift (core func $program "evaluate") (memory $memory "memory")
+              (realloc (func $memory "realloc")))))"#
     );
     Request::new(Program::wasm(wat::parse_str(text).unwrap()))
 }
@@ -85,10 +91,13 @@ fn a_component_gets_inputs_and_returns_outputs() {
 fn clock_randomness_and_log_are_those_of_every_program() {
     // The output is random bytes and the clock, read twice. The log gets four bytes.
     let body = "(call $log (i32.const 2048) (i32.const 0))
-        (i32.store (i32.const 2048) (i32.const 0x676f6c0a)) (call $log (i32.const 2049) (i32.const 3))
-        (call $random (i32.const 8) (i32.const 1000)) (i32.store (i32.const 3000) (i32.load (i32.load (i32.const 1000))))
+        (i32.store (i32.const 2048) (i32.const 0x676f6c0a))
+        (call $log (i32.const 2049) (i32.const 3))
+        (call $random (i32.const 8) (i32.const 1000))
+        (i32.store (i32.const 3000) (i32.load (i32.load (i32.const 1000))))
         (i64.store (i32.const 3008) (call $now)) (i64.store (i32.const 3016) (call $now))
-        (i32.store (i32.const 104) (i32.const 3000)) (i32.store (i32.const 108) (i32.const 24)) (i32.const 100)";
+        (i32.store (i32.const 104) (i32.const 3000)) (i32.store (i32.const 108) (i32.const 24))
+        (i32.const 100)";
     let request = component(body);
     let first = run(request.clone()).unwrap();
     let bytes = first.stdout.as_ref().unwrap().bytes().unwrap();
@@ -109,12 +118,15 @@ fn invalid_results_of_a_component_are_traps_and_large_ones_are_limits() {
     assert_eq!(status("(i32.const 65532)"), contract);
     assert_eq!(
         status(
-            "(i32.store (i32.const 104) (i32.const 65000)) (i32.store (i32.const 108) (i32.const 1000)) (i32.const 100)"
+            "(i32.store (i32.const 104) (i32.const 65000))
+             (i32.store (i32.const 108) (i32.const 1000)) (i32.const 100)"
         ),
         contract
     );
-    let file = "(i32.store (i32.const 112) (i32.const 200)) (i32.store (i32.const 116) (i32.const 1))
-        (i32.store (i32.const 200) (i32.const 300)) (i32.store (i32.const 204) (i32.const 2)) (i32.const 100)";
+    let file = "(i32.store (i32.const 112) (i32.const 200))
+        (i32.store (i32.const 116) (i32.const 1))
+        (i32.store (i32.const 200) (i32.const 300)) (i32.store (i32.const 204) (i32.const 2))
+        (i32.const 100)";
     assert_eq!(
         status(&format!("(i32.store16 (i32.const 300) (i32.const 0x2e2e)) {file}")),
         contract
@@ -140,9 +152,12 @@ fn invalid_results_of_a_component_are_traps_and_large_ones_are_limits() {
         (drop (memory.grow (i32.const 2)))
         (i32.store (i32.const 112) (i32.const 65536)) (i32.store (i32.const 116) (i32.const 4096))
         (loop $next
-          (i32.store (i32.add (i32.const 65536) (i32.shl (local.get $i) (i32.const 4))) (i32.const 2000))
-          (i32.store (i32.add (i32.const 65540) (i32.shl (local.get $i) (i32.const 4))) (i32.const 1))
-          (i32.store (i32.add (i32.const 65548) (i32.shl (local.get $i) (i32.const 4))) (i32.const 60000))
+          (i32.store (i32.add (i32.const 65536) (i32.shl (local.get $i) (i32.const 4)))
+            (i32.const 2000))
+          (i32.store (i32.add (i32.const 65540) (i32.shl (local.get $i) (i32.const 4)))
+            (i32.const 1))
+          (i32.store (i32.add (i32.const 65548) (i32.shl (local.get $i) (i32.const 4)))
+            (i32.const 60000))
           (local.set $i (i32.add (local.get $i) (i32.const 1)))
           (br_if $next (i32.lt_u (local.get $i) (i32.const 4096))))
         (i32.store8 (i32.const 2000) (i32.const 97)) (i32.const 100)";
@@ -163,7 +178,8 @@ fn unknown_imports_and_too_many_parts_are_refused() {
     );
     assert!(matches!(refused("(component)"), Refusal::Entry { .. }));
     let typed = refused(
-        r#"(component (import "evalmesh:guest/host@1.0.0" (instance (export "now" (func (result string))))))"#,
+        r#"(component (import "evalmesh:guest/host@1.0.0"
+         (instance (export "now" (func (result string))))))"#,
     );
     assert!(matches!(typed, Refusal::Malformed(_)), "{typed:?}");
     let rule = |text: String| match refused(&text) {
@@ -186,7 +202,8 @@ fn unknown_imports_and_too_many_parts_are_refused() {
         "depth of nested loops",
         "modules inside of components are validated too"
     );
-    let two = "(component (core module $m (memory 1)) (core instance (instantiate $m)) (core instance (instantiate $m)))";
+    let two = "(component (core module $m (memory 1)) (core instance (instantiate $m))
+        (core instance (instantiate $m)))";
     assert!(matches!(refused(two), Refusal::Malformed(_)), "two memories");
 }
 

@@ -77,7 +77,7 @@ fn addresses_outside_the_memory_are_traps() {
         run(filter("i32.const 65532", whole).stdin("abcd")).unwrap().status,
         Status::Exit(0)
     );
-    let broken = [
+    let contract_violation = [
         filter("i32.const 65533", "i64.const 0").stdin("abcd"),
         filter("i32.const -1", "i64.const 0").stdin("a"),
         filter("i32.const 65537", "i64.const 0").stdin(""),
@@ -86,7 +86,7 @@ fn addresses_outside_the_memory_are_traps() {
         filter("i32.const 0", "(i64.or (i64.shl (i64.const 65530) (i64.const 32)) (i64.const 7))")
             .stdin(""),
     ];
-    for request in broken {
+    for request in contract_violation {
         let reply = run(request).unwrap();
         assert_eq!(reply.status, Status::Trap(TrapCode::Contract));
         assert_eq!(stdout(&reply), "", "absent is not empty");

@@ -28,8 +28,10 @@ fn pointers_outside_the_memory_trap() {
         "(call $fd_read (i32.const 0) (i32.const -8) (i32.const 1) (i32.const 0))",
         "(call $poll_oneoff (i32.const 65500) (i32.const 0) (i32.const 1) (i32.const 0))",
         "(call $poll_oneoff (i32.const 0) (i32.const 65520) (i32.const 1) (i32.const 0))",
-        "(call $fd_readdir (i32.const 3) (i32.const 65000) (i32.const 1000) (i64.const 0) (i32.const 0))",
-        "(call $path_open (i32.const 3) (i32.const 0) (i32.const 65530) (i32.const 100) (i32.const 0)
+        "(call $fd_readdir (i32.const 3) (i32.const 65000) (i32.const 1000) (i64.const 0)
+         (i32.const 0))",
+        "(call $path_open (i32.const 3) (i32.const 0) (i32.const 65530) (i32.const 100)
+         (i32.const 0)
             (i64.const 0) (i64.const 0) (i32.const 0) (i32.const 0))",
         "(call $path_open (i32.const 3) (i32.const 0) (i32.const 1024) (i32.const 4) (i32.const 1)
             (i64.const 0) (i64.const 0) (i32.const 0) (i32.const 65533))",
@@ -89,7 +91,8 @@ fn counts_beyond_their_limits_are_errnos() {
 fn too_many_open_descriptors_are_an_errno() {
     let body = "(local $errno i32) (local $n i32)
         (loop $more
-          (local.set $errno (call $path_open (i32.const 3) (i32.const 0) (i32.const 1024) (i32.const 4) (i32.const 1)
+          (local.set $errno (call $path_open (i32.const 3) (i32.const 0) (i32.const 1024)
+            (i32.const 4) (i32.const 1)
             (i64.const -1) (i64.const 0) (i32.const 0) (i32.const 0)))
           (local.set $n (i32.add (local.get $n) (i32.const 1)))
           (br_if $more (i32.eqz (local.get $errno))))
@@ -102,11 +105,16 @@ fn too_many_files_are_an_errno() {
     // Creates and closes empty files with different names.
     let body = "(local $errno i32) (local $n i32)
         (loop $more
-          (i32.store8 (i32.const 1024) (i32.add (i32.const 97) (i32.and (local.get $n) (i32.const 15))))
-          (i32.store8 (i32.const 1025) (i32.add (i32.const 97) (i32.and (i32.shr_u (local.get $n) (i32.const 4)) (i32.const 15))))
-          (i32.store8 (i32.const 1026) (i32.add (i32.const 97) (i32.and (i32.shr_u (local.get $n) (i32.const 8)) (i32.const 15))))
-          (i32.store8 (i32.const 1027) (i32.add (i32.const 97) (i32.shr_u (local.get $n) (i32.const 12))))
-          (local.set $errno (call $path_open (i32.const 3) (i32.const 0) (i32.const 1024) (i32.const 4) (i32.const 1)
+          (i32.store8 (i32.const 1024) (i32.add (i32.const 97)
+            (i32.and (local.get $n) (i32.const 15))))
+          (i32.store8 (i32.const 1025) (i32.add (i32.const 97)
+            (i32.and (i32.shr_u (local.get $n) (i32.const 4)) (i32.const 15))))
+          (i32.store8 (i32.const 1026) (i32.add (i32.const 97)
+            (i32.and (i32.shr_u (local.get $n) (i32.const 8)) (i32.const 15))))
+          (i32.store8 (i32.const 1027) (i32.add (i32.const 97)
+            (i32.shr_u (local.get $n) (i32.const 12))))
+          (local.set $errno (call $path_open (i32.const 3) (i32.const 0) (i32.const 1024)
+            (i32.const 4) (i32.const 1)
             (i64.const -1) (i64.const 0) (i32.const 0) (i32.const 0)))
           (if (i32.eqz (local.get $errno)) (then (drop (call $close (i32.load (i32.const 0))))))
           (local.set $n (i32.add (local.get $n) (i32.const 1)))

@@ -14,7 +14,7 @@ use crate::id::Digest;
 use crate::interleavings::explore;
 
 #[expect(clippy::duplicate_mod, reason = "the same file on other locks is the point")]
-#[expect(dead_code, reason = "the model has no bytes to name")]
+#[expect(dead_code, reason = "the model only uses blocking waits")]
 #[path = "../cache.rs"]
 mod cache;
 
@@ -54,7 +54,7 @@ fn race(end: End, impatient: bool) -> (usize, Vec<EvalError>) {
         let (programs, begun) = (programs.clone(), begun.clone());
         thread::spawn(move || {
             let gives_up = impatient && asker == 0;
-            let go_on = || if gives_up { Err(EvalError::Cancelled) } else { Ok(()) };
+            let check_deadline = || if gives_up { Err(EvalError::Cancelled) } else { Ok(()) };
             let make = |making: cache::PendingProgram| {
                 let number = {
                     let mut begun = begun.lock().unwrap();
@@ -68,35 +68,35 @@ fn race(end: End, impatient: bool) -> (usize, Vec<EvalError>) {
                 });
             };
             programs
-                .find(key(), 7, &Counters::default(), make)
-                .wait(go_on)
+                .get_or_compile(key(), 7, &Counters::default(), make)
+                .wait(check_deadline)
                 .err()
                 .expect("no program is ever made here")
         })
     });
     let askers: Vec<_> = askers.collect();
-    let told: Vec<_> =
+    let results: Vec<_> =
         askers.into_iter().map(|asker| asker.join().expect("it does not panic")).collect();
     let begun = *begun.lock().unwrap();
-    (begun, told)
+    (begun, results)
 }
 
 #[test]
 fn a_program_is_compiled_once() {
     explore(|| {
-        let (begun, told) = race(End::Kept, false);
+        let (begun, results) = race(End::Kept, false);
         assert_eq!(begun, 1, "compiled more than once");
-        assert_eq!(told, vec![refusal(1); ASKERS]);
+        assert_eq!(results, vec![refusal(1); ASKERS]);
     });
 }
 
 #[test]
 fn a_caller_that_gives_up_does_not_affect_others() {
     explore(|| {
-        let (begun, told) = race(End::Kept, true);
+        let (begun, results) = race(End::Kept, true);
         assert_eq!(begun, 1, "compiled more than once");
-        assert!(told[0] == EvalError::Cancelled || told[0] == refusal(1));
-        assert_eq!(told[1..], vec![refusal(1); ASKERS - 1]);
+        assert!(results[0] == EvalError::Cancelled || results[0] == refusal(1));
+        assert_eq!(results[1..], vec![refusal(1); ASKERS - 1]);
     });
 }
 
@@ -104,10 +104,10 @@ fn a_caller_that_gives_up_does_not_affect_others() {
 fn a_dropped_compilation_ends_all_waits() {
     explore(|| {
         let end = if shuttle::rand::thread_rng().gen_bool(0.5) { End::Dropped } else { End::Busy };
-        let (begun, told) = race(end, false);
+        let (begun, results) = race(end, false);
         assert!((1..=ASKERS).contains(&begun), "{begun}");
         let busy = EvalError::Busy { what: "compile queue".to_owned(), bound: 7 };
         let expected = if end == End::Dropped { busy } else { EvalError::Cancelled };
-        assert_eq!(told, vec![expected; ASKERS]);
+        assert_eq!(results, vec![expected; ASKERS]);
     });
 }

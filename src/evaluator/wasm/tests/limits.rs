@@ -39,7 +39,8 @@ fn stack() {
 fn a_program_cannot_observe_the_memory_limit() {
     let grow = |memory: &str, pages: u32| {
         let text = format!(
-            "(module (memory {memory}) (func (export \"f\") (result i32) (memory.grow (i32.const {pages}))))"
+            "(module (memory {memory}) (func (export \"f\") (result i32)
+             (memory.grow (i32.const {pages}))))"
         );
         call(&text, "f")
     };
@@ -65,7 +66,8 @@ fn a_program_cannot_observe_the_memory_limit() {
 fn a_program_cannot_observe_the_table_limit() {
     let grow = |tables: &str, by: u32| {
         let text = format!(
-            "(module {tables} (func (export \"f\") (result i32) (table.grow 0 (ref.null func) (i32.const {by}))))"
+            "(module {tables} (func (export \"f\") (result i32)
+             (table.grow 0 (ref.null func) (i32.const {by}))))"
         );
         call(&text, "f")
     };
@@ -106,7 +108,8 @@ fn files_count_as_output() {
     // Creates a file `some` and sets its size.
     let make = |size: u64| {
         command(&format!(
-            "(drop (call $path_open (i32.const 3) (i32.const 0) (i32.const 1024) (i32.const 4) (i32.const 1)
+            "(drop (call $path_open (i32.const 3) (i32.const 0) (i32.const 1024) (i32.const 4)
+             (i32.const 1)
                 (i64.const -1) (i64.const 0) (i32.const 0) (i32.const 0)))
              (drop (call $set_size (i32.load (i32.const 0)) (i64.const {size})))"
         ))
@@ -147,8 +150,10 @@ fn processor_time() {
 fn number_of_created_files() {
     // Creates and closes `a`, `b`, ...
     let make = |files: u32| {
-        let open = "(drop (call $path_open (i32.const 3) (i32.const 0) (i32.const 1024) (i32.const 1) (i32.const 1)
-            (i64.const -1) (i64.const 0) (i32.const 0) (i32.const 0))) (drop (call $close (i32.load (i32.const 0))))";
+        let open = "(drop (call $path_open (i32.const 3) (i32.const 0) (i32.const 1024)
+            (i32.const 1) (i32.const 1)
+            (i64.const -1) (i64.const 0) (i32.const 0) (i32.const 0)))
+            (drop (call $close (i32.load (i32.const 0))))";
         let each = (0..files)
             .map(|n| format!("(i32.store8 (i32.const 1024) (i32.const {})) {open} {open}", 97 + n));
         let mut request = command(&each.collect::<String>());
@@ -165,9 +170,11 @@ fn listings_of_directories_count_until_they_are_closed() {
         let program = command(&format!(
             "(local $n i32) (i32.store8 (i32.const 1024) (i32.const 46))
              (loop $more
-               (drop (call $path_open (i32.const 3) (i32.const 0) (i32.const 1024) (i32.const 1) (i32.const 0)
+               (drop (call $path_open (i32.const 3) (i32.const 0) (i32.const 1024) (i32.const 1)
+                 (i32.const 0)
                  (i64.const 16384) (i64.const 0) (i32.const 0) (i32.const 0)))
-               (drop (call $fd_readdir (i32.load (i32.const 0)) (i32.const 2048) (i32.const 100) (i64.const 0) (i32.const 8)))
+               (drop (call $fd_readdir (i32.load (i32.const 0)) (i32.const 2048) (i32.const 100)
+                 (i64.const 0) (i32.const 8)))
                {after}
                (local.set $n (i32.add (local.get $n) (i32.const 1)))
                (br_if $more (i32.lt_u (local.get $n) (i32.const 100))))"
@@ -232,5 +239,5 @@ fn compiled_programs_are_cached_up_to_a_limit() {
     for i in 0..260 {
         assert_eq!(run_on(&evaluator, module(i)).unwrap().status, Status::Exit(0));
     }
-    assert_eq!(programs.len(), super::super::limits::CACHED_MODULES);
+    assert_eq!(programs.len(), super::super::limits::MAX_CACHED_PROGRAMS);
 }

@@ -84,15 +84,22 @@ fn call(text: &str, entry: &str) -> Request {
 fn command(body: &str) -> Request {
     wat(&format!(
         r#"(module
-            (import "wasi_snapshot_preview1" "fd_write" (func $fd_write (param i32 i32 i32 i32) (result i32)))
-            (import "wasi_snapshot_preview1" "fd_read" (func $fd_read (param i32 i32 i32 i32) (result i32)))
-            (import "wasi_snapshot_preview1" "random_get" (func $random_get (param i32 i32) (result i32)))
-            (import "wasi_snapshot_preview1" "poll_oneoff" (func $poll_oneoff (param i32 i32 i32 i32) (result i32)))
-            (import "wasi_snapshot_preview1" "args_get" (func $args_get (param i32 i32) (result i32)))
-            (import "wasi_snapshot_preview1" "fd_readdir" (func $fd_readdir (param i32 i32 i32 i64 i32) (result i32)))
+            (import "wasi_snapshot_preview1" "fd_write"
+              (func $fd_write (param i32 i32 i32 i32) (result i32)))
+            (import "wasi_snapshot_preview1" "fd_read"
+              (func $fd_read (param i32 i32 i32 i32) (result i32)))
+            (import "wasi_snapshot_preview1" "random_get"
+              (func $random_get (param i32 i32) (result i32)))
+            (import "wasi_snapshot_preview1" "poll_oneoff"
+              (func $poll_oneoff (param i32 i32 i32 i32) (result i32)))
+            (import "wasi_snapshot_preview1" "args_get"
+              (func $args_get (param i32 i32) (result i32)))
+            (import "wasi_snapshot_preview1" "fd_readdir"
+              (func $fd_readdir (param i32 i32 i32 i64 i32) (result i32)))
             (import "wasi_snapshot_preview1" "path_open"
               (func $path_open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
-            (import "wasi_snapshot_preview1" "fd_filestat_set_size" (func $set_size (param i32 i64) (result i32)))
+            (import "wasi_snapshot_preview1" "fd_filestat_set_size"
+              (func $set_size (param i32 i64) (result i32)))
             (import "wasi_snapshot_preview1" "fd_close" (func $close (param i32) (result i32)))
             (import "wasi_snapshot_preview1" "proc_exit" (func $proc_exit (param i32)))
             (memory (export "memory") 1)

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::super::engine::VERSION;
-use super::super::limits::NESTING;
+use super::super::limits::MAX_BLOCK_DEPTH;
 use super::super::validate::validate;
 use super::{SHARED, WasmLimits, call, command, run, stdout, wat};
 use crate::error::{EvalError, LimitHit, Refusal};
@@ -80,7 +80,8 @@ fn instructions_of_other_proposals_are_malformed() {
         "(module (memory i64 1))",
         "(module (memory 1) (memory 1))",
         "(module (memory 1 1 shared))",
-        "(module (func (param v128) (result v128) (i8x16.relaxed_swizzle (local.get 0) (local.get 0))))",
+        "(module (func (param v128) (result v128)
+         (i8x16.relaxed_swizzle (local.get 0) (local.get 0))))",
         "(module (func try nop catch_all nop end))",
         "(module (type (struct)))",
         "(module (type $f (func)) (func (param (ref $f))))",
@@ -89,7 +90,8 @@ fn instructions_of_other_proposals_are_malformed() {
     for text in off {
         assert!(matches!(refusal(wat(text)), Refusal::Malformed(_)), "{text}");
     }
-    let on = r#"(module (memory 1) (table 1 funcref) (global i32 (i32.add (i32.const 1) (i32.const 2)))
+    let on = r#"(module (memory 1) (table 1 funcref)
+        (global i32 (i32.add (i32.const 1) (i32.const 2)))
         (func $f (export "f") (param f64) (result i32 i64) (local v128)
           (local.set 1 (i8x16.splat (i32.const 1)))
           (memory.fill (i32.const 0) (i32.const 0) (i32.const 9))
@@ -132,7 +134,8 @@ fn unknown_imports_are_refused_by_name() {
 #[test]
 fn the_error_about_a_missing_entry_lists_the_exports() {
     let text = r#"(module (memory (export "memory") 1) (global (export "g") i32 (i32.const 1))
-        (func (export "alpha")) (func (export "v") (param v128)) (func (export "r") (result funcref) (ref.null func)))"#;
+        (func (export "alpha")) (func (export "v") (param v128))
+        (func (export "r") (result funcref) (ref.null func)))"#;
     let why = |request| match refusal(request) {
         Refusal::Entry { why, .. } => why,
         other => panic!("{other:?}"),
@@ -149,7 +152,8 @@ fn the_error_about_a_missing_entry_lists_the_exports() {
     let why_many = why(wat(&format!("(module {many})")));
     assert!(why_many.ends_with(" and 38 more") && why_many.len() < 1_000, "{why_many}");
     assert!(why(wat("(module (func (export \"_start\") (param i32)))")).contains("not (func)"));
-    let half = r#"(module (memory (export "memory") 1) (func (export "run") (param i32 i32) (result i64) i64.const 0))"#;
+    let half = r#"(module (memory (export "memory") 1)
+        (func (export "run") (param i32 i32) (result i64) i64.const 0))"#;
     assert_eq!(why(wat(half)), "the module exports `run`");
 }
 
@@ -228,7 +232,7 @@ fn a_module_that_needs_more_memory_than_usual_runs_if_the_request_allows_it() {
 
 #[test]
 fn costly_modules_are_refused_quickly() {
-    let nest = usize::try_from(NESTING).unwrap();
+    let nest = usize::try_from(MAX_BLOCK_DEPTH).unwrap();
     let mut loops = [0x03, 0x40].repeat(9_000);
     loops.extend([0x0b].repeat(9_001));
     let mut switches = [0x02, 0x40].repeat(nest + 1);

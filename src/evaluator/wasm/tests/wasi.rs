@@ -31,8 +31,10 @@ fn a_c_program_sees_its_request_and_nothing_else() {
     assert_eq!(reply.status, Status::Exit(4), "{}", stderr(&reply));
     assert_eq!(stderr(&reply), "seen\n");
     let text = stdout(&reply);
-    let head = "arg program\narg one\narg \narg drei ä\nenv A=1\nenv B=2=3\nstdin 10\nterminal 0\n/: ./ ../ in/ tmp/ top\n\
-        realtime 1767225600000001000\nmonotonic 2000\nsleep 0\nmonotonic 3600000003000\nentropy 0\nrandom ";
+    let head = "arg program\narg one\narg \narg drei ä\nenv A=1\nenv B=2=3\nstdin 10\n\
+        terminal 0\n/: ./ ../ in/ tmp/ top\n\
+        realtime 1767225600000001000\nmonotonic 2000\nsleep 0\nmonotonic 3600000003000\n\
+        entropy 0\nrandom ";
     assert!(text.starts_with(head), "{text}");
 }
 
@@ -43,10 +45,14 @@ fn a_c_program_can_use_files() {
     let (_, files) = text.split_once("mkdir 0\n").unwrap();
     assert_eq!(
         files,
-        "mkdir again 1\nmade: ./ ../ a.txt b.txt gone.txt\nexclusive 1\nno such file 1\nnot a directory 1\noutside 1\n\
-         rmdir full 1\nunlink directory 1\nunlink 0\nread unlinked 4\nwrite unlinked 1\nrename 0\nrename over 0\n\
-         seek 6\nread 5\nseek beyond 20\nwrite 1\npread 4\ntruncate 0\nseek before 1\nstat 0\nsize 13\nregular 1\n\
-         modified 1767225600\nread closed 1\nreadlink 1\nsymlink 1\nmoved: ./ ../ a.txt c.txt\n/: ./ ../ in/ moved/ tmp/ top\n"
+        "mkdir again 1\nmade: ./ ../ a.txt b.txt gone.txt\nexclusive 1\nno such file 1\n\
+         not a directory 1\noutside 1\n\
+         rmdir full 1\nunlink directory 1\nunlink 0\nread unlinked 4\nwrite unlinked 1\nrename 0\n\
+         rename over 0\n\
+         seek 6\nread 5\nseek beyond 20\nwrite 1\npread 4\ntruncate 0\nseek before 1\nstat 0\n\
+         size 13\nregular 1\n\
+         modified 1767225600\nread closed 1\nreadlink 1\nsymlink 1\n\
+         moved: ./ ../ a.txt c.txt\n/: ./ ../ in/ moved/ tmp/ top\n"
     );
     let files: Vec<_> = reply
         .files
@@ -125,13 +131,15 @@ fn a_reply_names_host_and_evaluator() {
 
 #[test]
 fn all_functions_of_preview_1_exist() {
-    let names = "args_get args_sizes_get environ_get environ_sizes_get clock_res_get clock_time_get fd_advise fd_allocate fd_close
-        fd_datasync fd_fdstat_get fd_fdstat_set_flags fd_fdstat_set_rights fd_filestat_get fd_filestat_set_size
-        fd_filestat_set_times fd_pread fd_prestat_get fd_prestat_dir_name fd_pwrite fd_read fd_readdir fd_renumber fd_seek
-        fd_sync fd_tell fd_write path_create_directory path_filestat_get path_filestat_set_times path_link path_open
-        path_readlink path_remove_directory path_rename path_symlink path_unlink_file poll_oneoff proc_exit proc_raise
-        sched_yield random_get sock_accept sock_recv sock_send sock_shutdown";
+    let names = "args_get args_sizes_get environ_get environ_sizes_get clock_res_get clock_time_get
+        fd_advise fd_allocate fd_close fd_datasync fd_fdstat_get fd_fdstat_set_flags
+        fd_fdstat_set_rights fd_filestat_get fd_filestat_set_size fd_filestat_set_times fd_pread
+        fd_prestat_get fd_prestat_dir_name fd_pwrite fd_read fd_readdir fd_renumber fd_seek fd_sync
+        fd_tell fd_write path_create_directory path_filestat_get path_filestat_set_times path_link
+        path_open path_readlink path_remove_directory path_rename path_symlink path_unlink_file
+        poll_oneoff proc_exit proc_raise sched_yield random_get sock_accept sock_recv sock_send
+        sock_shutdown";
     for name in names.split_whitespace() {
-        assert!(wasi::is_offered(name), "{name}");
+        assert!(wasi::provides(name), "{name}");
     }
 }

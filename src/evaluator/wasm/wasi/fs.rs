@@ -1,25 +1,30 @@
-//! The program's file system: a map from paths to files in memory.
+//! The in-memory file system that a WASI program sees.
 //!
-//! Paths are normalised: the root is the empty path, and no path contains `.`, `..` or an empty
-//! part. There are no links. The bytes of an input file are copied when the program first changes
-//! them. Invariant: every copied or written byte and every name is counted in the evaluation's
-//! budget.
+//! It starts with the *inputs*, the files of the program's request, which are copied on write.
+//! Files that the program creates, changes or moves are *outputs*, and go into its reply at the end
+//! ([`FileSystem::into_changed`]).
+//!
+//! The tree is one flat map of normalised paths: the root is the empty path, and no path contains
+//! `.`, `..` or an empty part. There are no links.
+//!
+//! Invariant: every copied or written byte and every path is charged to the evaluation's [`Budget`]
+//! of host memory. Exceeding it ends the evaluation, so such errors need no rollback.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::super::budget::{Budget, Size};
-use super::super::limits::{DIRECTORIES, NAME_BYTES};
-use super::abi::{Errno, Fault};
+use super::super::budget::{Budget, Usage};
+use super::super::host_call::{Errno, HostError};
+use super::super::limits::{MAX_DIRECTORIES, MAX_FILE_NAME_BYTES};
 use crate::error::{EvalError, LimitHit, Refusal};
 use crate::limits::{MAX_OUTPUT_FILES, MAX_PATH};
 use crate::request::RelPath;
 
 /// An empty directory that every program gets for temporary files.
-const TEMPORARY: &str = "tmp";
+const TEMP_DIRECTORY: &str = "tmp";
 
-/// The index of a file's content in `Files::stored`. The content exists until its path and all
+/// The index of a file's content in `FileSystem::files`. The content exists until its path and all
 /// its descriptors are gone.
 pub(super) type FileId = usize;
 
@@ -30,6 +35,14 @@ pub(super) enum Entry {
     Directory(u64),
     /// A file.
     File(FileId),
+}
+
+/// The result of [`FileSystem::resolve`].
+pub(super) struct Resolved {
+    /// The normalised path. It need not exist.
+    pub(super) path: String,
+    /// Whether the original path ended in `/`, `.` or `..`.
+    pub(super) must_be_directory: bool,
 }
 
 #[derive(Debug)]
@@ -44,77 +57,79 @@ enum Data {
 struct File {
     data: Data,
     /// How many paths and open descriptors refer to it.
-    holders: usize,
+    ref_count: usize,
     /// Whether the program created, changed or moved it.
     is_output: bool,
 }
 
-/// See the module's documentation.
+/// The files and directories of one evaluation.
 #[derive(Debug)]
-pub(super) struct Files {
+pub(super) struct FileSystem {
+    /// All files and directories by path.
     entries: BTreeMap<String, Entry>,
     /// The contents of files, by [`FileId`].
-    stored: Vec<File>,
-    /// Unused indices of `stored`.
-    free: Vec<FileId>,
+    files: Vec<File>,
+    /// Unused indices of `files`.
+    free_ids: Vec<FileId>,
     /// The inputs as they were given, to find out at the end which files differ.
     inputs: BTreeMap<String, Bytes>,
-    /// The last inode of a directory. The root has 1.
-    last_inode: u64,
-    /// How many directories and output files the program may still create.
+    /// The inode of the most recently created directory. The root has 1.
+    last_directory_inode: u64,
+    /// How many more directories the program may create.
     directories_left: usize,
-    outputs_left: usize,
-    /// The limit of the request for output files.
-    outputs_bound: u64,
+    /// How many files have `is_output` set.
+    output_count: usize,
+    /// The request's limit for `output_count`.
+    max_outputs: u64,
     budget: Budget,
 }
 
-impl Files {
-    /// A file system with these inputs, and `/tmp`. An input without bytes is a directory.
+impl FileSystem {
+    /// Creates a file system with `/tmp` and these inputs. `None` as contents means a directory.
     pub(super) fn new<'a>(
         inputs: impl Iterator<Item = (&'a RelPath, Option<&'a Bytes>)>,
-        outputs_bound: u64,
+        max_outputs: u64,
         budget: Budget,
     ) -> Result<Self, EvalError> {
-        let mut this = Self {
+        let mut fs = Self {
             entries: BTreeMap::from([(String::new(), Entry::Directory(1))]),
-            stored: Vec::new(),
-            free: Vec::new(),
+            files: Vec::new(),
+            free_ids: Vec::new(),
             inputs: BTreeMap::new(),
-            last_inode: 1,
-            directories_left: DIRECTORIES,
-            outputs_left: MAX_OUTPUT_FILES,
-            outputs_bound,
+            last_directory_inode: 1,
+            directories_left: MAX_DIRECTORIES,
+            output_count: 0,
+            max_outputs,
             budget,
         };
         for (path, bytes) in inputs {
             let path = path.as_str();
             let Some(bytes) = bytes else {
-                this.add_directories(path)?;
+                fs.add_directories(path)?;
                 continue;
             };
-            this.add_directories(parent(path).unwrap_or_default())?;
-            if this.get(path).is_some() {
-                return Err(clash(path));
+            fs.add_directories(parent(path).unwrap_or_default())?;
+            if fs.get(path).is_some() {
+                return Err(file_directory_conflict(path));
             }
-            let id = this.stored.len();
-            this.stored.push(File {
+            let id = fs.files.len();
+            fs.files.push(File {
                 data: Data::Input(bytes.clone()),
-                holders: 1,
+                ref_count: 1,
                 is_output: false,
             });
-            this.add(path, Entry::File(id))?;
+            fs.add(path, Entry::File(id))?;
             // `inputs` stores the path once more.
-            this.budget.take(Size::name(path))?;
-            this.inputs.insert(path.to_owned(), bytes.clone());
+            fs.budget.charge(Usage::name(path))?;
+            fs.inputs.insert(path.to_owned(), bytes.clone());
         }
-        if this.get(TEMPORARY).is_none() {
-            this.add_directories(TEMPORARY)?;
+        if fs.get(TEMP_DIRECTORY).is_none() {
+            fs.add_directories(TEMP_DIRECTORY)?;
         }
-        Ok(this)
+        Ok(fs)
     }
 
-    /// Adds the directory of an input and those above it, as far as they are missing.
+    /// Creates a directory and its missing ancestors, like `mkdir -p`.
     fn add_directories(&mut self, path: &str) -> Result<(), EvalError> {
         // If a directory exists, those above it do too.
         if matches!(self.get(path), Some(Entry::Directory(_))) {
@@ -123,57 +138,58 @@ impl Files {
         for end in path.match_indices('/').map(|(end, _)| end).chain([path.len()]) {
             match self.get(&path[..end]) {
                 Some(Entry::Directory(_)) => {}
-                Some(Entry::File(_)) => return Err(clash(&path[..end])),
+                Some(Entry::File(_)) => return Err(file_directory_conflict(&path[..end])),
                 None => {
-                    self.last_inode += 1;
-                    self.add(&path[..end], Entry::Directory(self.last_inode))?;
+                    self.last_directory_inode += 1;
+                    self.add(&path[..end], Entry::Directory(self.last_directory_inode))?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Normalises a path relative to a directory. Also returns whether it must be a directory. All
-    /// parts but the last must exist.
-    pub(super) fn resolve(&self, from: &str, path: &str) -> Result<(String, bool), Errno> {
+    /// Resolves `path` against the directory `base`. All parts but the last must exist. Absolute
+    /// paths, and paths that would leave the root, are refused.
+    pub(super) fn resolve(&self, base: &str, path: &str) -> Result<Resolved, Errno> {
         if path.is_empty() {
             return Err(Errno::Noent);
         }
         if path.starts_with('/') {
             return Err(Errno::Notcapable);
         }
-        let mut clean = from.to_owned();
+        let mut resolved = base.to_owned();
         for part in path.split('/') {
             if part.is_empty() || part == "." {
                 continue;
             }
-            match self.get(&clean) {
+            match self.get(&resolved) {
                 Some(Entry::Directory(_)) => {}
                 Some(Entry::File(_)) => return Err(Errno::Notdir),
                 None => return Err(Errno::Noent),
             }
             if part == ".." {
-                let parent = parent(&clean).ok_or(Errno::Notcapable)?.len();
-                clean.truncate(parent);
+                let parent = parent(&resolved).ok_or(Errno::Notcapable)?.len();
+                resolved.truncate(parent);
                 continue;
             }
+            // The paths in a reply must not contain these characters.
             if part.contains(['\0', '\\']) {
                 return Err(Errno::Ilseq);
             }
-            if !clean.is_empty() {
-                clean.push('/');
+            if !resolved.is_empty() {
+                resolved.push('/');
             }
-            clean.push_str(part);
-            if part.len() > NAME_BYTES || clean.len() > MAX_PATH {
+            resolved.push_str(part);
+            if part.len() > MAX_FILE_NAME_BYTES || resolved.len() > MAX_PATH {
                 return Err(Errno::Nametoolong);
             }
         }
-        let directory = path.ends_with('/')
+        let must_be_directory = path.ends_with('/')
             || path.ends_with("/.")
             || path.ends_with("/..")
             || path == "."
             || path == "..";
-        Ok((clean, directory))
+        Ok(Resolved { path: resolved, must_be_directory })
     }
 
     pub(super) fn get(&self, path: &str) -> Option<Entry> {
@@ -182,24 +198,24 @@ impl Files {
 
     /// Adds an entry at an unused path.
     fn add(&mut self, path: &str, entry: Entry) -> Result<(), LimitHit> {
-        self.budget.take(Size::name(path))?;
+        self.budget.charge(Usage::name(path))?;
         self.entries.insert(path.to_owned(), entry);
         Ok(())
     }
 
     fn remove(&mut self, path: &str) {
         if self.entries.remove(path).is_some() {
-            self.budget.give_back(Size::name(path));
+            self.budget.refund(Usage::name(path));
         }
     }
 
     /// The entries of a directory, sorted by name.
     pub(super) fn list(&self, path: &str) -> Vec<(String, Entry)> {
-        let below = |(full, entry): (&String, &Entry)| {
-            let name = child(path, full)?;
+        let direct_child = |(full, entry): (&String, &Entry)| {
+            let name = strip_directory(path, full)?;
             (!name.contains('/')).then(|| (name.to_owned(), *entry))
         };
-        self.subtree(path).filter_map(below).collect()
+        self.subtree(path).filter_map(direct_child).collect()
     }
 
     /// All entries below a directory, sorted.
@@ -211,42 +227,45 @@ impl Files {
     }
 
     /// Creates an empty file at an unused path.
-    pub(super) fn create(&mut self, path: &str) -> Result<FileId, Fault> {
-        let id = self.free.pop().unwrap_or(self.stored.len());
-        let file = File { data: Data::Written(Vec::new()), holders: 1, is_output: false };
-        match self.stored.get_mut(id) {
-            Some(place) => *place = file,
-            None => self.stored.push(file),
+    pub(super) fn create(&mut self, path: &str) -> Result<FileId, HostError> {
+        let id = self.free_ids.pop().unwrap_or(self.files.len());
+        let file = File { data: Data::Written(Vec::new()), ref_count: 1, is_output: false };
+        match self.files.get_mut(id) {
+            Some(slot) => *slot = file,
+            None => self.files.push(file),
         }
-        if let Err(fault) = self.count_output(id) {
-            self.free.push(id);
-            return Err(fault);
+        if let Err(error) = self.mark_as_output(id) {
+            self.free_ids.push(id);
+            return Err(error);
         }
         self.add(path, Entry::File(id))?;
         Ok(id)
     }
 
-    /// Counts a file as an output. Beyond the limit of the request the evaluation ends. Beyond
-    /// [`MAX_OUTPUT_FILES`], which is equal on all nodes, the program gets an errno.
-    fn count_output(&mut self, id: FileId) -> Result<(), Fault> {
-        if !self.stored[id].is_output {
-            let outputs = MAX_OUTPUT_FILES - self.outputs_left;
-            if outputs as u64 >= self.outputs_bound && outputs < MAX_OUTPUT_FILES {
-                return Err(LimitHit::Files { bound: self.outputs_bound }.into());
+    /// Marks a file as an output, subject to two limits. [`MAX_OUTPUT_FILES`] is the same for every
+    /// evaluation, so the program may see it as an errno. `max_outputs` varies between callers and
+    /// must not influence the reply, so exceeding it ends the evaluation.
+    fn mark_as_output(&mut self, id: FileId) -> Result<(), HostError> {
+        if !self.files[id].is_output {
+            if self.output_count >= MAX_OUTPUT_FILES {
+                return Err(Errno::Nospc.into());
             }
-            self.outputs_left = self.outputs_left.checked_sub(1).ok_or(Errno::Nospc)?;
-            self.stored[id].is_output = true;
+            if self.output_count as u64 >= self.max_outputs {
+                return Err(LimitHit::Files { bound: self.max_outputs }.into());
+            }
+            self.output_count += 1;
+            self.files[id].is_output = true;
         }
         Ok(())
     }
 
-    pub(super) fn create_directory(&mut self, path: &str) -> Result<(), Fault> {
+    pub(super) fn create_directory(&mut self, path: &str) -> Result<(), HostError> {
         if self.get(path).is_some() {
             return Err(Errno::Exist.into());
         }
         self.directories_left = self.directories_left.checked_sub(1).ok_or(Errno::Nospc)?;
-        self.last_inode += 1;
-        self.add(path, Entry::Directory(self.last_inode))?;
+        self.last_directory_inode += 1;
+        self.add(path, Entry::Directory(self.last_directory_inode))?;
         Ok(())
     }
 
@@ -278,25 +297,25 @@ impl Files {
         }
     }
 
-    pub(super) fn rename(&mut self, from: &str, to: &str) -> Result<(), Fault> {
+    pub(super) fn rename(&mut self, from: &str, to: &str) -> Result<(), HostError> {
         let moved = self.get(from).ok_or(Errno::Noent)?;
         if from == to {
             return Ok(());
         }
-        if matches!(moved, Entry::Directory(_)) && child(from, to).is_some() {
+        if matches!(moved, Entry::Directory(_)) && strip_directory(from, to).is_some() {
             return Err(Errno::Inval.into());
         }
-        let mut all: Vec<(String, Entry)> = vec![(from.to_owned(), moved)];
+        let mut moved_entries: Vec<(String, Entry)> = vec![(from.to_owned(), moved)];
         if matches!(moved, Entry::Directory(_)) {
-            all.extend(self.subtree(from).map(|(path, entry)| (path.clone(), *entry)));
+            moved_entries.extend(self.subtree(from).map(|(path, entry)| (path.clone(), *entry)));
         }
-        if all.iter().any(|(path, _)| path.len() - from.len() + to.len() > MAX_PATH) {
+        if moved_entries.iter().any(|(path, _)| path.len() - from.len() + to.len() > MAX_PATH) {
             return Err(Errno::Nametoolong.into());
         }
         // A moved input file is an output at its new path.
-        for (_, entry) in &all {
+        for (_, entry) in &moved_entries {
             if let Entry::File(id) = entry {
-                self.count_output(*id)?;
+                self.mark_as_output(*id)?;
             }
         }
         match (moved, self.get(to)) {
@@ -306,34 +325,34 @@ impl Files {
             (Entry::File(_), Some(Entry::File(_))) => self.unlink(to)?,
             (_, None) => {}
         }
-        for (path, entry) in all {
+        for (path, entry) in moved_entries {
             self.remove(&path);
             self.add(&format!("{to}{}", &path[from.len()..]), entry)?;
         }
         Ok(())
     }
 
-    /// Counts one more descriptor of a file.
-    pub(super) fn hold(&mut self, id: FileId) {
-        self.stored[id].holders += 1;
+    /// Adds a reference to a file, for a new descriptor.
+    pub(super) fn retain(&mut self, id: FileId) {
+        self.files[id].ref_count += 1;
     }
 
-    /// Counts one path or descriptor less, and frees the content after the last one.
+    /// Drops the reference of a path or descriptor, and frees the file after the last one.
     pub(super) fn release(&mut self, id: FileId) {
-        let file = &mut self.stored[id];
-        file.holders -= 1;
-        if file.holders > 0 {
+        let file = &mut self.files[id];
+        file.ref_count -= 1;
+        if file.ref_count > 0 {
             return;
         }
-        self.outputs_left += usize::from(std::mem::take(&mut file.is_output));
+        self.output_count -= usize::from(std::mem::take(&mut file.is_output));
         if let Data::Written(bytes) = std::mem::replace(&mut file.data, Data::Input(Bytes::new())) {
-            self.budget.give_back(Size::contents(bytes.len() as u64));
+            self.budget.refund(Usage::contents(bytes.len() as u64));
         }
-        self.free.push(id);
+        self.free_ids.push(id);
     }
 
     pub(super) fn contents(&self, id: FileId) -> &[u8] {
-        match &self.stored[id].data {
+        match &self.files[id].data {
             Data::Input(bytes) => bytes,
             Data::Written(bytes) => bytes,
         }
@@ -344,53 +363,55 @@ impl Files {
     }
 
     /// Sets the length of a file. New bytes are zero.
-    pub(super) fn resize(&mut self, id: FileId, len: u64) -> Result<(), Fault> {
+    pub(super) fn resize(&mut self, id: FileId, len: u64) -> Result<(), HostError> {
         let old_len = self.writable(id, len)?.len() as u64;
-        self.budget.take(Size::contents(len.saturating_sub(old_len)))?;
-        let new = usize::try_from(len).map_err(|_| Errno::Nospc)?;
+        self.budget.charge(Usage::contents(len.saturating_sub(old_len)))?;
+        let new_len = usize::try_from(len).map_err(|_| Errno::Nospc)?;
         let content = self.writable(id, len)?;
-        content.resize(new, 0);
+        content.resize(new_len, 0);
         // Otherwise a truncated file would hold memory that is not counted any more.
-        if len < old_len && content.capacity() / 2 > new {
+        if len < old_len && content.capacity() / 2 > new_len {
             content.shrink_to_fit();
         }
-        self.budget.give_back(Size::contents(old_len.saturating_sub(len)));
+        self.budget.refund(Usage::contents(old_len.saturating_sub(len)));
         Ok(())
     }
 
     /// Writes at a position. A gap before it is filled with zeros.
-    pub(super) fn write(&mut self, id: FileId, at: u64, bytes: &[u8]) -> Result<(), Fault> {
-        let end = at.saturating_add(bytes.len() as u64);
+    pub(super) fn write(&mut self, id: FileId, offset: u64, bytes: &[u8]) -> Result<(), HostError> {
+        let end = offset.saturating_add(bytes.len() as u64);
         if end > self.len(id) {
             self.resize(id, end)?;
         }
         let content = self.writable(id, u64::MAX)?;
-        let at = usize::try_from(at).map_err(|_| Errno::Nospc)?;
-        content[at..at + bytes.len()].copy_from_slice(bytes);
+        let offset = usize::try_from(offset).map_err(|_| Errno::Nospc)?;
+        content[offset..offset + bytes.len()].copy_from_slice(bytes);
         Ok(())
     }
 
-    /// The content of a file for writing. If it is still that of an input, its first `keep` bytes
-    /// are copied before.
-    fn writable(&mut self, id: FileId, keep: u64) -> Result<&mut Vec<u8>, Fault> {
-        if let Data::Input(bytes) = &self.stored[id].data {
-            let bytes = bytes.slice(..usize::try_from(keep).unwrap_or(usize::MAX).min(bytes.len()));
-            self.count_output(id)?;
-            self.budget.take(Size::contents(bytes.len() as u64))?;
-            self.stored[id].data = Data::Written(bytes.to_vec());
+    /// Returns the contents of a file for writing. An unchanged input is copied first, but only up
+    /// to `max_copy_len` bytes, so that truncating a large input is cheap.
+    fn writable(&mut self, id: FileId, max_copy_len: u64) -> Result<&mut Vec<u8>, HostError> {
+        if let Data::Input(bytes) = &self.files[id].data {
+            let bytes =
+                bytes.slice(..usize::try_from(max_copy_len).unwrap_or(usize::MAX).min(bytes.len()));
+            self.mark_as_output(id)?;
+            self.budget.charge(Usage::contents(bytes.len() as u64))?;
+            self.files[id].data = Data::Written(bytes.to_vec());
         }
-        match &mut self.stored[id].data {
+        match &mut self.files[id].data {
             Data::Written(bytes) => Ok(bytes),
-            Data::Input(_) => Err(Errno::Nospc.into()),
+            Data::Input(_) => unreachable!("the input was copied above"),
         }
     }
 
-    /// The files that differ from the inputs, sorted by path.
+    /// The files that are new or differ from the input at their path, sorted by path. Deletions are
+    /// not reported.
     pub(super) fn into_changed(mut self) -> Vec<(RelPath, Bytes)> {
         let mut changed = Vec::new();
         for (path, entry) in &self.entries {
             let Entry::File(id) = entry else { continue };
-            let data = std::mem::replace(&mut self.stored[*id].data, Data::Input(Bytes::new()));
+            let data = std::mem::replace(&mut self.files[*id].data, Data::Input(Bytes::new()));
             let bytes = match data {
                 Data::Input(bytes) => bytes,
                 Data::Written(bytes) => bytes.into(),
@@ -398,20 +419,19 @@ impl Files {
             if self.inputs.get(path) == Some(&bytes) {
                 continue;
             }
-            changed
-                .push((path.parse().expect("every path in the map was made by `resolve`"), bytes));
+            changed.push((path.parse().expect("every path in the map is normalised"), bytes));
         }
         changed
     }
 }
 
 /// The rest of `full` after the directory `path`. `None` if it is not below it.
-fn child<'a>(path: &str, full: &'a str) -> Option<&'a str> {
+fn strip_directory<'a>(path: &str, full: &'a str) -> Option<&'a str> {
     let name = if path.is_empty() { full } else { full.strip_prefix(path)?.strip_prefix('/')? };
     (!name.is_empty()).then_some(name)
 }
 
-fn clash(path: &str) -> EvalError {
+fn file_directory_conflict(path: &str) -> EvalError {
     Refusal::Arguments(format!("input `{path}` is both a file and a directory")).into()
 }
 
@@ -431,17 +451,17 @@ mod tests {
     #[test]
     fn what_a_program_frees_takes_no_memory_and_counts_no_more() {
         let budget = Budget::new(1 << 20);
-        let mut files = Files::new(std::iter::empty(), 10, budget.clone()).unwrap();
-        let id = files.create("a").unwrap();
-        files.resize(id, 1 << 20).unwrap();
-        assert_eq!(budget.left(), 0);
-        files.resize(id, 10).unwrap();
-        assert_eq!(budget.left(), (1 << 20) - 10);
-        let Data::Written(bytes) = &files.stored[id].data else { panic!("the program made it") };
+        let mut fs = FileSystem::new(std::iter::empty(), 10, budget.clone()).unwrap();
+        let id = fs.create("a").unwrap();
+        fs.resize(id, 1 << 20).unwrap();
+        assert_eq!(budget.remaining(), 0);
+        fs.resize(id, 10).unwrap();
+        assert_eq!(budget.remaining(), (1 << 20) - 10);
+        let Data::Written(bytes) = &fs.files[id].data else { panic!("the program made it") };
         assert!(bytes.capacity() <= 20, "{}", bytes.capacity());
-        files.rename("a", "b").unwrap();
-        files.unlink("b").unwrap();
-        assert_eq!(budget.left(), 1 << 20);
+        fs.rename("a", "b").unwrap();
+        fs.unlink("b").unwrap();
+        assert_eq!(budget.remaining(), 1 << 20);
     }
 
     #[test]
@@ -452,7 +472,7 @@ mod tests {
         let new = |n: usize| {
             let empty = Bytes::new();
             let inputs = paths[..n].iter().map(|path| (path, Some(&empty)));
-            Files::new(inputs, 10, Budget::new(0)).map(|files| files.entries.len())
+            FileSystem::new(inputs, 10, Budget::new(0)).map(|fs| fs.entries.len())
         };
         assert_eq!(new(5).unwrap(), 2 + 5 * 2_001);
         assert!(matches!(new(10), Err(EvalError::Limit(LimitHit::Names { .. }))));

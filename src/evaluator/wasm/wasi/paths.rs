@@ -1,188 +1,203 @@
-//! The `path_*` functions: files and directories by path.
+//! The `path_*` functions of WASI preview 1, on an in-memory file system.
 //!
-//! There are no links: reading one returns `EINVAL`, creating one `ENOTSUP`. So the argument
-//! `lookup`, which says whether to follow links, has no effect.
+//! Every path is relative to the directory descriptor that is passed with it. There are no
+//! symlinks, so `_lookup_flags`, which says whether to follow them, is ignored.
+//!
+//! Each function is a method of [`Wasi`], the state of one running program, and has the parameters
+//! of the specification. Those that end in `_ptr` are addresses in the program's memory.
 
+use super::super::host_call::{Errno, GuestMemory, HostError, HostResult};
 use super::Wasi;
-use super::abi::{Errno, Memory, Outcome, oflags, rights};
-use super::fds::{Fd, Kind, entry_stat};
-use super::fs::Entry;
+use super::abi::{oflags, rights};
+use super::fds::{Fd, FdKind};
+use super::fs::{Entry, Resolved};
+use super::metadata::entry_stat;
 
 impl Wasi {
-    /// Reads a path below the directory `fd` and normalises it. Also returns whether it must be a
-    /// directory, for example because it ends with a slash.
+    /// Reads a path from the program's memory and resolves it against the directory `fd`.
     fn resolve(
         &self,
-        memory: &Memory<'_>,
+        memory: &GuestMemory<'_>,
         fd: u32,
-        path: u32,
-        len: u32,
-    ) -> Result<(String, bool), super::abi::Fault> {
+        path_ptr: u32,
+        path_len: u32,
+    ) -> Result<Resolved, HostError> {
         let from = self.directory(fd)?;
-        Ok(self.files.resolve(from, memory.path(path, len)?)?)
+        Ok(self.fs.resolve(from, memory.path(path_ptr, path_len)?)?)
     }
 
-    /// Opens a file or directory. `base` has the rights that the program asks for.
+    /// Opens a file or directory and writes the new descriptor to `result_ptr`. `base_rights` and
+    /// `flags` are the rights and `fdflags` that the program requests for it.
     #[expect(clippy::too_many_arguments, reason = "the signature is WASI's")]
     pub(super) fn path_open(
         &mut self,
-        memory: &mut Memory<'_>,
+        memory: &mut GuestMemory<'_>,
         fd: u32,
-        _lookup: u32,
-        path: u32,
-        len: u32,
+        _lookup_flags: u32,
+        path_ptr: u32,
+        path_len: u32,
         oflags: u32,
-        base: u64,
+        base_rights: u64,
         _inheriting: u64,
         flags: u32,
-        result: u32,
-    ) -> Outcome {
-        let has_slash = memory.path(path, len)?.ends_with('/');
-        let (path, must_be_directory) = self.resolve(memory, fd, path, len)?;
+        result_ptr: u32,
+    ) -> HostResult {
+        let has_trailing_slash = memory.path(path_ptr, path_len)?.ends_with('/');
+        let Resolved { path, must_be_directory } = self.resolve(memory, fd, path_ptr, path_len)?;
         let oflags = u16::try_from(oflags).map_err(|_| Errno::Inval)?;
         let flags = u16::try_from(flags).map_err(|_| Errno::Inval)?;
         let has = |flag| oflags & flag != 0;
-        if has(oflags::CREAT) && (has(oflags::DIRECTORY) || has_slash) {
-            let errno = if has_slash { Errno::Isdir } else { Errno::Inval };
+        // `CREAT` cannot create a directory. The errnos are those of Linux.
+        if has(oflags::CREAT) && (has(oflags::DIRECTORY) || has_trailing_slash) {
+            let errno = if has_trailing_slash { Errno::Isdir } else { Errno::Inval };
             return Err(errno.into());
         }
         let must_be_directory = must_be_directory || has(oflags::DIRECTORY);
-        let writes = has(oflags::TRUNC) || has(oflags::CREAT) || base & rights::FD_WRITE != 0;
+        let wants_write =
+            has(oflags::TRUNC) || has(oflags::CREAT) || base_rights & rights::FD_WRITE != 0;
         // Checks the address of the result before any file changes.
-        memory.put_u32(result, 0)?;
-        let opened = match self.files.get(&path) {
+        memory.write_u32(result_ptr, 0)?;
+        let opened = match self.fs.get(&path) {
             Some(_) if has(oflags::CREAT) && has(oflags::EXCL) => return Err(Errno::Exist.into()),
-            Some(Entry::Directory(_)) if writes => return Err(Errno::Isdir.into()),
+            Some(Entry::Directory(_)) if wants_write => return Err(Errno::Isdir.into()),
             Some(Entry::Directory(_)) => Fd::directory(path),
             Some(Entry::File(_)) if must_be_directory => return Err(Errno::Notdir.into()),
             Some(Entry::File(id)) => {
                 if has(oflags::TRUNC) {
-                    self.files.resize(id, 0)?;
+                    self.fs.resize(id, 0)?;
                 }
-                Fd { kind: Kind::File { id, at: 0 }, rights: base & rights::FILE, flags }
+                Fd {
+                    kind: FdKind::File { id, position: 0 },
+                    rights: base_rights & rights::FILE,
+                    flags,
+                }
             }
             None if has(oflags::CREAT) => {
-                let id = self.files.create(&path)?;
-                Fd { kind: Kind::File { id, at: 0 }, rights: base & rights::FILE, flags }
+                let id = self.fs.create(&path)?;
+                Fd {
+                    kind: FdKind::File { id, position: 0 },
+                    rights: base_rights & rights::FILE,
+                    flags,
+                }
             }
             None => return Err(Errno::Noent.into()),
         };
         let fd = self.open(opened)?;
-        memory.put_u32(result, fd)
+        memory.write_u32(result_ptr, fd)
     }
 
     pub(super) fn path_filestat_get(
         &mut self,
-        memory: &mut Memory<'_>,
+        memory: &mut GuestMemory<'_>,
         fd: u32,
-        _lookup: u32,
-        path: u32,
-        len: u32,
-        result: u32,
-    ) -> Outcome {
-        let (path, must_be_directory) = self.resolve(memory, fd, path, len)?;
-        let entry = self.files.get(&path).ok_or(Errno::Noent)?;
+        _lookup_flags: u32,
+        path_ptr: u32,
+        path_len: u32,
+        result_ptr: u32,
+    ) -> HostResult {
+        let Resolved { path, must_be_directory } = self.resolve(memory, fd, path_ptr, path_len)?;
+        let entry = self.fs.get(&path).ok_or(Errno::Noent)?;
         let size = match entry {
             Entry::File(_) if must_be_directory => return Err(Errno::Notdir.into()),
-            Entry::File(id) => self.files.len(id),
+            Entry::File(id) => self.fs.len(id),
             Entry::Directory(_) => 0,
         };
-        memory.put(result, &entry_stat(entry, size))
+        memory.write(result_ptr, &entry_stat(entry, size))
     }
 
-    /// Changes nothing, since files have no times.
+    /// Only checks that the path exists. Timestamps are fixed, to keep programs deterministic.
     #[expect(clippy::too_many_arguments, reason = "the signature is WASI's")]
     pub(super) fn path_filestat_set_times(
         &mut self,
-        memory: &mut Memory<'_>,
+        memory: &mut GuestMemory<'_>,
         fd: u32,
-        _lookup: u32,
-        path: u32,
-        len: u32,
-        _: u64,
-        _: u64,
-        _: u32,
-    ) -> Outcome {
-        let (path, _) = self.resolve(memory, fd, path, len)?;
-        self.files.get(&path).ok_or(Errno::Noent)?;
+        _lookup_flags: u32,
+        path_ptr: u32,
+        path_len: u32,
+        _accessed: u64,
+        _modified: u64,
+        _time_flags: u32,
+    ) -> HostResult {
+        let Resolved { path, .. } = self.resolve(memory, fd, path_ptr, path_len)?;
+        self.fs.get(&path).ok_or(Errno::Noent)?;
         Ok(())
     }
 
     pub(super) fn path_create_directory(
         &mut self,
-        memory: &mut Memory<'_>,
+        memory: &mut GuestMemory<'_>,
         fd: u32,
-        path: u32,
-        len: u32,
-    ) -> Outcome {
-        let (path, _) = self.resolve(memory, fd, path, len)?;
-        self.files.create_directory(&path)
+        path_ptr: u32,
+        path_len: u32,
+    ) -> HostResult {
+        let Resolved { path, .. } = self.resolve(memory, fd, path_ptr, path_len)?;
+        self.fs.create_directory(&path)
     }
 
     pub(super) fn path_remove_directory(
         &mut self,
-        memory: &mut Memory<'_>,
+        memory: &mut GuestMemory<'_>,
         fd: u32,
-        path: u32,
-        len: u32,
-    ) -> Outcome {
-        let (path, _) = self.resolve(memory, fd, path, len)?;
-        Ok(self.files.remove_directory(&path)?)
+        path_ptr: u32,
+        path_len: u32,
+    ) -> HostResult {
+        let Resolved { path, .. } = self.resolve(memory, fd, path_ptr, path_len)?;
+        Ok(self.fs.remove_directory(&path)?)
     }
 
     pub(super) fn path_unlink_file(
         &mut self,
-        memory: &mut Memory<'_>,
+        memory: &mut GuestMemory<'_>,
         fd: u32,
-        path: u32,
-        len: u32,
-    ) -> Outcome {
-        let (path, must_be_directory) = self.resolve(memory, fd, path, len)?;
-        match self.files.get(&path) {
+        path_ptr: u32,
+        path_len: u32,
+    ) -> HostResult {
+        let Resolved { path, must_be_directory } = self.resolve(memory, fd, path_ptr, path_len)?;
+        match self.fs.get(&path) {
             Some(Entry::File(_)) if must_be_directory => Err(Errno::Notdir.into()),
-            _ => Ok(self.files.unlink(&path)?),
+            _ => Ok(self.fs.unlink(&path)?),
         }
     }
 
     #[expect(clippy::too_many_arguments, reason = "the signature is WASI's")]
     pub(super) fn path_rename(
         &mut self,
-        memory: &mut Memory<'_>,
+        memory: &mut GuestMemory<'_>,
         from_fd: u32,
-        from: u32,
+        from_ptr: u32,
         from_len: u32,
         to_fd: u32,
-        to: u32,
+        to_ptr: u32,
         to_len: u32,
-    ) -> Outcome {
-        let (from, from_must_be_directory) = self.resolve(memory, from_fd, from, from_len)?;
-        let (to, to_must_be_directory) = self.resolve(memory, to_fd, to, to_len)?;
-        // The root, which cannot be moved or replaced.
-        if from.is_empty() || to.is_empty() {
+    ) -> HostResult {
+        let from = self.resolve(memory, from_fd, from_ptr, from_len)?;
+        let to = self.resolve(memory, to_fd, to_ptr, to_len)?;
+        // The empty path is the root, which cannot be moved or replaced.
+        if from.path.is_empty() || to.path.is_empty() {
             return Err(Errno::Busy.into());
         }
-        if (from_must_be_directory || to_must_be_directory)
-            && matches!(self.files.get(&from), Some(Entry::File(_)))
+        if (from.must_be_directory || to.must_be_directory)
+            && matches!(self.fs.get(&from.path), Some(Entry::File(_)))
         {
             return Err(Errno::Notdir.into());
         }
-        self.files.rename(&from, &to)
+        self.fs.rename(&from.path, &to.path)
     }
 
     #[expect(clippy::too_many_arguments, reason = "the signature is WASI's")]
     pub(super) fn path_readlink(
         &mut self,
-        memory: &mut Memory<'_>,
+        memory: &mut GuestMemory<'_>,
         fd: u32,
-        path: u32,
-        len: u32,
+        path_ptr: u32,
+        path_len: u32,
         _buffer: u32,
         _size: u32,
         _used: u32,
-    ) -> Outcome {
-        let (path, _) = self.resolve(memory, fd, path, len)?;
-        self.files.get(&path).ok_or(Errno::Noent)?;
-        // It exists, and is no link.
+    ) -> HostResult {
+        let Resolved { path, .. } = self.resolve(memory, fd, path_ptr, path_len)?;
+        self.fs.get(&path).ok_or(Errno::Noent)?;
+        // The path exists but is not a symlink.
         Err(Errno::Inval.into())
     }
 }

@@ -1,156 +1,118 @@
-//! What a compile worker runs: it reads one program, compiles it, and sends the native code.
+//! The main function of a compile worker: a child process that reads one wasm program from standard
+//! input, compiles it, writes the native code to standard output, and exits.
 //!
-//! Invariant: before a worker reads the program, it gives up all that compiling does not need. It
-//! has no files, no sockets, no other processes and no environment. A program that attacks the
-//! compiler can still change the native code that the worker returns: see SECURITY.md.
+//! Invariant: the worker sandboxes itself before it reads the untrusted program. On Linux it then
+//! cannot open files or sockets or reach other processes. A program that exploits the compiler can
+//! still control the native code that the worker returns: see `SECURITY.md`.
 
 use std::ffi::OsString;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::process::exit;
 use std::thread;
 
 use super::super::engine::{self, Flavour};
 use super::super::native_code;
-use super::Bounds;
+use super::CompileLimits;
+use super::protocol::{RequestHeader, Response};
 #[cfg(target_os = "linux")]
 use crate::evaluator::subprocess::confine;
-use crate::id::Digest;
 use crate::limits::MAX_PAYLOAD;
 
-/// What a worker sends.
-pub(super) enum Answer {
-    /// The compiled program.
-    Code(Vec<u8>),
-    /// Why the program cannot be compiled.
-    Refused(String),
-    /// The worker's engine differs from the node's.
-    OtherEngine,
-}
-
-impl Answer {
-    /// Parses an answer. `None` for an unknown kind.
-    pub(super) fn of(kind: u8, body: Vec<u8>) -> Option<Self> {
-        match kind {
-            1 => Some(Self::Code(body)),
-            2 => Some(Self::Refused(String::from_utf8_lossy(&body).into_owned())),
-            3 => Some(Self::OtherEngine),
-            _ => None,
-        }
-    }
-
-    /// The kind of the answer as a number, and its bytes.
-    fn parts(&self) -> (u8, &[u8]) {
-        match self {
-            Self::Code(code) => (1, code),
-            Self::Refused(why) => (2, why.as_bytes()),
-            Self::OtherEngine => (3, &[]),
-        }
-    }
-}
-
-/// The name of a flavour on the command line.
-pub(super) fn name(flavour: Flavour) -> &'static str {
+/// The command-line argument that selects these compiler settings.
+pub(super) fn flavour_name(flavour: Flavour) -> &'static str {
     match flavour {
         Flavour::Portable => "portable",
         Flavour::Native => "native",
     }
 }
 
-/// Exit codes of a worker.
-const OK: i32 = 0;
-const MISUSED: i32 = 64;
-const FAILED: i32 = 70;
+// Exit codes, as in `sysexits.h`.
+const EXIT_OK: i32 = 0;
+const EXIT_USAGE: i32 = 64;
+const EXIT_FAILURE: i32 = 70;
 
-/// Does the work of a worker and ends the process.
+/// Runs the worker and exits. `args` are the flavour, the CPU time limit in seconds, and the
+/// address space limit in bytes.
 pub(in crate::evaluator) fn run(args: impl Iterator<Item = OsString>) -> ! {
     #[cfg(target_os = "linux")]
     confine::close_inherited_files();
     let args: Option<Vec<String>> = args.map(|arg| arg.into_string().ok()).collect();
-    let Some([flavour, seconds, memory]) = args.as_deref() else { exit(MISUSED) };
-    let flavour =
-        [Flavour::Portable, Flavour::Native].into_iter().find(|one| name(*one) == flavour);
-    let (Some(flavour), Ok(seconds), Ok(memory)) = (flavour, seconds.parse(), memory.parse())
+    let Some([flavour, cpu_seconds, max_memory]) = args.as_deref() else { exit(EXIT_USAGE) };
+    let flavour = [Flavour::Portable, Flavour::Native]
+        .into_iter()
+        .find(|candidate| flavour_name(*candidate) == flavour);
+    let (Some(flavour), Ok(cpu_seconds), Ok(max_memory)) =
+        (flavour, cpu_seconds.parse(), max_memory.parse())
     else {
-        exit(MISUSED)
+        exit(EXIT_USAGE)
     };
-    exit(match work(flavour, seconds, memory) {
-        Ok(()) => OK,
-        Err(_) => FAILED,
+    exit(match compile_one(flavour, cpu_seconds, max_memory) {
+        Ok(()) => EXIT_OK,
+        Err(_) => EXIT_FAILURE,
     })
 }
 
-fn work(flavour: Flavour, seconds: u64, memory: u64) -> io::Result<()> {
+fn compile_one(flavour: Flavour, cpu_seconds: u64, max_memory: u64) -> io::Result<()> {
     let engine =
-        engine::compiler(flavour).map_err(|error| io::Error::other(format!("{error:#}")))?;
-    let own_engine = engine::compatibility(&engine);
+        engine::for_compiling(flavour).map_err(|error| io::Error::other(format!("{error:#}")))?;
+    let own_engine = engine::compatibility_digest(&engine);
     #[cfg(target_os = "linux")]
     confine::apply_landlock(&confine::AllowedPaths::default());
-    set_limits(seconds, memory)?;
+    set_limits(cpu_seconds, max_memory)?;
     #[cfg(target_os = "linux")]
     confine::allow_only_compute_syscalls();
     let mut stdin = io::stdin();
-    // The digest of the node's engine, and the length of the program in eight bytes.
-    let mut head = [0; 40];
-    stdin.read_exact(&mut head)?;
-    let (node_engine, len) = head.split_at(32);
-    let node_engine = node_engine.try_into().map(Digest::from_bytes).map_err(io::Error::other)?;
-    let len = u64::from_le_bytes(len.try_into().map_err(io::Error::other)?);
+    let RequestHeader { engine: node_engine, wasm_len } = RequestHeader::read(&mut stdin)?;
     if node_engine != own_engine {
-        return send(&Answer::OtherEngine);
+        return Response::EngineMismatch.write(&mut io::stdout().lock());
     }
-    if len > MAX_PAYLOAD {
-        return Err(io::Error::other("a program of impossible length"));
+    if wasm_len > MAX_PAYLOAD {
+        return Err(io::Error::other("the program is too large"));
     }
-    limit_time(Bounds::of(len, seconds).seconds)?;
-    let mut program = vec![0; usize::try_from(len).map_err(io::Error::other)?];
+    // Now that the size is known, lower the limit: small programs get less CPU time.
+    limit_cpu_time(CompileLimits::for_program(wasm_len, cpu_seconds).cpu_seconds)?;
+    let mut program = vec![0; usize::try_from(wasm_len).map_err(io::Error::other)?];
     stdin.read_exact(&mut program)?;
-    // The node sends nothing more, so this read returns when the node has ended.
+    // Exit if the parent dies. It sends nothing more, so this read only returns at end of file.
     thread::Builder::new().stack_size(64 << 10).spawn(move || {
         drop(stdin.read(&mut [0]));
-        exit(FAILED);
+        exit(EXIT_FAILURE);
     })?;
-    send(&match native_code::precompile(&engine, &program) {
-        Ok(code) => Answer::Code(code),
-        Err(error) => Answer::Refused(format!("{error:#}")),
-    })
+    let response = match native_code::precompile(&engine, &program) {
+        Ok(code) => Response::Code(code),
+        Err(error) => Response::CompileError(format!("{error:#}")),
+    };
+    response.write(&mut io::stdout().lock())
 }
 
-fn send(answer: &Answer) -> io::Result<()> {
-    let (kind, body) = answer.parts();
-    let mut stdout = io::stdout().lock();
-    stdout.write_all(&[kind])?;
-    stdout.write_all(&(body.len() as u64).to_le_bytes())?;
-    stdout.write_all(body)?;
-    stdout.flush()
-}
-
-/// Limits processor time and memory, and forbids to open files and to dump the memory in a crash.
+/// Limits CPU time and address space, and disables core dumps and new file descriptors.
 #[cfg(unix)]
-fn set_limits(seconds: u64, memory: u64) -> io::Result<()> {
+fn set_limits(cpu_seconds: u64, max_memory: u64) -> io::Result<()> {
     use rustix::process::{Resource, Rlimit, setrlimit};
 
-    let limit = |resource, bound| {
-        setrlimit(resource, Rlimit { current: Some(bound), maximum: Some(bound) })
+    let limit = |resource, value| {
+        setrlimit(resource, Rlimit { current: Some(value), maximum: Some(value) })
     };
     limit(Resource::Core, 0)?;
-    limit_time(seconds)?;
-    limit(Resource::As, memory)?;
+    limit_cpu_time(cpu_seconds)?;
+    limit(Resource::As, max_memory)?;
     // Open files stay open, but no file or socket can be opened.
     limit(Resource::Nofile, 0)?;
     Ok(())
 }
 
 #[cfg(unix)]
-fn limit_time(seconds: u64) -> io::Result<()> {
+fn limit_cpu_time(cpu_seconds: u64) -> io::Result<()> {
     use rustix::process::{Resource, Rlimit, setrlimit};
 
-    // At the lower limit the process gets a signal, which tells the node why it ended.
-    let limit = Rlimit { current: Some(seconds), maximum: Some(seconds.saturating_add(5)) };
+    // The soft limit raises `SIGXCPU`, from which the parent can tell why the worker died. The hard
+    // limit, a little later, raises `SIGKILL`.
+    let limit = Rlimit { current: Some(cpu_seconds), maximum: Some(cpu_seconds.saturating_add(5)) };
     Ok(setrlimit(Resource::Cpu, limit)?)
 }
 
 #[cfg(not(unix))]
-fn limit_time(_: u64) -> io::Result<()> {
+fn limit_cpu_time(_: u64) -> io::Result<()> {
     Ok(())
 }
 

@@ -1,43 +1,48 @@
-//! Compiles programs in child processes, which are killed beyond their limits.
+//! Compiles wasm programs in child processes, because a compilation in this process could not be
+//! stopped. This is the parent's side; `child` is the worker's.
 //!
-//! A worker compiles one program and ends. One spare worker is kept ready for the next program. The
-//! limits for time and for the length of the native code grow with the size of the program, so that
-//! a small program cannot cost as much as the largest. Invariant: a compilation ends with native
-//! code or an error, and then its worker has ended too. The code that a worker runs is in `child`.
+//! A worker compiles one program and exits. One spare worker is started in advance to hide the
+//! start-up time. The limits for CPU time and for the size of the native code grow with the size of
+//! the program, so that a small hostile program cannot cost as much as a large real one.
+//!
+//! Invariant: when a compilation returns, with native code or an error, its worker has ended.
 
 pub(in crate::evaluator) mod child;
+mod protocol;
 
-use std::io::{self, Read, Write};
 use std::path::PathBuf;
-use std::process::{ChildStdin, ChildStdout, ExitStatus, Stdio};
+use std::process::{ExitStatus, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use self::child::Answer;
+use self::protocol::{Response, ResponseError};
+use super::deadline::millis;
 use super::engine::Flavour;
 use super::limits::{
-    ARTIFACT_BYTES, COMPILE_PATIENCE, COMPILE_SECONDS, NATIVE_BYTES, WORKER_START,
+    COMPILE_BASE_SECONDS, COMPILE_SECONDS_PER_MIB, COMPILE_WALL_TIME_FACTOR, MAX_ARTIFACT_BYTES,
+    NATIVE_BASE_BYTES, NATIVE_BYTES_PER_WASM_BYTE, WORKER_START_TIMEOUT,
 };
 use crate::error::{EvalError, LimitHit, Refusal};
 use crate::evaluator::subprocess::{self, Subprocess, WorkerCommand, unavailable};
 use crate::id::Digest;
 
-/// The first argument of a worker.
+/// The first command-line argument that makes `enter_worker_role` run as a compile worker.
 pub(in crate::evaluator) const ROLE: &str = "__evalmesh-wasm-compiler";
 
 /// How workers are started, and their limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerConfig {
-    /// An executable whose `main` calls `enter_worker_role` first: usually this one.
+    /// An executable whose `main` first calls
+    /// [`enter_worker_role`](crate::evaluator::worker::enter_worker_role). Usually the current one.
     pub exe: PathBuf,
-    /// Processor time of one compilation.
+    /// The CPU time limit for compiling the largest programs. Smaller ones get less.
     pub time: Duration,
     /// Address space of one compilation, in bytes.
     pub memory: u64,
-    /// Where the process ids of running workers are noted. If this process is killed, the next one
-    /// finds its workers there and kills them.
+    /// The directory for the PID files of running workers. If this process is killed, its successor
+    /// uses them to kill the orphans.
     pub folder: Option<PathBuf>,
 }
 
@@ -48,33 +53,29 @@ impl WorkerConfig {
         Self { exe: exe.into(), time: Duration::from_mins(2), memory: 4 << 30, folder: None }
     }
 
-    fn seconds(&self) -> u64 {
+    fn cpu_seconds(&self) -> u64 {
         self.time.as_secs().max(1)
     }
 }
 
-/// The configuration for this executable, if `main` calls `enter_worker_role`.
-pub(super) fn own() -> Option<WorkerConfig> {
-    subprocess::own_exe().map(WorkerConfig::new)
-}
-
 /// The limits for compiling one program.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Bounds {
-    /// Seconds of processor time.
-    pub(super) seconds: u64,
+struct CompileLimits {
+    /// Seconds of CPU time.
+    cpu_seconds: u64,
     /// Bytes of native code.
-    pub(super) code: u64,
+    native_bytes: u64,
 }
 
-impl Bounds {
-    /// The limits for a program of `len` bytes. `seconds` is the limit for any program.
-    pub(super) fn of(len: u64, seconds: u64) -> Self {
-        let (base_seconds, seconds_per_mib) = COMPILE_SECONDS;
-        let (base_code, code_per_byte) = NATIVE_BYTES;
+impl CompileLimits {
+    /// Scales the limits to the size of a program.
+    fn for_program(wasm_len: u64, max_cpu_seconds: u64) -> Self {
+        let wasm_kib = wasm_len / 1024;
+        let cpu_seconds = COMPILE_BASE_SECONDS + wasm_kib * COMPILE_SECONDS_PER_MIB / 1024;
+        let native_bytes = NATIVE_BASE_BYTES + wasm_len * NATIVE_BYTES_PER_WASM_BYTE;
         Self {
-            seconds: seconds.min(base_seconds + (len >> 10) * seconds_per_mib / 1024),
-            code: ARTIFACT_BYTES.min(base_code + len * code_per_byte),
+            cpu_seconds: cpu_seconds.min(max_cpu_seconds),
+            native_bytes: native_bytes.min(MAX_ARTIFACT_BYTES),
         }
     }
 }
@@ -83,12 +84,13 @@ impl Bounds {
 #[derive(Debug)]
 pub(super) struct Workers {
     config: WorkerConfig,
-    /// A worker that has started and waits for a program of the flavour `Portable`.
+    /// An idle worker. The compiler settings ([`Flavour`]) of a worker are fixed at its start, and
+    /// the spare has the usual ones, `Portable`.
     spare: Mutex<Option<Subprocess>>,
 }
 
 impl Workers {
-    /// Kills workers of an earlier process and starts the first one.
+    /// Kills the orphaned workers of an earlier process, and starts the first spare.
     pub(super) fn start(config: WorkerConfig) -> Result<Self, EvalError> {
         if let Some(folder) = &config.folder {
             subprocess::kill_orphans(folder)?;
@@ -99,12 +101,13 @@ impl Workers {
         Ok(workers)
     }
 
-    /// Compiles a valid program for an engine with this compatibility digest.
+    /// Compiles a validated program. `engine` is the digest of the version and settings of the
+    /// wasmtime engine that will load the code.
     pub(super) fn compile(
         &self,
         flavour: Flavour,
         engine: Digest,
-        code: &[u8],
+        wasm: &[u8],
     ) -> Result<Vec<u8>, EvalError> {
         let spare = if flavour == Flavour::Portable { self.spare().take() } else { None };
         // The spare worker may have died while it waited. Then a new one is started.
@@ -120,13 +123,14 @@ impl Workers {
                 Err(error) => tracing::warn!(%error, "no spare compile worker"),
             }
         }
-        self.work(worker, engine, code)
+        self.compile_in(worker, engine, wasm)
     }
 
     fn spawn(&self, flavour: Flavour) -> Result<Subprocess, EvalError> {
         let config = &self.config;
-        let (seconds, memory) = (config.seconds().to_string(), config.memory.to_string());
-        let args = [ROLE, child::name(flavour), &seconds, &memory].map(Into::into).to_vec();
+        let (cpu_seconds, memory) = (config.cpu_seconds().to_string(), config.memory.to_string());
+        let args =
+            [ROLE, child::flavour_name(flavour), &cpu_seconds, &memory].map(Into::into).to_vec();
         let folder = config.folder.as_deref();
         WorkerCommand {
             exe: &config.exe,
@@ -138,59 +142,51 @@ impl Workers {
         .spawn()
     }
 
-    /// Has a worker compile a program, and waits for its end.
-    fn work(&self, worker: Subprocess, engine: Digest, code: &[u8]) -> Result<Vec<u8>, EvalError> {
+    /// Sends a program to a worker and waits for the response. The worker is dead afterwards.
+    fn compile_in(
+        &self,
+        worker: Subprocess,
+        engine: Digest,
+        wasm: &[u8],
+    ) -> Result<Vec<u8>, EvalError> {
         let Subprocess { mut child, mut stdin, mut stdout, pid_file: _pid_file } = worker;
-        let bounds = Bounds::of(code.len() as u64, self.config.seconds());
-        let time = Duration::from_secs(bounds.seconds);
-        let patience = (time * COMPILE_PATIENCE).saturating_add(WORKER_START);
-        let (done, is_done) = sync_channel::<()>(1);
-        let (answer, status, late) = thread::scope(|scope| {
-            let watch = scope.spawn(move || {
-                let late = is_done.recv_timeout(patience) == Err(RecvTimeoutError::Timeout);
-                // The worker has answered, or takes too long.
-                (child.kill(), late)
+        let limits = CompileLimits::for_program(wasm.len() as u64, self.config.cpu_seconds());
+        let cpu_time = Duration::from_secs(limits.cpu_seconds);
+        let timeout = (cpu_time * COMPILE_WALL_TIME_FACTOR).saturating_add(WORKER_START_TIMEOUT);
+        let (done_sender, done) = sync_channel::<()>(1);
+        let (response, exit) = thread::scope(|scope| {
+            // Kills the worker when `done_sender` is dropped, or at the timeout. That closes the
+            // pipes, and so unblocks the reads and writes below.
+            let watchdog = scope.spawn(move || {
+                let timed_out = done.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout);
+                WorkerExit { status: child.kill().ok(), timed_out }
             });
-            let answer = exchange(&mut stdin, &mut stdout, engine, code, bounds.code);
-            drop(done);
-            let (status, late) =
-                watch.join().unwrap_or_else(|_| (Err(io::ErrorKind::Other.into()), false));
-            (answer, status, late)
+            let response = protocol::write_request(&mut stdin, engine, wasm)
+                .map_err(ResponseError::Io)
+                .and_then(|()| Response::read(&mut stdout, limits.native_bytes));
+            drop(done_sender);
+            (response, watchdog.join().unwrap_or_default())
         });
-        match answer {
-            Ok(Received::Whole(Answer::Code(code))) => Ok(code),
-            Ok(Received::TooLong(found)) => {
-                let rule = "native code in bytes".to_owned();
-                Err(Refusal::TooLarge { rule, found, bound: bounds.code }.into())
-            }
-            Ok(Received::Whole(Answer::Refused(why))) => Err(Refusal::Malformed(why).into()),
-            Ok(Received::Whole(Answer::OtherEngine)) => {
+        match response {
+            Ok(Response::Code(native_code)) => Ok(native_code),
+            Ok(Response::CompileError(message)) => Err(Refusal::Malformed(message).into()),
+            Ok(Response::EngineMismatch) => {
                 Err(unavailable("it is another version of this program, or has other settings"))
             }
-            Err(error) => Err(self.died(&error, status.ok(), late, time)),
-        }
-    }
-
-    /// The error for a worker that ended without an answer. `late` says whether it was killed
-    /// because it took too long.
-    fn died(
-        &self,
-        error: &io::Error,
-        status: Option<ExitStatus>,
-        late: bool,
-        time: Duration,
-    ) -> EvalError {
-        let ended = status.and_then(ending);
-        let ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let too_slow = LimitHit::CompileTime { ms };
-        match ended {
-            _ if late => too_slow.into(),
-            Some(Ending::Time) => too_slow.into(),
-            // A failed allocation aborts the process.
-            Some(Ending::Abort) => LimitHit::CompileMemory { bound: self.config.memory }.into(),
-            _ => EvalError::Failed(format!(
-                "the compile worker ended without an answer ({error}; {status:?})"
-            )),
+            Err(ResponseError::TooLong { len }) => {
+                let rule = "native code in bytes".to_owned();
+                Err(Refusal::TooLarge { rule, found: len, bound: limits.native_bytes }.into())
+            }
+            Err(ResponseError::Io(error)) => Err(match exit.exceeded_limit() {
+                Some(ExceededLimit::Time) => LimitHit::CompileTime { ms: millis(cpu_time) }.into(),
+                Some(ExceededLimit::Memory) => {
+                    LimitHit::CompileMemory { bound: self.config.memory }.into()
+                }
+                None => EvalError::Failed(format!(
+                    "the compile worker ended without a response ({error}; {:?})",
+                    exit.status
+                )),
+            }),
         }
     }
 
@@ -199,65 +195,48 @@ impl Workers {
     }
 }
 
+/// How a worker process ended.
+#[derive(Default)]
+struct WorkerExit {
+    /// `None` if waiting for the process failed.
+    status: Option<ExitStatus>,
+    /// Whether it was killed at its wall-clock timeout.
+    timed_out: bool,
+}
+
+impl WorkerExit {
+    fn exceeded_limit(&self) -> Option<ExceededLimit> {
+        if self.timed_out {
+            Some(ExceededLimit::Time)
+        } else {
+            self.status.and_then(limit_from_signal)
+        }
+    }
+}
+
 /// The limit that ended a worker.
-enum Ending {
+enum ExceededLimit {
     Time,
-    Abort,
+    Memory,
 }
 
 #[cfg(unix)]
-fn ending(status: ExitStatus) -> Option<Ending> {
+fn limit_from_signal(status: ExitStatus) -> Option<ExceededLimit> {
     use std::os::unix::process::ExitStatusExt;
 
-    let is = |signal: rustix::process::Signal| status.signal() == Some(signal.as_raw());
-    if is(rustix::process::Signal::XCPU) {
-        Some(Ending::Time)
-    } else if is(rustix::process::Signal::ABORT) || is(rustix::process::Signal::SEGV) {
-        Some(Ending::Abort)
+    let killed_by = |signal: rustix::process::Signal| status.signal() == Some(signal.as_raw());
+    if killed_by(rustix::process::Signal::XCPU) {
+        Some(ExceededLimit::Time)
+    } else if killed_by(rustix::process::Signal::ABORT) || killed_by(rustix::process::Signal::SEGV)
+    {
+        // At the address space limit, a failed allocation aborts and a growing stack segfaults.
+        Some(ExceededLimit::Memory)
     } else {
         None
     }
 }
 
 #[cfg(not(unix))]
-fn ending(_: ExitStatus) -> Option<Ending> {
+fn limit_from_signal(_: ExitStatus) -> Option<ExceededLimit> {
     None
-}
-
-/// What a worker sent.
-enum Received {
-    Whole(Answer),
-    /// Only the length of the answer, which is beyond the limit. The rest was not read.
-    TooLong(u64),
-}
-
-/// Sends the program and reads the answer, if it has at most `bound` bytes.
-fn exchange(
-    stdin: &mut ChildStdin,
-    stdout: &mut ChildStdout,
-    engine: Digest,
-    code: &[u8],
-    bound: u64,
-) -> io::Result<Received> {
-    stdin.write_all(engine.as_bytes())?;
-    stdin.write_all(&(code.len() as u64).to_le_bytes())?;
-    stdin.write_all(code)?;
-    stdin.flush()?;
-    // The kind of the answer, and its length in eight bytes.
-    let mut head = [0; 9];
-    stdout.read_exact(&mut head)?;
-    let len = u64::from_le_bytes([
-        head[1], head[2], head[3], head[4], head[5], head[6], head[7], head[8],
-    ]);
-    if len > bound {
-        return Ok(Received::TooLong(len));
-    }
-    let mut body = Vec::new();
-    stdout.take(len).read_to_end(&mut body)?;
-    if body.len() as u64 != len {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    Answer::of(head[0], body)
-        .map(Received::Whole)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "an answer of unknown kind"))
 }

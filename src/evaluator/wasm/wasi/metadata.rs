@@ -1,0 +1,145 @@
+//! The functions of WASI preview 1 for file metadata and directory listings.
+//!
+//! The file system is in memory, and everything that a program sees of it is deterministic: all
+//! timestamps are the fixed time at which every evaluation starts, and listings are sorted by name.
+//!
+//! Each function is a method of [`Wasi`], the state of one running program, and has the parameters
+//! of the specification. Those that end in `_ptr` are addresses in the program's memory.
+
+use super::super::host_call::{Errno, GuestMemory, HostResult};
+use super::Wasi;
+use super::abi::{filetype, rights};
+use super::clock::START_TIME;
+use super::fds::FdKind;
+use super::fs::Entry;
+
+/// Files and directories are numbered separately. This offset keeps their inodes apart.
+const FIRST_FILE_INODE: u64 = 1 << 32;
+
+impl Entry {
+    fn inode(self) -> u64 {
+        match self {
+            Self::Directory(inode) => inode,
+            Self::File(id) => FIRST_FILE_INODE + id as u64,
+        }
+    }
+
+    fn filetype(self) -> u8 {
+        match self {
+            Self::Directory(_) => filetype::DIRECTORY,
+            Self::File(_) => filetype::REGULAR_FILE,
+        }
+    }
+}
+
+impl Wasi {
+    pub(super) fn fd_filestat_get(
+        &mut self,
+        memory: &mut GuestMemory<'_>,
+        fd: u32,
+        result_ptr: u32,
+    ) -> HostResult {
+        let (inode, size) = match &self.fd(fd)?.kind {
+            // A stream reports its descriptor as its inode.
+            FdKind::Stdin | FdKind::Stdout | FdKind::Stderr => (u64::from(fd), 0),
+            FdKind::File { id, .. } => (Entry::File(*id).inode(), self.fs.len(*id)),
+            FdKind::Directory { path, .. } => (self.fs.get(path).ok_or(Errno::Noent)?.inode(), 0),
+        };
+        memory.write(result_ptr, &filestat(self.fd(fd)?.filetype(), inode, size))
+    }
+
+    pub(super) fn fd_filestat_set_size(
+        &mut self,
+        _: &mut GuestMemory<'_>,
+        fd: u32,
+        size: u64,
+    ) -> HostResult {
+        let (id, _) = self.file(fd, rights::FD_WRITE)?;
+        self.fs.resize(id, size)
+    }
+
+    /// Only checks the descriptor, because timestamps are fixed.
+    pub(super) fn fd_filestat_set_times(
+        &mut self,
+        _: &mut GuestMemory<'_>,
+        fd: u32,
+        _accessed: u64,
+        _modified: u64,
+        _flags: u32,
+    ) -> HostResult {
+        self.fd(fd)?;
+        Ok(())
+    }
+
+    /// Fills a buffer with directory entries, starting at the index `cookie`.
+    ///
+    /// Cookie 0 stores a snapshot of the listing in the descriptor, and charges it to the
+    /// evaluation's budget of host memory. Other cookies continue in that snapshot, so removing
+    /// files during the iteration skips no entry.
+    pub(super) fn fd_readdir(
+        &mut self,
+        memory: &mut GuestMemory<'_>,
+        fd: u32,
+        buffer_ptr: u32,
+        len: u32,
+        cookie: u64,
+        used_ptr: u32,
+    ) -> HostResult {
+        let path = self.directory(fd)?.to_owned();
+        if cookie == 0 {
+            let itself = self.fs.get(&path).ok_or(Errno::Noent)?;
+            let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
+            let parent = self.fs.get(parent).ok_or(Errno::Noent)?;
+            let mut fresh = vec![(".".to_owned(), itself), ("..".to_owned(), parent)];
+            fresh.extend(self.fs.list(&path));
+            let fresh = FdKind::Directory { path, listing: fresh };
+            self.budget.charge(fresh.usage())?;
+            let old = std::mem::replace(&mut self.fd_mut(fd)?.kind, fresh);
+            self.budget.refund(old.usage());
+        }
+        let FdKind::Directory { listing, .. } = &self.fd(fd)?.kind else {
+            return Err(Errno::Notdir.into());
+        };
+        let buffer = memory.bytes_mut(buffer_ptr, len)?;
+        let mut filled = 0;
+        let first = usize::try_from(cookie).unwrap_or(usize::MAX);
+        for (index, (name, entry)) in listing.iter().enumerate().skip(first) {
+            // WASI's `dirent`: next cookie, inode, length of the name, file type.
+            let mut dirent = [0; 24];
+            dirent[0..8].copy_from_slice(&(index as u64 + 1).to_le_bytes());
+            dirent[8..16].copy_from_slice(&entry.inode().to_le_bytes());
+            dirent[16..20]
+                .copy_from_slice(&u32::try_from(name.len()).unwrap_or(u32::MAX).to_le_bytes());
+            dirent[20] = entry.filetype();
+            // The last entry may be truncated. A full buffer tells the program to read that entry
+            // again.
+            for part in [&dirent[..], name.as_bytes()] {
+                let fits = part.len().min(buffer.len() - filled);
+                buffer[filled..filled + fits].copy_from_slice(&part[..fits]);
+                filled += fits;
+            }
+            if filled == buffer.len() {
+                break;
+            }
+        }
+        memory.write_len(used_ptr, filled)
+    }
+}
+
+/// Encodes WASI's `filestat`.
+fn filestat(filetype: u8, inode: u64, size: u64) -> [u8; 64] {
+    let (device, link_count) = (1, 1);
+    let (accessed, modified, changed) = (START_TIME, START_TIME, START_TIME);
+    // The file type is one byte, padded to eight.
+    let fields = [device, inode, filetype.into(), link_count, size, accessed, modified, changed];
+    let mut stat = [0; 64];
+    for (bytes, field) in stat.chunks_exact_mut(8).zip(fields) {
+        bytes.copy_from_slice(&field.to_le_bytes());
+    }
+    stat
+}
+
+/// Encodes the `filestat` of a file or directory.
+pub(super) fn entry_stat(entry: Entry, size: u64) -> [u8; 64] {
+    filestat(entry.filetype(), entry.inode(), size)
+}
