@@ -18,7 +18,7 @@ use crate::limits::{MAX_OUTPUT_FILES, MAX_PAYLOAD};
 pub struct WasmLimits {
     /// Bytes of linear memory.
     pub memory: u64,
-    /// Elements of all tables together.
+    /// Elements of all tables together. Values above 2^24 count as 2^24.
     pub table_elements: u64,
     /// Bytes that the host holds for a program: its stdout, stderr and files, plus the requests
     /// that it makes while running (nested requests) and their replies.
@@ -65,7 +65,7 @@ impl WasmLimits {
         let options = &job.request.options;
         RunLimits {
             memory: options.memory.unwrap_or(self.memory).min(MAX_MEMORY_BYTES as u64),
-            table_elements: self.table_elements,
+            table_elements: self.table_elements.min(MAX_TABLE_ELEMENTS as u64),
             output: options.output.unwrap_or(self.output).min(MAX_PAYLOAD),
             files: options.files.unwrap_or(u64::MAX).min(MAX_OUTPUT_FILES as u64),
             timeout: job.timeout.unwrap_or(self.time),

@@ -81,6 +81,17 @@ fn a_program_cannot_observe_the_table_limit() {
 }
 
 #[test]
+fn a_program_cannot_observe_the_table_capacity_of_the_pool() {
+    let limits = super::WasmLimits { table_elements: 1 << 30, instances: 1, ..super::limits() };
+    let pool = crate::thread_pool::ThreadPool::start("test", 1).unwrap();
+    let evaluator = super::WasmEvaluator::new(pool, limits).unwrap();
+    let text = r#"(module (table 1 funcref)
+        (func (export "f") (result i32) (table.grow 0 (ref.null func) (i32.const 20000000))))"#;
+    let result = run_on(&evaluator, call(text, "f")).map(|reply| stdout(&reply));
+    assert!(matches!(result, Err(EvalError::Limit(LimitHit::Memory { .. }))), "{result:?}");
+}
+
+#[test]
 fn output_is_never_cut() {
     // Writes 40 bytes at a time and ignores errors.
     let write = |fd: u32, times: u32| {
