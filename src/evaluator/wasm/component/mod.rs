@@ -16,7 +16,8 @@ use wasmtime::component::{
     Component, ComponentExportIndex, InstancePre, Lift, Linker, WasmList, WasmStr,
 };
 use wasmtime::{
-    AsContextMut, Engine, Error, PoolConcurrencyLimitError, Result, Store, StoreContextMut, Trap,
+    AsContextMut, Engine, Error, GcHeapOutOfMemory, PoolConcurrencyLimitError, Result, Store,
+    StoreContextMut, Trap,
 };
 
 use self::types::{GuestAnswer, GuestFile, GuestRequest, NestedReply, Question};
@@ -259,7 +260,10 @@ fn read_files(
 /// Turns a violation of the canonical ABI, such as a list outside the memory, into a trap. Wasmtime
 /// has no error type for these, so every error without a known meaning counts as one.
 fn trap_on_abi_error(error: Error) -> Error {
-    let is_from_host = error.is::<Stop>() || error.is::<PoolConcurrencyLimitError>();
+    // A trap is recorded as the reply, so a limit of this node must never become one.
+    let is_from_host = error.is::<Stop>()
+        || error.is::<PoolConcurrencyLimitError>()
+        || error.is::<GcHeapOutOfMemory<()>>();
     let is_core_trap = error.downcast_ref::<Trap>().is_some_and(|trap| is_known_trap(*trap));
     if is_from_host || is_core_trap {
         error

@@ -24,6 +24,11 @@ fn tally() -> Request {
 
 /// A component whose core function `evaluate` is `body`. It can call `$log`, `$now` and `$random`.
 fn component(body: &str) -> Request {
+    component_with("", body)
+}
+
+/// Like [`component`], with further definitions in the core module.
+fn component_with(definitions: &str, body: &str) -> Request {
     let text = TALLY_TEXT;
     let types = &text[text.find("(import").unwrap()..text.find("(core module").unwrap()];
     let text = format!(
@@ -47,6 +52,7 @@ fn component(body: &str) -> Request {
             (import "h" "log" (func $log (param i32 i32)))
             (import "h" "now" (func $now (result i64)))
             (import "h" "random" (func $random (param i32 i32)))
+            {definitions}
             (func (export "evaluate") (param i32 i32 i32 i32 i32 i32 i32 i32 i32) (result i32)
               {body}))
           (core instance $host (export "log" (func $log)) (export "now" (func $now))
@@ -222,4 +228,21 @@ fn a_compiled_component_is_loaded_from_disk() {
         let report = evaluator.artifacts();
         assert_eq!((report.compiled, report.disk_hits), (compiled, disk));
     }
+}
+
+#[test]
+fn exceptions_beyond_the_memory_limit_are_an_error_and_not_a_trap() {
+    // Each exception refers to the previous one, so none can be collected.
+    let body = "(local $last exnref)
+        (loop $more
+          (block $caught (result exnref)
+            (try_table (catch_all_ref $caught) (throw $link (local.get $last)))
+            unreachable)
+          (local.set $last)
+          (br $more))
+        unreachable";
+    let mut request = component_with("(tag $link (param exnref))", body);
+    request.options.memory = Some(1 << 18);
+    let status = run(request).map(|reply| reply.status);
+    assert_eq!(status, Err(LimitHit::Memory { bound: 1 << 18 }.into()));
 }
