@@ -34,9 +34,11 @@ impl Https {
     pub fn new(base: &str) -> Result<Self, AddressError> {
         let base = base.trim_end_matches('/');
         let loopback_prefixes = ["http://127.0.0.1:", "http://[::1]:", "http://localhost:"];
-        if !base.starts_with("https://")
-            && !loopback_prefixes.iter().any(|prefix| base.starts_with(prefix))
-        {
+        // In `http://localhost:80@example.org`, the part before `@` is a user name and password.
+        let has_user = base.split('/').nth(2).is_some_and(|authority| authority.contains('@'));
+        let is_loopback =
+            !has_user && loopback_prefixes.iter().any(|prefix| base.starts_with(prefix));
+        if !base.starts_with("https://") && !is_loopback {
             return Err(AddressError(base.to_owned()));
         }
         let config = ureq::Agent::config_builder()
@@ -131,6 +133,7 @@ mod tests {
             "",
             "https:/example.org",
             "http://127.0.0.1.example.org/",
+            "http://localhost:80@example.org/",
         ] {
             assert!(Https::new(address).is_err(), "{address}");
         }
