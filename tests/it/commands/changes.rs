@@ -1,0 +1,163 @@
+//! Commands that change files: what is restored, and what a change depends on.
+
+use std::fs;
+
+use super::Project;
+use super::Then::{IsNotKept, Remembered, Runs};
+use crate::cli::text;
+
+#[test]
+fn files_that_a_command_made_come_back_with_its_answer() {
+    let project = Project::new();
+    project.write("in", "b\na\n");
+    let line =
+        ["sh", "-c", "sort in > out; chmod 750 out; mkdir -p sub; cp in sub/copy; ln -sf in l"];
+    project.step("first", &line, Runs);
+    let remove = || {
+        fs::remove_dir_all(project.path("sub")).expect("removed");
+        fs::remove_file(project.path("l")).expect("removed");
+        fs::remove_file(project.path("out")).expect("removed");
+    };
+    remove();
+    project.step("its files are gone", &line, Remembered);
+    assert_eq!(fs::read_to_string(project.path("out")).expect("restored"), "a\nb\n");
+    assert_eq!(fs::read_to_string(project.path("sub/copy")).expect("restored"), "b\na\n");
+    let mode = fs::metadata(project.path("out")).expect("restored").permissions();
+    assert_eq!(std::os::unix::fs::PermissionsExt::mode(&mode) & 0o777, 0o750);
+    remove();
+    project.write("out", "written by hand");
+    project.step("somebody else wrote its file", &line, Runs);
+    assert_eq!(fs::read_to_string(project.path("out")).expect("made"), "a\nb\n");
+}
+
+#[test]
+fn a_folder_that_was_replaced_as_a_whole_comes_back_whole() {
+    let project = Project::new();
+    project.write("out/old", "1");
+    project.write("in", "2");
+    let script = "mkdir tmp; cp in tmp/new; ln -s in tmp/link; rm -r out; mv tmp out";
+    project.step("first", &["sh", "-c", script], Runs);
+    fs::remove_dir_all(project.path("out")).expect("removed");
+    project.write("out/old", "1");
+    project.step("again", &["sh", "-c", script], Remembered);
+    assert_eq!(fs::read_to_string(project.path("out/new")).expect("it is back"), "2");
+    assert_eq!(fs::read_link(project.path("out/link")).expect("it is back").to_str(), Some("in"));
+    assert!(fs::metadata(project.path("out/old")).is_err(), "it is gone again");
+}
+
+#[test]
+fn a_file_may_become_a_folder_and_a_folder_a_file() {
+    let project = Project::new();
+    for (script, made) in
+        [("rm out; mkdir out; echo x > out/a", "out/a"), ("rm -r out; echo x > out", "out")]
+    {
+        let before = || {
+            drop(fs::remove_file(project.path("out")));
+            drop(fs::remove_dir_all(project.path("out")));
+            project.write(if made == "out" { "out/b" } else { "out" }, "before");
+        };
+        before();
+        project.step(script, &["sh", "-c", script], Runs);
+        before();
+        project.step(script, &["sh", "-c", script], Remembered);
+        assert_eq!(fs::read_to_string(project.path(made)).expect("a file"), "x\n");
+    }
+}
+
+#[test]
+fn whether_there_was_something_to_remove_or_to_replace_counts() {
+    let project = Project::new();
+    project.write("in", "");
+    for script in
+        ["rm x 2>/dev/null && echo removed; true", "ln in x 2>/dev/null || echo locked; rm -f x"]
+    {
+        let line = ["sh", "-c", script];
+        let first = project.step("nothing is there", &line, Runs);
+        project.step("again", &line, Remembered);
+        project.write("x", "");
+        assert_ne!(project.step("something is there", &line, Runs), first, "{script}");
+        project.step("it is gone again", &line, Remembered);
+    }
+}
+
+#[test]
+fn what_a_script_finds_of_its_last_run_counts() {
+    let project = Project::new();
+    let step = |script: &str, then| project.step(script, &["sh", "-c", script], then);
+    let script = "mkdir made && echo made";
+    assert_eq!(step(script, Runs), "made\n");
+    assert_eq!(step(script, IsNotKept), "");
+    let script = "[ -e mark ] || echo first; : > mark";
+    assert_eq!(step(script, Runs), "first\n");
+    assert_eq!(step(script, Runs), "");
+    assert_eq!(step(script, Remembered), "");
+    // Nobody else sees these.
+    let script = "d=$(mktemp -d) && mkdir $d/a && echo a > $d/a/b && ls $d/a && rm -r $d";
+    step(script, Runs);
+    step(script, Remembered);
+    // Without a look at what was there.
+    step("echo b > out", Runs);
+    step("echo b > out", Remembered);
+    // A mode is set on what is there.
+    project.write("file", "one");
+    step("chmod 600 file", Runs);
+    project.write("file", "two");
+    step("chmod 600 file", Runs);
+    assert_eq!(fs::read_to_string(project.path("file")).expect("a file"), "two");
+}
+
+/// Changes files between two runs.
+type Edit<'a> = &'a dyn Fn();
+
+#[test]
+fn a_change_that_fails_changes_nothing() {
+    let project = Project::new();
+    let lock = project.folder.path("lock");
+    let locks = format!("mkdir {lock} 2>&1 || echo locked; rmdir {lock}/x 2>/dev/null; true");
+    let make = |name: &str| fs::create_dir(project.path(name)).expect("made");
+    // Each command is run, something is edited, and what it prints then is another thing.
+    let cases: [(&str, Edit<'_>, Edit<'_>); 9] = [
+        (
+            r#"perl -e 'mkdir "folder"; rename("folder", "file") or print "failed"'"#,
+            &|| project.write("file", ""),
+            &|| fs::remove_file(project.path("file")).expect("removed"),
+        ),
+        (
+            r#"perl -e 'rename("new", "conf"); open F, "conf"; print <F>'"#,
+            &|| project.write("conf", "one"),
+            &|| project.write("conf", "two"),
+        ),
+        ("echo x 2>&1 >out/f || echo failed", &|| {}, &|| make("out")),
+        ("mkdir a/b 2>&1 || echo failed", &|| {}, &|| make("a")),
+        ("ln conf other 2>/dev/null || cat other", &|| project.write("other", "one"), &|| {
+            project.write("other", "two")
+        }),
+        ("rmdir full 2>/dev/null || echo full", &|| project.write("full/f", ""), &|| {
+            fs::remove_file(project.path("full/f")).expect("removed")
+        }),
+        (
+            r#"perl -e 'print -e "done/ready" ? "cached" : "building"; mkdir "new";
+               mkdir "new/ready"; rename("new", "done")'"#,
+            &|| {},
+            &|| {},
+        ),
+        (
+            r#"perl -e 'symlink(".", "l"); print rename("l", "to") ? "ok" : "failed"; unlink "l"'"#,
+            &|| make("to"),
+            &|| fs::remove_dir(project.path("to")).expect("removed"),
+        ),
+        (&locks, &|| fs::create_dir(&lock).expect("made"), &|| {
+            fs::remove_dir(&lock).expect("removed")
+        }),
+    ];
+    for (script, before, edit) in cases {
+        let run = || {
+            let output = project.evalmesh(&["run", "sh", "-c", script]);
+            text(&output.stdout)
+        };
+        before();
+        let first = run();
+        edit();
+        assert_ne!(run(), first, "{script}");
+    }
+}
