@@ -364,7 +364,14 @@ impl<'a> Watcher<'a> {
         while let Some(part) = rest.pop() {
             match Path::new(&part).components().next() {
                 Some(Component::RootDir) => resolved = PathBuf::from("/"),
-                Some(Component::ParentDir) => drop(resolved.pop()),
+                Some(Component::ParentDir) => {
+                    // `a/../b` resolves only while `a` is a directory.
+                    self.track_access(&resolved, Exposure::Metadata);
+                    if !resolved.is_dir() {
+                        return None;
+                    }
+                    resolved.pop();
+                }
                 Some(Component::Normal(name)) => resolved.push(name),
                 _ => {}
             }

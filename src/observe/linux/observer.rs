@@ -414,7 +414,7 @@ impl Observer {
         let Normalized { path, cancelled, is_dead_end } =
             join(PathBuf::from(OsString::from_vec(base)), &bytes);
         for component in &cancelled {
-            sink.on_access(component, Access::ReadLink);
+            sink.on_access(component, Access::Stat);
         }
         if is_dead_end {
             sink.on_access(&path, Access::Stat);

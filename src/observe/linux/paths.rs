@@ -17,7 +17,8 @@ use crate::observe::{EventSink, Untracked};
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Normalized {
     pub(super) path: PathBuf,
-    /// Symbolic links that a `..` follows, such as `a` in `a/../b`. They are not part of `path`.
+    /// The paths that a `..` cancels, such as `a` in `a/../b`. They are not part of `path`, but the
+    /// system call depends on them.
     pub(super) cancelled: Vec<PathBuf>,
     /// Whether a `..` follows a component that is not a directory. The system call will fail, and
     /// `path` ends at that component.
@@ -38,6 +39,7 @@ pub(super) fn join(base: PathBuf, path: &[u8]) -> Normalized {
             b".." if unresolved == 0 => _ = joined.pop(),
             b".." => match fs::symlink_metadata(&joined) {
                 Ok(metadata) if metadata.is_dir() => {
+                    cancelled.push(joined.clone());
                     joined.pop();
                     unresolved -= 1;
                 }

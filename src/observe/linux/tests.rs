@@ -217,8 +217,7 @@ fn paths_are_absolute() {
     std::os::unix::fs::symlink("d/e", test.folder.path().join("to_e")).unwrap();
     let outcome =
         test.sh("cd d && cat ../a; cat .//e/../../b; cd ..; cat to_e/../x d/no/../y; cat d/e/");
-    let lines =
-        ["Stat @/d", "Read @/a", "Read @/b", "ReadLink @/to_e", "Read @/d/x", "Stat @/d/no"];
+    let lines = ["Stat @/d", "Read @/a", "Read @/b", "Stat @/to_e", "Read @/d/x", "Stat @/d/no"];
     assert_events(&outcome, &lines);
     assert_untracked(&outcome, &[]);
 }

@@ -161,3 +161,33 @@ fn a_change_that_fails_changes_nothing() {
         assert_ne!(run(), first, "{script}");
     }
 }
+
+/// Checks that an edit invalidates a recorded answer. Each case has three shell scripts: the setup,
+/// the command, and an edit after which the command must print something else.
+fn assert_invalidated(cases: &[[&str; 3]]) {
+    let is_stale = |[setup, script, edit]: &&[&str; 3]| {
+        let project = Project::new();
+        let shell = |script: &str| {
+            let status = project.command("sh", &project.path("")).args(["-ec", script]).status();
+            assert!(status.expect("it runs").success(), "{script}");
+        };
+        shell(setup);
+        let first = project.step(script, &["sh", "-c", script], Runs);
+        shell(edit);
+        let second = project.evalmesh(&["run", "sh", "-c", script]);
+        !second.status.success() || text(&second.stdout) == first
+    };
+    let stale: Vec<_> = cases.iter().filter(is_stale).collect();
+    assert!(stale.is_empty(), "{stale:#?}");
+}
+
+#[test]
+fn the_component_before_dot_dot_is_an_input() {
+    assert_invalidated(&[
+        ["echo 1 > f", "cat d/../f; true", "mkdir d"],
+        ["echo 1 > f; mkdir d", "cat d/../f; true", "rmdir d"],
+        ["echo 1 > f; ln -s d/../f l", "cat l; true", "mkdir d"],
+        ["echo 1 > f; ln -s d/../f l; mkdir d", "cat l; true", "rmdir d"],
+        ["echo 1 > f; ln -s d l; mkdir d", "cat l/../f; true", "rmdir d"],
+    ]);
+}
