@@ -73,8 +73,10 @@ pub(crate) enum Change<'a> {
     Write,
     /// Creates a directory. Fails if the path exists.
     CreateDir,
-    /// Removes a file, symlink or empty directory. Does not follow a symlink.
+    /// Removes anything but a directory. Does not follow a symlink.
     Remove,
+    /// Removes an empty directory.
+    RemoveDir,
     /// Moves it to another path, and replaces what is there. Does not follow symlinks.
     Rename {
         /// The new path.
@@ -112,7 +114,7 @@ pub(crate) enum Untracked {
     Device,
     /// Processes that are not part of the command were inspected, traced or signalled.
     Processes,
-    /// A system call that is unknown, or whose arguments could not be read.
+    /// A system call that is unknown or unsupported, or whose arguments could not be read.
     Unreadable,
     /// A setuid program or one with file capabilities. It gains its privileges only when
     /// unobserved.

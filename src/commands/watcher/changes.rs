@@ -34,7 +34,9 @@ impl Watcher<'_> {
         match how {
             // The old content cannot matter.
             Change::Truncate => {}
-            Change::Remove => self.track_access(&resolved, Exposure::Existence),
+            Change::Remove | Change::RemoveDir => {
+                self.track_access(&resolved, Exposure::Existence);
+            }
             Change::Write | Change::SetAttributes => {
                 self.track_access(&resolved, Exposure::Content);
             }
@@ -46,8 +48,11 @@ impl Watcher<'_> {
             Change::CreateDir => self.track_if_ordinary(&resolved, Exposure::Metadata),
             Change::Link { from } => {
                 self.track_if_ordinary(&resolved, Exposure::Metadata);
-                if let Some(from) = self.resolve(from, false) {
-                    self.track_access(&from, Exposure::Content);
+                let Some(from) = self.resolve(from, false) else { return };
+                self.track_access(&from, Exposure::Content);
+                // `ENOENT` or `EPERM`.
+                if !exists(&from) || is_real_dir(&from) {
+                    return;
                 }
             }
             Change::Rename { to } => {
@@ -65,7 +70,7 @@ impl Watcher<'_> {
         let exists = exists(path);
         match how {
             Change::Write | Change::Truncate if exists => {
-                let fails = !may_write(path);
+                let fails = path.is_dir() || !may_write(path);
                 if fails {
                     self.track_access(path, Exposure::Metadata);
                 }
@@ -78,12 +83,21 @@ impl Watcher<'_> {
             }
             // Not an input: build tools delete their old output first, and produce the same new one
             // whether or not it existed.
-            Change::Remove if !exists && self.rules.is_build_tool => true,
-            Change::Remove | Change::Rename { .. } | Change::SetAttributes if !exists => {
+            Change::Remove | Change::RemoveDir if !exists && self.rules.is_build_tool => true,
+            Change::Remove | Change::RemoveDir | Change::Rename { .. } | Change::SetAttributes
+                if !exists =>
+            {
                 self.track_if_ordinary(path, Exposure::Existence);
                 true
             }
-            Change::Remove if is_nonempty_dir(path) => {
+            // `unlink` of a directory, or `rmdir` of anything else.
+            Change::Remove | Change::RemoveDir
+                if is_real_dir(path) != (how == Change::RemoveDir) =>
+            {
+                self.track_access(path, Exposure::Metadata);
+                true
+            }
+            Change::RemoveDir if is_nonempty_dir(path) => {
                 self.track_listing(path);
                 true
             }
@@ -108,14 +122,14 @@ impl Watcher<'_> {
         if self.is_parent_unwritable(to) {
             return false;
         }
-        let is_dir = from.is_dir() && !from.is_symlink();
+        let is_dir = is_real_dir(from);
         // `EISDIR` or `ENOTEMPTY`.
-        if to.is_dir() && !to.is_symlink() && (!is_dir || is_nonempty_dir(to)) {
+        if is_real_dir(to) && (!is_dir || is_nonempty_dir(to)) {
             self.track_listing(to);
             return false;
         }
         // `ENOTDIR`.
-        if is_dir && exists(to) && !to.is_dir() {
+        if is_dir && exists(to) && !is_real_dir(to) {
             self.track_access(to, Exposure::Metadata);
             return false;
         }
@@ -168,6 +182,11 @@ impl Watcher<'_> {
 /// Whether this process has write permission for a file or directory.
 fn may_write(path: &Path) -> bool {
     rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok()
+}
+
+/// Whether `path` is a directory, and not a symlink to one.
+fn is_real_dir(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }
 
 fn is_nonempty_dir(path: &Path) -> bool {

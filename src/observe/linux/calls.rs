@@ -47,6 +47,8 @@ pub(super) enum Syscall {
     Change(Change<'static>, PathArg),
     /// Changes the permissions, owner or times of a file by its descriptor.
     SetFdAttributes { fd: ArgIndex },
+    /// Removes a directory if `flags` has `AT_REMOVEDIR`, otherwise a file.
+    UnlinkAt { flags: ArgIndex, path: PathArg },
     /// Moves the first path to the second one.
     Rename { from: PathArg, to: PathArg, flags: Option<ArgIndex> },
     /// Creates `to` as a hard link to `from`.
@@ -176,7 +178,7 @@ const LEGACY: &[Row] = &[
     always(libc::SYS_mknod, Syscall::Change(Change::CreateNew, path(0))),
     always(libc::SYS_symlink, Syscall::Change(Change::CreateNew, path(1))),
     always(libc::SYS_unlink, Syscall::Change(Change::Remove, path(0))),
-    always(libc::SYS_rmdir, Syscall::Change(Change::Remove, path(0))),
+    always(libc::SYS_rmdir, Syscall::Change(Change::RemoveDir, path(0))),
     always(libc::SYS_chmod, Syscall::Change(Change::SetAttributes, path(0))),
     always(libc::SYS_chown, Syscall::Change(Change::SetAttributes, path(0))),
     always(libc::SYS_lchown, Syscall::Change(Change::SetAttributes, path(0))),
@@ -217,7 +219,7 @@ const CHANGES: &[Row] = &[
     always(libc::SYS_mkdirat, Syscall::Change(Change::CreateDir, at(0))),
     always(libc::SYS_mknodat, Syscall::Change(Change::CreateNew, at(0))),
     always(libc::SYS_symlinkat, Syscall::Change(Change::CreateNew, at(1))),
-    always(libc::SYS_unlinkat, Syscall::Change(Change::Remove, at(0))),
+    always(libc::SYS_unlinkat, Syscall::UnlinkAt { flags: 2, path: at(0) }),
     always(libc::SYS_truncate, Syscall::Change(Change::Write, path(0))),
     always(libc::SYS_fchmodat, Syscall::Change(Change::SetAttributes, at(0))),
     always(recent::FCHMODAT2, Syscall::Change(Change::SetAttributes, at(0))),

@@ -173,6 +173,11 @@ impl Observer {
                     sink.on_change(&path, how);
                 }
             }
+            Syscall::UnlinkAt { flags, path: arg } => {
+                let is_dir = has_flag(args[flags], libc::AT_REMOVEDIR);
+                let how = if is_dir { Change::RemoveDir } else { Change::Remove };
+                self.report_syscall(notification, Syscall::Change(how, arg), sink);
+            }
             Syscall::SetFdAttributes { fd } => {
                 let file = self.resolve(notification, RawPath::from_fd(args[fd]), sink);
                 if let Some(path) = file.path_or_report(sink) {
@@ -296,6 +301,10 @@ impl Observer {
             Target::Untracked(Untracked::Terminal) if has_flag(flags, libc::O_NONBLOCK) => {}
             target => {
                 if let Some(path) = target.path_or_report(sink) {
+                    // Without `O_CREAT`, even a truncating open depends on the file being there.
+                    if !has_flag(flags, libc::O_CREAT) {
+                        sink.on_access(&path, Access::Stat);
+                    }
                     sink.on_change(&path, how);
                 }
             }
@@ -314,12 +323,20 @@ impl Observer {
         };
         // A swap changes both paths and depends on both old contents, like two writes.
         if flags & u64::from(libc::RENAME_EXCHANGE) != 0 {
+            // A write cannot describe a swap of directories or symlinks.
+            if [&from, &to].iter().any(|path| path.is_dir() || path.is_symlink()) {
+                sink.on_untracked(Untracked::Unreadable);
+            }
             sink.on_change(&from, Change::Write);
             sink.on_change(&to, Change::Write);
             return;
         }
         if flags & u64::from(libc::RENAME_NOREPLACE) != 0 {
             sink.on_access(&to, Access::LinkStat);
+            if to.symlink_metadata().is_ok() {
+                // The call will fail. Its errno depends on whether the source exists.
+                return sink.on_access(&from, Access::LinkStat);
+            }
         }
         sink.on_change(&from, Change::Rename { to: &to });
     }

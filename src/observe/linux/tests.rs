@@ -202,7 +202,7 @@ fn changes_are_reported() {
             "SetAttributes @/a",
             "Remove @/b",
             "CreateNew @/once",
-            "Remove @/d",
+            "RemoveDir @/d",
             "Write @/a",
             "SetAttributes @/a",
         ],

@@ -191,3 +191,19 @@ fn the_component_before_dot_dot_is_an_input() {
         ["echo 1 > f; ln -s d l; mkdir d", "cat l/../f; true", "rmdir d"],
     ]);
 }
+
+#[test]
+fn a_rejected_change_does_not_hide_later_reads() {
+    assert_invalidated(&[
+        ["", r#"perl -e 'link "missing", "../f"'; cat ../f; true"#, "echo 1 > ../f"],
+        ["echo 1 > f", "rmdir f; cat f", "echo 2 > f"],
+        ["mkdir d", "unlink d || echo failed", "rmdir d; touch d"],
+        ["mkdir d", "echo > d || echo failed", "rmdir d"],
+        // 513 is `O_WRONLY | O_TRUNC`.
+        ["", r#"perl -e 'sysopen F, "f", 513 or print "failed"'"#, "touch f"],
+        ["echo 1 > f", "mkdir f; cat f", "echo 2 > f"],
+        // 193 is `O_WRONLY | O_CREAT | O_EXCL`.
+        ["echo 1 > f", r#"perl -e 'sysopen F, "f", 193'; cat f"#, "echo 2 > f"],
+        [r#"echo 'checks = ["sh"]' > evalmesh.toml; touch a b"#, "mv -n a b; cat b", "echo 2 > b"],
+    ]);
+}
