@@ -34,9 +34,9 @@ impl Watcher<'_> {
         match how {
             // The old content cannot matter.
             Change::Truncate => {}
-            Change::Remove | Change::RemoveDir => {
-                self.track_access(&resolved, Exposure::Existence);
-            }
+            Change::Remove => self.track_access(&resolved, Exposure::Existence),
+            // It succeeds only because the directory is empty.
+            Change::RemoveDir => self.track_listing(&resolved),
             Change::Write | Change::SetAttributes => {
                 self.track_access(&resolved, Exposure::Content);
             }
@@ -140,6 +140,12 @@ impl Watcher<'_> {
         }
         self.invalidate_non_symlinks(to);
         if is_dir {
+            // The rename succeeds only because `to` is empty or absent.
+            if exists(to) {
+                self.track_listing(to);
+            } else {
+                self.track_if_ordinary(to, Exposure::Existence);
+            }
             self.moved_dirs.insert(to.to_owned());
         }
         self.mark_changed(to);

@@ -207,3 +207,13 @@ fn a_rejected_change_does_not_hide_later_reads() {
         [r#"echo 'checks = ["sh"]' > evalmesh.toml; touch a b"#, "mv -n a b; cat b", "echo 2 > b"],
     ]);
 }
+
+#[test]
+fn removing_or_replacing_a_directory_depends_on_it_being_empty() {
+    let replace = r#"perl -e 'mkdir "new"; rename "new", "d" or print "failed"'"#;
+    assert_invalidated(&[
+        ["mkdir d", replace, "touch d/f"],
+        ["", replace, "touch d/f"],
+        ["mkdir d", "rmdir d || echo failed", "mkdir d; touch d/f"],
+    ]);
+}
