@@ -217,3 +217,8 @@ fn removing_or_replacing_a_directory_depends_on_it_being_empty() {
         ["mkdir d", "rmdir d || echo failed", "mkdir d; touch d/f"],
     ]);
 }
+
+#[test]
+fn a_command_runs_if_the_directory_of_its_output_is_gone() {
+    assert_invalidated(&[["mkdir d", "echo > d/f || echo failed", "rm -r d"]]);
+}
