@@ -36,6 +36,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let arguments = encode(arguments)?;
         async {
             let plan = self.host.plan().await;
+            // False for volatile and effectful tools, whose replies are never reused.
             let is_memoised = self.class.is_memoised();
             if is_memoised && plan.reads_cache && plan.runs && plan.records {
                 return Ok(self.shared_answer(&arguments).await?);
@@ -56,9 +57,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 return Err(self.explain_miss(&question, recorded.err()).await?.into());
             }
             let run = Run::new(self, plan.records && self.class != Class::Volatile);
-            let replaced = recorded.ok().map(|answer| answer.reply.answer());
+            let replaced_digest = recorded.ok().map(|answer| answer.reply.answer());
             let (reply, question) =
-                run.run_unshared(&self.host, question, arguments, replaced).await?;
+                run.run_unshared(&self.host, question, arguments, replaced_digest).await?;
             Ok((reply, Origin::Computed, question))
         }
         .instrument(span)
@@ -71,10 +72,12 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         &self,
         arguments: &Bytes,
     ) -> Result<(Reply, Origin, Option<Question>), EvalError> {
-        let run = Run::new(self, true);
+        let records = true;
+        let run = Run::new(self, records);
         let mut expired = None;
         for _ in 0..MAX_SHARING_ATTEMPTS {
             let walked = self.walk(arguments, Some(&run)).await;
+            // If the tool ran for this caller, its reply counts whether or not it was recorded.
             if let Some((reply, question)) = run.take() {
                 return Ok((reply, Origin::Computed, question));
             }
@@ -115,8 +118,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         for _ in 0..MAX_CHAIN_LEN {
             let answer = match run {
                 Some(run) => {
-                    let run = run.miss_callback(self.host.clone(), question.clone());
-                    self.host.eval_by(question.request.clone(), run).await?
+                    let on_miss = run.miss_callback(self.host.clone(), question.clone());
+                    self.host.eval_by(question.request.clone(), on_miss).await?
                 }
                 None => match self.host.lookup(question.request.clone()).await {
                     Err(EvalError::NotHeld { why, .. }) => return Ok((question, Err(why))),

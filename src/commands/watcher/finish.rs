@@ -30,7 +30,7 @@ use crate::tools::state::{self, absent, encode_listing};
 struct Written {
     /// The files that it wrote, and everything that it removed.
     files: Vec<PathBuf>,
-    /// See [`Observed::changes`].
+    /// The paths that a replay must restore, each with its fingerprint before the command.
     changes: Vec<(PathBuf, Digest)>,
 }
 
@@ -45,6 +45,8 @@ impl Watcher<'_> {
         self.add_listings(&mut inputs)?;
         self.add_inherited_inputs(&mut inputs)?;
         inputs.sort_by_key(|input| input.accessed_at);
+        // A replay does not restore files in tool caches such as `target/`, so the caller may
+        // require them to be still there. "Unattributed" ones have no known producer.
         let is_leftover = |path: &&PathBuf| !self.is_restored_on_replay(path) && path.exists();
         let leftovers = written.iter().filter(is_leftover).cloned();
         let cache_files = self.cache_files.iter().cloned().chain(leftovers).collect();
@@ -211,8 +213,8 @@ impl Watcher<'_> {
         for (input, newest_output_mtime) in inherited.into_values() {
             let path = self.dirs.path(state::display_path(&input.dependency.name));
             if let Some(own) = own.get(&input.dependency) {
-                // The command accessed the source too, so it will have rebuilt if the timestamps
-                // showed the change. Those of generated sources are trusted.
+                // The command accessed the source too, so it has rebuilt if the source's timestamp
+                // revealed the change. A generated source is assumed to have a correct timestamp.
                 let may_be_missed =
                     own.fingerprint != input.fingerprint && !self.generated_files.contains(&path);
                 if may_be_missed && !is_change_noticed(input, own, newest_output_mtime) {
