@@ -194,7 +194,7 @@ fn what_is_kept_on_this_machine_is_asked_for_there_alone() {
     assert!(project.evalmesh(&["ran", "--local", "echo", "1"]).status.success());
     project.write("p.wasm", "");
     let refused = project.evalmesh(&["run", "--local", "p.wasm"]);
-    assert!(text(&refused.stderr).contains("--local is for commands"), "it is not ignored");
+    assert!(text(&refused.stderr).contains("--local is for native"), "it is not ignored");
 }
 
 #[test]
