@@ -5,7 +5,7 @@
 //!
 //! An ask ends with an answer, with a refusal, when the connection is lost, or after
 //! [`ASK_TIMEOUT`]. A peer that is busy with other answers gets more time. Invariant:
-//! `Fabric::asks` has all open asks of all flights. An answer to an ask that is not there is
+//! `Fabric::flight_of_ask` has all open asks of all flights. An answer to an ask that is not there is
 //! dropped.
 
 use std::time::Duration;
@@ -28,22 +28,22 @@ use crate::verified::{Checked, VerifiedReply};
 
 /// One ask to one holder.
 #[derive(Debug)]
-pub(super) struct Asking {
+pub(super) struct OpenAsk {
     pub(super) peer: NodeId,
     pub(super) sent_at: Time,
     pub(super) timeout: TimerKey,
     /// Whether the answer came and is being verified.
-    answered: bool,
+    is_verifying: bool,
     /// Whether this node may announce that it holds the answer, too. The answer's producer decides.
-    announce: bool,
+    may_announce: bool,
     /// Whether this node waits for an answer that the peer still computes. How long that takes does
     /// not count as the peer's latency.
-    follows: bool,
+    is_following: bool,
 }
 
 /// Why an ask brought no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum AskFailure {
     /// The peer does not hold an answer.
     NotHeld,
     /// The peer has too much to do.
@@ -59,44 +59,44 @@ pub(super) enum Failure {
 impl Fabric {
     /// Looks up the holders of a question and asks the best one. Done once for each flight, as soon
     /// as a caller accepts a held answer.
-    pub(super) fn search(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
+    pub(super) fn start_fetch(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let has_started = !matches!(flight.fetch, Fetch::NotStarted);
-        if has_started || !flight.wants_held() || flight.accept.is_own_only() {
+        if has_started || !flight.accepts_recorded() || flight.accept.is_own_only() {
             return;
         }
-        let held_only = !flight.waiters.values().any(Waiter::accepts_computed);
+        let recorded_only = !flight.waiters.values().any(Waiter::accepts_computed);
         let mut holders = self.holders.holders(flight.id.fingerprint());
-        let away = holders
+        let disconnected = holders
             .iter()
             .filter(|peer| self.liveness(step.now, **peer) == Liveness::Away)
             .take(MAX_HOLDERS_ASKED);
-        let away: Vec<_> = away.copied().collect();
+        let disconnected: Vec<_> = disconnected.copied().collect();
         holders.retain(|peer| self.liveness(step.now, *peer) <= Liveness::Suspect);
-        if !held_only {
+        if !recorded_only {
             // Computing is quicker than asking a peer that hardly ever has what it announced.
             holders.retain(|peer| self.scores.may_be_asked(*peer, step.now));
         }
         let accept = flight.accept.clone();
-        holders.sort_by_key(|peer| (!accept.lists(*peer), self.preference(step.now, *peer)));
+        holders.sort_by_key(|peer| (!accept.lists(*peer), self.holder_rank(step.now, *peer)));
         holders.truncate(MAX_HOLDERS_ASKED);
         if holders.is_empty() {
             // No known holder can be asked now. Those that are not connected are looked for, and
             // `ask_new_peer` asks them as soon as they are connected.
-            for peer in away {
+            for peer in disconnected {
                 self.discovery.search(peer, step.now, step.out);
             }
         }
         // A peer may hold the answer although the index does not say so. If no caller accepts a
         // computed answer, this is the only chance, so some peers are asked anyway.
-        let ask_anybody = holders.is_empty() && held_only;
+        let ask_anybody = holders.is_empty() && recorded_only;
         if ask_anybody {
             holders = self.live_peers().collect();
-            holders.sort_by_key(|peer| (!accept.lists(*peer), self.preference(step.now, *peer)));
+            holders.sort_by_key(|peer| (!accept.lists(*peer), self.holder_rank(step.now, *peer)));
             holders.truncate(MAX_ASKED_CACHED_ONLY);
         }
         let fetch = holders.first().map_or(Fetch::FallbackAllowed, |first| {
-            let after = self.patience(*first, flight_id);
+            let after = self.peer_timeout(*first, flight_id);
             let timer = Timer::LocalFallback(flight_id);
             Fetch::HoldersFirst(self.timers.set(step.now + after, timer))
         });
@@ -105,13 +105,13 @@ impl Fabric {
         flight.candidates = holders.into();
         let at_once = if ask_anybody { MAX_ASKED_CACHED_ONLY } else { 1 };
         for _ in 0..at_once {
-            self.ask_next(step, flight_id);
+            self.ask_next_candidate(step, flight_id);
         }
     }
 
-    /// The known holders of an answer that are connected. `question` is the fingerprint of its id.
-    pub(super) fn connected_holders(&self, question: u64) -> Vec<NodeId> {
-        let mut holders = self.holders.holders(question);
+    /// The known holders of an answer that are connected. `fingerprint` is the fingerprint of its id.
+    pub(super) fn connected_holders(&self, fingerprint: u64) -> Vec<NodeId> {
+        let mut holders = self.holders.holders(fingerprint);
         holders.retain(|peer| self.is_connected_member(*peer));
         holders
     }
@@ -126,107 +126,109 @@ impl Fabric {
         let needs_holder = |flight: &Flight| {
             matches!(flight.fetch, Fetch::FallbackAllowed)
                 && flight.asks.is_empty()
-                && flight.wants_held()
+                && flight.accepts_recorded()
         };
-        let holds = |flight: &Flight| self.holders.holders(flight.id.fingerprint()).contains(&peer);
+        let is_holder =
+            |flight: &Flight| self.holders.holders(flight.id.fingerprint()).contains(&peer);
         let flights =
-            self.flights.iter().filter(|(_, flight)| needs_holder(flight) && holds(flight));
+            self.flights.iter().filter(|(_, flight)| needs_holder(flight) && is_holder(flight));
         let flights: Vec<_> = flights.map(|(flight_id, _)| *flight_id).collect();
         for flight_id in flights {
             if let Some(flight) = self.flights.get_mut(&flight_id) {
                 flight.candidates.push_back(peer);
             }
-            self.ask_next(step, flight_id);
+            self.ask_next_candidate(step, flight_id);
         }
     }
 
     /// The key by which holders are sorted before they are asked: those that were not silent lately
     /// come first, then those with the shortest expected wait.
-    fn preference(&self, now: Time, peer: NodeId) -> (bool, Duration, NodeId) {
+    fn holder_rank(&self, now: Time, peer: NodeId) -> (bool, Duration, NodeId) {
         let round_trip = self.round_trip(peer).unwrap_or(INITIAL_RTT);
         (self.is_suspect(now, peer), self.scores.expected_wait(peer, round_trip), peer)
     }
 
     /// Asks the next candidate, if there is one. If it takes long, a timer asks the one after it.
-    pub(super) fn ask_next(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
+    pub(super) fn ask_next_candidate(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let is_connected = |peer: &NodeId| self.peers.get(peer).is_some_and(super::Peer::is_member);
         let Some(peer) = std::iter::from_fn(|| flight.candidates.pop_front()).find(is_connected)
         else {
             return;
         };
-        let ask = self.open_ask(step, flight_id, peer, ASK_TIMEOUT, false);
+        let ask = self.register_ask(step, flight_id, peer, ASK_TIMEOUT, false);
         let Some(flight) = self.flights.get(&flight_id) else { return };
         step.out.push(Output::Send(peer, Message::Ask { ask, id: flight.id }));
         self.counters.asks_sent += 1;
-        if !flight.candidates.is_empty() && flight.hedge.is_none() {
+        if !flight.candidates.is_empty() && flight.hedge_timer.is_none() {
             let after = self.hedge_delay(peer);
             let key = self.timers.set(step.now + after, Timer::Hedge(flight_id));
-            self.flights.get_mut(&flight_id).expect("looked up above").hedge = Some(key);
+            self.flights.get_mut(&flight_id).expect("looked up above").hedge_timer = Some(key);
         }
     }
 
-    /// Notes an ask, which the caller then sends. With `follows`, it is for an answer that the peer
+    /// Notes an ask, which the caller then sends. With `is_following`, it is for an answer that the peer
     /// still computes, else for one that the peer holds.
-    pub(super) fn open_ask(
+    pub(super) fn register_ask(
         &mut self,
         step: &Step<'_>,
         flight_id: FlightId,
         peer: NodeId,
-        patience: Duration,
-        follows: bool,
+        timeout: Duration,
+        is_following: bool,
     ) -> AskId {
         let ask = AskId(self.fresh_id());
-        let timeout = self.timers.set(step.now + patience, Timer::AskTimeout(ask));
-        let (sent_at, answered, announce) = (step.now, false, false);
+        let timeout = self.timers.set(step.now + timeout, Timer::AskTimeout(ask));
+        let (sent_at, is_verifying, may_announce) = (step.now, false, false);
         if let Some(flight) = self.flights.get_mut(&flight_id) {
-            let asking = Asking { peer, sent_at, timeout, answered, announce, follows };
-            flight.asks.insert(ask, asking);
-            self.asks.insert(ask, flight_id);
+            let open_ask =
+                OpenAsk { peer, sent_at, timeout, is_verifying, may_announce, is_following };
+            flight.asks.insert(ask, open_ask);
+            self.flight_of_ask.insert(ask, flight_id);
         }
         ask
     }
 
     /// A peer says that it still computes the answer: the ask stays open for another timeout.
     pub(super) fn extend_ask(&mut self, now: Time, from: NodeId, ask: AskId) {
-        let Some((_, asking)) = self.asking(from, ask) else { return };
-        if !asking.follows {
+        let Some((_, open_ask)) = self.open_ask_mut(from, ask) else { return };
+        if !open_ask.is_following {
             return;
         }
-        let old = asking.timeout;
+        let old = open_ask.timeout;
         let new = self.timers.set(now + ASK_TIMEOUT, Timer::AskTimeout(ask));
         self.timers.clear(old);
-        if let Some((_, asking)) = self.asking(from, ask) {
-            (asking.timeout, asking.sent_at) = (new, now);
+        if let Some((_, open_ask)) = self.open_ask_mut(from, ask) {
+            (open_ask.timeout, open_ask.sent_at) = (new, now);
         }
     }
 
     /// The timeout of an ask has passed. The peer gets more time, up to [`BUSY_PEER_TIMEOUT`], if it
     /// answers other asks or still computes. Else the ask fails.
-    pub(super) fn on_ask_due(&mut self, step: &mut Step<'_>, ask: AskId) {
-        let flight = self.asks.get(&ask).and_then(|flight_id| self.flights.get(flight_id));
-        let Some(asking) = flight.and_then(|flight| flight.asks.get(&ask)) else { return };
-        let (peer, latest) = (asking.peer, asking.sent_at + BUSY_PEER_TIMEOUT);
-        let until = if asking.follows && !self.is_suspect(step.now, peer) {
+    pub(super) fn on_ask_timeout(&mut self, step: &mut Step<'_>, ask: AskId) {
+        let flight = self.flight_of_ask.get(&ask).and_then(|flight_id| self.flights.get(flight_id));
+        let Some(open_ask) = flight.and_then(|flight| flight.asks.get(&ask)) else { return };
+        let (peer, latest) = (open_ask.peer, open_ask.sent_at + BUSY_PEER_TIMEOUT);
+        let until = if open_ask.is_following && !self.is_suspect(step.now, peer) {
             latest
         } else {
-            self.wait_until(peer, asking.sent_at, ASK_TIMEOUT).min(latest)
+            self.response_deadline(peer, open_ask.sent_at, ASK_TIMEOUT).min(latest)
         };
         if until <= step.now {
-            return self.fail_ask(step, ask, Failure::Unanswered);
+            return self.fail_ask(step, ask, AskFailure::Unanswered);
         }
         let timeout = self.timers.set(until.min(step.now + ASK_TIMEOUT), Timer::AskTimeout(ask));
-        if let Some((_, asking)) = self.asking(peer, ask) {
-            asking.timeout = timeout;
+        if let Some((_, open_ask)) = self.open_ask_mut(peer, ask) {
+            open_ask.timeout = timeout;
         }
     }
 
     /// The first holder takes long: another one is asked as well.
     pub(super) fn on_hedge(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        flight.hedge = None;
+        flight.hedge_timer = None;
         let before = self.counters.asks_sent;
-        self.ask_next(step, flight_id);
+        self.ask_next_candidate(step, flight_id);
         self.counters.hedged += self.counters.asks_sent - before;
     }
 
@@ -236,87 +238,87 @@ impl Fabric {
         step: &mut Step<'_>,
         from: NodeId,
         ask: AskId,
-        (evidence, announce): (Evidence, bool),
+        (evidence, may_announce): (Evidence, bool),
         payloads: Vec<Bytes>,
     ) {
-        let Some((flight_id, asking)) = self.asking(from, ask) else { return };
-        if asking.answered {
+        let Some((flight_id, open_ask)) = self.open_ask_mut(from, ask) else { return };
+        if open_ask.is_verifying {
             return;
         }
-        asking.answered = true;
-        asking.announce = announce;
-        let (sent_at, follows) = (asking.sent_at, asking.follows);
+        open_ask.is_verifying = true;
+        open_ask.may_announce = may_announce;
+        let (sent_at, is_following) = (open_ask.sent_at, open_ask.is_following);
         let id = self.flights[&flight_id].id;
         step.out.push(Output::CheckAnswer(from, ask, id, evidence, payloads));
-        self.note_answered(step.now, from, Some(sent_at).filter(|_| !follows));
-        if !follows {
-            self.scores.answered(from, step.now - sent_at);
+        self.note_response(step.now, from, Some(sent_at).filter(|_| !is_following));
+        if !is_following {
+            self.scores.note_latency(from, step.now - sent_at);
         }
     }
 
     /// An answer was verified, or is not valid. It came with an ask, or was assembled from chunks.
-    pub(super) fn on_checked(
+    pub(super) fn on_answer_checked(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
         ask: AskId,
         result: Result<Checked, String>,
     ) {
-        if self.is_assembled(from, ask) {
+        if self.is_assembly(from, ask) {
             return self.on_assembled(step, from, ask, result);
         }
-        let Some((flight_id, asking)) = self.asking(from, ask) else { return };
-        let announce = asking.announce;
+        let Some((flight_id, open_ask)) = self.open_ask_mut(from, ask) else { return };
+        let may_announce = open_ask.may_announce;
         let accept = &self.flights[&flight_id].accept;
         let is_accepted = |checked: &Checked| checked.record().is_accepted(self.config.me, accept);
         if result.as_ref().is_ok_and(|checked| !is_accepted(checked)) {
-            return self.fail_ask(step, ask, Failure::NotAccepted);
+            return self.fail_ask(step, ask, AskFailure::NotAccepted);
         }
         match result {
             Ok(Checked::Complete(verified)) => {
-                self.on_verified(step, flight_id, from, verified, announce)
+                self.deliver_fetched(step, flight_id, from, verified, may_announce)
             }
             Ok(Checked::RecordOnly(verified)) => {
                 let (record, evidence) = *verified;
                 if record.blobs().map(|blob| blob.len).fold(0, u64::saturating_add) > MAX_PAYLOAD {
-                    return self.fail_ask(step, ask, Failure::TooLarge);
+                    return self.fail_ask(step, ask, AskFailure::TooLarge);
                 }
                 self.drop_ask(step, ask, false);
-                self.start_transfer(step, flight_id, from, &record, (evidence, announce));
+                self.start_transfer(step, flight_id, from, &record, (evidence, may_announce));
             }
             Err(why) => {
-                self.fail_ask(step, ask, Failure::NotHeld);
-                self.disbelieve(step, from, why);
+                self.fail_ask(step, ask, AskFailure::NotHeld);
+                self.ban(step, from, why);
             }
         }
     }
 
     /// An answer is complete and valid: it is recorded on this node and delivered to the callers.
-    pub(super) fn on_verified(
+    pub(super) fn deliver_fetched(
         &mut self,
         step: &mut Step<'_>,
         flight_id: FlightId,
         from: NodeId,
         verified: Box<VerifiedReply>,
-        announce: bool,
+        may_announce: bool,
     ) {
         self.counters.fetched += 1;
-        self.scores.served(from);
+        self.scores.note_hit(from);
         self.on_fetched(step, flight_id, from, &verified);
-        let question = verified.record().request.fingerprint();
+        let fingerprint = verified.record().request.fingerprint();
         let reply = verified.reply().clone();
         let delivery = Delivery { reply, origin: Origin::Peer(from), recorded: true };
         // The producer counts the nodes that it allows to announce; this node may know of more.
-        let announce = announce && self.connected_holders(question).len() < MAX_HOLDERS;
+        let may_announce = may_announce && self.connected_holders(fingerprint).len() < MAX_HOLDERS;
         // Recorded first, so that a caller that asks again after the delivery finds it in memory.
-        step.out.push(Output::RecordFetched(verified, announce));
+        step.out.push(Output::RecordFetched(verified, may_announce));
         self.note_recorded(step, flight_id);
-        self.drop_asks(step, flight_id);
+        self.cancel_asks(step, flight_id);
         self.drop_transfer(flight_id);
-        self.end_waits(step, flight_id, |waiter| {
-            waiter.accepts_held().then(|| Ok(delivery.clone()))
+        self.resolve_waiters(step, flight_id, |waiter| {
+            waiter.accepts_recorded().then(|| Ok(delivery.clone()))
         });
-        self.settle(step, flight_id);
+        self.advance_flight(step, flight_id);
     }
 
     /// A peer refuses an ask, whatever it was for.
@@ -325,12 +327,12 @@ impl Fabric {
         step: &mut Step<'_>,
         from: NodeId,
         ask: AskId,
-        why: Failure,
+        why: AskFailure,
     ) {
-        if let Some((_, asking)) = self.asking(from, ask) {
-            let is_followed = asking.follows;
-            self.note_answered(step.now, from, None);
-            if is_followed && why == Failure::Busy {
+        if let Some((_, open_ask)) = self.open_ask_mut(from, ask) {
+            let is_following = open_ask.is_following;
+            self.note_response(step.now, from, None);
+            if is_following && why == AskFailure::Busy {
                 // The peer still computes the answer or has it. It is asked again with each
                 // heartbeat.
                 self.extend_ask(step.now, from, ask);
@@ -340,46 +342,46 @@ impl Fabric {
         } else if self.is_part_of_transfer(from, ask) {
             self.fail_chunk(step, from, ask, why);
         } else {
-            self.segment_not_held(step, from, ask);
+            self.on_segment_refused(step, from, ask);
         }
     }
 
     /// Ends all asks to a peer that is gone.
-    pub(super) fn lose_asks(&mut self, step: &mut Step<'_>, peer: NodeId) {
+    pub(super) fn fail_asks_to(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let asks = self.flights.values().flat_map(|flight| &flight.asks);
         let lost: Vec<_> =
-            asks.filter(|(_, asking)| asking.peer == peer).map(|(ask, _)| *ask).collect();
+            asks.filter(|(_, open_ask)| open_ask.peer == peer).map(|(ask, _)| *ask).collect();
         for ask in lost {
-            self.fail_ask(step, ask, Failure::Unanswered);
+            self.fail_ask(step, ask, AskFailure::Unanswered);
         }
-        self.lose_sources(step, peer);
+        self.remove_source_from_transfers(step, peer);
     }
 
     /// Ends an ask without an answer, and asks the next candidate.
-    pub(super) fn fail_ask(&mut self, step: &mut Step<'_>, ask: AskId, why: Failure) {
-        let Some(&flight_id) = self.asks.get(&ask) else { return };
+    pub(super) fn fail_ask(&mut self, step: &mut Step<'_>, ask: AskId, why: AskFailure) {
+        let Some(&flight_id) = self.flight_of_ask.get(&ask) else { return };
         let flight = &self.flights[&flight_id];
-        let question = flight.id.fingerprint();
-        let peer = flight.asks.get(&ask).map(|asking| asking.peer);
-        self.drop_ask(step, ask, why == Failure::Unanswered);
-        if let Some(peer) = peer.filter(|_| why == Failure::NotHeld) {
-            self.correct(step, peer, question);
+        let fingerprint = flight.id.fingerprint();
+        let peer = flight.asks.get(&ask).map(|open_ask| open_ask.peer);
+        self.drop_ask(step, ask, why == AskFailure::Unanswered);
+        if let Some(peer) = peer.filter(|_| why == AskFailure::NotHeld) {
+            self.remove_false_holder(step, peer, fingerprint);
         }
-        self.ask_next(step, flight_id);
-        self.settle(step, flight_id);
+        self.ask_next_candidate(step, flight_id);
+        self.advance_flight(step, flight_id);
     }
 
     /// Removes a peer from the known holders of an answer, because it does not have it.
-    pub(super) fn correct(&mut self, step: &Step<'_>, peer: NodeId, question: u64) {
+    pub(super) fn remove_false_holder(&mut self, step: &Step<'_>, peer: NodeId, fingerprint: u64) {
         // A peer that never announced the answer keeps its score.
-        if self.holders.holders(question).contains(&peer) {
-            self.scores.failed(peer, step.now);
+        if self.holders.holders(fingerprint).contains(&peer) {
+            self.scores.note_miss(peer, step.now);
         }
-        self.holders.forget(peer, question);
+        self.holders.remove_fact(peer, fingerprint);
     }
 
     /// Forgets all open asks of a flight, and tells the peers.
-    pub(super) fn drop_asks(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
+    pub(super) fn cancel_asks(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let asks: Vec<_> = flight.asks.keys().copied().collect();
         for ask in asks {
@@ -389,28 +391,28 @@ impl Fabric {
 
     /// Forgets an ask; with `tell`, the peer hears that the answer is not needed any more.
     pub(super) fn drop_ask(&mut self, step: &mut Step<'_>, ask: AskId, tell: bool) {
-        let Some(flight_id) = self.asks.remove(&ask) else { return };
-        let Some(asking) =
+        let Some(flight_id) = self.flight_of_ask.remove(&ask) else { return };
+        let Some(open_ask) =
             self.flights.get_mut(&flight_id).and_then(|flight| flight.asks.remove(&ask))
         else {
             return;
         };
-        self.timers.clear(asking.timeout);
-        if tell && !asking.answered {
-            let is_late = step.now - asking.sent_at > self.hedge_delay(asking.peer);
-            if is_late && !asking.follows {
-                self.scores.failed(asking.peer, step.now);
+        self.timers.clear(open_ask.timeout);
+        if tell && !open_ask.is_verifying {
+            let is_late = step.now - open_ask.sent_at > self.hedge_delay(open_ask.peer);
+            if is_late && !open_ask.is_following {
+                self.scores.note_miss(open_ask.peer, step.now);
             }
-            if self.is_connected_member(asking.peer) {
-                step.out.push(Output::Send(asking.peer, Message::Cancel { ask }));
+            if self.is_connected_member(open_ask.peer) {
+                step.out.push(Output::Send(open_ask.peer, Message::Cancel { ask }));
             }
         }
     }
 
     /// The open ask with this id, if it was sent to the peer `from`.
-    fn asking(&mut self, from: NodeId, ask: AskId) -> Option<(FlightId, &mut Asking)> {
-        let flight_id = *self.asks.get(&ask)?;
-        let asking = self.flights.get_mut(&flight_id)?.asks.get_mut(&ask)?;
-        (asking.peer == from).then_some((flight_id, asking))
+    fn open_ask_mut(&mut self, from: NodeId, ask: AskId) -> Option<(FlightId, &mut OpenAsk)> {
+        let flight_id = *self.flight_of_ask.get(&ask)?;
+        let open_ask = self.flights.get_mut(&flight_id)?.asks.get_mut(&ask)?;
+        (open_ask.peer == from).then_some((flight_id, open_ask))
     }
 }

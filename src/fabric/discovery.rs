@@ -1,7 +1,7 @@
 //! Peer discovery: a node that knows one peer learns the addresses of the others from it.
 //!
 //! Every node tells each new peer where it listens. A node also asks its bootstrap peers, which its
-//! user configured, for the addresses of others, and connects to those. For [`NEWCOMERS_FOR`] it is
+//! user configured, for the addresses of others, and connects to those. For [`SUBSCRIPTION_TIME`] it is
 //! also told of peers that join later. It does not ask the peers that it found this way, so a new
 //! node costs the fleet one list, not one for each connection. A node passes on only addresses that
 //! it heard from the node that listens there.
@@ -30,34 +30,34 @@ use crate::message::{Addresses, Message};
 
 /// How long a new node is told of peers that join after it. Two nodes that join at the same time
 /// are both missing in the list that the other gets.
-const NEWCOMERS_FOR: Duration = Duration::from_secs(10);
+const SUBSCRIPTION_TIME: Duration = Duration::from_secs(10);
 
 /// A connected peer.
 #[derive(Debug)]
-struct Known {
+struct PeerAddresses {
     /// The peer's end of the connection.
     remote: IpAddr,
     /// Where the peer says that it listens, without addresses that cannot be used from here.
     listening: Vec<SocketAddr>,
     /// Where it listened when it was connected before.
-    before: Vec<SocketAddr>,
+    previous_addresses: Vec<SocketAddr>,
     /// Whether it was asked for the addresses of others.
-    asked: bool,
+    is_asked_for_peers: bool,
     /// Until when the peer is told of others that join. `None` if it did not ask for that.
-    curious_until: Option<Time>,
+    subscribed_until: Option<Time>,
     /// How often this peer asked for the address of a node, and since when that is counted.
-    searches: (Time, usize),
+    where_is_count: (Time, usize),
 }
 
 /// A search for a node that is not connected.
 #[derive(Debug, Clone, Copy)]
 struct Search {
     /// The earliest time of the next attempt.
-    next: Time,
+    next_attempt: Time,
     /// How long to wait after that attempt for another one.
-    wait: Duration,
+    backoff: Duration,
     /// The last peer that was asked. The next attempt asks the peers after it, in order of ids.
-    asked: Option<NodeId>,
+    last_asked: Option<NodeId>,
 }
 
 /// What this node knows about addresses.
@@ -67,7 +67,7 @@ pub(super) struct PeerDiscovery {
     bootstrap: BTreeSet<SocketAddr>,
     /// Where this node listens.
     listening: Vec<SocketAddr>,
-    peers: BTreeMap<NodeId, Known>,
+    peers: BTreeMap<NodeId, PeerAddresses>,
     /// Peers that disconnected: the address they connected from, and where they listened.
     remembered: BTreeMap<NodeId, (IpAddr, Vec<SocketAddr>)>,
     /// The same peers, in the order in which they disconnected.
@@ -85,10 +85,12 @@ impl PeerDiscovery {
         if self.bootstrap.len() >= MAX_FORMER_PEERS || !self.bootstrap.insert(address) {
             return;
         }
-        let is_unasked = |known: &&mut Known| !known.asked && known.listening.contains(&address);
-        let peers = self.peers.iter_mut().map(|(peer, known)| (*peer, known));
-        for (peer, known) in peers.filter(|(_, known)| is_unasked(known)) {
-            known.asked = true;
+        let is_unasked = |state: &&mut PeerAddresses| {
+            !state.is_asked_for_peers && state.listening.contains(&address)
+        };
+        let peers = self.peers.iter_mut().map(|(peer, state)| (*peer, state));
+        for (peer, state) in peers.filter(|(_, state)| is_unasked(state)) {
+            state.is_asked_for_peers = true;
             out.push(ask_for_others(peer));
         }
     }
@@ -105,7 +107,7 @@ impl PeerDiscovery {
 
     /// This node does not listen at this address any more.
     pub(super) fn on_not_listening(&mut self, address: SocketAddr) {
-        self.listening.retain(|known| *known != address);
+        self.listening.retain(|own| *own != address);
     }
 
     /// A peer connected. It is told where this node listens.
@@ -117,25 +119,25 @@ impl PeerDiscovery {
         }
         let mine = usable(&self.listening, remote.ip());
         let wants_peers = self.bootstrap.contains(&remote);
-        let known = Known {
+        let state = PeerAddresses {
             remote: remote.ip(),
             listening: Vec::new(),
-            before: before.unwrap_or_default(),
-            asked: wants_peers,
-            curious_until: None,
-            searches: Default::default(),
+            previous_addresses: before.unwrap_or_default(),
+            is_asked_for_peers: wants_peers,
+            subscribed_until: None,
+            where_is_count: Default::default(),
         };
-        self.peers.insert(peer, known);
+        self.peers.insert(peer, state);
         if !mine.is_empty() || wants_peers {
-            let told = Addresses { mine, others: Vec::new(), wants_peers };
-            out.push(Output::Send(peer, Message::Addresses(told)));
+            let report = Addresses { mine, others: Vec::new(), wants_peers };
+            out.push(Output::Send(peer, Message::Addresses(report)));
         }
     }
 
     /// A peer disconnected. Its addresses are remembered for a later search.
     pub(super) fn on_down(&mut self, peer: NodeId) {
-        let Some(known) = self.peers.remove(&peer) else { return };
-        if known.listening.is_empty() {
+        let Some(state) = self.peers.remove(&peer) else { return };
+        if state.listening.is_empty() {
             return;
         }
         if self.remembered.len() >= MAX_FORMER_PEERS
@@ -144,7 +146,7 @@ impl PeerDiscovery {
             self.remembered.remove(&first);
         }
         self.disconnected.push_back(peer);
-        self.remembered.insert(peer, (known.remote, known.listening));
+        self.remembered.insert(peer, (state.remote, state.listening));
     }
 
     /// Searches for a node, unless it is connected or the last attempt was too recent.
@@ -154,32 +156,33 @@ impl PeerDiscovery {
         }
         if self.searches.len() >= MAX_ADDRESS_SEARCHES && !self.searches.contains_key(&node) {
             // Searches that were given up make room.
-            self.searches.retain(|_, search| now < search.next + MAX_SEARCH_BACKOFF);
+            self.searches.retain(|_, search| now < search.next_attempt + MAX_SEARCH_BACKOFF);
             if self.searches.len() >= MAX_ADDRESS_SEARCHES {
                 return;
             }
         }
-        let first = Search { next: now, wait: MIN_SEARCH_BACKOFF, asked: None };
+        let first = Search { next_attempt: now, backoff: MIN_SEARCH_BACKOFF, last_asked: None };
         let search = self.searches.entry(node).or_insert(first);
-        if now < search.next {
+        if now < search.next_attempt {
             return;
         }
-        (search.next, search.wait) = (now + search.wait, (search.wait * 2).min(MAX_SEARCH_BACKOFF));
+        (search.next_attempt, search.backoff) =
+            (now + search.backoff, (search.backoff * 2).min(MAX_SEARCH_BACKOFF));
         if let Some((_, addresses)) = self.remembered.get(&node) {
             out.extend(addresses.iter().map(|address| Output::Dial(node, *address)));
         }
         // Peers are asked even if old addresses are known: the node may listen elsewhere by now.
-        let last = search.asked;
+        let last = search.last_asked;
         let after = self.peers.keys().filter(|peer| last.is_none_or(|last| **peer > last));
         let before = self.peers.keys().filter(|peer| last.is_some_and(|last| **peer <= last));
         for peer in after.chain(before).take(SEARCH_FANOUT) {
-            search.asked = Some(*peer);
+            search.last_asked = Some(*peer);
             out.push(Output::Send(*peer, Message::WhereIs { node }));
         }
     }
 
     /// Whether this node searches for another one.
-    pub(super) fn is_sought(&self, node: NodeId) -> bool {
+    pub(super) fn is_searching_for(&self, node: NodeId) -> bool {
         self.searches.contains_key(&node)
     }
 
@@ -193,7 +196,7 @@ impl PeerDiscovery {
         out: &mut Vec<Output>,
     ) {
         let Some(asker) = self.peers.get_mut(&from) else { return };
-        let (since, count) = &mut asker.searches;
+        let (since, count) = &mut asker.where_is_count;
         if now - *since >= MIN_SEARCH_BACKOFF {
             (*since, *count) = (now, 0);
         }
@@ -202,11 +205,11 @@ impl PeerDiscovery {
             return;
         }
         let remote = asker.remote;
-        let connected = self.peers.get(&node).map(|known| &known.listening);
+        let connected = self.peers.get(&node).map(|state| &state.listening);
         let remembered = || self.remembered.get(&node).map(|(_, addresses)| addresses);
-        let addresses = connected.or_else(remembered).map(|known| usable(known, remote));
+        let addresses = connected.or_else(remembered).map(|all| usable(all, remote));
         if let Some(addresses) = addresses.filter(|addresses| !addresses.is_empty()) {
-            out.push(tell(from, vec![(node, addresses)]));
+            out.push(send_addresses(from, vec![(node, addresses)]));
         }
     }
 
@@ -214,48 +217,50 @@ impl PeerDiscovery {
     pub(super) fn on_addresses(
         &mut self,
         from: NodeId,
-        told: Addresses,
+        report: Addresses,
         now: Time,
         out: &mut Vec<Output>,
     ) {
-        let Some(known) = self.peers.get_mut(&from) else { return };
-        let remote = known.remote;
-        let is_new = known.listening.is_empty() && !told.mine.is_empty();
-        if is_new {
-            known.listening = usable(&told.mine, remote);
+        let Some(state) = self.peers.get_mut(&from) else { return };
+        let remote = state.remote;
+        let is_first_report = state.listening.is_empty() && !report.mine.is_empty();
+        if is_first_report {
+            state.listening = usable(&report.mine, remote);
             // The peer is connected. The driver keeps these addresses for when the connection is
             // lost.
-            out.extend(known.listening.iter().map(|address| Output::Dial(from, *address)));
+            out.extend(state.listening.iter().map(|address| Output::Dial(from, *address)));
             // The peer is told where a node with its key listened before. If one still does, two
             // machines use the same key, and the peer notices that when it connects there.
-            let mut elsewhere = usable(&known.before, remote);
-            elsewhere.retain(|address| !known.listening.contains(address));
+            let mut elsewhere = usable(&state.previous_addresses, remote);
+            elsewhere.retain(|address| !state.listening.contains(address));
             if !elsewhere.is_empty() {
-                out.push(tell(from, vec![(from, elsewhere)]));
+                out.push(send_addresses(from, vec![(from, elsewhere)]));
             }
         }
         // If a bootstrap peer opened the connection, only the addresses that it tells show that it
         // is one.
-        if !known.asked && told.mine.iter().any(|address| self.bootstrap.contains(address)) {
-            known.asked = true;
+        if !state.is_asked_for_peers
+            && report.mine.iter().any(|address| self.bootstrap.contains(address))
+        {
+            state.is_asked_for_peers = true;
             out.push(ask_for_others(from));
         }
-        if told.wants_peers {
-            known.curious_until = Some(now + NEWCOMERS_FOR);
+        if report.wants_peers {
+            state.subscribed_until = Some(now + SUBSCRIPTION_TIME);
             let others = self.others(from, remote);
             if !others.is_empty() {
-                out.push(tell(from, others));
+                out.push(send_addresses(from, others));
             }
         }
-        if is_new {
-            for (peer, known) in self.peers.iter().filter(|(peer, _)| **peer != from) {
-                let news = usable(&self.peers[&from].listening, known.remote);
-                if known.curious_until.is_some_and(|until| now < until) && !news.is_empty() {
-                    out.push(tell(*peer, vec![(from, news)]));
+        if is_first_report {
+            for (peer, state) in self.peers.iter().filter(|(peer, _)| **peer != from) {
+                let news = usable(&self.peers[&from].listening, state.remote);
+                if state.subscribed_until.is_some_and(|until| now < until) && !news.is_empty() {
+                    out.push(send_addresses(*peer, vec![(from, news)]));
                 }
             }
         }
-        for (node, addresses) in told.others {
+        for (node, addresses) in report.others {
             if !self.peers.contains_key(&node) {
                 let addresses = usable(&addresses, remote).into_iter();
                 out.extend(addresses.map(|address| Output::Dial(node, address)));
@@ -265,16 +270,16 @@ impl PeerDiscovery {
 
     /// Where a connected peer says that it listens, preferably at the address of its connection.
     pub(super) fn listens_at(&self, peer: NodeId) -> Option<SocketAddr> {
-        let known = self.peers.get(&peer)?;
-        let reached = known.listening.iter().find(|address| address.ip() == known.remote);
-        reached.or(known.listening.first()).copied()
+        let state = self.peers.get(&peer)?;
+        let reached = state.listening.iter().find(|address| address.ip() == state.remote);
+        reached.or(state.listening.first()).copied()
     }
 
     /// Where the peers other than `except` listen, as far as a node at `remote` can use it.
     fn others(&self, except: NodeId, remote: IpAddr) -> Vec<(NodeId, Vec<SocketAddr>)> {
         let others = self.peers.iter().filter(|(peer, _)| **peer != except);
-        let told = others.map(|(peer, known)| (*peer, usable(&known.listening, remote)));
-        told.filter(|(_, addresses)| !addresses.is_empty()).take(MAX_LISTED_PEERS).collect()
+        let report = others.map(|(peer, state)| (*peer, usable(&state.listening, remote)));
+        report.filter(|(_, addresses)| !addresses.is_empty()).take(MAX_LISTED_PEERS).collect()
     }
 }
 
@@ -285,9 +290,9 @@ fn ask_for_others(peer: NodeId) -> Output {
 }
 
 /// Tells a peer where other nodes listen.
-fn tell(peer: NodeId, others: Vec<(NodeId, Vec<SocketAddr>)>) -> Output {
-    let told = Addresses { mine: Vec::new(), others, wants_peers: false };
-    Output::Send(peer, Message::Addresses(told))
+fn send_addresses(peer: NodeId, others: Vec<(NodeId, Vec<SocketAddr>)>) -> Output {
+    let report = Addresses { mine: Vec::new(), others, wants_peers: false };
+    Output::Send(peer, Message::Addresses(report))
 }
 
 /// The addresses that lead a node at `remote` to the same place as this node. A loopback address
@@ -317,7 +322,7 @@ mod tests {
 
     fn addresses(message: &Message) -> &Addresses {
         match message {
-            Message::Addresses(told) => told,
+            Message::Addresses(report) => report,
             other => panic!("{other:?}"),
         }
     }
@@ -328,23 +333,23 @@ mod tests {
 
     /// What one call led to.
     #[derive(Debug, Default, PartialEq)]
-    struct Led {
+    struct Outputs {
         sent: Vec<(NodeId, Message)>,
         dialed: Vec<(NodeId, SocketAddr)>,
     }
 
-    impl Led {
+    impl Outputs {
         fn to(call: impl FnOnce(&mut Vec<Output>)) -> Self {
-            let (mut outputs, mut led) = (Vec::new(), Self::default());
+            let (mut outputs, mut result) = (Vec::new(), Self::default());
             call(&mut outputs);
             for output in outputs {
                 match output {
-                    Output::Send(to, message) => led.sent.push((to, message)),
-                    Output::Dial(node, address) => led.dialed.push((node, address)),
+                    Output::Send(to, message) => result.sent.push((to, message)),
+                    Output::Dial(node, address) => result.dialed.push((node, address)),
                     other => panic!("{other:?}"),
                 }
             }
-            led
+            result
         }
 
         fn asked(&self) -> Vec<NodeId> {
@@ -353,20 +358,20 @@ mod tests {
     }
 
     impl PeerDiscovery {
-        fn up(&mut self, peer: NodeId, remote: &str) -> Led {
-            Led::to(|out| self.on_up(peer, addr(remote), out))
+        fn up(&mut self, peer: NodeId, remote: &str) -> Outputs {
+            Outputs::to(|out| self.on_up(peer, addr(remote), out))
         }
 
-        fn told(&mut self, from: NodeId, told: Addresses, now: Time) -> Led {
-            Led::to(|out| self.on_addresses(from, told, now, out))
+        fn receive(&mut self, from: NodeId, report: Addresses, now: Time) -> Outputs {
+            Outputs::to(|out| self.on_addresses(from, report, now, out))
         }
 
-        fn where_is(&mut self, from: NodeId, node: NodeId, now: Time) -> Led {
-            Led::to(|out| self.on_where_is(from, node, now, out))
+        fn where_is(&mut self, from: NodeId, node: NodeId, now: Time) -> Outputs {
+            Outputs::to(|out| self.on_where_is(from, node, now, out))
         }
 
-        fn searched(&mut self, node: NodeId, now: Time) -> Led {
-            Led::to(|out| self.search(node, now, out))
+        fn searched(&mut self, node: NodeId, now: Time) -> Outputs {
+            Outputs::to(|out| self.search(node, now, out))
         }
 
         /// Connects peers 1 to `count`; the n-th one listens at 10.0.0.n:7.
@@ -374,7 +379,7 @@ mod tests {
             let mut discovery = Self::default();
             for n in 1..=count {
                 discovery.up(node(n), &format!("10.0.0.{n}:50000"));
-                discovery.told(node(n), listens(&format!("10.0.0.{n}:7"), false), START);
+                discovery.receive(node(n), listens(&format!("10.0.0.{n}:7"), false), START);
             }
             discovery
         }
@@ -386,23 +391,26 @@ mod tests {
         for n in [1, 2] {
             bootstrap.up(node(n), &format!("10.0.0.{n}:50000"));
             let wants_peers = n == 2;
-            let led =
-                bootstrap.told(node(n), listens(&format!("10.0.0.{n}:7"), wants_peers), START);
-            assert_eq!(led.sent.len(), usize::from(wants_peers));
+            let result =
+                bootstrap.receive(node(n), listens(&format!("10.0.0.{n}:7"), wants_peers), START);
+            assert_eq!(result.sent.len(), usize::from(wants_peers));
         }
         bootstrap.up(node(3), "10.0.0.3:50000");
-        let led = bootstrap.told(node(3), listens("10.0.0.3:7", true), START);
-        assert_eq!(led.dialed, [(node(3), addr("10.0.0.3:7"))], "for the time after an outage");
-        let told: Vec<_> =
-            led.sent.iter().map(|(to, message)| (*to, addresses(message).others.clone())).collect();
+        let result = bootstrap.receive(node(3), listens("10.0.0.3:7", true), START);
+        assert_eq!(result.dialed, [(node(3), addr("10.0.0.3:7"))], "for the time after an outage");
+        let report: Vec<_> = result
+            .sent
+            .iter()
+            .map(|(to, message)| (*to, addresses(message).others.clone()))
+            .collect();
         let (first, second) =
             ((node(1), vec![addr("10.0.0.1:7")]), (node(2), vec![addr("10.0.0.2:7")]));
         let third = (node(3), vec![addr("10.0.0.3:7")]);
-        assert_eq!(told, [(node(3), vec![first, second]), (node(2), vec![third])]);
-        let later = START + NEWCOMERS_FOR;
+        assert_eq!(report, [(node(3), vec![first, second]), (node(2), vec![third])]);
+        let later = START + SUBSCRIPTION_TIME;
         bootstrap.up(node(4), "10.0.0.4:50000");
-        let led = bootstrap.told(node(4), listens("10.0.0.4:7", false), later);
-        assert_eq!(led.sent, [], "nobody is told of newcomers for ever");
+        let result = bootstrap.receive(node(4), listens("10.0.0.4:7", false), later);
+        assert_eq!(result.sent, [], "nobody is told of newcomers for ever");
     }
 
     #[test]
@@ -411,110 +419,113 @@ mod tests {
         for (from, before) in [("10.0.0.8:7", "10.0.0.1:7"), ("10.0.0.1:7", "10.0.0.8:7")] {
             discovery.on_down(node(1));
             discovery.up(node(1), from);
-            let led = discovery.told(node(1), listens(from, false), START);
-            assert_eq!(addresses(&led.sent[0].1).others, [(node(1), vec![addr(before)])]);
+            let result = discovery.receive(node(1), listens(from, false), START);
+            assert_eq!(addresses(&result.sent[0].1).others, [(node(1), vec![addr(before)])]);
         }
         discovery.on_down(node(1));
         discovery.up(node(1), "10.0.0.8:7");
-        assert_eq!(discovery.told(node(1), listens("10.0.0.1:7", false), START).sent, []);
+        assert_eq!(discovery.receive(node(1), listens("10.0.0.1:7", false), START).sent, []);
     }
 
     #[test]
     fn only_bootstrap_peers_are_asked_for_others() {
         let mut discovery = PeerDiscovery::new([addr("10.0.0.1:7")]);
-        assert_eq!(discovery.up(node(2), "10.0.0.2:7"), Led::default());
+        assert_eq!(discovery.up(node(2), "10.0.0.2:7"), Outputs::default());
         assert!(addresses(&discovery.up(node(1), "10.0.0.1:7").sent[0].1).wants_peers);
         let others = vec![(node(2), vec![addr("10.0.0.2:7")]), (node(3), vec![addr("10.0.0.3:7")])];
-        let told = Addresses { mine: Vec::new(), others, wants_peers: false };
-        let led = discovery.told(node(1), told, START);
-        assert_eq!(led.dialed, [(node(3), addr("10.0.0.3:7"))], "node 2 is connected");
+        let report = Addresses { mine: Vec::new(), others, wants_peers: false };
+        let result = discovery.receive(node(1), report, START);
+        assert_eq!(result.dialed, [(node(3), addr("10.0.0.3:7"))], "node 2 is connected");
         discovery.on_down(node(1));
         discovery.up(node(1), "10.0.0.1:50000");
-        let led = discovery.told(node(1), listens("10.0.0.1:7", false), START);
+        let result = discovery.receive(node(1), listens("10.0.0.1:7", false), START);
         assert!(
-            led.sent.len() == 1 && addresses(&led.sent[0].1).wants_peers,
+            result.sent.len() == 1 && addresses(&result.sent[0].1).wants_peers,
             "it is asked even if it connected first"
         );
         discovery.on_down(node(1));
         // So is one whose name gets its address later.
-        let told = |discovery: &mut PeerDiscovery| {
+        let report = |discovery: &mut PeerDiscovery| {
             discovery.up(node(4), "10.0.0.4:50000");
-            discovery.told(node(4), listens("10.0.0.4:7", false), START).sent
+            discovery.receive(node(4), listens("10.0.0.4:7", false), START).sent
         };
-        assert_eq!(told(&mut discovery), []);
+        assert_eq!(report(&mut discovery), []);
         let resolved = |discovery: &mut PeerDiscovery| {
-            Led::to(|out| discovery.on_bootstrap(addr("10.0.0.4:7"), out)).asked()
+            Outputs::to(|out| discovery.on_bootstrap(addr("10.0.0.4:7"), out)).asked()
         };
         assert_eq!(resolved(&mut discovery), [node(4)]);
         assert_eq!(resolved(&mut discovery), []);
         discovery.up(node(1), "10.0.0.1:50000");
         discovery.on_down(node(1));
-        let led = discovery.told(node(1), listens("10.0.0.1:7", true), START);
-        assert_eq!(led, Led::default(), "it is gone");
+        let result = discovery.receive(node(1), listens("10.0.0.1:7", true), START);
+        assert_eq!(result, Outputs::default(), "it is gone");
     }
 
     #[test]
     fn a_search_dials_old_addresses_and_asks_peers_less_and_less_often() {
         let mut discovery = PeerDiscovery::connected(7);
-        assert_eq!(discovery.searched(node(1), START), Led::default(), "it is connected");
+        assert_eq!(discovery.searched(node(1), START), Outputs::default(), "it is connected");
         discovery.on_down(node(1));
-        let led = discovery.searched(node(1), START);
-        assert_eq!(led.dialed, [(node(1), addr("10.0.0.1:7"))]);
-        assert_eq!(led.asked(), [node(2), node(3), node(4)]);
-        assert_eq!(led.sent[0].1, Message::WhereIs { node: node(1) });
-        assert_eq!(discovery.searched(node(1), START), Led::default(), "too soon");
+        let result = discovery.searched(node(1), START);
+        assert_eq!(result.dialed, [(node(1), addr("10.0.0.1:7"))]);
+        assert_eq!(result.asked(), [node(2), node(3), node(4)]);
+        assert_eq!(result.sent[0].1, Message::WhereIs { node: node(1) });
+        assert_eq!(discovery.searched(node(1), START), Outputs::default(), "too soon");
         let (mut now, mut times, mut asked) = (START, Vec::new(), Vec::new());
         while now < START + Duration::from_mins(5) {
             now = now + Duration::from_millis(100);
-            let led = discovery.searched(node(1), now);
-            if led != Led::default() {
+            let result = discovery.searched(node(1), now);
+            if result != Outputs::default() {
                 times.push(now.0.as_secs() - 1);
-                asked.extend(led.asked());
+                asked.extend(result.asked());
             }
         }
         assert_eq!(times, [1, 3, 7, 15, 31, 63, 127, 191, 255]);
         assert_eq!(asked[..6], [5, 6, 7, 2, 3, 4].map(node), "one after the other");
         discovery.up(node(1), "10.0.0.1:50000");
         discovery.on_down(node(1));
-        assert_ne!(discovery.searched(node(1), now), Led::default(), "this is a new search");
+        assert_ne!(discovery.searched(node(1), now), Outputs::default(), "this is a new search");
     }
 
     #[test]
     fn a_searched_address_is_told_first_hand_and_only_if_the_asker_can_use_it() {
         let mut discovery = PeerDiscovery::connected(1);
         discovery.up(node(2), "127.0.0.1:50000");
-        discovery.told(node(2), listens("127.0.0.1:7", false), START);
+        discovery.receive(node(2), listens("127.0.0.1:7", false), START);
         let others = vec![(node(9), vec![addr("10.0.0.9:7")])];
-        let led = discovery.told(node(1), Addresses { others, ..Addresses::default() }, START);
-        assert_eq!(led.dialed, [(node(9), addr("10.0.0.9:7"))]);
-        assert_eq!(discovery.where_is(node(1), node(9), START), Led::default(), "second-hand");
+        let result =
+            discovery.receive(node(1), Addresses { others, ..Addresses::default() }, START);
+        assert_eq!(result.dialed, [(node(9), addr("10.0.0.9:7"))]);
+        assert_eq!(discovery.where_is(node(1), node(9), START), Outputs::default(), "second-hand");
         assert_eq!(
             discovery.where_is(node(1), node(2), START),
-            Led::default(),
+            Outputs::default(),
             "a loopback address of another machine"
         );
-        let led = discovery.where_is(node(2), node(1), START);
-        assert_eq!(addresses(&led.sent[0].1).others, [(node(1), vec![addr("10.0.0.1:7")])]);
+        let result = discovery.where_is(node(2), node(1), START);
+        assert_eq!(addresses(&result.sent[0].1).others, [(node(1), vec![addr("10.0.0.1:7")])]);
         discovery.on_down(node(1));
-        assert_eq!(discovery.where_is(node(2), node(1), START), led, "it is remembered");
-        assert_eq!(discovery.where_is(node(1), node(2), START), Led::default(), "it is gone");
+        assert_eq!(discovery.where_is(node(2), node(1), START), result, "it is remembered");
+        assert_eq!(discovery.where_is(node(1), node(2), START), Outputs::default(), "it is gone");
     }
 
     #[test]
     fn a_flood_of_searches_by_one_peer_is_cut_off_and_others_are_answered() {
         let mut discovery = PeerDiscovery::connected(3);
         let answers = |discovery: &mut PeerDiscovery, from, wanted, now| {
-            (0..1000).filter(|_| discovery.where_is(from, wanted, now) != Led::default()).count()
+            (0..1000)
+                .filter(|_| discovery.where_is(from, wanted, now) != Outputs::default())
+                .count()
         };
         assert_eq!(answers(&mut discovery, node(1), node(3), START), MAX_ADDRESS_SEARCHES);
-        assert_ne!(discovery.where_is(node(2), node(3), START), Led::default());
+        assert_ne!(discovery.where_is(node(2), node(3), START), Outputs::default());
         let soon = START + MIN_SEARCH_BACKOFF / 2;
         assert_eq!(answers(&mut discovery, node(1), node(3), soon), 0);
         let later = START + MIN_SEARCH_BACKOFF;
         assert_eq!(answers(&mut discovery, node(1), node(3), later), MAX_ADDRESS_SEARCHES);
         // Searches for unknown nodes count too.
         assert_eq!(answers(&mut discovery, node(2), node(9), later), 0);
-        assert_eq!(discovery.where_is(node(2), node(3), later), Led::default());
+        assert_eq!(discovery.where_is(node(2), node(3), later), Outputs::default());
     }
 
     #[test]
@@ -528,7 +539,7 @@ mod tests {
         for n in 0..2 * MAX_FORMER_PEERS {
             for _ in 0..2 {
                 discovery.up(name(n), "10.0.0.1:50000");
-                discovery.told(name(n), listens("10.0.0.1:7", false), START);
+                discovery.receive(name(n), listens("10.0.0.1:7", false), START);
                 discovery.on_down(name(n));
             }
         }
@@ -553,14 +564,17 @@ mod tests {
         for mine in ["0.0.0.0:7", "127.0.0.1:7", "10.0.0.9:7"] {
             discovery.on_listening(addr(mine));
         }
-        let led = discovery.up(node(1), "10.0.0.1:5");
-        assert_eq!(addresses(&led.sent[0].1).mine, [addr("10.0.0.9:7")]);
-        let led = discovery.up(node(2), "127.0.0.1:5");
-        assert_eq!(addresses(&led.sent[0].1).mine.len(), 2);
+        let result = discovery.up(node(1), "10.0.0.1:5");
+        assert_eq!(addresses(&result.sent[0].1).mine, [addr("10.0.0.9:7")]);
+        let result = discovery.up(node(2), "127.0.0.1:5");
+        assert_eq!(addresses(&result.sent[0].1).mine.len(), 2);
         let others =
             vec![(node(3), vec![addr("127.0.0.1:22"), addr("0.0.0.0:9"), addr("10.0.0.3:0")])];
-        let told = Addresses { others, ..Addresses::default() };
-        assert_eq!(discovery.told(node(1), told.clone(), START).dialed, []);
-        assert_eq!(discovery.told(node(2), told, START).dialed, [(node(3), addr("127.0.0.1:22"))]);
+        let report = Addresses { others, ..Addresses::default() };
+        assert_eq!(discovery.receive(node(1), report.clone(), START).dialed, []);
+        assert_eq!(
+            discovery.receive(node(2), report, START).dialed,
+            [(node(3), addr("127.0.0.1:22"))]
+        );
     }
 }

@@ -8,7 +8,7 @@
 //!   answer is called held.
 //! - [`Compute`]: the answer is computed, by this node or by a peer.
 //!
-//! What succeeds first answers the callers. [`Fabric::settle`] decides what a flight does next.
+//! What succeeds first answers the callers. [`Fabric::advance_flight`] decides what a flight does next.
 //!
 //! An ask is a question to one peer. Only the type [`CallerQuestion`] is something else: a caller's question.
 //!
@@ -26,7 +26,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::ask::Asking;
+use super::ask::OpenAsk;
 use super::lease::LeaseState;
 use super::placement::Placed;
 use super::time::TimerKey;
@@ -64,9 +64,9 @@ pub(super) enum Compute {
     /// The question's owner was asked for a lease, which is the permission to compute. The owner is
     /// the member that decides which node computes; see `lease`.
     Claiming(Arc<Resolved>),
-    /// The node `by` computes the answer, and this flight waits for it. `ask` is among the flight's
+    /// The node `leaseholder` computes the answer, and this flight waits for it. `ask` is among the flight's
     /// asks.
-    Following { by: NodeId, ask: AskId },
+    Following { leaseholder: NodeId, ask: AskId },
     /// An evaluation runs on this node.
     Running(Run),
     /// The evaluation has ended, and its reply is being appended to the ledger.
@@ -87,7 +87,7 @@ pub(super) type RunId = FlightId;
 pub(super) struct Run {
     pub(super) id: RunId,
     pub(super) request: Arc<Resolved>,
-    pub(super) since: Time,
+    pub(super) started_at: Time,
 }
 
 /// A question that callers wait for; see the module's documentation.
@@ -100,11 +100,11 @@ pub(super) struct Flight {
     pub(super) waiters: BTreeMap<CallerId, Waiter>,
     /// Open asks for the answer. Each goes to one peer, and ends when it fails or its answer was
     /// verified. `Transfer`, `Placed` and `LeaseState` keep asks of their own.
-    pub(super) asks: BTreeMap<AskId, Asking>,
+    pub(super) asks: BTreeMap<AskId, OpenAsk>,
     /// Holders to ask next, the best first.
     pub(super) candidates: VecDeque<NodeId>,
     /// When this timer fires, the next candidate is asked too, because the last one takes long.
-    pub(super) hedge: Option<TimerKey>,
+    pub(super) hedge_timer: Option<TimerKey>,
     pub(super) fetch: Fetch,
     pub(super) compute: Compute,
     pub(super) lease: LeaseState,
@@ -118,7 +118,7 @@ impl Flight {
             waiters: BTreeMap::new(),
             asks: BTreeMap::new(),
             candidates: VecDeque::new(),
-            hedge: None,
+            hedge_timer: None,
             fetch: Fetch::NotStarted,
             compute: Compute::Idle,
             lease: LeaseState::default(),
@@ -143,8 +143,8 @@ impl Flight {
     }
 
     /// Whether some caller accepts a held answer.
-    pub(super) fn wants_held(&self) -> bool {
-        self.waiters.values().any(Waiter::accepts_held)
+    pub(super) fn accepts_recorded(&self) -> bool {
+        self.waiters.values().any(Waiter::accepts_recorded)
     }
 
     /// The request to evaluate now; `None` if no caller needs that yet, or something is being
@@ -155,19 +155,19 @@ impl Flight {
         }
         let holders_first = match &self.fetch {
             Fetch::HoldersFirst(_) => true,
-            Fetch::Transferring(transfer) => !transfer.slow,
+            Fetch::Transferring(transfer) => !transfer.is_slow,
             Fetch::NotStarted | Fetch::FallbackAllowed => false,
         };
-        let needs = |waiter: &&Waiter| {
-            let waits_for_holders = waiter.accepts_held() && holders_first;
+        let needs_it_now = |waiter: &&Waiter| {
+            let waits_for_holders = waiter.accepts_recorded() && holders_first;
             waiter.wants_computed() && !waits_for_holders
         };
-        self.waiters.values().filter(needs).find_map(|waiter| waiter.request.clone())
+        self.waiters.values().filter(needs_it_now).find_map(|waiter| waiter.request.clone())
     }
 
-    /// How many entries of `Fabric::asks` belong to this flight.
-    pub(super) fn asks_in_flight(&self) -> usize {
-        let transfer = self.transfer().map_or(0, Transfer::asks_in_flight);
+    /// How many entries of `Fabric::flight_of_ask` belong to this flight.
+    pub(super) fn open_ask_count(&self) -> usize {
+        let transfer = self.transfer().map_or(0, Transfer::open_ask_count);
         let placed = usize::from(self.placed().is_some());
         self.asks.len() + transfer + placed + usize::from(self.lease.has_open_claim())
     }
@@ -203,8 +203,8 @@ impl Fabric {
         let is_shared =
             question.request.as_ref().is_none_or(|resolved| resolved.request.class.is_memoised());
         let key = (question.id, question.accept.clone());
-        let joined = is_shared.then(|| self.by_id.get(&key).copied()).flatten();
-        if let Err(busy) = self.check_room(joined.is_some()) {
+        let joined = is_shared.then(|| self.joinable_flights.get(&key).copied()).flatten();
+        if let Err(busy) = self.check_capacity(joined.is_some()) {
             return step.out.push(Output::Deliver(question.caller, Err(busy)));
         }
         self.counters.joined += u64::from(joined.is_some());
@@ -213,7 +213,7 @@ impl Fabric {
             let flight = Flight::new(question.id, question.accept.clone());
             self.flights.insert(flight_id, Box::new(flight));
             if is_shared {
-                self.by_id.insert(key, flight_id);
+                self.joinable_flights.insert(key, flight_id);
             }
             flight_id
         });
@@ -221,22 +221,22 @@ impl Fabric {
             (self.timers.set(step.now + timeout, Timer::Deadline(question.caller)), timeout)
         });
         // Volatile and effectful questions are computed for each caller, never fetched.
-        let accepts = if is_shared { question.answer_from } else { AnswerFrom::ComputedOnly };
-        let waiter = Waiter::new(question, accepts, deadline);
+        let answer_from = if is_shared { question.answer_from } else { AnswerFrom::ComputedOnly };
+        let waiter = Waiter::new(question, answer_from, deadline);
         let flight = self.flights.get_mut(&flight_id).expect("found or inserted above");
         flight.waiters.insert(question.caller, waiter);
-        self.jobs.insert(question.caller, flight_id);
-        self.search(step, flight_id);
-        self.settle(step, flight_id);
+        self.flight_of_caller.insert(question.caller, flight_id);
+        self.start_fetch(step, flight_id);
+        self.advance_flight(step, flight_id);
     }
 
     /// Whether there is room for one more caller, and for one more flight unless it joins one.
     /// Followers, which are peers that wait for a flight, have a limit of their own.
-    fn check_room(&self, joins: bool) -> Result<(), EvalError> {
+    fn check_capacity(&self, joins: bool) -> Result<(), EvalError> {
         let busy = |what: &str, bound: usize| {
             Err(EvalError::Busy { what: what.to_owned(), bound: bound as u64 })
         };
-        if self.jobs.len() - self.followers.count() >= MAX_WAITERS {
+        if self.flight_of_caller.len() - self.followers.count() >= MAX_WAITERS {
             return busy("waiting callers", MAX_WAITERS);
         }
         if !joins && self.flights.len() >= MAX_FLIGHTS {
@@ -247,8 +247,8 @@ impl Fabric {
 
     /// Decides what a flight does next, and ends the wait of callers that nothing can answer any
     /// more. Ends the flight if no caller is left, unless it outlives them. Called after whatever may change that.
-    pub(super) fn settle(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
-        self.check_waiting(step, flight_id);
+    pub(super) fn advance_flight(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
+        self.review_lease_wait(step, flight_id);
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         if let Fetch::HoldersFirst(fallback) = flight.fetch
             && flight.asks.is_empty()
@@ -258,17 +258,17 @@ impl Fabric {
             flight.fetch = Fetch::FallbackAllowed;
         }
         if let Some(request) = flight.request_to_compute() {
-            self.begin_compute(step, flight_id, request);
+            self.claim_or_compute(step, flight_id, request);
         }
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let (fetching, idle) = (flight.is_fetching(), matches!(flight.compute, Compute::Idle));
         let miss = EvalError::NotHeld { id: flight.id, why: NotHeld::NeverSeen };
-        self.end_waits(step, flight_id, |waiter| {
+        self.resolve_waiters(step, flight_id, |waiter| {
             // Neither a holder nor an evaluation can still answer this caller.
-            let hopeless = !fetching && (idle || waiter.failure.is_some());
+            let has_no_source_left = !fetching && (idle || waiter.failure.is_some());
             // The caller accepts only a computed answer, and there will be none.
-            let failed = waiter.failure.is_some() && !waiter.accepts_held();
-            (hopeless || failed)
+            let compute_failed = waiter.failure.is_some() && !waiter.accepts_recorded();
+            (has_no_source_left || compute_failed)
                 .then(|| Err(waiter.failure.clone().unwrap_or_else(|| miss.clone())))
         });
     }
@@ -287,7 +287,7 @@ impl Fabric {
             // This evaluation was cancelled, and another one runs.
             return;
         }
-        let (request, took) = (Arc::clone(&run.request), step.now - run.since);
+        let (request, took) = (Arc::clone(&run.request), step.now - run.started_at);
         let result = result.and_then(|evaluated| {
             if request.request.class.is_reproducible() {
                 // No record can contain files with very long names. An answer that cannot be
@@ -300,14 +300,14 @@ impl Fabric {
             Ok(Evaluated { reply, .. }) if request.request.class == Class::Volatile => {
                 let delivery = Delivery { reply, origin: Origin::Computed, recorded: false };
                 // This also cancels the evaluation, which does nothing, since it has ended.
-                self.end_waits(step, flight_id, |_| Some(Ok(delivery.clone())));
+                self.resolve_waiters(step, flight_id, |_| Some(Ok(delivery.clone())));
             }
             Ok(evaluated) => {
                 let is_observation = request.request.class == Class::Observed;
                 let reply = Box::new(evaluated.reply.clone());
                 flight.compute = Compute::Recording { reply, is_observation };
                 let id = flight.id;
-                self.note_cost(&request.request.program, took);
+                self.note_run_time(&request.request.program, took);
                 step.out.push(Output::Record(flight_id, id, request, evaluated));
             }
             Err(error) => {
@@ -338,11 +338,11 @@ impl Fabric {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.compute = Compute::Idle;
         for waiter in flight.waiters.values_mut() {
-            if !ran_with.is_some_and(|limits| waiter.allows_more(limits, error)) {
+            if !ran_with.is_some_and(|limits| waiter.has_higher_limit(limits, error)) {
                 waiter.fail(error);
             }
         }
-        self.settle(step, flight_id);
+        self.advance_flight(step, flight_id);
     }
 
     /// A computed reply is in the ledger, or could not be written. It is an answer either way, and
@@ -359,7 +359,7 @@ impl Fabric {
         if is_observation {
             self.on_observed(step, id, delivery.reply.answer());
         }
-        self.end_waits(step, flight_id, |_| Some(Ok(delivery.clone())));
+        self.resolve_waiters(step, flight_id, |_| Some(Ok(delivery.clone())));
     }
 
     /// The answer was appended to the ledger, or will be at once. So this node holds it.
@@ -372,7 +372,7 @@ impl Fabric {
 
     /// Ends the wait of every caller for which `outcome` returns a result. Ends the flight if no
     /// caller is left.
-    pub(super) fn end_waits(
+    pub(super) fn resolve_waiters(
         &mut self,
         step: &mut Step<'_>,
         flight_id: FlightId,
@@ -382,11 +382,11 @@ impl Fabric {
         let (id, mut followers) = (flight.id, Vec::new());
         flight.waiters.retain(|caller, waiter| {
             let Some(outcome) = outcome(waiter) else { return true };
-            self.jobs.remove(caller);
+            self.flight_of_caller.remove(caller);
             if let Some((timer, _)) = waiter.deadline {
                 self.timers.clear(timer);
             }
-            match waiter.peer {
+            match waiter.follower {
                 Some(peer) => followers.push((peer, outcome.is_ok())),
                 // It only kept the flight alive, and nobody waits.
                 None if waiter.is_placeholder => {}
@@ -404,18 +404,19 @@ impl Fabric {
 
     /// A caller went away.
     pub(super) fn on_abandon(&mut self, step: &mut Step<'_>, caller: CallerId) {
-        let Some(flight_id) = self.jobs.remove(&caller) else { return };
+        let Some(flight_id) = self.flight_of_caller.remove(&caller) else { return };
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         if let Some((timer, _)) = flight.waiters.remove(&caller).and_then(|waiter| waiter.deadline)
         {
             self.timers.clear(timer);
         }
-        self.settle(step, flight_id);
+        self.advance_flight(step, flight_id);
     }
 
     /// A caller has waited as long as it wanted to.
     pub(super) fn on_deadline(&mut self, step: &mut Step<'_>, caller: CallerId) {
-        let flight = self.jobs.get(&caller).and_then(|flight_id| self.flights.get(flight_id));
+        let flight =
+            self.flight_of_caller.get(&caller).and_then(|flight_id| self.flights.get(flight_id));
         let waiter = flight.and_then(|flight| flight.waiters.get(&caller));
         let Some((_, timeout)) = waiter.and_then(|waiter| waiter.deadline) else { return };
         let ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
@@ -428,9 +429,9 @@ impl Fabric {
     pub(super) fn on_fallback_due(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         if let Fetch::HoldersFirst(_) = flight.fetch {
-            let until = flight.asks.values().map(|asking| {
-                let patience = self.patience(asking.peer, flight_id);
-                self.wait_until(asking.peer, asking.sent_at, patience)
+            let until = flight.asks.values().map(|open_ask| {
+                let timeout = self.peer_timeout(open_ask.peer, flight_id);
+                self.response_deadline(open_ask.peer, open_ask.sent_at, timeout)
             });
             let until = until.max().filter(|until| *until > step.now);
             let fetch = match until {
@@ -444,25 +445,25 @@ impl Fabric {
                 flight.fetch = fetch;
             }
         }
-        self.settle(step, flight_id);
+        self.advance_flight(step, flight_id);
     }
 
     /// Ends a flight without waiters: timers, asks and the evaluation are cancelled.
     fn end_flight(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
-        self.drop_asks(step, flight_id);
+        self.cancel_asks(step, flight_id);
         self.drop_transfer(flight_id);
         self.cancel_placed(step, flight_id);
         self.end_lease(step, flight_id, false);
         let Some(flight) = self.flights.remove(&flight_id) else { return };
         let key = (flight.id, flight.accept);
-        if self.by_id.get(&key) == Some(&flight_id) {
-            self.by_id.remove(&key);
+        if self.joinable_flights.get(&key) == Some(&flight_id) {
+            self.joinable_flights.remove(&key);
         }
         if let Fetch::HoldersFirst(fallback) = flight.fetch {
             self.timers.clear(fallback);
         }
-        if let Some(hedge) = flight.hedge {
-            self.timers.clear(hedge);
+        if let Some(hedge_timer) = flight.hedge_timer {
+            self.timers.clear(hedge_timer);
         }
         if let Compute::Running(run) = flight.compute {
             self.end_run(run.id);

@@ -8,7 +8,7 @@
 //! and finds nothing. So it is repeated every few milliseconds ([`DURABILITY_POLL_INTERVAL`]), until a few
 //! seconds after the answer was recorded ([`DURABILITY_TIMEOUT`]).
 //!
-//! Invariant: `Followers::job_of` has exactly those callers of flights that are peers.
+//! Invariant: `Followers::caller_ids` has exactly those callers of flights that are peers.
 
 use std::collections::BTreeMap;
 
@@ -23,30 +23,30 @@ use crate::request::Accept;
 #[derive(Debug, Default)]
 pub(super) struct Followers {
     /// The job (the number as a caller) of each follower, by peer and ask.
-    job_of: BTreeMap<(NodeId, AskId), CallerId>,
+    caller_ids: BTreeMap<(NodeId, AskId), CallerId>,
     /// Questions whose answers were recorded lately, by fingerprint. Each has the time until which
     /// look-ups that find nothing are repeated.
-    recorded: BTreeMap<u64, (ContentId, Time)>,
-    /// The look-ups to repeat when [`Timer::RepeatLookUps`] fires.
-    repeated: BTreeMap<(NodeId, AskId), ContentId>,
+    recently_recorded: BTreeMap<u64, (ContentId, Time)>,
+    /// The look-ups to repeat when [`Timer::RetryLookups`] fires.
+    lookups_to_retry: BTreeMap<(NodeId, AskId), ContentId>,
 }
 
 impl Followers {
     pub(super) fn count(&self) -> usize {
-        self.job_of.len()
+        self.caller_ids.len()
     }
 
     /// Notes that an answer was recorded, and will be durable soon. If too many are noted already,
     /// it is not, and a look-up that comes too early is not repeated.
     pub(super) fn note_recorded(&mut self, now: Time, id: ContentId) {
-        if self.recorded.len() < MAX_LEASES {
-            self.recorded.insert(id.fingerprint(), (id, now + DURABILITY_TIMEOUT));
+        if self.recently_recorded.len() < MAX_LEASES {
+            self.recently_recorded.insert(id.fingerprint(), (id, now + DURABILITY_TIMEOUT));
         }
     }
 
     /// Forgets answers that were recorded so long ago that they are durable.
-    pub(super) fn forget_durable(&mut self, now: Time) {
-        self.recorded.retain(|_, (_, until)| *until > now);
+    pub(super) fn expire_recently_recorded(&mut self, now: Time) {
+        self.recently_recorded.retain(|_, (_, until)| *until > now);
     }
 }
 
@@ -61,11 +61,11 @@ impl Fabric {
     ) {
         // `serving` has the peer's asks whose answers are being looked up.
         let is_served = self.peers.get(&from).is_some_and(|peer| peer.serving.contains_key(&ask));
-        if is_served || self.followers.job_of.contains_key(&(from, ask)) {
+        if is_served || self.followers.caller_ids.contains_key(&(from, ask)) {
             return step.out.push(Output::Send(from, Message::Lease(Lease::Coming(ask))));
         }
-        let caller = self.fresh_job_id();
-        let flight_id = self.by_id.get(&(id, Accept::Members)).copied();
+        let caller = self.fresh_internal_caller_id();
+        let flight_id = self.joinable_flights.get(&(id, Accept::Members)).copied();
         let flight = flight_id.and_then(|flight_id| self.flights.get_mut(&flight_id));
         let Some((flight_id, flight)) =
             flight_id.zip(flight).filter(|(_, flight)| flight.may_be_followed())
@@ -77,9 +77,9 @@ impl Fabric {
         if self.followers.count() >= MAX_FOLLOWERS {
             return step.out.push(Output::Send(from, Message::Busy { ask }));
         }
-        flight.waiters.insert(caller, Waiter::peer(from, ask));
-        self.jobs.insert(caller, flight_id);
-        self.followers.job_of.insert((from, ask), caller);
+        flight.waiters.insert(caller, Waiter::follower(from, ask));
+        self.flight_of_caller.insert(caller, flight_id);
+        self.followers.caller_ids.insert((from, ask), caller);
         step.out.push(Output::Send(from, Message::Lease(Lease::Coming(ask))));
     }
 
@@ -92,7 +92,7 @@ impl Fabric {
         id: ContentId,
         has_answer: bool,
     ) {
-        self.followers.job_of.remove(&(peer, ask));
+        self.followers.caller_ids.remove(&(peer, ask));
         if has_answer {
             self.on_ask(step, peer, ask, id);
         } else {
@@ -101,42 +101,44 @@ impl Fabric {
     }
 
     /// A peer does not wait any more. Does nothing if it was no follower.
-    pub(super) fn lose_follower(&mut self, step: &mut Step<'_>, peer: NodeId, ask: AskId) {
-        if let Some(caller) = self.followers.job_of.remove(&(peer, ask)) {
+    pub(super) fn remove_follower(&mut self, step: &mut Step<'_>, peer: NodeId, ask: AskId) {
+        if let Some(caller) = self.followers.caller_ids.remove(&(peer, ask)) {
             self.on_abandon(step, caller);
         }
     }
 
     /// A peer is gone, and waits for nothing any more.
-    pub(super) fn lose_followers(&mut self, step: &mut Step<'_>, peer: NodeId) {
+    pub(super) fn remove_followers_of(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let of_peer = (peer, AskId(0))..=(peer, AskId(u64::MAX));
-        let asks: Vec<_> = self.followers.job_of.range(of_peer).map(|((_, ask), _)| *ask).collect();
+        let asks: Vec<_> =
+            self.followers.caller_ids.range(of_peer).map(|((_, ask), _)| *ask).collect();
         for ask in asks {
-            self.lose_follower(step, peer, ask);
+            self.remove_follower(step, peer, ask);
         }
     }
 
     /// A look-up for a peer found no answer. Returns whether it is repeated, because the answer was
     /// recorded lately.
-    pub(super) fn look_up_again(
+    pub(super) fn schedule_lookup_retry(
         &mut self,
         now: Time,
         to: NodeId,
         ask: AskId,
         fingerprint: u64,
     ) -> bool {
-        let recorded = self.followers.recorded.get(&fingerprint).filter(|(_, until)| *until > now);
-        let Some((id, _)) = recorded else { return false };
-        if self.followers.repeated.is_empty() {
-            self.timers.set(now + DURABILITY_POLL_INTERVAL, Timer::RepeatLookUps);
+        let recently_recorded =
+            self.followers.recently_recorded.get(&fingerprint).filter(|(_, until)| *until > now);
+        let Some((id, _)) = recently_recorded else { return false };
+        if self.followers.lookups_to_retry.is_empty() {
+            self.timers.set(now + DURABILITY_POLL_INTERVAL, Timer::RetryLookups);
         }
-        self.followers.repeated.insert((to, ask), *id);
+        self.followers.lookups_to_retry.insert((to, ask), *id);
         true
     }
 
     /// Repeats the look-ups that came too early.
-    pub(super) fn repeat_look_ups(&mut self, step: &mut Step<'_>) {
-        for ((peer, ask), id) in std::mem::take(&mut self.followers.repeated) {
+    pub(super) fn retry_lookups(&mut self, step: &mut Step<'_>) {
+        for ((peer, ask), id) in std::mem::take(&mut self.followers.lookups_to_retry) {
             if self.peers.get(&peer).is_some_and(|peer| peer.serving.contains_key(&ask)) {
                 step.out.push(Output::LookUp(peer, ask, id));
             }

@@ -131,16 +131,16 @@ pub enum Input {
 }
 
 impl Input {
-    /// The input for a peer's answer that was checked. `counts` tells whether this node may use
+    /// The input for a peer's answer that was checked. `is_usable` tells whether this node may use
     /// such an answer. If not, the peer is treated as if it had none, and large payloads are not
     /// fetched.
     pub fn answer_checked(
         from: NodeId,
         ask: AskId,
         checked: Result<Checked, InvalidReply>,
-        counts: impl FnOnce(&Record) -> bool,
+        is_usable: impl FnOnce(&Record) -> bool,
     ) -> Self {
-        if checked.as_ref().is_ok_and(|checked| !counts(checked.record())) {
+        if checked.as_ref().is_ok_and(|checked| !is_usable(checked.record())) {
             return Self::Message(from, Message::NotHeld { ask });
         }
         Self::AnswerChecked(from, ask, checked.map_err(|why| why.to_string()))

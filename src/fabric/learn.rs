@@ -21,7 +21,7 @@
 //! is new, they are pulled from the author or a neighbour. The answer is announcements, or a
 //! manifest if much is missing. Then its segments are fetched (see `segments`).
 //!
-//! A peer that sends something invalid is disconnected and refused for a while (`disbelieve`). If
+//! A peer that sends something invalid is disconnected and refused for a while (`ban`). If
 //! an announcement has a valid signature but contradicts what is known of its log, that happens to
 //! its author, not to the peer that passed it on.
 //!
@@ -48,7 +48,7 @@ use crate::message::{
 
 /// What is being requested and verified.
 #[derive(Debug, Default)]
-pub(super) struct Learning {
+pub(super) struct LogSync {
     /// How long each log is, as peers say. That may be wrong, so it only tells what to pull.
     reported_lengths: HashMap<NodeId, u64, foldhash::fast::RandomState>,
     /// Pulls without an answer so far, by author. Each heartbeat renews or drops them.
@@ -57,7 +57,7 @@ pub(super) struct Learning {
     /// author).
     postponed: BTreeSet<(NodeId, NodeId)>,
     /// Logs whose segments are being fetched, by author.
-    fetches: BTreeMap<NodeId, Fetch>,
+    fetches: BTreeMap<NodeId, SegmentFetch>,
     /// The requests for segments, each with the author of the log.
     asks: BTreeMap<AskId, NodeId>,
     /// Announcements being verified, by author and first position, with the sender and the position
@@ -72,15 +72,15 @@ pub(super) struct Learning {
 #[derive(Debug, Clone, Copy)]
 struct Pull {
     /// The peer that was asked.
-    via: NodeId,
+    source: NodeId,
     /// How many peers were asked in vain before it.
-    asked_before: usize,
+    failed_attempts: usize,
 }
 
 /// A manifest whose segments are being fetched: those with facts that are unknown here, and in a
 /// large fleet also some that neighbours may ask for.
 #[derive(Debug)]
-struct Fetch {
+struct SegmentFetch {
     /// The peer that is asked for the segments.
     from: NodeId,
     /// Peers that were asked before: they lack a segment, are too slow, or are gone.
@@ -88,14 +88,14 @@ struct Fetch {
     manifest: Arc<Manifest>,
     /// Segments that are still to be requested.
     wanted: VecDeque<SegmentName>,
-    /// Segments that were requested or are being verified. Invariant: `Learning::asks` has exactly
+    /// Segments that were requested or are being verified. Invariant: `LogSync::asks` has exactly
     /// these.
     in_flight: BTreeMap<AskId, SegmentName>,
     /// Whether a segment arrived since the last heartbeat. It is also set when `from` is set.
     has_progress: bool,
 }
 
-impl Learning {
+impl LogSync {
     /// The number of logs whose segments are being fetched.
     pub(super) fn fetches(&self) -> usize {
         self.fetches.len()
@@ -165,7 +165,7 @@ impl SignatureCheck {
 // How long logs are.
 impl Fabric {
     /// A peer described its own log in its hello, the first message of a connection.
-    pub(super) fn on_described_by_author(
+    pub(super) fn on_log_in_hello(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
@@ -173,16 +173,16 @@ impl Fabric {
         length: u64,
     ) {
         self.holders.set_lineage(from, lineage);
-        self.holders.set_distance(from, self.round_trip(from).unwrap_or(INITIAL_RTT));
+        self.holders.set_round_trip(from, self.round_trip(from).unwrap_or(INITIAL_RTT));
         // A node restored from an older copy may have a shorter log.
-        self.learning.reported_lengths.remove(&from);
-        self.note_length(from, length);
+        self.log_sync.reported_lengths.remove(&from);
+        self.note_reported_length(from, length);
         self.pull_if_behind(step, from, from);
     }
 
     /// Notes how long a node's log is, as a peer says.
-    pub(super) fn note_length(&mut self, author: NodeId, length: u64) {
-        let lengths = &mut self.learning.reported_lengths;
+    pub(super) fn note_reported_length(&mut self, author: NodeId, length: u64) {
+        let lengths = &mut self.log_sync.reported_lengths;
         if lengths.len() >= MAX_LOGS {
             lengths.retain(|node, _| self.fleet.members.is_member(*node));
         }
@@ -191,10 +191,10 @@ impl Fabric {
     }
 
     /// Whether a row describes entries of a member that are not known here.
-    pub(super) fn is_news(&self, row: &Row) -> bool {
+    pub(super) fn has_unknown_entries(&self, row: &Row) -> bool {
         row.node != self.config.me
             && self.fleet.members.is_member(row.node)
-            && match self.holders.newest(row.node) {
+            && match self.holders.epoch_and_length(row.node) {
                 Some((epoch, known)) if epoch.epoch == row.epoch => row.length > known,
                 // The row does not tell which epoch is newer, so the log is pulled to find out.
                 _ => row.length > 0,
@@ -204,17 +204,17 @@ impl Fabric {
     /// Whether all logs in these rows can be pulled now: there is room for it, and this node has
     /// heard that their authors are members. If not, the rows must be sent again.
     pub(super) fn can_pull_all(&self, rows: &[Row]) -> bool {
-        let pulls = self.learning.pulls.len() + self.learning.postponed.len();
-        let news = rows.iter().filter(|row| self.is_news(row)).count();
+        let pulls = self.log_sync.pulls.len() + self.log_sync.postponed.len();
+        let news = rows.iter().filter(|row| self.has_unknown_entries(row)).count();
         pulls + news <= MAX_PULLS && rows.iter().all(|row| self.fleet.members.is_member(row.node))
     }
 
     /// Removes what is known of a node's log, because the node is no member any more.
     pub(super) fn forget_log(&mut self, author: NodeId) {
-        self.learning.reported_lengths.remove(&author);
-        self.learning.pulls.remove(&author);
-        self.give_up_fetch(author);
-        self.holders.remove(author);
+        self.log_sync.reported_lengths.remove(&author);
+        self.log_sync.pulls.remove(&author);
+        self.abort_fetch(author);
+        self.holders.remove_log(author);
     }
 }
 
@@ -236,23 +236,23 @@ impl Fabric {
         // The sender has these entries, so they are not sent to it.
         self.note_peer_has(from, &Row { node: author, epoch, length: end });
         // The result of merging it, if its signature is valid.
-        let expected = self.holders.foresee(&announcement);
-        if expected == Merge::Known || self.learning.is_pending(author, first) {
+        let expected = self.holders.predict_merge(&announcement);
+        if expected == Merge::Known || self.log_sync.is_pending(author, first) {
             self.counters.duplicates += 1;
             // A neighbour that sends duplicates is told to send only rows.
             return self.on_duplicate(step, from);
         }
-        if expected == Merge::Gap && !self.learning.is_predecessor_pending(author, first) {
+        if expected == Merge::Gap && !self.log_sync.is_predecessor_pending(author, first) {
             // This is enough to show that entries are missing here. The end is noted once a
             // signature for it was verified.
-            self.note_length(author, first.saturating_add(1));
+            self.note_reported_length(author, first.saturating_add(1));
             return self.pull(step, author, from);
         }
         // Verified now: what can be merged, what follows an announcement that is being verified, and
-        // what contradicts the known epochs (`Merge::Foreign`). For that one, the signature tells
+        // what contradicts the known epochs (`Merge::OutOfRange`). For that one, the signature tells
         // whether the author or the sender lies.
         if self.reserve_check(from) {
-            self.learning.checking.insert((author, first), (from, end));
+            self.log_sync.checking.insert((author, first), (from, end));
             step.out.push(Output::CheckAnnouncement(from, announcement));
         }
     }
@@ -261,16 +261,16 @@ impl Fabric {
     /// Then the message is dropped. A later heartbeat tells of its entries, and they are pulled.
     fn reserve_check(&mut self, from: NodeId) -> bool {
         let Some(peer) = self.peers.get_mut(&from) else { return false };
-        let has_room = peer.checking < MAX_VERIFICATIONS_PER_PEER;
-        peer.checking += usize::from(has_room);
-        self.counters.flooded += u64::from(!has_room);
+        let has_room = peer.pending_checks < MAX_VERIFICATIONS_PER_PEER;
+        peer.pending_checks += usize::from(has_room);
+        self.counters.rate_limited += u64::from(!has_room);
         has_room
     }
 
     /// Takes back what `reserve_check` counted for one message.
     fn release_check(&mut self, from: NodeId) {
         if let Some(peer) = self.peers.get_mut(&from) {
-            peer.checking = peer.checking.saturating_sub(1);
+            peer.pending_checks = peer.pending_checks.saturating_sub(1);
         }
     }
 
@@ -283,15 +283,15 @@ impl Fabric {
         verdict: SignatureCheck,
     ) {
         let (author, first) = (announcement.author(), announcement.batch.first);
-        self.learning.checking.remove(&(author, first));
+        self.log_sync.checking.remove(&(author, first));
         if let SignatureCheck::Valid(digest) = verdict
             && first > self.holders.known_length(author)
-            && self.learning.is_predecessor_pending(author, first)
+            && self.log_sync.is_predecessor_pending(author, first)
         {
             let waiting = (from, announcement, digest);
             // A second peer may have sent the same, after the first one was silent; see
-            // `forget_source`.
-            if let Some((other, ..)) = self.learning.out_of_order.insert((author, first), waiting) {
+            // `reassign_log_requests`.
+            if let Some((other, ..)) = self.log_sync.out_of_order.insert((author, first), waiting) {
                 self.release_check(other);
             }
             return;
@@ -302,7 +302,7 @@ impl Fabric {
                 self.merge_announcement(step, from, announcement, digest)
             }
             SignatureCheck::Forged => {
-                self.disbelieve(step, from, "an announcement without a valid signature".to_owned())
+                self.ban(step, from, "an announcement without a valid signature".to_owned())
             }
             SignatureCheck::Overloaded => {}
         }
@@ -315,20 +315,20 @@ impl Fabric {
     /// an earlier one was not merged.
     fn merge_successors(&mut self, step: &mut Step<'_>, author: NodeId) {
         while let Some((from, next, digest)) =
-            self.learning.out_of_order.remove(&(author, self.holders.known_length(author)))
+            self.log_sync.out_of_order.remove(&(author, self.holders.known_length(author)))
         {
             self.release_check(from);
             self.merge_announcement(step, from, next, digest);
         }
-        let waiting = self.learning.out_of_order.range((author, 0)..=(author, u64::MAX));
+        let waiting = self.log_sync.out_of_order.range((author, 0)..=(author, u64::MAX));
         let waiting: Vec<_> = waiting.map(|((_, first), _)| *first).collect();
         for first in waiting {
-            if !self.learning.is_predecessor_pending(author, first)
+            if !self.log_sync.is_predecessor_pending(author, first)
                 && let Some((from, dropped, _)) =
-                    self.learning.out_of_order.remove(&(author, first))
+                    self.log_sync.out_of_order.remove(&(author, first))
             {
                 self.release_check(from);
-                self.note_length(author, dropped.batch.end());
+                self.note_reported_length(author, dropped.batch.end());
             }
         }
     }
@@ -344,18 +344,18 @@ impl Fabric {
         let (author, end) = (announcement.author(), announcement.batch.end());
         match self.holders.merge(&announcement, digest) {
             Merge::Merged => {
-                self.note_length(author, end);
-                self.learning.pulls.remove(&author);
+                self.note_reported_length(author, end);
+                self.log_sync.pulls.remove(&author);
                 let row = Row { node: author, epoch: announcement.batch.head.epoch, length: end };
-                self.spread(step, Some(from), row, announcement);
+                self.broadcast(step, Some(from), row, announcement);
             }
             Merge::Known => {}
             Merge::Gap => self.pull(step, author, from),
-            Merge::Foreign | Merge::Equivocal => {
+            Merge::OutOfRange | Merge::Equivocation => {
                 // Its signature is valid, so the author lied, not the sender. An honest restart
                 // never ends here: its new epoch is a `Gap` until its lineage is known.
                 self.counters.equivocations += 1;
-                self.disbelieve(step, author, "two signed histories of one epoch".to_owned());
+                self.ban(step, author, "two signed histories of one epoch".to_owned());
             }
         }
     }
@@ -363,102 +363,103 @@ impl Fabric {
 
 // Requests for missing entries.
 impl Fabric {
-    /// Pulls a log from `via` if that is longer than what is known of it here.
-    pub(super) fn pull_if_behind(&mut self, step: &mut Step<'_>, author: NodeId, via: NodeId) {
-        if self.learning.reported_length(author) > self.holders.known_length(author) {
-            self.pull(step, author, via);
+    /// Pulls a log from `source` if that is longer than what is known of it here.
+    pub(super) fn pull_if_behind(&mut self, step: &mut Step<'_>, author: NodeId, source: NodeId) {
+        if self.log_sync.reported_length(author) > self.holders.known_length(author) {
+            self.pull(step, author, source);
         }
     }
 
-    /// Requests the unknown entries of a log from `via`, unless some are on their way already.
-    pub(super) fn pull(&mut self, step: &mut Step<'_>, author: NodeId, via: NodeId) {
-        self.send_pull(step, author, Pull { via, asked_before: 0 });
+    /// Requests the unknown entries of a log from `source`, unless some are on their way already.
+    pub(super) fn pull(&mut self, step: &mut Step<'_>, author: NodeId, source: NodeId) {
+        self.send_pull(step, author, Pull { source, failed_attempts: 0 });
     }
 
     fn send_pull(&mut self, step: &mut Step<'_>, author: NodeId, pull: Pull) {
         // What is being fetched or verified may be all that is missing. If not, a pull follows
         // afterwards.
-        let is_busy = self.learning.pulls.contains_key(&author)
-            || self.learning.fetches.contains_key(&author)
-            || self.learning.is_checking(author);
-        if is_busy || self.learning.pulls.len() + self.learning.postponed.len() >= MAX_PULLS {
+        let is_busy = self.log_sync.pulls.contains_key(&author)
+            || self.log_sync.fetches.contains_key(&author)
+            || self.log_sync.is_checking(author);
+        if is_busy || self.log_sync.pulls.len() + self.log_sync.postponed.len() >= MAX_PULLS {
             return;
         }
-        if !self.has_room_for_pull(pull.via) {
-            self.learning.postponed.insert((pull.via, author));
-        } else if self.is_connected_member(pull.via) {
-            self.learning.pulls.insert(author, pull);
+        if !self.has_room_for_pull(pull.source) {
+            self.log_sync.postponed.insert((pull.source, author));
+        } else if self.is_connected_member(pull.source) {
+            self.log_sync.pulls.insert(author, pull);
             let message = Message::Pull { node: author, from: self.holders.known_length(author) };
-            step.out.push(Output::Send(pull.via, message));
+            step.out.push(Output::Send(pull.source, message));
         }
     }
 
     /// Whether the answer to one more pull could be verified, which may be `PULL_WINDOW`
     /// announcements. Those beyond the limit would be dropped.
-    fn has_room_for_pull(&self, via: NodeId) -> bool {
-        let checking = self.peers.get(&via).map_or(0, |peer| peer.checking);
-        let pulls = self.learning.pulls.values().filter(|pull| pull.via == via).count();
+    fn has_room_for_pull(&self, source: NodeId) -> bool {
+        let checking = self.peers.get(&source).map_or(0, |peer| peer.pending_checks);
+        let pulls = self.log_sync.pulls.values().filter(|pull| pull.source == source).count();
         checking + (pulls + 1) * PULL_WINDOW <= MAX_VERIFICATIONS_PER_PEER
     }
 
     /// Sends the pulls that had to wait for this peer.
-    fn pull_postponed(&mut self, step: &mut Step<'_>, via: NodeId) {
-        while self.has_room_for_pull(via)
-            && let Some(&(_, author)) = self.learning.postponed.range(of_peer(via)).next()
+    fn pull_postponed(&mut self, step: &mut Step<'_>, source: NodeId) {
+        while self.has_room_for_pull(source)
+            && let Some(&(_, author)) = self.log_sync.postponed.range(of_peer(source)).next()
         {
-            self.learning.postponed.remove(&(via, author));
-            self.pull_if_behind(step, author, via);
+            self.log_sync.postponed.remove(&(source, author));
+            self.pull_if_behind(step, author, source);
         }
     }
 
     /// Repeats unanswered requests, to other peers if possible. Called with every heartbeat.
-    pub(super) fn renew_requests(&mut self, step: &mut Step<'_>) {
-        for (author, pull) in std::mem::take(&mut self.learning.pulls) {
-            self.renew_pull(step, author, pull);
+    pub(super) fn retry_log_requests(&mut self, step: &mut Step<'_>) {
+        for (author, pull) in std::mem::take(&mut self.log_sync.pulls) {
+            self.retry_pull(step, author, pull);
         }
-        let peers: BTreeSet<_> = self.learning.postponed.iter().map(|(via, _)| *via).collect();
-        for via in peers {
-            self.pull_postponed(step, via);
+        let peers: BTreeSet<_> =
+            self.log_sync.postponed.iter().map(|(source, _)| *source).collect();
+        for source in peers {
+            self.pull_postponed(step, source);
         }
         let mut stalled = Vec::new();
-        for (author, fetch) in &mut self.learning.fetches {
+        for (author, fetch) in &mut self.log_sync.fetches {
             if !std::mem::replace(&mut fetch.has_progress, false) {
                 stalled.push(*author);
             }
         }
         for author in stalled {
-            self.fetch_elsewhere(step, author);
+            self.switch_segment_source(step, author);
         }
     }
 
     /// Sends an unanswered pull to the next neighbour. Drops it if nothing is missing, or if the
-    /// author is connected: then `on_heartbeat` pulls from the author.
-    fn renew_pull(&mut self, step: &mut Step<'_>, author: NodeId, pull: Pull) {
-        if self.learning.reported_length(author) <= self.holders.known_length(author)
+    /// author is connected: then `on_tick` pulls from the author.
+    fn retry_pull(&mut self, step: &mut Step<'_>, author: NodeId, pull: Pull) {
+        if self.log_sync.reported_length(author) <= self.holders.known_length(author)
             || self.peers.contains_key(&author)
         {
             return;
         }
-        let (asked, neighbours) = (pull.asked_before + 1, self.neighbour_count());
-        if asked >= neighbours {
+        let (attempts, neighbours) = (pull.failed_attempts + 1, self.neighbour_count());
+        if attempts >= neighbours {
             // All neighbours were asked in vain.
             self.discovery.search(author, step.now, step.out);
         }
         // After a few rounds the pull is given up, until there is news of the log.
-        if asked < PULL_ROUNDS * neighbours
-            && let Some(via) = self.next_neighbour(pull.via, &BTreeSet::new())
+        if attempts < PULL_ROUNDS * neighbours
+            && let Some(source) = self.next_neighbour(pull.source, &BTreeSet::new())
         {
-            self.send_pull(step, author, Pull { via, asked_before: asked });
+            self.send_pull(step, author, Pull { source, failed_attempts: attempts });
         }
     }
 
     /// Requests the segments from another peer: the author if it is connected, else the next
     /// neighbour.
-    fn fetch_elsewhere(&mut self, step: &mut Step<'_>, author: NodeId) {
-        let Some(fetch) = self.learning.fetches.get_mut(&author) else { return };
+    fn switch_segment_source(&mut self, step: &mut Step<'_>, author: NodeId) {
+        let Some(fetch) = self.log_sync.fetches.get_mut(&author) else { return };
         fetch.tried.insert(fetch.from);
         for (ask, name) in std::mem::take(&mut fetch.in_flight) {
-            self.learning.asks.remove(&ask);
+            self.log_sync.asks.remove(&ask);
             fetch.wanted.push_front(name);
         }
         let (from, tried) = (fetch.from, fetch.tried.clone());
@@ -466,13 +467,13 @@ impl Fabric {
         let is_untried = |node: &NodeId| self.is_connected_member(*node) && !tried.contains(node);
         let next = Some(author).filter(is_untried).or_else(|| self.next_neighbour(from, &tried));
         if next.is_none() && lacks_facts {
-            self.give_up_fetch(author);
-            if self.learning.reported_length(author) > self.holders.known_length(author) {
+            self.abort_fetch(author);
+            if self.log_sync.reported_length(author) > self.holders.known_length(author) {
                 self.discovery.search(author, step.now, step.out);
             }
             return;
         }
-        if let Some(fetch) = self.learning.fetches.get_mut(&author) {
+        if let Some(fetch) = self.log_sync.fetches.get_mut(&author) {
             match next {
                 Some(next) => (fetch.from, fetch.has_progress) = (next, true),
                 // All facts are known. What is left was only for neighbours, and is given up:
@@ -484,31 +485,31 @@ impl Fabric {
     }
 
     /// Ends a fetch. What is still missing can be pulled again.
-    fn give_up_fetch(&mut self, author: NodeId) {
-        if let Some(fetch) = self.learning.fetches.remove(&author) {
+    fn abort_fetch(&mut self, author: NodeId) {
+        if let Some(fetch) = self.log_sync.fetches.remove(&author) {
             for ask in fetch.in_flight.keys() {
-                self.learning.asks.remove(ask);
+                self.log_sync.asks.remove(ask);
             }
         }
     }
 
     /// A peer is gone or silent: what it was asked for is requested from others.
-    pub(super) fn forget_source(&mut self, step: &mut Step<'_>, peer: NodeId) {
+    pub(super) fn reassign_log_requests(&mut self, step: &mut Step<'_>, peer: NodeId) {
         // Forgotten here, so that others may send the same announcements. The verdicts on the
         // forgotten ones still arrive.
-        self.learning.checking.retain(|_, (from, _)| *from != peer);
-        let pulls = self.learning.pulls.extract_if(.., |_, pull| pull.via == peer);
+        self.log_sync.checking.retain(|_, (from, _)| *from != peer);
+        let pulls = self.log_sync.pulls.extract_if(.., |_, pull| pull.source == peer);
         let mut authors: BTreeSet<_> = pulls.map(|(author, _)| author).collect();
-        let postponed = self.learning.postponed.extract_if(of_peer(peer), |_| true);
+        let postponed = self.log_sync.postponed.extract_if(of_peer(peer), |_| true);
         authors.extend(postponed.map(|(_, author)| author));
-        if let Some(via) = self.next_neighbour(peer, &BTreeSet::from([peer])) {
+        if let Some(source) = self.next_neighbour(peer, &BTreeSet::from([peer])) {
             for author in authors {
-                self.pull_if_behind(step, author, via);
+                self.pull_if_behind(step, author, source);
             }
         }
-        let fetches = self.learning.fetches.iter().filter(|(_, fetch)| fetch.from == peer);
+        let fetches = self.log_sync.fetches.iter().filter(|(_, fetch)| fetch.from == peer);
         for author in fetches.map(|(author, _)| *author).collect::<Vec<_>>() {
-            self.fetch_elsewhere(step, author);
+            self.switch_segment_source(step, author);
         }
     }
 
@@ -522,10 +523,10 @@ impl Fabric {
         position: u64,
     ) {
         if author == self.config.me {
-            return self.answer_pull(step, from, position);
+            return self.serve_own_log(step, from, position);
         }
-        let kept = self.relay.log_from(author, position);
-        step.out.extend(kept.into_iter().map(|message| Output::Send(from, message)));
+        let cached = self.relay.log_from(author, position);
+        step.out.extend(cached.into_iter().map(|message| Output::Send(from, message)));
     }
 }
 

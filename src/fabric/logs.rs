@@ -35,17 +35,17 @@ pub(super) struct OwnLog {
     /// The value of the hash chain at `announced`.
     chain: Hash,
     /// Whether an announcement is scheduled or being made, and when the last one was due.
-    announcing: bool,
+    is_announcing: bool,
     last_due: Option<Time>,
     /// The latest announcements, without gaps up to `announced`.
     recent: VecDeque<Arc<Announcement>>,
     /// The latest manifest.
     manifest: Option<Arc<Manifest>>,
     /// The number of facts and the digest of each full segment, for the next manifest.
-    sealed: Vec<(u32, Digest)>,
+    full_segments: Vec<(u32, Digest)>,
     /// Whether a manifest is being made, and which peers wait for it.
-    describing: bool,
-    waiting: BTreeSet<NodeId>,
+    is_building_manifest: bool,
+    awaiting_manifest: BTreeSet<NodeId>,
 }
 
 impl OwnLog {
@@ -60,13 +60,13 @@ impl OwnLog {
             floor: config.log.start,
             has_facts: false,
             chain: chain_start(config.me, name),
-            announcing: false,
+            is_announcing: false,
             last_due: None,
             recent: VecDeque::new(),
             manifest: None,
-            sealed: Vec::new(),
-            describing: false,
-            waiting: BTreeSet::new(),
+            full_segments: Vec::new(),
+            is_building_manifest: false,
+            awaiting_manifest: BTreeSet::new(),
         }
     }
 }
@@ -75,28 +75,32 @@ impl Fabric {
     /// All entries before the position `length` are durable. New ones are announced soon.
     pub(super) fn on_durable(&mut self, step: &mut Step<'_>, length: u64) {
         self.own_log.durable = self.own_log.durable.max(length);
-        let fresh = self.own_log.durable - self.own_log.announced;
-        if fresh > 0 && !self.own_log.announcing {
-            self.own_log.announcing = true;
+        let unannounced = self.own_log.durable - self.own_log.announced;
+        if unannounced > 0 && !self.own_log.is_announcing {
+            self.own_log.is_announcing = true;
             // The first entry after a pause is announced at once. Later ones are collected for
             // `BATCH_DELAY`, so a burst costs only one additional announcement. A full announcement
             // is not delayed.
             let last_due = self.own_log.last_due;
-            let collected = last_due.map_or(step.now, |last| step.now.max(last + BATCH_DELAY));
-            let due = if fresh >= BATCH_FACTS as u64 { step.now } else { collected };
+            let after_delay = last_due.map_or(step.now, |last| step.now.max(last + BATCH_DELAY));
+            let due = if unannounced >= BATCH_FACTS as u64 { step.now } else { after_delay };
             self.own_log.last_due = Some(due);
             self.timers.set(due, Timer::Announce);
         }
     }
 
     /// An announcement is due: the driver reads the entries and signs them.
-    pub(super) fn on_announce(&mut self, step: &mut Step<'_>) {
+    pub(super) fn on_announce_due(&mut self, step: &mut Step<'_>) {
         step.out.push(Output::BuildAnnouncement(self.own_log.announced, self.own_log.chain));
     }
 
     /// Sends a new announcement. `None` if the log could not be read.
-    pub(super) fn on_log_read(&mut self, step: &mut Step<'_>, announcement: Option<Announcement>) {
-        self.own_log.announcing = false;
+    pub(super) fn on_announcement_built(
+        &mut self,
+        step: &mut Step<'_>,
+        announcement: Option<Announcement>,
+    ) {
+        self.own_log.is_announcing = false;
         // If reading failed, it is tried again after the next heartbeat.
         let Some(announcement) =
             announcement.filter(|read| read.batch.first == self.own_log.announced)
@@ -114,7 +118,7 @@ impl Fabric {
         let announcement = Arc::new(announcement);
         log.recent.push_back(Arc::clone(&announcement));
         let row = Row { node: self.config.me, epoch: log.epoch, length: log.announced };
-        self.spread(step, None, row, Arc::clone(&announcement));
+        self.broadcast(step, None, row, Arc::clone(&announcement));
         self.own_log.has_facts |=
             announcement.batch.items.iter().any(|item| matches!(item, LogItem::Fact { .. }));
         self.on_durable(step, self.own_log.durable);
@@ -124,19 +128,19 @@ impl Fabric {
     pub(super) fn on_dropped(&mut self, floor: u64) {
         if floor > self.own_log.floor {
             self.own_log.floor = floor;
-            self.describe_anew();
+            self.invalidate_manifest();
         }
     }
 
     /// Forgets the last manifest, because its segments no longer match the log: entries were
     /// dropped or found damaged. The next pull gets a new one.
-    fn describe_anew(&mut self) {
+    fn invalidate_manifest(&mut self) {
         self.own_log.manifest = None;
-        self.own_log.sealed.clear();
+        self.own_log.full_segments.clear();
     }
 
     /// Answers a peer that wants this log from the position `from` on.
-    pub(super) fn answer_pull(&mut self, step: &mut Step<'_>, to: NodeId, from: u64) {
+    pub(super) fn serve_own_log(&mut self, step: &mut Step<'_>, to: NodeId, from: u64) {
         let log = &mut self.own_log;
         if let Some(at) =
             log.recent.iter().position(|announcement| announcement.batch.first == from)
@@ -149,27 +153,29 @@ impl Fabric {
         if from >= log.announced {
             return;
         }
-        self.describe_to(step, to);
+        self.send_manifest(step, to);
     }
 
     /// Sends a manifest that ends where one of the kept announcements begins. Has a new one made if
     /// necessary.
-    pub(super) fn describe_to(&mut self, step: &mut Step<'_>, to: NodeId) {
+    pub(super) fn send_manifest(&mut self, step: &mut Step<'_>, to: NodeId) {
         let log = &mut self.own_log;
-        let leads_on = |end: u64| {
+        let can_continue_from = |end: u64| {
             end == log.announced || log.recent.iter().any(|recent| recent.batch.first == end)
         };
-        if let Some(manifest) = log.manifest.as_ref().filter(|manifest| leads_on(manifest.end)) {
+        if let Some(manifest) =
+            log.manifest.as_ref().filter(|manifest| can_continue_from(manifest.end))
+        {
             return step.out.push(Output::Send(to, Message::Manifest(Arc::clone(manifest))));
         }
-        log.waiting.insert(to);
-        if !log.describing {
-            log.describing = true;
-            // The driver adds the missing segments and the signature, and calls `on_described`.
+        log.awaiting_manifest.insert(to);
+        if !log.is_building_manifest {
+            log.is_building_manifest = true;
+            // The driver adds the missing segments and the signature, and calls `on_manifest_built`.
             let manifest = Manifest {
                 node: self.config.me,
                 lineage: self.config.lineage.clone(),
-                segments: log.sealed.clone(),
+                segments: log.full_segments.clone(),
                 end: log.announced,
                 chain: log.chain,
                 signature: Signature::from_bytes([0; 64]),
@@ -179,15 +185,15 @@ impl Fabric {
     }
 
     /// Sends a new manifest to the peers that wait for it. `None` if it could not be made.
-    pub(super) fn on_described(&mut self, step: &mut Step<'_>, manifest: Option<Manifest>) {
+    pub(super) fn on_manifest_built(&mut self, step: &mut Step<'_>, manifest: Option<Manifest>) {
         let log = &mut self.own_log;
-        log.describing = false;
-        let waiting = std::mem::take(&mut log.waiting);
+        log.is_building_manifest = false;
+        let awaiting_manifest = std::mem::take(&mut log.awaiting_manifest);
         let Some(manifest) = manifest.map(Arc::new) else { return };
         let full = usize::try_from(manifest.end / SEGMENT).unwrap_or(usize::MAX);
         log.has_facts |= manifest.segment_names().any(|name| name.facts > 0);
-        log.sealed = manifest.segments.iter().take(full).copied().collect();
-        let connected = waiting.into_iter().filter(|peer| self.peers.contains_key(peer));
+        log.full_segments = manifest.segments.iter().take(full).copied().collect();
+        let connected = awaiting_manifest.into_iter().filter(|peer| self.peers.contains_key(peer));
         step.out.extend(
             connected.map(|peer| Output::Send(peer, Message::Manifest(Arc::clone(&manifest)))),
         );
@@ -227,12 +233,12 @@ impl Fabric {
     ) {
         if bytes.is_none() {
             // The segment no longer has the digest that the peer knows from a manifest.
-            self.describe_anew();
+            self.invalidate_manifest();
         }
         let message = match bytes {
             Some(bytes) => Message::Segment { ask, bytes },
             None => Message::NotHeld { ask },
         };
-        self.served(step, to, ask, message);
+        self.finish_serving(step, to, ask, message);
     }
 }

@@ -26,31 +26,31 @@ use crate::message::{Lease, Membership, Message};
 pub(super) struct Fleet {
     pub(super) members: Arc<Members>,
     /// When a member was last asked for its grants.
-    asked: Time,
+    last_requested_at: Time,
 }
 
 impl Fleet {
     pub(super) fn new(members: Arc<Members>) -> Self {
-        Self { members, asked: Time::default() }
+        Self { members, last_requested_at: Time::default() }
     }
 }
 
 /// The grants that this node and a peer have told each other.
 #[derive(Debug, Default)]
-pub(super) struct Exchange {
+pub(super) struct GrantExchange {
     /// The digest in the peer's last heartbeat.
     digest: Option<u64>,
     /// Whether this node waits for the peer's grants.
-    waiting: bool,
+    awaits_grants: bool,
     /// When the peer was last asked for them.
-    asked: Option<Time>,
+    last_requested_at: Option<Time>,
     /// Whether the peer has sent valid grants.
-    shown: bool,
+    has_sent_grants: bool,
     /// When this node last answered the peer, with its own grants or about an invitation.
-    told: Option<Time>,
+    last_responded_at: Option<Time>,
 }
 
-impl Exchange {
+impl GrantExchange {
     /// Whether the peer has other grants than those with this digest.
     pub(super) fn differs(&self, digest: u64) -> bool {
         self.digest.is_some_and(|theirs| theirs != digest)
@@ -65,7 +65,7 @@ impl Fabric {
     }
 
     /// This node has joined a fleet, and left the one that it was in.
-    pub(super) fn on_fleet(&mut self, step: &mut Step<'_>, members: Arc<Members>) {
+    pub(super) fn on_joined_fleet(&mut self, step: &mut Step<'_>, members: Arc<Members>) {
         let before = std::mem::replace(&mut self.fleet.members, Arc::clone(&members));
         for (node, _) in before.standings().filter(|(node, _)| !members.is_member(*node)) {
             self.forget_log(node);
@@ -75,10 +75,11 @@ impl Fabric {
 
     /// Asks a peer for its grants, unless it was asked a moment ago.
     fn ask_for_grants(&mut self, step: &mut Step<'_>, peer: NodeId) {
-        let Some(known) = self.peers.get_mut(&peer) else { return };
+        let Some(state) = self.peers.get_mut(&peer) else { return };
         // Verifying the answer takes time, so a peer must not make this node ask without a limit.
-        if known.exchange.asked.is_none_or(|at| step.now - at >= HEARTBEAT / 2) {
-            (known.exchange.waiting, known.exchange.asked) = (true, Some(step.now));
+        if state.grant_exchange.last_requested_at.is_none_or(|at| step.now - at >= HEARTBEAT / 2) {
+            (state.grant_exchange.awaits_grants, state.grant_exchange.last_requested_at) =
+                (true, Some(step.now));
             step.out.push(Output::Send(peer, Message::Membership(Membership::Want)));
         }
     }
@@ -88,7 +89,7 @@ impl Fabric {
     pub(super) fn admit(&mut self, step: &mut Step<'_>, peer: NodeId) -> Option<Role> {
         let role = self.fleet.members.role(peer);
         if role.is_none() {
-            if self.peers.get(&peer).is_some_and(|known| known.exchange.shown) {
+            if self.peers.get(&peer).is_some_and(|state| state.grant_exchange.has_sent_grants) {
                 self.refuse(step, peer, NotAdmitted::NoRole);
             } else {
                 self.ask_for_grants(step, peer);
@@ -98,51 +99,53 @@ impl Fabric {
     }
 
     /// A member's heartbeat has this digest of its grants.
-    pub(super) fn on_digest(&mut self, step: &mut Step<'_>, from: NodeId, digest: u64) {
+    pub(super) fn on_grants_digest(&mut self, step: &mut Step<'_>, from: NodeId, digest: u64) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        peer.exchange.digest = Some(digest);
+        peer.grant_exchange.digest = Some(digest);
         let own = self.fleet.members.digest();
-        if digest == own || step.now - self.fleet.asked < HEARTBEAT {
+        if digest == own || step.now - self.fleet.last_requested_at < HEARTBEAT {
             return;
         }
         // The member that was asked longest ago comes first, so that none keeps this node from
         // asking the others.
-        let differs = |peer: &super::Peer| peer.is_member() && peer.exchange.differs(own);
+        let differs = |peer: &super::Peer| peer.is_member() && peer.grant_exchange.differs(own);
         let others = self.peers.iter().filter(|(_, peer)| differs(peer));
-        let next = others.min_by_key(|(node, peer)| (peer.exchange.asked, **node));
+        let next =
+            others.min_by_key(|(node, peer)| (peer.grant_exchange.last_requested_at, **node));
         let next = next.map(|(node, _)| *node);
-        self.fleet.asked = step.now;
+        self.fleet.last_requested_at = step.now;
         self.ask_for_grants(step, next.unwrap_or(from));
     }
 
-    pub(super) fn on_membership(&mut self, step: &mut Step<'_>, from: NodeId, said: Membership) {
+    pub(super) fn on_membership(&mut self, step: &mut Step<'_>, from: NodeId, message: Membership) {
         let members = Arc::clone(&self.fleet.members);
-        let Some(Exchange { waiting, told, .. }) =
-            self.peers.get_mut(&from).map(|peer| &mut peer.exchange)
+        let Some(GrantExchange { awaits_grants, last_responded_at, .. }) =
+            self.peers.get_mut(&from).map(|peer| &mut peer.grant_exchange)
         else {
             return;
         };
-        match said {
+        match message {
             // A peer that asks too often gets no answer.
             Membership::Join(_) | Membership::Want
-                if told.is_some_and(|at| step.now - at < HEARTBEAT / 2) => {}
+                if last_responded_at.is_some_and(|at| step.now - at < HEARTBEAT / 2) => {}
             Membership::Join(token) => {
-                *told = Some(step.now);
+                *last_responded_at = Some(step.now);
                 step.out.push(Output::RedeemInvitation(from, token, members));
             }
             Membership::Want => {
-                *told = Some(step.now);
-                self.tell_grants(step, from, None);
+                *last_responded_at = Some(step.now);
+                self.send_grants(step, from, None);
             }
-            Membership::Grants(mut grants) if *waiting => {
-                *waiting = false;
+            Membership::Grants(mut grants) if *awaits_grants => {
+                *awaits_grants = false;
                 // The roles of other readers are not needed: each shows its own.
-                let both = [from, self.config.me];
-                grants
-                    .retain(|grant| grant.role != Some(Role::Reader) || both.contains(&grant.node));
+                let relevant_readers = [from, self.config.me];
+                grants.retain(|grant| {
+                    grant.role != Some(Role::Reader) || relevant_readers.contains(&grant.node)
+                });
                 step.out.push(Output::CheckGrants(from, grants, members));
             }
-            Membership::Grants(_) => self.counters.unheard += 1,
+            Membership::Grants(_) => self.counters.ignored_messages += 1,
             Membership::Refused(why) if members.is_member(from) => {
                 step.out.push(Output::AdmissionRefused(from, why));
             }
@@ -151,8 +154,8 @@ impl Fabric {
     }
 
     /// Sends a peer the grants that everybody gets, and one more if it needs that.
-    fn tell_grants(&self, step: &mut Step<'_>, to: NodeId, more: Option<Grant>) {
-        let grants = self.fleet.members.grants(self.config.me).copied().chain(more).collect();
+    fn send_grants(&self, step: &mut Step<'_>, to: NodeId, extra: Option<Grant>) {
+        let grants = self.fleet.members.grants(self.config.me).copied().chain(extra).collect();
         step.out.push(Output::Send(to, Message::Membership(Membership::Grants(grants))));
     }
 
@@ -164,19 +167,19 @@ impl Fabric {
         checked: Option<Result<Vec<Grant>, ForgedGrant>>,
     ) {
         match checked {
-            Some(Ok(news)) => {
+            Some(Ok(new_grants)) => {
                 if let Some(peer) = self.peers.get_mut(&from) {
-                    peer.exchange.shown = true;
+                    peer.grant_exchange.has_sent_grants = true;
                 }
-                self.on_grants(step, news);
+                self.merge_grants(step, new_grants);
             }
-            Some(Err(forged)) => self.disbelieve(step, from, forged.to_string()),
+            Some(Err(forged)) => self.ban(step, from, forged.to_string()),
             None => {}
         }
     }
 
     /// The invitation of a peer was looked up. The peer gets a role and all grants, or is refused.
-    pub(super) fn on_redeemed(
+    pub(super) fn on_invitation_redeemed(
         &mut self,
         step: &mut Step<'_>,
         peer: NodeId,
@@ -184,10 +187,10 @@ impl Fabric {
     ) {
         match redeemed {
             Ok(grant) => {
-                self.on_grants(step, vec![grant]);
+                self.merge_grants(step, vec![grant]);
                 // The grant of a reader is not among those that everybody gets.
-                let more = (grant.role == Some(Role::Reader)).then_some(grant);
-                self.tell_grants(step, peer, more);
+                let extra = (grant.role == Some(Role::Reader)).then_some(grant);
+                self.send_grants(step, peer, extra);
             }
             Err(why) => self.refuse(step, peer, why),
         }
@@ -201,7 +204,7 @@ impl Fabric {
 
     /// Merges grants whose signatures are valid. Ends the connections to peers whose roles they
     /// change, and forgets the logs of nodes that are no members any more.
-    pub(super) fn on_grants(&mut self, step: &mut Step<'_>, grants: Vec<Grant>) {
+    pub(super) fn merge_grants(&mut self, step: &mut Step<'_>, grants: Vec<Grant>) {
         let (me, before) = (self.config.me, Arc::clone(&self.fleet.members));
         if grants.is_empty() || !Arc::make_mut(&mut self.fleet.members).merge(me, grants) {
             return;
@@ -210,8 +213,8 @@ impl Fabric {
         for (node, _) in before.standings().filter(|(node, _)| !members.is_member(*node)) {
             self.forget_log(node);
         }
-        let changed = |(node, known): &(&NodeId, &super::Peer)| {
-            known.role().is_some_and(|role| members.role(**node) != Some(role))
+        let changed = |(node, state): &(&NodeId, &super::Peer)| {
+            state.role().is_some_and(|role| members.role(**node) != Some(role))
         };
         let changed: Vec<_> = self.peers.iter().filter(changed).map(|(node, _)| *node).collect();
         for peer in changed {
@@ -237,7 +240,7 @@ impl Fabric {
 
 /// Whether a reader may send this message. A reader only asks. Nothing that it says changes what
 /// this node knows.
-pub(super) fn may_be_read(message: &Message) -> bool {
+pub(super) fn is_allowed_from_reader(message: &Message) -> bool {
     matches!(
         message,
         Message::Hello { .. }

@@ -63,14 +63,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::ask::Failure;
+use self::ask::AskFailure;
 use self::discovery::PeerDiscovery;
 pub use self::effects::{Delivery, Disconnect, Effects, Output, perform};
 use self::flight::Flight;
 use self::followers::Followers;
 pub use self::holders::{HolderIndex, IndexStats, LogStats, Merge};
 pub use self::input::{CallerId, CallerQuestion, FlightId, Input};
-use self::learn::Learning;
+use self::learn::LogSync;
 pub use self::learn::SignatureCheck;
 use self::lease::Leases;
 use self::logs::OwnLog;
@@ -83,7 +83,7 @@ use self::placement::Placements;
 use self::relay::Relay;
 use self::retract::Retractions;
 use self::score::PeerScores;
-use self::serve::Tickets;
+use self::serve::AnnouncePermits;
 pub use self::status::Counters;
 pub use self::time::Time;
 use self::time::Timers;
@@ -141,9 +141,9 @@ impl Config {
 #[derive(Debug, Clone, Copy)]
 enum Timer {
     /// The regular work of every second. It begins to send heartbeats.
-    Heartbeat,
+    Tick,
     /// The next portion of these heartbeats, if there are many peers.
-    Heartbeats,
+    HeartbeatBatch,
     /// New entries of this node's log are announced.
     Announce,
     /// A caller stops waiting.
@@ -161,7 +161,7 @@ enum Timer {
     /// `overlay`.
     Graft(NodeId),
     /// Answers that were not durable yet are looked up again; see `followers`.
-    RepeatLookUps,
+    RetryLookups,
 }
 
 /// The state machine; see the module's front page.
@@ -171,37 +171,37 @@ pub struct Fabric {
     /// Connected peers.
     peers: BTreeMap<NodeId, Peer>,
     fleet: Fleet,
-    /// How often [`Timer::Heartbeat`] has fired.
-    beats: u64,
+    /// How often [`Timer::Tick`] has fired.
+    ticks: u64,
     /// Peers that still get a heartbeat this second, and how many of them at a time.
-    owed: VecDeque<NodeId>,
-    portion: usize,
+    heartbeats_due: VecDeque<NodeId>,
+    heartbeat_batch_size: usize,
     /// Peers that sent something invalid, and until when their connections are refused.
-    shunned: BTreeMap<NodeId, Time>,
+    banned_until: BTreeMap<NodeId, Time>,
     holders: HolderIndex,
     own_log: OwnLog,
-    learning: Learning,
+    log_sync: LogSync,
     relay: Relay,
     scores: PeerScores,
     discovery: PeerDiscovery,
     placements: Placements,
     leases: Leases,
     followers: Followers,
-    tickets: Tickets,
+    announce_permits: AnnouncePermits,
     retractions: Retractions,
     observations: Observations,
     flights: BTreeMap<FlightId, Box<Flight>>,
     /// By question, and by whose answers the callers accept. Invariant: has exactly the flights
     /// that callers may join.
-    by_id: BTreeMap<(ContentId, Accept), FlightId>,
+    joinable_flights: BTreeMap<(ContentId, Accept), FlightId>,
     /// Invariant: has exactly the waiters of all flights.
-    jobs: BTreeMap<CallerId, FlightId>,
+    flight_of_caller: BTreeMap<CallerId, FlightId>,
     /// Invariant: has exactly the open asks of all flights: for answers, chunks, assembled replies,
     /// placed evaluations and leases.
-    asks: BTreeMap<AskId, FlightId>,
+    flight_of_ask: BTreeMap<AskId, FlightId>,
     timers: Timers<Timer>,
     /// When the driver was last asked to wake the fabric.
-    woken_at: Option<Time>,
+    requested_wake: Option<Time>,
     next_id: u64,
     counters: Counters,
 }
@@ -217,33 +217,33 @@ impl Fabric {
     #[must_use]
     pub fn new(config: Config) -> Self {
         let mut timers = Timers::default();
-        timers.set(Time::default() + HEARTBEAT, Timer::Heartbeat);
+        timers.set(Time::default() + HEARTBEAT, Timer::Tick);
         Self {
             own_log: OwnLog::new(&config),
-            learning: Learning::default(),
+            log_sync: LogSync::default(),
             relay: Relay::default(),
             scores: PeerScores::default(),
             discovery: PeerDiscovery::new(config.bootstrap.iter().copied()),
             placements: Placements::default(),
             leases: Leases::default(),
             followers: Followers::default(),
-            tickets: Tickets::default(),
+            announce_permits: AnnouncePermits::default(),
             retractions: Retractions::default(),
             observations: Observations::default(),
             peers: BTreeMap::new(),
             fleet: Fleet::new(Arc::clone(&config.members)),
-            beats: 0,
-            owed: VecDeque::new(),
-            portion: 0,
-            shunned: BTreeMap::new(),
+            ticks: 0,
+            heartbeats_due: VecDeque::new(),
+            heartbeat_batch_size: 0,
+            banned_until: BTreeMap::new(),
             holders: HolderIndex::new(config.index_bytes),
             config,
             flights: BTreeMap::new(),
-            by_id: BTreeMap::new(),
-            jobs: BTreeMap::new(),
-            asks: BTreeMap::new(),
+            joinable_flights: BTreeMap::new(),
+            flight_of_caller: BTreeMap::new(),
+            flight_of_ask: BTreeMap::new(),
             timers,
-            woken_at: None,
+            requested_wake: None,
             next_id: 0,
             counters: Counters::default(),
         }
@@ -257,8 +257,8 @@ impl Fabric {
         self.fire_due(step);
         // Ask for the next wake-up, unless the driver knows that time already.
         let next = self.timers.next_at();
-        if next != self.woken_at || step.now >= self.woken_at.unwrap_or_default() {
-            self.woken_at = next;
+        if next != self.requested_wake || step.now >= self.requested_wake.unwrap_or_default() {
+            self.requested_wake = next;
             step.out.extend(next.map(Output::WakeAt));
         }
         self.assert_invariants();
@@ -274,12 +274,14 @@ impl Fabric {
             Input::Listening(address) => self.discovery.on_listening(address),
             Input::NotListening(address) => self.discovery.on_not_listening(address),
             Input::Message(from, message) => self.on_message(step, from, message),
-            Input::MalformedMessage(from, what) => {
-                self.end_connection(step, from, Disconnect::MalformedMessage(what))
+            Input::MalformedMessage(from, error) => {
+                self.end_connection(step, from, Disconnect::MalformedMessage(error))
             }
             Input::Computed(flight, result) => self.on_computed(step, flight, result),
             Input::Recorded(flight, recorded) => self.on_recorded(step, flight, recorded),
-            Input::AnswerChecked(from, ask, result) => self.on_checked(step, from, ask, result),
+            Input::AnswerChecked(from, ask, result) => {
+                self.on_answer_checked(step, from, ask, result)
+            }
             Input::AnnouncementChecked(from, announcement, verdict, differing) => {
                 self.fetch_answers(step, announcement.author(), differing);
                 if let SignatureCheck::Valid(_) = verdict {
@@ -287,57 +289,63 @@ impl Fabric {
                 }
                 self.on_announcement_checked(step, from, announcement, verdict);
             }
-            Input::ManifestChecked(from, manifest, holds) => {
-                self.on_manifest_checked(step, from, manifest, holds);
+            Input::ManifestChecked(from, manifest, is_valid) => {
+                self.on_manifest_checked(step, from, manifest, is_valid);
             }
             Input::SegmentChecked(from, ask, checked) => {
                 self.on_segment_checked(step, from, ask, checked);
             }
-            Input::FoundAnswer(to, ask, found) => self.on_found(step, to, ask, found),
+            Input::FoundAnswer(to, ask, found) => self.on_found_answer(step, to, ask, found),
             Input::FoundChunk(to, ask, bytes) => self.on_found_chunk(step, to, ask, bytes),
             Input::FoundSegment(to, ask, bytes) => self.on_found_segment(step, to, ask, bytes),
-            Input::JoinedFleet(members) => self.on_fleet(step, members),
-            Input::InvitationRedeemed(peer, redeemed) => self.on_redeemed(step, peer, redeemed),
-            Input::GrantIssued(grant) => self.on_grants(step, vec![grant]),
+            Input::JoinedFleet(members) => self.on_joined_fleet(step, members),
+            Input::InvitationRedeemed(peer, redeemed) => {
+                self.on_invitation_redeemed(step, peer, redeemed)
+            }
+            Input::GrantIssued(grant) => self.merge_grants(step, vec![grant]),
             Input::GrantsChecked(from, checked) => self.on_grants_checked(step, from, checked),
             Input::TooBusyToServe(to, ask) => {
-                self.served(step, to, ask, Message::Busy { ask });
+                self.finish_serving(step, to, ask, Message::Busy { ask });
             }
-            Input::AnnouncementBuilt(announcement) => self.on_log_read(step, announcement),
-            Input::ManifestBuilt(manifest) => self.on_described(step, manifest),
+            Input::AnnouncementBuilt(announcement) => {
+                self.on_announcement_built(step, announcement)
+            }
+            Input::ManifestBuilt(manifest) => self.on_manifest_built(step, manifest),
             Input::Durable(entries) => {
                 self.on_dropped(entries.start);
                 self.on_durable(step, entries.end);
             }
             Input::Retracted(answers) => self.on_retracted(step, answers),
-            Input::DeviceClasses(classes) => self.on_own_offer(step, classes),
-            Input::LoadedForPlacement(flight, work) => self.on_work_loaded(step, flight, work),
-            Input::ComputedForPeer(work, result) => self.on_work_done(step, work, result),
+            Input::DeviceClasses(classes) => self.on_device_classes(step, classes),
+            Input::LoadedForPlacement(flight, work) => {
+                self.on_loaded_for_placement(step, flight, work)
+            }
+            Input::ComputedForPeer(work, result) => self.on_computed_for_peer(step, work, result),
             // An early wake-up does no harm: `handle` asks for another one.
-            Input::Wake => self.woken_at = None,
+            Input::Wake => self.requested_wake = None,
         }
     }
 
     fn fire_due(&mut self, step: &mut Step<'_>) {
         while let Some(timer) = self.timers.pop_due(step.now) {
             match timer {
-                Timer::Heartbeat => self.on_heartbeat(step),
-                Timer::Heartbeats => self.on_heartbeats(step),
-                Timer::Announce => self.on_announce(step),
+                Timer::Tick => self.on_tick(step),
+                Timer::HeartbeatBatch => self.send_heartbeat_batch(step),
+                Timer::Announce => self.on_announce_due(step),
                 Timer::Deadline(caller) => self.on_deadline(step, caller),
                 Timer::LocalFallback(flight) => self.on_fallback_due(step, flight),
                 Timer::Hedge(flight) => self.on_hedge(step, flight),
-                Timer::Claim(flight) => self.on_claim_due(step, flight),
-                Timer::AskTimeout(ask) => self.on_ask_due(step, ask),
-                Timer::Transfer(flight) => self.on_transfer_due(step, flight),
+                Timer::Claim(flight) => self.on_claim_timeout(step, flight),
+                Timer::AskTimeout(ask) => self.on_ask_timeout(step, ask),
+                Timer::Transfer(flight) => self.on_transfer_check(step, flight),
                 Timer::Graft(author) => self.on_graft_due(step, author),
-                Timer::RepeatLookUps => self.repeat_look_ups(step),
+                Timer::RetryLookups => self.retry_lookups(step),
             }
         }
     }
 
     fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
-        if !self.hear(step, from, &message) {
+        if !self.accept_message(step, from, &message) {
             return;
         }
         match message {
@@ -346,16 +354,16 @@ impl Fabric {
             }
             Message::Heartbeat { epoch, length, floor, rows, nonce, pace, members } => {
                 let own = Row { node: from, epoch, length };
-                self.on_pace(step, from, nonce, pace, &rows);
+                self.acknowledge_heartbeat(step, from, nonce, pace, &rows);
                 if !self.is_connected_member(from) {
                     return;
                 }
-                self.on_digest(step, from, members);
-                self.on_heads(step, from, own, floor, &rows);
+                self.on_grants_digest(step, from, members);
+                self.on_log_lengths(step, from, own, floor, &rows);
             }
             Message::Pong { nonce } => self.on_pong(step, from, nonce),
             Message::Pull { node, from: position } => self.on_pull(step, from, node, position),
-            Message::GetManifest => self.describe_to(step, from),
+            Message::GetManifest => self.send_manifest(step, from),
             Message::Announce(announcement) => self.on_announcement(step, from, announcement),
             Message::Manifest(manifest) => self.on_manifest(step, from, manifest),
             Message::GetSegment { ask, node, number, end, digest } => {
@@ -373,8 +381,8 @@ impl Fabric {
             Message::Held { ask, evidence, payloads, announce } => {
                 self.on_held(step, from, ask, (evidence, announce), payloads);
             }
-            Message::NotHeld { ask } => self.on_refused(step, from, ask, Failure::NotHeld),
-            Message::Busy { ask } => self.on_refused(step, from, ask, Failure::Busy),
+            Message::NotHeld { ask } => self.on_refused(step, from, ask, AskFailure::NotHeld),
+            Message::Busy { ask } => self.on_refused(step, from, ask, AskFailure::Busy),
             Message::Chunk { ask, bytes } => self.on_chunk(step, from, ask, bytes, Vec::new()),
             Message::ProvenChunk { ask, bytes, siblings } => {
                 self.on_chunk(step, from, ask, bytes, siblings);
@@ -382,25 +390,28 @@ impl Fabric {
             Message::Leaves { ask, proof } => self.on_leaves(step, from, ask, proof),
             Message::Leaf { ask, number, bytes } => self.on_leaf(step, from, ask, number, bytes),
             Message::Cancel { ask } => self.on_cancel(step, from, ask),
-            Message::Addresses(mut told) => {
+            Message::Addresses(mut addresses) => {
                 if !self.is_connected_member(from) {
                     // The peer is a reader, which nobody asks. So its addresses are not needed.
-                    told = Addresses { wants_peers: told.wants_peers, ..Addresses::default() };
+                    addresses =
+                        Addresses { wants_peers: addresses.wants_peers, ..Addresses::default() };
                 }
                 if !self.wants_peers() {
                     // Only needed addresses are kept. One of this node's own id shows that another
                     // machine uses the same key.
                     let me = self.config.me;
-                    told.others.retain(|(it, _)| *it == me || self.discovery.is_sought(*it));
+                    addresses
+                        .others
+                        .retain(|(it, _)| *it == me || self.discovery.is_searching_for(*it));
                 }
-                self.discovery.on_addresses(from, told, step.now, step.out);
+                self.discovery.on_addresses(from, addresses, step.now, step.out);
             }
             Message::WhereIs { node } => {
                 self.discovery.on_where_is(from, node, step.now, step.out);
             }
-            Message::Placement(said) => self.on_placement(step, from, said),
-            Message::Membership(said) => self.on_membership(step, from, said),
-            Message::Lease(said) => self.on_lease(step, from, said),
+            Message::Placement(message) => self.on_placement(step, from, message),
+            Message::Membership(message) => self.on_membership(step, from, message),
+            Message::Lease(message) => self.on_lease(step, from, message),
             Message::Retracted(answers) => step.out.push(Output::ApplyRetractions(from, answers)),
         }
     }
@@ -415,12 +426,12 @@ impl Fabric {
     /// assertions.
     fn assert_invariants(&self) {
         debug_assert!(
-            self.by_id
+            self.joinable_flights
                 .iter()
                 .all(|((id, _), flight)| self.flights.get(flight).is_some_and(|f| f.id == *id))
         );
         debug_assert_eq!(
-            self.jobs.len(),
+            self.flight_of_caller.len(),
             self.flights.values().map(|flight| flight.waiters.len()).sum::<usize>()
         );
         debug_assert!(
@@ -429,14 +440,14 @@ impl Fabric {
                 .all(|flight| !flight.waiters.is_empty() || flight.outlives_callers()),
             "a flight without waiters"
         );
-        debug_assert!(self.learning.is_consistent(), "asks for segments and their fetches differ");
+        debug_assert!(self.log_sync.is_consistent(), "asks for segments and their fetches differ");
         debug_assert!(
             self.flights.values().all(|flight| flight.is_consistent()),
             "a leaf is in two places, or in none"
         );
         debug_assert_eq!(
-            self.asks.len(),
-            self.flights.values().map(|flight| flight.asks_in_flight()).sum::<usize>()
+            self.flight_of_ask.len(),
+            self.flights.values().map(|flight| flight.open_ask_count()).sum::<usize>()
         );
     }
 }

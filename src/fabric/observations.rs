@@ -127,7 +127,7 @@ impl Fabric {
     }
 
     /// Repeats fetches that brought no answer. Called with every heartbeat.
-    pub(super) fn retry_fetches(&mut self, step: &mut Step<'_>) {
+    pub(super) fn retry_observation_fetches(&mut self, step: &mut Step<'_>) {
         self.observations.to_fetch.retain(|_, tries| *tries < OBSERVATION_FETCH_ATTEMPTS);
         let is_connected = |(_, member): &&(ContentId, NodeId)| self.is_connected_member(*member);
         let next =
@@ -141,28 +141,28 @@ impl Fabric {
     fn try_fetch(&mut self, step: &mut Step<'_>, id: ContentId, from: NodeId) {
         let is_asked = |flight: &Flight| {
             flight.id == id
-                && (flight.asks.values().any(|asking| asking.peer == from)
-                    || flight.transfer().is_some_and(|transfer| transfer.lead == from))
+                && (flight.asks.values().any(|open_ask| open_ask.peer == from)
+                    || flight.transfer().is_some_and(|transfer| transfer.primary == from))
         };
         if !self.is_connected_member(from) || self.flights.values().any(|flight| is_asked(flight)) {
             return;
         }
         *self.observations.to_fetch.entry((id, from)).or_default() += 1;
-        let (flight_id, caller) = (FlightId(self.fresh_id()), self.fresh_job_id());
+        let (flight_id, caller) = (FlightId(self.fresh_id()), self.fresh_internal_caller_id());
         let mut flight = Flight::new(id, Accept::Members);
         flight.waiters.insert(caller, Waiter::placeholder());
         // In this state holders are not looked up any more, so only `from` is asked. Nothing is
         // computed, because no caller waits.
         (flight.fetch, flight.candidates) = (Fetch::FallbackAllowed, [from].into());
         self.flights.insert(flight_id, Box::new(flight));
-        self.jobs.insert(caller, flight_id);
-        self.ask_next(step, flight_id);
-        self.settle(step, flight_id);
+        self.flight_of_caller.insert(caller, flight_id);
+        self.ask_next_candidate(step, flight_id);
+        self.advance_flight(step, flight_id);
     }
 
     /// A new id for a waiter that is no caller of the driver. These ids count down from the highest
     /// number, because the driver's count up from zero.
-    pub(super) fn fresh_job_id(&mut self) -> CallerId {
+    pub(super) fn fresh_internal_caller_id(&mut self) -> CallerId {
         CallerId(u64::MAX - self.fresh_id())
     }
 }

@@ -29,50 +29,50 @@ use crate::message::{Announcement, LogItem, Manifest, Message, Row};
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Link {
     /// This node chose the peer as a neighbour.
-    chosen: bool,
+    chosen_by_us: bool,
     /// The peer chose this node.
-    chose_me: bool,
+    chosen_by_peer: bool,
     /// The link carries only rows, no announcements.
     lazy: bool,
     /// The peer has confirmed this node's rows up to this version. [`super::relay::Relay`] counts
     /// the changes of all rows; the version is the number of the last one.
-    told: u64,
+    acked_version: u64,
     /// The peer's bit in [`super::relay::Relay`], which has a bit mask for each log: the neighbours
     /// that know its newest entries. Invariant: 0 while the link is off.
     bit: u64,
     /// The peer's current epoch, once neighbours can learn about it from this node.
-    described: Option<EpochId>,
+    cached_epoch: Option<EpochId>,
 }
 
 impl Link {
-    pub(super) fn is_on(self) -> bool {
-        self.chosen || self.chose_me
+    pub(super) fn is_neighbour(self) -> bool {
+        self.chosen_by_us || self.chosen_by_peer
     }
 }
 
 impl Fabric {
     /// Whether announcements go over the overlay instead of to all peers.
-    pub(super) fn is_overlay(&self) -> bool {
+    pub(super) fn uses_overlay(&self) -> bool {
         self.peers.len() > self.config.mesh_peers
     }
 
     /// Sends new entries to others: those of this node (`from` is `None`), or those of another node
     /// that the peer `from` has sent. `row` says to which log they belong and where they end.
-    pub(super) fn spread(
+    pub(super) fn broadcast(
         &mut self,
         step: &mut Step<'_>,
         from: Option<NodeId>,
         row: Row,
         announcement: Arc<Announcement>,
     ) {
-        if !self.is_overlay() {
+        if !self.uses_overlay() {
             if from.is_none() {
                 // Readers, which have a role but are no members, get them, too.
-                let greeted = self.peers.iter().filter(|(_, peer)| peer.role().is_some());
-                let greeted: Vec<_> = greeted.map(|(node, _)| *node).collect();
-                self.counters.batches += greeted.len() as u64;
-                for peer in greeted {
-                    self.note_informed(step.now, peer);
+                let admitted = self.peers.iter().filter(|(_, peer)| peer.role().is_some());
+                let admitted: Vec<_> = admitted.map(|(node, _)| *node).collect();
+                self.counters.batches += admitted.len() as u64;
+                for peer in admitted {
+                    self.note_announced_to(step.now, peer);
                     step.out.push(Output::Send(peer, Message::Announce(Arc::clone(&announcement))));
                 }
             }
@@ -80,13 +80,13 @@ impl Fabric {
         }
         if let Some(from) = from {
             self.note_peer_has(from, &row);
-            if let Some(due) = self.relay.came(&row, step.now) {
+            if let Some(due) = self.relay.note_arrival(&row, step.now) {
                 self.timers.clear(due);
             }
         }
-        if self.is_worth_telling(&announcement) {
+        if self.log_has_facts(&announcement) {
             self.relay.note_change(&row);
-            for (peer, link) in self.links(from, &row) {
+            for (peer, link) in self.neighbours_lacking(from, &row) {
                 let message = if link.lazy {
                     Message::Have { rows: vec![row] }
                 } else {
@@ -98,13 +98,13 @@ impl Fabric {
         }
         if from.is_some() {
             // Neighbours may ask this node for it.
-            self.relay.keep_batch(announcement);
+            self.relay.insert_announcement(announcement);
         }
     }
 
     /// Whether the log has facts up to the end of this announcement. A log without facts need not
     /// be followed: whoever receives its first fact asks for the entries before it.
-    fn is_worth_telling(&self, announcement: &Announcement) -> bool {
+    fn log_has_facts(&self, announcement: &Announcement) -> bool {
         let author = announcement.author();
         let before = if author == self.config.me {
             self.own_log.has_facts
@@ -122,11 +122,11 @@ impl Fabric {
         row: Option<Row>,
         manifest: Arc<Manifest>,
     ) {
-        let Some(row) = row.filter(|_| self.is_overlay()) else { return };
+        let Some(row) = row.filter(|_| self.uses_overlay()) else { return };
         // Only logs with facts are forwarded.
         if manifest.segment_names().any(|name| name.facts > 0) {
             self.relay.note_change(&row);
-            for (peer, link) in self.links(Some(from), &row) {
+            for (peer, link) in self.neighbours_lacking(Some(from), &row) {
                 let message = if link.lazy || manifest.segments.len() > PUSHED_SEGMENTS {
                     Message::Have { rows: vec![row] }
                 } else {
@@ -135,13 +135,13 @@ impl Fabric {
                 step.out.push(Output::Send(peer, message));
             }
         }
-        self.relay.keep_manifest(manifest);
+        self.relay.insert_manifest(manifest);
     }
 
     /// Keeps a segment of another node's log for neighbours that ask for it.
     pub(super) fn relay_segment(&mut self, name: Digest, bytes: Bytes) {
-        if self.is_overlay() {
-            self.relay.keep_segment(name, bytes);
+        if self.uses_overlay() {
+            self.relay.insert_segment(name, bytes);
         }
     }
 
@@ -152,7 +152,7 @@ impl Fabric {
         except: &BTreeSet<NodeId>,
     ) -> Option<NodeId> {
         let on = |(node, peer): (&NodeId, &super::Peer)| {
-            (peer.is_member() && peer.link.is_on()).then_some(*node)
+            (peer.is_member() && peer.link.is_neighbour()).then_some(*node)
         };
         let later = self.peers.range((Bound::Excluded(after), Bound::Unbounded)).filter_map(on);
         later.chain(self.peers.range(..=after).filter_map(on)).find(|node| !except.contains(node))
@@ -160,14 +160,14 @@ impl Fabric {
 
     /// The number of neighbours.
     pub(super) fn neighbour_count(&self) -> usize {
-        self.peers.values().filter(|peer| peer.is_member() && peer.link.is_on()).count()
+        self.peers.values().filter(|peer| peer.is_member() && peer.link.is_neighbour()).count()
     }
 
     /// The links to all neighbours that may not know this row yet. `from` is the peer that sent it.
-    fn links(&self, from: Option<NodeId>, row: &Row) -> Vec<(NodeId, Link)> {
-        let on = self.peers.iter().filter(|(_, peer)| peer.is_member() && peer.link.is_on());
+    fn neighbours_lacking(&self, from: Option<NodeId>, row: &Row) -> Vec<(NodeId, Link)> {
+        let on = self.peers.iter().filter(|(_, peer)| peer.is_member() && peer.link.is_neighbour());
         let needs = |node: NodeId, bit: u64| {
-            node != row.node && Some(node) != from && !self.relay.has(bit, row)
+            node != row.node && Some(node) != from && !self.relay.neighbour_has(bit, row)
         };
         on.filter(|(node, peer)| needs(**node, peer.link.bit))
             .map(|(node, peer)| (*node, peer.link))
@@ -177,87 +177,91 @@ impl Fabric {
     /// Notes that a peer has a log up to this length. Returns whether this node has as much.
     pub(super) fn note_peer_has(&mut self, peer: NodeId, row: &Row) -> bool {
         let bit = self.peers.get(&peer).map_or(0, |peer| peer.link.bit);
-        self.relay.make_room(&self.fleet.members);
-        self.relay.shown(bit, row)
+        self.relay.evict_non_members(&self.fleet.members);
+        self.relay.note_neighbour_has(bit, row)
     }
 
     /// Gives a neighbour a bit, and takes it back when the link is off.
-    fn settle_bit(&mut self, peer: NodeId) {
+    fn update_neighbour_bit(&mut self, peer: NodeId) {
         let Some(Peer { link, .. }) = self.peers.get_mut(&peer) else { return };
-        if link.is_on() && link.bit == 0 {
-            link.bit = self.relay.take_bit();
-        } else if !link.is_on() && link.bit != 0 {
-            self.relay.give_back_bit(std::mem::take(&mut link.bit));
+        if link.is_neighbour() && link.bit == 0 {
+            link.bit = self.relay.allocate_bit();
+        } else if !link.is_neighbour() && link.bit != 0 {
+            self.relay.free_bit(std::mem::take(&mut link.bit));
         }
     }
 
     /// Forgets which entries a peer has shown to know, because it is gone.
     pub(super) fn forget_link(&mut self, link: Link) {
         if link.bit != 0 {
-            self.relay.give_back_bit(link.bit);
+            self.relay.free_bit(link.bit);
         }
     }
 
     /// Chooses the neighbours: the live peers with the lowest rank. The rank differs for each node.
-    pub(super) fn choose_links(&mut self, step: &mut Step<'_>) {
+    pub(super) fn choose_neighbours(&mut self, step: &mut Step<'_>) {
         let me = self.config.me;
-        let is_overlay = self.is_overlay();
-        let is_fit = |peer: &NodeId| is_overlay && !self.is_suspect(step.now, *peer);
-        let mut chosen: Vec<_> = self.live_peers().filter(is_fit).collect();
+        let uses_overlay = self.uses_overlay();
+        let is_eligible = |peer: &NodeId| uses_overlay && !self.is_suspect(step.now, *peer);
+        let mut chosen: Vec<_> = self.live_peers().filter(is_eligible).collect();
         chosen.sort_by_cached_key(|peer| link_rank(me, *peer));
         chosen.truncate(LINKS_CHOSEN);
         let mut changed = Vec::new();
         for (node, peer) in &mut self.peers {
             let on = chosen.contains(node);
-            if peer.is_member() && peer.link.chosen != on {
-                peer.link.chosen = on;
+            if peer.is_member() && peer.link.chosen_by_us != on {
+                peer.link.chosen_by_us = on;
                 peer.link.lazy = false;
                 step.out.push(Output::Send(*node, Message::Link { on }));
                 changed.push(*node);
             }
         }
         for node in changed {
-            self.settle_bit(node);
+            self.update_neighbour_bit(node);
         }
     }
 
     /// Asks a peer for its manifest if this node could not tell neighbours about the peer's epoch.
     /// The manifest that follows a hello may have been lost.
-    pub(super) fn describe_if_unknown(
+    pub(super) fn request_manifest_if_missing(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
         epoch: EpochId,
     ) {
-        let overlay = self.is_overlay();
-        let Some(peer) =
-            self.peers.get_mut(&from).filter(|peer| overlay && peer.link.described != Some(epoch))
+        let overlay = self.uses_overlay();
+        let Some(peer) = self
+            .peers
+            .get_mut(&from)
+            .filter(|peer| overlay && peer.link.cached_epoch != Some(epoch))
         else {
             return;
         };
         if self.relay.lacks_epoch(from, epoch) {
             step.out.push(Output::Send(from, Message::GetManifest));
         } else {
-            peer.link.described = Some(epoch);
+            peer.link.cached_epoch = Some(epoch);
         }
     }
 
     /// A peer chose this node as a neighbour, or does so no longer.
     pub(super) fn on_link(&mut self, step: &mut Step<'_>, from: NodeId, on: bool) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        peer.link.chose_me = on;
+        peer.link.chosen_by_peer = on;
         peer.link.lazy = false;
-        self.settle_bit(from);
+        self.update_neighbour_bit(from);
         if on {
-            self.describe_to(step, from);
+            self.send_manifest(step, from);
         }
     }
 
     /// Makes a link lazy because it delivered something twice.
     pub(super) fn on_duplicate(&mut self, step: &mut Step<'_>, from: NodeId) {
-        let overlay = self.is_overlay();
-        if let Some(peer) =
-            self.peers.get_mut(&from).filter(|peer| overlay && peer.link.is_on() && !peer.link.lazy)
+        let overlay = self.uses_overlay();
+        if let Some(peer) = self
+            .peers
+            .get_mut(&from)
+            .filter(|peer| overlay && peer.link.is_neighbour() && !peer.link.lazy)
         {
             peer.link.lazy = true;
             step.out.push(Output::Send(from, Message::Prune));
@@ -290,11 +294,11 @@ impl Fabric {
     pub(super) fn on_have(&mut self, step: &mut Step<'_>, from: NodeId, rows: &[Row]) {
         for row in rows {
             if !self.note_peer_has(from, row)
-                && self.is_news(row)
-                && !self.relay.waits_for(row.node)
+                && self.has_unknown_entries(row)
+                && !self.relay.is_waiting_or_full(row.node)
             {
-                self.note_length(row.node, row.length);
-                let wait = self.relay.patience(self.round_trip(from).unwrap_or(INITIAL_RTT));
+                self.note_reported_length(row.node, row.length);
+                let wait = self.relay.timeout(self.round_trip(from).unwrap_or(INITIAL_RTT));
                 let due = self.timers.set(step.now + wait, Timer::Graft(row.node));
                 self.relay.wait_for(row, from, step.now, due);
             }
@@ -303,13 +307,13 @@ impl Fabric {
 
     /// The entries did not arrive: asks the peer that told of them first.
     pub(super) fn on_graft_due(&mut self, step: &mut Step<'_>, author: NodeId) {
-        let Some(missing) = self.relay.give_up_waiting(author) else { return };
+        let Some(missing) = self.relay.stop_waiting(author) else { return };
         let known = self.holders.known_length(author);
-        if self.learning.reported_length(author) > known && self.is_connected_member(missing.via) {
+        if self.log_sync.reported_length(author) > known && self.is_connected_member(missing.via) {
             if let Some(peer) = self.peers.get_mut(&missing.via) {
                 peer.link.lazy = false;
             }
-            self.relay.was_impatient(&missing, step.now);
+            self.relay.note_timeout(&missing, step.now);
             self.counters.grafts += 1;
             step.out.push(Output::Send(missing.via, Message::Graft { node: author, from: known }));
         }
@@ -319,37 +323,37 @@ impl Fabric {
     /// itself. Also returns the version up to which its answer confirms them.
     pub(super) fn rows_for(&mut self, to: NodeId) -> (Vec<Row>, u64) {
         let link = self.peers.get(&to).map(|peer| peer.link).unwrap_or_default();
-        if !self.is_overlay() || !link.is_on() {
-            return (Vec::new(), link.told);
+        if !self.uses_overlay() || !link.is_neighbour() {
+            return (Vec::new(), link.acked_version);
         }
-        let (mut rows, mut version) = (Vec::new(), link.told);
-        for (changed, node) in self.relay.changes_after(link.told).take(MAX_ROWS) {
+        let (mut rows, mut version) = (Vec::new(), link.acked_version);
+        for (changed, node) in self.relay.changes_after(link.acked_version).take(MAX_ROWS) {
             version = changed;
-            let row = self.holders.newest(node).map(|(epoch, length)| Row {
+            let row = self.holders.epoch_and_length(node).map(|(epoch, length)| Row {
                 node,
                 epoch: epoch.epoch,
                 length,
             });
-            rows.extend(row.filter(|row| node != to && !self.relay.has(link.bit, row)));
+            rows.extend(row.filter(|row| node != to && !self.relay.neighbour_has(link.bit, row)));
         }
         if rows.is_empty() {
-            self.rows_confirmed(to, version);
+            self.note_rows_acked(to, version);
         }
         (rows, version)
     }
 
     /// A neighbour has got all rows up to this version.
-    pub(super) fn rows_confirmed(&mut self, by: NodeId, version: u64) {
+    pub(super) fn note_rows_acked(&mut self, by: NodeId, version: u64) {
         if let Some(peer) = self.peers.get_mut(&by) {
-            peer.link.told = peer.link.told.max(version);
+            peer.link.acked_version = peer.link.acked_version.max(version);
         }
     }
 
     /// Rows in a neighbour's heartbeat: entries that are missing here are requested at once.
     pub(super) fn on_rows(&mut self, step: &mut Step<'_>, from: NodeId, rows: &[Row]) {
         for row in rows.iter().filter(|row| row.node != from) {
-            if !self.note_peer_has(from, row) && self.is_news(row) {
-                self.note_length(row.node, row.length);
+            if !self.note_peer_has(from, row) && self.has_unknown_entries(row) {
+                self.note_reported_length(row.node, row.length);
                 self.pull(step, row.node, from);
             }
         }

@@ -16,30 +16,30 @@ impl Fabric {
     /// node that waits for many answers at the same time waits longer for each. That does not pay
     /// if the program is quick. An observation may cost money or minutes, so a peer that has it is
     /// waited for as long as the callers allow.
-    pub(super) fn patience(&self, peer: NodeId, flight: FlightId) -> Duration {
+    pub(super) fn peer_timeout(&self, peer: NodeId, flight: FlightId) -> Duration {
         let waiters = || self.flights.get(&flight).into_iter().flat_map(|it| it.waiters.values());
         let request = waiters().find_map(|waiter| waiter.request.as_ref()).map(|it| &it.request);
-        let repeatable = request.is_none_or(|request| request.class.is_reproducible());
-        let usual = self.fallback_delay(peer, repeatable);
-        let Some(request) = request else { return usual };
-        if !repeatable && self.config.fallback_delay.is_none() {
-            return self.longest_wait(flight).max(usual);
+        let is_reproducible = request.is_none_or(|request| request.class.is_reproducible());
+        let base = self.fallback_delay(peer, is_reproducible);
+        let Some(request) = request else { return base };
+        if !is_reproducible && self.config.fallback_delay.is_none() {
+            return self.max_peer_timeout(flight).max(base);
         }
-        if self.cost(&request.program).is_some_and(|cost| cost < usual) {
-            return usual;
+        if self.run_time_estimate(&request.program).is_some_and(|run_time| run_time < base) {
+            return base;
         }
-        let asks = self.asks.len();
+        let asks = self.flight_of_ask.len();
         let factor = if asks > ASK_BACKLOG_THRESHOLD {
             u32::try_from(asks / 2).unwrap_or(u32::MAX)
         } else {
             1
         };
-        usual.saturating_mul(factor).min(self.longest_wait(flight).max(usual))
+        base.saturating_mul(factor).min(self.max_peer_timeout(flight).max(base))
     }
 
     /// The longest time to wait for any peer: an eighth of the shortest time limit of a caller, and
     /// at most [`OWNER_TIMEOUT`].
-    pub(super) fn longest_wait(&self, flight: FlightId) -> Duration {
+    pub(super) fn max_peer_timeout(&self, flight: FlightId) -> Duration {
         let waiters = self.flights.get(&flight).into_iter().flat_map(|it| it.waiters.values());
         let deadlines = waiters.filter_map(|waiter| waiter.deadline);
         let shortest = deadlines.map(|(_, timeout)| timeout / 8).min();
@@ -48,7 +48,7 @@ impl Fabric {
 
     /// Notes that a peer answered an ask. `sent_at` is when the ask was sent, if the peer had to
     /// look something up for it.
-    pub(super) fn note_answered(&mut self, now: Time, peer: NodeId, sent_at: Option<Time>) {
+    pub(super) fn note_response(&mut self, now: Time, peer: NodeId, sent_at: Option<Time>) {
         if let Some(peer) = self.peers.get_mut(&peer) {
             peer.answered = (now, peer.answered.1.max(sent_at.unwrap_or_default()));
         }
@@ -57,34 +57,34 @@ impl Fabric {
     /// Until when to wait for the answer to an ask. A peer that has much to do answers older asks
     /// first, so the wait begins anew with each of its answers. If the peer has answered an ask
     /// that was sent much later, this one is lost, and the wait does not begin anew.
-    pub(super) fn wait_until(&self, peer: NodeId, sent_at: Time, patience: Duration) -> Time {
+    pub(super) fn response_deadline(&self, peer: NodeId, sent_at: Time, timeout: Duration) -> Time {
         let answered = self.peers.get(&peer).map(|peer| peer.answered);
-        let in_order = answered.filter(|(_, youngest)| *youngest <= sent_at + patience);
-        in_order.map_or(sent_at, |(at, _)| at.max(sent_at)) + patience
+        let in_order = answered.filter(|(_, youngest)| *youngest <= sent_at + timeout);
+        in_order.map_or(sent_at, |(at, _)| at.max(sent_at)) + timeout
     }
 
     /// How long a program takes, as far as this node knows.
-    pub(super) fn cost(&self, program: &Program) -> Option<Duration> {
+    pub(super) fn run_time_estimate(&self, program: &Program) -> Option<Duration> {
         self.leases.costs.get(&program_key(program)).copied()
     }
 
     /// Notes how long a program took.
-    pub(super) fn note_cost(&mut self, program: &Program, took: Duration) {
+    pub(super) fn note_run_time(&mut self, program: &Program, took: Duration) {
         let key = program_key(program);
-        let before = self.leases.costs.get(&key).copied();
-        if before.is_none() && self.leases.costs.len() >= MAX_TIMED_PROGRAMS {
+        let previous = self.leases.costs.get(&key).copied();
+        if previous.is_none() && self.leases.costs.len() >= MAX_TIMED_PROGRAMS {
             self.leases.costs.pop_first();
         }
         // The same program may be quick for one question and slow for another. So a known cost
         // falls by at most half at a time.
-        self.leases.costs.insert(key, took.max(before.unwrap_or_default() / 2));
+        self.leases.costs.insert(key, took.max(previous.unwrap_or_default() / 2));
     }
 }
 
 /// The key under which the cost of a program is noted. Two large programs that begin alike and have
 /// the same length share a cost, which does no harm.
 fn program_key(program: &Program) -> u64 {
-    const BEGINNING: usize = 1024;
+    const HASHED_PREFIX: usize = 1024;
     let mut hasher = blake3::Hasher::new();
     hasher.update(program.entry.as_bytes()).update(&[0, program.engine as u8]);
     match &program.code {
@@ -92,7 +92,7 @@ fn program_key(program: &Program) -> u64 {
             hasher.update(&payload.len().to_le_bytes());
             match payload {
                 crate::reply::Payload::Inline(bytes) => {
-                    hasher.update(&bytes[..bytes.len().min(BEGINNING)])
+                    hasher.update(&bytes[..bytes.len().min(HASHED_PREFIX)])
                 }
                 crate::reply::Payload::Stored(blob) => hasher.update(blob.digest.as_bytes()),
             };

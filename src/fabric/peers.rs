@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::members::{Exchange, may_be_read};
+use super::members::{GrantExchange, is_allowed_from_reader};
 use super::overlay::Link;
 use super::score::RoundTrip;
 use super::{Disconnect, Fabric, Output, Step, Time, Timer};
@@ -28,11 +28,11 @@ use crate::membership::Role;
 use crate::message::{AskId, EpochStart, Message, NO_PONG, OLDEST_PROTOCOL, PROTOCOL, Row};
 
 /// How long the connections of a peer are refused after it sent something invalid.
-const SHUN: Duration = Duration::from_mins(1);
+const BAN_DURATION: Duration = Duration::from_mins(1);
 /// How many such peers are remembered; beyond it, the one with the lowest id is let in early.
-const MAX_SHUNNED: usize = 1024;
+const MAX_BANNED: usize = 1024;
 /// How long a new peer has to find others before it may be disconnected for want of room.
-const NEWCOMER: Duration = Duration::from_secs(10);
+const NEWCOMER_GRACE: Duration = Duration::from_secs(10);
 
 /// Whether a node can be asked, as far as this one knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,29 +55,29 @@ pub(super) struct Peer {
     /// Its role in the fleet, once it said hello.
     role: Option<Role>,
     /// Whether it has accepted this node's hello: it sent something that only follows a hello.
-    confirmed: bool,
-    pub(super) exchange: Exchange,
+    hello_acked: bool,
+    pub(super) grant_exchange: GrantExchange,
     /// When the connection opened.
-    since: Time,
+    connected_at: Time,
     /// When the last message arrived, or the connection opened.
-    heard: Time,
+    last_received_at: Time,
     /// The seconds between two of its heartbeats.
     pace: u8,
     /// Its asks that are being looked up here, with the question of each.
     pub(super) serving: BTreeMap<AskId, u64>,
     /// How many of its announcements are being verified.
-    pub(super) checking: usize,
+    pub(super) pending_checks: usize,
     /// The last heartbeat that wants a pong: its nonce, when it was sent, and the version of the
     /// rows in it.
-    heartbeat: Option<(u64, Time, u64)>,
+    pending_ping: Option<(u64, Time, u64)>,
     /// When the newest entries of this node's log were last sent to it.
-    informed: Option<Time>,
+    last_announced_at: Option<Time>,
     /// The start of this node's log that it was last told.
-    floor: Option<u64>,
+    sent_floor: Option<u64>,
     /// Pongs over this connection.
     pongs: u32,
     /// When the last pong arrived.
-    measured: Time,
+    last_pong_at: Time,
     /// The measured round trip. The first guess is that of the last connection.
     round_trip: Option<RoundTrip>,
     /// When it last answered an ask, and when the latest of the asks that it answered was sent.
@@ -90,19 +90,19 @@ impl Peer {
     fn new(now: Time, address: SocketAddr, round_trip: Option<RoundTrip>) -> Self {
         Self {
             address,
-            since: now,
+            connected_at: now,
             role: None,
-            confirmed: false,
-            exchange: Exchange::default(),
-            heard: now,
+            hello_acked: false,
+            grant_exchange: GrantExchange::default(),
+            last_received_at: now,
             pace: 1,
             serving: BTreeMap::new(),
-            checking: 0,
-            heartbeat: None,
-            informed: None,
-            floor: None,
+            pending_checks: 0,
+            pending_ping: None,
+            last_announced_at: None,
+            sent_floor: None,
             pongs: 0,
-            measured: now,
+            last_pong_at: now,
             round_trip,
             answered: (now, now),
             link: Link::default(),
@@ -124,15 +124,15 @@ impl Peer {
     }
 
     /// The shortest round trip: how far away it is, however much it has to do.
-    pub(super) fn distance(&self) -> Option<Duration> {
+    pub(super) fn min_round_trip(&self) -> Option<Duration> {
         self.round_trip.map(|known| known.shortest)
     }
 
     /// Whether its round trip should be measured with the next heartbeat.
-    fn wants_measuring(&self, now: Time) -> bool {
+    fn needs_round_trip_sample(&self, now: Time) -> bool {
         let is_known = self.round_trip.is_some_and(|known| known.samples >= INITIAL_RTT_PROBES)
             && self.pongs > 0;
-        !is_known || now - self.measured >= RTT_PROBE_INTERVAL
+        !is_known || now - self.last_pong_at >= RTT_PROBE_INTERVAL
     }
 
     /// After how long without a message it counts as dead.
@@ -141,7 +141,7 @@ impl Peer {
     }
 
     pub(super) fn liveness(&self, now: Time) -> Liveness {
-        match now - self.heard {
+        match now - self.last_received_at {
             _ if self.role.is_none() => Liveness::Away,
             silent if silent >= self.dead_after() => Liveness::Dead,
             silent if silent >= HEARTBEAT * u32::from(self.pace) * SUSPECT_AFTER_BEATS => {
@@ -155,7 +155,7 @@ impl Peer {
 impl Fabric {
     /// A connection opened. The peer gets a hello.
     pub(super) fn on_peer_up(&mut self, step: &mut Step<'_>, peer: NodeId, address: SocketAddr) {
-        if self.shunned.get(&peer).is_some_and(|until| step.now < *until) {
+        if self.banned_until.get(&peer).is_some_and(|until| step.now < *until) {
             return step.out.push(Output::Disconnect(peer, Disconnect::Banned));
         }
         let old =
@@ -180,16 +180,16 @@ impl Fabric {
         if let Some(gone) = self.peers.remove(&peer) {
             self.forget_link(gone.link);
             if let Some(round_trip) = gone.round_trip {
-                self.scores.keep_round_trip(peer, round_trip);
+                self.scores.save_round_trip(peer, round_trip);
             }
         }
-        self.holders.set_distance(peer, Duration::MAX);
+        self.holders.set_round_trip(peer, Duration::MAX);
         self.forget_reader(peer);
         self.discovery.on_down(peer);
-        self.forget_source(step, peer);
-        self.lose_asks(step, peer);
-        self.lose_placed(step, peer);
-        self.lose_leases(step, peer);
+        self.reassign_log_requests(step, peer);
+        self.fail_asks_to(step, peer);
+        self.drop_placements_of(step, peer);
+        self.drop_leases_of(step, peer);
     }
 
     /// Closes a connection. The peer counts as gone at once, not when the driver has closed it.
@@ -201,32 +201,37 @@ impl Fabric {
     }
 
     /// A peer sent something that fails verification: it is disconnected and shut out for a while.
-    pub(super) fn disbelieve(&mut self, step: &mut Step<'_>, peer: NodeId, why: String) {
+    pub(super) fn ban(&mut self, step: &mut Step<'_>, peer: NodeId, why: String) {
         self.counters.failed_verifications += 1;
-        self.scores.lied(peer, step.now);
-        if self.shunned.len() >= MAX_SHUNNED {
-            self.shunned.pop_first();
+        self.scores.note_invalid_data(peer, step.now);
+        if self.banned_until.len() >= MAX_BANNED {
+            self.banned_until.pop_first();
         }
-        self.shunned.insert(peer, step.now + SHUN);
+        self.banned_until.insert(peer, step.now + BAN_DURATION);
         self.end_connection(step, peer, Disconnect::FailedVerification(why));
     }
 
     /// Notes that a peer sent a message. Returns whether to handle it. Before the peer's hello,
     /// only that and messages about its role are handled, and a reader may only ask.
-    pub(super) fn hear(&mut self, step: &mut Step<'_>, from: NodeId, message: &Message) -> bool {
+    pub(super) fn accept_message(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        message: &Message,
+    ) -> bool {
         let Some(peer) = self.peers.get_mut(&from) else { return false };
         if matches!(message, Message::Hello { .. } | Message::Membership(_)) {
             return true;
         }
-        if peer.role.is_none() || !(peer.is_member() || may_be_read(message)) {
-            // The peer's hello was lost, and is repeated. `heard` must not change before it, or the
+        if peer.role.is_none() || !(peer.is_member() || is_allowed_from_reader(message)) {
+            // The peer's hello was lost, and is repeated. `last_received_at` must not change before it, or the
             // peer could keep the connection open for ever.
-            self.counters.unheard += 1;
+            self.counters.ignored_messages += 1;
             return false;
         }
         let was_dead = peer.liveness(step.now) == Liveness::Dead;
-        peer.heard = step.now;
-        if !std::mem::replace(&mut peer.confirmed, true) {
+        peer.last_received_at = step.now;
+        if !std::mem::replace(&mut peer.hello_acked, true) {
             let address = peer.address;
             self.send_offer(step, from);
             self.discovery.on_up(from, address, step.out);
@@ -257,64 +262,64 @@ impl Fabric {
         }
         let Some(role) = self.admit(step, from) else { return };
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        (peer.role, peer.heard) = (Some(role), step.now);
+        (peer.role, peer.last_received_at) = (Some(role), step.now);
         if role == Role::Reader {
             return self.send_heartbeat(step, from);
         }
-        self.on_described_by_author(step, from, lineage, length);
+        self.on_log_in_hello(step, from, lineage, length);
         self.send_heartbeat(step, from);
-        self.choose_links(step);
-        if self.is_overlay() {
+        self.choose_neighbours(step);
+        if self.uses_overlay() {
             // The peer forwards this node's news to others, which need the list of epochs to verify
             // it.
-            self.describe_to(step, from);
+            self.send_manifest(step, from);
         }
         self.ask_new_peer(step, from);
-        self.tell_retractions(step, from);
+        self.send_recent_retractions(step, from);
         // From now on the peer decides for some questions who computes them; see `lease`.
-        self.tell_new_owners(step);
+        self.notify_new_owners(step);
     }
 
     /// The regular work of every second.
-    pub(super) fn on_heartbeat(&mut self, step: &mut Step<'_>) {
-        self.timers.set(step.now + HEARTBEAT, Timer::Heartbeat);
-        self.shunned.retain(|_, until| step.now < *until);
-        self.holders.tidy(SWEEP_PAGES);
-        self.renew_requests(step);
+    pub(super) fn on_tick(&mut self, step: &mut Step<'_>) {
+        self.timers.set(step.now + HEARTBEAT, Timer::Tick);
+        self.banned_until.retain(|_, until| step.now < *until);
+        self.holders.sweep(SWEEP_PAGES);
+        self.retry_log_requests(step);
         self.on_durable(step, self.own_log.durable);
-        self.beats = self.beats.wrapping_add(1);
+        self.ticks = self.ticks.wrapping_add(1);
         let peers: Vec<_> = self
             .peers
             .iter()
-            .map(|(node, peer)| (*node, peer.role.is_some(), peer.confirmed))
+            .map(|(node, peer)| (*node, peer.role.is_some(), peer.hello_acked))
             .collect();
-        let mut owed = VecDeque::new();
-        for (node, greeted, confirmed) in peers {
-            if !confirmed {
+        let mut heartbeats_due = VecDeque::new();
+        for (node, admitted, hello_acked) in peers {
+            if !hello_acked {
                 self.send_hello(step, node);
             }
-            if greeted {
-                if self.owes_heartbeat(step.now, node) {
-                    owed.push_back(node);
+            if admitted {
+                if self.is_heartbeat_due(step.now, node) {
+                    heartbeats_due.push_back(node);
                 }
                 self.pull_if_behind(step, node, node);
-                let distance = self.round_trip(node).unwrap_or(INITIAL_RTT);
-                self.holders.set_distance(node, distance);
+                let round_trip = self.round_trip(node).unwrap_or(INITIAL_RTT);
+                self.holders.set_round_trip(node, round_trip);
             } else if self
                 .peers
                 .get(&node)
-                .is_some_and(|peer| step.now - peer.heard >= HELLO_TIMEOUT)
+                .is_some_and(|peer| step.now - peer.last_received_at >= HELLO_TIMEOUT)
             {
                 self.end_connection(step, node, Disconnect::NoHello);
             }
         }
-        self.leave_excess(step);
-        self.give_up_on_the_dead(step);
-        self.ask_about_placed(step);
+        self.disconnect_excess_peers(step);
+        self.fail_requests_to_dead_peers(step);
+        self.poll_placed(step);
         self.renew_leases(step);
-        self.retry_fetches(step);
-        self.choose_links(step);
-        self.spread_heartbeats(step, owed);
+        self.retry_observation_fetches(step);
+        self.choose_neighbours(step);
+        self.spread_heartbeats(step, heartbeats_due);
     }
 
     /// Whether this node looks for more peers.
@@ -325,20 +330,20 @@ impl Fabric {
 
     /// Disconnects some peers if there are too many: readers first, and newcomers last, because
     /// they may know no other node yet. A peer that then has too few connections looks for others.
-    fn leave_excess(&mut self, step: &mut Step<'_>) {
+    fn disconnect_excess_peers(&mut self, step: &mut Step<'_>) {
         // Peers without a role do not count, since they are refused soon.
-        let greeted = || self.peers.iter().filter(|(_, peer)| peer.role.is_some());
-        let excess = greeted().count().saturating_sub(self.config.max_peers);
+        let admitted = || self.peers.iter().filter(|(_, peer)| peer.role.is_some());
+        let excess = admitted().count().saturating_sub(self.config.max_peers);
         if excess == 0 {
             return;
         }
-        let beat = self.beats.to_le_bytes();
+        let tick = self.ticks.to_le_bytes();
         let rank = |(node, peer): (&NodeId, &Peer)| {
-            let is_new = step.now - peer.since < NEWCOMER;
-            let random = blake3::Hasher::new().update(node.as_bytes()).update(&beat).finalize();
+            let is_new = step.now - peer.connected_at < NEWCOMER_GRACE;
+            let random = blake3::Hasher::new().update(node.as_bytes()).update(&tick).finalize();
             (is_new, peer.is_member(), *random.as_bytes(), *node)
         };
-        let mut ranked: Vec<_> = greeted().map(rank).collect();
+        let mut ranked: Vec<_> = admitted().map(rank).collect();
         ranked.sort_unstable();
         for (.., node) in ranked.into_iter().take(excess) {
             self.end_connection(step, node, Disconnect::TooManyPeers);
@@ -347,25 +352,25 @@ impl Fabric {
 
     /// Sends heartbeats to these peers. If there are many, they are spread over the second, so that
     /// other messages do not queue behind them.
-    fn spread_heartbeats(&mut self, step: &mut Step<'_>, owed: VecDeque<NodeId>) {
-        let portions = if owed.len() > 2 * HEARTBEATS_AT_ONCE {
-            owed.len().div_ceil(HEARTBEATS_AT_ONCE)
+    fn spread_heartbeats(&mut self, step: &mut Step<'_>, heartbeats_due: VecDeque<NodeId>) {
+        let batches = if heartbeats_due.len() > 2 * HEARTBEATS_AT_ONCE {
+            heartbeats_due.len().div_ceil(HEARTBEATS_AT_ONCE)
         } else {
             1
         };
-        let count = u32::try_from(portions).unwrap_or(u32::MAX);
-        for portion in 1..count {
-            self.timers.set(step.now + HEARTBEAT * portion / count, Timer::Heartbeats);
+        let count = u32::try_from(batches).unwrap_or(u32::MAX);
+        for batch in 1..count {
+            self.timers.set(step.now + HEARTBEAT * batch / count, Timer::HeartbeatBatch);
         }
-        self.portion = owed.len().div_ceil(portions);
-        self.owed = owed;
-        self.on_heartbeats(step);
+        self.heartbeat_batch_size = heartbeats_due.len().div_ceil(batches);
+        self.heartbeats_due = heartbeats_due;
+        self.send_heartbeat_batch(step);
     }
 
     /// Sends the next portion of heartbeats.
-    pub(super) fn on_heartbeats(&mut self, step: &mut Step<'_>) {
-        for _ in 0..self.portion {
-            let Some(node) = self.owed.pop_front() else { return };
+    pub(super) fn send_heartbeat_batch(&mut self, step: &mut Step<'_>) {
+        for _ in 0..self.heartbeat_batch_size {
+            let Some(node) = self.heartbeats_due.pop_front() else { return };
             if self.peers.get(&node).is_some_and(|peer| peer.role.is_some()) {
                 self.send_heartbeat(step, node);
             }
@@ -373,17 +378,17 @@ impl Fabric {
     }
 
     /// Ends all asks to peers that have just become dead, instead of waiting for each to time out.
-    fn give_up_on_the_dead(&mut self, step: &mut Step<'_>) {
+    fn fail_requests_to_dead_peers(&mut self, step: &mut Step<'_>) {
         let just_died = |peer: &Peer| {
-            let silent = step.now - peer.heard;
+            let silent = step.now - peer.last_received_at;
             silent >= peer.dead_after() && silent < peer.dead_after() + HEARTBEAT
         };
         let dead = self.peers.iter().filter(|(_, peer)| just_died(peer));
         let dead: Vec<_> = dead.map(|(node, _)| *node).collect();
         for node in dead {
-            self.forget_source(step, node);
-            self.lose_asks(step, node);
-            self.move_placed(step, node);
+            self.reassign_log_requests(step, node);
+            self.fail_asks_to(step, node);
+            self.reassign_placed(step, node);
         }
     }
 
@@ -396,25 +401,28 @@ impl Fabric {
 
     /// Whether a peer gets a heartbeat now. It gets none if it is not its turn, or if log entries
     /// that were sent to it lately say the same. In a busy fleet, this saves half of all messages.
-    fn owes_heartbeat(&self, now: Time, to: NodeId) -> bool {
+    fn is_heartbeat_due(&self, now: Time, to: NodeId) -> bool {
         let Some(peer) = self.peers.get(&to) else { return false };
-        let differs = peer.exchange.differs(self.fleet.members.digest());
-        if peer.pongs == 0 || differs || (self.is_overlay() && peer.link.is_on()) {
+        let differs = peer.grant_exchange.differs(self.fleet.members.digest());
+        if peer.pongs == 0 || differs || (self.uses_overlay() && peer.link.is_neighbour()) {
             return true;
         }
         // Ids are random, so about the same number of peers get a heartbeat each second.
         let pace = self.pace();
-        if !self.beats.wrapping_add(u64::from(to.as_bytes()[0])).is_multiple_of(u64::from(pace)) {
+        if !self.ticks.wrapping_add(u64::from(to.as_bytes()[0])).is_multiple_of(u64::from(pace)) {
             return false;
         }
-        let is_informed = peer.informed.is_some_and(|at| now - at < HEARTBEAT * u32::from(pace));
-        !is_informed || peer.floor != Some(self.own_log.floor) || peer.wants_measuring(now)
+        let knows_log_length =
+            peer.last_announced_at.is_some_and(|at| now - at < HEARTBEAT * u32::from(pace));
+        !knows_log_length
+            || peer.sent_floor != Some(self.own_log.floor)
+            || peer.needs_round_trip_sample(now)
     }
 
     /// Notes that the newest entries of this node's log were sent to a peer.
-    pub(super) fn note_informed(&mut self, now: Time, to: NodeId) {
+    pub(super) fn note_announced_to(&mut self, now: Time, to: NodeId) {
         if let Some(peer) = self.peers.get_mut(&to) {
-            peer.informed = Some(now);
+            peer.last_announced_at = Some(now);
         }
     }
 
@@ -425,20 +433,20 @@ impl Fabric {
             (self.own_log.epoch, self.own_log.announced, self.own_log.floor);
         let (pace, members) = (self.pace(), self.fleet.members.digest());
         if let Some(peer) = self.peers.get_mut(&to) {
-            let wants_pong = !rows.is_empty() || peer.wants_measuring(step.now);
-            peer.floor = Some(floor);
+            let wants_pong = !rows.is_empty() || peer.needs_round_trip_sample(step.now);
+            peer.sent_floor = Some(floor);
             let nonce = if wants_pong { fresh } else { NO_PONG };
             if wants_pong {
-                peer.heartbeat = Some((nonce, step.now, version));
+                peer.pending_ping = Some((nonce, step.now, version));
             }
-            let heads = Message::Heartbeat { epoch, length, floor, rows, nonce, pace, members };
-            step.out.push(Output::Send(to, heads));
+            let heartbeat = Message::Heartbeat { epoch, length, floor, rows, nonce, pace, members };
+            step.out.push(Output::Send(to, heartbeat));
         }
     }
 
     /// A heartbeat arrived. Its rows say how long the logs of other nodes are. If they cannot be
     /// used yet, it gets no pong, and the peer sends them again.
-    pub(super) fn on_pace(
+    pub(super) fn acknowledge_heartbeat(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
@@ -455,7 +463,7 @@ impl Fabric {
     }
 
     /// A heartbeat of a member tells how long logs are.
-    pub(super) fn on_heads(
+    pub(super) fn on_log_lengths(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
@@ -464,24 +472,24 @@ impl Fabric {
         rows: &[Row],
     ) {
         // Most heartbeats say nothing new.
-        if self.holders.newest(from).is_none_or(|(_, known)| own.length > known) {
-            self.note_length(from, own.length);
+        if self.holders.epoch_and_length(from).is_none_or(|(_, known)| own.length > known) {
+            self.note_reported_length(from, own.length);
             self.pull_if_behind(step, from, from);
         }
         self.holders.raise_floor(from, floor);
         self.on_rows(step, from, rows);
-        self.describe_if_unknown(step, from, own.epoch);
+        self.request_manifest_if_missing(step, from, own.epoch);
     }
 
     /// A peer answers a heartbeat. This measures the round trip, and confirms the rows in it.
     pub(super) fn on_pong(&mut self, step: &mut Step<'_>, from: NodeId, nonce: u64) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        if let Some((_, at, version)) = peer.heartbeat.take_if(|(sent, ..)| *sent == nonce) {
+        if let Some((_, at, version)) = peer.pending_ping.take_if(|(sent, ..)| *sent == nonce) {
             peer.round_trip =
                 Some(RoundTrip::measured(peer.round_trip, step.now - at, peer.pongs == 0));
             peer.pongs = peer.pongs.saturating_add(1);
-            peer.measured = step.now;
-            self.rows_confirmed(from, version);
+            peer.last_pong_at = step.now;
+            self.note_rows_acked(from, version);
         }
     }
 
@@ -511,11 +519,11 @@ impl Fabric {
     }
 
     /// How long to wait for a holder before the answer is also computed here: one round trip and a
-    /// little more, however much round trips vary. A question that is not `repeatable` waits
+    /// little more, however much round trips vary. A question that is not `is_reproducible` waits
     /// longer, since a second evaluation may have side effects or give another answer.
-    pub(super) fn fallback_delay(&self, peer: NodeId, repeatable: bool) -> Duration {
+    pub(super) fn fallback_delay(&self, peer: NodeId, is_reproducible: bool) -> Duration {
         let usual = || self.round_trip(peer).unwrap_or(INITIAL_RTT) + ASK_GRACE;
-        let at_least = || if repeatable { Duration::ZERO } else { self.hedge_delay(peer) };
+        let at_least = || if is_reproducible { Duration::ZERO } else { self.hedge_delay(peer) };
         self.config.fallback_delay.unwrap_or_else(|| usual().max(at_least()))
     }
 }

@@ -27,10 +27,10 @@ use crate::record::Record;
 use crate::reply::BlobRef;
 
 /// Sources that send a chunk faster than this are fast: more than 128 MiB/s.
-const FAST: Duration = Duration::from_millis(2);
+const FAST_CHUNK_TIME: Duration = Duration::from_millis(2);
 
 /// A leaf: the number of its payload, and its first byte.
-type LeafAt = (usize, u64);
+type LeafPosition = (usize, u64);
 
 /// Consecutive leaves of one payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,11 +45,11 @@ impl LeafRange {
         self.offset + u64::from(self.len)
     }
 
-    fn has(self, (blob, offset): LeafAt) -> bool {
+    fn contains(self, (blob, offset): LeafPosition) -> bool {
         self.blob == blob && self.offset <= offset && offset < self.end()
     }
 
-    fn leaves(self) -> impl Iterator<Item = LeafAt> {
+    fn leaves(self) -> impl Iterator<Item = LeafPosition> {
         (self.offset..self.end())
             .step_by(usize::try_from(LEAF).unwrap_or(usize::MAX))
             .map(move |at| (self.blob, at))
@@ -58,36 +58,36 @@ impl LeafRange {
 
 /// An open ask for a chunk.
 #[derive(Debug)]
-struct Asked {
+struct OpenRequest {
     peer: NodeId,
     range: LeafRange,
     sent_at: Time,
     /// The verified hashes of its leaves, once they arrived.
-    leaves: Option<ProvenLeaves>,
+    leaf_hashes: Option<ProvenLeaves>,
     /// How many of its bytes are still missing.
-    missing: u64,
+    missing_bytes: u64,
 }
 
 /// A holder that is asked for chunks.
 #[derive(Debug)]
 struct Source {
     /// When it began with its current chunk: it had completed the one before, or nothing was open.
-    since: Time,
+    chunk_started_at: Time,
     /// When it last sent anything valid.
-    heard: Time,
+    last_received_at: Time,
     /// Its round trip before the transfer.
     round_trip: Duration,
     /// The smoothed time in which it sends a chunk. Its round trip, before the first one.
-    pace: Duration,
+    time_per_chunk: Duration,
     /// How many chunks it completed.
-    chunks: u64,
+    completed_chunks: u64,
     /// Whether it was the first to send some leaf.
-    was_useful: bool,
+    has_contributed: bool,
 }
 
 /// The next chunk to ask for.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Next {
+pub(super) struct NextRequest {
     pub(super) peer: NodeId,
     pub(super) range: LeafRange,
     /// Whether a slower source was asked for it before.
@@ -96,66 +96,66 @@ pub(super) struct Next {
 
 /// What a valid leaf changed.
 #[derive(Debug, Default)]
-pub(super) struct Arrived {
+pub(super) struct LeafOutcome {
     /// Whether it was missing.
-    pub(super) fresh: bool,
+    pub(super) is_new: bool,
     /// Whether it completed the chunk that was asked for.
-    pub(super) complete: bool,
+    pub(super) completes_chunk: bool,
     /// The asks that are complete: the one that the leaf answers, and that of a second source.
-    pub(super) ended: Vec<AskId>,
+    pub(super) finished_asks: Vec<AskId>,
 }
 
 /// The payloads of one reply while they are fetched.
 #[derive(Debug)]
-pub(super) struct Pieces {
+pub(super) struct ChunkScheduler {
     blobs: Vec<BlobRef>,
     /// For each payload, the bytes from its start up to the first missing leaf.
     contiguous: Vec<ProvenPrefix>,
     /// The first leaf that was never asked for.
-    next: LeafAt,
+    cursor: LeafPosition,
     /// Leaves that were asked for in vain, with the length of each range.
-    returned: BTreeMap<LeafAt, u32>,
-    asked: BTreeMap<AskId, Asked>,
+    requeued: BTreeMap<LeafPosition, u32>,
+    requests: BTreeMap<AskId, OpenRequest>,
     /// Leaves that are here, but not all leaves before them.
-    out_of_order: BTreeMap<LeafAt, ProvenChunk>,
+    out_of_order: BTreeMap<LeafPosition, ProvenChunk>,
     sources: BTreeMap<NodeId, Source>,
 }
 
-impl Pieces {
+impl ChunkScheduler {
     pub(super) fn new(record: &Record) -> Self {
         Self {
             blobs: record.blobs().collect(),
             contiguous: record.blobs().map(ProvenPrefix::new).collect(),
-            next: (0, 0),
-            returned: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            cursor: (0, 0),
+            requeued: BTreeMap::new(),
+            requests: BTreeMap::new(),
             out_of_order: BTreeMap::new(),
             sources: BTreeMap::new(),
         }
     }
 
     /// Whether a record names the same payloads.
-    pub(super) fn are_of(&self, record: &Record) -> bool {
+    pub(super) fn has_payloads_of(&self, record: &Record) -> bool {
         record.blobs().eq(self.blobs.iter().copied())
     }
 
     /// Whether the payloads are so small that a single source can be asked for everything at once.
-    pub(super) fn fit_one_window(&self) -> bool {
+    pub(super) fn fits_one_window(&self) -> bool {
         let chunks = self.blobs.iter().map(|blob| blob.len.div_ceil(u64::from(CHUNK)));
         chunks.fold(0, u64::saturating_add) <= CHUNKS_IN_FLIGHT as u64
     }
 
     pub(super) fn in_flight(&self) -> usize {
-        self.asked.len()
+        self.requests.len()
     }
 
     pub(super) fn asks(&self) -> impl Iterator<Item = AskId> {
-        self.asked.keys().copied()
+        self.requests.keys().copied()
     }
 
     /// Whether this ask is open, and went to this peer.
     pub(super) fn awaits(&self, ask: AskId, peer: NodeId) -> bool {
-        self.asked.get(&ask).is_some_and(|asked| asked.peer == peer)
+        self.requests.get(&ask).is_some_and(|request| request.peer == peer)
     }
 
     pub(super) fn sources(&self) -> impl Iterator<Item = NodeId> {
@@ -168,19 +168,19 @@ impl Pieces {
 
     /// The sources that sent a part of the reply.
     pub(super) fn senders(&self) -> impl Iterator<Item = NodeId> {
-        self.sources.iter().filter(|(_, source)| source.was_useful).map(|(node, _)| *node)
+        self.sources.iter().filter(|(_, source)| source.has_contributed).map(|(node, _)| *node)
     }
 
     /// Adds a holder that may be asked for chunks.
     pub(super) fn add_source(&mut self, node: NodeId, round_trip: Duration, now: Time) {
         let round_trip = round_trip.max(Duration::from_micros(1));
         let source = || Source {
-            since: now,
-            heard: now,
+            chunk_started_at: now,
+            last_received_at: now,
             round_trip,
-            pace: round_trip,
-            chunks: 0,
-            was_useful: false,
+            time_per_chunk: round_trip,
+            completed_chunks: 0,
+            has_contributed: false,
         };
         self.sources.entry(node).or_insert_with(source);
     }
@@ -188,33 +188,34 @@ impl Pieces {
     /// Removes a source. What it did not send is to be asked for again. Returns its open asks.
     pub(super) fn remove_source(&mut self, node: NodeId) -> Vec<AskId> {
         self.sources.remove(&node);
-        let gone: Vec<_> = self.asked.extract_if(.., |_, asked| asked.peer == node).collect();
-        for (_, asked) in &gone {
-            self.return_missing(asked.range);
+        let removed: Vec<_> =
+            self.requests.extract_if(.., |_, request| request.peer == node).collect();
+        for (_, request) in &removed {
+            self.requeue_missing(request.range);
         }
-        gone.into_iter().map(|(ask, _)| ask).collect()
+        removed.into_iter().map(|(ask, _)| ask).collect()
     }
 
     /// Marks the missing leaves of a range as not asked for, unless another source is asked for
     /// them.
-    fn return_missing(&mut self, range: LeafRange) {
+    fn requeue_missing(&mut self, range: LeafRange) {
         // Consecutive leaves are returned as one range.
-        let mut open: Option<LeafRange> = None;
+        let mut gap: Option<LeafRange> = None;
         for (blob, at) in range.leaves() {
             let len = u32::try_from(LEAF.min(range.end() - at)).expect("a leaf");
-            let is_covered = self.has((blob, at))
-                || self.asked.values().any(|asked| asked.range.has((blob, at)));
-            open = match open {
+            let is_covered = self.is_received((blob, at))
+                || self.requests.values().any(|request| request.range.contains((blob, at)));
+            gap = match gap {
                 Some(before) if !is_covered => Some(LeafRange { len: before.len + len, ..before }),
                 None if !is_covered => Some(LeafRange { blob, offset: at, len }),
                 before => {
-                    self.returned
+                    self.requeued
                         .extend(before.map(|before| ((before.blob, before.offset), before.len)));
                     None
                 }
             };
         }
-        self.returned.extend(open.map(|range| ((range.blob, range.offset), range.len)));
+        self.requeued.extend(gap.map(|range| ((range.blob, range.offset), range.len)));
     }
 
     /// The payload of a range.
@@ -224,14 +225,14 @@ impl Pieces {
 
     /// What an open ask is for.
     pub(super) fn range_of(&self, ask: AskId) -> Option<LeafRange> {
-        self.asked.get(&ask).map(|asked| asked.range)
+        self.requests.get(&ask).map(|request| request.range)
     }
 
     /// The next chunk to ask for, if a source may be asked for more. The caller must send the ask
-    /// and call [`Self::was_asked`].
-    pub(super) fn next(&mut self, now: Time) -> Option<Next> {
-        let unasked = self.unasked();
-        let room = |peer: &NodeId| self.has_room(*peer);
+    /// and call [`Self::mark_requested`].
+    pub(super) fn next_request(&mut self, now: Time) -> Option<NextRequest> {
+        let next_unrequested = self.next_unrequested();
+        let room = |peer: &NodeId| self.has_free_window(*peer);
         let expected = |peer: &NodeId| self.expected_time(*peer, 1, now);
         let peer = self
             .sources
@@ -239,60 +240,67 @@ impl Pieces {
             .filter(|peer| room(peer))
             .min_by_key(|peer| (expected(peer), **peer))
             .copied()?;
-        if let Some(mut range) = unasked {
-            if (range.blob, range.offset) == self.next {
+        if let Some(mut range) = next_unrequested {
+            if (range.blob, range.offset) == self.cursor {
                 range.len = range.len.min(self.chunk_len(peer));
             }
-            return Some(Next { peer, range, stolen: false });
+            return Some(NextRequest { peer, range, stolen: false });
         }
-        self.to_steal(peer, expected(&peer), now).map(|range| Next { peer, range, stolen: true })
+        self.range_to_steal(peer, expected(&peer), now).map(|range| NextRequest {
+            peer,
+            range,
+            stolen: true,
+        })
     }
 
     /// Whether a source may be asked for another chunk: it should have as many open as it sends in
     /// a round trip, and one more. Beyond that nothing arrives sooner, and other messages wait
     /// longer.
-    fn has_room(&self, peer: NodeId) -> bool {
-        let window = self.sources.get(&peer).filter(|source| source.chunks > 0).map_or(
+    fn has_free_window(&self, peer: NodeId) -> bool {
+        let window = self.sources.get(&peer).filter(|source| source.completed_chunks > 0).map_or(
             CHUNKS_IN_FLIGHT,
             |source| {
-                let chunks = source.round_trip.as_nanos().div_ceil(source.pace.as_nanos().max(1));
+                let chunks =
+                    source.round_trip.as_nanos().div_ceil(source.time_per_chunk.as_nanos().max(1));
                 usize::try_from(chunks + 1).unwrap_or(CHUNKS_IN_FLIGHT).min(CHUNKS_IN_FLIGHT)
             },
         );
-        self.open(peer).count() < window
+        self.requests_to(peer).count() < window
     }
 
     /// How much a source is asked for at once. Less for a fast one: small messages have to wait
     /// while a chunk is handled.
     fn chunk_len(&self, peer: NodeId) -> u32 {
-        let fast =
-            self.sources.get(&peer).is_some_and(|source| source.chunks > 0 && source.pace < FAST);
+        let fast = self.sources.get(&peer).is_some_and(|source| {
+            source.completed_chunks > 0 && source.time_per_chunk < FAST_CHUNK_TIME
+        });
         if fast { CHUNK / 2 } else { CHUNK }
     }
 
     /// The open asks to a source.
-    fn open(&self, peer: NodeId) -> impl Iterator<Item = (&AskId, &Asked)> {
-        self.asked.iter().filter(move |(_, asked)| asked.peer == peer)
+    fn requests_to(&self, peer: NodeId) -> impl Iterator<Item = (&AskId, &OpenRequest)> {
+        self.requests.iter().filter(move |(_, request)| request.peer == peer)
     }
 
-    /// How long a source will take for its open chunks and `more` others. At least as long as it
+    /// How long a source will take for its open chunks and `extra_chunks` others. At least as long as it
     /// has been busy with the first of them.
-    fn expected_time(&self, peer: NodeId, more: usize, now: Time) -> Duration {
-        let (source, owed) = (&self.sources[&peer], self.open(peer).count());
-        let busy = if owed > 0 { now - source.since } else { Duration::ZERO };
-        (source.pace * u32::try_from(owed + more).expect("a window")).max(busy)
+    fn expected_time(&self, peer: NodeId, extra_chunks: usize, now: Time) -> Duration {
+        let (source, outstanding) = (&self.sources[&peer], self.requests_to(peer).count());
+        let busy = if outstanding > 0 { now - source.chunk_started_at } else { Duration::ZERO };
+        (source.time_per_chunk * u32::try_from(outstanding + extra_chunks).expect("a window"))
+            .max(busy)
     }
 
     /// The next chunk that no source is asked for.
-    fn unasked(&mut self) -> Option<LeafRange> {
-        if let Some((&(blob, offset), &len)) = self.returned.first_key_value() {
+    fn next_unrequested(&mut self) -> Option<LeafRange> {
+        if let Some((&(blob, offset), &len)) = self.requeued.first_key_value() {
             return Some(LeafRange { blob, offset, len });
         }
-        let (mut blob, mut offset) = self.next;
+        let (mut blob, mut offset) = self.cursor;
         while self.blobs.get(blob)?.len == offset {
             (blob, offset) = (blob + 1, 0);
         }
-        self.next = (blob, offset);
+        self.cursor = (blob, offset);
         let len =
             u32::try_from(self.blobs[blob].len - offset).map_or(CHUNK, |left| left.min(CHUNK));
         Some(LeafRange { blob, offset, len })
@@ -300,167 +308,179 @@ impl Pieces {
 
     /// The missing part of the last chunk of the slowest source, if the source `idle` would send it
     /// in less than half of the time. `expected` is how long `idle` needs.
-    fn to_steal(&self, idle: NodeId, expected: Duration, now: Time) -> Option<LeafRange> {
+    fn range_to_steal(&self, idle: NodeId, expected: Duration, now: Time) -> Option<LeafRange> {
         let time_left = |peer: &NodeId| self.expected_time(*peer, 0, now);
         let others = self
             .sources
             .keys()
-            .filter(|peer| **peer != idle && self.asked_only_of(**peer).next().is_some());
+            .filter(|peer| **peer != idle && self.requested_only_from(**peer).next().is_some());
         let slowest = others.max_by_key(|peer| (time_left(peer), Reverse(**peer)))?;
         if time_left(slowest) <= expected * 2 {
             return None;
         }
-        self.asked_only_of(*slowest).last().and_then(|range| self.rest(range))
+        self.requested_only_from(*slowest).last().and_then(|range| self.trim_received(range))
     }
 
     /// A range without the leaves at its start that are here.
-    fn rest(&self, range: LeafRange) -> Option<LeafRange> {
-        let (blob, offset) = range.leaves().find(|leaf| !self.has(*leaf))?;
+    fn trim_received(&self, range: LeafRange) -> Option<LeafRange> {
+        let (blob, offset) = range.leaves().find(|leaf| !self.is_received(*leaf))?;
         Some(LeafRange { blob, offset, len: u32::try_from(range.end() - offset).ok()? })
     }
 
     /// The chunks that only this source is asked for, oldest first.
-    fn asked_only_of(&self, peer: NodeId) -> impl Iterator<Item = LeafRange> {
+    fn requested_only_from(&self, peer: NodeId) -> impl Iterator<Item = LeafRange> {
         let shared = move |range: LeafRange| {
-            self.asked.values().any(|asked| asked.peer != peer && overlap(asked.range, range))
+            self.requests
+                .values()
+                .any(|request| request.peer != peer && overlap(request.range, range))
         };
-        self.open(peer).map(|(_, asked)| asked.range).filter(move |range| !shared(*range))
+        self.requests_to(peer)
+            .map(|(_, request)| request.range)
+            .filter(move |range| !shared(*range))
     }
 
     /// Whether a source has nothing to do while another one still has chunks open.
     pub(super) fn may_steal(&self) -> bool {
-        let room = |peer: &&NodeId| self.has_room(**peer);
-        let wants = |idle: &NodeId| {
+        let room = |peer: &&NodeId| self.has_free_window(**peer);
+        let has_victim = |idle: &NodeId| {
             self.sources
                 .keys()
-                .any(|peer| peer != idle && self.asked_only_of(*peer).next().is_some())
+                .any(|peer| peer != idle && self.requested_only_from(*peer).next().is_some())
         };
-        self.sources.len() > 1 && self.sources.keys().filter(room).any(wants)
+        self.sources.len() > 1 && self.sources.keys().filter(room).any(has_victim)
     }
 
     /// Notes that a chunk was asked for.
-    pub(super) fn was_asked(&mut self, ask: AskId, next: &Next, now: Time) {
+    pub(super) fn mark_requested(&mut self, ask: AskId, next: &NextRequest, now: Time) {
         let range = next.range;
-        if !next.stolen && self.returned.remove(&(range.blob, range.offset)).is_none() {
-            self.next = (range.blob, range.end());
+        if !next.stolen && self.requeued.remove(&(range.blob, range.offset)).is_none() {
+            self.cursor = (range.blob, range.end());
         }
-        let idle = self.open(next.peer).next().is_none();
+        let idle = self.requests_to(next.peer).next().is_none();
         if let Some(source) = self.sources.get_mut(&next.peer).filter(|_| idle) {
-            (source.since, source.heard) = (now, now);
+            (source.chunk_started_at, source.last_received_at) = (now, now);
         }
-        let missing = range
+        let missing_bytes = range
             .leaves()
-            .filter(|leaf| !self.has(*leaf))
+            .filter(|leaf| !self.is_received(*leaf))
             .map(|(_, at)| LEAF.min(range.end() - at))
             .sum();
         let (peer, sent_at) = (next.peer, now);
-        self.asked.insert(ask, Asked { peer, range, sent_at, leaves: None, missing });
+        self.requests
+            .insert(ask, OpenRequest { peer, range, sent_at, leaf_hashes: None, missing_bytes });
     }
 
     /// The hashes of a chunk's leaves arrived. A second copy is ignored.
-    pub(super) fn set_leaves(
+    pub(super) fn set_leaf_hashes(
         &mut self,
         ask: AskId,
         proof: ChunkProof,
         now: Time,
     ) -> Result<(), InvalidChunk> {
-        let is_new = |asked: &&mut Asked| asked.leaves.is_none();
-        let Some(asked) = self.asked.get_mut(&ask).filter(is_new) else { return Ok(()) };
-        let LeafRange { blob, offset, len } = asked.range;
-        asked.leaves = Some(LeavesClaim { blob: self.blobs[blob], offset, len, proof }.prove()?);
-        if let Some(source) = self.sources.get_mut(&asked.peer) {
-            source.heard = now;
+        let is_new = |request: &&mut OpenRequest| request.leaf_hashes.is_none();
+        let Some(request) = self.requests.get_mut(&ask).filter(is_new) else { return Ok(()) };
+        let LeafRange { blob, offset, len } = request.range;
+        request.leaf_hashes =
+            Some(LeavesClaim { blob: self.blobs[blob], offset, len, proof }.prove()?);
+        if let Some(source) = self.sources.get_mut(&request.peer) {
+            source.last_received_at = now;
         }
         Ok(())
     }
 
     /// Verifies a leaf; `None` if the hashes of its chunk are missing.
-    pub(super) fn prove(
+    pub(super) fn verify_leaf(
         &self,
         ask: AskId,
         number: u32,
         bytes: Bytes,
     ) -> Option<Result<ProvenChunk, InvalidChunk>> {
-        self.asked.get(&ask)?.leaves.as_ref().map(|leaves| leaves.prove(number, bytes))
+        self.requests.get(&ask)?.leaf_hashes.as_ref().map(|leaves| leaves.prove(number, bytes))
     }
 
     /// A valid leaf arrived.
-    pub(super) fn on_leaf(&mut self, ask: AskId, chunk: ProvenChunk, now: Time) -> Arrived {
-        let Some(asked) = self.asked.get(&ask) else { return Arrived::default() };
-        let (peer, sent_at) = (asked.peer, asked.sent_at);
-        let (leaf, len) = ((asked.range.blob, chunk.offset()), chunk.len() as u64);
-        let fresh = !self.has(leaf);
-        if fresh {
+    pub(super) fn on_leaf(&mut self, ask: AskId, chunk: ProvenChunk, now: Time) -> LeafOutcome {
+        let Some(request) = self.requests.get(&ask) else { return LeafOutcome::default() };
+        let (peer, sent_at) = (request.peer, request.sent_at);
+        let (leaf, len) = ((request.range.blob, chunk.offset()), chunk.len() as u64);
+        let is_new = !self.is_received(leaf);
+        if is_new {
             self.store(leaf, chunk);
-            let asks_for_it = self.asked.values_mut().filter(|asked| asked.range.has(leaf));
-            asks_for_it.for_each(|asked| asked.missing -= len);
+            let asks_for_it =
+                self.requests.values_mut().filter(|request| request.range.contains(leaf));
+            asks_for_it.for_each(|request| request.missing_bytes -= len);
         }
-        let gone = self.asked.extract_if(.., |_, asked| asked.missing == 0);
-        let ended: Vec<_> = gone.map(|(ask, _)| ask).collect();
-        let complete = ended.contains(&ask);
+        let removed = self.requests.extract_if(.., |_, request| request.missing_bytes == 0);
+        let finished_asks: Vec<_> = removed.map(|(ask, _)| ask).collect();
+        let completes_chunk = finished_asks.contains(&ask);
         if let Some(source) = self.sources.get_mut(&peer) {
-            source.heard = now;
-            source.was_useful |= fresh;
-            if complete {
-                let took = now - source.since.max(sent_at);
-                let smoothed =
-                    if source.chunks == 0 { took } else { source.pace * 3 / 4 + took / 4 };
-                source.pace = smoothed.max(Duration::from_micros(1));
-                source.since = now;
-                source.chunks += 1;
+            source.last_received_at = now;
+            source.has_contributed |= is_new;
+            if completes_chunk {
+                let took = now - source.chunk_started_at.max(sent_at);
+                let smoothed = if source.completed_chunks == 0 {
+                    took
+                } else {
+                    source.time_per_chunk * 3 / 4 + took / 4
+                };
+                source.time_per_chunk = smoothed.max(Duration::from_micros(1));
+                source.chunk_started_at = now;
+                source.completed_chunks += 1;
             }
         }
-        Arrived { fresh, complete, ended }
+        LeafOutcome { is_new, completes_chunk, finished_asks }
     }
 
     /// The sources with open chunks that have sent nothing valid for the time `after`.
-    pub(super) fn silent(&self, after: Duration, now: Time) -> Vec<NodeId> {
-        let owes = |peer: &NodeId| self.open(*peer).next().is_some();
-        let silent =
-            self.sources.iter().filter(|(peer, source)| now - source.heard >= after && owes(peer));
+    pub(super) fn silent_sources(&self, after: Duration, now: Time) -> Vec<NodeId> {
+        let has_requests = |peer: &NodeId| self.requests_to(*peer).next().is_some();
+        let silent = self
+            .sources
+            .iter()
+            .filter(|(peer, source)| now - source.last_received_at >= after && has_requests(peer));
         silent.map(|(peer, _)| *peer).collect()
     }
 
     /// The sources that have to be replaced: silent for too long, while others are not.
-    pub(super) fn stalled(&self, now: Time) -> Vec<NodeId> {
-        let silent = self.silent(SOURCE_STALL_TIMEOUT, now);
+    pub(super) fn stalled_sources(&self, now: Time) -> Vec<NodeId> {
+        let silent = self.silent_sources(SOURCE_STALL_TIMEOUT, now);
         if silent.len() < self.sources.len() { silent } else { Vec::new() }
     }
 
     /// If all sources are silent for too long, asks or answers were lost: all open chunks are to be
     /// asked for again. Returns the asks that are given up.
-    pub(super) fn renew(&mut self, now: Time) -> Vec<AskId> {
-        if self.silent(SOURCE_STALL_TIMEOUT, now).len() < self.sources.len() {
+    pub(super) fn requeue_if_all_stalled(&mut self, now: Time) -> Vec<AskId> {
+        if self.silent_sources(SOURCE_STALL_TIMEOUT, now).len() < self.sources.len() {
             return Vec::new();
         }
-        let gone = std::mem::take(&mut self.asked);
-        for asked in gone.values() {
-            self.return_missing(asked.range);
+        let removed = std::mem::take(&mut self.requests);
+        for request in removed.values() {
+            self.requeue_missing(request.range);
         }
-        gone.into_keys().collect()
+        removed.into_keys().collect()
     }
 
     /// All payloads, once every leaf is here.
-    pub(super) fn take_all(&mut self) -> Option<Vec<ProvenPrefix>> {
-        let complete = self.asked.is_empty() && self.unasked().is_none();
+    pub(super) fn take_if_complete(&mut self) -> Option<Vec<ProvenPrefix>> {
+        let complete = self.requests.is_empty() && self.next_unrequested().is_none();
         complete.then(|| std::mem::take(&mut self.contiguous))
     }
 
     /// Whether a leaf is here.
-    fn has(&self, leaf: LeafAt) -> bool {
-        self.contiguous.get(leaf.0).is_some_and(|start| leaf.1 < start.len())
+    fn is_received(&self, leaf: LeafPosition) -> bool {
+        self.contiguous.get(leaf.0).is_some_and(|prefix| leaf.1 < prefix.len())
             || self.out_of_order.contains_key(&leaf)
     }
 
     /// Stores a leaf, and moves those that now follow without a gap to their payload.
-    fn store(&mut self, leaf: LeafAt, chunk: ProvenChunk) {
-        let Some(start) = self.contiguous.get_mut(leaf.0) else { return };
-        if let Err(early) = start.push(chunk) {
+    fn store(&mut self, leaf: LeafPosition, chunk: ProvenChunk) {
+        let Some(prefix) = self.contiguous.get_mut(leaf.0) else { return };
+        if let Err(early) = prefix.push(chunk) {
             self.out_of_order.insert(leaf, early);
             return;
         }
-        while let Some(chunk) = self.out_of_order.remove(&(leaf.0, start.len())) {
-            if start.push(chunk).is_err() {
+        while let Some(chunk) = self.out_of_order.remove(&(leaf.0, prefix.len())) {
+            if prefix.push(chunk).is_err() {
                 debug_assert!(false, "the leaf is the next one");
             }
         }
@@ -468,14 +488,15 @@ impl Pieces {
 
     /// Whether the module's invariant holds; for debug assertions.
     pub(super) fn is_consistent(&self) -> bool {
-        let returned: BTreeSet<LeafAt> = self
-            .returned
+        let requeued: BTreeSet<LeafPosition> = self
+            .requeued
             .iter()
             .flat_map(|(&(blob, offset), &len)| LeafRange { blob, offset, len }.leaves())
             .collect();
-        returned.iter().all(|leaf| {
-            !self.has(*leaf) && self.asked.values().all(|asked| !asked.range.has(*leaf))
-        }) && self.asked.values().all(|asked| asked.missing > 0)
+        requeued.iter().all(|leaf| {
+            !self.is_received(*leaf)
+                && self.requests.values().all(|request| !request.range.contains(*leaf))
+        }) && self.requests.values().all(|request| request.missing_bytes > 0)
     }
 }
 

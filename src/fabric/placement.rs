@@ -63,7 +63,7 @@ pub(super) struct Placed {
     /// little memory.
     error: EvalError,
     /// When the peer got the work, or was last asked about it.
-    asked: Time,
+    last_polled_at: Time,
 }
 
 /// Whether this request failed only because this node has no device for it, and may be sent to
@@ -81,7 +81,7 @@ fn is_placeable(request: &Request, error: &EvalError) -> bool {
 }
 
 /// Whether another peer may succeed after one has failed with this error.
-fn is_worth_another_try(error: &EvalError) -> bool {
+fn is_retryable(error: &EvalError) -> bool {
     matches!(
         error,
         EvalError::Busy { .. }
@@ -102,7 +102,7 @@ impl Fabric {
     }
 
     /// The device classes of this node are known, or have changed.
-    pub(super) fn on_own_offer(&mut self, step: &mut Step<'_>, classes: Vec<Name>) {
+    pub(super) fn on_device_classes(&mut self, step: &mut Step<'_>, classes: Vec<Name>) {
         self.placements.own_offer = classes;
         for peer in self.live_peers() {
             let offer = Placement::Offer(self.placements.own_offer.clone());
@@ -141,12 +141,12 @@ impl Fabric {
             waiter.fail(error);
         }
         step.out.push(Output::LoadForPlacement(flight_id, Arc::clone(resolved)));
-        self.settle(step, flight_id);
+        self.advance_flight(step, flight_id);
         true
     }
 
     /// The work was loaded; `None` if this node does not have the whole program and all inputs.
-    pub(super) fn on_work_loaded(
+    pub(super) fn on_loaded_for_placement(
         &mut self,
         step: &mut Step<'_>,
         flight_id: FlightId,
@@ -185,14 +185,14 @@ impl Fabric {
         tried.insert(peer);
         let message = Message::Placement(Placement::Work(ask, work.clone()));
         step.out.push(Output::Send(peer, message));
-        let placed = Placed { peer, ask, work, tried, error, asked: step.now };
+        let placed = Placed { peer, ask, work, tried, error, last_polled_at: step.now };
         flight.compute = Compute::Placed(Box::new(placed));
-        self.asks.insert(ask, flight_id);
+        self.flight_of_ask.insert(ask, flight_id);
     }
 
     /// Handles a message about placement.
-    pub(super) fn on_placement(&mut self, step: &mut Step<'_>, from: NodeId, said: Placement) {
-        match said {
+    pub(super) fn on_placement(&mut self, step: &mut Step<'_>, from: NodeId, message: Placement) {
+        match message {
             Placement::Offer(classes) => {
                 self.placements.offers.insert(from, classes.into_iter().collect());
             }
@@ -205,9 +205,9 @@ impl Fabric {
                 }
             }
             Placement::Unknown(ask) => {
-                let Some(&flight_id) = self.asks.get(&ask) else { return };
-                let is_meant = |placed: &Placed| placed.ask == ask && placed.peer == from;
-                if let Some(mut placed) = self.take_placed(flight_id, is_meant) {
+                let Some(&flight_id) = self.flight_of_ask.get(&ask) else { return };
+                let selects = |placed: &Placed| placed.ask == ask && placed.peer == from;
+                if let Some(mut placed) = self.take_placed(flight_id, selects) {
                     // The peer never got the work, or has forgotten it. It may get it again.
                     placed.tried.remove(&from);
                     self.place(step, flight_id, placed.work, placed.tried, placed.error);
@@ -217,12 +217,12 @@ impl Fabric {
     }
 
     /// Asks peers whether they still evaluate what was placed there. Called with every heartbeat.
-    pub(super) fn ask_about_placed(&mut self, step: &mut Step<'_>) {
+    pub(super) fn poll_placed(&mut self, step: &mut Step<'_>) {
         for flight in self.flights.values_mut() {
             if let Compute::Placed(placed) = &mut flight.compute
-                && step.now - placed.asked >= PLACEMENT_POLL_INTERVAL
+                && step.now - placed.last_polled_at >= PLACEMENT_POLL_INTERVAL
             {
-                placed.asked = step.now;
+                placed.last_polled_at = step.now;
                 let wanted = Placement::Wanted(placed.ask);
                 step.out.push(Output::Send(placed.peer, Message::Placement(wanted)));
             }
@@ -237,7 +237,7 @@ impl Fabric {
         ask: AskId,
         result: Result<(), EvalError>,
     ) {
-        let Some(&flight_id) = self.asks.get(&ask) else { return };
+        let Some(&flight_id) = self.flight_of_ask.get(&ask) else { return };
         let Some(placed) =
             self.take_placed(flight_id, |placed| placed.ask == ask && placed.peer == from)
         else {
@@ -248,7 +248,7 @@ impl Fabric {
                 if let Some(flight) = self.flights.get_mut(&flight_id) {
                     flight.candidates.push_front(from);
                 }
-                self.ask_next(step, flight_id);
+                self.ask_next_candidate(step, flight_id);
                 // Nothing is computed any more. Callers get this error if the peer does not send
                 // the answer.
                 self.fail_compute(step, flight_id, &placed.error, None);
@@ -256,13 +256,14 @@ impl Fabric {
             Err(EvalError::Busy { .. }) if !self.has_untried(&placed) => {
                 // All peers are busy. This one counts as evaluating. When it is asked about the
                 // work, it does not know it, and the work is placed anew.
-                self.asks.insert(ask, flight_id);
+                self.flight_of_ask.insert(ask, flight_id);
                 if let Some(flight) = self.flights.get_mut(&flight_id) {
-                    let placed = Placed { tried: BTreeSet::new(), asked: step.now, ..placed };
+                    let placed =
+                        Placed { tried: BTreeSet::new(), last_polled_at: step.now, ..placed };
                     flight.compute = Compute::Placed(Box::new(placed));
                 }
             }
-            Err(error) if is_worth_another_try(&error) => {
+            Err(error) if is_retryable(&error) => {
                 let is_limit = matches!(error, EvalError::Limit(_));
                 let error = if is_limit { error } else { placed.error };
                 self.place(step, flight_id, placed.work, placed.tried, error);
@@ -277,18 +278,18 @@ impl Fabric {
         offering.any(|peer| !placed.tried.contains(&peer) && self.is_connected_member(peer))
     }
 
-    /// Removes the placed evaluation from a flight, if `is_meant` is true for it.
+    /// Removes the placed evaluation from a flight, if `selects` is true for it.
     fn take_placed(
         &mut self,
         flight_id: FlightId,
-        is_meant: impl Fn(&Placed) -> bool,
+        selects: impl Fn(&Placed) -> bool,
     ) -> Option<Placed> {
         let flight = self.flights.get_mut(&flight_id)?;
-        flight.placed().filter(|placed| is_meant(placed))?;
+        flight.placed().filter(|placed| selects(placed))?;
         let Compute::Placed(placed) = std::mem::replace(&mut flight.compute, Compute::Idle) else {
             return None;
         };
-        self.asks.remove(&placed.ask);
+        self.flight_of_ask.remove(&placed.ask);
         Some(*placed)
     }
 
@@ -301,14 +302,14 @@ impl Fabric {
 
     /// A peer is gone: what it did for this node is placed elsewhere, and what this node did for it
     /// is cancelled.
-    pub(super) fn lose_placed(&mut self, step: &mut Step<'_>, peer: NodeId) {
+    pub(super) fn drop_placements_of(&mut self, step: &mut Step<'_>, peer: NodeId) {
         self.placements.offers.remove(&peer);
-        self.cancel_work(step, |asker, _| asker == peer);
-        self.move_placed(step, peer);
+        self.cancel_for_peers(step, |asker, _| asker == peer);
+        self.reassign_placed(step, peer);
     }
 
     /// Places elsewhere what a peer does for this node.
-    pub(super) fn move_placed(&mut self, step: &mut Step<'_>, peer: NodeId) {
+    pub(super) fn reassign_placed(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let at_peer = |flight: &Flight| flight.placed().is_some_and(|placed| placed.peer == peer);
         let lost = self.flights.iter().filter(|(_, flight)| at_peer(flight));
         let lost: Vec<_> = lost.map(|(flight_id, _)| *flight_id).collect();
@@ -336,7 +337,7 @@ impl Fabric {
     }
 
     /// An evaluation for a peer ended: the peer can get the answer now, or there is none.
-    pub(super) fn on_work_done(
+    pub(super) fn on_computed_for_peer(
         &mut self,
         step: &mut Step<'_>,
         id: PeerEvalId,
@@ -350,13 +351,14 @@ impl Fabric {
 
     /// A peer does not need an answer any more: it cancels work, or waits for this node no longer.
     pub(super) fn on_cancel(&mut self, step: &mut Step<'_>, from: NodeId, ask: AskId) {
-        self.cancel_work(step, |asker, number| (asker, number) == (from, ask));
-        self.lose_follower(step, from, ask);
+        self.cancel_for_peers(step, |asker, number| (asker, number) == (from, ask));
+        self.remove_follower(step, from, ask);
     }
 
-    /// Cancels the evaluations for peers for which `is_meant` is true.
-    fn cancel_work(&mut self, step: &mut Step<'_>, is_meant: impl Fn(NodeId, AskId) -> bool) {
-        let gone = self.placements.for_peers.extract_if(.., |_, (peer, ask)| is_meant(*peer, *ask));
-        step.out.extend(gone.map(|(id, _)| Output::CancelComputeForPeer(id)));
+    /// Cancels the evaluations for peers for which `selects` is true.
+    fn cancel_for_peers(&mut self, step: &mut Step<'_>, selects: impl Fn(NodeId, AskId) -> bool) {
+        let cancelled =
+            self.placements.for_peers.extract_if(.., |_, (peer, ask)| selects(*peer, *ask));
+        step.out.extend(cancelled.map(|(id, _)| Output::CancelComputeForPeer(id)));
     }
 }

@@ -18,21 +18,21 @@ impl Fabric {
     /// This node took answers back.
     pub(super) fn on_retracted(&mut self, step: &mut Step<'_>, answers: Vec<(ContentId, Digest)>) {
         let peers: Vec<_> = self.live_peers().collect();
-        for some in answers.chunks(MAX_RETRACTED) {
-            let told = |peer: &NodeId| Output::Send(*peer, Message::Retracted(some.to_vec()));
-            step.out.extend(peers.iter().map(told));
+        for chunk in answers.chunks(MAX_RETRACTED) {
+            let send = |peer: &NodeId| Output::Send(*peer, Message::Retracted(chunk.to_vec()));
+            step.out.extend(peers.iter().map(send));
         }
-        let Retractions(last) = &mut self.retractions;
-        last.extend(answers);
-        last.drain(..last.len().saturating_sub(MAX_RETRACTED));
+        let Retractions(recent) = &mut self.retractions;
+        recent.extend(answers);
+        recent.drain(..recent.len().saturating_sub(MAX_RETRACTED));
     }
 
     /// A peer is connected. It may have been away.
-    pub(super) fn tell_retractions(&mut self, step: &mut Step<'_>, peer: NodeId) {
-        let Retractions(last) = &self.retractions;
-        if !last.is_empty() {
-            let last = last.iter().copied().collect();
-            step.out.push(Output::Send(peer, Message::Retracted(last)));
+    pub(super) fn send_recent_retractions(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        let Retractions(recent) = &self.retractions;
+        if !recent.is_empty() {
+            let recent = recent.iter().copied().collect();
+            step.out.push(Output::Send(peer, Message::Retracted(recent)));
         }
     }
 }

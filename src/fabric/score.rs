@@ -26,12 +26,12 @@ struct PeerScore {
     /// The round trip of its last connection.
     round_trip: Option<RoundTrip>,
     /// While the peer is on probation, it is not asked before this time.
-    next_chance: Time,
+    retry_at: Time,
 }
 
 impl Default for PeerScore {
     fn default() -> Self {
-        Self { hit_ratio: ONE, latency: None, round_trip: None, next_chance: Time::default() }
+        Self { hit_ratio: ONE, latency: None, round_trip: None, retry_at: Time::default() }
     }
 }
 
@@ -54,11 +54,11 @@ pub(super) struct PeerScores {
 }
 
 /// Adds a measurement to a smoothed value and its mean deviation (RFC 6298, section 2).
-pub(super) fn smooth(old: Option<(Duration, Duration)>, took: Duration) -> (Duration, Duration) {
+pub(super) fn smooth(old: Option<(Duration, Duration)>, sample: Duration) -> (Duration, Duration) {
     match old {
-        None => (took, took / 2),
+        None => (sample, sample / 2),
         Some((smoothed, deviation)) => {
-            (smoothed * 7 / 8 + took / 8, deviation * 3 / 4 + smoothed.abs_diff(took) / 4)
+            (smoothed * 7 / 8 + sample / 8, deviation * 3 / 4 + smoothed.abs_diff(sample) / 4)
         }
     }
 }
@@ -67,12 +67,12 @@ impl RoundTrip {
     /// Adds a measurement. `reconnected` says that it is the first one of a connection: if it
     /// differs from the old value by more than a factor of two, the peer is reached by another
     /// route, and the old value is discarded.
-    pub(super) fn measured(old: Option<Self>, took: Duration, reconnected: bool) -> Self {
+    pub(super) fn measured(old: Option<Self>, sample: Duration, reconnected: bool) -> Self {
         let is_same_route =
-            |old: &Self| !reconnected || (took <= old.smoothed * 2 && old.smoothed <= took * 2);
+            |old: &Self| !reconnected || (sample <= old.smoothed * 2 && old.smoothed <= sample * 2);
         let old = old.filter(is_same_route);
-        let smoothed = old.map_or(took, |old| old.smoothed * 7 / 8 + took / 8);
-        let shortest = old.map_or(took, |old| old.shortest.min(took));
+        let smoothed = old.map_or(sample, |old| old.smoothed * 7 / 8 + sample / 8);
+        let shortest = old.map_or(sample, |old| old.shortest.min(sample));
         Self { smoothed, shortest, samples: old.map_or(1, |old| old.samples.saturating_add(1)) }
     }
 }
@@ -87,38 +87,38 @@ impl PeerScores {
     }
 
     /// The peer answered after this time; the answer is not checked yet.
-    pub(super) fn answered(&mut self, peer: NodeId, took: Duration) {
+    pub(super) fn note_latency(&mut self, peer: NodeId, sample: Duration) {
         let score = self.entry(peer);
-        score.latency = Some(smooth(score.latency, took));
+        score.latency = Some(smooth(score.latency, sample));
     }
 
     /// The peer gave a valid answer.
-    pub(super) fn served(&mut self, peer: NodeId) {
+    pub(super) fn note_hit(&mut self, peer: NodeId) {
         let score = self.entry(peer);
         score.hit_ratio += (ONE - score.hit_ratio).div_ceil(8);
     }
 
     /// The peer did not answer, was too slow, or does not hold what it announced.
-    pub(super) fn failed(&mut self, peer: NodeId, now: Time) {
+    pub(super) fn note_miss(&mut self, peer: NodeId, now: Time) {
         let score = self.entry(peer);
         score.hit_ratio -= score.hit_ratio / 8;
         if score.hit_ratio < PROBATION_RATIO {
-            score.next_chance = now + PROBATION;
+            score.retry_at = now + PROBATION;
         }
     }
 
     /// The peer sent something that fails verification.
-    pub(super) fn lied(&mut self, peer: NodeId, now: Time) {
+    pub(super) fn note_invalid_data(&mut self, peer: NodeId, now: Time) {
         let score = self.entry(peer);
         score.hit_ratio = 0;
-        score.next_chance = now + PROBATION;
+        score.retry_at = now + PROBATION;
     }
 
     /// Whether the peer is off probation, or its next chance has come.
     pub(super) fn may_be_asked(&self, peer: NodeId, now: Time) -> bool {
         self.by_peer
             .get(&peer)
-            .is_none_or(|score| score.hit_ratio >= PROBATION_RATIO || score.next_chance <= now)
+            .is_none_or(|score| score.hit_ratio >= PROBATION_RATIO || score.retry_at <= now)
     }
 
     /// The share of asks that ended with a valid answer, in [0, 1].
@@ -132,7 +132,7 @@ impl PeerScores {
     }
 
     /// Keeps the round trip of a connection that ended, as the first guess for the next one.
-    pub(super) fn keep_round_trip(&mut self, peer: NodeId, round_trip: RoundTrip) {
+    pub(super) fn save_round_trip(&mut self, peer: NodeId, round_trip: RoundTrip) {
         self.entry(peer).round_trip = Some(round_trip);
     }
 
@@ -162,17 +162,17 @@ mod tests {
         let now = Time(Duration::from_secs(100));
         let mut asks = 0;
         while scores.may_be_asked(PEER, now) {
-            scores.failed(PEER, now);
+            scores.note_miss(PEER, now);
             asks += 1;
         }
         assert_eq!(asks, 16);
         let almost = now + PROBATION.saturating_sub(Duration::from_millis(1));
         assert!(!scores.may_be_asked(PEER, almost));
         assert!(scores.may_be_asked(PEER, now + PROBATION), "it gets another chance");
-        scores.failed(PEER, now + PROBATION);
+        scores.note_miss(PEER, now + PROBATION);
         assert!(!scores.may_be_asked(PEER, now + PROBATION), "one chance, not sixteen");
         for _ in 0..2 {
-            scores.served(PEER);
+            scores.note_hit(PEER);
         }
         assert!(scores.may_be_asked(PEER, now), "two valid answers end the probation");
     }
@@ -181,12 +181,12 @@ mod tests {
     fn a_fast_peer_that_misses_is_ranked_behind_a_slow_one_that_serves() {
         let mut scores = PeerScores::default();
         let (fast, slow) = (NodeId::from_bytes([2; 32]), NodeId::from_bytes([3; 32]));
-        scores.answered(fast, Duration::from_millis(1));
-        scores.answered(slow, Duration::from_millis(3));
+        scores.note_latency(fast, Duration::from_millis(1));
+        scores.note_latency(slow, Duration::from_millis(3));
         let wait = |scores: &PeerScores, peer| scores.expected_wait(peer, Duration::from_millis(9));
         assert!(wait(&scores, fast) < wait(&scores, slow));
         for _ in 0..9 {
-            scores.failed(fast, Time::default());
+            scores.note_miss(fast, Time::default());
         }
         assert!(wait(&scores, fast) > wait(&scores, slow));
     }
@@ -197,7 +197,7 @@ mod tests {
         for n in 0..=MAX_SCORES as u64 {
             let mut name = [0; 32];
             name[..8].copy_from_slice(&n.to_be_bytes());
-            scores.failed(NodeId::from_bytes(name), Time::default());
+            scores.note_miss(NodeId::from_bytes(name), Time::default());
         }
         assert_eq!(scores.by_peer.len(), MAX_SCORES);
     }

@@ -21,40 +21,40 @@ use crate::proof::Evidence;
 
 /// The tickets that this node gave. A ticket allows a peer to announce an answer of this node.
 #[derive(Debug, Default)]
-pub(super) struct Tickets {
+pub(super) struct AnnouncePermits {
     /// By the fingerprint of the question: peers with a ticket that may not have used it yet.
-    given: HashMap<u64, Vec<NodeId>, RandomState>,
+    granted: HashMap<u64, Vec<NodeId>, RandomState>,
     /// The same questions, oldest first.
     order: VecDeque<u64>,
 }
 
-impl Tickets {
+impl AnnouncePermits {
     /// Gives this peer a ticket if the answer has few enough holders. Returns whether it did.
     /// `holders` are the connected members that have announced the answer.
-    fn give(
+    fn try_grant(
         &mut self,
-        question: u64,
+        fingerprint: u64,
         to: NodeId,
         holders: &[NodeId],
         is_connected_member: impl Fn(NodeId) -> bool,
     ) -> bool {
-        let given = match self.given.entry(question) {
-            Entry::Occupied(given) => given.into_mut(),
-            Entry::Vacant(place) => {
-                self.order.push_back(question);
-                place.insert(Vec::new())
+        let granted = match self.granted.entry(fingerprint) {
+            Entry::Occupied(granted) => granted.into_mut(),
+            Entry::Vacant(entry) => {
+                self.order.push_back(fingerprint);
+                entry.insert(Vec::new())
             }
         };
-        given.retain(|peer| *peer != to && is_connected_member(*peer) && !holders.contains(peer));
+        granted.retain(|peer| *peer != to && is_connected_member(*peer) && !holders.contains(peer));
         // One more holder is this node, the producer.
-        let is_allowed = given.len() + holders.len() + 1 < MAX_HOLDERS;
+        let is_allowed = granted.len() + holders.len() + 1 < MAX_HOLDERS;
         if is_allowed {
-            given.push(to);
+            granted.push(to);
         }
         if self.order.len() > MAX_ANNOUNCE_COUNTERS
             && let Some(oldest) = self.order.pop_front()
         {
-            self.given.remove(&oldest);
+            self.granted.remove(&oldest);
         }
         is_allowed
     }
@@ -88,46 +88,48 @@ impl Fabric {
 
     /// Notes that a look-up for a peer begins. Returns `false` if the peer has too many, or if this
     /// one is in progress already: each ask needs a new number.
-    pub(super) fn begin_serving(&mut self, to: NodeId, ask: AskId, question: u64) -> bool {
+    pub(super) fn begin_serving(&mut self, to: NodeId, ask: AskId, fingerprint: u64) -> bool {
         let Some(peer) = self.peers.get_mut(&to) else { return false };
         let has_room = peer.serving.len() < MAX_ASKS_PER_PEER && !peer.serving.contains_key(&ask);
         if has_room {
-            peer.serving.insert(ask, question);
+            peer.serving.insert(ask, fingerprint);
         }
         self.counters.refused += u64::from(!has_room);
         has_room
     }
 
     /// The result of [`Output::LookUp`].
-    pub(super) fn on_found(
+    pub(super) fn on_found_answer(
         &mut self,
         step: &mut Step<'_>,
         to: NodeId,
         ask: AskId,
         found: Option<(Evidence, Vec<Bytes>)>,
     ) {
-        let question = self.peers.get(&to).and_then(|peer| peer.serving.get(&ask)).copied();
+        let fingerprint = self.peers.get(&to).and_then(|peer| peer.serving.get(&ask)).copied();
         // An answer that was recorded a moment ago is looked up again until it is durable.
         if found.is_none()
-            && question.is_some_and(|question| self.look_up_again(step.now, to, ask, question))
+            && fingerprint.is_some_and(|fingerprint| {
+                self.schedule_lookup_retry(step.now, to, ask, fingerprint)
+            })
         {
             return;
         }
-        let message = match (found, question) {
-            (Some((evidence, payloads)), Some(question)) => {
+        let message = match (found, fingerprint) {
+            (Some((evidence, payloads)), Some(fingerprint)) => {
                 let is_connected_member = |peer| self.peers.get(&peer).is_some_and(Peer::is_member);
                 // Only the producer allows this, and only to members: readers announce nothing.
                 let announce = evidence.head.node == self.config.me && is_connected_member(to) && {
-                    let holders = self.connected_holders(question);
-                    self.tickets.give(question, to, &holders, is_connected_member)
+                    let holders = self.connected_holders(fingerprint);
+                    self.announce_permits.try_grant(fingerprint, to, &holders, is_connected_member)
                 };
                 self.counters.served += 1;
                 Message::Held { ask, evidence, payloads, announce }
             }
-            // Without a `question` the look-up has ended, and `served` sends nothing.
+            // Without a `fingerprint` the look-up has ended, and `served` sends nothing.
             _ => Message::NotHeld { ask },
         };
-        self.served(step, to, ask, message);
+        self.finish_serving(step, to, ask, message);
     }
 
     /// The result of [`Output::ReadChunk`]. Several leaves are sent one by one after their proof,
@@ -143,10 +145,10 @@ impl Fabric {
         let leaf = usize::try_from(LEAF).unwrap_or(usize::MAX);
         match found {
             None => {
-                self.served(step, to, ask, Message::NotHeld { ask });
+                self.finish_serving(step, to, ask, Message::NotHeld { ask });
             }
             Some((bytes, proof)) if bytes.len() > leaf => {
-                if self.served(step, to, ask, Message::Leaves { ask, proof }) {
+                if self.finish_serving(step, to, ask, Message::Leaves { ask, proof }) {
                     let leaves = (0..bytes.len())
                         .step_by(leaf)
                         .map(|at| bytes.slice(at..bytes.len().min(at + leaf)));
@@ -159,26 +161,27 @@ impl Fabric {
                 }
             }
             Some((bytes, proof)) if proof.leaves.is_empty() => {
-                self.served(step, to, ask, Message::Chunk { ask, bytes });
+                self.finish_serving(step, to, ask, Message::Chunk { ask, bytes });
             }
             Some((bytes, ChunkProof { siblings, .. })) => {
-                self.served(step, to, ask, Message::ProvenChunk { ask, bytes, siblings });
+                self.finish_serving(step, to, ask, Message::ProvenChunk { ask, bytes, siblings });
             }
         }
     }
 
     /// Ends a look-up and sends its result, unless the peer is gone. Returns whether it was sent.
-    pub(super) fn served(
+    pub(super) fn finish_serving(
         &mut self,
         step: &mut Step<'_>,
         to: NodeId,
         ask: AskId,
         message: Message,
     ) -> bool {
-        let waits = self.peers.get_mut(&to).is_some_and(|peer| peer.serving.remove(&ask).is_some());
-        if waits {
+        let was_open =
+            self.peers.get_mut(&to).is_some_and(|peer| peer.serving.remove(&ask).is_some());
+        if was_open {
             step.out.push(Output::Send(to, message));
         }
-        waits
+        was_open
     }
 }

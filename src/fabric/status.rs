@@ -31,7 +31,7 @@ pub struct Counters {
     /// Chunks asked of a second holder because the first one was slow.
     pub stolen: u64,
     /// Chunks asked for again because no holder had sent anything.
-    pub renewed: u64,
+    pub retried: u64,
     /// Holders that a transfer replaced: lost, stalled, refusing or lying.
     pub replaced: u64,
     /// Answers given to peers.
@@ -45,11 +45,11 @@ pub struct Counters {
     /// Announcements and manifests that contained nothing new.
     pub duplicates: u64,
     /// Announcements and manifests dropped because their sender had sent too many at once.
-    pub flooded: u64,
+    pub rate_limited: u64,
     /// Asks of peers refused because their sender had sent too many at once.
     pub refused: u64,
     /// Messages ignored because their sender had not said hello.
-    pub unheard: u64,
+    pub ignored_messages: u64,
     /// Nodes whose log has two different histories.
     pub equivocations: u64,
     /// Requests for log entries that a peer had told of and that did not arrive in time.
@@ -90,7 +90,7 @@ impl Fabric {
     /// How many entries of a peer's log are still missing here.
     #[must_use]
     pub fn lag(&self, peer: NodeId) -> u64 {
-        self.learning.reported_length(peer).saturating_sub(self.holders.known_length(peer))
+        self.log_sync.reported_length(peer).saturating_sub(self.holders.known_length(peer))
     }
 
     /// The share of asks that a holder answered lately, in [0, 1].
@@ -114,7 +114,7 @@ impl Fabric {
     /// The number of logs that are being fetched in segments, because much of them is missing here.
     #[must_use]
     pub fn catching_up(&self) -> usize {
-        self.learning.fetches()
+        self.log_sync.fetches()
     }
 
     /// The number of questions in flight, without those whose answers are fetched only to be recorded.

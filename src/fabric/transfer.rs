@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::ask::Failure;
+use super::ask::AskFailure;
 use super::flight::Fetch;
-use super::pieces::{LeafRange, Pieces};
+use super::pieces::{ChunkScheduler, LeafRange};
 use super::time::TimerKey;
 use super::{Fabric, FlightId, Liveness, Output, Step, Time, Timer};
 use crate::bao::{ChunkClaim, ChunkProof, InvalidChunk, ProvenChunk};
@@ -36,43 +36,43 @@ use crate::verified::Checked;
 pub(super) struct Transfer {
     /// The holder that the answer is attributed to: the one that sent the record, unless only
     /// others sent payloads.
-    pub(super) lead: NodeId,
+    pub(super) primary: NodeId,
     evidence: Evidence,
     /// Whether this node may announce that it holds the answer, too. The answer's producer decides.
-    announce: bool,
-    pieces: Pieces,
+    may_announce: bool,
+    scheduler: ChunkScheduler,
     /// Holders that refused or stalled: they are not asked again.
     excluded: BTreeSet<NodeId>,
     /// When the last valid leaf arrived.
-    progress: Time,
+    last_progress_at: Time,
     /// When the current [`SLOW_TRANSFER_WINDOW`] began, and how many bytes have arrived in it.
     window: (Time, u64),
     /// Whether too little arrived in some window. Then computing does not wait for the transfer any
     /// more.
-    pub(super) slow: bool,
+    pub(super) is_slow: bool,
     /// When the transfer is next checked for silent holders.
-    due: Option<(Time, TimerKey)>,
+    next_check: Option<(Time, TimerKey)>,
     /// Set when all payloads are here and the reply is being assembled.
-    assembling: Option<AskId>,
+    assembly: Option<AskId>,
 }
 
 impl Transfer {
-    pub(super) fn asks_in_flight(&self) -> usize {
-        self.pieces.in_flight() + usize::from(self.assembling.is_some())
+    pub(super) fn open_ask_count(&self) -> usize {
+        self.scheduler.in_flight() + usize::from(self.assembly.is_some())
     }
 
     pub(super) fn is_consistent(&self) -> bool {
-        self.pieces.is_consistent()
+        self.scheduler.is_consistent()
     }
 
     /// Ends the current window if it is over. Returns whether the transfer has become slow with it.
-    fn slows_down(&mut self, now: Time) -> bool {
+    fn becomes_slow(&mut self, now: Time) -> bool {
         let (since, bytes) = self.window;
         if now - since < SLOW_TRANSFER_WINDOW {
             return false;
         }
         self.window = (now, 0);
-        bytes < SLOW_TRANSFER_BYTES && !std::mem::replace(&mut self.slow, true)
+        bytes < SLOW_TRANSFER_BYTES && !std::mem::replace(&mut self.is_slow, true)
     }
 }
 
@@ -85,29 +85,29 @@ impl Fabric {
         flight_id: FlightId,
         from: NodeId,
         record: &Record,
-        (evidence, announce): (Evidence, bool),
+        (evidence, may_announce): (Evidence, bool),
     ) {
         let round_trip = self.round_trip(from).unwrap_or(INITIAL_RTT);
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         if let Some(transfer) = flight.transfer_mut() {
-            if transfer.pieces.are_of(record) && !transfer.excluded.contains(&from) {
-                transfer.pieces.add_source(from, round_trip, step.now);
+            if transfer.scheduler.has_payloads_of(record) && !transfer.excluded.contains(&from) {
+                transfer.scheduler.add_source(from, round_trip, step.now);
             }
         } else {
-            let mut pieces = Pieces::new(record);
-            pieces.add_source(from, round_trip, step.now);
-            let one_source = pieces.fit_one_window();
+            let mut scheduler = ChunkScheduler::new(record);
+            scheduler.add_source(from, round_trip, step.now);
+            let one_source = scheduler.fits_one_window();
             let transfer = Transfer {
-                lead: from,
+                primary: from,
                 evidence,
-                announce,
-                pieces,
+                may_announce,
+                scheduler,
                 excluded: BTreeSet::new(),
-                progress: step.now,
+                last_progress_at: step.now,
                 window: (step.now, 0),
-                slow: false,
-                due: None,
-                assembling: None,
+                is_slow: false,
+                next_check: None,
+                assembly: None,
             };
             let before =
                 std::mem::replace(&mut flight.fetch, Fetch::Transferring(Box::new(transfer)));
@@ -115,7 +115,7 @@ impl Fabric {
                 self.timers.clear(fallback);
             }
             if !one_source {
-                self.add_holders(step, flight_id);
+                self.add_holders_as_sources(step, flight_id);
             }
         }
         self.continue_transfer(step, flight_id);
@@ -126,7 +126,7 @@ impl Fabric {
     }
 
     /// Adds all known good holders of the answer to the sources of a transfer.
-    fn add_holders(&mut self, step: &Step<'_>, flight_id: FlightId) {
+    fn add_holders_as_sources(&mut self, step: &Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let Some(transfer) = flight.transfer() else { return };
         let mut holders = self.holders.holders(flight.id.fingerprint());
@@ -136,12 +136,12 @@ impl Fabric {
                 && self.scores.may_be_asked(*peer, step.now)
                 && !transfer.excluded.contains(peer)
         });
-        holders.truncate(MAX_HOLDERS.saturating_sub(transfer.pieces.sources().count()));
+        holders.truncate(MAX_HOLDERS.saturating_sub(transfer.scheduler.sources().count()));
         let round_trips: Vec<_> =
             holders.iter().map(|peer| self.round_trip(*peer).unwrap_or(INITIAL_RTT)).collect();
         if let Some(transfer) = self.transfer_mut(flight_id) {
             for (peer, round_trip) in holders.into_iter().zip(round_trips) {
-                transfer.pieces.add_source(peer, round_trip, step.now);
+                transfer.scheduler.add_source(peer, round_trip, step.now);
             }
         }
     }
@@ -149,7 +149,7 @@ impl Fabric {
     /// A peer has connected: it becomes a source of the large transfers whose payloads it holds.
     pub(super) fn add_new_source(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let needs_peer = |transfer: &Transfer| {
-            !transfer.pieces.fit_one_window() && !transfer.pieces.has_source(peer)
+            !transfer.scheduler.fits_one_window() && !transfer.scheduler.has_source(peer)
         };
         let flights = self.flights.iter().filter(|(_, flight)| {
             flight.transfer().is_some_and(needs_peer)
@@ -157,7 +157,7 @@ impl Fabric {
         });
         let flights: Vec<_> = flights.map(|(flight_id, _)| *flight_id).collect();
         for flight_id in flights {
-            self.add_holders(step, flight_id);
+            self.add_holders_as_sources(step, flight_id);
             self.continue_transfer(step, flight_id);
         }
     }
@@ -168,83 +168,94 @@ impl Fabric {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let id = flight.id;
         let Some(transfer) = flight.transfer_mut() else { return };
-        if transfer.assembling.is_some() {
+        if transfer.assembly.is_some() {
             return;
         }
-        if let Some(proven) = transfer.pieces.take_all() {
+        if let Some(proven) = transfer.scheduler.take_if_complete() {
             self.next_id += 1;
             let ask = AskId(self.next_id);
-            transfer.assembling = Some(ask);
-            self.asks.insert(ask, flight_id);
+            transfer.assembly = Some(ask);
+            self.flight_of_ask.insert(ask, flight_id);
             // The answer is attributed to one of the holders that sent payloads. All get a better
             // score.
-            let senders: Vec<_> = transfer.pieces.senders().collect();
-            if !senders.contains(&transfer.lead) {
-                transfer.lead = senders.first().copied().unwrap_or(transfer.lead);
+            let senders: Vec<_> = transfer.scheduler.senders().collect();
+            if !senders.contains(&transfer.primary) {
+                transfer.primary = senders.first().copied().unwrap_or(transfer.primary);
             }
-            for peer in senders.into_iter().filter(|peer| *peer != transfer.lead) {
-                self.scores.served(peer);
+            for peer in senders.into_iter().filter(|peer| *peer != transfer.primary) {
+                self.scores.note_hit(peer);
             }
-            let (lead, evidence) = (transfer.lead, transfer.evidence.clone());
-            return step.out.push(Output::AssembleAnswer(lead, ask, id, evidence, proven));
+            let (primary, evidence) = (transfer.primary, transfer.evidence.clone());
+            return step.out.push(Output::AssembleAnswer(primary, ask, id, evidence, proven));
         }
-        while let Some(next) = transfer.pieces.next(step.now) {
+        while let Some(next) = transfer.scheduler.next_request(step.now) {
             self.next_id += 1;
             let ask = AskId(self.next_id);
-            transfer.pieces.was_asked(ask, &next, step.now);
-            self.asks.insert(ask, flight_id);
+            transfer.scheduler.mark_requested(ask, &next, step.now);
+            self.flight_of_ask.insert(ask, flight_id);
             self.counters.stolen += u64::from(next.stolen);
             let LeafRange { offset, len, .. } = next.range;
-            let blob = transfer.pieces.blob(next.range);
+            let blob = transfer.scheduler.blob(next.range);
             let message = Message::GetChunk { ask, id, blob: blob.digest, offset, len };
             step.out.push(Output::Send(next.peer, message));
         }
         let next_check = step.now
-            + if transfer.pieces.may_steal() { STEAL_INTERVAL } else { SOURCE_STALL_TIMEOUT / 4 };
+            + if transfer.scheduler.may_steal() {
+                STEAL_INTERVAL
+            } else {
+                SOURCE_STALL_TIMEOUT / 4
+            };
         // An earlier check stays: arriving chunks must not put off the check for silent holders.
-        if let Some((_, key)) = transfer.due.take_if(|(at, _)| next_check < *at) {
+        if let Some((_, key)) = transfer.next_check.take_if(|(at, _)| next_check < *at) {
             self.timers.clear(key);
         }
-        if transfer.due.is_none() {
+        if transfer.next_check.is_none() {
             let timer = self.timers.set(next_check, Timer::Transfer(flight_id));
-            transfer.due = Some((next_check, timer));
+            transfer.next_check = Some((next_check, timer));
         }
     }
 
     /// The regular check of a transfer: replaces stalled holders, asks again for lost chunks, and
     /// ends a transfer that makes no progress.
-    pub(super) fn on_transfer_due(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
+    pub(super) fn on_transfer_check(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let Some(transfer) = flight.transfer_mut() else { return };
-        transfer.due = None;
-        if step.now - transfer.progress >= TRANSFER_STALL_TIMEOUT {
+        transfer.next_check = None;
+        if step.now - transfer.last_progress_at >= TRANSFER_STALL_TIMEOUT {
             return self.fail_transfer(step, flight_id);
         }
-        if transfer.assembling.is_some() {
+        if transfer.assembly.is_some() {
             // All chunks are here, so only the time limit is left to check.
-            let at = transfer.progress + TRANSFER_STALL_TIMEOUT;
-            transfer.due = Some((at, self.timers.set(at, Timer::Transfer(flight_id))));
+            let at = transfer.last_progress_at + TRANSFER_STALL_TIMEOUT;
+            transfer.next_check = Some((at, self.timers.set(at, Timer::Transfer(flight_id))));
             return;
         }
-        if transfer.slows_down(step.now) {
-            transfer.pieces.sources().for_each(|peer| self.scores.failed(peer, step.now));
+        if transfer.becomes_slow(step.now) {
+            transfer.scheduler.sources().for_each(|peer| self.scores.note_miss(peer, step.now));
         }
-        if transfer.slow || !transfer.pieces.silent(SOURCE_STALL_TIMEOUT / 4, step.now).is_empty() {
-            self.add_holders(step, flight_id);
-        }
-        let transfer = self.transfer_mut(flight_id);
-        for peer in transfer.map(|transfer| transfer.pieces.stalled(step.now)).unwrap_or_default() {
-            self.scores.failed(peer, step.now);
-            self.lose_source(step, flight_id, peer, true);
+        if transfer.is_slow
+            || !transfer.scheduler.silent_sources(SOURCE_STALL_TIMEOUT / 4, step.now).is_empty()
+        {
+            self.add_holders_as_sources(step, flight_id);
         }
         let transfer = self.transfer_mut(flight_id);
-        let renewed = transfer.map(|transfer| transfer.pieces.renew(step.now)).unwrap_or_default();
-        self.counters.renewed += renewed.len() as u64;
-        for ask in renewed {
-            self.asks.remove(&ask);
+        for peer in transfer
+            .map(|transfer| transfer.scheduler.stalled_sources(step.now))
+            .unwrap_or_default()
+        {
+            self.scores.note_miss(peer, step.now);
+            self.replace_source(step, flight_id, peer, true);
+        }
+        let transfer = self.transfer_mut(flight_id);
+        let retried = transfer
+            .map(|transfer| transfer.scheduler.requeue_if_all_stalled(step.now))
+            .unwrap_or_default();
+        self.counters.retried += retried.len() as u64;
+        for ask in retried {
+            self.flight_of_ask.remove(&ask);
         }
         self.continue_transfer(step, flight_id);
-        self.settle(step, flight_id);
+        self.advance_flight(step, flight_id);
     }
 
     /// A chunk that is a single leaf arrived.
@@ -257,16 +268,18 @@ impl Fabric {
         siblings: Vec<[u8; 32]>,
     ) {
         let len = bytes.len();
-        let Some((_, transfer)) = self.transfer_of(from, ask) else { return self.waste(len) };
-        let Some(range) = transfer.pieces.range_of(ask) else { return };
+        let Some((_, transfer)) = self.transfer_of(from, ask) else {
+            return self.count_wasted(len);
+        };
+        let Some(range) = transfer.scheduler.range_of(ask) else { return };
         if len as u64 != u64::from(range.len) {
-            self.waste(len);
+            self.count_wasted(len);
             let why = "a chunk of another length than asked for".to_owned();
-            return self.disbelieve(step, from, why);
+            return self.ban(step, from, why);
         }
-        let blob = transfer.pieces.blob(range);
+        let blob = transfer.scheduler.blob(range);
         let proven = ChunkClaim { blob, offset: range.offset, bytes, siblings }.prove();
-        self.on_piece(step, from, ask, len, proven);
+        self.on_leaf_checked(step, from, ask, len, proven);
     }
 
     /// The hashes of a chunk's leaves arrived; the leaves follow.
@@ -278,8 +291,8 @@ impl Fabric {
         proof: ChunkProof,
     ) {
         let Some((_, transfer)) = self.transfer_of(from, ask) else { return };
-        if let Err(why) = transfer.pieces.set_leaves(ask, proof, step.now) {
-            self.disbelieve(step, from, why.to_string());
+        if let Err(why) = transfer.scheduler.set_leaf_hashes(ask, proof, step.now) {
+            self.ban(step, from, why.to_string());
         }
     }
 
@@ -295,15 +308,16 @@ impl Fabric {
     ) {
         let len = bytes.len();
         let transfer = self.transfer_of(from, ask);
-        match transfer.and_then(|(_, transfer)| transfer.pieces.prove(ask, number, bytes)) {
-            Some(proven) => self.on_piece(step, from, ask, len, proven),
+        match transfer.and_then(|(_, transfer)| transfer.scheduler.verify_leaf(ask, number, bytes))
+        {
+            Some(proven) => self.on_leaf_checked(step, from, ask, len, proven),
             // It is not needed any more, or the hashes of its chunk are missing.
-            None => self.waste(len),
+            None => self.count_wasted(len),
         }
     }
 
     /// A leaf was verified, or is not valid.
-    fn on_piece(
+    fn on_leaf_checked(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
@@ -314,29 +328,29 @@ impl Fabric {
         let chunk = match proven {
             Ok(chunk) => chunk,
             Err(why) => {
-                self.waste(len);
-                return self.disbelieve(step, from, why.to_string());
+                self.count_wasted(len);
+                return self.ban(step, from, why.to_string());
             }
         };
         let Some((flight_id, transfer)) = self.transfer_of(from, ask) else { return };
-        let arrived = transfer.pieces.on_leaf(ask, chunk, step.now);
-        if arrived.fresh {
-            transfer.progress = step.now;
+        let outcome = transfer.scheduler.on_leaf(ask, chunk, step.now);
+        if outcome.is_new {
+            transfer.last_progress_at = step.now;
             transfer.window.1 += len as u64;
         } else {
-            self.waste(len);
+            self.count_wasted(len);
         }
-        self.counters.chunks += u64::from(arrived.complete);
-        for ask in &arrived.ended {
-            self.asks.remove(ask);
+        self.counters.chunks += u64::from(outcome.completes_chunk);
+        for ask in &outcome.finished_asks {
+            self.flight_of_ask.remove(ask);
         }
-        if !arrived.ended.is_empty() {
+        if !outcome.finished_asks.is_empty() {
             self.continue_transfer(step, flight_id);
         }
     }
 
     /// Counts bytes that were of no use.
-    fn waste(&mut self, len: usize) {
+    fn count_wasted(&mut self, len: usize) {
         self.counters.wasted += len as u64;
     }
 
@@ -349,10 +363,10 @@ impl Fabric {
         result: Result<Checked, String>,
     ) {
         let Some((flight_id, transfer)) = self.transfer_of(from, ask) else { return };
-        let announce = transfer.announce;
+        let may_announce = transfer.may_announce;
         match result {
             Ok(Checked::Complete(verified)) => {
-                self.on_verified(step, flight_id, from, verified, announce)
+                self.deliver_fetched(step, flight_id, from, verified, may_announce)
             }
             Ok(Checked::RecordOnly(_)) | Err(_) => self.fail_transfer(step, flight_id),
         }
@@ -364,39 +378,40 @@ impl Fabric {
         step: &mut Step<'_>,
         from: NodeId,
         ask: AskId,
-        why: Failure,
+        why: AskFailure,
     ) {
         let Some((flight_id, transfer)) = self.transfer_of(from, ask) else { return };
-        let (is_lead, is_assembled) = (transfer.lead == from, transfer.assembling == Some(ask));
+        let (is_primary, is_assembly) = (transfer.primary == from, transfer.assembly == Some(ask));
         // The lead sent this record, so it should have the payloads, and the index is wrong about
         // it. Other sources may hold another answer to the same question.
-        if is_lead && why == Failure::NotHeld {
-            let question = self.flights[&flight_id].id.fingerprint();
-            self.correct(step, from, question);
+        if is_primary && why == AskFailure::NotHeld {
+            let fingerprint = self.flights[&flight_id].id.fingerprint();
+            self.remove_false_holder(step, from, fingerprint);
         }
-        if is_assembled {
+        if is_assembly {
             return self.fail_transfer(step, flight_id);
         }
-        self.lose_source(step, flight_id, from, true);
+        self.replace_source(step, flight_id, from, true);
         self.continue_transfer(step, flight_id);
     }
 
     /// A connection is lost: transfers go on with other holders.
-    pub(super) fn lose_sources(&mut self, step: &mut Step<'_>, peer: NodeId) {
-        let loses_peer =
-            |transfer: &Transfer| transfer.pieces.has_source(peer) && transfer.assembling.is_none();
+    pub(super) fn remove_source_from_transfers(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        let loses_peer = |transfer: &Transfer| {
+            transfer.scheduler.has_source(peer) && transfer.assembly.is_none()
+        };
         let flights =
             self.flights.iter().filter(|(_, flight)| flight.transfer().is_some_and(loses_peer));
         let flights: Vec<_> = flights.map(|(flight_id, _)| *flight_id).collect();
         for flight_id in flights {
-            self.lose_source(step, flight_id, peer, false);
+            self.replace_source(step, flight_id, peer, false);
             self.continue_transfer(step, flight_id);
         }
     }
 
     /// Removes a source and adds all other known holders. Without any, the transfer fails.
     /// `exclude` means that the source must not be added again.
-    fn lose_source(
+    fn replace_source(
         &mut self,
         step: &mut Step<'_>,
         flight_id: FlightId,
@@ -405,15 +420,15 @@ impl Fabric {
     ) {
         let flight = self.flights.get_mut(&flight_id);
         let Some(transfer) = flight.and_then(|flight| flight.transfer_mut()) else { return };
-        for ask in transfer.pieces.remove_source(peer) {
-            self.asks.remove(&ask);
+        for ask in transfer.scheduler.remove_source(peer) {
+            self.flight_of_ask.remove(&ask);
         }
         if exclude {
             transfer.excluded.insert(peer);
         }
-        self.add_holders(step, flight_id);
+        self.add_holders_as_sources(step, flight_id);
         let transfer = self.transfer_mut(flight_id);
-        if transfer.is_some_and(|transfer| transfer.pieces.sources().next().is_some()) {
+        if transfer.is_some_and(|transfer| transfer.scheduler.sources().next().is_some()) {
             self.counters.replaced += 1;
         } else {
             self.fail_transfer(step, flight_id);
@@ -423,19 +438,19 @@ impl Fabric {
     /// Ends a transfer without an answer. Other holders are asked, and computing may start.
     fn fail_transfer(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         self.drop_transfer(flight_id);
-        self.ask_next(step, flight_id);
-        self.settle(step, flight_id);
+        self.ask_next_candidate(step, flight_id);
+        self.advance_flight(step, flight_id);
     }
 
     /// Forgets a transfer and its asks.
     pub(super) fn drop_transfer(&mut self, flight_id: FlightId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let Some(transfer) = flight.transfer_mut() else { return };
-        if let Some((_, key)) = transfer.due {
+        if let Some((_, key)) = transfer.next_check {
             self.timers.clear(key);
         }
-        for ask in transfer.pieces.asks().chain(transfer.assembling) {
-            self.asks.remove(&ask);
+        for ask in transfer.scheduler.asks().chain(transfer.assembly) {
+            self.flight_of_ask.remove(&ask);
         }
         flight.fetch = Fetch::FallbackAllowed;
     }
@@ -446,15 +461,15 @@ impl Fabric {
     }
 
     /// Whether this ask is for the assembly of a reply.
-    pub(super) fn is_assembled(&mut self, from: NodeId, ask: AskId) -> bool {
-        self.transfer_of(from, ask).is_some_and(|(_, transfer)| transfer.assembling == Some(ask))
+    pub(super) fn is_assembly(&mut self, from: NodeId, ask: AskId) -> bool {
+        self.transfer_of(from, ask).is_some_and(|(_, transfer)| transfer.assembly == Some(ask))
     }
 
     /// The transfer that this ask belongs to, if the ask went to the peer `from`.
     fn transfer_of(&mut self, from: NodeId, ask: AskId) -> Option<(FlightId, &mut Transfer)> {
-        let flight_id = *self.asks.get(&ask)?;
+        let flight_id = *self.flight_of_ask.get(&ask)?;
         let transfer = self.transfer_mut(flight_id)?;
-        let is_assembly = transfer.assembling == Some(ask) && transfer.lead == from;
-        (is_assembly || transfer.pieces.awaits(ask, from)).then_some((flight_id, transfer))
+        let is_assembly = transfer.assembly == Some(ask) && transfer.primary == from;
+        (is_assembly || transfer.scheduler.awaits(ask, from)).then_some((flight_id, transfer))
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct Waiter {
     /// The question with this caller's limits; `None` if the caller only knows the id.
     pub(super) request: Option<Arc<Resolved>>,
     /// Where the answer may come from.
-    accepts: AnswerFrom,
+    answer_from: AnswerFrom,
     /// The timer that ends the wait, and how long the caller wanted to wait in all.
     pub(super) deadline: Option<(TimerKey, Duration)>,
     /// Why the answer cannot be computed. The caller gets this error if no peer has the answer.
@@ -37,37 +37,37 @@ pub(super) struct Waiter {
 impl Waiter {
     pub(super) fn new(
         ask: &CallerQuestion,
-        accepts: AnswerFrom,
+        answer_from: AnswerFrom,
         deadline: Option<(TimerKey, Duration)>,
     ) -> Self {
         let (request, is_nested) = (ask.request.clone(), ask.is_nested);
         let (peer, is_placeholder) = (None, false);
-        Self { request, accepts, deadline, failure: None, is_nested, peer, is_placeholder }
+        Self { request, answer_from, deadline, failure: None, is_nested, peer, is_placeholder }
     }
 
     /// A peer that waits for this node's evaluation.
-    pub(super) fn peer(peer: NodeId, ask: AskId) -> Self {
-        let (accepts, peer) = (AnswerFrom::Anywhere, Some((peer, ask)));
+    pub(super) fn follower(peer: NodeId, ask: AskId) -> Self {
+        let (answer_from, peer) = (AnswerFrom::Anywhere, Some((peer, ask)));
         let (request, deadline, failure) = (None, None, None);
         let (is_nested, is_placeholder) = (false, false);
-        Self { request, accepts, deadline, failure, is_nested, peer, is_placeholder }
+        Self { request, answer_from, deadline, failure, is_nested, peer, is_placeholder }
     }
 
     /// A waiter without a caller, for an answer that is fetched only to be recorded.
     pub(super) fn placeholder() -> Self {
-        let (accepts, is_nested, is_placeholder) = (AnswerFrom::HeldOnly, false, true);
+        let (answer_from, is_nested, is_placeholder) = (AnswerFrom::HeldOnly, false, true);
         let (request, deadline, failure, peer) = (None, None, None, None);
-        Self { request, accepts, deadline, failure, is_nested, peer, is_placeholder }
+        Self { request, answer_from, deadline, failure, is_nested, peer, is_placeholder }
     }
 
     /// Whether an answer that was recorded earlier, here or by a peer, is accepted.
-    pub(super) fn accepts_held(&self) -> bool {
-        self.accepts != AnswerFrom::ComputedOnly
+    pub(super) fn accepts_recorded(&self) -> bool {
+        self.answer_from != AnswerFrom::ComputedOnly
     }
 
     /// Whether an answer that is computed now is accepted.
     pub(super) fn accepts_computed(&self) -> bool {
-        self.accepts != AnswerFrom::HeldOnly
+        self.answer_from != AnswerFrom::HeldOnly
     }
 
     /// Whether a computed answer is accepted, and computing has not failed for this caller.
@@ -88,32 +88,32 @@ impl Waiter {
         let must_run_here = self
             .request
             .as_ref()
-            .map_or(self.peer.is_none(), |resolved| resolved.request.options.compute_locally);
-        self.accepts == AnswerFrom::Anywhere && !must_run_here
+            .map_or(self.follower.is_none(), |resolved| resolved.request.options.compute_locally);
+        self.answer_from == AnswerFrom::Anywhere && !must_run_here
     }
 
-    /// Whether an evaluation that ended with `error` may succeed with this caller's limits. `ran`
+    /// Whether an evaluation that ended with `error` may succeed with this caller's limits. `used`
     /// has the limits that the evaluation had.
-    pub(super) fn allows_more(&self, ran: &Options, error: &EvalError) -> bool {
+    pub(super) fn has_higher_limit(&self, used: &Options, error: &EvalError) -> bool {
         let (EvalError::Limit(hit), Some(own)) = (error, &self.request) else { return false };
         let own = &own.request.options;
         // A caller without a limit gets the node's. The failed evaluation had that too, unless it
         // ended at a caller's limit.
-        let more = |own: Option<u64>, ran: Option<u64>, bound: u64| match own {
-            Some(own) => own > bound && ran != Some(own),
-            None => ran == Some(bound),
+        let is_higher = |own: Option<u64>, used: Option<u64>, bound: u64| match own {
+            Some(own) => own > bound && used != Some(own),
+            None => used == Some(bound),
         };
         let ms = |time: Option<Duration>| {
             time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
         };
         match hit {
-            LimitHit::Steps { bound } => more(own.steps, ran.steps, *bound),
+            LimitHit::Steps { bound } => is_higher(own.steps, used.steps, *bound),
             LimitHit::Memory { bound } | LimitHit::DeviceMemory { bound } => {
-                more(own.memory, ran.memory, *bound)
+                is_higher(own.memory, used.memory, *bound)
             }
-            LimitHit::Output { bound } => more(own.output, ran.output, *bound),
-            LimitHit::CpuTime { ms: bound } => more(ms(own.cpu), ms(ran.cpu), *bound),
-            LimitHit::Files { bound } => more(own.files, ran.files, *bound),
+            LimitHit::Output { bound } => is_higher(own.output, used.output, *bound),
+            LimitHit::CpuTime { ms: bound } => is_higher(ms(own.cpu), ms(used.cpu), *bound),
+            LimitHit::Files { bound } => is_higher(own.files, used.files, *bound),
             // These limits are the node's own, the same for every caller.
             LimitHit::Deadline { .. }
             | LimitHit::Stack

@@ -31,7 +31,7 @@ use crate::message::{
 use crate::proof::Hash;
 
 /// Memory for an entry of `by_node`, in a hash table that is at most seven eighths full.
-const NAME_BYTES: usize = (size_of::<(NodeId, u32)>() + 1) * 8 / 7 + 1;
+const BY_NODE_ENTRY_BYTES: usize = (size_of::<(NodeId, u32)>() + 1) * 8 / 7 + 1;
 
 /// The log of one node.
 #[derive(Debug)]
@@ -40,16 +40,16 @@ struct Log {
     /// The epochs of the log. A new one begins whenever the node starts.
     lineage: Vec<EpochStart>,
     /// Everything before this position is known.
-    known: u64,
+    known_length: u64,
     /// The hash chain of the current epoch at `known`, if it is known.
     chain: Option<Hash>,
     /// The start of the last batch and the chain after it. Another chain at the same place proves
     /// that the author signed two histories.
-    last: Option<(u64, Hash)>,
+    last_batch: Option<(u64, Hash)>,
     /// The run of each segment that contains facts, by the numbers of both.
     runs: BTreeMap<u64, u32>,
     /// The round trip to the node; `Duration::MAX` if it is not connected.
-    distance: Duration,
+    round_trip: Duration,
     stats: LogStats,
 }
 
@@ -104,26 +104,26 @@ pub enum Merge {
     /// There is a gap before it, or its epoch is unknown.
     Gap,
     /// It exceeds what its head covers, or belongs to another log.
-    Foreign,
+    OutOfRange,
     /// It is signed, but contradicts an earlier announcement of the same author.
-    Equivocal,
+    Equivocation,
 }
 
 /// The index.
 #[derive(Debug)]
 pub struct HolderIndex {
     logs: Vec<Log>,
-    /// The place of each node's log in `logs`. Elsewhere it is called `at`.
+    /// The place of each node's log in `logs`. Elsewhere it is called `log_index`.
     by_node: HashMap<NodeId, u32, foldhash::fast::RandomState>,
     runs: Runs,
     table: Table,
     budget: usize,
     /// Memory of all lineages.
-    lineages: usize,
+    lineage_bytes: usize,
     /// Insertions since the last page was swept.
-    since_sweep: u32,
+    inserts_since_sweep: u32,
     /// The log that is being merged, once it is known that no room can be made for it.
-    refused: Option<usize>,
+    no_room_for: Option<usize>,
 }
 
 impl HolderIndex {
@@ -136,173 +136,187 @@ impl HolderIndex {
             runs: Runs::default(),
             table: Table::default(),
             budget: usize::try_from(budget).unwrap_or(usize::MAX),
-            lineages: 0,
-            since_sweep: 0,
-            refused: None,
+            lineage_bytes: 0,
+            inserts_since_sweep: 0,
+            no_room_for: None,
         }
     }
 
     /// Sets the epochs of a node's log. If they do not continue the known ones, the node was
     /// restored from an older copy or lost its ledger: then its log is learned from the start.
     /// Returns `false` if there is no room for another log.
-    pub fn set_lineage(&mut self, peer: NodeId, lineage: Vec<EpochStart>) -> bool {
+    pub fn set_lineage(&mut self, node: NodeId, lineage: Vec<EpochStart>) -> bool {
         // `logs` doubles its memory when it grows.
         let growth = self.logs.capacity() * size_of::<Log>() + size_of_val(&lineage[..]);
-        let is_full = self.find(peer).is_none() && self.bytes() + growth > self.budget;
-        let Some(at) = (!is_full).then(|| self.log_or_new(peer)).flatten() else { return false };
-        let log = &mut self.logs[at];
+        let is_full = self.index_of(node).is_none() && self.bytes() + growth > self.budget;
+        let Some(log_index) = (!is_full).then(|| self.find_or_insert(node)).flatten() else {
+            return false;
+        };
+        let log = &mut self.logs[log_index];
         if log.lineage == lineage {
             return true;
         }
         // Even the shared part may differ: the log may have lost entries that the restored copy
         // still has.
-        let next = continues(&log.lineage, &lineage);
-        let valid = next.map_or(0, |next| lineage.get(next).map_or(u64::MAX, |next| next.start));
-        self.lineages = self.lineages - size_of_val(&log.lineage[..]) + size_of_val(&lineage[..]);
+        let next = first_new_epoch(&log.lineage, &lineage);
+        let valid_length =
+            next.map_or(0, |next| lineage.get(next).map_or(u64::MAX, |next| next.start));
+        self.lineage_bytes =
+            self.lineage_bytes - size_of_val(&log.lineage[..]) + size_of_val(&lineage[..]);
         log.lineage = lineage;
-        (log.chain, log.last) = (None, None);
-        log.known = log.known.min(valid);
-        let beyond: Vec<_> =
-            log.runs.extract_if(.., |_, run| self.runs.end(*run) > valid).collect();
-        for (segment, run) in beyond {
+        (log.chain, log.last_batch) = (None, None);
+        log.known_length = log.known_length.min(valid_length);
+        let invalid_runs: Vec<_> =
+            log.runs.extract_if(.., |_, run| self.runs.end(*run) > valid_length).collect();
+        for (segment, run) in invalid_runs {
             // The valid part of the run comes again with its segment.
-            self.logs[at].known = self.logs[at].known.min(segment * SEGMENT);
-            self.kill(at, segment, run);
+            self.logs[log_index].known_length =
+                self.logs[log_index].known_length.min(segment * SEGMENT);
+            self.remove_run(log_index, segment, run);
         }
         true
     }
 
     /// Removes segments that lie completely below a node's floor, because the node has dropped
     /// them.
-    pub fn raise_floor(&mut self, peer: NodeId, floor: u64) {
+    pub fn raise_floor(&mut self, node: NodeId, floor: u64) {
         let first = floor / SEGMENT;
-        let Some(at) = self.find(peer) else { return };
-        let below: Vec<_> = self.logs[at].runs.extract_if(..first, |_, _| true).collect();
+        let Some(log_index) = self.index_of(node) else { return };
+        let below: Vec<_> = self.logs[log_index].runs.extract_if(..first, |_, _| true).collect();
         for (segment, run) in below {
-            self.kill(at, segment, run);
+            self.remove_run(log_index, segment, run);
         }
     }
 
     /// The first unknown position of a node's log.
     #[must_use]
-    pub fn known_length(&self, peer: NodeId) -> u64 {
-        self.log(peer).map_or(0, |log| log.known)
+    pub fn known_length(&self, node: NodeId) -> u64 {
+        self.log(node).map_or(0, |log| log.known_length)
     }
 
     /// The current epoch of a node's log.
     #[must_use]
-    pub fn epoch(&self, peer: NodeId) -> Option<EpochStart> {
-        self.log(peer)?.lineage.last().copied()
+    pub fn epoch(&self, node: NodeId) -> Option<EpochStart> {
+        self.log(node)?.lineage.last().copied()
     }
 
     /// The current epoch of a node's log, and the first unknown position.
     #[must_use]
-    pub fn newest(&self, peer: NodeId) -> Option<(EpochStart, u64)> {
-        let log = self.log(peer)?;
-        Some((*log.lineage.last()?, log.known))
+    pub fn epoch_and_length(&self, node: NodeId) -> Option<(EpochStart, u64)> {
+        let log = self.log(node)?;
+        Some((*log.lineage.last()?, log.known_length))
     }
 
     /// Whether the known part of a node's log contains facts.
     #[must_use]
-    pub fn has_facts(&self, peer: NodeId) -> bool {
-        self.stats_of(peer) != LogStats::default()
+    pub fn has_facts(&self, node: NodeId) -> bool {
+        self.stats_of(node) != LogStats::default()
     }
 
     /// The epochs of a node's log.
     #[must_use]
-    pub fn lineage(&self, peer: NodeId) -> &[EpochStart] {
-        self.log(peer).map_or(&[], |log| &log.lineage)
+    pub fn lineage(&self, node: NodeId) -> &[EpochStart] {
+        self.log(node).map_or(&[], |log| &log.lineage)
     }
 
     /// The expected result of [`Self::merge`], before signature and chain are verified.
     #[must_use]
-    pub fn foresee(&self, announcement: &Announcement) -> Merge {
+    pub fn predict_merge(&self, announcement: &Announcement) -> Merge {
         let batch = &announcement.batch;
         let Some(log) = self.log(batch.head.node) else { return Merge::Gap };
-        let Some(at) = log.lineage.iter().position(|epoch| epoch.epoch == batch.head.epoch) else {
+        let Some(epoch_index) =
+            log.lineage.iter().position(|epoch| epoch.epoch == batch.head.epoch)
+        else {
             return Merge::Gap;
         };
-        let start = log.lineage[at].start;
+        let start = log.lineage[epoch_index].start;
         if batch.first < start || batch.end() > start.saturating_add(batch.head.length) {
-            return Merge::Foreign;
+            return Merge::OutOfRange;
         }
         if log.contradicts(announcement) {
             // It must be verified, so that `merge` can tell that its author signed two histories.
             return Merge::Merged;
         }
-        if at + 1 < log.lineage.len() || batch.end() <= log.known {
+        if epoch_index + 1 < log.lineage.len() || batch.end() <= log.known_length {
             return Merge::Known;
         }
-        let is_next = batch.first == log.known && log.chain_at_known().is_some();
+        let is_next = batch.first == log.known_length && log.current_chain().is_some();
         if is_next { Merge::Merged } else { Merge::Gap }
     }
 
     /// Merges an announcement whose signature was verified. `digest` is that of its batch.
     pub fn merge(&mut self, announcement: &Announcement, digest: BatchDigest) -> Merge {
-        let outcome = self.foresee(announcement);
+        let outcome = self.predict_merge(announcement);
         let batch = &announcement.batch;
-        let Some(at) = self.find(batch.head.node).filter(|_| outcome == Merge::Merged) else {
+        let Some(log_index) = self.index_of(batch.head.node).filter(|_| outcome == Merge::Merged)
+        else {
             return outcome;
         };
-        let log = &self.logs[at];
-        let follows = log.chain_at_known().is_some_and(|hash| announcement.follows(&hash, digest));
+        let log = &self.logs[log_index];
+        let follows = log.current_chain().is_some_and(|hash| announcement.follows(&hash, digest));
         if log.contradicts(announcement) || !follows {
-            return Merge::Equivocal;
+            return Merge::Equivocation;
         }
-        self.refused = None;
+        self.no_room_for = None;
         let mut position = batch.first;
         for item in &batch.items {
             if let LogItem::Fact { question, .. } = item {
                 let place = (position / SEGMENT, position + 1);
-                self.add(at, place, key(u64::from_le_bytes(*question)), Presence::Heard);
+                self.insert_fact(
+                    log_index,
+                    place,
+                    key(u64::from_le_bytes(*question)),
+                    Presence::Relayed,
+                );
             }
             position = position.saturating_add(item.positions());
         }
-        let log = &mut self.logs[at];
-        (log.known, log.chain) = (position, Some(announcement.chain));
-        log.last = Some((batch.first, announcement.chain));
+        let log = &mut self.logs[log_index];
+        (log.known_length, log.chain) = (position, Some(announcement.chain));
+        log.last_batch = Some((batch.first, announcement.chain));
         Merge::Merged
     }
 
     /// The segments of a verified manifest that contain something new.
     #[must_use]
-    pub fn missing_segments(&self, peer: NodeId, manifest: &Manifest) -> Vec<SegmentName> {
-        manifest.segment_names().filter(|name| self.lacks_segment(peer, name)).collect()
+    pub fn missing_segments(&self, node: NodeId, manifest: &Manifest) -> Vec<SegmentName> {
+        manifest.segment_names().filter(|name| self.lacks_segment(node, name)).collect()
     }
 
     /// Whether a segment contains something new.
     #[must_use]
-    pub fn lacks_segment(&self, peer: NodeId, name: &SegmentName) -> bool {
-        let Some(log) = self.log(peer) else { return false };
+    pub fn lacks_segment(&self, node: NodeId, name: &SegmentName) -> bool {
+        let Some(log) = self.log(node) else { return false };
         let has = || log.runs.get(&name.number).is_some_and(|run| self.runs.end(*run) >= name.end);
-        name.facts > 0 && name.end > log.known && !has()
+        name.facts > 0 && name.end > log.known_length && !has()
     }
 
     /// Merges a segment whose digest was verified.
-    pub fn merge_segment(&mut self, peer: NodeId, name: &SegmentName, keys: &[u64]) {
-        self.refused = None;
-        if let Some(at) = self.find(peer) {
+    pub fn merge_segment(&mut self, node: NodeId, name: &SegmentName, keys: &[u64]) {
+        self.no_room_for = None;
+        if let Some(log_index) = self.index_of(node) {
             for key in keys {
-                self.add(at, (name.number, name.end), *key, Presence::Away);
+                self.insert_fact(log_index, (name.number, name.end), *key, Presence::Disconnected);
             }
         }
     }
 
     /// Notes that all segments of a manifest are merged.
-    pub fn finish_manifest(&mut self, peer: NodeId, manifest: &Manifest) {
-        let Some(at) = self.find(peer) else { return };
-        let log = &mut self.logs[at];
-        if log.lineage == manifest.lineage && log.known <= manifest.end {
-            (log.known, log.chain, log.last) = (manifest.end, Some(manifest.chain), None);
+    pub fn finish_manifest(&mut self, node: NodeId, manifest: &Manifest) {
+        let Some(log_index) = self.index_of(node) else { return };
+        let log = &mut self.logs[log_index];
+        if log.lineage == manifest.lineage && log.known_length <= manifest.end {
+            (log.known_length, log.chain, log.last_batch) =
+                (manifest.end, Some(manifest.chain), None);
         }
     }
 
     /// The nodes that hold the answer to a question, according to their logs; each once.
     #[must_use]
-    pub fn holders(&self, question: u64) -> Vec<NodeId> {
-        let logs = self.table.runs(key(question)).filter_map(|run| self.runs.log(run));
+    pub fn holders(&self, fingerprint: u64) -> Vec<NodeId> {
+        let logs = self.table.runs(key(fingerprint)).filter_map(|run| self.runs.log(run));
         let mut found = Vec::new();
-        for node in logs.map(|at| self.logs[at].node) {
+        for node in logs.map(|log_index| self.logs[log_index].node) {
             if !found.contains(&node) {
                 found.push(node);
             }
@@ -311,31 +325,34 @@ impl HolderIndex {
     }
 
     /// Removes a fact, because the node does not hold the answer.
-    pub fn forget(&mut self, peer: NodeId, question: u64) {
-        let Some(at) = self.find(peer) else { return };
+    pub fn remove_fact(&mut self, node: NodeId, fingerprint: u64) {
+        let Some(log_index) = self.index_of(node) else { return };
         let runs = &mut self.runs;
-        let gone: Vec<_> =
-            self.table.runs(key(question)).filter(|run| runs.log(*run) == Some(at)).collect();
-        for run in &gone {
+        let removed: Vec<_> = self
+            .table
+            .runs(key(fingerprint))
+            .filter(|run| runs.log(*run) == Some(log_index))
+            .collect();
+        for run in &removed {
             runs.count(*run, false);
-            self.logs[at].stats.facts -= 1;
-            self.logs[at].stats.corrected += 1;
+            self.logs[log_index].stats.facts -= 1;
+            self.logs[log_index].stats.corrected += 1;
         }
-        self.table.remove(key(question), |run| gone.contains(&run));
+        self.table.remove(key(fingerprint), |run| removed.contains(&run));
     }
 
     /// Forgets a node's log, so that there is room for another one.
-    pub fn remove(&mut self, peer: NodeId) {
-        let Some(at) = self.find(peer) else { return };
-        for (segment, run) in self.logs[at].runs.clone() {
-            self.kill(at, segment, run);
+    pub fn remove_log(&mut self, node: NodeId) {
+        let Some(log_index) = self.index_of(node) else { return };
+        for (segment, run) in self.logs[log_index].runs.clone() {
+            self.remove_run(log_index, segment, run);
         }
-        self.by_node.remove(&peer);
-        self.lineages -= size_of_val(&self.logs.swap_remove(at).lineage[..]);
-        self.refused = None;
+        self.by_node.remove(&node);
+        self.lineage_bytes -= size_of_val(&self.logs.swap_remove(log_index).lineage[..]);
+        self.no_room_for = None;
         // The last log has moved to the place of the removed one.
-        if let Some(moved) = self.logs.get(at) {
-            let number = u32::try_from(at).expect("fewer logs than MAX_LOGS");
+        if let Some(moved) = self.logs.get(log_index) {
+            let number = u32::try_from(log_index).expect("fewer logs than MAX_LOGS");
             self.by_node.insert(moved.node, number);
             moved.runs.values().for_each(|run| self.runs.set_log(*run, number));
         }
@@ -343,14 +360,14 @@ impl HolderIndex {
 
     /// Sets the round trip to a node; `Duration::MAX` if it is not connected. Facts of distant
     /// nodes are dropped first, if memory is short or a question has too many holders.
-    pub fn set_distance(&mut self, peer: NodeId, distance: Duration) {
-        if let Some(at) = self.find(peer) {
-            self.logs[at].distance = distance;
+    pub fn set_round_trip(&mut self, node: NodeId, round_trip: Duration) {
+        if let Some(log_index) = self.index_of(node) {
+            self.logs[log_index].round_trip = round_trip;
         }
     }
 
     /// Sweeps up to this many pages of the table for entries of removed runs.
-    pub fn tidy(&mut self, pages: usize) {
+    pub fn sweep(&mut self, pages: usize) {
         for _ in 0..pages {
             if !self.runs.sweep(&mut self.table) {
                 break;
@@ -373,7 +390,7 @@ impl HolderIndex {
     /// Memory in bytes: table, runs and logs.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.table.bytes() + self.fixed_bytes()
+        self.table.bytes() + self.metadata_bytes()
     }
 
     /// Figures about the index.
@@ -393,13 +410,13 @@ impl HolderIndex {
 
     /// Figures about one log.
     #[must_use]
-    pub fn stats_of(&self, peer: NodeId) -> LogStats {
-        self.log(peer).map_or_else(LogStats::default, |log| log.stats)
+    pub fn stats_of(&self, node: NodeId) -> LogStats {
+        self.log(node).map_or_else(LogStats::default, |log| log.stats)
     }
 
     /// Every known log: its node, current epoch, and first unknown position.
     pub fn logs(&self) -> impl Iterator<Item = (NodeId, EpochStart, u64)> {
-        self.logs.iter().filter_map(|log| Some((log.node, *log.lineage.last()?, log.known)))
+        self.logs.iter().filter_map(|log| Some((log.node, *log.lineage.last()?, log.known_length)))
     }
 
     /// The keys known of every node, sorted and without duplicates. Tests use this to compare
@@ -408,8 +425,8 @@ impl HolderIndex {
     pub fn facts(&self) -> BTreeMap<NodeId, Vec<u64>> {
         let mut of = vec![Vec::new(); self.logs.len()];
         for (key, run) in self.table.iter() {
-            if let Some(at) = self.runs.log(run) {
-                of[at].push(key);
+            if let Some(log_index) = self.runs.log(run) {
+                of[log_index].push(key);
             }
         }
         let sorted = of.into_iter().zip(&self.logs).map(|(mut keys, log)| {
@@ -422,41 +439,49 @@ impl HolderIndex {
 
     /// The keys known of one node; see [`Self::facts`].
     #[must_use]
-    pub fn facts_of(&self, peer: NodeId) -> Vec<u64> {
-        self.facts().remove(&peer).unwrap_or_default()
+    pub fn facts_of(&self, node: NodeId) -> Vec<u64> {
+        self.facts().remove(&node).unwrap_or_default()
     }
 
-    fn find(&self, peer: NodeId) -> Option<usize> {
-        self.by_node.get(&peer).map(|at| *at as usize)
+    fn index_of(&self, node: NodeId) -> Option<usize> {
+        self.by_node.get(&node).map(|log_index| *log_index as usize)
     }
 
-    fn log(&self, peer: NodeId) -> Option<&Log> {
-        self.find(peer).map(|at| &self.logs[at])
+    fn log(&self, node: NodeId) -> Option<&Log> {
+        self.index_of(node).map(|log_index| &self.logs[log_index])
     }
 
-    fn log_or_new(&mut self, peer: NodeId) -> Option<usize> {
-        if let Some(at) = self.find(peer) {
-            return Some(at);
+    fn find_or_insert(&mut self, node: NodeId) -> Option<usize> {
+        if let Some(log_index) = self.index_of(node) {
+            return Some(log_index);
         }
-        let at = u32::try_from(self.logs.len()).ok().filter(|at| (*at as usize) < MAX_LOGS)?;
-        self.by_node.insert(peer, at);
+        let log_index = u32::try_from(self.logs.len())
+            .ok()
+            .filter(|log_index| (*log_index as usize) < MAX_LOGS)?;
+        self.by_node.insert(node, log_index);
         self.logs.push(Log {
-            node: peer,
+            node,
             lineage: Vec::new(),
-            known: 0,
+            known_length: 0,
             chain: None,
-            last: None,
+            last_batch: None,
             runs: BTreeMap::new(),
-            distance: Duration::MAX,
+            round_trip: Duration::MAX,
             stats: LogStats::default(),
         });
-        Some(at as usize)
+        Some(log_index as usize)
     }
 
     /// Adds a fact to a segment that now reaches at least to `end`. `presence` counts if the log's
     /// node is not connected.
-    fn add(&mut self, at: usize, (segment, end): (u64, u64), key: u64, presence: Presence) {
-        let known = self.logs[at].runs.get(&segment).copied();
+    fn insert_fact(
+        &mut self,
+        log_index: usize,
+        (segment, end): (u64, u64),
+        key: u64,
+        presence: Presence,
+    ) {
+        let known = self.logs[log_index].runs.get(&segment).copied();
         let mut holders = [((Presence::Connected, 0), 0); MAX_HOLDERS];
         let mut count = 0;
         for other in self.table.runs(key) {
@@ -466,56 +491,56 @@ impl HolderIndex {
             if let Some(log) = self.runs.log(other)
                 && count < MAX_HOLDERS
             {
-                holders[count] = (self.logs[log].rank(key, Presence::Away), other);
+                holders[count] = (self.logs[log].rank(key, Presence::Disconnected), other);
                 count += 1;
             }
         }
         if count == MAX_HOLDERS {
             let (worst_rank, worst) = holders.into_iter().max().expect("there are some");
-            if self.logs[at].rank(key, presence) >= worst_rank {
-                self.logs[at].stats.redundant += 1;
+            if self.logs[log_index].rank(key, presence) >= worst_rank {
+                self.logs[log_index].stats.redundant += 1;
                 return;
             }
             self.table.remove(key, |other| other == worst);
             self.runs.count(worst, false);
-            if let Some(loser) = self.runs.log(worst) {
-                self.logs[loser].stats.facts -= 1;
-                self.logs[loser].stats.redundant += 1;
+            if let Some(evicted) = self.runs.log(worst) {
+                self.logs[evicted].stats.facts -= 1;
+                self.logs[evicted].stats.redundant += 1;
             }
         }
         if self.runs.is_sweeping() {
-            self.since_sweep += 1;
-            if self.since_sweep >= INSERTS_PER_SWEPT_PAGE {
-                self.since_sweep = 0;
+            self.inserts_since_sweep += 1;
+            if self.inserts_since_sweep >= INSERTS_PER_SWEPT_PAGE {
+                self.inserts_since_sweep = 0;
                 self.runs.sweep(&mut self.table);
             }
         }
-        if !self.has_room_for(at) {
-            self.logs[at].stats.dropped += 1;
+        if !self.make_room_for(log_index) {
+            self.logs[log_index].stats.dropped += 1;
             return;
         }
-        let run = known.unwrap_or_else(|| self.runs.start(at));
-        self.logs[at].runs.insert(segment, run);
+        let run = known.unwrap_or_else(|| self.runs.create(log_index));
+        self.logs[log_index].runs.insert(segment, run);
         self.runs.extend(run, end);
         self.table.insert(key, run);
         self.runs.count(run, true);
-        self.logs[at].stats.facts += 1;
+        self.logs[log_index].stats.facts += 1;
     }
 
     /// Whether another fact of this log fits. Near the limit, facts of more distant nodes are
     /// removed.
-    fn has_room_for(&mut self, at: usize) -> bool {
+    fn make_room_for(&mut self, log_index: usize) -> bool {
         // The last sixteenth is reserved for facts that arrive while removed runs are swept.
         if self.bytes() > self.budget - self.budget / 16 && !self.runs.is_sweeping() {
-            if self.refused == Some(at) {
+            if self.no_room_for == Some(log_index) {
                 return false;
             }
-            let order = |log: &Log| (log.distance, log.node);
-            let own = order(&self.logs[at]);
+            let order = |log: &Log| (log.round_trip, log.node);
+            let own = order(&self.logs[log_index]);
             let farther = self.logs.iter().filter(|log| log.stats.facts > 0 && order(log) > own);
             let victim = farther.max_by_key(|log| order(log));
-            let Some(victim) = victim.and_then(|log| self.find(log.node)) else {
-                self.refused = Some(at);
+            let Some(victim) = victim.and_then(|log| self.index_of(log.node)) else {
+                self.no_room_for = Some(log_index);
                 return false;
             };
             // Remove the oldest runs until the reserve is free again.
@@ -526,23 +551,24 @@ impl HolderIndex {
                 let facts = self.runs.facts(run);
                 freed += facts as usize * 5;
                 self.logs[victim].stats.dropped += u64::from(facts);
-                self.kill(victim, segment, run);
+                self.remove_run(victim, segment, run);
             }
         }
-        self.bytes() + self.table.growth() + self.runs.growth() <= self.budget
+        self.bytes() + self.table.max_growth() + self.runs.max_growth() <= self.budget
     }
 
     /// Memory of runs and logs. Each entry of `Log::runs` takes about 18 bytes.
-    fn fixed_bytes(&self) -> usize {
-        let logs = self.logs.capacity() * size_of::<Log>() + self.by_node.capacity() * NAME_BYTES;
-        self.runs.bytes() + self.runs.len() * 18 + logs + self.lineages
+    fn metadata_bytes(&self) -> usize {
+        let logs =
+            self.logs.capacity() * size_of::<Log>() + self.by_node.capacity() * BY_NODE_ENTRY_BYTES;
+        self.runs.bytes() + self.runs.len() * 18 + logs + self.lineage_bytes
     }
 
     /// Removes a run of a log. The table's entries of it count no more, and are deleted later.
-    fn kill(&mut self, at: usize, segment: u64, run: u32) {
-        self.logs[at].runs.remove(&segment);
-        self.logs[at].stats.facts -= u64::from(self.runs.facts(run));
-        self.runs.kill(run);
+    fn remove_run(&mut self, log_index: usize, segment: u64, run: u32) {
+        self.logs[log_index].runs.remove(&segment);
+        self.logs[log_index].stats.facts -= u64::from(self.runs.facts(run));
+        self.runs.remove(run);
     }
 }
 
@@ -551,24 +577,25 @@ impl HolderIndex {
 enum Presence {
     Connected,
     /// It is not connected, but other nodes have just passed on its announcement.
-    Heard,
-    Away,
+    Relayed,
+    Disconnected,
 }
 
 impl Log {
     /// The rank of this log's node among the holders of a key. Connected nodes come first. If there
     /// are too many holders, the lowest ranks stay.
     fn rank(&self, key: u64, unless_connected: Presence) -> (Presence, u64) {
-        let is_connected = self.distance < Duration::MAX;
+        let is_connected = self.round_trip < Duration::MAX;
         let presence = if is_connected { Presence::Connected } else { unless_connected };
         (presence, rank(key, self.node))
     }
 
     /// The value of the hash chain at `known`: that of the last announcement, or the epoch's start.
-    fn chain_at_known(&self) -> Option<Hash> {
+    fn current_chain(&self) -> Option<Hash> {
         let epoch = self.lineage.last()?;
-        self.chain
-            .or_else(|| (self.known == epoch.start).then(|| chain_start(self.node, epoch.epoch)))
+        self.chain.or_else(|| {
+            (self.known_length == epoch.start).then(|| chain_start(self.node, epoch.epoch))
+        })
     }
 
     /// Whether an announcement claims another history than the last one that was merged.
@@ -576,13 +603,16 @@ impl Log {
         let batch = &announcement.batch;
         let is_current = self.lineage.last().is_some_and(|epoch| epoch.epoch == batch.head.epoch);
         let differs = |(first, chain)| first == batch.first && chain != announcement.chain;
-        is_current && self.last.is_some_and(differs)
+        is_current && self.last_batch.is_some_and(differs)
     }
 }
 
 /// Whether the epochs `now` of a log continue the `known` ones. Returns the place of the first new
 /// one in `now`. Both lists may lack the oldest epochs.
-pub(in crate::fabric) fn continues(known: &[EpochStart], now: &[EpochStart]) -> Option<usize> {
+pub(in crate::fabric) fn first_new_epoch(
+    known: &[EpochStart],
+    now: &[EpochStart],
+) -> Option<usize> {
     let Some(last) = known.last() else { return Some(0) };
     let next = now.iter().position(|epoch| epoch == last)? + 1;
     let mut both = known.iter().rev().zip(now[..next].iter().rev());

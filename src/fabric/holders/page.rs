@@ -6,7 +6,7 @@
 //! which depends on the page's number. Invariant: `run_bits` suffices for every run in the page.
 
 /// How many entries may be appended before the page is sorted again.
-const TAIL: usize = 16;
+const MAX_UNSORTED: usize = 16;
 /// Memory of a page besides its words: its fields and the allocator's header.
 const PAGE_OVERHEAD: usize = size_of::<Page>() + 16;
 
@@ -33,16 +33,16 @@ impl Page {
             reason = "only a short tail is out of order, and only this sort profits from that"
         )]
         entries.sort();
-        let widest = entries.iter().map(|(_, run)| *run).max().unwrap_or(0);
+        let max_run = entries.iter().map(|(_, run)| *run).max().unwrap_or(0);
         // At least one bit, so that every run begins inside the words.
-        let run_bits = (u32::BITS - widest.leading_zeros()).max(1);
-        let bits = (entries.len() + TAIL) * (rem_bits + run_bits) as usize;
+        let run_bits = (u32::BITS - max_run.leading_zeros()).max(1);
+        let bits = (entries.len() + MAX_UNSORTED) * (rem_bits + run_bits) as usize;
         // One additional word, so that reading two words at any entry stays in bounds.
         let words = vec![0; bits.div_ceil(64) + 1].into_boxed_slice();
         let len = u32::try_from(entries.len()).expect("pages are split long before");
         let mut page = Self { words, sorted: len, len, run_bits };
-        for (at, entry) in entries.into_iter().enumerate() {
-            page.write(at, entry, rem_bits);
+        for (index, entry) in entries.into_iter().enumerate() {
+            page.write(index, entry, rem_bits);
         }
         page
     }
@@ -57,28 +57,28 @@ impl Page {
     }
 
     /// The maximum growth of a page for one additional entry.
-    pub(super) fn growth(rem_bits: u32) -> usize {
-        (TAIL + 1) * (rem_bits + u32::BITS) as usize / 8 + 16
+    pub(super) fn max_growth(rem_bits: u32) -> usize {
+        (MAX_UNSORTED + 1) * (rem_bits + u32::BITS) as usize / 8 + 16
     }
 
     pub(super) fn entries(&self, rem_bits: u32) -> impl Iterator<Item = Entry> {
-        (0..self.len()).map(move |at| self.read(at, rem_bits))
+        (0..self.len()).map(move |index| self.read(index, rem_bits))
     }
 
     /// The runs of all entries with this remainder.
     pub(super) fn find(&self, rem: u64, rem_bits: u32) -> impl Iterator<Item = u32> {
         let sorted = self.sorted as usize;
         let from = self.lower_bound(rem, rem_bits);
-        let has_rem = move |at: &usize| self.remainder(*at, rem_bits) == rem;
+        let has_rem = move |index: &usize| self.remainder(*index, rem_bits) == rem;
         let ordered = (from..sorted).take_while(has_rem);
         let tail = (sorted..self.len()).filter(has_rem);
-        ordered.chain(tail).map(move |at| self.read(at, rem_bits).1)
+        ordered.chain(tail).map(move |index| self.read(index, rem_bits).1)
     }
 
     /// Appends an entry; `false` if the page must be rebuilt for it.
     pub(super) fn append(&mut self, entry: Entry, rem_bits: u32) -> bool {
         let fits = entry.1.checked_shr(self.run_bits).unwrap_or(0) == 0
-            && self.len() < self.sorted as usize + TAIL
+            && self.len() < self.sorted as usize + MAX_UNSORTED
             && !self.words.is_empty();
         if fits {
             self.write(self.len(), entry, rem_bits);
@@ -92,14 +92,14 @@ impl Page {
     fn lower_bound(&self, rem: u64, rem_bits: u32) -> usize {
         let sorted = self.sorted as usize;
         let guess = (u128::from(rem) * sorted as u128) >> rem_bits;
-        let mut at = usize::try_from(guess).unwrap_or(0).min(sorted);
-        while at > 0 && self.remainder(at - 1, rem_bits) >= rem {
-            at -= 1;
+        let mut index = usize::try_from(guess).unwrap_or(0).min(sorted);
+        while index > 0 && self.remainder(index - 1, rem_bits) >= rem {
+            index -= 1;
         }
-        while at < sorted && self.remainder(at, rem_bits) < rem {
-            at += 1;
+        while index < sorted && self.remainder(index, rem_bits) < rem {
+            index += 1;
         }
-        at
+        index
     }
 
     /// The 64 bits from a bit position on: enough for a remainder or a run.
@@ -109,24 +109,24 @@ impl Page {
         (self.words[word] >> shift) | (self.words[word + 1] << 1 << (63 - shift))
     }
 
-    fn remainder(&self, at: usize, rem_bits: u32) -> u64 {
-        self.bits_at(at * (rem_bits + self.run_bits) as usize) & ((1 << rem_bits) - 1)
+    fn remainder(&self, index: usize, rem_bits: u32) -> u64 {
+        self.bits_at(index * (rem_bits + self.run_bits) as usize) & ((1 << rem_bits) - 1)
     }
 
     #[expect(
         clippy::cast_possible_truncation,
         reason = "a run has at most 32 bits, and only those are left"
     )]
-    fn read(&self, at: usize, rem_bits: u32) -> Entry {
-        let bit = at * (rem_bits + self.run_bits) as usize;
+    fn read(&self, index: usize, rem_bits: u32) -> Entry {
+        let bit = index * (rem_bits + self.run_bits) as usize;
         let run = self.bits_at(bit + rem_bits as usize) & ((1 << self.run_bits) - 1);
-        (self.remainder(at, rem_bits), run as u32)
+        (self.remainder(index, rem_bits), run as u32)
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "the value is cut into its two words")]
-    fn write(&mut self, at: usize, (rem, run): Entry, rem_bits: u32) {
+    fn write(&mut self, index: usize, (rem, run): Entry, rem_bits: u32) {
         let width = rem_bits + self.run_bits;
-        let bit = at * width as usize;
+        let bit = index * width as usize;
         let (word, shift) = (bit / 64, bit % 64);
         // The bits of the entry are zero, because a page is written from left to right only.
         let value = (u128::from(rem) | (u128::from(run) << rem_bits)) << shift;

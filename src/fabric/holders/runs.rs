@@ -9,7 +9,7 @@ use super::table::Table;
 
 #[derive(Debug, Clone, Copy)]
 struct Run {
-    /// The place of its log in the index; `DEAD` once the run is removed.
+    /// The place of its log in the index; `REMOVED` once the run is removed.
     log: u32,
     /// The number of its entries in the table.
     facts: u32,
@@ -17,7 +17,7 @@ struct Run {
     end: u64,
 }
 
-const DEAD: u32 = u32::MAX;
+const REMOVED: u32 = u32::MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct Runs {
@@ -26,16 +26,16 @@ pub(super) struct Runs {
     /// Free numbers.
     free: Vec<u32>,
     /// Removed runs that the next sweep deletes.
-    waiting: Vec<u32>,
+    awaiting_sweep: Vec<u32>,
     /// Removed runs that the current sweep deletes.
-    swept: Vec<u32>,
+    being_swept: Vec<u32>,
     /// The next page of the current sweep.
     cursor: usize,
 }
 
 impl Runs {
     /// Adds a run without facts. Returns its number.
-    pub(super) fn start(&mut self, log: usize) -> u32 {
+    pub(super) fn create(&mut self, log: usize) -> u32 {
         let run =
             Run { log: u32::try_from(log).expect("fewer logs than MAX_LOGS"), facts: 0, end: 0 };
         if let Some(number) = self.free.pop() {
@@ -49,7 +49,7 @@ impl Runs {
     /// The log of a run; `None` if it was removed.
     pub(super) fn log(&self, run: u32) -> Option<usize> {
         let log = self.all[run as usize].log;
-        (log != DEAD).then_some(log as usize)
+        (log != REMOVED).then_some(log as usize)
     }
 
     pub(super) fn set_log(&mut self, run: u32, log: u32) {
@@ -80,12 +80,13 @@ impl Runs {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        let numbers = self.free.capacity() + self.waiting.capacity() + self.swept.capacity();
+        let numbers =
+            self.free.capacity() + self.awaiting_sweep.capacity() + self.being_swept.capacity();
         self.all.capacity() * size_of::<Run>() + numbers * size_of::<u32>()
     }
 
     /// The maximum growth in bytes for one additional run. 18 of them are in `Log::runs`.
-    pub(super) fn growth(&self) -> usize {
+    pub(super) fn max_growth(&self) -> usize {
         if self.all.len() == self.all.capacity() {
             (self.all.len() + 4) * size_of::<Run>() + 18
         } else {
@@ -94,30 +95,30 @@ impl Runs {
     }
 
     /// Removes a run. Its entries are deleted by the next sweep.
-    pub(super) fn kill(&mut self, run: u32) {
-        self.all[run as usize].log = DEAD;
-        self.waiting.push(run);
+    pub(super) fn remove(&mut self, run: u32) {
+        self.all[run as usize].log = REMOVED;
+        self.awaiting_sweep.push(run);
     }
 
     pub(super) fn is_sweeping(&self) -> bool {
-        !self.waiting.is_empty() || !self.swept.is_empty()
+        !self.awaiting_sweep.is_empty() || !self.being_swept.is_empty()
     }
 
     /// Deletes the entries of removed runs from one page; `false` if there is nothing to do.
     pub(super) fn sweep(&mut self, table: &mut Table) -> bool {
-        if self.swept.is_empty() {
-            std::mem::swap(&mut self.swept, &mut self.waiting);
+        if self.being_swept.is_empty() {
+            std::mem::swap(&mut self.being_swept, &mut self.awaiting_sweep);
             self.cursor = 0;
         }
-        if self.swept.is_empty() {
+        if self.being_swept.is_empty() {
             return false;
         }
-        table.purge(self.cursor, |run| self.all[run as usize].log == DEAD);
+        table.purge(self.cursor, |run| self.all[run as usize].log == REMOVED);
         self.cursor += 1;
         // If a page is split during the sweep, its second half becomes the last page, and is still
         // swept.
         if self.cursor >= table.pages() {
-            self.free.append(&mut self.swept);
+            self.free.append(&mut self.being_swept);
         }
         true
     }

@@ -42,11 +42,11 @@ impl Table {
     }
 
     /// The maximum growth in bytes for one insertion.
-    pub(super) fn growth(&self) -> usize {
+    pub(super) fn max_growth(&self) -> usize {
         let is_full = self.pages.len() == self.pages.capacity();
-        let list = if is_full { self.more_pages() * size_of::<Page>() } else { 0 };
+        let list = if is_full { self.capacity_step() * size_of::<Page>() } else { 0 };
         // One page is rebuilt and one is split in two.
-        list + 3 * Page::growth(KEY_BITS)
+        list + 3 * Page::max_growth(KEY_BITS)
     }
 
     pub(super) fn pages(&self) -> usize {
@@ -55,13 +55,13 @@ impl Table {
 
     /// The runs of a key, including removed ones that are not swept yet.
     pub(super) fn runs(&self, key: u64) -> impl Iterator<Item = u32> {
-        let (page, rem, rem_bits) = self.place(key);
+        let (page, rem, rem_bits) = self.locate(key);
         self.pages[page].find(rem, rem_bits)
     }
 
     /// Adds an entry, even if there is an equal one.
     pub(super) fn insert(&mut self, key: u64, run: u32) {
-        let (page, rem, rem_bits) = self.place(key);
+        let (page, rem, rem_bits) = self.locate(key);
         if self.pages[page].append((rem, run), rem_bits) {
             self.entries += 1;
         } else {
@@ -74,16 +74,16 @@ impl Table {
         }
     }
 
-    /// Removes the entries of a key whose run satisfies `goes`; returns how many.
-    pub(super) fn remove(&mut self, key: u64, goes: impl Fn(u32) -> bool) -> usize {
-        let (page, rem, rem_bits) = self.place(key);
-        self.retain(page, rem_bits, |(found, run)| found != rem || !goes(run))
+    /// Removes the entries of a key whose run satisfies `should_remove`; returns how many.
+    pub(super) fn remove(&mut self, key: u64, should_remove: impl Fn(u32) -> bool) -> usize {
+        let (page, rem, rem_bits) = self.locate(key);
+        self.retain(page, rem_bits, |(found, run)| found != rem || !should_remove(run))
     }
 
-    /// Removes the entries of a page whose run satisfies `goes`; returns how many.
-    pub(super) fn purge(&mut self, page: usize, goes: impl Fn(u32) -> bool) -> usize {
+    /// Removes the entries of a page whose run satisfies `should_remove`; returns how many.
+    pub(super) fn purge(&mut self, page: usize, should_remove: impl Fn(u32) -> bool) -> usize {
         let rem_bits = self.rem_bits(page);
-        self.retain(page, rem_bits, |(_, run)| !goes(run))
+        self.retain(page, rem_bits, |(_, run)| !should_remove(run))
     }
 
     /// All keys with their runs, page by page.
@@ -95,16 +95,16 @@ impl Table {
         })
     }
 
-    fn retain(&mut self, page: usize, rem_bits: u32, stays: impl Fn(Entry) -> bool) -> usize {
+    fn retain(&mut self, page: usize, rem_bits: u32, keep: impl Fn(Entry) -> bool) -> usize {
         let before = self.pages[page].len();
-        if self.pages[page].entries(rem_bits).all(&stays) {
+        if self.pages[page].entries(rem_bits).all(&keep) {
             return 0;
         }
         let entries: Vec<_> =
-            self.pages[page].entries(rem_bits).filter(|entry| stays(*entry)).collect();
-        let gone = before - entries.len();
+            self.pages[page].entries(rem_bits).filter(|entry| keep(*entry)).collect();
+        let removed = before - entries.len();
         self.replace(page, entries, rem_bits);
-        gone
+        removed
     }
 
     /// Writes a page anew, with these entries.
@@ -127,12 +127,12 @@ impl Table {
         }
         let entries: Vec<_> = self.pages[page].entries(rem_bits).collect();
         let half = |bit: u64| {
-            let mine = entries.iter().filter(move |(rem, _)| rem & 1 == bit);
-            mine.map(|(rem, run)| (rem >> 1, *run)).collect::<Vec<_>>()
+            let matching = entries.iter().filter(move |(rem, _)| rem & 1 == bit);
+            matching.map(|(rem, run)| (rem >> 1, *run)).collect::<Vec<_>>()
         };
-        let (stay, go) = (half(0), half(1));
+        let (low, high) = (half(0), half(1));
         if self.pages.len() == self.pages.capacity() {
-            self.pages.reserve_exact(self.more_pages());
+            self.pages.reserve_exact(self.capacity_step());
         }
         self.pages.push(Page::default());
         self.bytes += Page::default().bytes();
@@ -142,31 +142,31 @@ impl Table {
             self.split = 0;
         }
         let other = self.pages.len() - 1;
-        self.replace(page, stay, rem_bits - 1);
-        self.replace(other, go, rem_bits - 1);
+        self.replace(page, low, rem_bits - 1);
+        self.replace(other, high, rem_bits - 1);
     }
 
     /// By how much the list of pages grows. Doubling it would need a large part of the budget at
     /// once.
-    fn more_pages(&self) -> usize {
+    fn capacity_step(&self) -> usize {
         self.pages.len() / 16 + 16
     }
 
     /// The page of a key, what the page stores of the key, and in how many bits.
-    fn place(&self, key: u64) -> (usize, u64, u32) {
+    fn locate(&self, key: u64) -> (usize, u64, u32) {
         let low = |bits: u32| {
             usize::try_from(key & ((1 << bits) - 1)).expect("fewer pages than addresses")
         };
-        let coarse = low(self.level);
-        let page = if coarse < self.split { low(self.level + 1) } else { coarse };
+        let unsplit = low(self.level);
+        let page = if unsplit < self.split { low(self.level + 1) } else { unsplit };
         let rem_bits = self.rem_bits(page);
         (page, key >> (KEY_BITS - rem_bits), rem_bits)
     }
 
     /// The length of the remainders in a page.
     fn rem_bits(&self, page: usize) -> u32 {
-        let is_fine = page < self.split || page >= 1 << self.level;
-        KEY_BITS - self.level - u32::from(is_fine)
+        let is_split = page < self.split || page >= 1 << self.level;
+        KEY_BITS - self.level - u32::from(is_split)
     }
 }
 
@@ -226,7 +226,7 @@ mod tests {
     fn an_insertion_adds_no_more_than_its_bound() {
         let mut table = Table::default();
         for n in 0..20_000_u64 {
-            let (before, growth) = (table.bytes(), table.growth());
+            let (before, growth) = (table.bytes(), table.max_growth());
             table.insert(
                 crate::fabric::segment::key(n.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
                 (n % 3000) as u32,

@@ -139,12 +139,15 @@ fn announcements_merge_once_and_in_order() {
     let peer = author.node();
     let one = author.announce(&[None, Some(5)]);
     let two = author.announce(&[Some(6)]);
-    assert_eq!(index.foresee(&one), Merge::Gap, "no description yet");
+    assert_eq!(index.predict_merge(&one), Merge::Gap, "no description yet");
     assert!(index.set_lineage(peer, vec![first]));
-    assert_eq!((index.foresee(&two), merge(&mut index, &two)), (Merge::Gap, Merge::Gap));
-    assert_eq!((index.foresee(&one), merge(&mut index, &one)), (Merge::Merged, Merge::Merged));
+    assert_eq!((index.predict_merge(&two), merge(&mut index, &two)), (Merge::Gap, Merge::Gap));
     assert_eq!(
-        (index.foresee(&one), merge(&mut index, &one)),
+        (index.predict_merge(&one), merge(&mut index, &one)),
+        (Merge::Merged, Merge::Merged)
+    );
+    assert_eq!(
+        (index.predict_merge(&one), merge(&mut index, &one)),
         (Merge::Known, Merge::Known),
         "a replay"
     );
@@ -153,7 +156,7 @@ fn announcements_merge_once_and_in_order() {
     assert_eq!((index.holders(5), index.holders(7)), (vec![peer], vec![]));
     let mut greedy = author.announce(&[Some(9), Some(10)]);
     greedy.batch.head.length -= 1;
-    assert_eq!(index.foresee(&greedy), Merge::Foreign, "claims more than its head covers");
+    assert_eq!(index.predict_merge(&greedy), Merge::OutOfRange, "claims more than its head covers");
 }
 
 #[test]
@@ -164,9 +167,13 @@ fn two_histories_of_one_epoch_are_an_equivocation() {
     index.set_lineage(author.node(), vec![first]);
     let (one, other) = (author.announce(&[Some(1)]), liar.announce(&[Some(2)]));
     assert_eq!(merge(&mut index, &one), Merge::Merged);
-    assert_eq!(index.foresee(&other), Merge::Merged, "worth checking who signed it");
-    assert_eq!(merge(&mut index, &other), Merge::Equivocal, "the same position, something else");
-    assert_eq!(merge(&mut index, &liar.announce(&[Some(3)])), Merge::Equivocal, "its continuation");
+    assert_eq!(index.predict_merge(&other), Merge::Merged, "worth checking who signed it");
+    assert_eq!(merge(&mut index, &other), Merge::Equivocation, "the same position, something else");
+    assert_eq!(
+        merge(&mut index, &liar.announce(&[Some(3)])),
+        Merge::Equivocation,
+        "its continuation"
+    );
     assert_eq!(merge(&mut index, &author.announce(&[Some(3)])), Merge::Merged);
     assert_eq!(index.facts_of(author.node()), [1, 3]);
 }
@@ -212,7 +219,7 @@ fn a_restored_copy_masks_what_it_never_appended() {
         (0, vec![]),
         "another ledger altogether"
     );
-    index.tidy(1000);
+    index.sweep(1000);
     assert!(index.is_empty(), "masked runs are swept");
 }
 
@@ -230,7 +237,7 @@ fn a_log_goes_on_although_its_oldest_epochs_are_not_named_any_more() {
     let told = |starts: usize| Config::new(peer, epochs[..starts].to_vec(), 0..1).lineage;
     let mut author = Author::new(1, epochs[3999]);
     assert!(index.set_lineage(author.node(), told(4000)));
-    index.logs[0].known = 39_990;
+    index.logs[0].known_length = 39_990;
     assert_eq!(merge(&mut index, &author.announce(&[None, Some(7)])), Merge::Merged);
     for starts in [4001, 4600, 5000] {
         assert!(told(starts).len() <= crate::limits::MAX_LINEAGE);
@@ -320,7 +327,7 @@ fn the_budget_is_never_exceeded_and_what_is_nearest_stays() {
     let (near, far, farther) = (node(1), node(2), node(3));
     for (distance, peer) in [(1, near), (5, far), (9, farther)] {
         index.set_lineage(peer, vec![epoch(1, 0)]);
-        index.set_distance(peer, Duration::from_millis(distance));
+        index.set_round_trip(peer, Duration::from_millis(distance));
     }
     let mut at = 0;
     for (peer, count) in
@@ -360,8 +367,8 @@ fn a_correction_forgets_one_fact_of_one_holder() {
     let mut index = HolderIndex::new(PLENTY);
     fill(&mut index, node(1), [7, 8].into_iter());
     fill(&mut index, node(2), [7].into_iter());
-    index.forget(node(1), 7);
-    index.forget(node(1), 99);
+    index.remove_fact(node(1), 7);
+    index.remove_fact(node(1), 99);
     assert_eq!((index.holders(7), index.holders(8)), (vec![node(2)], vec![node(1)]));
     assert_eq!(index.stats_of(node(1)), LogStats { facts: 1, corrected: 1, ..LogStats::default() });
 }
@@ -388,7 +395,7 @@ fn generations_do_not_make_the_index_grow() {
             (0..2000).map(|n| key(question(u64::from(generation) * 2000 + n))).collect();
         let name = SegmentName { number: 0, end: 2000, facts: 2000, digest: Digest::of(b"") };
         index.merge_segment(node(1), &name, &keys);
-        index.tidy(crate::limits::SWEEP_PAGES);
+        index.sweep(crate::limits::SWEEP_PAGES);
         assert_eq!(index.stats_of(node(1)).facts, 2000);
         largest = index.stats().bytes.max(largest);
         if generation == 10 {

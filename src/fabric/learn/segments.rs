@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Fetch;
-use crate::fabric::holders::continues;
+use super::SegmentFetch;
+use crate::fabric::holders::first_new_epoch;
 use crate::fabric::segment::WrongSegment;
 use crate::fabric::{Fabric, Output, Step};
 use crate::id::NodeId;
@@ -31,9 +31,9 @@ impl Fabric {
         let author = manifest.node;
         let is_news = manifest.end > self.holders.known_length(author)
             || self.holders.epoch(author).is_none()
-            || (self.is_overlay() && self.relay.lacks(&manifest));
-        let has_room = self.learning.fetches.len() < MAX_LOG_FETCHES
-            && !self.learning.fetches.contains_key(&author);
+            || (self.uses_overlay() && self.relay.lacks_newest_epoch_of(&manifest));
+        let has_room = self.log_sync.fetches.len() < MAX_LOG_FETCHES
+            && !self.log_sync.fetches.contains_key(&author);
         if author == self.config.me
             || !self.fleet.members.is_member(author)
             || !is_news
@@ -43,7 +43,7 @@ impl Fabric {
             return;
         }
         if !manifest.is_consistent() {
-            return self.disbelieve(step, from, "an inconsistent manifest".to_owned());
+            return self.ban(step, from, "an inconsistent manifest".to_owned());
         }
         if self.reserve_check(from) {
             step.out.push(Output::CheckManifest(from, manifest));
@@ -63,57 +63,56 @@ impl Fabric {
         match is_valid {
             Some(true) => {}
             Some(false) => {
-                return self.disbelieve(
-                    step,
-                    from,
-                    "a manifest without a valid signature".to_owned(),
-                );
+                return self.ban(step, from, "a manifest without a valid signature".to_owned());
             }
             None => return,
         }
         let author = manifest.node;
-        if self.learning.fetches.contains_key(&author)
+        if self.log_sync.fetches.contains_key(&author)
             || !self.fleet.members.is_member(author)
-            || !self.describe_by_manifest(from, &manifest)
+            || !self.update_lineage(from, &manifest)
         {
             return;
         }
-        self.note_length(author, manifest.end);
-        self.learning.pulls.remove(&author);
+        self.note_reported_length(author, manifest.end);
+        self.log_sync.pulls.remove(&author);
         let mut wanted: VecDeque<_> = self.holders.missing_segments(author, &manifest).into();
-        if self.is_overlay() {
+        if self.uses_overlay() {
             // Neighbours may ask for segments whose facts are known here from announcements. So
             // these are fetched, too.
-            let more =
-                self.relay.unserved(&manifest).into_iter().filter(|name| !wanted.contains(name));
+            let more = self
+                .relay
+                .uncached_segments(&manifest)
+                .into_iter()
+                .filter(|name| !wanted.contains(name));
             wanted.extend(more.collect::<Vec<_>>());
         }
         let (tried, in_flight) = (BTreeSet::new(), BTreeMap::new());
-        let fetch = Fetch { from, tried, manifest, wanted, in_flight, has_progress: true };
-        self.learning.fetches.insert(author, fetch);
+        let fetch = SegmentFetch { from, tried, manifest, wanted, in_flight, has_progress: true };
+        self.log_sync.fetches.insert(author, fetch);
         self.continue_fetch(step, author);
         self.pull_postponed(step, from);
     }
 
     /// Notes the log's epochs that a manifest lists, if they continue the known ones. Others are
     /// accepted only from the author itself. Returns whether they were noted.
-    fn describe_by_manifest(&mut self, from: NodeId, manifest: &Manifest) -> bool {
+    fn update_lineage(&mut self, from: NodeId, manifest: &Manifest) -> bool {
         let known = self.holders.lineage(manifest.node);
-        let continues = continues(known, &manifest.lineage).is_some();
+        let continues = first_new_epoch(known, &manifest.lineage).is_some();
         (continues || from == manifest.node)
             && self.holders.set_lineage(manifest.node, manifest.lineage.clone())
     }
 
     /// Requests the next segments. If none is left, the log is known up to the manifest's end.
     pub(in crate::fabric) fn continue_fetch(&mut self, step: &mut Step<'_>, author: NodeId) {
-        let Some(fetch) = self.learning.fetches.get_mut(&author) else { return };
+        let Some(fetch) = self.log_sync.fetches.get_mut(&author) else { return };
         while fetch.in_flight.len() < SEGMENTS_IN_FLIGHT
             && let Some(name) = fetch.wanted.pop_front()
         {
             self.next_id += 1;
             let ask = AskId(self.next_id);
             fetch.in_flight.insert(ask, name);
-            self.learning.asks.insert(ask, author);
+            self.log_sync.asks.insert(ask, author);
             let SegmentName { number, end, digest, .. } = name;
             step.out.push(Output::Send(
                 fetch.from,
@@ -121,7 +120,7 @@ impl Fabric {
             ));
         }
         if fetch.in_flight.is_empty()
-            && let Some(Fetch { from, manifest, .. }) = self.learning.fetches.remove(&author)
+            && let Some(SegmentFetch { from, manifest, .. }) = self.log_sync.fetches.remove(&author)
         {
             self.holders.finish_manifest(author, &manifest);
             let epoch = manifest.lineage.last().map(|epoch| epoch.epoch);
@@ -139,8 +138,8 @@ impl Fabric {
         ask: AskId,
         bytes: Bytes,
     ) {
-        let author = self.learning.asks.get(&ask);
-        let Some(fetch) = author.and_then(|author| self.learning.fetches.get_mut(author)) else {
+        let author = self.log_sync.asks.get(&ask);
+        let Some(fetch) = author.and_then(|author| self.log_sync.fetches.get_mut(author)) else {
             return;
         };
         if let Some(name) = fetch.in_flight.get(&ask).filter(|_| fetch.from == from) {
@@ -158,11 +157,11 @@ impl Fabric {
         ask: AskId,
         checked: Option<Result<(Vec<u64>, Bytes), WrongSegment>>,
     ) {
-        let Some(&author) = self.learning.asks.get(&ask) else { return };
+        let Some(&author) = self.log_sync.asks.get(&ask) else { return };
         match checked {
             Some(Ok((keys, bytes))) => {
-                self.learning.asks.remove(&ask);
-                let Some(fetch) = self.learning.fetches.get_mut(&author) else { return };
+                self.log_sync.asks.remove(&ask);
+                let Some(fetch) = self.log_sync.fetches.get_mut(&author) else { return };
                 let Some(name) = fetch.in_flight.remove(&ask) else { return };
                 self.counters.segments += 1;
                 if self.holders.lacks_segment(author, &name) {
@@ -173,12 +172,12 @@ impl Fabric {
             }
             // The sender's fault. Its connection is closed, so another peer is asked.
             Some(Err(why @ WrongSegment::NotRequested)) => {
-                self.disbelieve(step, from, why.to_string());
+                self.ban(step, from, why.to_string());
             }
             // The fault of the author, who signed a manifest with a damaged segment.
             Some(Err(why)) => {
-                self.give_up_fetch(author);
-                self.disbelieve(step, author, why.to_string());
+                self.abort_fetch(author);
+                self.ban(step, author, why.to_string());
             }
             // As if it had been lost: it is requested again with a later heartbeat.
             None => {}
@@ -188,22 +187,22 @@ impl Fabric {
     /// The author of the log from which this ask requested a segment.
     #[cfg(feature = "sim")]
     pub(crate) fn segment_author(&self, ask: AskId) -> Option<NodeId> {
-        self.learning.asks.get(&ask).copied()
+        self.log_sync.asks.get(&ask).copied()
     }
 
     /// A peer does not have a segment that it was asked for: another one is asked.
-    pub(in crate::fabric) fn segment_not_held(
+    pub(in crate::fabric) fn on_segment_refused(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
         ask: AskId,
     ) {
-        let author = self.learning.asks.get(&ask).copied();
+        let author = self.log_sync.asks.get(&ask).copied();
         let is_source = |author: &NodeId| {
-            self.learning.fetches.get(author).is_some_and(|fetch| fetch.from == from)
+            self.log_sync.fetches.get(author).is_some_and(|fetch| fetch.from == from)
         };
         if let Some(author) = author.filter(is_source) {
-            self.fetch_elsewhere(step, author);
+            self.switch_segment_source(step, author);
         }
     }
 }

@@ -218,23 +218,23 @@ fn an_ask_ends_with_a_timeout_or_with_the_connection() {
     assert!(
         matches!(&script.deliveries()[..], [(to, Err(EvalError::NotHeld { .. }))] if *to == caller)
     );
-    assert!(script.fabric.asks.is_empty());
+    assert!(script.fabric.flight_of_ask.is_empty());
 }
 
 #[test]
 fn callers_of_one_question_share_one_flight() {
     let mut script = Script::new();
-    let jobs = [script.ask(1, AnswerFrom::Anywhere), script.ask(1, AnswerFrom::Anywhere)];
+    let callers = [script.ask(1, AnswerFrom::Anywhere), script.ask(1, AnswerFrom::Anywhere)];
     let flights = script.computations();
     assert_eq!((flights.len(), script.fabric.counters().joined), (1, 1));
-    script.give(Input::Abandon(jobs[0]));
+    script.give(Input::Abandon(callers[0]));
     assert!(
         script.take(|output| matches!(output, Output::CancelCompute(_)).then_some(())).is_empty()
     );
     script.give(Input::Computed(flights[0], Ok(Reply::ok("x").into())));
     assert!(script.deliveries().is_empty(), "not before it is recorded");
     script.give(Input::Recorded(flights[0], true));
-    assert!(matches!(&script.deliveries()[..], [(to, Ok(_))] if *to == jobs[1]));
+    assert!(matches!(&script.deliveries()[..], [(to, Ok(_))] if *to == callers[1]));
     let last = script.ask(2, AnswerFrom::Anywhere);
     let flights = script.computations();
     script.give(Input::Abandon(last));

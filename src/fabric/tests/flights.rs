@@ -13,8 +13,8 @@ fn ask_with(script: &mut Script, options: Options) -> CallerId {
 }
 
 fn ask_resolved(script: &mut Script, id: ContentId, resolved: Arc<Resolved>) -> CallerId {
-    script.jobs += 1;
-    let caller = CallerId(script.jobs);
+    script.callers += 1;
+    let caller = CallerId(script.callers);
     let answer_from = resolved.request.options.answer_from;
     let ask = CallerQuestion {
         caller,
@@ -88,11 +88,11 @@ fn each_limit_is_tried_once_at_most() {
 #[test]
 fn an_error_that_is_no_limit_ends_the_wait_of_all_callers() {
     let mut script = Script::new();
-    let jobs = [ask_with(&mut script, steps(10)), ask_with(&mut script, Options::default())];
+    let callers = [ask_with(&mut script, steps(10)), ask_with(&mut script, Options::default())];
     let [(flight, _)] = started(&mut script)[..] else { panic!("one evaluation") };
     let error = EvalError::Failed("the worker died".to_owned());
     script.give(Input::Computed(flight, Err(error.clone())));
-    assert_eq!(script.deliveries(), jobs.map(|caller| (caller, Err(error.clone()))));
+    assert_eq!(script.deliveries(), callers.map(|caller| (caller, Err(error.clone()))));
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn a_flood_of_announcements_is_checked_a_few_at_a_time() {
         script.say(&flooder, Message::Announce(announcement));
     }
     assert_eq!(checks(&mut script), MAX_VERIFICATIONS_PER_PEER - 1);
-    assert_eq!(script.fabric.counters().flooded, 50 - (MAX_VERIFICATIONS_PER_PEER as u64 - 1));
+    assert_eq!(script.fabric.counters().rate_limited, 50 - (MAX_VERIFICATIONS_PER_PEER as u64 - 1));
     script.learn(&mut honest, &[request(7).0]);
     assert_eq!(
         script.fabric.holders().holders(request(7).0.fingerprint()),
@@ -142,7 +142,7 @@ fn who_signs_the_name_of_a_wrong_segment_is_disconnected_and_not_the_relay() {
     script.say(&relay, Message::Segment { ask: ask.expect("asked for"), bytes });
     script.check_all();
     assert_eq!(unbelievable(&mut script), [author.node()]);
-    assert!(script.fabric.holders().is_empty() && script.fabric.learning.is_consistent());
+    assert!(script.fabric.holders().is_empty() && script.fabric.log_sync.is_consistent());
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn a_peer_that_sends_a_wrong_segment_is_disconnected() {
     script.say(&peer, Message::Segment { ask: ask.expect("asked for"), bytes });
     script.check_all();
     assert!(matches!(script.disconnects()[..], [(_, Disconnect::FailedVerification(_))]));
-    assert!(script.fabric.holders().is_empty() && script.fabric.learning.is_consistent());
+    assert!(script.fabric.holders().is_empty() && script.fabric.log_sync.is_consistent());
 }
 
 #[test]
@@ -259,8 +259,8 @@ fn manifests_of_many_logs_are_fetched_a_few_at_a_time() {
         script.say(&relay, Message::Manifest(author.manifest()));
         script.check_all();
     }
-    assert_eq!(script.fabric.learning.fetches(), MAX_LOG_FETCHES);
-    assert!(script.fabric.learning.is_consistent());
+    assert_eq!(script.fabric.log_sync.fetches(), MAX_LOG_FETCHES);
+    assert!(script.fabric.log_sync.is_consistent());
 }
 
 #[test]
@@ -299,7 +299,7 @@ fn answers_without_an_ask_are_dropped() {
     }
     script.check_all();
     assert!(script.deliveries().is_empty() && script.disconnects().is_empty());
-    assert_eq!(script.fabric.asks.len(), 1, "the ask of the right peer still stands");
+    assert_eq!(script.fabric.flight_of_ask.len(), 1, "the ask of the right peer still stands");
 }
 
 #[test]

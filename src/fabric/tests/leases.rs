@@ -60,12 +60,12 @@ fn a_node_computes_when_the_owner_of_the_question_lets_it() {
     let again = (n + 1..n + 1000)
         .find(|n| script.fabric.owner(Time(script.now), request(*n).0, &[]) == Some(owner.node()));
     for _ in 0..20 {
-        script.fabric.note_cost(&request(n).1.request.program, Duration::from_micros(10));
+        script.fabric.note_run_time(&request(n).1.request.program, Duration::from_micros(10));
     }
     script.ask(again.expect("one more"), AnswerFrom::Anywhere);
     assert_eq!(script.computations().len(), 1);
     let own = owned_by(&script, script.fabric.config.me);
-    script.fabric.note_cost(&request(n).1.request.program, ms(500));
+    script.fabric.note_run_time(&request(n).1.request.program, ms(500));
     script.ask(own, AnswerFrom::Anywhere);
     assert_eq!(script.computations().len(), 1, "nobody has to be asked about its own questions");
 }
@@ -140,8 +140,8 @@ fn an_owner_hears_once_that_a_node_was_followed_in_vain() {
     for steps in [10, 1000] {
         let (id, mut resolved) = request(n);
         Arc::make_mut(&mut resolved).request.options.steps = Some(steps);
-        script.jobs += 1;
-        script.give(Input::Eval(CallerQuestion::new(CallerId(script.jobs), id, resolved)));
+        script.callers += 1;
+        script.give(Input::Eval(CallerQuestion::new(CallerId(script.callers), id, resolved)));
     }
     let (ask, _) = wanted(&mut script, &owner);
     say(&mut script, &owner, Lease::Taken(ask, busy.node()));
@@ -239,8 +239,8 @@ fn followed(script: &mut Script, by: &Remote, class: &Class) -> (CallerId, Conte
     });
     let is_own = |id| script.fabric.owner(Time(script.now), id, &[]) == Some(me);
     let (id, resolved) = { own }.find(|(id, _)| is_own(*id)).expect("one");
-    script.jobs += 1;
-    let caller = CallerId(script.jobs);
+    script.callers += 1;
+    let caller = CallerId(script.callers);
     script.give(Input::Eval(CallerQuestion::new(caller, id, resolved)));
     let [flight] = script.computations()[..] else { panic!("one evaluation") };
     say(script, by, Lease::Follow(AskId(9), id));
@@ -313,8 +313,8 @@ fn evaluations_never_wait_for_each_other_in_a_circle() {
         let owner = peers.iter().find(|peer| peer.node() != busy.node()).expect("another one");
         let n = owned_by(&script, owner.node());
         let (id, resolved) = request(n);
-        script.jobs += 1;
-        let caller = CallerId(script.jobs);
+        script.callers += 1;
+        let caller = CallerId(script.callers);
         script.give(Input::Eval(CallerQuestion {
             is_nested: true,
             ..CallerQuestion::new(caller, id, resolved)

@@ -277,7 +277,7 @@ fn a_lost_segment_is_asked_for_again_with_a_later_heartbeat() {
         pulled |= script.sent(&peer).contains(&Message::Pull { node: peer.node(), from: 0 });
     }
     assert!(pulled, "the fetch was given up, and begun again");
-    assert!(script.fabric.learning.is_consistent());
+    assert!(script.fabric.log_sync.is_consistent());
 }
 
 #[test]
@@ -367,7 +367,7 @@ fn announcements_back_to_back_are_checked_side_by_side_and_merged_in_order() {
         }
         assert_eq!(script.fabric.holders().known_length(peer.node()), 4, "{order:?}");
         assert_eq!(pulls(&mut script, &peer), 0, "{order:?}");
-        assert!(script.fabric.learning.is_consistent() && script.fabric.learning.is_idle());
+        assert!(script.fabric.log_sync.is_consistent() && script.fabric.log_sync.is_idle());
     }
 }
 
@@ -398,7 +398,7 @@ fn what_follows_on_something_that_did_not_hold_is_let_go_and_pulled() {
         2,
         "the third could not be checked"
     );
-    assert!(script.fabric.learning.is_idle());
+    assert!(script.fabric.log_sync.is_idle());
     assert_eq!(pulls(&mut script, &author), 1, "what is missing is asked for again");
     for announcement in &told[2..] {
         script.say(&author, Message::Announce(announcement.clone()));
@@ -430,7 +430,7 @@ fn one_peer_has_only_so_many_announcements_checked_or_waiting() {
         script.fabric.holders().known_length(peer.node()),
         MAX_VERIFICATIONS_PER_PEER as u64
     );
-    assert!(script.fabric.learning.is_idle());
+    assert!(script.fabric.log_sync.is_idle());
 }
 
 #[test]

@@ -50,7 +50,10 @@ fn a_peer_without_a_hello_is_ignored_and_disconnected() {
             },
         );
     }
-    assert_eq!((script.fabric.counters().unheard, script.fabric.live_peers().count()), (10, 0));
+    assert_eq!(
+        (script.fabric.counters().ignored_messages, script.fabric.live_peers().count()),
+        (10, 0)
+    );
     assert!(script.disconnects().is_empty());
     script.pass(HELLO_TIMEOUT - ms(9000));
     assert_eq!(script.disconnects(), [(peer.node(), Disconnect::NoHello)]);

@@ -151,7 +151,7 @@ struct Script {
     fabric: Fabric,
     now: Duration,
     outputs: Vec<Output>,
-    jobs: u64,
+    callers: u64,
     /// Whether every peer lets this node compute what it wants. Tests of leases play the owners of
     /// questions themselves.
     lenient: bool,
@@ -202,7 +202,7 @@ impl Script {
 
     fn with(config: Config) -> Self {
         let (fabric, outputs) = (Fabric::new(config), Vec::new());
-        Self { fabric, now: Duration::ZERO, outputs, jobs: 0, lenient: true }
+        Self { fabric, now: Duration::ZERO, outputs, callers: 0, lenient: true }
     }
 
     fn give(&mut self, input: Input) {
@@ -347,8 +347,8 @@ impl Script {
 
     fn ask(&mut self, n: u32, answer_from: AnswerFrom) -> CallerId {
         let (id, resolved) = request(n);
-        self.jobs += 1;
-        let caller = CallerId(self.jobs);
+        self.callers += 1;
+        let caller = CallerId(self.callers);
         let request = (answer_from != AnswerFrom::HeldOnly).then_some(resolved);
         self.give(Input::Eval(CallerQuestion {
             caller,

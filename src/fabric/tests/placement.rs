@@ -46,8 +46,8 @@ fn ask(script: &mut Script, resolved: Arc<Resolved>) -> CallerId {
 }
 
 fn begin(script: &mut Script, resolved: Arc<Resolved>) -> CallerId {
-    script.jobs += 1;
-    let caller = CallerId(script.jobs);
+    script.callers += 1;
+    let caller = CallerId(script.callers);
     let id = resolved.request.id().expect("well-formed");
     script.give(Input::Eval(CallerQuestion::new(caller, id, resolved)));
     caller
@@ -115,7 +115,11 @@ fn a_claim_takes_the_place_of_one_that_a_silent_owner_left_open() {
     let work = placed(&mut script, &peer)[0];
     script.say(&peer, done(work, Ok(())));
     begin(&mut script, resolved);
-    assert_eq!((script.asks(&peer).len(), script.fabric.asks.len()), (1, 2), "and one claim");
+    assert_eq!(
+        (script.asks(&peer).len(), script.fabric.flight_of_ask.len()),
+        (1, 2),
+        "and one claim"
+    );
 }
 
 #[test]

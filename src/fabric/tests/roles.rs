@@ -294,9 +294,9 @@ fn a_caller_gets_only_answers_of_nodes_that_it_accepts() {
         let (id, mut resolved) = request(1);
         let accept = accept.parse().expect("it says whose");
         Arc::make_mut(&mut resolved).request.options.accept = Some(accept);
-        script.jobs += 1;
-        script.give(Input::Eval(CallerQuestion::new(CallerId(script.jobs), id, resolved)));
-        CallerId(script.jobs)
+        script.callers += 1;
+        script.give(Input::Eval(CallerQuestion::new(CallerId(script.callers), id, resolved)));
+        CallerId(script.callers)
     }
     let (mut script, [named, other]) = asks::holders([4, 2]);
     ask(&mut script, "own");

@@ -28,11 +28,11 @@ struct Fetch {
 }
 
 impl Fetch {
-    /// Asks question 1; `lead` sends the record.
-    fn start(mut script: Script, lead: &Remote, len: usize) -> Self {
+    /// Asks question 1; `primary` sends the record.
+    fn start(mut script: Script, primary: &Remote, len: usize) -> Self {
         let caller = script.ask(1, AnswerFrom::Anywhere);
-        let ask = script.asks(lead)[0];
-        script.say(lead, lead.held(ask, request(1).0, len));
+        let ask = script.asks(primary)[0];
+        script.say(primary, primary.held(ask, request(1).0, len));
         script.check_all();
         let payload = vec![7; len];
         let digest = Digest::of(&payload);
@@ -140,7 +140,7 @@ impl Fetch {
         let stdout = delivery.reply.payloads().next().and_then(Payload::bytes).cloned();
         assert_eq!((*to, stdout), (self.caller, Some(self.payload.clone().into())));
         assert_eq!(self.computes(), 0, "the bytes were on their way");
-        assert!(self.script.fabric.asks.is_empty() && self.script.fabric.in_flight() == 0);
+        assert!(self.script.fabric.flight_of_ask.is_empty() && self.script.fabric.in_flight() == 0);
     }
 }
 
@@ -214,13 +214,13 @@ fn a_stalled_transfer_is_raced_by_computing_and_given_up_later() {
     let mut fetch = Fetch::start(script, &holder, chunks(3));
     for second in 0..TRANSFER_STALL_TIMEOUT.as_secs() {
         assert_eq!(fetch.computes(), usize::from(second >= SLOW_TRANSFER_WINDOW.as_secs()));
-        assert!(!fetch.script.fabric.asks.is_empty());
+        assert!(!fetch.script.fabric.flight_of_ask.is_empty());
         fetch.script.pass(ms(1000));
         fetch.script.answer_heartbeats(&holder);
     }
     fetch.script.pass(SOURCE_STALL_TIMEOUT / 4);
     assert_eq!(fetch.computes(), 1);
-    assert!(fetch.script.fabric.asks.is_empty(), "no chunk is waited for any more");
+    assert!(fetch.script.fabric.flight_of_ask.is_empty(), "no chunk is waited for any more");
 }
 
 /// The first holder sends one of these messages every 400 ms.
@@ -244,7 +244,7 @@ fn a_holder_that_sends_a_leaf_now_and_then_is_raced_by_computing() {
     assert_eq!(fetch.computes(), 0, "it may only be busy");
     drip(&mut fetch, &[&holder], &messages[8..12]);
     assert_eq!(fetch.computes(), 1);
-    assert!(!fetch.script.fabric.asks.is_empty(), "its answer still counts");
+    assert!(!fetch.script.fabric.flight_of_ask.is_empty(), "its answer still counts");
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn lost_messages_are_asked_for_again_if_there_is_one_holder() {
         (2, 2 * CHUNK - 2 * 16 * 1024),
         "what is here is not asked for again"
     );
-    assert_eq!(fetch.script.fabric.counters().renewed, 2);
+    assert_eq!(fetch.script.fabric.counters().retried, 2);
     fetch.bring(&holder, wanted[2]);
     for wanted in again {
         fetch.bring(&holder, wanted);
@@ -546,7 +546,7 @@ fn the_answer_is_computed_if_no_holder_is_left() {
     assert_eq!(fetch.computes(), 0);
     fetch.script.give(Input::PeerDown(near.node()));
     assert_eq!(fetch.computes(), 1);
-    assert!(fetch.script.fabric.asks.is_empty());
+    assert!(fetch.script.fabric.flight_of_ask.is_empty());
     assert!(fetch.script.deliveries().is_empty());
 }
 
@@ -590,7 +590,7 @@ fn a_transfer_ends_when_its_caller_goes_away() {
         fetch.script.say(&near, message);
     }
     fetch.script.give(Input::Abandon(fetch.caller));
-    assert!(fetch.script.fabric.asks.is_empty() && fetch.script.fabric.in_flight() == 0);
+    assert!(fetch.script.fabric.flight_of_ask.is_empty() && fetch.script.fabric.in_flight() == 0);
     fetch.script.check_all();
     let late = fetch.wanted(&far);
     for wanted in late {
