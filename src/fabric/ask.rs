@@ -36,9 +36,17 @@ pub(super) struct OpenAsk {
     is_verifying: bool,
     /// Whether this node may announce that it holds the answer, too. The answer's producer decides.
     may_announce: bool,
-    /// Whether this node waits for an answer that the peer still computes. How long that takes does
-    /// not count as the peer's latency.
-    is_following: bool,
+    kind: AskKind,
+}
+
+/// What an [`OpenAsk`] waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum AskKind {
+    /// An answer that the peer has already recorded.
+    Lookup,
+    /// An answer that the peer is still computing (see `lease`). The wait includes the evaluation,
+    /// so it does not count towards the peer's latency.
+    Follow,
 }
 
 /// Why an ask brought no answer.
@@ -156,7 +164,7 @@ impl Fabric {
         else {
             return;
         };
-        let ask = self.register_ask(step, flight_id, peer, ASK_TIMEOUT, false);
+        let ask = self.register_ask(step, flight_id, peer, ASK_TIMEOUT, AskKind::Lookup);
         let Some(flight) = self.flights.get(&flight_id) else { return };
         step.out.push(Output::Send(peer, Message::Ask { ask, id: flight.id }));
         self.counters.asks_sent += 1;
@@ -175,14 +183,13 @@ impl Fabric {
         flight_id: FlightId,
         peer: NodeId,
         timeout: Duration,
-        is_following: bool,
+        kind: AskKind,
     ) -> AskId {
         let ask = AskId(self.fresh_id());
         let timeout = self.timers.set(step.now + timeout, Timer::AskTimeout(ask));
         let (sent_at, is_verifying, may_announce) = (step.now, false, false);
         if let Some(flight) = self.flights.get_mut(&flight_id) {
-            let open_ask =
-                OpenAsk { peer, sent_at, timeout, is_verifying, may_announce, is_following };
+            let open_ask = OpenAsk { peer, sent_at, timeout, is_verifying, may_announce, kind };
             flight.asks.insert(ask, open_ask);
             self.flight_of_ask.insert(ask, flight_id);
         }
@@ -192,7 +199,7 @@ impl Fabric {
     /// A peer says that it still computes the answer: the ask stays open for another timeout.
     pub(super) fn extend_ask(&mut self, now: Time, from: NodeId, ask: AskId) {
         let Some((_, open_ask)) = self.open_ask_mut(from, ask) else { return };
-        if !open_ask.is_following {
+        if open_ask.kind == AskKind::Lookup {
             return;
         }
         let old = open_ask.timeout;
@@ -209,7 +216,7 @@ impl Fabric {
         let flight = self.flight_of_ask.get(&ask).and_then(|flight_id| self.flights.get(flight_id));
         let Some(open_ask) = flight.and_then(|flight| flight.asks.get(&ask)) else { return };
         let (peer, latest) = (open_ask.peer, open_ask.sent_at + BUSY_PEER_TIMEOUT);
-        let until = if open_ask.is_following && !self.is_suspect(step.now, peer) {
+        let until = if open_ask.kind == AskKind::Follow && !self.is_suspect(step.now, peer) {
             latest
         } else {
             self.response_deadline(peer, open_ask.sent_at, ASK_TIMEOUT).min(latest)
@@ -247,7 +254,7 @@ impl Fabric {
         }
         open_ask.is_verifying = true;
         open_ask.may_announce = may_announce;
-        let (sent_at, is_following) = (open_ask.sent_at, open_ask.is_following);
+        let (sent_at, is_following) = (open_ask.sent_at, open_ask.kind == AskKind::Follow);
         let id = self.flights[&flight_id].id;
         step.out.push(Output::CheckAnswer(from, ask, id, evidence, payloads));
         self.note_response(step.now, from, Some(sent_at).filter(|_| !is_following));
@@ -283,7 +290,7 @@ impl Fabric {
                 if record.blobs().map(|blob| blob.len).fold(0, u64::saturating_add) > MAX_PAYLOAD {
                     return self.fail_ask(step, ask, AskFailure::TooLarge);
                 }
-                self.drop_ask(step, ask, false);
+                self.remove_ask(ask);
                 self.start_transfer(step, flight_id, from, &record, (evidence, may_announce));
             }
             Err(why) => {
@@ -330,7 +337,7 @@ impl Fabric {
         why: AskFailure,
     ) {
         if let Some((_, open_ask)) = self.open_ask_mut(from, ask) {
-            let is_following = open_ask.is_following;
+            let is_following = open_ask.kind == AskKind::Follow;
             self.note_response(step.now, from, None);
             if is_following && why == AskFailure::Busy {
                 // The peer still computes the answer or has it. It is asked again with each
@@ -363,7 +370,11 @@ impl Fabric {
         let flight = &self.flights[&flight_id];
         let fingerprint = flight.id.fingerprint();
         let peer = flight.asks.get(&ask).map(|open_ask| open_ask.peer);
-        self.drop_ask(step, ask, why == AskFailure::Unanswered);
+        if why == AskFailure::Unanswered {
+            self.cancel_ask(step, ask);
+        } else {
+            self.remove_ask(ask);
+        }
         if let Some(peer) = peer.filter(|_| why == AskFailure::NotHeld) {
             self.remove_false_holder(step, peer, fingerprint);
         }
@@ -385,28 +396,30 @@ impl Fabric {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let asks: Vec<_> = flight.asks.keys().copied().collect();
         for ask in asks {
-            self.drop_ask(step, ask, true);
+            self.cancel_ask(step, ask);
         }
     }
 
     /// Forgets an ask; with `tell`, the peer hears that the answer is not needed any more.
-    pub(super) fn drop_ask(&mut self, step: &mut Step<'_>, ask: AskId, tell: bool) {
-        let Some(flight_id) = self.flight_of_ask.remove(&ask) else { return };
-        let Some(open_ask) =
-            self.flights.get_mut(&flight_id).and_then(|flight| flight.asks.remove(&ask))
-        else {
-            return;
-        };
-        self.timers.clear(open_ask.timeout);
-        if tell && !open_ask.is_verifying {
+    pub(super) fn cancel_ask(&mut self, step: &mut Step<'_>, ask: AskId) {
+        let Some(open_ask) = self.remove_ask(ask) else { return };
+        if !open_ask.is_verifying {
             let is_late = step.now - open_ask.sent_at > self.hedge_delay(open_ask.peer);
-            if is_late && !open_ask.is_following {
+            if is_late && open_ask.kind == AskKind::Lookup {
                 self.scores.note_miss(open_ask.peer, step.now);
             }
             if self.is_connected_member(open_ask.peer) {
                 step.out.push(Output::Send(open_ask.peer, Message::Cancel { ask }));
             }
         }
+    }
+
+    /// Closes an ask without notifying the peer.
+    fn remove_ask(&mut self, ask: AskId) -> Option<OpenAsk> {
+        let flight_id = self.flight_of_ask.remove(&ask)?;
+        let open_ask = self.flights.get_mut(&flight_id)?.asks.remove(&ask)?;
+        self.timers.clear(open_ask.timeout);
+        Some(open_ask)
     }
 
     /// The open ask with this id, if it was sent to the peer `from`.

@@ -46,7 +46,8 @@ struct PeerAddresses {
     /// Until when the peer is told of others that join. `None` if it did not ask for that.
     subscribed_until: Option<Time>,
     /// How often this peer asked for the address of a node, and since when that is counted.
-    where_is_count: (Time, usize),
+    where_is_count: usize,
+    counted_since: Time,
 }
 
 /// A search for a node that is not connected.
@@ -69,7 +70,7 @@ pub(super) struct PeerDiscovery {
     listening: Vec<SocketAddr>,
     peers: BTreeMap<NodeId, PeerAddresses>,
     /// Peers that disconnected: the address they connected from, and where they listened.
-    remembered: BTreeMap<NodeId, (IpAddr, Vec<SocketAddr>)>,
+    remembered: BTreeMap<NodeId, Vec<SocketAddr>>,
     /// The same peers, in the order in which they disconnected.
     disconnected: VecDeque<NodeId>,
     searches: BTreeMap<NodeId, Search>,
@@ -113,7 +114,7 @@ impl PeerDiscovery {
     /// A peer connected. It is told where this node listens.
     pub(super) fn on_up(&mut self, peer: NodeId, remote: SocketAddr, out: &mut Vec<Output>) {
         self.searches.remove(&peer);
-        let before = self.remembered.remove(&peer).map(|(_, addresses)| addresses);
+        let before = self.remembered.remove(&peer);
         if before.is_some() {
             self.disconnected.retain(|gone| *gone != peer);
         }
@@ -125,7 +126,8 @@ impl PeerDiscovery {
             previous_addresses: before.unwrap_or_default(),
             is_asked_for_peers: wants_peers,
             subscribed_until: None,
-            where_is_count: Default::default(),
+            where_is_count: 0,
+            counted_since: Time::default(),
         };
         self.peers.insert(peer, state);
         if !mine.is_empty() || wants_peers {
@@ -146,7 +148,7 @@ impl PeerDiscovery {
             self.remembered.remove(&first);
         }
         self.disconnected.push_back(peer);
-        self.remembered.insert(peer, (state.remote, state.listening));
+        self.remembered.insert(peer, state.listening);
     }
 
     /// Searches for a node, unless it is connected or the last attempt was too recent.
@@ -168,7 +170,7 @@ impl PeerDiscovery {
         }
         (search.next_attempt, search.backoff) =
             (now + search.backoff, (search.backoff * 2).min(MAX_SEARCH_BACKOFF));
-        if let Some((_, addresses)) = self.remembered.get(&node) {
+        if let Some(addresses) = self.remembered.get(&node) {
             out.extend(addresses.iter().map(|address| Output::Dial(node, *address)));
         }
         // Peers are asked even if old addresses are known: the node may listen elsewhere by now.
@@ -196,7 +198,7 @@ impl PeerDiscovery {
         out: &mut Vec<Output>,
     ) {
         let Some(asker) = self.peers.get_mut(&from) else { return };
-        let (since, count) = &mut asker.where_is_count;
+        let (since, count) = (&mut asker.counted_since, &mut asker.where_is_count);
         if now - *since >= MIN_SEARCH_BACKOFF {
             (*since, *count) = (now, 0);
         }
@@ -206,7 +208,7 @@ impl PeerDiscovery {
         }
         let remote = asker.remote;
         let connected = self.peers.get(&node).map(|state| &state.listening);
-        let remembered = || self.remembered.get(&node).map(|(_, addresses)| addresses);
+        let remembered = || self.remembered.get(&node);
         let addresses = connected.or_else(remembered).map(|all| usable(all, remote));
         if let Some(addresses) = addresses.filter(|addresses| !addresses.is_empty()) {
             out.push(send_addresses(from, vec![(node, addresses)]));

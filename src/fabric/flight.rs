@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::ask::OpenAsk;
-use super::lease::LeaseState;
+use super::lease::{LeaseOutcome, LeaseState};
 use super::placement::Placed;
 use super::time::TimerKey;
 use super::transfer::Transfer;
@@ -108,6 +108,7 @@ pub(super) struct Flight {
     pub(super) fetch: Fetch,
     pub(super) compute: Compute,
     pub(super) lease: LeaseState,
+    pub(super) has_cancelled_run: bool,
 }
 
 impl Flight {
@@ -122,6 +123,7 @@ impl Flight {
             fetch: Fetch::NotStarted,
             compute: Compute::Idle,
             lease: LeaseState::default(),
+            has_cancelled_run: false,
         }
     }
 
@@ -333,7 +335,7 @@ impl Fabric {
         // While an answer is fetched from a peer that computed it, this node keeps the lease. So
         // others wait for it, and do not compute the same.
         if ran_with.is_some() {
-            self.end_lease(step, flight_id, false);
+            self.end_lease(step, flight_id, LeaseOutcome::NoAnswer);
         }
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.compute = Compute::Idle;
@@ -366,7 +368,7 @@ impl Fabric {
     pub(super) fn note_recorded(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         if let Some(flight) = self.flights.get(&flight_id) {
             self.followers.note_recorded(step.now, flight.id);
-            self.end_lease(step, flight_id, true);
+            self.end_lease(step, flight_id, LeaseOutcome::Answered);
         }
     }
 
@@ -453,7 +455,7 @@ impl Fabric {
         self.cancel_asks(step, flight_id);
         self.drop_transfer(flight_id);
         self.cancel_placed(step, flight_id);
-        self.end_lease(step, flight_id, false);
+        self.end_lease(step, flight_id, LeaseOutcome::NoAnswer);
         let Some(flight) = self.flights.remove(&flight_id) else { return };
         let key = (flight.id, flight.accept);
         if self.joinable_flights.get(&key) == Some(&flight_id) {

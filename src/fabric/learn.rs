@@ -62,10 +62,26 @@ pub(super) struct LogSync {
     asks: BTreeMap<AskId, NodeId>,
     /// Announcements being verified, by author and first position, with the sender and the position
     /// after the last entry.
-    checking: BTreeMap<(NodeId, u64), (NodeId, u64)>,
+    checking: BTreeMap<(NodeId, u64), PendingCheck>,
     /// Verified announcements that wait until earlier ones are merged, with their senders. They
     /// still count towards the sender's limit of verifications.
-    out_of_order: BTreeMap<(NodeId, u64), (NodeId, Arc<Announcement>, BatchDigest)>,
+    out_of_order: BTreeMap<(NodeId, u64), VerifiedAnnouncement>,
+}
+
+/// An announcement whose signature is being checked.
+#[derive(Debug)]
+struct PendingCheck {
+    sender: NodeId,
+    /// The position after its last entry.
+    end: u64,
+}
+
+/// An announcement with a valid signature, and the digest of its entries.
+#[derive(Debug)]
+struct VerifiedAnnouncement {
+    sender: NodeId,
+    announcement: Arc<Announcement>,
+    digest: BatchDigest,
 }
 
 /// A pull that was sent.
@@ -97,6 +113,7 @@ struct SegmentFetch {
 
 impl LogSync {
     /// The number of logs whose segments are being fetched.
+    #[cfg(test)]
     pub(super) fn fetches(&self) -> usize {
         self.fetches.len()
     }
@@ -138,8 +155,8 @@ impl LogSync {
         let earlier = (author, 0)..(author, first);
         let mut checking = self.checking.range(earlier.clone());
         let mut out_of_order = self.out_of_order.range(earlier);
-        checking.any(|(_, (_, end))| *end == first)
-            || out_of_order.any(|(_, (_, announcement, _))| announcement.batch.end() == first)
+        checking.any(|(_, check)| check.end == first)
+            || out_of_order.any(|(_, queued)| queued.announcement.batch.end() == first)
     }
 }
 
@@ -252,7 +269,7 @@ impl Fabric {
         // what contradicts the known epochs (`Merge::OutOfRange`). For that one, the signature tells
         // whether the author or the sender lies.
         if self.reserve_check(from) {
-            self.log_sync.checking.insert((author, first), (from, end));
+            self.log_sync.checking.insert((author, first), PendingCheck { sender: from, end });
             step.out.push(Output::CheckAnnouncement(from, announcement));
         }
     }
@@ -288,11 +305,11 @@ impl Fabric {
             && first > self.holders.known_length(author)
             && self.log_sync.is_predecessor_pending(author, first)
         {
-            let waiting = (from, announcement, digest);
+            let waiting = VerifiedAnnouncement { sender: from, announcement, digest };
             // A second peer may have sent the same, after the first one was silent; see
             // `reassign_log_requests`.
-            if let Some((other, ..)) = self.log_sync.out_of_order.insert((author, first), waiting) {
-                self.release_check(other);
+            if let Some(replaced) = self.log_sync.out_of_order.insert((author, first), waiting) {
+                self.release_check(replaced.sender);
             }
             return;
         }
@@ -314,21 +331,20 @@ impl Fabric {
     /// Merges the verified announcements that can follow now. Drops those that never can, because
     /// an earlier one was not merged.
     fn merge_successors(&mut self, step: &mut Step<'_>, author: NodeId) {
-        while let Some((from, next, digest)) =
+        while let Some(next) =
             self.log_sync.out_of_order.remove(&(author, self.holders.known_length(author)))
         {
-            self.release_check(from);
-            self.merge_announcement(step, from, next, digest);
+            self.release_check(next.sender);
+            self.merge_announcement(step, next.sender, next.announcement, next.digest);
         }
         let waiting = self.log_sync.out_of_order.range((author, 0)..=(author, u64::MAX));
         let waiting: Vec<_> = waiting.map(|((_, first), _)| *first).collect();
         for first in waiting {
             if !self.log_sync.is_predecessor_pending(author, first)
-                && let Some((from, dropped, _)) =
-                    self.log_sync.out_of_order.remove(&(author, first))
+                && let Some(dropped) = self.log_sync.out_of_order.remove(&(author, first))
             {
-                self.release_check(from);
-                self.note_reported_length(author, dropped.batch.end());
+                self.release_check(dropped.sender);
+                self.note_reported_length(author, dropped.announcement.batch.end());
             }
         }
     }
@@ -497,7 +513,7 @@ impl Fabric {
     pub(super) fn reassign_log_requests(&mut self, step: &mut Step<'_>, peer: NodeId) {
         // Forgotten here, so that others may send the same announcements. The verdicts on the
         // forgotten ones still arrive.
-        self.log_sync.checking.retain(|_, (from, _)| *from != peer);
+        self.log_sync.checking.retain(|_, check| check.sender != peer);
         let pulls = self.log_sync.pulls.extract_if(.., |_, pull| pull.source == peer);
         let mut authors: BTreeSet<_> = pulls.map(|(author, _)| author).collect();
         let postponed = self.log_sync.postponed.extract_if(of_peer(peer), |_| true);

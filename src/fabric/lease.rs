@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ask::AskFailure;
+use super::ask::{AskFailure, AskKind};
 use super::flight::{Compute, Fetch, Flight, Run, RunId};
 use super::time::TimerKey;
 use super::waiter::Waiter;
@@ -58,8 +58,20 @@ pub(super) struct LeaseState {
     following_since: Time,
     /// The last node that was followed and sent no answer, until an owner has heard that.
     failed_leaseholder: Option<NodeId>,
-    /// Whether an evaluation was cancelled to follow another node. Its result may still come.
-    has_cancelled_run: bool,
+}
+
+/// Whether this node has the answer when it releases a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LeaseOutcome {
+    Answered,
+    NoAnswer,
+}
+
+/// Which owners are sent a renewal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Renew {
+    AllOwners,
+    ChangedOwners,
 }
 
 /// A claim that is open.
@@ -78,21 +90,9 @@ impl LeaseState {
     }
 }
 
-/// What this node knows about leases besides the state of each flight.
-#[derive(Debug, Default)]
-pub(super) struct Leases {
-    /// The leases that this node gave as an owner.
-    granted: BTreeMap<ContentId, GrantedLease>,
-    /// The flights of evaluations that began after a cancelled one, and so have an id of their own. All
-    /// other evaluations have the id of their flight.
-    flight_of_run: BTreeMap<RunId, FlightId>,
-    /// How long each program takes; see `timeout`.
-    pub(super) costs: BTreeMap<u64, Duration>,
-}
-
 /// Who computes a question, or has just done so; and until when that counts.
 #[derive(Debug, Clone, Copy)]
-struct GrantedLease {
+pub(super) struct GrantedLease {
     leaseholder: NodeId,
     until: Time,
 }
@@ -167,9 +167,9 @@ impl Fabric {
     ) {
         let new_id = FlightId(self.fresh_id());
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        let run_id = if flight.lease.has_cancelled_run { new_id } else { flight_id };
+        let run_id = if flight.has_cancelled_run { new_id } else { flight_id };
         if run_id != flight_id {
-            self.leases.flight_of_run.insert(run_id, flight_id);
+            self.flight_of_run.insert(run_id, flight_id);
         }
         step.out.push(Output::Compute(run_id, flight.id, Arc::clone(&request)));
         flight.compute = Compute::Running(Run { id: run_id, request, started_at: step.now });
@@ -179,7 +179,7 @@ impl Fabric {
     /// Forgets the id of an evaluation that has ended or is cancelled. Returns the flight that the
     /// evaluation was for.
     pub(super) fn end_run(&mut self, run_id: RunId) -> FlightId {
-        self.leases.flight_of_run.remove(&run_id).unwrap_or(run_id)
+        self.flight_of_run.remove(&run_id).unwrap_or(run_id)
     }
 
     /// Waits for the owner's permission to compute. Computes at once if there is no owner to ask.
@@ -285,12 +285,12 @@ impl Fabric {
             // lost.
             Compute::Running(run) if may_follow && step.now - run.started_at < OWNER_TIMEOUT => {
                 step.out.push(Output::CancelCompute(run.id));
-                self.leases.flight_of_run.remove(&run.id);
-                flight.lease.has_cancelled_run = true;
+                self.flight_of_run.remove(&run.id);
+                flight.has_cancelled_run = true;
             }
             _ => return,
         }
-        let ask = self.register_ask(step, flight_id, leaseholder, OWNER_TIMEOUT, true);
+        let ask = self.register_ask(step, flight_id, leaseholder, OWNER_TIMEOUT, AskKind::Follow);
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.compute = Compute::Following { leaseholder, ask };
         flight.lease.times_followed += 1;
@@ -374,7 +374,7 @@ impl Fabric {
         match flight.compute {
             // Who is left waits for holders only.
             Compute::Claiming(_) if !flight.waiters.values().any(Waiter::wants_computed) => {
-                self.end_lease(step, flight_id, false);
+                self.end_lease(step, flight_id, LeaseOutcome::NoAnswer);
             }
             Compute::Claiming(_) if flight.must_compute_here() => {
                 // `advance_flight` decides when this node computes. The owner may have given the lease by
@@ -403,7 +403,7 @@ impl Fabric {
         if !flight.may_follow(self.config.me, leaseholder) {
             // A caller has joined that may not wait for that node.
             flight.compute = Compute::Idle;
-            return self.drop_ask(step, ask, true);
+            return self.cancel_ask(step, ask);
         }
         if flight.asks.contains_key(&ask) {
             // That node may still answer.
@@ -425,7 +425,12 @@ impl Fabric {
     }
 
     /// This node does not compute the answer any more: tells the owner.
-    pub(super) fn end_lease(&mut self, step: &mut Step<'_>, flight_id: FlightId, has_answer: bool) {
+    pub(super) fn end_lease(
+        &mut self,
+        step: &mut Step<'_>,
+        flight_id: FlightId,
+        outcome: LeaseOutcome,
+    ) {
         let claimed_from = self.close_claim(flight_id);
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         if let Compute::Claiming(_) = flight.compute {
@@ -433,7 +438,7 @@ impl Fabric {
         }
         // An owner that has not answered a claim may have given the lease already.
         if let Some(owner) = flight.lease.granted_by.take().or(claimed_from) {
-            let ended = Lease::Ended(flight.id, has_answer);
+            let ended = Lease::Ended(flight.id, outcome == LeaseOutcome::Answered);
             self.send_lease_message(step, owner, ended);
         }
     }
@@ -451,7 +456,7 @@ impl Fabric {
         id: ContentId,
         failed_leaseholder: Option<NodeId>,
     ) {
-        let granted = self.leases.granted.get(&id).copied();
+        let granted = self.granted_leases.get(&id).copied();
         let is_taken = |lease: &GrantedLease| {
             lease.until > step.now
                 && lease.leaseholder != from
@@ -463,9 +468,8 @@ impl Fabric {
         // The lease is noted, so that others follow `from`. That is not done for a reader, whose
         // answers nobody uses, nor if there are too many leases. Then others may compute as well.
         let is_member = from == self.config.me || self.is_connected_member(from);
-        if is_member && (granted.is_some() || self.leases.granted.len() < MAX_LEASES) {
-            self.leases
-                .granted
+        if is_member && (granted.is_some() || self.granted_leases.len() < MAX_LEASES) {
+            self.granted_leases
                 .insert(id, GrantedLease { leaseholder: from, until: step.now + LEASE_TTL });
             self.counters.leases_given +=
                 u64::from(granted.is_none_or(|lease| lease.leaseholder != from));
@@ -475,13 +479,13 @@ impl Fabric {
 
     /// A node does not compute a question any more.
     fn on_lease_ended(&mut self, now: Time, from: NodeId, id: ContentId, has_answer: bool) {
-        let lease = self.leases.granted.get_mut(&id).filter(|lease| lease.leaseholder == from);
+        let lease = self.granted_leases.get_mut(&id).filter(|lease| lease.leaseholder == from);
         let Some(lease) = lease else { return };
         if has_answer {
             // Others follow that node until they have heard that it holds the answer.
             lease.until = now + LEASE_TTL;
         } else {
-            self.leases.granted.remove(&id);
+            self.granted_leases.remove(&id);
         }
     }
 }
@@ -491,9 +495,9 @@ impl Fabric {
     /// Forgets what is over, renews the leases of this node, and asks the nodes that it follows
     /// whether they still compute. Called with every heartbeat.
     pub(super) fn renew_leases(&mut self, step: &mut Step<'_>) {
-        self.leases.granted.retain(|_, lease| lease.until > step.now);
+        self.granted_leases.retain(|_, lease| lease.until > step.now);
         self.followers.expire_recently_recorded(step.now);
-        self.send_renewals(step, false);
+        self.send_renewals(step, Renew::AllOwners);
         let mut timed_out = Vec::new();
         for flight in self.flights.values() {
             if let Compute::Following { leaseholder, ask } = flight.compute {
@@ -513,20 +517,20 @@ impl Fabric {
     /// Members came or went, so some questions have new owners. These are told what this node
     /// computes.
     pub(super) fn notify_new_owners(&mut self, step: &mut Step<'_>) {
-        self.send_renewals(step, true);
+        self.send_renewals(step, Renew::ChangedOwners);
     }
 
     /// Sends renewals of this node's leases to all owners, or to `only_new` ones. A renewal is a
     /// claim that is not noted as open, so its answer is ignored. An owner that was silent gets
     /// renewals too, since other nodes ask it first.
-    fn send_renewals(&mut self, step: &mut Step<'_>, only_new: bool) {
+    fn send_renewals(&mut self, step: &mut Step<'_>, renew: Renew) {
         let leased = self.flights.iter().filter(|(_, flight)| flight.lease.granted_by.is_some());
         let leased: Vec<_> = leased.map(|(flight_id, flight)| (*flight_id, flight.id)).collect();
         for (flight_id, id) in leased {
             let Some(owner) = self.owner(step.now, id, &[]) else { continue };
             let Some(flight) = self.flights.get_mut(&flight_id) else { continue };
             let before = flight.lease.granted_by.replace(owner);
-            if !only_new || before != Some(owner) {
+            if renew == Renew::AllOwners || before != Some(owner) {
                 let ask = AskId(self.fresh_id());
                 self.send_lease_message(step, owner, Lease::Want(ask, id, None));
             }
@@ -535,7 +539,7 @@ impl Fabric {
 
     /// A peer is gone: others may compute what it computed, and its questions have new owners.
     pub(super) fn drop_leases_of(&mut self, step: &mut Step<'_>, peer: NodeId) {
-        self.leases.granted.retain(|_, lease| lease.leaseholder != peer);
+        self.granted_leases.retain(|_, lease| lease.leaseholder != peer);
         self.remove_followers_of(step, peer);
         let has_claim_at_peer =
             |flight: &Flight| flight.lease.claim.as_ref().is_some_and(|claim| claim.owner == peer);

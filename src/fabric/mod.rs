@@ -67,12 +67,13 @@ use self::ask::AskFailure;
 use self::discovery::PeerDiscovery;
 pub use self::effects::{Delivery, Disconnect, Effects, Output, perform};
 use self::flight::Flight;
+use self::flight::RunId;
 use self::followers::Followers;
 pub use self::holders::{HolderIndex, IndexStats, LogStats, Merge};
 pub use self::input::{CallerId, CallerQuestion, FlightId, Input};
 use self::learn::LogSync;
 pub use self::learn::SignatureCheck;
-use self::lease::Leases;
+use self::lease::GrantedLease;
 use self::logs::OwnLog;
 use self::members::Fleet;
 use self::observations::Observations;
@@ -185,7 +186,8 @@ pub struct Fabric {
     scores: PeerScores,
     discovery: PeerDiscovery,
     placements: Placements,
-    leases: Leases,
+    granted_leases: BTreeMap<ContentId, GrantedLease>,
+    run_times: BTreeMap<u64, Duration>,
     followers: Followers,
     announce_permits: AnnouncePermits,
     retractions: Retractions,
@@ -199,6 +201,7 @@ pub struct Fabric {
     /// Invariant: has exactly the open asks of all flights: for answers, chunks, assembled replies,
     /// placed evaluations and leases.
     flight_of_ask: BTreeMap<AskId, FlightId>,
+    flight_of_run: BTreeMap<RunId, FlightId>,
     timers: Timers<Timer>,
     /// When the driver was last asked to wake the fabric.
     requested_wake: Option<Time>,
@@ -225,7 +228,8 @@ impl Fabric {
             scores: PeerScores::default(),
             discovery: PeerDiscovery::new(config.bootstrap.iter().copied()),
             placements: Placements::default(),
-            leases: Leases::default(),
+            granted_leases: BTreeMap::new(),
+            run_times: BTreeMap::new(),
             followers: Followers::default(),
             announce_permits: AnnouncePermits::default(),
             retractions: Retractions::default(),
@@ -242,6 +246,7 @@ impl Fabric {
             joinable_flights: BTreeMap::new(),
             flight_of_caller: BTreeMap::new(),
             flight_of_ask: BTreeMap::new(),
+            flight_of_run: BTreeMap::new(),
             timers,
             requested_wake: None,
             next_id: 0,

@@ -35,10 +35,18 @@ pub(super) struct Observations {
     /// Answers to fetch, by question and member, with how often the member was asked for each.
     to_fetch: BTreeMap<(ContentId, NodeId), u32>,
     /// The latest announced answers: the fingerprints of question and answer, and the member.
-    announced: VecDeque<(u64, u64, NodeId)>,
+    announced: VecDeque<AnnouncedAnswer>,
     /// The latest observations that this node made, or that callers got from members: the question
     /// and the fingerprint of the answer.
     recent: VecDeque<(ContentId, u64)>,
+}
+
+/// An answer that `member` announced. Question and answer are given as 64-bit fingerprints.
+#[derive(Debug)]
+struct AnnouncedAnswer {
+    question: u64,
+    answer: u64,
+    member: NodeId,
 }
 
 impl Fabric {
@@ -73,7 +81,7 @@ impl Fabric {
         for item in &batch.items {
             if let LogItem::Fact { question, answer } = item {
                 let [question, answer] = [question, answer].map(|it| u64::from_le_bytes(*it));
-                announced.push_back((question, answer, batch.head.node));
+                announced.push_back(AnnouncedAnswer { question, answer, member: batch.head.node });
                 let is_other =
                     |(id, own): &&(ContentId, u64)| id.fingerprint() == question && *own != answer;
                 differing.extend(recent.iter().rfind(is_other).map(|(id, _)| *id));
@@ -116,11 +124,13 @@ impl Fabric {
         let Observations { announced, recent, .. } = &mut self.observations;
         recent.push_back((id, answer.fingerprint()));
         recent.drain(..recent.len().saturating_sub(MAX_RECENT));
-        let differs = |(question, other, member): &&(u64, u64, NodeId)| {
-            let is_other = *member != from && *member != self.config.me;
-            *question == id.fingerprint() && *other != answer.fingerprint() && is_other
+        let differs = |other: &&AnnouncedAnswer| {
+            let is_third_party = other.member != from && other.member != self.config.me;
+            other.question == id.fingerprint()
+                && other.answer != answer.fingerprint()
+                && is_third_party
         };
-        let differing = announced.iter().filter(differs).map(|(.., member)| *member);
+        let differing = announced.iter().filter(differs).map(|other| other.member);
         for member in differing.collect::<BTreeSet<_>>() {
             self.fetch_answers(step, member, vec![id]);
         }

@@ -50,7 +50,9 @@ impl Fabric {
     /// look something up for it.
     pub(super) fn note_response(&mut self, now: Time, peer: NodeId, sent_at: Option<Time>) {
         if let Some(peer) = self.peers.get_mut(&peer) {
-            peer.answered = (now, peer.answered.1.max(sent_at.unwrap_or_default()));
+            peer.last_response_at = now;
+            peer.newest_served_sent_at =
+                peer.newest_served_sent_at.max(sent_at.unwrap_or_default());
         }
     }
 
@@ -58,26 +60,29 @@ impl Fabric {
     /// first, so the wait begins anew with each of its answers. If the peer has answered an ask
     /// that was sent much later, this one is lost, and the wait does not begin anew.
     pub(super) fn response_deadline(&self, peer: NodeId, sent_at: Time, timeout: Duration) -> Time {
-        let answered = self.peers.get(&peer).map(|peer| peer.answered);
-        let in_order = answered.filter(|(_, youngest)| *youngest <= sent_at + timeout);
-        in_order.map_or(sent_at, |(at, _)| at.max(sent_at)) + timeout
+        match self.peers.get(&peer) {
+            Some(peer) if peer.newest_served_sent_at <= sent_at + timeout => {
+                peer.last_response_at.max(sent_at) + timeout
+            }
+            _ => sent_at + timeout,
+        }
     }
 
     /// How long a program takes, as far as this node knows.
     pub(super) fn run_time_estimate(&self, program: &Program) -> Option<Duration> {
-        self.leases.costs.get(&program_key(program)).copied()
+        self.run_times.get(&program_key(program)).copied()
     }
 
     /// Notes how long a program took.
     pub(super) fn note_run_time(&mut self, program: &Program, took: Duration) {
         let key = program_key(program);
-        let previous = self.leases.costs.get(&key).copied();
-        if previous.is_none() && self.leases.costs.len() >= MAX_TIMED_PROGRAMS {
-            self.leases.costs.pop_first();
+        let previous = self.run_times.get(&key).copied();
+        if previous.is_none() && self.run_times.len() >= MAX_TIMED_PROGRAMS {
+            self.run_times.pop_first();
         }
         // The same program may be quick for one question and slow for another. So a known cost
         // falls by at most half at a time.
-        self.leases.costs.insert(key, took.max(previous.unwrap_or_default() / 2));
+        self.run_times.insert(key, took.max(previous.unwrap_or_default() / 2));
     }
 }
 

@@ -69,7 +69,7 @@ pub(super) struct Peer {
     pub(super) pending_checks: usize,
     /// The last heartbeat that wants a pong: its nonce, when it was sent, and the version of the
     /// rows in it.
-    pending_ping: Option<(u64, Time, u64)>,
+    pending_ping: Option<Ping>,
     /// When the newest entries of this node's log were last sent to it.
     last_announced_at: Option<Time>,
     /// The start of this node's log that it was last told.
@@ -81,9 +81,18 @@ pub(super) struct Peer {
     /// The measured round trip. The first guess is that of the last connection.
     round_trip: Option<RoundTrip>,
     /// When it last answered an ask, and when the latest of the asks that it answered was sent.
-    pub(super) answered: (Time, Time),
+    pub(super) last_response_at: Time,
+    pub(super) newest_served_sent_at: Time,
     /// Whether news of other nodes is exchanged with it; see `overlay`.
     pub(super) link: Link,
+}
+
+/// A heartbeat that asked for a pong.
+#[derive(Debug)]
+pub(super) struct Ping {
+    nonce: u64,
+    sent_at: Time,
+    rows_version: u64,
 }
 
 impl Peer {
@@ -104,7 +113,8 @@ impl Peer {
             pongs: 0,
             last_pong_at: now,
             round_trip,
-            answered: (now, now),
+            last_response_at: now,
+            newest_served_sent_at: now,
             link: Link::default(),
         }
     }
@@ -437,7 +447,7 @@ impl Fabric {
             peer.sent_floor = Some(floor);
             let nonce = if wants_pong { fresh } else { NO_PONG };
             if wants_pong {
-                peer.pending_ping = Some((nonce, step.now, version));
+                peer.pending_ping = Some(Ping { nonce, sent_at: step.now, rows_version: version });
             }
             let heartbeat = Message::Heartbeat { epoch, length, floor, rows, nonce, pace, members };
             step.out.push(Output::Send(to, heartbeat));
@@ -484,12 +494,15 @@ impl Fabric {
     /// A peer answers a heartbeat. This measures the round trip, and confirms the rows in it.
     pub(super) fn on_pong(&mut self, step: &mut Step<'_>, from: NodeId, nonce: u64) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        if let Some((_, at, version)) = peer.pending_ping.take_if(|(sent, ..)| *sent == nonce) {
-            peer.round_trip =
-                Some(RoundTrip::measured(peer.round_trip, step.now - at, peer.pongs == 0));
+        if let Some(ping) = peer.pending_ping.take_if(|ping| ping.nonce == nonce) {
+            peer.round_trip = Some(RoundTrip::measured(
+                peer.round_trip,
+                step.now - ping.sent_at,
+                peer.pongs == 0,
+            ));
             peer.pongs = peer.pongs.saturating_add(1);
             peer.last_pong_at = step.now;
-            self.note_rows_acked(from, version);
+            self.note_rows_acked(from, ping.rows_version);
         }
     }
 

@@ -202,7 +202,7 @@ impl ChunkScheduler {
         // Consecutive leaves are returned as one range.
         let mut gap: Option<LeafRange> = None;
         for (blob, at) in range.leaves() {
-            let len = u32::try_from(LEAF.min(range.end() - at)).expect("a leaf");
+            let len = u32::try_from(LEAF.min(range.end() - at)).expect("a leaf is at most 16 KiB");
             let is_covered = self.is_received((blob, at))
                 || self.requests.values().any(|request| request.range.contains((blob, at)));
             gap = match gap {
@@ -232,12 +232,11 @@ impl ChunkScheduler {
     /// and call [`Self::mark_requested`].
     pub(super) fn next_request(&mut self, now: Time) -> Option<NextRequest> {
         let next_unrequested = self.next_unrequested();
-        let room = |peer: &NodeId| self.has_free_window(*peer);
         let expected = |peer: &NodeId| self.expected_time(*peer, 1, now);
         let peer = self
             .sources
             .keys()
-            .filter(|peer| room(peer))
+            .filter(|peer| self.has_free_window(**peer))
             .min_by_key(|peer| (expected(peer), **peer))
             .copied()?;
         if let Some(mut range) = next_unrequested {
@@ -287,8 +286,8 @@ impl ChunkScheduler {
     fn expected_time(&self, peer: NodeId, extra_chunks: usize, now: Time) -> Duration {
         let (source, outstanding) = (&self.sources[&peer], self.requests_to(peer).count());
         let busy = if outstanding > 0 { now - source.chunk_started_at } else { Duration::ZERO };
-        (source.time_per_chunk * u32::try_from(outstanding + extra_chunks).expect("a window"))
-            .max(busy)
+        let chunks = u32::try_from(outstanding + extra_chunks).expect("a window is small");
+        (source.time_per_chunk * chunks).max(busy)
     }
 
     /// The next chunk that no source is asked for.
@@ -341,13 +340,13 @@ impl ChunkScheduler {
 
     /// Whether a source has nothing to do while another one still has chunks open.
     pub(super) fn may_steal(&self) -> bool {
-        let room = |peer: &&NodeId| self.has_free_window(**peer);
+        let is_free = |peer: &&NodeId| self.has_free_window(**peer);
         let has_victim = |idle: &NodeId| {
             self.sources
                 .keys()
                 .any(|peer| peer != idle && self.requested_only_from(*peer).next().is_some())
         };
-        self.sources.len() > 1 && self.sources.keys().filter(room).any(has_victim)
+        self.sources.len() > 1 && self.sources.keys().filter(is_free).any(has_victim)
     }
 
     /// Notes that a chunk was asked for.

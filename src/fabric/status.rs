@@ -111,12 +111,6 @@ impl Fabric {
         self.counters
     }
 
-    /// The number of logs that are being fetched in segments, because much of them is missing here.
-    #[must_use]
-    pub fn catching_up(&self) -> usize {
-        self.log_sync.fetches()
-    }
-
     /// The number of questions in flight, without those whose answers are fetched only to be recorded.
     #[must_use]
     pub fn in_flight(&self) -> usize {

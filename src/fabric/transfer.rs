@@ -46,7 +46,8 @@ pub(super) struct Transfer {
     /// When the last valid leaf arrived.
     last_progress_at: Time,
     /// When the current [`SLOW_TRANSFER_WINDOW`] began, and how many bytes have arrived in it.
-    window: (Time, u64),
+    period_started_at: Time,
+    bytes_in_period: u64,
     /// Whether too little arrived in some window. Then computing does not wait for the transfer any
     /// more.
     pub(super) is_slow: bool,
@@ -67,11 +68,11 @@ impl Transfer {
 
     /// Ends the current window if it is over. Returns whether the transfer has become slow with it.
     fn becomes_slow(&mut self, now: Time) -> bool {
-        let (since, bytes) = self.window;
+        let (since, bytes) = (self.period_started_at, self.bytes_in_period);
         if now - since < SLOW_TRANSFER_WINDOW {
             return false;
         }
-        self.window = (now, 0);
+        (self.period_started_at, self.bytes_in_period) = (now, 0);
         bytes < SLOW_TRANSFER_BYTES && !std::mem::replace(&mut self.is_slow, true)
     }
 }
@@ -104,7 +105,8 @@ impl Fabric {
                 scheduler,
                 excluded: BTreeSet::new(),
                 last_progress_at: step.now,
-                window: (step.now, 0),
+                period_started_at: step.now,
+                bytes_in_period: 0,
                 is_slow: false,
                 next_check: None,
                 assembly: None,
@@ -244,7 +246,7 @@ impl Fabric {
             .unwrap_or_default()
         {
             self.scores.note_miss(peer, step.now);
-            self.replace_source(step, flight_id, peer, true);
+            self.exclude_source(step, flight_id, peer);
         }
         let transfer = self.transfer_mut(flight_id);
         let retried = transfer
@@ -336,7 +338,7 @@ impl Fabric {
         let outcome = transfer.scheduler.on_leaf(ask, chunk, step.now);
         if outcome.is_new {
             transfer.last_progress_at = step.now;
-            transfer.window.1 += len as u64;
+            transfer.bytes_in_period += len as u64;
         } else {
             self.count_wasted(len);
         }
@@ -391,7 +393,7 @@ impl Fabric {
         if is_assembly {
             return self.fail_transfer(step, flight_id);
         }
-        self.replace_source(step, flight_id, from, true);
+        self.exclude_source(step, flight_id, from);
         self.continue_transfer(step, flight_id);
     }
 
@@ -404,27 +406,26 @@ impl Fabric {
             self.flights.iter().filter(|(_, flight)| flight.transfer().is_some_and(loses_peer));
         let flights: Vec<_> = flights.map(|(flight_id, _)| *flight_id).collect();
         for flight_id in flights {
-            self.replace_source(step, flight_id, peer, false);
+            self.replace_source(step, flight_id, peer);
             self.continue_transfer(step, flight_id);
         }
     }
 
+    /// Replaces a source that refused or stalled, and keeps it from being added again.
+    fn exclude_source(&mut self, step: &mut Step<'_>, flight_id: FlightId, peer: NodeId) {
+        if let Some(transfer) = self.transfer_mut(flight_id) {
+            transfer.excluded.insert(peer);
+        }
+        self.replace_source(step, flight_id, peer);
+    }
+
     /// Removes a source and adds all other known holders. Without any, the transfer fails.
     /// `exclude` means that the source must not be added again.
-    fn replace_source(
-        &mut self,
-        step: &mut Step<'_>,
-        flight_id: FlightId,
-        peer: NodeId,
-        exclude: bool,
-    ) {
+    fn replace_source(&mut self, step: &mut Step<'_>, flight_id: FlightId, peer: NodeId) {
         let flight = self.flights.get_mut(&flight_id);
         let Some(transfer) = flight.and_then(|flight| flight.transfer_mut()) else { return };
         for ask in transfer.scheduler.remove_source(peer) {
             self.flight_of_ask.remove(&ask);
-        }
-        if exclude {
-            transfer.excluded.insert(peer);
         }
         self.add_holders_as_sources(step, flight_id);
         let transfer = self.transfer_mut(flight_id);

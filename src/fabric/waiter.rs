@@ -29,35 +29,41 @@ pub(super) struct Waiter {
     /// Whether an evaluation of this node waits for the answer.
     pub(super) is_nested: bool,
     /// If the caller is a peer that waits for this node's evaluation: the peer and its ask.
-    pub(super) peer: Option<(NodeId, AskId)>,
+    pub(super) follower: Option<(NodeId, AskId)>,
     /// Whether nobody waits. Then this only keeps the flight alive until its answer is recorded.
     pub(super) is_placeholder: bool,
 }
 
 impl Waiter {
     pub(super) fn new(
-        ask: &CallerQuestion,
+        question: &CallerQuestion,
         answer_from: AnswerFrom,
         deadline: Option<(TimerKey, Duration)>,
     ) -> Self {
-        let (request, is_nested) = (ask.request.clone(), ask.is_nested);
-        let (peer, is_placeholder) = (None, false);
-        Self { request, answer_from, deadline, failure: None, is_nested, peer, is_placeholder }
+        let (request, is_nested) = (question.request.clone(), question.is_nested);
+        Self { request, deadline, is_nested, ..Self::without_request(answer_from) }
     }
 
     /// A peer that waits for this node's evaluation.
     pub(super) fn follower(peer: NodeId, ask: AskId) -> Self {
-        let (answer_from, peer) = (AnswerFrom::Anywhere, Some((peer, ask)));
-        let (request, deadline, failure) = (None, None, None);
-        let (is_nested, is_placeholder) = (false, false);
-        Self { request, answer_from, deadline, failure, is_nested, peer, is_placeholder }
+        Self { follower: Some((peer, ask)), ..Self::without_request(AnswerFrom::Anywhere) }
     }
 
     /// A waiter without a caller, for an answer that is fetched only to be recorded.
     pub(super) fn placeholder() -> Self {
-        let (answer_from, is_nested, is_placeholder) = (AnswerFrom::HeldOnly, false, true);
-        let (request, deadline, failure, peer) = (None, None, None, None);
-        Self { request, answer_from, deadline, failure, is_nested, peer, is_placeholder }
+        Self { is_placeholder: true, ..Self::without_request(AnswerFrom::HeldOnly) }
+    }
+
+    fn without_request(answer_from: AnswerFrom) -> Self {
+        Self {
+            request: None,
+            answer_from,
+            deadline: None,
+            failure: None,
+            is_nested: false,
+            follower: None,
+            is_placeholder: false,
+        }
     }
 
     /// Whether an answer that was recorded earlier, here or by a peer, is accepted.

@@ -33,6 +33,9 @@ use crate::proof::Hash;
 /// Memory for an entry of `by_node`, in a hash table that is at most seven eighths full.
 const BY_NODE_ENTRY_BYTES: usize = (size_of::<(NodeId, u32)>() + 1) * 8 / 7 + 1;
 
+/// The approximate size of a fact in the table.
+const BYTES_PER_FACT: usize = 5;
+
 /// The log of one node.
 #[derive(Debug)]
 struct Log {
@@ -261,10 +264,11 @@ impl HolderIndex {
         let mut position = batch.first;
         for item in &batch.items {
             if let LogItem::Fact { question, .. } = item {
-                let place = (position / SEGMENT, position + 1);
+                let (segment, end) = (position / SEGMENT, position + 1);
                 self.insert_fact(
                     log_index,
-                    place,
+                    segment,
+                    end,
                     key(u64::from_le_bytes(*question)),
                     Presence::Relayed,
                 );
@@ -287,8 +291,9 @@ impl HolderIndex {
     #[must_use]
     pub fn lacks_segment(&self, node: NodeId, name: &SegmentName) -> bool {
         let Some(log) = self.log(node) else { return false };
-        let has = || log.runs.get(&name.number).is_some_and(|run| self.runs.end(*run) >= name.end);
-        name.facts > 0 && name.end > log.known_length && !has()
+        let is_merged =
+            || log.runs.get(&name.number).is_some_and(|run| self.runs.end(*run) >= name.end);
+        name.facts > 0 && name.end > log.known_length && !is_merged()
     }
 
     /// Merges a segment whose digest was verified.
@@ -296,7 +301,7 @@ impl HolderIndex {
         self.no_room_for = None;
         if let Some(log_index) = self.index_of(node) {
             for key in keys {
-                self.insert_fact(log_index, (name.number, name.end), *key, Presence::Disconnected);
+                self.insert_fact(log_index, name.number, name.end, *key, Presence::Disconnected);
             }
         }
     }
@@ -334,7 +339,7 @@ impl HolderIndex {
             .filter(|run| runs.log(*run) == Some(log_index))
             .collect();
         for run in &removed {
-            runs.count(*run, false);
+            runs.decrement_facts(*run);
             self.logs[log_index].stats.facts -= 1;
             self.logs[log_index].stats.corrected += 1;
         }
@@ -423,13 +428,13 @@ impl HolderIndex {
     /// indexes.
     #[must_use]
     pub fn facts(&self) -> BTreeMap<NodeId, Vec<u64>> {
-        let mut of = vec![Vec::new(); self.logs.len()];
+        let mut keys_by_log = vec![Vec::new(); self.logs.len()];
         for (key, run) in self.table.iter() {
             if let Some(log_index) = self.runs.log(run) {
-                of[log_index].push(key);
+                keys_by_log[log_index].push(key);
             }
         }
-        let sorted = of.into_iter().zip(&self.logs).map(|(mut keys, log)| {
+        let sorted = keys_by_log.into_iter().zip(&self.logs).map(|(mut keys, log)| {
             keys.sort_unstable();
             keys.dedup();
             (log.node, keys)
@@ -477,15 +482,16 @@ impl HolderIndex {
     fn insert_fact(
         &mut self,
         log_index: usize,
-        (segment, end): (u64, u64),
+        segment: u64,
+        end: u64,
         key: u64,
         presence: Presence,
     ) {
-        let known = self.logs[log_index].runs.get(&segment).copied();
+        let existing_run = self.logs[log_index].runs.get(&segment).copied();
         let mut holders = [((Presence::Connected, 0), 0); MAX_HOLDERS];
         let mut count = 0;
         for other in self.table.runs(key) {
-            if Some(other) == known {
+            if Some(other) == existing_run {
                 return;
             }
             if let Some(log) = self.runs.log(other)
@@ -496,13 +502,13 @@ impl HolderIndex {
             }
         }
         if count == MAX_HOLDERS {
-            let (worst_rank, worst) = holders.into_iter().max().expect("there are some");
+            let (worst_rank, worst) = holders.into_iter().max().expect("MAX_HOLDERS is not zero");
             if self.logs[log_index].rank(key, presence) >= worst_rank {
                 self.logs[log_index].stats.redundant += 1;
                 return;
             }
             self.table.remove(key, |other| other == worst);
-            self.runs.count(worst, false);
+            self.runs.decrement_facts(worst);
             if let Some(evicted) = self.runs.log(worst) {
                 self.logs[evicted].stats.facts -= 1;
                 self.logs[evicted].stats.redundant += 1;
@@ -519,19 +525,20 @@ impl HolderIndex {
             self.logs[log_index].stats.dropped += 1;
             return;
         }
-        let run = known.unwrap_or_else(|| self.runs.create(log_index));
+        let run = existing_run.unwrap_or_else(|| self.runs.create(log_index));
         self.logs[log_index].runs.insert(segment, run);
         self.runs.extend(run, end);
         self.table.insert(key, run);
-        self.runs.count(run, true);
+        self.runs.increment_facts(run);
         self.logs[log_index].stats.facts += 1;
     }
 
     /// Whether another fact of this log fits. Near the limit, facts of more distant nodes are
     /// removed.
     fn make_room_for(&mut self, log_index: usize) -> bool {
-        // The last sixteenth is reserved for facts that arrive while removed runs are swept.
-        if self.bytes() > self.budget - self.budget / 16 && !self.runs.is_sweeping() {
+        // The reserve takes the facts that arrive before evicted runs have been swept.
+        let reserve = self.budget / 16;
+        if self.bytes() > self.budget - reserve && !self.runs.is_sweeping() {
             if self.no_room_for == Some(log_index) {
                 return false;
             }
@@ -545,11 +552,11 @@ impl HolderIndex {
             };
             // Remove the oldest runs until the reserve is free again.
             let mut freed = 0;
-            while freed < self.budget / 16
+            while freed < reserve
                 && let Some((&segment, &run)) = self.logs[victim].runs.first_key_value()
             {
                 let facts = self.runs.facts(run);
-                freed += facts as usize * 5;
+                freed += facts as usize * BYTES_PER_FACT;
                 self.logs[victim].stats.dropped += u64::from(facts);
                 self.remove_run(victim, segment, run);
             }
@@ -561,7 +568,7 @@ impl HolderIndex {
     fn metadata_bytes(&self) -> usize {
         let logs =
             self.logs.capacity() * size_of::<Log>() + self.by_node.capacity() * BY_NODE_ENTRY_BYTES;
-        self.runs.bytes() + self.runs.len() * 18 + logs + self.lineage_bytes
+        self.runs.bytes() + logs + self.lineage_bytes
     }
 
     /// Removes a run of a log. The table's entries of it count no more, and are deleted later.
@@ -587,7 +594,7 @@ impl Log {
     fn rank(&self, key: u64, unless_connected: Presence) -> (Presence, u64) {
         let is_connected = self.round_trip < Duration::MAX;
         let presence = if is_connected { Presence::Connected } else { unless_connected };
-        (presence, rank(key, self.node))
+        (presence, tie_breaker(key, self.node))
     }
 
     /// The value of the hash chain at `known`: that of the last announcement, or the epoch's start.
@@ -607,20 +614,20 @@ impl Log {
     }
 }
 
-/// Whether the epochs `now` of a log continue the `known` ones. Returns the place of the first new
-/// one in `now`. Both lists may lack the oldest epochs.
+/// Whether the epochs `new` of a log continue the `known` ones. Returns the place of the first new
+/// one in `new`. Both lists may lack the oldest epochs.
 pub(in crate::fabric) fn first_new_epoch(
     known: &[EpochStart],
-    now: &[EpochStart],
+    new: &[EpochStart],
 ) -> Option<usize> {
     let Some(last) = known.last() else { return Some(0) };
-    let next = now.iter().position(|epoch| epoch == last)? + 1;
-    let mut both = known.iter().rev().zip(now[..next].iter().rev());
-    both.all(|(known, now)| known == now).then_some(next)
+    let next = new.iter().position(|epoch| epoch == last)? + 1;
+    let mut both = known.iter().rev().zip(new[..next].iter().rev());
+    both.all(|(known, new)| known == new).then_some(next)
 }
 
 /// The order of equally present holders of a key. It is the same on every node.
-fn rank(key: u64, node: NodeId) -> u64 {
+fn tie_breaker(key: u64, node: NodeId) -> u64 {
     let tag = u64::from_le_bytes(*node.as_bytes().first_chunk().expect("32 bytes"));
     // Two rounds of the splitmix64 finaliser. Keys and ids are uniform already, but their
     // combination must not be monotonic.

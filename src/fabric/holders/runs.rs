@@ -17,6 +17,9 @@ struct Run {
     end: u64,
 }
 
+/// The approximate size of a run's entry in the `BTreeMap` of its log.
+const LOG_ENTRY_BYTES: usize = 18;
+
 const REMOVED: u32 = u32::MAX;
 
 #[derive(Debug, Default)]
@@ -43,7 +46,7 @@ impl Runs {
             return number;
         }
         self.all.push(run);
-        u32::try_from(self.all.len() - 1).expect("a run has a fact, and there are not so many")
+        u32::try_from(self.all.len() - 1).expect("the memory budget limits the number of runs")
     }
 
     /// The log of a run; `None` if it was removed.
@@ -69,10 +72,12 @@ impl Runs {
         run.end = run.end.max(end);
     }
 
-    /// Counts one fact more, or one less.
-    pub(super) fn count(&mut self, run: u32, more: bool) {
-        let facts = &mut self.all[run as usize].facts;
-        *facts = if more { *facts + 1 } else { *facts - 1 };
+    pub(super) fn increment_facts(&mut self, run: u32) {
+        self.all[run as usize].facts += 1;
+    }
+
+    pub(super) fn decrement_facts(&mut self, run: u32) {
+        self.all[run as usize].facts -= 1;
     }
 
     pub(super) fn len(&self) -> usize {
@@ -82,15 +87,17 @@ impl Runs {
     pub(super) fn bytes(&self) -> usize {
         let numbers =
             self.free.capacity() + self.awaiting_sweep.capacity() + self.being_swept.capacity();
-        self.all.capacity() * size_of::<Run>() + numbers * size_of::<u32>()
+        self.all.capacity() * size_of::<Run>()
+            + numbers * size_of::<u32>()
+            + self.len() * LOG_ENTRY_BYTES
     }
 
     /// The maximum growth in bytes for one additional run. 18 of them are in `Log::runs`.
     pub(super) fn max_growth(&self) -> usize {
         if self.all.len() == self.all.capacity() {
-            (self.all.len() + 4) * size_of::<Run>() + 18
+            (self.all.len() + 4) * size_of::<Run>() + LOG_ENTRY_BYTES
         } else {
-            18
+            LOG_ENTRY_BYTES
         }
     }
 

@@ -181,9 +181,10 @@ fn a_corrupt_answer_ruins_the_score_of_its_holder() {
     let payloads = vec![Bytes::from_static(b"something else")];
     script.say(&liar, Message::Held { ask, evidence, payloads, announce: true });
     script.check_all();
-    assert!(
-        matches!(&script.disconnects()[..], [(who, Disconnect::FailedVerification(_))] if *who == liar.node())
-    );
+    assert!(matches!(
+        &script.disconnects()[..],
+        [(who, Disconnect::FailedVerification(_))] if *who == liar.node()
+    ));
     assert_eq!(script.asks(&honest).len(), 1, "the question goes on with the next holder");
     script.give(Input::PeerUp(liar.node(), address()));
     assert!(matches!(script.disconnects()[..], [(_, Disconnect::Banned)]));

@@ -73,9 +73,10 @@ fn the_sender_of_a_forged_announcement_is_disconnected() {
     Arc::make_mut(&mut forged).batch.items[0] = LogItem::Fact { question: [6; 8], answer: [6; 8] };
     script.say(&messenger, Message::Announce(forged));
     script.check_all();
-    assert!(
-        matches!(&script.disconnects()[..], [(who, Disconnect::FailedVerification(_))] if *who == messenger.node())
-    );
+    assert!(matches!(
+        &script.disconnects()[..],
+        [(who, Disconnect::FailedVerification(_))] if *who == messenger.node()
+    ));
     assert!(script.fabric.holders().is_empty());
 }
 
@@ -89,9 +90,10 @@ fn an_author_that_signs_two_histories_is_found_out() {
     let other = twin.announce(&[request(2).0]);
     script.say(&messenger, Message::Announce(other));
     script.check_all();
-    assert!(
-        matches!(&script.disconnects()[..], [(who, Disconnect::FailedVerification(_))] if *who == liar.node())
-    );
+    assert!(matches!(
+        &script.disconnects()[..],
+        [(who, Disconnect::FailedVerification(_))] if *who == liar.node()
+    ));
     assert_eq!(script.fabric.counters().equivocations, 1);
 }
 

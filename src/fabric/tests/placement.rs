@@ -20,8 +20,8 @@ fn gpu_request(n: u8, class: Class) -> (ContentId, Arc<Resolved>) {
     (request.id().expect("well-formed"), Arc::new(Resolved { request, upstream: Vec::new() }))
 }
 
-/// A script with peers that offer these classes. They are in order of their ids, in which peers with
-/// equally much to do are chosen.
+/// A script with peers that offer these classes. They are in order of their ids, in which peers
+/// with equally much to do are chosen.
 fn offering<const N: usize>(classes: [&str; N]) -> (Script, [Remote; N]) {
     let mut script = Script::new();
     let mut seeds: Vec<u8> = (1..=u8::try_from(N).expect("a few")).collect();
