@@ -11,24 +11,17 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::segment::WrongSegment;
-use super::{PeerEvalId, SignatureCheck};
+use super::{CallerId, FlightId, PeerEvalId};
 use crate::bao::ChunkProof;
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest, NodeId};
+use crate::identity::Verifier;
 use crate::membership::{ForgedGrant, Grant, Members, NotAdmitted};
-use crate::message::{Announcement, AskId, Manifest, Message, Work};
+use crate::message::{Announcement, AskId, BatchDigest, Manifest, Message, Work};
 use crate::proof::Evidence;
 use crate::record::{Evaluated, Record, Resolved};
 use crate::request::{Accept, AnswerFrom, Name};
 use crate::verified::{Checked, InvalidReply};
-
-/// Names a caller that waits for an answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct CallerId(pub u64);
-
-/// Names a flight: a question that callers of this node wait for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct FlightId(pub u64);
 
 /// The question of a caller. This node has no recorded answer to it, or the caller wants a new one.
 #[derive(Debug, Clone)]
@@ -144,5 +137,24 @@ impl Input {
             return Self::Message(from, Message::NotHeld { ask });
         }
         Self::AnswerChecked(from, ask, checked.map_err(|why| why.to_string()))
+    }
+}
+
+/// The result of verifying an announcement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SignatureCheck {
+    /// It is signed by its author; with the digest of its batch.
+    Valid(BatchDigest),
+    /// The signature is wrong.
+    Forged,
+    /// This node was too busy to verify it.
+    Overloaded,
+}
+
+impl SignatureCheck {
+    /// Verifies an announcement.
+    #[must_use]
+    pub fn of(announcement: &Announcement, verifier: &dyn Verifier) -> Self {
+        announcement.verify(verifier).map_or(Self::Forged, Self::Valid)
     }
 }

@@ -15,11 +15,12 @@
 
 use std::sync::Arc;
 
+use super::peer::{GrantExchange, Peer};
 use super::{Disconnect, Fabric, Output, Step, Time};
 use crate::id::NodeId;
 use crate::limits::HEARTBEAT;
 use crate::membership::{ForgedGrant, Grant, Members, NotAdmitted, Role};
-use crate::message::{Lease, Membership, Message};
+use crate::message::{Membership, Message};
 
 /// The members.
 #[derive(Debug)]
@@ -32,28 +33,6 @@ pub(super) struct Fleet {
 impl Fleet {
     pub(super) fn new(members: Arc<Members>) -> Self {
         Self { members, last_requested_at: Time::default() }
-    }
-}
-
-/// The grants that this node and a peer have told each other.
-#[derive(Debug, Default)]
-pub(super) struct GrantExchange {
-    /// The digest in the peer's last heartbeat.
-    digest: Option<u64>,
-    /// Whether this node waits for the peer's grants.
-    awaits_grants: bool,
-    /// When the peer was last asked for them.
-    last_requested_at: Option<Time>,
-    /// Whether the peer has sent valid grants.
-    has_sent_grants: bool,
-    /// When this node last answered the peer, with its own grants or about an invitation.
-    last_responded_at: Option<Time>,
-}
-
-impl GrantExchange {
-    /// Whether the peer has other grants than those with this digest.
-    pub(super) fn differs(&self, digest: u64) -> bool {
-        self.digest.is_some_and(|theirs| theirs != digest)
     }
 }
 
@@ -108,7 +87,7 @@ impl Fabric {
         }
         // The member that was asked longest ago comes first, so that none keeps this node from
         // asking the others.
-        let differs = |peer: &super::Peer| peer.is_member() && peer.grant_exchange.differs(own);
+        let differs = |peer: &Peer| peer.is_member() && peer.grant_exchange.differs(own);
         let others = self.peers.iter().filter(|(_, peer)| differs(peer));
         let next =
             others.min_by_key(|(node, peer)| (peer.grant_exchange.last_requested_at, **node));
@@ -213,7 +192,7 @@ impl Fabric {
         for (node, _) in before.standings().filter(|(node, _)| !members.is_member(*node)) {
             self.forget_log(node);
         }
-        let changed = |(node, state): &(&NodeId, &super::Peer)| {
+        let changed = |(node, state): &(&NodeId, &Peer)| {
             state.role().is_some_and(|role| members.role(**node) != Some(role))
         };
         let changed: Vec<_> = self.peers.iter().filter(changed).map(|(node, _)| *node).collect();
@@ -236,24 +215,4 @@ impl Fabric {
             Arc::make_mut(&mut self.fleet.members).forget_reader(peer);
         }
     }
-}
-
-/// Whether a reader may send this message. A reader only asks. Nothing that it says changes what
-/// this node knows.
-pub(super) fn is_allowed_from_reader(message: &Message) -> bool {
-    matches!(
-        message,
-        Message::Hello { .. }
-            | Message::Heartbeat { .. }
-            | Message::Pong { .. }
-            | Message::Ask { .. }
-            | Message::GetChunk { .. }
-            | Message::Cancel { .. }
-            | Message::Pull { .. }
-            | Message::GetManifest
-            | Message::GetSegment { .. }
-            | Message::WhereIs { .. }
-            | Message::Addresses(_)
-            | Message::Lease(Lease::Want(..) | Lease::Follow(..))
-    )
 }

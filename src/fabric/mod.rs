@@ -28,24 +28,19 @@
 //! | `logs`, `learn`, `holders`, `segment` | who holds what: own log, other logs, index |
 //! | `overlay`, `relay` | how news spreads in a large fleet |
 
-mod ask;
+mod connections;
 mod discovery;
 mod effects;
 mod flight;
-mod followers;
+mod heartbeat;
 mod holders;
+mod ids;
 mod input;
-mod learn;
-mod lease;
-mod logs;
+mod log_sync;
 mod members;
-mod observations;
 mod overlay;
-mod patience;
-mod peers;
-mod pieces;
-mod placement;
-mod relay;
+mod own_log;
+mod peer;
 mod retract;
 mod score;
 pub mod segment;
@@ -54,8 +49,6 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod time;
-mod transfer;
-mod waiter;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -63,25 +56,25 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::ask::AskFailure;
 use self::discovery::PeerDiscovery;
 pub use self::effects::{Delivery, Disconnect, Effects, Output, perform};
-use self::flight::Flight;
-use self::flight::RunId;
-use self::followers::Followers;
+use self::flight::ask::AskFailure;
+use self::flight::followers::Followers;
+use self::flight::lease::owner::GrantedLease;
+use self::flight::observations::Observations;
+use self::flight::placement::Placements;
+use self::flight::{Flight, RunId};
 pub use self::holders::{HolderIndex, IndexStats, LogStats, Merge};
-pub use self::input::{CallerId, CallerQuestion, FlightId, Input};
-use self::learn::LogSync;
-pub use self::learn::SignatureCheck;
-use self::lease::GrantedLease;
-use self::logs::OwnLog;
+pub use self::ids::{CallerId, FlightId, PeerEvalId};
+pub use self::input::{CallerQuestion, Input, SignatureCheck};
+use self::log_sync::LogSync;
 use self::members::Fleet;
-use self::observations::Observations;
-pub use self::peers::Liveness;
-use self::peers::Peer;
-pub use self::placement::PeerEvalId;
-use self::placement::Placements;
-use self::relay::Relay;
+use self::overlay::cache::RelayCache;
+use self::overlay::grafts::GraftWaits;
+use self::overlay::progress::LogProgress;
+use self::own_log::OwnLog;
+pub use self::peer::Liveness;
+use self::peer::Peer;
 use self::retract::Retractions;
 use self::score::PeerScores;
 use self::serve::AnnouncePermits;
@@ -182,7 +175,9 @@ pub struct Fabric {
     holders: HolderIndex,
     own_log: OwnLog,
     log_sync: LogSync,
-    relay: Relay,
+    log_progress: LogProgress,
+    graft_waits: GraftWaits,
+    relay_cache: RelayCache,
     scores: PeerScores,
     discovery: PeerDiscovery,
     placements: Placements,
@@ -224,7 +219,9 @@ impl Fabric {
         Self {
             own_log: OwnLog::new(&config),
             log_sync: LogSync::default(),
-            relay: Relay::default(),
+            log_progress: LogProgress::default(),
+            graft_waits: GraftWaits::default(),
+            relay_cache: RelayCache::default(),
             scores: PeerScores::default(),
             discovery: PeerDiscovery::new(config.bootstrap.iter().copied()),
             placements: Placements::default(),
@@ -395,22 +392,7 @@ impl Fabric {
             Message::Leaves { ask, proof } => self.on_leaves(step, from, ask, proof),
             Message::Leaf { ask, number, bytes } => self.on_leaf(step, from, ask, number, bytes),
             Message::Cancel { ask } => self.on_cancel(step, from, ask),
-            Message::Addresses(mut addresses) => {
-                if !self.is_connected_member(from) {
-                    // The peer is a reader, which nobody asks. So its addresses are not needed.
-                    addresses =
-                        Addresses { wants_peers: addresses.wants_peers, ..Addresses::default() };
-                }
-                if !self.wants_peers() {
-                    // Only needed addresses are kept. One of this node's own id shows that another
-                    // machine uses the same key.
-                    let me = self.config.me;
-                    addresses
-                        .others
-                        .retain(|(it, _)| *it == me || self.discovery.is_searching_for(*it));
-                }
-                self.discovery.on_addresses(from, addresses, step.now, step.out);
-            }
+            Message::Addresses(addresses) => self.on_addresses(step, from, addresses),
             Message::WhereIs { node } => {
                 self.discovery.on_where_is(from, node, step.now, step.out);
             }
@@ -419,6 +401,21 @@ impl Fabric {
             Message::Lease(message) => self.on_lease(step, from, message),
             Message::Retracted(answers) => step.out.push(Output::ApplyRetractions(from, answers)),
         }
+    }
+
+    /// Filters the addresses that a peer sent, and passes them on to peer discovery.
+    fn on_addresses(&mut self, step: &mut Step<'_>, from: NodeId, mut addresses: Addresses) {
+        if !self.is_connected_member(from) {
+            // The peer is a reader, which nobody asks. So its addresses are not needed.
+            addresses = Addresses { wants_peers: addresses.wants_peers, ..Addresses::default() };
+        }
+        if !self.wants_peers() {
+            // Only needed addresses are kept. One of this node's own id shows that another
+            // machine uses the same key.
+            let me = self.config.me;
+            addresses.others.retain(|(it, _)| *it == me || self.discovery.is_searching_for(*it));
+        }
+        self.discovery.on_addresses(from, addresses, step.now, step.out);
     }
 
     /// A number that was not used before, for an ask, a flight or something else that needs an id.
@@ -454,5 +451,11 @@ impl Fabric {
             self.flight_of_ask.len(),
             self.flights.values().map(|flight| flight.open_ask_count()).sum::<usize>()
         );
+    }
+
+    /// A new id for a waiter that is no caller of the driver. These ids count down from the highest
+    /// number, because the driver's count up from zero.
+    pub(super) fn fresh_internal_caller_id(&mut self) -> CallerId {
+        CallerId(u64::MAX - self.fresh_id())
     }
 }

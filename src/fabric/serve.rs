@@ -6,13 +6,14 @@
 //! first few nodes to announce it. Invariant: `Peer::serving` has exactly the look-ups in progress
 //! for that peer.
 
-use std::collections::VecDeque;
-use std::collections::hash_map::{Entry, HashMap};
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 
-use super::{Fabric, Output, Peer, Step};
+use super::peer::Peer;
+use super::{Fabric, Output, Step};
 use crate::bao::{ChunkProof, LEAF};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::{MAX_ANNOUNCE_COUNTERS, MAX_ASKS_PER_PEER, MAX_HOLDERS};

@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::flight::Flight;
-use super::{Fabric, HolderIndex, Peer};
+use super::peer::Peer;
+use super::{Fabric, HolderIndex};
 use crate::id::NodeId;
 
 /// Counts since the start.

@@ -10,8 +10,9 @@ use crate::fabric::Config;
 use crate::fabric::segment::{check, complete_manifest, encode_keys};
 use crate::id::{Digest, EpochId};
 use crate::identity::{Identity, Signature, Signer};
-use crate::message::{Batch, Message};
-use crate::proof::Head;
+use crate::limits::MAX_HOLDERS;
+use crate::message::{Announcement, Batch, LogItem, Manifest, Message, SegmentName, chain_start};
+use crate::proof::{Hash, Head};
 
 const PLENTY: u64 = 1 << 30;
 

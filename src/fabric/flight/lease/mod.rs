@@ -25,19 +25,21 @@
 //! gone, has ended without an answer, has not renewed the lease for [`LEASE_TTL`], or was followed in
 //! vain. Nodes never follow each other in a circle.
 
-use std::collections::BTreeMap;
+mod follow;
+pub(in crate::fabric) mod owner;
+mod renew;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ask::{AskFailure, AskKind};
-use super::flight::{Compute, Fetch, Flight, Run, RunId};
-use super::time::TimerKey;
 use super::waiter::Waiter;
-use super::{Fabric, FlightId, Output, Peer, Step, Time, Timer};
-use crate::id::{ContentId, NodeId};
+use super::{Compute, Flight};
+use crate::fabric::peer::Peer;
+use crate::fabric::time::TimerKey;
+use crate::fabric::{Fabric, FlightId, Output, Step, Time, Timer};
+use crate::id::NodeId;
 use crate::limits::{
-    BUSY_PEER_TIMEOUT, FOLLOW_TIMEOUT, INITIAL_RTT, LEASE_TTL, MAX_FOLLOWED, MAX_LEASES,
-    MAX_OWNERS_ASKED, OWNER_TIMEOUT, ROUND_TRIPS_WORTH_A_LEASE,
+    BUSY_PEER_TIMEOUT, INITIAL_RTT, MAX_FOLLOWED, MAX_OWNERS_ASKED, ROUND_TRIPS_WORTH_A_LEASE,
 };
 use crate::message::{AskId, Lease, Message};
 use crate::record::Resolved;
@@ -67,13 +69,6 @@ pub(super) enum LeaseOutcome {
     NoAnswer,
 }
 
-/// Which owners are sent a renewal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Renew {
-    AllOwners,
-    ChangedOwners,
-}
-
 /// A claim that is open.
 #[derive(Debug)]
 struct Claim {
@@ -90,14 +85,6 @@ impl LeaseState {
     }
 }
 
-/// Who computes a question, or has just done so; and until when that counts.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct GrantedLease {
-    leaseholder: NodeId,
-    until: Time,
-}
-
-// This node wants to compute.
 impl Fabric {
     /// Starts to compute the answer of a flight, or asks the owner whether another node does.
     pub(super) fn claim_or_compute(
@@ -140,46 +127,6 @@ impl Fabric {
         *class == Class::Observed
             || owner == self.config.me
             || self.run_time_estimate(&request.request.program).is_none_or(is_slow)
-    }
-
-    /// The owner of a question: the member with the highest hash of its id and the question's.
-    /// `except` are members that did not answer. `None` if no other peer is left.
-    pub(super) fn owner(&self, now: Time, id: ContentId, except: &[NodeId]) -> Option<NodeId> {
-        let is_alive = |peer: &NodeId| !self.is_suspect(now, *peer) && !except.contains(peer);
-        let mut peers = self.live_peers().filter(is_alive).peekable();
-        peers.peek()?;
-        let me = self.config.me;
-        let this_node = Some(me).filter(|_| self.fleet.members.is_member(me));
-        let weight = |node: &NodeId| {
-            let mut hasher = blake3::Hasher::new();
-            hasher.update(node.as_bytes()).update(id.as_bytes());
-            (*hasher.finalize().as_bytes(), *node)
-        };
-        peers.chain(this_node).max_by_key(weight)
-    }
-
-    /// Starts an evaluation on this node.
-    fn start_evaluation(
-        &mut self,
-        step: &mut Step<'_>,
-        flight_id: FlightId,
-        request: Arc<Resolved>,
-    ) {
-        let new_id = FlightId(self.fresh_id());
-        let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        let run_id = if flight.has_cancelled_run { new_id } else { flight_id };
-        if run_id != flight_id {
-            self.flight_of_run.insert(run_id, flight_id);
-        }
-        step.out.push(Output::Compute(run_id, flight.id, Arc::clone(&request)));
-        flight.compute = Compute::Running(Run { id: run_id, request, started_at: step.now });
-        self.counters.computed += 1;
-    }
-
-    /// Forgets the id of an evaluation that has ended or is cancelled. Returns the flight that the
-    /// evaluation was for.
-    pub(super) fn end_run(&mut self, run_id: RunId) -> FlightId {
-        self.flight_of_run.remove(&run_id).unwrap_or(run_id)
     }
 
     /// Waits for the owner's permission to compute. Computes at once if there is no owner to ask.
@@ -233,7 +180,12 @@ impl Fabric {
         }
     }
 
-    pub(super) fn on_lease(&mut self, step: &mut Step<'_>, from: NodeId, message: Lease) {
+    pub(in crate::fabric) fn on_lease(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        message: Lease,
+    ) {
         match message {
             Lease::Want(ask, id, failed_leaseholder) => {
                 self.on_claim(step, from, ask, id, failed_leaseholder)
@@ -269,38 +221,8 @@ impl Fabric {
         }
     }
 
-    /// Another node computes the answer. It is followed if that is possible.
-    fn on_taken(&mut self, step: &mut Step<'_>, flight_id: FlightId, leaseholder: NodeId) {
-        let is_connected = self.is_connected_member(leaseholder);
-        let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        let may_follow = is_connected && flight.may_follow(self.config.me, leaseholder);
-        match &flight.compute {
-            // Waiting could end in a circle, or that node is gone.
-            Compute::Claiming(request) if !may_follow => {
-                let request = Arc::clone(request);
-                return self.start_evaluation(step, flight_id, request);
-            }
-            Compute::Claiming(_) => {}
-            // This evaluation did not wait for the owner. It has only just begun, so little work is
-            // lost.
-            Compute::Running(run) if may_follow && step.now - run.started_at < OWNER_TIMEOUT => {
-                step.out.push(Output::CancelCompute(run.id));
-                self.flight_of_run.remove(&run.id);
-                flight.has_cancelled_run = true;
-            }
-            _ => return,
-        }
-        let ask = self.register_ask(step, flight_id, leaseholder, OWNER_TIMEOUT, AskKind::Follow);
-        let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        flight.compute = Compute::Following { leaseholder, ask };
-        flight.lease.times_followed += 1;
-        flight.lease.following_since = step.now;
-        self.counters.followed += 1;
-        step.out.push(Output::Send(leaseholder, Message::Lease(Lease::Follow(ask, flight.id))));
-    }
-
     /// An owner has not answered a claim in time.
-    pub(super) fn on_claim_timeout(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
+    pub(in crate::fabric) fn on_claim_timeout(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let (Some(claim), Compute::Claiming(request)) = (&flight.lease.claim, &flight.compute)
         else {
@@ -392,38 +314,6 @@ impl Fabric {
         }
     }
 
-    fn review_following(
-        &mut self,
-        step: &mut Step<'_>,
-        flight_id: FlightId,
-        leaseholder: NodeId,
-        ask: AskId,
-    ) {
-        let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        if !flight.may_follow(self.config.me, leaseholder) {
-            // A caller has joined that may not wait for that node.
-            flight.compute = Compute::Idle;
-            return self.cancel_ask(step, ask);
-        }
-        if flight.asks.contains_key(&ask) {
-            // That node may still answer.
-            return;
-        }
-        flight.compute = Compute::Idle;
-        if flight.transfer().is_some() {
-            // The answer is there, and its large payloads are being fetched.
-            return;
-        }
-        flight.lease.failed_leaseholder = Some(leaseholder);
-        self.counters.leases_lost += 1;
-        // `advance_flight` goes on after this. If the search for holders has ended, it starts again first:
-        // somebody may hold the answer by now.
-        if let Fetch::FallbackAllowed = flight.fetch {
-            flight.fetch = Fetch::NotStarted;
-            self.start_fetch(step, flight_id);
-        }
-    }
-
     /// This node does not compute the answer any more: tells the owner.
     pub(super) fn end_lease(
         &mut self,
@@ -444,113 +334,6 @@ impl Fabric {
     }
 }
 
-// This node is an owner.
-impl Fabric {
-    /// A node wants to compute a question that this node owns, or renews its lease. `failed_leaseholder` is a
-    /// node that it followed, and that sent no answer.
-    fn on_claim(
-        &mut self,
-        step: &mut Step<'_>,
-        from: NodeId,
-        ask: AskId,
-        id: ContentId,
-        failed_leaseholder: Option<NodeId>,
-    ) {
-        let granted = self.granted_leases.get(&id).copied();
-        let is_taken = |lease: &GrantedLease| {
-            lease.until > step.now
-                && lease.leaseholder != from
-                && Some(lease.leaseholder) != failed_leaseholder
-        };
-        if let Some(lease) = granted.filter(is_taken) {
-            return self.send_lease_message(step, from, Lease::Taken(ask, lease.leaseholder));
-        }
-        // The lease is noted, so that others follow `from`. That is not done for a reader, whose
-        // answers nobody uses, nor if there are too many leases. Then others may compute as well.
-        let is_member = from == self.config.me || self.is_connected_member(from);
-        if is_member && (granted.is_some() || self.granted_leases.len() < MAX_LEASES) {
-            self.granted_leases
-                .insert(id, GrantedLease { leaseholder: from, until: step.now + LEASE_TTL });
-            self.counters.leases_given +=
-                u64::from(granted.is_none_or(|lease| lease.leaseholder != from));
-        }
-        self.send_lease_message(step, from, Lease::Granted(ask));
-    }
-
-    /// A node does not compute a question any more.
-    fn on_lease_ended(&mut self, now: Time, from: NodeId, id: ContentId, has_answer: bool) {
-        let lease = self.granted_leases.get_mut(&id).filter(|lease| lease.leaseholder == from);
-        let Some(lease) = lease else { return };
-        if has_answer {
-            // Others follow that node until they have heard that it holds the answer.
-            lease.until = now + LEASE_TTL;
-        } else {
-            self.granted_leases.remove(&id);
-        }
-    }
-}
-
-// Peers come and go, and time passes.
-impl Fabric {
-    /// Forgets what is over, renews the leases of this node, and asks the nodes that it follows
-    /// whether they still compute. Called with every heartbeat.
-    pub(super) fn renew_leases(&mut self, step: &mut Step<'_>) {
-        self.granted_leases.retain(|_, lease| lease.until > step.now);
-        self.followers.expire_recently_recorded(step.now);
-        self.send_renewals(step, Renew::AllOwners);
-        let mut timed_out = Vec::new();
-        for flight in self.flights.values() {
-            if let Compute::Following { leaseholder, ask } = flight.compute {
-                if step.now - flight.lease.following_since >= FOLLOW_TIMEOUT {
-                    timed_out.push(ask);
-                } else {
-                    let follow = Lease::Follow(ask, flight.id);
-                    step.out.push(Output::Send(leaseholder, Message::Lease(follow)));
-                }
-            }
-        }
-        for ask in timed_out {
-            self.fail_ask(step, ask, AskFailure::Unanswered);
-        }
-    }
-
-    /// Members came or went, so some questions have new owners. These are told what this node
-    /// computes.
-    pub(super) fn notify_new_owners(&mut self, step: &mut Step<'_>) {
-        self.send_renewals(step, Renew::ChangedOwners);
-    }
-
-    /// Sends renewals of this node's leases to all owners, or to `only_new` ones. A renewal is a
-    /// claim that is not noted as open, so its answer is ignored. An owner that was silent gets
-    /// renewals too, since other nodes ask it first.
-    fn send_renewals(&mut self, step: &mut Step<'_>, renew: Renew) {
-        let leased = self.flights.iter().filter(|(_, flight)| flight.lease.granted_by.is_some());
-        let leased: Vec<_> = leased.map(|(flight_id, flight)| (*flight_id, flight.id)).collect();
-        for (flight_id, id) in leased {
-            let Some(owner) = self.owner(step.now, id, &[]) else { continue };
-            let Some(flight) = self.flights.get_mut(&flight_id) else { continue };
-            let before = flight.lease.granted_by.replace(owner);
-            if renew == Renew::AllOwners || before != Some(owner) {
-                let ask = AskId(self.fresh_id());
-                self.send_lease_message(step, owner, Lease::Want(ask, id, None));
-            }
-        }
-    }
-
-    /// A peer is gone: others may compute what it computed, and its questions have new owners.
-    pub(super) fn drop_leases_of(&mut self, step: &mut Step<'_>, peer: NodeId) {
-        self.granted_leases.retain(|_, lease| lease.leaseholder != peer);
-        self.remove_followers_of(step, peer);
-        let has_claim_at_peer =
-            |flight: &Flight| flight.lease.claim.as_ref().is_some_and(|claim| claim.owner == peer);
-        let claiming = self.flights.iter().filter(|(_, flight)| has_claim_at_peer(flight));
-        for flight_id in claiming.map(|(flight_id, _)| *flight_id).collect::<Vec<_>>() {
-            self.try_next_owner(step, flight_id);
-        }
-        self.notify_new_owners(step);
-    }
-}
-
 impl Flight {
     /// Whether no other node may compute the answer: a caller has set the option `here`, or accepts
     /// no held answer. What another node computes counts as held.
@@ -559,26 +342,5 @@ impl Flight {
             waiter.request.as_ref().is_some_and(|resolved| resolved.request.options.compute_locally)
         };
         self.waiters.values().any(|waiter| !waiter.accepts_recorded() || here(waiter))
-    }
-
-    /// Whether this flight may wait for the evaluation of the node `leaseholder`. If an evaluation waits for
-    /// this flight, here or on a peer, `leaseholder` must have a lower id than this node. So evaluations
-    /// never wait for each other in a circle.
-    fn may_follow(&self, me: NodeId, leaseholder: NodeId) -> bool {
-        let is_evaluation = |waiter: &Waiter| waiter.is_nested || waiter.follower.is_some();
-        let in_order = leaseholder < me || !self.waiters.values().any(is_evaluation);
-        leaseholder != me && in_order && !self.must_compute_here()
-    }
-
-    /// Whether peers may wait for this flight.
-    pub(super) fn may_be_followed(&self) -> bool {
-        match self.compute {
-            // With a lease, the answer is being fetched, for example from a peer that evaluated a
-            // GPU program for this node.
-            Compute::Idle => self.lease.granted_by.is_some(),
-            // Two nodes may have begun to follow each other at the same moment.
-            Compute::Following { .. } => false,
-            _ => true,
-        }
     }
 }

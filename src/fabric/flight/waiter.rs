@@ -7,9 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::CallerQuestion;
-use super::time::TimerKey;
 use crate::error::{EvalError, LimitHit};
+use crate::fabric::CallerQuestion;
+use crate::fabric::time::TimerKey;
 use crate::id::NodeId;
 use crate::message::AskId;
 use crate::record::Resolved;
@@ -17,7 +17,7 @@ use crate::request::{AnswerFrom, Options};
 
 /// One caller that waits.
 #[derive(Debug)]
-pub(super) struct Waiter {
+pub(in crate::fabric) struct Waiter {
     /// The question with this caller's limits; `None` if the caller only knows the id.
     pub(super) request: Option<Arc<Resolved>>,
     /// Where the answer may come from.
@@ -31,7 +31,7 @@ pub(super) struct Waiter {
     /// If the caller is a peer that waits for this node's evaluation: the peer and its ask.
     pub(super) follower: Option<(NodeId, AskId)>,
     /// Whether nobody waits. Then this only keeps the flight alive until its answer is recorded.
-    pub(super) is_placeholder: bool,
+    pub(in crate::fabric) is_placeholder: bool,
 }
 
 impl Waiter {

@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::flight::{Fetch, Flight};
-use super::time::TimerKey;
 use super::waiter::Waiter;
-use super::{Delivery, Fabric, FlightId, Liveness, Output, Step, Time, Timer};
+use super::{Fetch, Flight};
 use crate::eval::Origin;
+use crate::fabric::peer::Peer;
+use crate::fabric::time::TimerKey;
+use crate::fabric::{Delivery, Fabric, FlightId, Liveness, Output, Step, Time, Timer};
 use crate::id::NodeId;
 use crate::limits::{
     ASK_TIMEOUT, BUSY_PEER_TIMEOUT, INITIAL_RTT, MAX_ASKED_CACHED_ONLY, MAX_HOLDERS,
@@ -51,7 +52,7 @@ pub(super) enum AskKind {
 
 /// Why an ask brought no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AskFailure {
+pub(in crate::fabric) enum AskFailure {
     /// The peer does not hold an answer.
     NotHeld,
     /// The peer has too much to do.
@@ -118,7 +119,7 @@ impl Fabric {
     }
 
     /// The known holders of an answer that are connected. `fingerprint` is the fingerprint of its id.
-    pub(super) fn connected_holders(&self, fingerprint: u64) -> Vec<NodeId> {
+    pub(in crate::fabric) fn connected_holders(&self, fingerprint: u64) -> Vec<NodeId> {
         let mut holders = self.holders.holders(fingerprint);
         holders.retain(|peer| self.is_connected_member(*peer));
         holders
@@ -126,7 +127,7 @@ impl Fabric {
 
     /// A peer has connected. It is asked for the answers that it holds and callers wait for, unless
     /// another peer is being asked for the same.
-    pub(super) fn ask_new_peer(&mut self, step: &mut Step<'_>, peer: NodeId) {
+    pub(in crate::fabric) fn ask_new_peer(&mut self, step: &mut Step<'_>, peer: NodeId) {
         if !self.scores.may_be_asked(peer, step.now) {
             return;
         }
@@ -159,7 +160,7 @@ impl Fabric {
     /// Asks the next candidate, if there is one. If it takes long, a timer asks the one after it.
     pub(super) fn ask_next_candidate(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        let is_connected = |peer: &NodeId| self.peers.get(peer).is_some_and(super::Peer::is_member);
+        let is_connected = |peer: &NodeId| self.peers.get(peer).is_some_and(Peer::is_member);
         let Some(peer) = std::iter::from_fn(|| flight.candidates.pop_front()).find(is_connected)
         else {
             return;
@@ -212,7 +213,7 @@ impl Fabric {
 
     /// The timeout of an ask has passed. The peer gets more time, up to [`BUSY_PEER_TIMEOUT`], if it
     /// answers other asks or still computes. Else the ask fails.
-    pub(super) fn on_ask_timeout(&mut self, step: &mut Step<'_>, ask: AskId) {
+    pub(in crate::fabric) fn on_ask_timeout(&mut self, step: &mut Step<'_>, ask: AskId) {
         let flight = self.flight_of_ask.get(&ask).and_then(|flight_id| self.flights.get(flight_id));
         let Some(open_ask) = flight.and_then(|flight| flight.asks.get(&ask)) else { return };
         let (peer, latest) = (open_ask.peer, open_ask.sent_at + BUSY_PEER_TIMEOUT);
@@ -231,7 +232,7 @@ impl Fabric {
     }
 
     /// The first holder takes long: another one is asked as well.
-    pub(super) fn on_hedge(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
+    pub(in crate::fabric) fn on_hedge(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.hedge_timer = None;
         let before = self.counters.asks_sent;
@@ -240,7 +241,7 @@ impl Fabric {
     }
 
     /// A holder sent an answer: it has to be verified.
-    pub(super) fn on_held(
+    pub(in crate::fabric) fn on_held(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
@@ -264,7 +265,7 @@ impl Fabric {
     }
 
     /// An answer was verified, or is not valid. It came with an ask, or was assembled from chunks.
-    pub(super) fn on_answer_checked(
+    pub(in crate::fabric) fn on_answer_checked(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
@@ -329,7 +330,7 @@ impl Fabric {
     }
 
     /// A peer refuses an ask, whatever it was for.
-    pub(super) fn on_refused(
+    pub(in crate::fabric) fn on_refused(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
@@ -354,7 +355,7 @@ impl Fabric {
     }
 
     /// Ends all asks to a peer that is gone.
-    pub(super) fn fail_asks_to(&mut self, step: &mut Step<'_>, peer: NodeId) {
+    pub(in crate::fabric) fn fail_asks_to(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let asks = self.flights.values().flat_map(|flight| &flight.asks);
         let lost: Vec<_> =
             asks.filter(|(_, open_ask)| open_ask.peer == peer).map(|(ask, _)| *ask).collect();

@@ -6,9 +6,12 @@
 
 use std::time::Duration;
 
-use super::{Fabric, FlightId, Time};
+use crate::fabric::{Fabric, FlightId, Time};
 use crate::id::NodeId;
-use crate::limits::{ASK_BACKLOG_THRESHOLD, MAX_TIMED_PROGRAMS, OWNER_TIMEOUT};
+use crate::limits::{
+    ASK_BACKLOG_THRESHOLD, ASK_GRACE, INITIAL_RTT, MAX_TIMED_PROGRAMS, OWNER_TIMEOUT,
+};
+use crate::reply::Payload;
 use crate::request::{Code, Program};
 
 impl Fabric {
@@ -74,7 +77,7 @@ impl Fabric {
     }
 
     /// Notes how long a program took.
-    pub(super) fn note_run_time(&mut self, program: &Program, took: Duration) {
+    pub(in crate::fabric) fn note_run_time(&mut self, program: &Program, took: Duration) {
         let key = program_key(program);
         let previous = self.run_times.get(&key).copied();
         if previous.is_none() && self.run_times.len() >= MAX_TIMED_PROGRAMS {
@@ -83,6 +86,28 @@ impl Fabric {
         // The same program may be quick for one question and slow for another. So a known cost
         // falls by at most half at a time.
         self.run_times.insert(key, took.max(previous.unwrap_or_default() / 2));
+    }
+
+    /// How long to wait for a holder before the answer is also computed here: one round trip and a
+    /// little more, however much round trips vary. A question that is not `is_reproducible` waits
+    /// longer, since a second evaluation may have side effects or give another answer.
+    pub(in crate::fabric) fn fallback_delay(
+        &self,
+        peer: NodeId,
+        is_reproducible: bool,
+    ) -> Duration {
+        let usual = || self.round_trip(peer).unwrap_or(INITIAL_RTT) + ASK_GRACE;
+        let at_least = || if is_reproducible { Duration::ZERO } else { self.hedge_delay(peer) };
+        self.config.fallback_delay.unwrap_or_else(|| usual().max(at_least()))
+    }
+
+    /// How long to wait for a holder before another one is asked: two round trips, or longer if its
+    /// answers usually take longer.
+    pub(super) fn hedge_delay(&self, peer: NodeId) -> Duration {
+        let round_trips = self.round_trip(peer).unwrap_or(INITIAL_RTT / 2) * 2;
+        self.scores
+            .latency(peer)
+            .map_or(round_trips, |(smoothed, deviation)| round_trips.max(smoothed + deviation * 4))
     }
 }
 
@@ -96,10 +121,8 @@ fn program_key(program: &Program) -> u64 {
         Code::Bytes(payload) => {
             hasher.update(&payload.len().to_le_bytes());
             match payload {
-                crate::reply::Payload::Inline(bytes) => {
-                    hasher.update(&bytes[..bytes.len().min(HASHED_PREFIX)])
-                }
-                crate::reply::Payload::Stored(blob) => hasher.update(blob.digest.as_bytes()),
+                Payload::Inline(bytes) => hasher.update(&bytes[..bytes.len().min(HASHED_PREFIX)]),
+                Payload::Stored(blob) => hasher.update(blob.digest.as_bytes()),
             };
         }
         Code::Opaque { key, kind, version } => {

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use super::waiter::Waiter;
-use super::{CallerId, Fabric, Output, Step, Time, Timer};
+use crate::fabric::{CallerId, Fabric, Output, Step, Time, Timer};
 use crate::id::{ContentId, NodeId};
 use crate::limits::{DURABILITY_POLL_INTERVAL, DURABILITY_TIMEOUT, MAX_FOLLOWERS, MAX_LEASES};
 use crate::message::{AskId, Lease, Message};
@@ -21,7 +21,7 @@ use crate::request::Accept;
 
 /// The followers of this node, and the look-ups that are repeated for peers.
 #[derive(Debug, Default)]
-pub(super) struct Followers {
+pub(in crate::fabric) struct Followers {
     /// The job (the number as a caller) of each follower, by peer and ask.
     caller_ids: BTreeMap<(NodeId, AskId), CallerId>,
     /// Questions whose answers were recorded lately, by fingerprint. Each has the time until which
@@ -119,7 +119,7 @@ impl Fabric {
 
     /// A look-up for a peer found no answer. Returns whether it is repeated, because the answer was
     /// recorded lately.
-    pub(super) fn schedule_lookup_retry(
+    pub(in crate::fabric) fn schedule_lookup_retry(
         &mut self,
         now: Time,
         to: NodeId,
@@ -137,7 +137,7 @@ impl Fabric {
     }
 
     /// Repeats the look-ups that came too early.
-    pub(super) fn retry_lookups(&mut self, step: &mut Step<'_>) {
+    pub(in crate::fabric) fn retry_lookups(&mut self, step: &mut Step<'_>) {
         for ((peer, ask), id) in std::mem::take(&mut self.followers.lookups_to_retry) {
             if self.peers.get(&peer).is_some_and(|peer| peer.serving.contains_key(&ask)) {
                 step.out.push(Output::LookUp(peer, ask, id));

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::SegmentFetch;
-use crate::fabric::holders::first_new_epoch;
+use crate::fabric::holders::merge::first_new_epoch;
 use crate::fabric::segment::WrongSegment;
 use crate::fabric::{Fabric, Output, Step};
 use crate::id::NodeId;
@@ -31,7 +31,7 @@ impl Fabric {
         let author = manifest.node;
         let is_news = manifest.end > self.holders.known_length(author)
             || self.holders.epoch(author).is_none()
-            || (self.uses_overlay() && self.relay.lacks_newest_epoch_of(&manifest));
+            || (self.uses_overlay() && self.relay_cache.lacks_newest_epoch_of(&manifest));
         let has_room = self.log_sync.fetches.len() < MAX_LOG_FETCHES
             && !self.log_sync.fetches.contains_key(&author);
         if author == self.config.me
@@ -81,7 +81,7 @@ impl Fabric {
             // Neighbours may ask for segments whose facts are known here from announcements. So
             // these are fetched, too.
             let more = self
-                .relay
+                .relay_cache
                 .uncached_segments(&manifest)
                 .into_iter()
                 .filter(|name| !wanted.contains(name));
@@ -104,7 +104,7 @@ impl Fabric {
     }
 
     /// Requests the next segments. If none is left, the log is known up to the manifest's end.
-    pub(in crate::fabric) fn continue_fetch(&mut self, step: &mut Step<'_>, author: NodeId) {
+    fn continue_fetch(&mut self, step: &mut Step<'_>, author: NodeId) {
         let Some(fetch) = self.log_sync.fetches.get_mut(&author) else { return };
         while fetch.in_flight.len() < SEGMENTS_IN_FLIGHT
             && let Some(name) = fetch.wanted.pop_front()
@@ -203,6 +203,46 @@ impl Fabric {
         };
         if let Some(author) = author.filter(is_source) {
             self.switch_segment_source(step, author);
+        }
+    }
+
+    /// Requests the segments from another peer: the author if it is connected, else the next
+    /// neighbour.
+    pub(super) fn switch_segment_source(&mut self, step: &mut Step<'_>, author: NodeId) {
+        let Some(fetch) = self.log_sync.fetches.get_mut(&author) else { return };
+        fetch.tried.insert(fetch.from);
+        for (ask, name) in std::mem::take(&mut fetch.in_flight) {
+            self.log_sync.asks.remove(&ask);
+            fetch.wanted.push_front(name);
+        }
+        let (from, tried) = (fetch.from, fetch.tried.clone());
+        let lacks_facts = fetch.wanted.iter().any(|name| self.holders.lacks_segment(author, name));
+        let is_untried = |node: &NodeId| self.is_connected_member(*node) && !tried.contains(node);
+        let next = Some(author).filter(is_untried).or_else(|| self.next_neighbour(from, &tried));
+        if next.is_none() && lacks_facts {
+            self.abort_fetch(author);
+            if self.log_sync.reported_length(author) > self.holders.known_length(author) {
+                self.discovery.search(author, step.now, step.out);
+            }
+            return;
+        }
+        if let Some(fetch) = self.log_sync.fetches.get_mut(&author) {
+            match next {
+                Some(next) => (fetch.from, fetch.has_progress) = (next, true),
+                // All facts are known. What is left was only for neighbours, and is given up:
+                // `continue_fetch` ends a fetch that wants nothing.
+                None => fetch.wanted.clear(),
+            }
+        }
+        self.continue_fetch(step, author);
+    }
+
+    /// Ends a fetch. What is still missing can be pulled again.
+    pub(super) fn abort_fetch(&mut self, author: NodeId) {
+        if let Some(fetch) = self.log_sync.fetches.remove(&author) {
+            for ask in fetch.in_flight.keys() {
+                self.log_sync.asks.remove(ask);
+            }
         }
     }
 }

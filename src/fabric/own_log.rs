@@ -217,7 +217,7 @@ impl Fabric {
             return step.out.push(Output::ReadSegment(from, ask, number, end, digest));
         }
         // In a large fleet, this node keeps segments of other logs for its neighbours.
-        let message = match self.relay.segment(&digest) {
+        let message = match self.relay_cache.segment(&digest) {
             Some(bytes) => Message::Segment { ask, bytes },
             None => Message::NotHeld { ask },
         };

@@ -15,9 +15,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::flight::{Compute, Flight};
-use super::{Fabric, FlightId, Output, Step, Time};
+use super::{Compute, Flight};
 use crate::error::{EvalError, LimitHit, Refusal};
+use crate::fabric::{Fabric, FlightId, Output, PeerEvalId, Step, Time};
 use crate::id::NodeId;
 use crate::limits::{MAX_PLACED, MAX_WORK_BYTES, PLACEMENT_POLL_INTERVAL};
 use crate::message::{AskId, Message, Placement, Work};
@@ -25,13 +25,9 @@ use crate::record::Resolved;
 use crate::reply::Payload;
 use crate::request::{Accept, Class, Engine, Name, Request};
 
-/// Names an evaluation that this node does for a peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PeerEvalId(pub u64);
-
 /// Offers, and what is evaluated for peers.
 #[derive(Debug, Default)]
-pub(super) struct Placements {
+pub(in crate::fabric) struct Placements {
     /// The device classes of this node.
     own_offer: Vec<Name>,
     /// The device classes of each peer that has any.
@@ -102,7 +98,7 @@ impl Fabric {
     }
 
     /// The device classes of this node are known, or have changed.
-    pub(super) fn on_device_classes(&mut self, step: &mut Step<'_>, classes: Vec<Name>) {
+    pub(in crate::fabric) fn on_device_classes(&mut self, step: &mut Step<'_>, classes: Vec<Name>) {
         self.placements.own_offer = classes;
         for peer in self.live_peers() {
             let offer = Placement::Offer(self.placements.own_offer.clone());
@@ -111,7 +107,7 @@ impl Fabric {
     }
 
     /// Tells a new peer what this node offers.
-    pub(super) fn send_offer(&self, step: &mut Step<'_>, to: NodeId) {
+    pub(in crate::fabric) fn send_offer(&self, step: &mut Step<'_>, to: NodeId) {
         if !self.placements.own_offer.is_empty() && self.is_connected_member(to) {
             let offer = Placement::Offer(self.placements.own_offer.clone());
             step.out.push(Output::Send(to, Message::Placement(offer)));
@@ -146,7 +142,7 @@ impl Fabric {
     }
 
     /// The work was loaded; `None` if this node does not have the whole program and all inputs.
-    pub(super) fn on_loaded_for_placement(
+    pub(in crate::fabric) fn on_loaded_for_placement(
         &mut self,
         step: &mut Step<'_>,
         flight_id: FlightId,
@@ -191,7 +187,12 @@ impl Fabric {
     }
 
     /// Handles a message about placement.
-    pub(super) fn on_placement(&mut self, step: &mut Step<'_>, from: NodeId, message: Placement) {
+    pub(in crate::fabric) fn on_placement(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        message: Placement,
+    ) {
         match message {
             Placement::Offer(classes) => {
                 self.placements.offers.insert(from, classes.into_iter().collect());
@@ -217,7 +218,7 @@ impl Fabric {
     }
 
     /// Asks peers whether they still evaluate what was placed there. Called with every heartbeat.
-    pub(super) fn poll_placed(&mut self, step: &mut Step<'_>) {
+    pub(in crate::fabric) fn poll_placed(&mut self, step: &mut Step<'_>) {
         for flight in self.flights.values_mut() {
             if let Compute::Placed(placed) = &mut flight.compute
                 && step.now - placed.last_polled_at >= PLACEMENT_POLL_INTERVAL
@@ -302,14 +303,14 @@ impl Fabric {
 
     /// A peer is gone: what it did for this node is placed elsewhere, and what this node did for it
     /// is cancelled.
-    pub(super) fn drop_placements_of(&mut self, step: &mut Step<'_>, peer: NodeId) {
+    pub(in crate::fabric) fn drop_placements_of(&mut self, step: &mut Step<'_>, peer: NodeId) {
         self.placements.offers.remove(&peer);
         self.cancel_for_peers(step, |asker, _| asker == peer);
         self.reassign_placed(step, peer);
     }
 
     /// Places elsewhere what a peer does for this node.
-    pub(super) fn reassign_placed(&mut self, step: &mut Step<'_>, peer: NodeId) {
+    pub(in crate::fabric) fn reassign_placed(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let at_peer = |flight: &Flight| flight.placed().is_some_and(|placed| placed.peer == peer);
         let lost = self.flights.iter().filter(|(_, flight)| at_peer(flight));
         let lost: Vec<_> = lost.map(|(flight_id, _)| *flight_id).collect();
@@ -337,7 +338,7 @@ impl Fabric {
     }
 
     /// An evaluation for a peer ended: the peer can get the answer now, or there is none.
-    pub(super) fn on_computed_for_peer(
+    pub(in crate::fabric) fn on_computed_for_peer(
         &mut self,
         step: &mut Step<'_>,
         id: PeerEvalId,
@@ -350,7 +351,7 @@ impl Fabric {
     }
 
     /// A peer does not need an answer any more: it cancels work, or waits for this node no longer.
-    pub(super) fn on_cancel(&mut self, step: &mut Step<'_>, from: NodeId, ask: AskId) {
+    pub(in crate::fabric) fn on_cancel(&mut self, step: &mut Step<'_>, from: NodeId, ask: AskId) {
         self.cancel_for_peers(step, |asker, number| (asker, number) == (from, ask));
         self.remove_follower(step, from, ask);
     }

@@ -15,9 +15,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::flight::{Fetch, Flight};
 use super::waiter::Waiter;
-use super::{CallerId, Fabric, FlightId, Step};
+use super::{Fetch, Flight};
+use crate::fabric::{Fabric, FlightId, Step};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::{MAX_OBSERVATION_FETCHES, MAX_RECENT_FACTS, OBSERVATION_FETCH_ATTEMPTS};
 use crate::message::{Batch, LogItem};
@@ -31,7 +31,7 @@ const RETRIES_PER_HEARTBEAT: usize = 64;
 
 /// What is known of the answers of other members.
 #[derive(Debug, Default)]
-pub(super) struct Observations {
+pub(in crate::fabric) struct Observations {
     /// Answers to fetch, by question and member, with how often the member was asked for each.
     to_fetch: BTreeMap<(ContentId, NodeId), u32>,
     /// The latest announced answers: the fingerprints of question and answer, and the member.
@@ -51,7 +51,12 @@ struct AnnouncedAnswer {
 
 impl Fabric {
     /// Fetches a member's answers to these questions, because they may differ from this node's.
-    pub(super) fn fetch_answers(&mut self, step: &mut Step<'_>, from: NodeId, ids: Vec<ContentId>) {
+    pub(in crate::fabric) fn fetch_answers(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        ids: Vec<ContentId>,
+    ) {
         for id in ids {
             if self.observations.to_fetch.len() >= MAX_OBSERVATION_FETCHES {
                 // The map is sorted by question, so this drops any one, not the oldest.
@@ -75,7 +80,7 @@ impl Fabric {
     /// Remembers the answers that a member announces, for [`Self::fetch_announced`]. Fetches those
     /// that differ from this node's latest observations: these may not have been recorded when the
     /// announcement was compared with this node's answers.
-    pub(super) fn note_announced(&mut self, step: &mut Step<'_>, batch: &Batch) {
+    pub(in crate::fabric) fn note_announced(&mut self, step: &mut Step<'_>, batch: &Batch) {
         let mut differing = Vec::new();
         let Observations { announced, recent, .. } = &mut self.observations;
         for item in &batch.items {
@@ -137,7 +142,7 @@ impl Fabric {
     }
 
     /// Repeats fetches that brought no answer. Called with every heartbeat.
-    pub(super) fn retry_observation_fetches(&mut self, step: &mut Step<'_>) {
+    pub(in crate::fabric) fn retry_observation_fetches(&mut self, step: &mut Step<'_>) {
         self.observations.to_fetch.retain(|_, tries| *tries < OBSERVATION_FETCH_ATTEMPTS);
         let is_connected = |(_, member): &&(ContentId, NodeId)| self.is_connected_member(*member);
         let next =
@@ -168,11 +173,5 @@ impl Fabric {
         self.flight_of_caller.insert(caller, flight_id);
         self.ask_next_candidate(step, flight_id);
         self.advance_flight(step, flight_id);
-    }
-
-    /// A new id for a waiter that is no caller of the driver. These ids count down from the highest
-    /// number, because the driver's count up from zero.
-    pub(super) fn fresh_internal_caller_id(&mut self) -> CallerId {
-        CallerId(u64::MAX - self.fresh_id())
     }
 }

@@ -14,41 +14,21 @@
 //! forwarded: in a large fleet most nodes may have none. Invariant: entries that are not sent at
 //! once are found through rows, unless their log has no facts.
 
+pub(super) mod cache;
+pub(super) mod grafts;
+pub(super) mod progress;
+
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Fabric, Output, Peer, Step, Timer};
+use super::peer::{Link, Peer};
+use super::{Fabric, Output, Step, Timer};
 use crate::id::{Digest, EpochId, NodeId};
 use crate::limits::{INITIAL_RTT, LINKS_CHOSEN, MAX_ROWS, PUSHED_SEGMENTS};
 use crate::message::{Announcement, LogItem, Manifest, Message, Row};
-
-/// The link to a peer, as this node sees it.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Link {
-    /// This node chose the peer as a neighbour.
-    chosen_by_us: bool,
-    /// The peer chose this node.
-    chosen_by_peer: bool,
-    /// The link carries only rows, no announcements.
-    lazy: bool,
-    /// The peer has confirmed this node's rows up to this version. [`super::relay::Relay`] counts
-    /// the changes of all rows; the version is the number of the last one.
-    acked_version: u64,
-    /// The peer's bit in [`super::relay::Relay`], which has a bit mask for each log: the neighbours
-    /// that know its newest entries. Invariant: 0 while the link is off.
-    bit: u64,
-    /// The peer's current epoch, once neighbours can learn about it from this node.
-    cached_epoch: Option<EpochId>,
-}
-
-impl Link {
-    pub(super) fn is_neighbour(self) -> bool {
-        self.chosen_by_us || self.chosen_by_peer
-    }
-}
 
 impl Fabric {
     /// Whether announcements go over the overlay instead of to all peers.
@@ -80,12 +60,12 @@ impl Fabric {
         }
         if let Some(from) = from {
             self.note_peer_has(from, &row);
-            if let Some(due) = self.relay.note_arrival(&row, step.now) {
+            if let Some(due) = self.graft_waits.note_arrival(&row, step.now) {
                 self.timers.clear(due);
             }
         }
         if self.log_has_facts(&announcement) {
-            self.relay.note_change(&row);
+            self.log_progress.note_change(&row);
             for (peer, link) in self.neighbours_lacking(from, &row) {
                 let message = if link.lazy {
                     Message::Have { rows: vec![row] }
@@ -98,7 +78,7 @@ impl Fabric {
         }
         if from.is_some() {
             // Neighbours may ask this node for it.
-            self.relay.insert_announcement(announcement);
+            self.relay_cache.insert_announcement(announcement);
         }
     }
 
@@ -125,7 +105,7 @@ impl Fabric {
         let Some(row) = row.filter(|_| self.uses_overlay()) else { return };
         // Only logs with facts are forwarded.
         if manifest.segment_names().any(|name| name.facts > 0) {
-            self.relay.note_change(&row);
+            self.log_progress.note_change(&row);
             for (peer, link) in self.neighbours_lacking(Some(from), &row) {
                 let message = if link.lazy || manifest.segments.len() > PUSHED_SEGMENTS {
                     Message::Have { rows: vec![row] }
@@ -135,13 +115,13 @@ impl Fabric {
                 step.out.push(Output::Send(peer, message));
             }
         }
-        self.relay.insert_manifest(manifest);
+        self.relay_cache.insert_manifest(manifest);
     }
 
     /// Keeps a segment of another node's log for neighbours that ask for it.
     pub(super) fn relay_segment(&mut self, name: Digest, bytes: Bytes) {
         if self.uses_overlay() {
-            self.relay.insert_segment(name, bytes);
+            self.relay_cache.insert_segment(name, bytes);
         }
     }
 
@@ -151,7 +131,7 @@ impl Fabric {
         after: NodeId,
         except: &BTreeSet<NodeId>,
     ) -> Option<NodeId> {
-        let on = |(node, peer): (&NodeId, &super::Peer)| {
+        let on = |(node, peer): (&NodeId, &Peer)| {
             (peer.is_member() && peer.link.is_neighbour()).then_some(*node)
         };
         let later = self.peers.range((Bound::Excluded(after), Bound::Unbounded)).filter_map(on);
@@ -167,7 +147,7 @@ impl Fabric {
     fn neighbours_lacking(&self, from: Option<NodeId>, row: &Row) -> Vec<(NodeId, Link)> {
         let on = self.peers.iter().filter(|(_, peer)| peer.is_member() && peer.link.is_neighbour());
         let needs = |node: NodeId, bit: u64| {
-            node != row.node && Some(node) != from && !self.relay.neighbour_has(bit, row)
+            node != row.node && Some(node) != from && !self.log_progress.neighbour_has(bit, row)
         };
         on.filter(|(node, peer)| needs(**node, peer.link.bit))
             .map(|(node, peer)| (*node, peer.link))
@@ -177,24 +157,24 @@ impl Fabric {
     /// Notes that a peer has a log up to this length. Returns whether this node has as much.
     pub(super) fn note_peer_has(&mut self, peer: NodeId, row: &Row) -> bool {
         let bit = self.peers.get(&peer).map_or(0, |peer| peer.link.bit);
-        self.relay.evict_non_members(&self.fleet.members);
-        self.relay.note_neighbour_has(bit, row)
+        self.log_progress.evict_non_members(&self.fleet.members);
+        self.log_progress.note_neighbour_has(bit, row)
     }
 
     /// Gives a neighbour a bit, and takes it back when the link is off.
     fn update_neighbour_bit(&mut self, peer: NodeId) {
         let Some(Peer { link, .. }) = self.peers.get_mut(&peer) else { return };
         if link.is_neighbour() && link.bit == 0 {
-            link.bit = self.relay.allocate_bit();
+            link.bit = self.log_progress.allocate_bit();
         } else if !link.is_neighbour() && link.bit != 0 {
-            self.relay.free_bit(std::mem::take(&mut link.bit));
+            self.log_progress.free_bit(std::mem::take(&mut link.bit));
         }
     }
 
     /// Forgets which entries a peer has shown to know, because it is gone.
     pub(super) fn forget_link(&mut self, link: Link) {
         if link.bit != 0 {
-            self.relay.free_bit(link.bit);
+            self.log_progress.free_bit(link.bit);
         }
     }
 
@@ -237,7 +217,7 @@ impl Fabric {
         else {
             return;
         };
-        if self.relay.lacks_epoch(from, epoch) {
+        if self.relay_cache.lacks_epoch(from, epoch) {
             step.out.push(Output::Send(from, Message::GetManifest));
         } else {
             peer.link.cached_epoch = Some(epoch);
@@ -295,25 +275,25 @@ impl Fabric {
         for row in rows {
             if !self.note_peer_has(from, row)
                 && self.has_unknown_entries(row)
-                && !self.relay.is_waiting_or_full(row.node)
+                && !self.graft_waits.is_waiting_or_full(row.node)
             {
                 self.note_reported_length(row.node, row.length);
-                let wait = self.relay.timeout(self.round_trip(from).unwrap_or(INITIAL_RTT));
+                let wait = self.graft_waits.timeout(self.round_trip(from).unwrap_or(INITIAL_RTT));
                 let due = self.timers.set(step.now + wait, Timer::Graft(row.node));
-                self.relay.wait_for(row, from, step.now, due);
+                self.graft_waits.wait_for(row, from, step.now, due);
             }
         }
     }
 
     /// The entries did not arrive: asks the peer that told of them first.
     pub(super) fn on_graft_due(&mut self, step: &mut Step<'_>, author: NodeId) {
-        let Some(missing) = self.relay.stop_waiting(author) else { return };
+        let Some(missing) = self.graft_waits.stop_waiting(author) else { return };
         let known = self.holders.known_length(author);
         if self.log_sync.reported_length(author) > known && self.is_connected_member(missing.via) {
             if let Some(peer) = self.peers.get_mut(&missing.via) {
                 peer.link.lazy = false;
             }
-            self.relay.note_timeout(&missing, step.now);
+            self.graft_waits.note_timeout(&missing, step.now);
             self.counters.grafts += 1;
             step.out.push(Output::Send(missing.via, Message::Graft { node: author, from: known }));
         }
@@ -327,14 +307,16 @@ impl Fabric {
             return (Vec::new(), link.acked_version);
         }
         let (mut rows, mut version) = (Vec::new(), link.acked_version);
-        for (changed, node) in self.relay.changes_after(link.acked_version).take(MAX_ROWS) {
+        for (changed, node) in self.log_progress.changes_after(link.acked_version).take(MAX_ROWS) {
             version = changed;
             let row = self.holders.epoch_and_length(node).map(|(epoch, length)| Row {
                 node,
                 epoch: epoch.epoch,
                 length,
             });
-            rows.extend(row.filter(|row| node != to && !self.relay.neighbour_has(link.bit, row)));
+            rows.extend(
+                row.filter(|row| node != to && !self.log_progress.neighbour_has(link.bit, row)),
+            );
         }
         if rows.is_empty() {
             self.note_rows_acked(to, version);

@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Time;
 use crate::bao::{
     ChunkProof, InvalidChunk, LEAF, LeavesClaim, ProvenChunk, ProvenLeaves, ProvenPrefix,
 };
+use crate::fabric::Time;
 use crate::id::NodeId;
 use crate::limits::{CHUNK, CHUNKS_IN_FLIGHT, SOURCE_STALL_TIMEOUT};
 use crate::message::AskId;

@@ -23,28 +23,37 @@
 //! one flight if its class allows that ([`Class::is_memoised`]) and they accept the answers of the
 //! same nodes ([`Accept`]).
 
+pub(super) mod ask;
+mod compute;
+pub(super) mod followers;
+pub(super) mod lease;
+pub(super) mod observations;
+pub(super) mod placement;
+mod timeouts;
+mod transfer;
+mod waiter;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::ask::OpenAsk;
-use super::lease::{LeaseOutcome, LeaseState};
-use super::placement::Placed;
+use self::ask::OpenAsk;
+use self::lease::{LeaseOutcome, LeaseState};
+use self::placement::Placed;
+use self::transfer::Transfer;
+use self::waiter::Waiter;
 use super::time::TimerKey;
-use super::transfer::Transfer;
-use super::waiter::Waiter;
 use super::{CallerId, CallerQuestion, Delivery, Fabric, FlightId, Output, Step, Time, Timer};
 use crate::error::{EvalError, LimitHit, NotHeld};
-use crate::eval::Origin;
 use crate::id::{ContentId, NodeId};
 use crate::limits::{MAX_FLIGHTS, MAX_WAITERS};
 use crate::message::AskId;
-use crate::record::{Evaluated, Resolved};
+use crate::record::Resolved;
 use crate::reply::Reply;
-use crate::request::{Accept, AnswerFrom, Class, Options};
+use crate::request::{Accept, AnswerFrom, Class};
 
 /// How far a flight is with fetching the answer from a holder.
 #[derive(Debug)]
-pub(super) enum Fetch {
+enum Fetch {
     /// Holders were not looked up. That is done as soon as a caller accepts a held answer.
     NotStarted,
     /// Holders are asked. Computing (the fallback) starts when this timer fires, or when no ask is
@@ -58,7 +67,7 @@ pub(super) enum Fetch {
 
 /// How far a flight is with computing the answer.
 #[derive(Debug)]
-pub(super) enum Compute {
+enum Compute {
     /// Nothing is computed: that was not needed yet, or the last evaluation has ended.
     Idle,
     /// The question's owner was asked for a lease, which is the permission to compute. The owner is
@@ -84,10 +93,10 @@ pub(super) type RunId = FlightId;
 
 /// An evaluation that runs on this node.
 #[derive(Debug)]
-pub(super) struct Run {
-    pub(super) id: RunId,
-    pub(super) request: Arc<Resolved>,
-    pub(super) started_at: Time,
+struct Run {
+    id: RunId,
+    request: Arc<Resolved>,
+    started_at: Time,
 }
 
 /// A question that callers wait for; see the module's documentation.
@@ -95,24 +104,24 @@ pub(super) struct Run {
 pub(super) struct Flight {
     pub(super) id: ContentId,
     /// Whose answers its callers accept.
-    pub(super) accept: Accept,
+    accept: Accept,
     /// The callers that wait, by their numbers. Some are peers; see `followers`.
     pub(super) waiters: BTreeMap<CallerId, Waiter>,
     /// Open asks for the answer. Each goes to one peer, and ends when it fails or its answer was
     /// verified. `Transfer`, `Placed` and `LeaseState` keep asks of their own.
-    pub(super) asks: BTreeMap<AskId, OpenAsk>,
+    asks: BTreeMap<AskId, OpenAsk>,
     /// Holders to ask next, the best first.
-    pub(super) candidates: VecDeque<NodeId>,
+    candidates: VecDeque<NodeId>,
     /// When this timer fires, the next candidate is asked too, because the last one takes long.
-    pub(super) hedge_timer: Option<TimerKey>,
-    pub(super) fetch: Fetch,
-    pub(super) compute: Compute,
-    pub(super) lease: LeaseState,
-    pub(super) has_cancelled_run: bool,
+    hedge_timer: Option<TimerKey>,
+    fetch: Fetch,
+    compute: Compute,
+    lease: LeaseState,
+    has_cancelled_run: bool,
 }
 
 impl Flight {
-    pub(super) fn new(id: ContentId, accept: Accept) -> Self {
+    fn new(id: ContentId, accept: Accept) -> Self {
         Self {
             id,
             accept,
@@ -127,15 +136,15 @@ impl Flight {
         }
     }
 
-    pub(super) fn transfer(&self) -> Option<&Transfer> {
+    fn transfer(&self) -> Option<&Transfer> {
         if let Fetch::Transferring(transfer) = &self.fetch { Some(transfer) } else { None }
     }
 
-    pub(super) fn transfer_mut(&mut self) -> Option<&mut Transfer> {
+    fn transfer_mut(&mut self) -> Option<&mut Transfer> {
         if let Fetch::Transferring(transfer) = &mut self.fetch { Some(transfer) } else { None }
     }
 
-    pub(super) fn placed(&self) -> Option<&Placed> {
+    fn placed(&self) -> Option<&Placed> {
         if let Compute::Placed(placed) = &self.compute { Some(placed) } else { None }
     }
 
@@ -249,7 +258,7 @@ impl Fabric {
 
     /// Decides what a flight does next, and ends the wait of callers that nothing can answer any
     /// more. Ends the flight if no caller is left, unless it outlives them. Called after whatever may change that.
-    pub(super) fn advance_flight(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
+    fn advance_flight(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         self.review_lease_wait(step, flight_id);
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         if let Fetch::HoldersFirst(fallback) = flight.fetch
@@ -275,106 +284,9 @@ impl Fabric {
         });
     }
 
-    /// An evaluation ended.
-    pub(super) fn on_computed(
-        &mut self,
-        step: &mut Step<'_>,
-        run_id: RunId,
-        result: Result<Evaluated, EvalError>,
-    ) {
-        let flight_id = self.end_run(run_id);
-        let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        let Compute::Running(run) = &flight.compute else { return };
-        if run.id != run_id {
-            // This evaluation was cancelled, and another one runs.
-            return;
-        }
-        let (request, took) = (Arc::clone(&run.request), step.now - run.started_at);
-        let result = result.and_then(|evaluated| {
-            if request.request.class.is_reproducible() {
-                // No record can contain files with very long names. An answer that cannot be
-                // computed again is delivered even then.
-                evaluated.check_path_lengths(&request)?;
-            }
-            Ok(evaluated)
-        });
-        match result {
-            Ok(Evaluated { reply, .. }) if request.request.class == Class::Volatile => {
-                let delivery = Delivery { reply, origin: Origin::Computed, recorded: false };
-                // This also cancels the evaluation, which does nothing, since it has ended.
-                self.resolve_waiters(step, flight_id, |_| Some(Ok(delivery.clone())));
-            }
-            Ok(evaluated) => {
-                let is_observation = request.request.class == Class::Observed;
-                let reply = Box::new(evaluated.reply.clone());
-                flight.compute = Compute::Recording { reply, is_observation };
-                let id = flight.id;
-                self.note_run_time(&request.request.program, took);
-                step.out.push(Output::Record(flight_id, id, request, evaluated));
-            }
-            Err(error) => {
-                if !self.start_placing(step, flight_id, &request, &error) {
-                    self.fail_compute(step, flight_id, &error, Some(&request.request.options));
-                }
-            }
-        }
-    }
-
-    /// Computing has ended without a reply. Callers get `error`, unless a holder sends an answer.
-    ///
-    /// `ran_with` has the limits of the evaluation if it ran on this node. Callers that allow more do
-    /// not fail: it runs again for them. `None` if it was left to a peer. That peer may hold the answer
-    /// now, and has been asked for it.
-    pub(super) fn fail_compute(
-        &mut self,
-        step: &mut Step<'_>,
-        flight_id: FlightId,
-        error: &EvalError,
-        ran_with: Option<&Options>,
-    ) {
-        // While an answer is fetched from a peer that computed it, this node keeps the lease. So
-        // others wait for it, and do not compute the same.
-        if ran_with.is_some() {
-            self.end_lease(step, flight_id, LeaseOutcome::NoAnswer);
-        }
-        let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        flight.compute = Compute::Idle;
-        for waiter in flight.waiters.values_mut() {
-            if !ran_with.is_some_and(|limits| waiter.has_higher_limit(limits, error)) {
-                waiter.fail(error);
-            }
-        }
-        self.advance_flight(step, flight_id);
-    }
-
-    /// A computed reply is in the ledger, or could not be written. It is an answer either way, and
-    /// all callers get it, even those that asked only for a recorded one.
-    pub(super) fn on_recorded(&mut self, step: &mut Step<'_>, flight_id: FlightId, recorded: bool) {
-        let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        let Compute::Recording { reply, is_observation } = &flight.compute else { return };
-        let (id, reply, is_observation) = (flight.id, (**reply).clone(), *is_observation);
-        let delivery = Delivery { reply, origin: Origin::Computed, recorded };
-        flight.compute = Compute::Idle;
-        if recorded {
-            self.note_recorded(step, flight_id);
-        }
-        if is_observation {
-            self.on_observed(step, id, delivery.reply.answer());
-        }
-        self.resolve_waiters(step, flight_id, |_| Some(Ok(delivery.clone())));
-    }
-
-    /// The answer was appended to the ledger, or will be at once. So this node holds it.
-    pub(super) fn note_recorded(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
-        if let Some(flight) = self.flights.get(&flight_id) {
-            self.followers.note_recorded(step.now, flight.id);
-            self.end_lease(step, flight_id, LeaseOutcome::Answered);
-        }
-    }
-
     /// Ends the wait of every caller for which `outcome` returns a result. Ends the flight if no
     /// caller is left.
-    pub(super) fn resolve_waiters(
+    fn resolve_waiters(
         &mut self,
         step: &mut Step<'_>,
         flight_id: FlightId,

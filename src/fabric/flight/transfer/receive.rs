@@ -1,0 +1,106 @@
+//! flight/transfer/receive
+
+use bytes::Bytes;
+
+use crate::bao::{ChunkClaim, ChunkProof, InvalidChunk, ProvenChunk};
+use crate::fabric::{Fabric, Step};
+use crate::id::NodeId;
+use crate::message::AskId;
+
+impl Fabric {
+    /// A chunk that is a single leaf arrived.
+    pub(in crate::fabric) fn on_chunk(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        ask: AskId,
+        bytes: Bytes,
+        siblings: Vec<[u8; 32]>,
+    ) {
+        let len = bytes.len();
+        let Some((_, transfer)) = self.transfer_of(from, ask) else {
+            return self.count_wasted(len);
+        };
+        let Some(range) = transfer.scheduler.range_of(ask) else { return };
+        if len as u64 != u64::from(range.len) {
+            self.count_wasted(len);
+            let why = "a chunk of another length than asked for".to_owned();
+            return self.ban(step, from, why);
+        }
+        let blob = transfer.scheduler.blob(range);
+        let proven = ChunkClaim { blob, offset: range.offset, bytes, siblings }.prove();
+        self.on_leaf_checked(step, from, ask, len, proven);
+    }
+
+    /// The hashes of a chunk's leaves arrived; the leaves follow.
+    pub(in crate::fabric) fn on_leaves(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        ask: AskId,
+        proof: ChunkProof,
+    ) {
+        let Some((_, transfer)) = self.transfer_of(from, ask) else { return };
+        if let Err(why) = transfer.scheduler.set_leaf_hashes(ask, proof, step.now) {
+            self.ban(step, from, why.to_string());
+        }
+    }
+
+    /// A leaf arrived. It is hashed right here: that takes microseconds, less than handing it to
+    /// another thread.
+    pub(in crate::fabric) fn on_leaf(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        ask: AskId,
+        number: u32,
+        bytes: Bytes,
+    ) {
+        let len = bytes.len();
+        let transfer = self.transfer_of(from, ask);
+        match transfer.and_then(|(_, transfer)| transfer.scheduler.verify_leaf(ask, number, bytes))
+        {
+            Some(proven) => self.on_leaf_checked(step, from, ask, len, proven),
+            // It is not needed any more, or the hashes of its chunk are missing.
+            None => self.count_wasted(len),
+        }
+    }
+
+    /// A leaf was verified, or is not valid.
+    fn on_leaf_checked(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        ask: AskId,
+        len: usize,
+        proven: Result<ProvenChunk, InvalidChunk>,
+    ) {
+        let chunk = match proven {
+            Ok(chunk) => chunk,
+            Err(why) => {
+                self.count_wasted(len);
+                return self.ban(step, from, why.to_string());
+            }
+        };
+        let Some((flight_id, transfer)) = self.transfer_of(from, ask) else { return };
+        let outcome = transfer.scheduler.on_leaf(ask, chunk, step.now);
+        if outcome.is_new {
+            transfer.last_progress_at = step.now;
+            transfer.bytes_in_period += len as u64;
+        } else {
+            self.count_wasted(len);
+        }
+        self.counters.chunks += u64::from(outcome.completes_chunk);
+        for ask in &outcome.finished_asks {
+            self.flight_of_ask.remove(ask);
+        }
+        if !outcome.finished_asks.is_empty() {
+            self.continue_transfer(step, flight_id);
+        }
+    }
+
+    /// Counts bytes that were of no use.
+    fn count_wasted(&mut self, len: usize) {
+        self.counters.wasted += len as u64;
+    }
+}

@@ -1,0 +1,97 @@
+//! holders/insert
+
+use super::HolderIndex;
+use super::log::{Log, Presence};
+use crate::limits::{INSERTS_PER_SWEPT_PAGE, MAX_HOLDERS};
+
+/// The approximate size of a fact in the table.
+const BYTES_PER_FACT: usize = 5;
+
+impl HolderIndex {
+    /// Adds a fact to a segment that now reaches at least to `end`. `presence` counts if the log's
+    /// node is not connected.
+    pub(super) fn insert_fact(
+        &mut self,
+        log_index: usize,
+        segment: u64,
+        end: u64,
+        key: u64,
+        presence: Presence,
+    ) {
+        let existing_run = self.logs[log_index].runs.get(&segment).copied();
+        let mut holders = [((Presence::Connected, 0), 0); MAX_HOLDERS];
+        let mut count = 0;
+        for other in self.table.runs(key) {
+            if Some(other) == existing_run {
+                return;
+            }
+            if let Some(log) = self.runs.log(other)
+                && count < MAX_HOLDERS
+            {
+                holders[count] = (self.logs[log].rank(key, Presence::Disconnected), other);
+                count += 1;
+            }
+        }
+        if count == MAX_HOLDERS {
+            let (worst_rank, worst) = holders.into_iter().max().expect("MAX_HOLDERS is not zero");
+            if self.logs[log_index].rank(key, presence) >= worst_rank {
+                self.logs[log_index].stats.redundant += 1;
+                return;
+            }
+            self.table.remove(key, |other| other == worst);
+            self.runs.decrement_facts(worst);
+            if let Some(evicted) = self.runs.log(worst) {
+                self.logs[evicted].stats.facts -= 1;
+                self.logs[evicted].stats.redundant += 1;
+            }
+        }
+        if self.runs.is_sweeping() {
+            self.inserts_since_sweep += 1;
+            if self.inserts_since_sweep >= INSERTS_PER_SWEPT_PAGE {
+                self.inserts_since_sweep = 0;
+                self.runs.sweep(&mut self.table);
+            }
+        }
+        if !self.make_room_for(log_index) {
+            self.logs[log_index].stats.dropped += 1;
+            return;
+        }
+        let run = existing_run.unwrap_or_else(|| self.runs.create(log_index));
+        self.logs[log_index].runs.insert(segment, run);
+        self.runs.extend(run, end);
+        self.table.insert(key, run);
+        self.runs.increment_facts(run);
+        self.logs[log_index].stats.facts += 1;
+    }
+
+    /// Whether another fact of this log fits. Near the limit, facts of more distant nodes are
+    /// removed.
+    fn make_room_for(&mut self, log_index: usize) -> bool {
+        // The reserve takes the facts that arrive before evicted runs have been swept.
+        let reserve = self.budget / 16;
+        if self.bytes() > self.budget - reserve && !self.runs.is_sweeping() {
+            if self.no_room_for == Some(log_index) {
+                return false;
+            }
+            let order = |log: &Log| (log.round_trip, log.node);
+            let own = order(&self.logs[log_index]);
+            let farther = self.logs.iter().filter(|log| log.stats.facts > 0 && order(log) > own);
+            let victim = farther.max_by_key(|log| order(log));
+            let Some(victim) = victim.and_then(|log| self.index_of(log.node)) else {
+                self.no_room_for = Some(log_index);
+                return false;
+            };
+            // Remove the oldest runs until the reserve is free again.
+            let mut freed = 0;
+            while freed < reserve
+                && let Some((&segment, &run)) = self.logs[victim].runs.first_key_value()
+            {
+                let facts = self.runs.facts(run);
+                freed += facts as usize * BYTES_PER_FACT;
+                self.logs[victim].stats.dropped += u64::from(facts);
+                self.remove_run(victim, segment, run);
+            }
+        }
+        self.bytes() + self.table.max_growth() + self.runs.max_growth() <= self.budget
+    }
+}

@@ -1,0 +1,166 @@
+//! holders/merge
+
+use super::HolderIndex;
+use super::log::{Log, Presence};
+use crate::fabric::segment::key;
+use crate::id::NodeId;
+use crate::limits::SEGMENT;
+use crate::message::{Announcement, BatchDigest, EpochStart, LogItem, Manifest, SegmentName};
+
+/// The result of merging an announcement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Merge {
+    /// It was merged.
+    Merged,
+    /// Nothing in it is new.
+    Known,
+    /// There is a gap before it, or its epoch is unknown.
+    Gap,
+    /// It exceeds what its head covers, or belongs to another log.
+    OutOfRange,
+    /// It is signed, but contradicts an earlier announcement of the same author.
+    Equivocation,
+}
+
+impl HolderIndex {
+    /// Sets the epochs of a node's log. If they do not continue the known ones, the node was
+    /// restored from an older copy or lost its ledger: then its log is learned from the start.
+    /// Returns `false` if there is no room for another log.
+    pub fn set_lineage(&mut self, node: NodeId, lineage: Vec<EpochStart>) -> bool {
+        // `logs` doubles its memory when it grows.
+        let growth = self.logs.capacity() * size_of::<Log>() + size_of_val(&lineage[..]);
+        let is_full = self.index_of(node).is_none() && self.bytes() + growth > self.budget;
+        let Some(log_index) = (!is_full).then(|| self.find_or_insert(node)).flatten() else {
+            return false;
+        };
+        let log = &mut self.logs[log_index];
+        if log.lineage == lineage {
+            return true;
+        }
+        // Even the shared part may differ: the log may have lost entries that the restored copy
+        // still has.
+        let next = first_new_epoch(&log.lineage, &lineage);
+        let valid_length =
+            next.map_or(0, |next| lineage.get(next).map_or(u64::MAX, |next| next.start));
+        self.lineage_bytes =
+            self.lineage_bytes - size_of_val(&log.lineage[..]) + size_of_val(&lineage[..]);
+        log.lineage = lineage;
+        (log.chain, log.last_batch) = (None, None);
+        log.known_length = log.known_length.min(valid_length);
+        let invalid_runs: Vec<_> =
+            log.runs.extract_if(.., |_, run| self.runs.end(*run) > valid_length).collect();
+        for (segment, run) in invalid_runs {
+            // The valid part of the run comes again with its segment.
+            self.logs[log_index].known_length =
+                self.logs[log_index].known_length.min(segment * SEGMENT);
+            self.remove_run(log_index, segment, run);
+        }
+        true
+    }
+
+    /// The expected result of [`Self::merge`], before signature and chain are verified.
+    #[must_use]
+    pub fn predict_merge(&self, announcement: &Announcement) -> Merge {
+        let batch = &announcement.batch;
+        let Some(log) = self.log(batch.head.node) else { return Merge::Gap };
+        let Some(epoch_index) =
+            log.lineage.iter().position(|epoch| epoch.epoch == batch.head.epoch)
+        else {
+            return Merge::Gap;
+        };
+        let start = log.lineage[epoch_index].start;
+        if batch.first < start || batch.end() > start.saturating_add(batch.head.length) {
+            return Merge::OutOfRange;
+        }
+        if log.contradicts(announcement) {
+            // It must be verified, so that `merge` can tell that its author signed two histories.
+            return Merge::Merged;
+        }
+        if epoch_index + 1 < log.lineage.len() || batch.end() <= log.known_length {
+            return Merge::Known;
+        }
+        let is_next = batch.first == log.known_length && log.current_chain().is_some();
+        if is_next { Merge::Merged } else { Merge::Gap }
+    }
+
+    /// Merges an announcement whose signature was verified. `digest` is that of its batch.
+    pub fn merge(&mut self, announcement: &Announcement, digest: BatchDigest) -> Merge {
+        let outcome = self.predict_merge(announcement);
+        let batch = &announcement.batch;
+        let Some(log_index) = self.index_of(batch.head.node).filter(|_| outcome == Merge::Merged)
+        else {
+            return outcome;
+        };
+        let log = &self.logs[log_index];
+        let follows = log.current_chain().is_some_and(|hash| announcement.follows(&hash, digest));
+        if log.contradicts(announcement) || !follows {
+            return Merge::Equivocation;
+        }
+        self.no_room_for = None;
+        let mut position = batch.first;
+        for item in &batch.items {
+            if let LogItem::Fact { question, .. } = item {
+                let (segment, end) = (position / SEGMENT, position + 1);
+                self.insert_fact(
+                    log_index,
+                    segment,
+                    end,
+                    key(u64::from_le_bytes(*question)),
+                    Presence::Relayed,
+                );
+            }
+            position = position.saturating_add(item.positions());
+        }
+        let log = &mut self.logs[log_index];
+        (log.known_length, log.chain) = (position, Some(announcement.chain));
+        log.last_batch = Some((batch.first, announcement.chain));
+        Merge::Merged
+    }
+
+    /// The segments of a verified manifest that contain something new.
+    #[must_use]
+    pub fn missing_segments(&self, node: NodeId, manifest: &Manifest) -> Vec<SegmentName> {
+        manifest.segment_names().filter(|name| self.lacks_segment(node, name)).collect()
+    }
+
+    /// Whether a segment contains something new.
+    #[must_use]
+    pub fn lacks_segment(&self, node: NodeId, name: &SegmentName) -> bool {
+        let Some(log) = self.log(node) else { return false };
+        let is_merged =
+            || log.runs.get(&name.number).is_some_and(|run| self.runs.end(*run) >= name.end);
+        name.facts > 0 && name.end > log.known_length && !is_merged()
+    }
+
+    /// Merges a segment whose digest was verified.
+    pub fn merge_segment(&mut self, node: NodeId, name: &SegmentName, keys: &[u64]) {
+        self.no_room_for = None;
+        if let Some(log_index) = self.index_of(node) {
+            for key in keys {
+                self.insert_fact(log_index, name.number, name.end, *key, Presence::Disconnected);
+            }
+        }
+    }
+
+    /// Notes that all segments of a manifest are merged.
+    pub fn finish_manifest(&mut self, node: NodeId, manifest: &Manifest) {
+        let Some(log_index) = self.index_of(node) else { return };
+        let log = &mut self.logs[log_index];
+        if log.lineage == manifest.lineage && log.known_length <= manifest.end {
+            (log.known_length, log.chain, log.last_batch) =
+                (manifest.end, Some(manifest.chain), None);
+        }
+    }
+}
+
+/// Whether the epochs `new` of a log continue the `known` ones. Returns the place of the first new
+/// one in `new`. Both lists may lack the oldest epochs.
+pub(in crate::fabric) fn first_new_epoch(
+    known: &[EpochStart],
+    new: &[EpochStart],
+) -> Option<usize> {
+    let Some(last) = known.last() else { return Some(0) };
+    let next = new.iter().position(|epoch| epoch == last)? + 1;
+    let mut both = known.iter().rev().zip(new[..next].iter().rev());
+    both.all(|(known, new)| known == new).then_some(next)
+}

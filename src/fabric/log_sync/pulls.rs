@@ -1,0 +1,156 @@
+//! log_sync/pulls
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use super::Pull;
+use crate::fabric::{Fabric, Output, Step};
+use crate::id::NodeId;
+use crate::limits::{MAX_PULLS, MAX_VERIFICATIONS_PER_PEER, PULL_ROUNDS, PULL_WINDOW};
+use crate::message::{Message, Row};
+
+impl Fabric {
+    /// Pulls a log from `source` if that is longer than what is known of it here.
+    pub(in crate::fabric) fn pull_if_behind(
+        &mut self,
+        step: &mut Step<'_>,
+        author: NodeId,
+        source: NodeId,
+    ) {
+        if self.log_sync.reported_length(author) > self.holders.known_length(author) {
+            self.pull(step, author, source);
+        }
+    }
+
+    /// Requests the unknown entries of a log from `source`, unless some are on their way already.
+    pub(in crate::fabric) fn pull(&mut self, step: &mut Step<'_>, author: NodeId, source: NodeId) {
+        self.send_pull(step, author, Pull { source, failed_attempts: 0 });
+    }
+
+    fn send_pull(&mut self, step: &mut Step<'_>, author: NodeId, pull: Pull) {
+        // What is being fetched or verified may be all that is missing. If not, a pull follows
+        // afterwards.
+        let is_busy = self.log_sync.pulls.contains_key(&author)
+            || self.log_sync.fetches.contains_key(&author)
+            || self.log_sync.is_checking(author);
+        if is_busy || self.log_sync.pulls.len() + self.log_sync.postponed.len() >= MAX_PULLS {
+            return;
+        }
+        if !self.has_room_for_pull(pull.source) {
+            self.log_sync.postponed.insert((pull.source, author));
+        } else if self.is_connected_member(pull.source) {
+            self.log_sync.pulls.insert(author, pull);
+            let message = Message::Pull { node: author, from: self.holders.known_length(author) };
+            step.out.push(Output::Send(pull.source, message));
+        }
+    }
+
+    /// Whether all logs in these rows can be pulled now: there is room for it, and this node has
+    /// heard that their authors are members. If not, the rows must be sent again.
+    pub(in crate::fabric) fn can_pull_all(&self, rows: &[Row]) -> bool {
+        let pulls = self.log_sync.pulls.len() + self.log_sync.postponed.len();
+        let news = rows.iter().filter(|row| self.has_unknown_entries(row)).count();
+        pulls + news <= MAX_PULLS && rows.iter().all(|row| self.fleet.members.is_member(row.node))
+    }
+
+    /// Whether the answer to one more pull could be verified, which may be `PULL_WINDOW`
+    /// announcements. Those beyond the limit would be dropped.
+    fn has_room_for_pull(&self, source: NodeId) -> bool {
+        let checking = self.peers.get(&source).map_or(0, |peer| peer.pending_checks);
+        let pulls = self.log_sync.pulls.values().filter(|pull| pull.source == source).count();
+        checking + (pulls + 1) * PULL_WINDOW <= MAX_VERIFICATIONS_PER_PEER
+    }
+
+    /// Sends the pulls that had to wait for this peer.
+    pub(super) fn pull_postponed(&mut self, step: &mut Step<'_>, source: NodeId) {
+        while self.has_room_for_pull(source)
+            && let Some(&(_, author)) = self.log_sync.postponed.range(of_peer(source)).next()
+        {
+            self.log_sync.postponed.remove(&(source, author));
+            self.pull_if_behind(step, author, source);
+        }
+    }
+
+    /// Repeats unanswered requests, to other peers if possible. Called with every heartbeat.
+    pub(in crate::fabric) fn retry_log_requests(&mut self, step: &mut Step<'_>) {
+        for (author, pull) in std::mem::take(&mut self.log_sync.pulls) {
+            self.retry_pull(step, author, pull);
+        }
+        let peers: BTreeSet<_> =
+            self.log_sync.postponed.iter().map(|(source, _)| *source).collect();
+        for source in peers {
+            self.pull_postponed(step, source);
+        }
+        let mut stalled = Vec::new();
+        for (author, fetch) in &mut self.log_sync.fetches {
+            if !std::mem::replace(&mut fetch.has_progress, false) {
+                stalled.push(*author);
+            }
+        }
+        for author in stalled {
+            self.switch_segment_source(step, author);
+        }
+    }
+
+    /// Sends an unanswered pull to the next neighbour. Drops it if nothing is missing, or if the
+    /// author is connected: then `on_tick` pulls from the author.
+    fn retry_pull(&mut self, step: &mut Step<'_>, author: NodeId, pull: Pull) {
+        if self.log_sync.reported_length(author) <= self.holders.known_length(author)
+            || self.peers.contains_key(&author)
+        {
+            return;
+        }
+        let (attempts, neighbours) = (pull.failed_attempts + 1, self.neighbour_count());
+        if attempts >= neighbours {
+            // All neighbours were asked in vain.
+            self.discovery.search(author, step.now, step.out);
+        }
+        // After a few rounds the pull is given up, until there is news of the log.
+        if attempts < PULL_ROUNDS * neighbours
+            && let Some(source) = self.next_neighbour(pull.source, &BTreeSet::new())
+        {
+            self.send_pull(step, author, Pull { source, failed_attempts: attempts });
+        }
+    }
+
+    /// A peer is gone or silent: what it was asked for is requested from others.
+    pub(in crate::fabric) fn reassign_log_requests(&mut self, step: &mut Step<'_>, peer: NodeId) {
+        // Forgotten here, so that others may send the same announcements. The verdicts on the
+        // forgotten ones still arrive.
+        self.log_sync.checking.retain(|_, check| check.sender != peer);
+        let pulls = self.log_sync.pulls.extract_if(.., |_, pull| pull.source == peer);
+        let mut authors: BTreeSet<_> = pulls.map(|(author, _)| author).collect();
+        let postponed = self.log_sync.postponed.extract_if(of_peer(peer), |_| true);
+        authors.extend(postponed.map(|(_, author)| author));
+        if let Some(source) = self.next_neighbour(peer, &BTreeSet::from([peer])) {
+            for author in authors {
+                self.pull_if_behind(step, author, source);
+            }
+        }
+        let fetches = self.log_sync.fetches.iter().filter(|(_, fetch)| fetch.from == peer);
+        for author in fetches.map(|(author, _)| *author).collect::<Vec<_>>() {
+            self.switch_segment_source(step, author);
+        }
+    }
+
+    /// A peer pulls a log. That of another node is answered from what this node keeps of it for its
+    /// neighbours.
+    pub(in crate::fabric) fn on_pull(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        author: NodeId,
+        position: u64,
+    ) {
+        if author == self.config.me {
+            return self.serve_own_log(step, from, position);
+        }
+        let cached = self.relay_cache.log_from(author, position);
+        step.out.extend(cached.into_iter().map(|message| Output::Send(from, message)));
+    }
+}
+
+/// The range of all pairs that begin with this peer.
+fn of_peer(peer: NodeId) -> RangeInclusive<(NodeId, NodeId)> {
+    (peer, NodeId::from_bytes([0; 32]))..=(peer, NodeId::from_bytes([0xff; 32]))
+}

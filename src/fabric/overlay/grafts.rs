@@ -1,0 +1,107 @@
+//! overlay/grafts
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::fabric::Time;
+use crate::fabric::score::smooth;
+use crate::fabric::time::TimerKey;
+use crate::id::NodeId;
+use crate::limits::{MAX_GRAFT_ROUND_TRIPS, MAX_PULLS, MIN_GRAFT_ROUND_TRIPS};
+use crate::message::Row;
+
+/// Entries that a lazy link has told of and that have not arrived yet.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Missing {
+    /// The peer that told of them first.
+    pub(super) via: NodeId,
+    length: u64,
+    since: Time,
+    timer: TimerKey,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::fabric) struct GraftWaits {
+    missing: BTreeMap<NodeId, Missing>,
+    /// How late entries arrive after a lazy link told of them: smoothed mean and deviation.
+    delay: Option<(Duration, Duration)>,
+}
+
+impl GraftWaits {
+    /// Whether entries of this log, or of too many logs, are awaited already.
+    pub(super) fn is_waiting_or_full(&self, author: NodeId) -> bool {
+        self.missing.contains_key(&author) || self.missing.len() >= MAX_PULLS
+    }
+
+    /// How long to wait for entries before asking for them: as long as nearly all took in the past,
+    /// and at least a few round trips.
+    pub(super) fn timeout(&self, round_trip: Duration) -> Duration {
+        let estimate =
+            self.delay.map_or(Duration::ZERO, |(smoothed, deviation)| smoothed + deviation * 4);
+        estimate.clamp(round_trip * MIN_GRAFT_ROUND_TRIPS, round_trip * MAX_GRAFT_ROUND_TRIPS)
+    }
+
+    /// Notes entries that a lazy link told of.
+    pub(super) fn wait_for(&mut self, row: &Row, via: NodeId, since: Time, timer: TimerKey) {
+        self.missing.insert(row.node, Missing { via, length: row.length, since, timer });
+    }
+
+    /// Entries arrived. If they were awaited, returns the timer of [`Self::wait_for`].
+    pub(super) fn note_arrival(&mut self, row: &Row, now: Time) -> Option<TimerKey> {
+        let missing =
+            self.missing.get(&row.node).filter(|missing| missing.length <= row.length).copied()?;
+        self.missing.remove(&row.node);
+        self.delay = Some(smooth(self.delay, now - missing.since));
+        Some(missing.timer)
+    }
+
+    /// Stops waiting for entries of this log.
+    pub(super) fn stop_waiting(&mut self, author: NodeId) -> Option<Missing> {
+        self.missing.remove(&author)
+    }
+
+    /// Counts entries that did not arrive in time, so that the next wait is longer.
+    pub(super) fn note_timeout(&mut self, missing: &Missing, now: Time) {
+        self.delay = Some(smooth(self.delay, (now - missing.since) * 2));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fabric::time::Timers;
+    use crate::id::EpochId;
+
+    fn row(length: u64) -> Row {
+        Row { node: NodeId::from_bytes([1; 32]), epoch: EpochId::from_bytes([1; 16]), length }
+    }
+
+    #[test]
+    fn the_timeout_adapts_to_the_delay_of_entries() {
+        let (ms, at) = (Duration::from_millis, |n| Time(Duration::from_millis(n)));
+        let mut timers = Timers::default();
+        let mut waits = GraftWaits::default();
+        assert_eq!(waits.timeout(ms(10)), ms(30));
+        for n in 0..40 {
+            waits.wait_for(
+                &row(n + 1),
+                NodeId::from_bytes([2; 32]),
+                at(n * 1000),
+                timers.set(at(0), ()),
+            );
+            assert!(waits.is_waiting_or_full(row(n).node));
+            assert!(
+                waits.note_arrival(&row(n), at(n * 1000 + 1)).is_none(),
+                "older ones are not those"
+            );
+            assert!(waits.note_arrival(&row(n + 1), at(n * 1000 + 80)).is_some());
+        }
+        assert!((ms(80)..ms(90)).contains(&waits.timeout(ms(20))), "{:?}", waits.timeout(ms(20)));
+        for n in 0..20 {
+            waits.wait_for(&row(99), NodeId::from_bytes([2; 32]), at(n), timers.set(at(0), ()));
+            let missing = waits.stop_waiting(row(0).node).expect("it is waited for");
+            waits.note_timeout(&missing, at(n) + ms(10_000));
+        }
+        assert_eq!(waits.timeout(ms(10)), ms(10) * MAX_GRAFT_ROUND_TRIPS);
+    }
+}
