@@ -1,14 +1,12 @@
-//! Connected peers: hello, heartbeats, liveness and round trips.
+//! The life cycle of a connection: handshake, message filtering, bans and disconnection.
 //!
-//! Both sides of a connection begin with a hello. It is repeated with each heartbeat until the peer
-//! sends something that shows that the hello arrived; a peer that never says hello is disconnected.
-//! A heartbeat tells how long this node's log is, which lists the answers that this node has. Some
-//! heartbeats are answered with a pong, which measures the round trip. With many peers, each of
-//! them gets fewer heartbeats, which tell when the next one is due.
+//! Both sides begin with a `Hello`, which has their protocol versions and the state of their *log*,
+//! the published list of the answers that a node has. A hello is repeated every second until the
+//! peer sends a message that implies its receipt (see `heartbeat`).
 //!
-//! A silent peer becomes suspect, then dead, until it sends something again. What a dead peer
-//! announced stays in the holder index, but the peer is not asked. Invariant: a peer that has not
-//! said hello, or has no role in the fleet, can only say hello and ask for a role.
+//! A peer is admitted on its hello if it has a role in the fleet: a *member*, whose answers and log
+//! are trusted, or a *reader*, which may only ask. Invariant: until then, only its `Hello` and
+//! `Membership` messages are handled.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -22,13 +20,13 @@ use crate::message::{EpochStart, Lease, Message, OLDEST_PROTOCOL, PROTOCOL};
 
 /// How long the connections of a peer are refused after it sent something invalid.
 const BAN_DURATION: Duration = Duration::from_mins(1);
-/// How many such peers are remembered; beyond it, the one with the lowest id is let in early.
+/// The maximum number of bans. Beyond it, an arbitrary ban (the lowest id) is lifted early.
 const MAX_BANNED: usize = 1024;
-/// How long a new peer has to find others before it may be disconnected for want of room.
+/// For how long a new peer is among the last to be disconnected when there are too many.
 const NEWCOMER_GRACE: Duration = Duration::from_secs(10);
 
 impl Fabric {
-    /// A connection opened. The peer gets a hello.
+    /// Starts the handshake on a new connection, unless the peer is banned.
     pub(super) fn on_peer_up(&mut self, step: &mut Step<'_>, peer: NodeId, address: SocketAddr) {
         if self.banned_until.get(&peer).is_some_and(|until| step.now < *until) {
             return step.out.push(Output::Disconnect(peer, Disconnect::Banned));
@@ -50,7 +48,7 @@ impl Fabric {
         ));
     }
 
-    /// A connection closed. What the peer was to do for this node is asked of others.
+    /// Removes a disconnected peer, and moves the requests that were waiting for it to other peers.
     pub(super) fn on_peer_down(&mut self, step: &mut Step<'_>, peer: NodeId) {
         if let Some(gone) = self.peers.remove(&peer) {
             self.forget_link(gone.link);
@@ -58,6 +56,7 @@ impl Fabric {
                 self.scores.save_round_trip(peer, round_trip);
             }
         }
+        // The index of who has which answer keeps the peer's entries, marked as unreachable.
         self.holders.set_round_trip(peer, Duration::MAX);
         self.forget_reader(peer);
         self.discovery.on_down(peer);
@@ -67,7 +66,7 @@ impl Fabric {
         self.drop_leases_of(step, peer);
     }
 
-    /// Closes a connection. The peer counts as gone at once, not when the driver has closed it.
+    /// Closes a connection. The peer is removed at once, without waiting for the socket to close.
     pub(super) fn end_connection(&mut self, step: &mut Step<'_>, peer: NodeId, reason: Disconnect) {
         if self.peers.contains_key(&peer) {
             step.out.push(Output::Disconnect(peer, reason));
@@ -75,7 +74,7 @@ impl Fabric {
         }
     }
 
-    /// A peer sent something that fails verification: it is disconnected and shut out for a while.
+    /// Disconnects a peer whose data failed verification, and refuses it for [`BAN_DURATION`].
     pub(super) fn ban(&mut self, step: &mut Step<'_>, peer: NodeId, why: String) {
         self.counters.failed_verifications += 1;
         self.scores.note_invalid_data(peer, step.now);
@@ -86,8 +85,9 @@ impl Fabric {
         self.end_connection(step, peer, Disconnect::FailedVerification(why));
     }
 
-    /// Notes that a peer sent a message. Returns whether to handle it. Before the peer's hello,
-    /// only that and messages about its role are handled, and a reader may only ask.
+    /// Returns whether the sender's role allows this message. If so, and unless it is part of the
+    /// handshake, the message counts as a sign of life and as an acknowledgement of this node's
+    /// hello.
     pub(super) fn accept_message(
         &mut self,
         step: &mut Step<'_>,
@@ -99,25 +99,27 @@ impl Fabric {
             return true;
         }
         if peer.role.is_none() || !(peer.is_member() || is_allowed_from_reader(message)) {
-            // The peer's hello was lost, and is repeated. `last_received_at` must not change before it, or the
-            // peer could keep the connection open for ever.
+            // Do not update `last_received_at`, or a peer could evade the handshake timeout.
             self.counters.ignored_messages += 1;
             return false;
         }
         let was_dead = peer.liveness(step.now) == Liveness::Dead;
         peer.last_received_at = step.now;
         if !std::mem::replace(&mut peer.hello_acked, true) {
+            // The peer now accepts messages: send it this node's GPU classes and addresses.
             let address = peer.address;
             self.send_offer(step, from);
             self.discovery.on_up(from, address, step.out);
         }
         if was_dead {
+            // After a long silence, catch up with the peer's log, from the peer itself.
             self.pull_if_behind(step, from, from);
         }
         true
     }
 
-    /// A peer says hello: from now on it is asked, answered and told of news, as its role allows.
+    /// Admits a peer if its protocol versions and its role allow. `length` is that of its log, and
+    /// `lineage` lists the log's epochs, one for each start of the peer.
     pub(super) fn on_hello(
         &mut self,
         step: &mut Step<'_>,
@@ -145,13 +147,14 @@ impl Fabric {
         self.send_heartbeat(step, from);
         self.choose_neighbours(step);
         if self.uses_overlay() {
-            // The peer forwards this node's news to others, which need the list of epochs to verify
-            // it.
+            // In a large fleet the peer gossips this node's log to others. They need its manifest,
+            // a signed summary that includes the lineage.
             self.send_manifest(step, from);
         }
         self.ask_new_peer(step, from);
         self.send_recent_retractions(step, from);
-        // From now on the peer decides for some questions who computes them; see `lease`.
+        // The coordinators (owners) of leases are chosen by hashing over the connected members, so
+        // some leases move to the new peer.
         self.notify_new_owners(step);
     }
 
@@ -161,8 +164,8 @@ impl Fabric {
         self.live_peers().count() < enough_peers(self.config.max_peers)
     }
 
-    /// Disconnects some peers if there are too many: readers first, and newcomers last, because
-    /// they may know no other node yet. A peer that then has too few connections looks for others.
+    /// Disconnects the peers beyond `max_peers`. Newcomers go last, because they may know no other
+    /// node yet. Otherwise readers go before members, and ties are broken pseudo-randomly.
     pub(super) fn disconnect_excess_peers(&mut self, step: &mut Step<'_>) {
         // Peers without a role do not count, since they are refused soon.
         let admitted = || self.peers.iter().filter(|(_, peer)| peer.role.is_some());
@@ -200,8 +203,8 @@ impl Fabric {
     }
 }
 
-/// Whether a reader may send this message. A reader only asks. Nothing that it says changes what
-/// this node knows.
+/// Whether a reader may send this message: requests and connection upkeep, but nothing that
+/// supplies answers or log entries.
 pub(super) fn is_allowed_from_reader(message: &Message) -> bool {
     matches!(
         message,

@@ -1,11 +1,14 @@
-//! What the fabric wants done, and who does it.
+//! The outputs of the fabric, the node's sans-IO state machine, and the trait that carries them
+//! out.
 //!
-//! The fabric returns [`Output`]s. [`perform`] calls the matching method of [`Effects`] for each.
-//! The node and the simulator implement that trait. Invariant: no method of [`Effects`] blocks or
-//! fails; a result comes back later as an [`Input`](super::Input).
+//! [`perform`] calls the matching method of [`Effects`] for each [`Output`]. The real node and the
+//! simulator both implement the trait. No method may block or fail: a result comes back later as an
+//! [`Input`](super::Input) with the same ids. A [`FlightId`] identifies a question (a request to
+//! evaluate something) that local callers wait for, and an [`AskId`] a request between two peers.
 //!
-//! A flight is a question that callers of this node wait for. An ask is a question to one peer. The
-//! log of a node says which answers it has. Its segments and manifest are explained in `learn`.
+//! A node stores answers in its *ledger* on disk, and publishes a *log* of the questions that it
+//! has answers to. Peers receive new log entries as signed *announcements*. They fetch older ones
+//! in compressed *segments*, which a signed *manifest* lists.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,7 +38,7 @@ pub struct Delivery {
     pub recorded: bool,
 }
 
-/// Why this node closes the connection to a peer. "It" is the peer.
+/// Why this node closes the connection to a peer. In the error messages, "it" is the peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Disconnect {
@@ -54,90 +57,98 @@ pub enum Disconnect {
         /// Our newest version.
         ours_newest: u16,
     },
-    /// It never said hello.
+    /// The peer did not complete the handshake in time.
     #[error("it did not say hello")]
     NoHello,
-    /// It sent bytes that are not a message.
+    /// The peer sent bytes that do not decode as a message.
     #[error("it sent something that is not a message: {0}")]
     MalformedMessage(String),
-    /// It sent something that fails verification.
+    /// The peer sent data with an invalid signature, digest or proof.
     #[error("it sent something that fails verification: {0}")]
     FailedVerification(String),
-    /// It sent something invalid a short time ago, and is still shut out.
-    #[error("it is shut out for a minute, since it sent something that fails verification")]
+    /// The peer is still banned after a recent [`Self::FailedVerification`].
+    #[error("it is banned for a minute because it sent something that fails verification")]
     Banned,
     /// This node has too many peers.
     #[error("there are too many connections")]
     TooManyPeers,
-    /// It has no role in the fleet, or another one than before.
-    #[error("it is no member of this fleet, or its role has changed")]
+    /// The peer has not been admitted to the fleet, or its role (trusted member or read-only
+    /// reader) has changed and it must reconnect.
+    #[error("it is not a member of this fleet, or its role has changed")]
     RoleMissingOrChanged,
 }
 
-/// One thing that the fabric wants done. A name after a colon is that of the
-/// [`Input`](super::Input) which brings the result. The methods of [`Effects`] name the values.
+/// An action for the node or the simulator to carry out. "Yields" names the [`Input`](super::Input)
+/// that must deliver the result. The fields are those of the [`Effects`] method of the same name.
 #[derive(Debug)]
 pub enum Output {
     /// Send a message. It is lost if the peer is not connected.
     Send(NodeId, Message),
     /// Close the connection to a peer.
     Disconnect(NodeId, Disconnect),
-    /// Connect to a node at this address, if that is possible. If the node is connected, keep the
-    /// address for when the connection is lost.
+    /// Connect to a node at this address. If it is already connected, save the address for
+    /// reconnecting.
     Dial(NodeId, SocketAddr),
-    /// Start an evaluation: `Computed`.
+    /// Evaluate a request locally. Yields `Computed`.
     Compute(FlightId, ContentId, Arc<Resolved>),
     /// Cancel an evaluation.
     CancelCompute(FlightId),
-    /// Load program and inputs of a request, to be sent to a peer: `WorkLoaded`.
+    /// Load a request's program and inputs so that the evaluation can be placed on (offloaded to) a
+    /// peer with a suitable GPU. Yields `LoadedForPlacement`.
     LoadForPlacement(FlightId, Arc<Resolved>),
-    /// Evaluate a program for a peer that cannot. An answer that this node has is used again:
-    /// `WorkDone`, as soon as the peer can get the answer.
+    /// Evaluate the program and inputs that a peer has offloaded to this node, or reuse a recorded
+    /// answer. Yields `ComputedForPeer` as soon as the peer can fetch the answer.
     ComputeForPeer(PeerEvalId, Work),
-    /// Cancel an evaluation that was started with `StartWork`. There is no result.
+    /// Cancel a `ComputeForPeer`.
     CancelComputeForPeer(PeerEvalId),
-    /// Verify an answer: `Checked`.
+    /// Verify a peer's answer: its signed record (the evidence) and its payloads. Yields
+    /// `AnswerChecked`.
     CheckAnswer(NodeId, AskId, ContentId, Evidence, Vec<Bytes>),
-    /// Verify an answer whose payloads came in chunks: `Checked`.
+    /// Like `CheckAnswer`, for large payloads that were downloaded and verified chunk by chunk.
+    /// Yields `AnswerChecked`.
     AssembleAnswer(NodeId, AskId, ContentId, Evidence, Vec<ProvenPrefix>),
-    /// Verify an announcement: `AnnouncementChecked`. See [`SignatureCheck::of`](super::SignatureCheck::of).
+    /// Verify an announcement with [`SignatureCheck::of`](super::SignatureCheck::of). Yields
+    /// `AnnouncementChecked`.
     CheckAnnouncement(NodeId, Arc<Announcement>),
-    /// Verify a manifest: `ManifestChecked`.
+    /// Verify a manifest's signature. Yields `ManifestChecked`.
     CheckManifest(NodeId, Arc<Manifest>),
-    /// Verify a segment: `SegmentChecked`. See [`segment::check`](super::segment::check).
+    /// Verify a segment with [`segment::check`](super::segment::check). Yields `SegmentChecked`.
     CheckSegment(NodeId, AskId, SegmentName, Bytes),
-    /// Append a computed reply to the ledger: `Recorded`.
+    /// Append a locally computed reply to the ledger. Yields `Recorded`.
     Record(FlightId, ContentId, Arc<Resolved>, Evaluated),
-    /// Append a peer's verified reply to the ledger. The flag says whether to announce that this
-    /// node has it. There is no result.
+    /// Append a peer's verified reply to the ledger. If the flag is set, also list it in this
+    /// node's log.
     RecordFetched(Box<VerifiedReply>, bool),
-    /// Look up an answer for a peer: `Found`.
+    /// Look up an answer for a peer. Yields `FoundAnswer`.
     LookUp(NodeId, AskId, ContentId),
-    /// Read a chunk of a payload, with its proof, for a peer: `FoundChunk`.
+    /// Read a byte range (offset, length) of a payload and its Merkle proof for a peer. Yields
+    /// `FoundChunk`.
     ReadChunk(NodeId, AskId, ContentId, Digest, u64, u32),
-    /// Read a segment of this node's log, up to a position and with that digest, for a peer:
-    /// `FoundSegment`. See [`segment::read_matching`](super::segment::read_matching).
+    /// Read a segment (number, end position, expected digest) of this node's log for a peer, with
+    /// [`segment::read_matching`](super::segment::read_matching). Yields `FoundSegment`.
     ReadSegment(NodeId, AskId, u64, u64, Digest),
-    /// Read this node's log from a position, and sign what is there as an announcement: `LogRead`.
-    /// The hash is that of the chain of all announcements before it.
+    /// Read this node's log from a position and sign the entries. Announcements form a hash chain;
+    /// the hash is its current value. Yields `AnnouncementBuilt`.
     BuildAnnouncement(u64, Hash),
-    /// Add the missing segments to a manifest of this node's log, and sign it: `Described`. See
-    /// [`segment::complete_manifest`](super::segment::complete_manifest).
+    /// Finish and sign a partial manifest of this node's log, with
+    /// [`segment::complete_manifest`](super::segment::complete_manifest). Yields `ManifestBuilt`.
     BuildManifest(Manifest),
-    /// Verify a peer's grants: `GrantsChecked`. See [`Members::check`].
+    /// Verify the grants (signed role assignments) that a peer sent. Yields `GrantsChecked`.
     CheckGrants(NodeId, Vec<Grant>, Arc<Members>),
-    /// Look up the invitation with this token, count its use, and sign a grant for the peer:
-    /// `Redeemed`. See [`Members::sign`].
+    /// Look up the invitation with this token, count its use, and sign a grant that admits the peer
+    /// to the fleet. Yields `InvitationRedeemed`.
     RedeemInvitation(NodeId, Token, Arc<Members>),
-    /// Take note that the members of the fleet have changed, or this node's role.
+    /// The members of the fleet, or this node's role, have changed: update whose answers are
+    /// trusted.
     MembersChanged(Arc<Members>),
-    /// Take note that a peer does not let this node into the fleet.
+    /// Report that a peer refuses to admit this node to the fleet.
     AdmissionRefused(NodeId, NotAdmitted),
-    /// A peer took these answers back. Take back those of them that this node has from the peer.
+    /// A peer has retracted these (question, answer) pairs. Retract the local copies that came from
+    /// that peer.
     ApplyRetractions(NodeId, Vec<(ContentId, Digest)>),
     /// Give a caller its answer, or the reason why there is none.
     Deliver(CallerId, Result<Delivery, EvalError>),
-    /// Give the input `Wake` at this time. Replaces the time set before.
+    /// Deliver the input `Wake` at this time. Replaces any earlier `WakeAt`.
     WakeAt(Time),
 }
 

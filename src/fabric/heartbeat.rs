@@ -1,4 +1,18 @@
-//! heartbeat
+//! The once-a-second tick, and the heartbeats that it sends.
+//!
+//! A heartbeat serves several purposes:
+//!
+//! - Failure detection. A silent peer becomes suspect, then dead, until it sends something again.
+//! - Log repair. Each node publishes a *log* of the answers that it has. A heartbeat states the
+//!   log's length, its *epoch* (which changes on restart) and its *floor* (the first position still
+//!   stored), so the receiver can *pull* entries that it has missed. Between gossip neighbours in a
+//!   large fleet it also has *rows*: the epochs and lengths of other nodes' logs.
+//! - Membership repair. It has a digest of the sender's *grants*, the signed role assignments.
+//! - Measuring the round trip. A heartbeat with a nonce asks for a pong, which also acknowledges
+//!   its rows.
+//!
+//! To bound the traffic, a node with many peers sends each a heartbeat only every few ticks. The
+//! heartbeat states this interval, the *pace*, so that the receiver can scale its timeouts.
 
 use std::collections::VecDeque;
 
@@ -13,12 +27,14 @@ use crate::limits::{
 use crate::message::{Message, NO_PONG, Row};
 
 impl Fabric {
-    /// The regular work of every second.
+    /// Runs the periodic maintenance of all parts of the fabric, and schedules this tick's
+    /// heartbeats.
     pub(super) fn on_tick(&mut self, step: &mut Step<'_>) {
         self.timers.set(step.now + HEARTBEAT, Timer::Tick);
         self.banned_until.retain(|_, until| step.now < *until);
         self.holders.sweep(SWEEP_PAGES);
         self.retry_log_requests(step);
+        // Retry announcing this node's new log entries, in case reading them failed.
         self.on_durable(step, self.own_log.durable);
         self.ticks = self.ticks.wrapping_add(1);
         let peers: Vec<_> = self
@@ -35,6 +51,7 @@ impl Fabric {
                 if self.is_heartbeat_due(step.now, node) {
                     heartbeats_due.push_back(node);
                 }
+                // Pull the peer's own log from the peer itself.
                 self.pull_if_behind(step, node, node);
                 let round_trip = self.round_trip(node).unwrap_or(INITIAL_RTT);
                 self.holders.set_round_trip(node, round_trip);
@@ -72,7 +89,7 @@ impl Fabric {
         self.send_heartbeat_batch(step);
     }
 
-    /// Sends the next portion of heartbeats.
+    /// Sends the next batch of this tick's heartbeats.
     pub(super) fn send_heartbeat_batch(&mut self, step: &mut Step<'_>) {
         for _ in 0..self.heartbeat_batch_size {
             let Some(node) = self.heartbeats_due.pop_front() else { return };
@@ -82,7 +99,8 @@ impl Fabric {
         }
     }
 
-    /// Ends all asks to peers that have just become dead, instead of waiting for each to time out.
+    /// Fails or reassigns all requests to peers that became dead during the last tick, instead of
+    /// waiting for each to time out.
     fn fail_requests_to_dead_peers(&mut self, step: &mut Step<'_>) {
         let just_died = |peer: &Peer| {
             let silent = step.now - peer.last_received_at;
@@ -104,19 +122,21 @@ impl Fabric {
             .clamp(1, MAX_HEARTBEAT_PERIOD)
     }
 
-    /// Whether a peer gets a heartbeat now. It gets none if it is not its turn, or if log entries
-    /// that were sent to it lately say the same. In a busy fleet, this saves half of all messages.
+    /// Whether to send a peer a heartbeat in this tick.
     fn is_heartbeat_due(&self, now: Time, to: NodeId) -> bool {
         let Some(peer) = self.peers.get(&to) else { return false };
         let differs = peer.grant_exchange.differs(self.fleet.members.digest());
+        // New peers, peers with different grants, and gossip neighbours get one in every tick.
         if peer.pongs == 0 || differs || (self.uses_overlay() && peer.link.is_neighbour()) {
             return true;
         }
-        // Ids are random, so about the same number of peers get a heartbeat each second.
+        // The others are staggered over the ticks by the first byte of their random ids.
         let pace = self.pace();
         if !self.ticks.wrapping_add(u64::from(to.as_bytes()[0])).is_multiple_of(u64::from(pace)) {
             return false;
         }
+        // Recently sent log entries make a heartbeat redundant. In a busy fleet, skipping it saves
+        // half of all messages.
         let knows_log_length =
             peer.last_announced_at.is_some_and(|at| now - at < HEARTBEAT * u32::from(pace));
         !knows_log_length
@@ -149,8 +169,8 @@ impl Fabric {
         }
     }
 
-    /// A heartbeat arrived. Its rows say how long the logs of other nodes are. If they cannot be
-    /// used yet, it gets no pong, and the peer sends them again.
+    /// Stores a peer's pace and sends the pong, if one is requested. The pong is withheld if this
+    /// node cannot act on all rows yet, which makes the peer send them again.
     pub(super) fn acknowledge_heartbeat(
         &mut self,
         step: &mut Step<'_>,
@@ -167,7 +187,8 @@ impl Fabric {
         }
     }
 
-    /// A heartbeat of a member tells how long logs are.
+    /// Pulls the entries that a member's heartbeat shows to be missing from `holders`, the local
+    /// index of all logs. `own` and `floor` describe the sender's log, and `rows` other logs.
     pub(super) fn on_log_lengths(
         &mut self,
         step: &mut Step<'_>,
@@ -186,7 +207,7 @@ impl Fabric {
         self.request_manifest_if_missing(step, from, own.epoch);
     }
 
-    /// A peer answers a heartbeat. This measures the round trip, and confirms the rows in it.
+    /// Takes a round-trip sample, and marks the rows of the matching heartbeat as acknowledged.
     pub(super) fn on_pong(&mut self, step: &mut Step<'_>, from: NodeId, nonce: u64) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         if let Some(ping) = peer.pending_ping.take_if(|ping| ping.nonce == nonce) {

@@ -1,7 +1,13 @@
-//! What happens to the fabric: the inputs of its state machine.
+//! The inputs of the fabric, the node's sans-IO state machine.
 //!
-//! Most are results of an [`Output`](super::Output), and carry its ids back. A `NodeId` names the
-//! peer that sent something, or for which something was done.
+//! An input is a caller's *question* (a request to evaluate something), a network event, or the
+//! result of an [`Output`](super::Output), whose ids it repeats. A `NodeId` is the peer that sent
+//! the data or is being served, and an `AskId` matches a response to a request between peers.
+//!
+//! A node stores answers in its *ledger* on disk, and publishes a *log* of the questions that it
+//! has answers to. Peers receive new log entries as signed *announcements*. They fetch older ones
+//! in compressed *segments*, which a signed *manifest* lists. A *grant* is a signed statement that
+//! assigns or revokes a node's role in the fleet.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -30,11 +36,11 @@ pub struct CallerQuestion {
     pub caller: CallerId,
     /// The question.
     pub id: ContentId,
-    /// What to compute if nobody holds an answer; `None` if nothing is to be computed.
+    /// The request with its inputs resolved; `None` if the caller wants only a recorded answer.
     pub request: Option<Arc<Resolved>>,
-    /// Where the answer may come from.
+    /// Whether the caller accepts a recorded answer, a newly computed one, or both.
     pub answer_from: AnswerFrom,
-    /// Whose answers the caller accepts.
+    /// The nodes whose answers the caller trusts.
     pub accept: Accept,
     /// How long the caller waits.
     pub timeout: Option<Duration>,
@@ -43,7 +49,7 @@ pub struct CallerQuestion {
 }
 
 impl CallerQuestion {
-    /// The question of a request, with the options in it.
+    /// Creates a top-level (not nested) question with the options of the request.
     #[must_use]
     pub fn new(caller: CallerId, id: ContentId, resolved: Arc<Resolved>) -> Self {
         let options = &resolved.request.options;
@@ -54,7 +60,7 @@ impl CallerQuestion {
     }
 }
 
-/// Something that happened.
+/// An event for [`Fabric::handle`](super::Fabric::handle).
 #[derive(Debug)]
 pub enum Input {
     /// A caller asks.
@@ -73,7 +79,7 @@ pub enum Input {
     NotListening(SocketAddr),
     /// A peer sent a message.
     Message(NodeId, Message),
-    /// A peer sent bytes that are not a message.
+    /// A peer sent bytes that do not decode, with the decoder's error.
     MalformedMessage(NodeId, String),
     /// An evaluation ended.
     Computed(FlightId, Result<Evaluated, EvalError>),
@@ -81,41 +87,44 @@ pub enum Input {
     Recorded(FlightId, bool),
     /// An answer from a peer was checked; the error says why it is not valid.
     AnswerChecked(NodeId, AskId, Result<Checked, String>),
-    /// An announcement was checked. The list has those observations in it for which this node has
-    /// another answer than the author.
+    /// An announcement was checked. The list has its non-deterministic questions (such as calls of
+    /// a language model) to which this node has recorded a different answer.
     AnnouncementChecked(NodeId, Arc<Announcement>, SignatureCheck, Vec<ContentId>),
-    /// A manifest's signature was checked; `None` if there was no time for it.
+    /// Whether a manifest's signature is valid; `None` if this node was too busy to check.
     ManifestChecked(NodeId, Arc<Manifest>, Option<bool>),
-    /// A segment was checked: its keys and bytes, or why it is not the one asked for; `None` if
-    /// there was no time for it.
+    /// A segment was checked. A valid one comes with its decoded keys (truncated question ids) and
+    /// its raw bytes. `None` if this node was too busy to check.
     SegmentChecked(NodeId, AskId, Option<Result<(Vec<u64>, Bytes), WrongSegment>>),
-    /// An answer was looked up for a peer. Large payloads are left out.
+    /// The signed record and the payloads of an answer that a peer asked for; `None` on a miss.
+    /// Large payloads are omitted, and fetched in chunks later.
     FoundAnswer(NodeId, AskId, Option<(Evidence, Vec<Bytes>)>),
-    /// A chunk was read for a peer, with its proof.
+    /// A chunk of a payload that a peer asked for, with its Merkle proof; `None` on a miss.
     FoundChunk(NodeId, AskId, Option<(Bytes, ChunkProof)>),
-    /// One of this node's segments was read for a peer.
+    /// A segment of this node's log that a peer asked for; `None` on a miss.
     FoundSegment(NodeId, AskId, Option<Bytes>),
     /// This node has joined the fleet of these members, and left the one that it was in.
     JoinedFleet(Arc<Members>),
     /// A peer's invitation was looked up: the grant that it gets, or why it gets none.
     InvitationRedeemed(NodeId, Result<Grant, NotAdmitted>),
-    /// This node signed a grant, which gives or takes a node's role, because its user wants that.
+    /// This node's user assigned or revoked another node's role.
     GrantIssued(Grant),
-    /// A peer's grants were checked: those that are news; `None` if there was no time for it.
+    /// A peer's grants were checked; the list has those that were unknown here. `None` if this node
+    /// was too busy to check.
     GrantsChecked(NodeId, Option<Result<Vec<Grant>, ForgedGrant>>),
-    /// There was no time to look up what a peer asked for.
+    /// Replaces a `Found…` input if this node was too busy to do the look-up.
     TooBusyToServe(NodeId, AskId),
-    /// A part of this node's log was read and signed.
+    /// New entries of this node's log were read and signed; `None` on failure.
     AnnouncementBuilt(Option<Announcement>),
-    /// A manifest of this node's log was made.
+    /// A manifest of this node's log was built; `None` on failure.
     ManifestBuilt(Option<Manifest>),
     /// The entries of this node's log at these positions are durable. Earlier ones were dropped.
     Durable(Range<u64>),
-    /// This node took these answers back, and that is durable.
+    /// This node has durably retracted (withdrawn) these (question, answer) pairs.
     Retracted(Vec<(ContentId, Digest)>),
     /// This node has devices (GPUs) of these classes.
     DeviceClasses(Vec<Name>),
-    /// A request's program and inputs were loaded; `None` if they are not all here.
+    /// A request's program and inputs were loaded, to offload its evaluation to a peer with a
+    /// suitable GPU; `None` on failure.
     LoadedForPlacement(FlightId, Option<Work>),
     /// An evaluation for a peer ended, and its answer can be served.
     ComputedForPeer(PeerEvalId, Result<(), EvalError>),
@@ -124,9 +133,10 @@ pub enum Input {
 }
 
 impl Input {
-    /// The input for a peer's answer that was checked. `is_usable` tells whether this node may use
-    /// such an answer. If not, the peer is treated as if it had none, and large payloads are not
-    /// fetched.
+    /// Converts the result of verifying a peer's answer to an input.
+    ///
+    /// `is_usable` rejects records that are authentic but must not be used, such as retracted ones.
+    /// These are reported as a miss, so the peer is not banned and no payloads are downloaded.
     pub fn answer_checked(
         from: NodeId,
         ask: AskId,
@@ -143,7 +153,7 @@ impl Input {
 /// The result of verifying an announcement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SignatureCheck {
-    /// It is signed by its author; with the digest of its batch.
+    /// The log's author signed it. Carries the digest of its entries.
     Valid(BatchDigest),
     /// The signature is wrong.
     Forged,

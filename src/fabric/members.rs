@@ -1,17 +1,19 @@
-//! Who is in the fleet: letting in invited nodes, learning what members say about others, and
-//! refusing the rest.
+//! Fleet membership: admits invited nodes, synchronizes roles with peers, and refuses strangers.
 //!
-//! A node with a role is a member, or a reader, which only asks. A grant is what a member says
-//! about the role of another node. Heartbeats have a digest of all grants that the sender knows. A
-//! node that gets another digest than its own asks the sender for its grants. So a new grant takes
-//! about a second from one node to the next.
+//! A node's role is *member* (its answers are trusted) or *reader* (it may only ask). A *grant* is
+//! a member's signed statement that assigns or revokes a role, and [`Members`] derives the roles
+//! from all known grants. Grants spread in three ways:
 //!
-//! A peer whose role is unknown is asked for its grants, too, since another member may have let it
-//! in. If these give it no role, the peer is refused. An invited node sends its token to the node
-//! that invited it, and gets all grants.
+//! - Heartbeats carry a digest of the sender's grants. A node that sees a different digest requests
+//!   the grants (`Want`), so a new grant travels about one hop per second.
+//! - A connecting peer without a known role is asked for its grants, since another member may have
+//!   admitted it. It is refused if they give it no role.
+//! - An invited node sends its token to the inviter (`Join`), and receives all grants.
 //!
-//! Invariants: only members are asked for answers, believed, and named to others. Grants are merged
-//! only if their signatures are valid, and only if this node asked for them.
+//! Grants for readers are not replicated: each reader presents its own when it connects.
+//!
+//! Invariant: a peer's grants are merged only if they were requested and their signatures are
+//! valid.
 
 use std::sync::Arc;
 
@@ -22,11 +24,12 @@ use crate::limits::HEARTBEAT;
 use crate::membership::{ForgedGrant, Grant, Members, NotAdmitted, Role};
 use crate::message::{Membership, Message};
 
-/// The members.
+/// This node's view of the fleet.
 #[derive(Debug)]
 pub(super) struct Fleet {
     pub(super) members: Arc<Members>,
-    /// When a member was last asked for its grants.
+    /// When a differing digest last triggered a request, to any member. Limits these to one a
+    /// second.
     last_requested_at: Time,
 }
 
@@ -43,7 +46,7 @@ impl Fabric {
         &self.fleet.members
     }
 
-    /// This node has joined a fleet, and left the one that it was in.
+    /// Switches to another fleet. Forgets which answers the former members have (their logs).
     pub(super) fn on_joined_fleet(&mut self, step: &mut Step<'_>, members: Arc<Members>) {
         let before = std::mem::replace(&mut self.fleet.members, Arc::clone(&members));
         for (node, _) in before.standings().filter(|(node, _)| !members.is_member(*node)) {
@@ -52,10 +55,10 @@ impl Fabric {
         step.out.push(Output::MembersChanged(members));
     }
 
-    /// Asks a peer for its grants, unless it was asked a moment ago.
+    /// Requests a peer's grants, at most twice per heartbeat interval.
     fn ask_for_grants(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let Some(state) = self.peers.get_mut(&peer) else { return };
-        // Verifying the answer takes time, so a peer must not make this node ask without a limit.
+        // Rate-limited because verifying the response is expensive.
         if state.grant_exchange.last_requested_at.is_none_or(|at| step.now - at >= HEARTBEAT / 2) {
             (state.grant_exchange.awaits_grants, state.grant_exchange.last_requested_at) =
                 (true, Some(step.now));
@@ -63,8 +66,9 @@ impl Fabric {
         }
     }
 
-    /// The role of a peer that says hello. A peer without one is asked for its grants. If it has
-    /// sent them already, it is refused.
+    /// Returns the role of a peer that has sent its handshake (`Hello`). A peer without a role is
+    /// asked for its grants. It repeats the hello every second, and is refused if it still has no
+    /// role after its grants were merged.
     pub(super) fn admit(&mut self, step: &mut Step<'_>, peer: NodeId) -> Option<Role> {
         let role = self.fleet.members.role(peer);
         if role.is_none() {
@@ -77,7 +81,8 @@ impl Fabric {
         role
     }
 
-    /// A member's heartbeat has this digest of its grants.
+    /// Handles the digest in a member's heartbeat, and requests grants if it differs from the local
+    /// one.
     pub(super) fn on_grants_digest(&mut self, step: &mut Step<'_>, from: NodeId, digest: u64) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         peer.grant_exchange.digest = Some(digest);
@@ -85,8 +90,8 @@ impl Fabric {
         if digest == own || step.now - self.fleet.last_requested_at < HEARTBEAT {
             return;
         }
-        // The member that was asked longest ago comes first, so that none keeps this node from
-        // asking the others.
+        // Of all members that differ, pick the one asked longest ago, so that none starves the
+        // rest.
         let differs = |peer: &Peer| peer.is_member() && peer.grant_exchange.differs(own);
         let others = self.peers.iter().filter(|(_, peer)| differs(peer));
         let next =
@@ -104,7 +109,7 @@ impl Fabric {
             return;
         };
         match message {
-            // A peer that asks too often gets no answer.
+            // Rate limit.
             Membership::Join(_) | Membership::Want
                 if last_responded_at.is_some_and(|at| step.now - at < HEARTBEAT / 2) => {}
             Membership::Join(token) => {
@@ -117,7 +122,7 @@ impl Fabric {
             }
             Membership::Grants(mut grants) if *awaits_grants => {
                 *awaits_grants = false;
-                // The roles of other readers are not needed: each shows its own.
+                // Skip grants for third-party readers, which are not replicated.
                 let relevant_readers = [from, self.config.me];
                 grants.retain(|grant| {
                     grant.role != Some(Role::Reader) || relevant_readers.contains(&grant.node)
@@ -125,6 +130,7 @@ impl Fabric {
                 step.out.push(Output::CheckGrants(from, grants, members));
             }
             Membership::Grants(_) => self.counters.ignored_messages += 1,
+            // A refusal is reported only if it comes from a member.
             Membership::Refused(why) if members.is_member(from) => {
                 step.out.push(Output::AdmissionRefused(from, why));
             }
@@ -132,13 +138,14 @@ impl Fabric {
         }
     }
 
-    /// Sends a peer the grants that everybody gets, and one more if it needs that.
+    /// Sends a peer the replicated grants, plus `extra`.
     fn send_grants(&self, step: &mut Step<'_>, to: NodeId, extra: Option<Grant>) {
         let grants = self.fleet.members.grants(self.config.me).copied().chain(extra).collect();
         step.out.push(Output::Send(to, Message::Membership(Membership::Grants(grants))));
     }
 
-    /// The grants of a peer were verified. `None` if there was no time for it.
+    /// Merges a peer's verified grants, or bans it for a forgery. `checked` is `None` if this node
+    /// was too busy to verify them.
     pub(super) fn on_grants_checked(
         &mut self,
         step: &mut Step<'_>,
@@ -167,7 +174,7 @@ impl Fabric {
         match redeemed {
             Ok(grant) => {
                 self.merge_grants(step, vec![grant]);
-                // The grant of a reader is not among those that everybody gets.
+                // A reader's grant is not replicated, so add it explicitly.
                 let extra = (grant.role == Some(Role::Reader)).then_some(grant);
                 self.send_grants(step, peer, extra);
             }
@@ -209,7 +216,7 @@ impl Fabric {
         }
     }
 
-    /// Forgets the role of a reader that is gone. The reader shows it again when it comes back.
+    /// Forgets the grant of a disconnected reader, which presents it again when it reconnects.
     pub(super) fn forget_reader(&mut self, peer: NodeId) {
         if self.fleet.members.role(peer) == Some(Role::Reader) {
             Arc::make_mut(&mut self.fleet.members).forget_reader(peer);

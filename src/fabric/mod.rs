@@ -1,32 +1,35 @@
-//! The fabric decides: whom to ask for an answer, when to compute it, what to tell other nodes.
+//! The fabric makes a node's distributed decisions: which peer to ask for an answer, when to
+//! compute the answer locally, and what to send to other nodes.
 //!
-//! It is a state machine without I/O, clock or randomness. [`Fabric::handle`] takes one [`Input`]
-//! and the time, and appends [`Output`]s; [`perform`] hands these to the driver, which is the node
-//! or the simulator. Results come back as inputs. The same inputs give the same outputs, so what is
-//! simulated is what runs.
+//! It is a sans-IO state machine, without sockets, clock or randomness. Its *driver*, either the
+//! real node or the simulator, passes each [`Input`] and the current time to [`Fabric::handle`],
+//! and carries out the resulting [`Output`]s with [`perform`]. Results come back as further inputs.
+//! The same inputs always produce the same outputs.
 //!
-//! A question gets here when the cassette, which looks up recorded answers, has none. Callers of
-//! the same question share a flight. A holder is a peer that has recorded the answer. The best
-//! known holder is asked, then a second one. If no holder is known, or none answers within about
-//! one round trip, the answer is also computed on this node (the local fallback). Then it is
-//! recorded, delivered, and announced to peers.
+//! This file has the state, and dispatches inputs, timers and messages to the submodules.
 //!
-//! | file | about |
-//! |---|---|
-//! | `input`, `effects` | what comes in, what goes out |
-//! | `flight`, `waiter` | a question in flight, and its callers |
-//! | `ask`, `transfer`, `pieces` | getting an answer from holders; large ones in chunks |
-//! | `lease` | which node computes what many want at the same time |
-//! | `followers` | peers that wait for what this node computes |
-//! | `patience` | how long to wait for others |
-//! | `observations` | settling on one of several answers |
-//! | `placement` | evaluations that one node does for another |
-//! | `peers`, `score`, `discovery` | connections, how good peers are, where they listen |
-//! | `members` | who is in the fleet |
-//! | `retract` | answers that were taken back |
-//! | `serve` | answering peers |
-//! | `logs`, `learn`, `holders`, `segment` | who holds what: own log, other logs, index |
-//! | `overlay`, `relay` | how news spreads in a large fleet |
+//! # Answering questions
+//!
+//! A *question* is a request to evaluate a program, identified by its [`ContentId`]. It reaches the
+//! fabric when the node has no recorded answer. Concurrent callers of the same question share one
+//! *flight*, as in single-flight caching. The flight asks *holders*, the peers that have recorded
+//! the answer. If none responds within about a round trip, it computes the answer locally, normally
+//! under a *lease* that keeps other nodes from computing it too. See `flight`; `serve` is the
+//! holder's side, and `score` ranks holders. An *ask* is a request to one peer, matched to its
+//! response by an [`AskId`].
+//!
+//! # Knowing who holds what
+//!
+//! Each node publishes a signed, append-only *log* of the questions that it has answers to
+//! (`own_log`, [`segment`]), and starts a new *epoch* of it on every restart. It replicates the
+//! logs of the others (`log_sync`) into an index (`holders`). New entries are *announced* to every
+//! peer, or gossiped in a large fleet (`overlay`). `retract` spreads the withdrawal of an answer.
+//!
+//! # Peers
+//!
+//! A peer is a *member* of the fleet, whose answers are trusted, or a *reader*, which may only ask.
+//! Roles are assigned by signed *grants* (`members`). `connections`, `heartbeat` and `discovery`
+//! handle the handshake, failure detection and addresses.
 
 mod connections;
 mod discovery;
@@ -87,7 +90,7 @@ use crate::membership::Members;
 use crate::message::{Addresses, AskId, EpochStart, Message, Row};
 use crate::request::Accept;
 
-/// What the fabric has to know at its start.
+/// The settings and initial state of a [`Fabric`].
 #[derive(Debug, Clone)]
 pub struct Config {
     /// This node.
@@ -98,15 +101,15 @@ pub struct Config {
     pub lineage: Vec<EpochStart>,
     /// The positions of the durable entries in this node's log. Earlier ones were dropped.
     pub log: Range<u64>,
-    /// The addresses of peers that the user configured. These are asked for the addresses of
-    /// others. If the user gave a host name, [`Input::BootstrapResolved`] adds its address later.
+    /// The peer addresses that the user configured. These peers are asked for the addresses of
+    /// others. Host names are added once resolved, by [`Input::BootstrapResolved`].
     pub bootstrap: Vec<SocketAddr>,
     /// How long to wait for a holder before the answer is also computed here; `None` for about one
     /// round trip.
     pub fallback_delay: Option<Duration>,
     /// Memory for the holder index, in bytes.
     pub index_bytes: u64,
-    /// With more peers than this, news is sent over an overlay instead of to every peer.
+    /// With more peers than this, announcements are gossiped instead of sent to every peer.
     pub mesh_peers: usize,
     /// With more peers than this, some are disconnected.
     pub max_peers: usize,
@@ -134,31 +137,32 @@ impl Config {
 /// What is due when a timer fires.
 #[derive(Debug, Clone, Copy)]
 enum Timer {
-    /// The regular work of every second. It begins to send heartbeats.
+    /// The periodic maintenance, once per [`HEARTBEAT`] interval.
     Tick,
-    /// The next portion of these heartbeats, if there are many peers.
+    /// Send the next batch of `Fabric::heartbeats_due`.
     HeartbeatBatch,
-    /// New entries of this node's log are announced.
+    /// Announce the new entries of this node's log.
     Announce,
-    /// A caller stops waiting.
+    /// A caller's timeout has expired.
     Deadline(CallerId),
-    /// Computing does not wait for holders any longer.
+    /// Holders have not responded in time: also compute the answer locally.
     LocalFallback(FlightId),
-    /// A holder takes long, so another one is asked, too.
+    /// A holder is slow: send a hedged request to the next one.
     Hedge(FlightId),
-    /// The owner of a question has not said who computes it; see `lease`.
+    /// A request for a lease has timed out.
     Claim(FlightId),
+    /// A request for an answer has timed out.
     AskTimeout(AskId),
-    /// The holders that send a large reply are checked.
+    /// Check the download of a large reply for stalled holders.
     Transfer(FlightId),
-    /// A neighbour told of new entries in this node's log, and they have not arrived; see
-    /// `overlay`.
+    /// A peer reported new entries in the given node's log, but gossip has not delivered them:
+    /// request them (a graft, in Plumtree's terms).
     Graft(NodeId),
-    /// Answers that were not durable yet are looked up again; see `followers`.
+    /// Retry look-ups for peers whose answers had not been synced to disk yet.
     RetryLookups,
 }
 
-/// The state machine; see the module's front page.
+/// The state machine; see the [module documentation](self).
 #[derive(Debug)]
 pub struct Fabric {
     config: Config,
@@ -167,7 +171,7 @@ pub struct Fabric {
     fleet: Fleet,
     /// How often [`Timer::Tick`] has fired.
     ticks: u64,
-    /// Peers that still get a heartbeat this second, and how many of them at a time.
+    /// Peers that have yet to be sent a heartbeat in the current tick.
     heartbeats_due: VecDeque<NodeId>,
     heartbeat_batch_size: usize,
     /// Peers that sent something invalid, and until when their connections are refused.
@@ -180,25 +184,30 @@ pub struct Fabric {
     relay_cache: RelayCache,
     scores: PeerScores,
     discovery: PeerDiscovery,
+    /// GPU evaluations that are offloaded between nodes.
     placements: Placements,
+    /// The leases that this node has granted, for the questions that it coordinates.
     granted_leases: BTreeMap<ContentId, GrantedLease>,
+    /// The estimated run time of each program, keyed by a hash of the program.
     run_times: BTreeMap<u64, Duration>,
+    /// Peers that wait for an answer that this node is computing.
     followers: Followers,
     announce_permits: AnnouncePermits,
     retractions: Retractions,
+    /// Reconciles non-deterministic answers on which members disagree.
     observations: Observations,
     flights: BTreeMap<FlightId, Box<Flight>>,
-    /// By question, and by whose answers the callers accept. Invariant: has exactly the flights
-    /// that callers may join.
+    /// The flights that further callers may join, by question and by the producers whose answers
+    /// the callers accept.
     joinable_flights: BTreeMap<(ContentId, Accept), FlightId>,
     /// Invariant: has exactly the waiters of all flights.
     flight_of_caller: BTreeMap<CallerId, FlightId>,
-    /// Invariant: has exactly the open asks of all flights: for answers, chunks, assembled replies,
-    /// placed evaluations and leases.
+    /// Invariant: has exactly the open asks of all flights.
     flight_of_ask: BTreeMap<AskId, FlightId>,
+    /// Local evaluations whose id differs from that of their flight; see [`RunId`].
     flight_of_run: BTreeMap<RunId, FlightId>,
     timers: Timers<Timer>,
-    /// When the driver was last asked to wake the fabric.
+    /// The time in the last [`Output::WakeAt`], until the driver delivers that wake-up.
     requested_wake: Option<Time>,
     next_id: u64,
     counters: Counters,
@@ -251,13 +260,13 @@ impl Fabric {
         }
     }
 
-    /// Takes one input. `now` must not go back. Outputs are appended in the order in which they
-    /// have to be performed.
+    /// Handles one input and fires the timers that are due. `now` must never decrease. Outputs are
+    /// appended in the order in which they must be performed.
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         let step = &mut Step { now, out };
         self.on_input(step, input);
         self.fire_due(step);
-        // Ask for the next wake-up, unless the driver knows that time already.
+        // Request the next wake-up, unless a request for that time is still pending.
         let next = self.timers.next_at();
         if next != self.requested_wake || step.now >= self.requested_wake.unwrap_or_default() {
             self.requested_wake = next;
@@ -406,19 +415,20 @@ impl Fabric {
     /// Filters the addresses that a peer sent, and passes them on to peer discovery.
     fn on_addresses(&mut self, step: &mut Step<'_>, from: NodeId, mut addresses: Addresses) {
         if !self.is_connected_member(from) {
-            // The peer is a reader, which nobody asks. So its addresses are not needed.
+            // Readers are not trusted and never dialed, so ignore the addresses they send.
             addresses = Addresses { wants_peers: addresses.wants_peers, ..Addresses::default() };
         }
         if !self.wants_peers() {
-            // Only needed addresses are kept. One of this node's own id shows that another
-            // machine uses the same key.
+            // With enough peers, dial only nodes that are being searched for. Addresses listed
+            // under this node's own id are dialed too, to detect a second machine that uses the
+            // same key.
             let me = self.config.me;
             addresses.others.retain(|(it, _)| *it == me || self.discovery.is_searching_for(*it));
         }
         self.discovery.on_addresses(from, addresses, step.now, step.out);
     }
 
-    /// A number that was not used before, for an ask, a flight or something else that needs an id.
+    /// Returns a number that has not been used as an id before.
     fn fresh_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
@@ -445,7 +455,7 @@ impl Fabric {
         debug_assert!(self.log_sync.is_consistent(), "asks for segments and their fetches differ");
         debug_assert!(
             self.flights.values().all(|flight| flight.is_consistent()),
-            "a leaf is in two places, or in none"
+            "the chunk requests of a transfer are inconsistent"
         );
         debug_assert_eq!(
             self.flight_of_ask.len(),
@@ -453,8 +463,8 @@ impl Fabric {
         );
     }
 
-    /// A new id for a waiter that is no caller of the driver. These ids count down from the highest
-    /// number, because the driver's count up from zero.
+    /// Returns an id for a waiter that the fabric creates itself. These count down from `u64::MAX`,
+    /// so they cannot collide with the driver's ids, which count up from zero.
     pub(super) fn fresh_internal_caller_id(&mut self) -> CallerId {
         CallerId(u64::MAX - self.fresh_id())
     }

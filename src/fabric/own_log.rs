@@ -1,12 +1,19 @@
-//! This node's own log: announces entries once they are durable, and answers pulls.
+//! Publishes this node's log, from which peers learn which answers it has.
 //!
-//! The log says which questions this node has answers to; each such entry is a fact. A new epoch of
-//! the log begins whenever the node starts.
+//! The log has one position for each entry of the node's ledger on disk. An entry that says "this
+//! node has the answer to question X" is a *fact*; other entries are skipped. Each start of the
+//! node begins a new *epoch*, and the *lineage* lists the epochs.
 //!
-//! A pull is a peer's request for the log from a position on. If the position is recent, the peer
-//! gets announcements. If not, it gets a manifest, which lists the log's segments by digest, and
-//! fetches those. Invariant 1: only durable entries are announced. Invariant 2: the announcements
-//! of an epoch form one hash chain, and each is signed once.
+//! New entries are broadcast in signed batches, the *announcements*. A peer that has missed some
+//! sends a *pull* with the first position that it lacks. If that is recent, it gets the
+//! announcements again. Otherwise it gets a signed *manifest*, which lists the log's *segments*
+//! (compressed ranges of [`SEGMENT`] positions) by digest, and fetches those.
+//!
+//! Reading and signing are requested from the driver (the node or the simulator) with an
+//! [`Output`].
+//!
+//! Invariants: only durable entries are announced. The announcements of an epoch form one hash
+//! chain, and each is signed once.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -34,8 +41,9 @@ pub(super) struct OwnLog {
     pub(super) has_facts: bool,
     /// The value of the hash chain at `announced`.
     chain: Hash,
-    /// Whether an announcement is scheduled or being made, and when the last one was due.
+    /// Whether an announcement is scheduled or being built.
     is_announcing: bool,
+    /// The time for which the latest announcement was scheduled.
     last_due: Option<Time>,
     /// The latest announcements, without gaps up to `announced`.
     recent: VecDeque<Arc<Announcement>>,
@@ -43,8 +51,9 @@ pub(super) struct OwnLog {
     manifest: Option<Arc<Manifest>>,
     /// The number of facts and the digest of each full segment, for the next manifest.
     full_segments: Vec<(u32, Digest)>,
-    /// Whether a manifest is being made, and which peers wait for it.
+    /// Whether an [`Output::BuildManifest`] is outstanding.
     is_building_manifest: bool,
+    /// The peers to send that manifest to.
     awaiting_manifest: BTreeSet<NodeId>,
 }
 
@@ -72,7 +81,8 @@ impl OwnLog {
 }
 
 impl Fabric {
-    /// All entries before the position `length` are durable. New ones are announced soon.
+    /// Notes that the log is durable up to `length`, and schedules an announcement of any new
+    /// entries.
     pub(super) fn on_durable(&mut self, step: &mut Step<'_>, length: u64) {
         self.own_log.durable = self.own_log.durable.max(length);
         let unannounced = self.own_log.durable - self.own_log.announced;
@@ -139,7 +149,7 @@ impl Fabric {
         self.own_log.full_segments.clear();
     }
 
-    /// Answers a peer that wants this log from the position `from` on.
+    /// Responds to a pull of this node's log, starting at position `from`.
     pub(super) fn serve_own_log(&mut self, step: &mut Step<'_>, to: NodeId, from: u64) {
         let log = &mut self.own_log;
         if let Some(at) =
@@ -156,8 +166,8 @@ impl Fabric {
         self.send_manifest(step, to);
     }
 
-    /// Sends a manifest that ends where one of the kept announcements begins. Has a new one made if
-    /// necessary.
+    /// Sends a peer a manifest. The cached one is used if the announcements in `recent` cover
+    /// everything after its end; otherwise a new one is built first.
     pub(super) fn send_manifest(&mut self, step: &mut Step<'_>, to: NodeId) {
         let log = &mut self.own_log;
         let can_continue_from = |end: u64| {
@@ -171,7 +181,7 @@ impl Fabric {
         log.awaiting_manifest.insert(to);
         if !log.is_building_manifest {
             log.is_building_manifest = true;
-            // The driver adds the missing segments and the signature, and calls `on_manifest_built`.
+            // The driver adds the missing segments and the signature; see `on_manifest_built`.
             let manifest = Manifest {
                 node: self.config.me,
                 lineage: self.config.lineage.clone(),
@@ -200,7 +210,7 @@ impl Fabric {
         log.manifest = Some(manifest);
     }
 
-    /// A peer asks for a segment, of this log or of another one.
+    /// Serves segment `number` of `node`'s log, up to position `end`. `ask` is the request's id.
     pub(super) fn on_get_segment(
         &mut self,
         step: &mut Step<'_>,
@@ -212,11 +222,12 @@ impl Fabric {
         let is_own = node == self.config.me
             && number < end.div_ceil(SEGMENT)
             && end <= self.own_log.announced;
-        // The question is 0, since a segment is not about one.
+        // Count the read towards the peer's limit of concurrent requests. The last argument, a
+        // question's fingerprint, is unused for segments.
         if is_own && self.begin_serving(from, ask, 0) {
             return step.out.push(Output::ReadSegment(from, ask, number, end, digest));
         }
-        // In a large fleet, this node keeps segments of other logs for its neighbours.
+        // In a large fleet, nodes also cache and relay the segments of other logs.
         let message = match self.relay_cache.segment(&digest) {
             Some(bytes) => Message::Segment { ask, bytes },
             None => Message::NotHeld { ask },
@@ -224,6 +235,7 @@ impl Fabric {
         step.out.push(Output::Send(from, message));
     }
 
+    /// Sends the result of [`Output::ReadSegment`] to the peer.
     pub(super) fn on_found_segment(
         &mut self,
         step: &mut Step<'_>,

@@ -1,4 +1,12 @@
-//! peer
+//! The state that the fabric keeps for one connected peer. It is discarded on disconnection.
+//!
+//! A connection begins with a `Hello` from each side (see `connections`). The peer then has a role:
+//! a *member* of the fleet, whose answers are trusted, or a *reader*, which may only ask.
+//!
+//! Every node publishes a *log* of the answers that it has, and sends new entries as
+//! *announcements*. Periodic heartbeats carry the log's length and detect failures (see
+//! `heartbeat`). In a large fleet they also carry *rows*, the lengths of other nodes' logs. A local
+//! counter, the *rows version*, increases whenever one of these lengths changes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,7 +22,7 @@ use crate::limits::{
 use crate::membership::Role;
 use crate::message::AskId;
 
-/// Whether a node can be asked, as far as this one knows.
+/// What the failure detector says about a node, from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Liveness {
     /// It sent something lately.
@@ -27,14 +35,14 @@ pub enum Liveness {
     Away,
 }
 
-/// A connected peer. In the comments, "it" is the peer.
+/// A connected peer.
 #[derive(Debug)]
 pub(super) struct Peer {
     /// Its end of the connection.
     pub(super) address: SocketAddr,
     /// Its role in the fleet, once it said hello.
     pub(super) role: Option<Role>,
-    /// Whether it has accepted this node's hello: it sent something that only follows a hello.
+    /// Whether the peer has accepted this node's hello, as implied by any later kind of message.
     pub(super) hello_acked: bool,
     pub(super) grant_exchange: GrantExchange,
     /// When the connection opened.
@@ -43,16 +51,15 @@ pub(super) struct Peer {
     pub(super) last_received_at: Time,
     /// The seconds between two of its heartbeats.
     pub(super) pace: u8,
-    /// Its asks that are being looked up here, with the question of each.
+    /// The peer's requests that this node is working on, with the fingerprint of the requested id.
     pub(super) serving: BTreeMap<AskId, u64>,
-    /// How many of its announcements are being verified.
+    /// How many of its signed log messages are being verified or wait to be merged.
     pub(super) pending_checks: usize,
-    /// The last heartbeat that wants a pong: its nonce, when it was sent, and the version of the
-    /// rows in it.
+    /// The latest ping, until its pong arrives.
     pub(super) pending_ping: Option<Ping>,
     /// When the newest entries of this node's log were last sent to it.
     pub(super) last_announced_at: Option<Time>,
-    /// The start of this node's log that it was last told.
+    /// The first retained position of this node's log, as of the last heartbeat to the peer.
     pub(super) sent_floor: Option<u64>,
     /// Pongs over this connection.
     pub(super) pongs: u32,
@@ -60,10 +67,12 @@ pub(super) struct Peer {
     pub(super) last_pong_at: Time,
     /// The measured round trip. The first guess is that of the last connection.
     pub(super) round_trip: Option<RoundTrip>,
-    /// When it last answered an ask, and when the latest of the asks that it answered was sent.
+    /// When the peer last responded to a request of this node.
     pub(super) last_response_at: Time,
+    /// The send time of the newest look-up that the peer has served, which shows how far it has got
+    /// through its queue.
     pub(super) newest_served_sent_at: Time,
-    /// Whether news of other nodes is exchanged with it; see `overlay`.
+    /// The peer's place in the gossip overlay.
     pub(super) link: Link,
 }
 
@@ -72,6 +81,7 @@ pub(super) struct Peer {
 pub(super) struct Ping {
     pub(super) nonce: u64,
     pub(super) sent_at: Time,
+    /// The pong acknowledges all rows up to this version.
     pub(super) rows_version: u64,
 }
 
@@ -113,7 +123,7 @@ impl Peer {
         self.round_trip.map(|known| known.smoothed)
     }
 
-    /// The shortest round trip: how far away it is, however much it has to do.
+    /// The shortest round trip measured, which excludes most queueing delay.
     pub(super) fn min_round_trip(&self) -> Option<Duration> {
         self.round_trip.map(|known| known.shortest)
     }
@@ -142,7 +152,8 @@ impl Peer {
     }
 }
 
-/// The link to a peer, as this node sees it.
+/// The state of a connection in the gossip overlay of a large fleet (see `overlay`). Two nodes are
+/// neighbours if either has chosen the other.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Link {
     /// This node chose the peer as a neighbour.
@@ -151,13 +162,13 @@ pub(super) struct Link {
     pub(super) chosen_by_peer: bool,
     /// The link carries only rows, no announcements.
     pub(super) lazy: bool,
-    /// The peer has confirmed this node's rows up to this version. [`super::relay::Relay`] counts
-    /// the changes of all rows; the version is the number of the last one.
+    /// The peer has acknowledged this node's rows up to this version.
     pub(super) acked_version: u64,
-    /// The peer's bit in [`super::relay::Relay`], which has a bit mask for each log: the neighbours
-    /// that know its newest entries. Invariant: 0 while the link is off.
+    /// A mask with the one bit that stands for this neighbour in the overlay's bit sets. 0 if the
+    /// peer is not a neighbour, or no bit was free.
     pub(super) bit: u64,
-    /// The peer's current epoch, once neighbours can learn about it from this node.
+    /// The epoch (period between restarts) of the peer's log for which this node has cached a
+    /// manifest, the summary that other nodes need in order to start replicating the log.
     pub(super) cached_epoch: Option<EpochId>,
 }
 
@@ -167,10 +178,10 @@ impl Link {
     }
 }
 
-/// The grants that this node and a peer have told each other.
+/// The state of synchronizing grants, the signed role assignments, with a peer (see `members`).
 #[derive(Debug, Default)]
 pub(super) struct GrantExchange {
-    /// The digest in the peer's last heartbeat.
+    /// The digest of the peer's grants, from its last heartbeat.
     pub(super) digest: Option<u64>,
     /// Whether this node waits for the peer's grants.
     pub(super) awaits_grants: bool,
@@ -178,12 +189,12 @@ pub(super) struct GrantExchange {
     pub(super) last_requested_at: Option<Time>,
     /// Whether the peer has sent valid grants.
     pub(super) has_sent_grants: bool,
-    /// When this node last answered the peer, with its own grants or about an invitation.
+    /// When this node last served the peer's request for grants or to join, for rate limiting.
     pub(super) last_responded_at: Option<Time>,
 }
 
 impl GrantExchange {
-    /// Whether the peer has other grants than those with this digest.
+    /// Whether the peer is known to have a different set of grants than the one with `digest`.
     pub(super) fn differs(&self, digest: u64) -> bool {
         self.digest.is_some_and(|theirs| theirs != digest)
     }

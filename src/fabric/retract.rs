@@ -1,7 +1,9 @@
-//! Answers that were taken back. This node tells its peers of those that it took back itself, and
-//! they obey if it had given the answer.
+//! Tells peers about retractions.
 //!
-//! Peers that were away hear of the last ones when they are there again.
+//! A user can retract (withdraw) a recorded answer, for example because it is out of date. This
+//! node then notifies the connected members of the fleet, which retract the copies that they got
+//! from it. The latest retractions are sent again to each member that connects, in case it missed
+//! them.
 
 use std::collections::VecDeque;
 
@@ -10,12 +12,12 @@ use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::MAX_RETRACTED;
 use crate::message::Message;
 
-/// The last answers that this node took back, at most [`MAX_RETRACTED`].
+/// The last [`MAX_RETRACTED`] retractions, oldest first: question id and answer digest.
 #[derive(Debug, Default)]
 pub(super) struct Retractions(VecDeque<(ContentId, Digest)>);
 
 impl Fabric {
-    /// This node took answers back.
+    /// Broadcasts and remembers retractions that this node has made.
     pub(super) fn on_retracted(&mut self, step: &mut Step<'_>, answers: Vec<(ContentId, Digest)>) {
         let peers: Vec<_> = self.live_peers().collect();
         for chunk in answers.chunks(MAX_RETRACTED) {
@@ -27,7 +29,7 @@ impl Fabric {
         recent.drain(..recent.len().saturating_sub(MAX_RETRACTED));
     }
 
-    /// A peer is connected. It may have been away.
+    /// Sends the remembered retractions to a member that has just connected.
     pub(super) fn send_recent_retractions(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let Retractions(recent) = &self.retractions;
         if !recent.is_empty() {

@@ -1,8 +1,9 @@
-//! Peer scores: how fast a peer answers, and what share of the asks to it end with a valid answer.
+//! Peer scores: how fast a peer responds, and its hit ratio, the share of requests to it that
+//! return a valid answer.
 //!
-//! Of several peers that have an answer, the one with the best score is asked first. A peer whose
-//! score is too low is on probation. Invariant: such a peer is asked only once in [`PROBATION`].
-//! Scores are kept after a disconnect, so reconnecting does not clear them.
+//! Of several peers that have announced an answer, the one with the shortest expected wait is asked
+//! first. A peer with a very low hit ratio is on probation: after each miss it is skipped for
+//! [`PROBATION`]. Scores outlive connections, so reconnecting does not clear them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,7 @@ const PROBATION_RATIO: u32 = ONE / 8;
 /// The score of one peer.
 #[derive(Debug, Clone, Copy)]
 struct PeerScore {
-    /// Moving average: the share of asks that ended with a valid answer.
+    /// An exponential moving average in which each request has a weight of 1/8.
     hit_ratio: u32,
     /// Smoothed time to an answer and its mean deviation.
     latency: Option<(Duration, Duration)>,
@@ -40,8 +41,7 @@ impl Default for PeerScore {
 pub(super) struct RoundTrip {
     /// A moving average.
     pub(super) smoothed: Duration,
-    /// The shortest one: how far away the peer is. Longer ones include the time that messages
-    /// waited.
+    /// The minimum, which approximates the round trip without queueing delay.
     pub(super) shortest: Duration,
     /// How many measurements are in it.
     pub(super) samples: u32,
@@ -78,7 +78,8 @@ impl RoundTrip {
 }
 
 impl PeerScores {
-    /// The score of a peer, or a new one. If there are too many, the one with the lowest id goes.
+    /// Returns a peer's score, creating it if needed. A full map evicts an arbitrary entry (the
+    /// lowest id).
     fn entry(&mut self, peer: NodeId) -> &mut PeerScore {
         if self.by_peer.len() >= MAX_SCORES && !self.by_peer.contains_key(&peer) {
             self.by_peer.pop_first();
@@ -86,7 +87,7 @@ impl PeerScores {
         self.by_peer.entry(peer).or_default()
     }
 
-    /// The peer answered after this time; the answer is not checked yet.
+    /// Records the response time for an answer, whether or not it proves valid.
     pub(super) fn note_latency(&mut self, peer: NodeId, sample: Duration) {
         let score = self.entry(peer);
         score.latency = Some(smooth(score.latency, sample));
@@ -114,7 +115,7 @@ impl PeerScores {
         score.retry_at = now + PROBATION;
     }
 
-    /// Whether the peer is off probation, or its next chance has come.
+    /// Whether the peer is not on probation, or is due for a retry.
     pub(super) fn may_be_asked(&self, peer: NodeId, now: Time) -> bool {
         self.by_peer
             .get(&peer)
@@ -144,7 +145,7 @@ impl PeerScores {
     /// How long an answer is expected to take, failed asks included: latency over hit ratio.
     /// `round_trip` stands in for the latency of a peer that never answered.
     pub(super) fn expected_wait(&self, peer: NodeId, round_trip: Duration) -> Duration {
-        // The ratio may be 0, so it has a lower bound here.
+        // The lower bound avoids a division by zero.
         let ratio = self.by_peer.get(&peer).map_or(ONE, |score| score.hit_ratio.max(ONE / 64));
         self.latency(peer).map_or(round_trip, |(smoothed, _)| smoothed) * ONE / ratio
     }

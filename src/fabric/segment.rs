@@ -1,12 +1,17 @@
-//! Segments of a log: the questions in a range of log positions as one Golomb-coded set, named by
-//! the digest of its bytes. The log of a node says which questions it has answers to. Nodes that
-//! join late fetch its segments instead of each entry.
+//! The encoding of log segments.
 //!
-//! A question is stored as a shortened fingerprint, its key. The sorted keys are stored as
-//! differences in Rice codes: a quotient in unary and `shift` low bits. A set has exactly one
-//! encoding: the shift follows from the count, keys are strictly increasing, and padding is zero.
-//! Decoding refuses everything else, and allocates no more than the input justifies. Layout: the
-//! byte `1`, the count as four little-endian bytes, then the codes, low bits first.
+//! Each node publishes a log of the questions (content-addressed requests) that it has answers to.
+//! Such an entry is a *fact*. A *segment* is the set of questions in a range of [`SEGMENT`] log
+//! positions, and a signed *manifest* lists the digest and fact count of every segment. A node that
+//! is far behind fetches segments instead of single entries.
+//!
+//! A segment is a Golomb-coded set of *keys*, which are question ids truncated to [`KEY_BITS`]. The
+//! gaps between the sorted keys are Rice-coded: a quotient in unary, then `shift` low bits. Layout:
+//! the version byte `1`, the count as a little-endian `u32`, then the codes, low bits first.
+//!
+//! A set has exactly one encoding: the shift follows from the count, keys are strictly increasing,
+//! and padding is zero. Decoding rejects everything else, and its allocation is bounded by the
+//! input's length.
 
 use bytes::Bytes;
 
@@ -15,14 +20,14 @@ use crate::identity::Signer;
 use crate::limits::{MAX_SEGMENTS, SEGMENT};
 use crate::message::{Batch, LogItem, Manifest, SegmentName};
 
-/// The length of the keys in the holder index. With 10^8 facts, one look-up in 1,400 suggests a
-/// wrong holder, which costs one request.
+/// The length of a key. With 10^8 facts in the fleet, one look-up in 1,400 is a false positive,
+/// which costs one needless request to a peer.
 pub const KEY_BITS: u32 = 37;
 const KEY_MASK: u64 = (1 << KEY_BITS) - 1;
 const SEGMENT_V1: u8 = 1;
 const HEADER: usize = 5;
 
-/// The key of a question: the low bits of its fingerprint.
+/// The key of a question, given the 64-bit fingerprint of its id.
 #[must_use]
 pub fn key(question: u64) -> u64 {
     question & KEY_MASK
@@ -48,14 +53,14 @@ pub enum SegmentError {
 #[non_exhaustive]
 pub enum WrongSegment {
     /// The bytes do not have the requested digest. This is the sender's fault.
-    #[error("a segment with another digest than requested")]
+    #[error("a segment whose digest is not the requested one")]
     NotRequested,
     /// The bytes are no valid segment. This is the fault of the log's author, who signed their
     /// digest.
     #[error("a signed digest of {0}")]
     Damaged(#[from] SegmentError),
     /// The number of keys is wrong. This is the author's fault, too.
-    #[error("a segment with another number of facts than its signed name says")]
+    #[error("a segment whose number of facts differs from its manifest")]
     Facts,
 }
 
@@ -117,8 +122,8 @@ fn header(bytes: &[u8]) -> Result<(&[u8], u64), SegmentError> {
     if count > SEGMENT { Err(SegmentError::TooMany(count)) } else { Ok((codes, count)) }
 }
 
-/// Encodes one segment of a log, up to position `end`. `log` returns the log from a position on,
-/// with a maximum number of items. `None` if the log does not reach that far.
+/// Encodes segment `number` of a log, stopping at position `end`. `log(position, max_items)` reads
+/// the log. Returns `None` if the log does not reach that far.
 pub fn read(
     number: u64,
     end: u64,
@@ -136,6 +141,7 @@ pub fn read(
             {
                 keys.push(key(u64::from_le_bytes(*question)));
             }
+            // An item that is not a fact can skip many positions.
             at = at.saturating_add(item.positions());
         }
     }
@@ -168,7 +174,7 @@ pub fn complete_manifest(
     manifest.is_consistent().then(|| manifest.sign(signer))
 }
 
-/// The keys of a segment, or why these bytes are not the segment with this name.
+/// Verifies a segment against `name`, its entry in the manifest, and returns its keys.
 pub fn check(name: &SegmentName, bytes: &[u8]) -> Result<Vec<u64>, WrongSegment> {
     if Digest::of(bytes) != name.digest {
         return Err(WrongSegment::NotRequested);
@@ -177,8 +183,7 @@ pub fn check(name: &SegmentName, bytes: &[u8]) -> Result<Vec<u64>, WrongSegment>
     if keys.len() == name.facts as usize { Ok(keys) } else { Err(WrongSegment::Facts) }
 }
 
-/// The number of low bits: the mean difference times ln 2. For uniform keys this is within 0.03
-/// bits of the optimum.
+/// The Rice parameter: log2 of the mean gap times ln 2 (about 710/1024), rounded down.
 fn shift_for(count: u64) -> u32 {
     let mean = (1_u64 << KEY_BITS) / count.max(1);
     (mean.saturating_mul(710) / 1024).checked_ilog2().unwrap_or(1).clamp(1, KEY_BITS)
@@ -233,10 +238,11 @@ impl BitReader<'_> {
         (self.bytes.len() * 8).saturating_sub(self.at)
     }
 
-    /// Reads a number in unary: as many ones, then a zero.
+    /// Reads a number n in unary: n ones, then a zero.
     fn unary(&mut self) -> Option<u64> {
         let mut ones = 0;
         loop {
+            // Stop at 56, so that the terminating zero is among the window's 57 valid bits.
             let run = self.window().trailing_ones().min(56);
             if run as usize >= self.left() {
                 return None;

@@ -1,10 +1,13 @@
-//! Answers questions of peers within a limit for each, and decides which of them may announce the
-//! answer.
+//! Serves recorded answers, and chunks of their payloads, to peers.
 //!
-//! A node that fetched an answer may announce that it has it, too. Every peer then notes that in
-//! its index, so a popular answer would fill all indexes. So the answer's producer allows only the
-//! first few nodes to announce it. Invariant: `Peer::serving` has exactly the look-ups in progress
-//! for that peer.
+//! Each request (an *ask*) becomes an [`Output`] for the node to read from disk. The result comes
+//! back in an `on_found_…` call and is sent to the peer. In between, the ask is listed in
+//! `Peer::serving`, which limits the concurrent requests of a peer.
+//!
+//! A node that has fetched an answer could announce that it is now a *holder* of it, too. Every
+//! node indexes all announcements, so popular answers would bloat all indexes. Therefore a peer
+//! needs a permit to announce, which the answer's producer grants only until there are
+//! [`MAX_HOLDERS`] holders.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -20,18 +23,19 @@ use crate::limits::{MAX_ANNOUNCE_COUNTERS, MAX_ASKS_PER_PEER, MAX_HOLDERS};
 use crate::message::{AskId, Message};
 use crate::proof::Evidence;
 
-/// The tickets that this node gave. A ticket allows a peer to announce an answer of this node.
+/// The permits that this node has granted for answers that it produced.
 #[derive(Debug, Default)]
 pub(super) struct AnnouncePermits {
-    /// By the fingerprint of the question: peers with a ticket that may not have used it yet.
+    /// Peers with a permit whose announcement has not been seen yet, by the 64-bit fingerprint of
+    /// the question's id.
     granted: HashMap<u64, Vec<NodeId>, RandomState>,
-    /// The same questions, oldest first.
+    /// The keys of `granted`, oldest first, for eviction.
     order: VecDeque<u64>,
 }
 
 impl AnnouncePermits {
-    /// Gives this peer a ticket if the answer has few enough holders. Returns whether it did.
-    /// `holders` are the connected members that have announced the answer.
+    /// Grants `to` a permit if the answer has few enough holders, and returns whether it did.
+    /// `holders` are the connected members of the fleet that have announced the answer.
     fn try_grant(
         &mut self,
         fingerprint: u64,
@@ -46,6 +50,7 @@ impl AnnouncePermits {
                 entry.insert(Vec::new())
             }
         };
+        // Do not count a peer twice, nor one that has disconnected.
         granted.retain(|peer| *peer != to && is_connected_member(*peer) && !holders.contains(peer));
         // One more holder is this node, the producer.
         let is_allowed = granted.len() + holders.len() + 1 < MAX_HOLDERS;
@@ -87,8 +92,8 @@ impl Fabric {
         }
     }
 
-    /// Notes that a look-up for a peer begins. Returns `false` if the peer has too many, or if this
-    /// one is in progress already: each ask needs a new number.
+    /// Registers a peer's request. Returns `false` if the peer has too many in progress, or is
+    /// reusing the id of one of them.
     pub(super) fn begin_serving(&mut self, to: NodeId, ask: AskId, fingerprint: u64) -> bool {
         let Some(peer) = self.peers.get_mut(&to) else { return false };
         let has_room = peer.serving.len() < MAX_ASKS_PER_PEER && !peer.serving.contains_key(&ask);
@@ -108,7 +113,7 @@ impl Fabric {
         found: Option<(Evidence, Vec<Bytes>)>,
     ) {
         let fingerprint = self.peers.get(&to).and_then(|peer| peer.serving.get(&ask)).copied();
-        // An answer that was recorded a moment ago is looked up again until it is durable.
+        // Only answers that are synced to disk are found, so retry if this one is very new.
         if found.is_none()
             && fingerprint.is_some_and(|fingerprint| {
                 self.schedule_lookup_retry(step.now, to, ask, fingerprint)
@@ -119,7 +124,8 @@ impl Fabric {
         let message = match (found, fingerprint) {
             (Some((evidence, payloads)), Some(fingerprint)) => {
                 let is_connected_member = |peer| self.peers.get(&peer).is_some_and(Peer::is_member);
-                // Only the producer allows this, and only to members: readers announce nothing.
+                // The producer is the node that signed the evidence. Peers that are not members
+                // have read-only access and cannot announce.
                 let announce = evidence.head.node == self.config.me && is_connected_member(to) && {
                     let holders = self.connected_holders(fingerprint);
                     self.announce_permits.try_grant(fingerprint, to, &holders, is_connected_member)
@@ -127,15 +133,17 @@ impl Fabric {
                 self.counters.served += 1;
                 Message::Held { ask, evidence, payloads, announce }
             }
-            // Without a `fingerprint` the look-up has ended, and `served` sends nothing.
+            // A miss, or the peer has disconnected and `finish_serving` sends nothing.
             _ => Message::NotHeld { ask },
         };
         self.finish_serving(step, to, ask, message);
     }
 
-    /// The result of [`Output::ReadChunk`]. Several leaves are sent one by one after their proof,
-    /// so that the peer can verify each when it arrives. A single leaf is sent with its proof, or
-    /// alone if it is the whole payload.
+    /// Handles the result of [`Output::ReadChunk`].
+    ///
+    /// A chunk consists of 16 KiB leaves of the payload's BLAKE3 tree. Several leaves are sent one
+    /// by one after their hashes, so that the peer can verify each on arrival. A single leaf is
+    /// sent with its Merkle proof, or without one if it is the whole payload.
     pub(super) fn on_found_chunk(
         &mut self,
         step: &mut Step<'_>,

@@ -1,6 +1,8 @@
-//! What others may read of the fabric: counters, peers, and which node has which answers.
+//! Read-only views of the fabric, for `evalmesh status`, the simulator and tests.
 //!
-//! A holder is a peer that has recorded an answer. An ask is a question to one peer.
+//! A *question* is a request to evaluate something, and a *holder* is a peer that has recorded its
+//! answer. Nodes learn who holds what by replicating each other's *logs*: new entries arrive in
+//! *announcements*, old ones in *segments* that a *manifest* lists.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,20 +12,20 @@ use super::peer::Peer;
 use super::{Fabric, HolderIndex};
 use crate::id::NodeId;
 
-/// Counts since the start.
+/// Event counts since the fabric was created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Questions of callers that the cassette had no answer to.
+    /// Questions of local callers that were not answered from local storage.
     pub asked: u64,
-    /// Of these, those whose question was in flight already.
+    /// The part of `asked` that joined an identical question already in progress.
     pub joined: u64,
     /// Evaluations started here.
     pub computed: u64,
     /// Questions answered by a peer.
     pub fetched: u64,
-    /// Asks sent to holders.
+    /// Requests for an answer sent to holders.
     pub asks_sent: u64,
-    /// Of these, those sent because another holder was slow.
+    /// The part of `asks_sent` that was sent because another holder was slow.
     pub hedged: u64,
     /// Chunks of large replies that arrived and are valid.
     pub chunks: u64,
@@ -33,13 +35,14 @@ pub struct Counters {
     pub stolen: u64,
     /// Chunks asked for again because no holder had sent anything.
     pub retried: u64,
-    /// Holders that a transfer replaced: lost, stalled, refusing or lying.
+    /// Holders replaced during a download because they disconnected, stalled, refused or sent
+    /// invalid data.
     pub replaced: u64,
     /// Answers given to peers.
     pub served: u64,
     /// Times that a peer sent something that fails verification.
     pub failed_verifications: u64,
-    /// Batches of log entries announced.
+    /// Announcements broadcast, counted once per recipient.
     pub batches: u64,
     /// Segments of other nodes' logs fetched.
     pub segments: u64,
@@ -47,25 +50,25 @@ pub struct Counters {
     pub duplicates: u64,
     /// Announcements and manifests dropped because their sender had sent too many at once.
     pub rate_limited: u64,
-    /// Asks of peers refused because their sender had sent too many at once.
+    /// Requests refused because their sender had too many in progress.
     pub refused: u64,
-    /// Messages ignored because their sender had not said hello.
+    /// Messages ignored because they came before the handshake, were unsolicited, or were not
+    /// allowed for the sender's role.
     pub ignored_messages: u64,
-    /// Nodes whose log has two different histories.
+    /// Times that a node was found to have signed two conflicting versions of its log.
     pub equivocations: u64,
-    /// Requests for log entries that a peer had told of and that did not arrive in time.
+    /// Explicit requests for log entries that gossip did not deliver in time.
     pub grafts: u64,
-    /// Times that this node let a node compute a question. Each question has an owner, which
-    /// decides that.
+    /// Leases granted by this node. A lease makes one node compute an answer while others wait.
     pub leases_given: u64,
-    /// Questions for which this node waited while another one computed the answer.
+    /// Times that this node waited for the node that had the lease.
     pub followed: u64,
-    /// Of these, those for which the other node did not send an answer.
+    /// The part of `followed` that ended without an answer.
     pub leases_lost: u64,
 }
 
 impl Fabric {
-    /// Connected members that said hello.
+    /// Connected members of the fleet that have completed the handshake, even if silent since.
     pub fn live_peers(&self) -> impl Iterator<Item = NodeId> {
         self.peers.iter().filter(|(_, peer)| peer.is_member()).map(|(node, _)| *node)
     }
@@ -94,13 +97,13 @@ impl Fabric {
         self.log_sync.reported_length(peer).saturating_sub(self.holders.known_length(peer))
     }
 
-    /// The share of asks that a holder answered lately, in [0, 1].
+    /// The recent share of requests to a holder that returned a valid answer, in [0, 1].
     #[must_use]
     pub fn hit_ratio(&self, peer: NodeId) -> f64 {
         self.scores.hit_ratio(peer)
     }
 
-    /// The smoothed time in which a holder answers, once it did.
+    /// A holder's smoothed response time, once measured.
     #[must_use]
     pub fn answer_latency(&self, peer: NodeId) -> Option<Duration> {
         self.scores.latency(peer).map(|(smoothed, _)| smoothed)
@@ -112,7 +115,8 @@ impl Fabric {
         self.counters
     }
 
-    /// The number of questions in flight, without those whose answers are fetched only to be recorded.
+    /// The number of questions in progress, excluding background fetches, which have a placeholder
+    /// instead of a caller.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         let has_caller = |flight: &Flight| !flight.waiters.values().any(|it| it.is_placeholder);

@@ -1,5 +1,5 @@
-//! Time and timers without a clock: the driver passes the time in with each input, and is told when
-//! the next timer is due.
+//! Time and timers for the fabric, a sans-IO state machine without a clock. Its driver (the node or
+//! the simulator) passes the time in with each input, and is told when the next timer is due.
 
 use std::collections::BTreeMap;
 use std::ops::{Add, Sub};

@@ -1,20 +1,18 @@
 //! Peer discovery: a node that knows one peer learns the addresses of the others from it.
 //!
-//! Every node tells each new peer where it listens. A node also asks its bootstrap peers, which its
-//! user configured, for the addresses of others, and connects to those. For [`SUBSCRIPTION_TIME`] it is
-//! also told of peers that join later. It does not ask the peers that it found this way, so a new
-//! node costs the fleet one list, not one for each connection. A node passes on only addresses that
-//! it heard from the node that listens there.
+//! Every node tells each new peer where it listens. It also asks its bootstrap peers, which the
+//! user configured, for their peer lists, and dials those nodes. The request subscribes it to later
+//! arrivals for [`SUBSCRIPTION_TIME`]. Only bootstrap peers are asked, so a new node costs the
+//! fleet one list rather than one per connection. All of this uses the message [`Addresses`].
 //!
-//! This module only decides which addresses to dial. The driver (the node or the simulator) dials
-//! them, and goes on to dial a node whose connection was lost until it is back.
+//! When the fabric needs a particular node that is not connected, it starts a *search*: it dials
+//! the node's last known addresses and asks a few peers (`WhereIs`), with exponential backoff.
 //!
-//! If a holder of an answer is not connected, this node searches for it. It dials the addresses at
-//! which the holder listened before, and asks a few peers at a time for new ones, less and less
-//! often.
+//! This module does no I/O. The driver (the node or the simulator) carries out each
+//! [`Output::Dial`], and redials lost connections by itself.
 //!
-//! Invariants: everything here is bounded, by the number of connections or by a named limit.
-//! Loopback addresses are told to peers on this machine only, and believed from them only.
+//! Invariants: all collections are bounded. Only first-hand addresses are passed on. Loopback
+//! addresses are exchanged only with peers on the same machine.
 
 #[cfg(test)]
 mod tests;
@@ -31,11 +29,11 @@ use crate::limits::{
 };
 use crate::message::{Addresses, Message};
 
-/// How long a new node is told of peers that join after it. Two nodes that join at the same time
-/// are both missing in the list that the other gets.
+/// How long a node that asked for the peer list is notified of new peers. Without this, two nodes
+/// that join at the same time would each be missing from the other's list.
 const SUBSCRIPTION_TIME: Duration = Duration::from_secs(10);
 
-/// A connected peer.
+/// The discovery state of a connected peer.
 #[derive(Debug)]
 struct PeerAddresses {
     /// The peer's end of the connection.
@@ -46,9 +44,9 @@ struct PeerAddresses {
     previous_addresses: Vec<SocketAddr>,
     /// Whether it was asked for the addresses of others.
     is_asked_for_peers: bool,
-    /// Until when the peer is told of others that join. `None` if it did not ask for that.
+    /// Until when the peer is notified of new peers; `None` if it has not asked for the peer list.
     subscribed_until: Option<Time>,
-    /// How often this peer asked for the address of a node, and since when that is counted.
+    /// The peer's `WhereIs` requests since `counted_since`, for rate limiting.
     where_is_count: usize,
     counted_since: Time,
 }
@@ -72,9 +70,9 @@ pub(super) struct PeerDiscovery {
     /// Where this node listens.
     listening: Vec<SocketAddr>,
     peers: BTreeMap<NodeId, PeerAddresses>,
-    /// Peers that disconnected: the address they connected from, and where they listened.
+    /// The listen addresses of peers that have disconnected.
     remembered: BTreeMap<NodeId, Vec<SocketAddr>>,
-    /// The same peers, in the order in which they disconnected.
+    /// The keys of `remembered`, oldest first, for eviction.
     disconnected: VecDeque<NodeId>,
     searches: BTreeMap<NodeId, Search>,
 }
@@ -84,7 +82,8 @@ impl PeerDiscovery {
         Self { bootstrap: bootstrap.into_iter().collect(), ..Self::default() }
     }
 
-    /// The host name of a bootstrap peer was resolved to this address.
+    /// Adds the resolved address of a bootstrap peer. If that peer is already connected, asks it
+    /// for its peer list.
     pub(super) fn on_bootstrap(&mut self, address: SocketAddr, out: &mut Vec<Output>) {
         if self.bootstrap.len() >= MAX_FORMER_PEERS || !self.bootstrap.insert(address) {
             return;
@@ -114,7 +113,7 @@ impl PeerDiscovery {
         self.listening.retain(|own| *own != address);
     }
 
-    /// A peer connected. It is told where this node listens.
+    /// Sends a new peer this node's listen addresses, and asks a bootstrap peer for its peer list.
     pub(super) fn on_up(&mut self, peer: NodeId, remote: SocketAddr, out: &mut Vec<Output>) {
         self.searches.remove(&peer);
         let before = self.remembered.remove(&peer);
@@ -154,13 +153,14 @@ impl PeerDiscovery {
         self.remembered.insert(peer, state.listening);
     }
 
-    /// Searches for a node, unless it is connected or the last attempt was too recent.
+    /// Makes one attempt to find a node, unless it is connected or the backoff has not elapsed.
+    /// There is no timer: the fabric calls this again whenever it needs the node.
     pub(super) fn search(&mut self, node: NodeId, now: Time, out: &mut Vec<Output>) {
         if self.peers.contains_key(&node) {
             return;
         }
         if self.searches.len() >= MAX_ADDRESS_SEARCHES && !self.searches.contains_key(&node) {
-            // Searches that were given up make room.
+            // Evict searches that nobody has continued for a long time.
             self.searches.retain(|_, search| now < search.next_attempt + MAX_SEARCH_BACKOFF);
             if self.searches.len() >= MAX_ADDRESS_SEARCHES {
                 return;
@@ -191,8 +191,8 @@ impl PeerDiscovery {
         self.searches.contains_key(&node)
     }
 
-    /// A peer asks where a node listens. It gets no answer if that is unknown here, or if the peer
-    /// asks more often than an honest one does.
+    /// Responds with a node's addresses, if they are known. Requests beyond the rate of an honest
+    /// peer (one per search and minimum backoff) are ignored.
     pub(super) fn on_where_is(
         &mut self,
         from: NodeId,
@@ -218,7 +218,8 @@ impl PeerDiscovery {
         }
     }
 
-    /// A peer tells where it or others listen.
+    /// Handles a peer's own addresses (`mine`), its request for the peer list, and the addresses of
+    /// other nodes (`others`). A message can have any combination of the three.
     pub(super) fn on_addresses(
         &mut self,
         from: NodeId,
@@ -234,16 +235,17 @@ impl PeerDiscovery {
             // The peer is connected. The driver keeps these addresses for when the connection is
             // lost.
             out.extend(state.listening.iter().map(|address| Output::Dial(from, *address)));
-            // The peer is told where a node with its key listened before. If one still does, two
-            // machines use the same key, and the peer notices that when it connects there.
+            // Detect a key that was copied to a second machine: send the peer the other addresses
+            // at which its id was seen. It dials them, and notices if it reaches a node with its
+            // own id.
             let mut elsewhere = usable(&state.previous_addresses, remote);
             elsewhere.retain(|address| !state.listening.contains(address));
             if !elsewhere.is_empty() {
                 out.push(send_addresses(from, vec![(from, elsewhere)]));
             }
         }
-        // If a bootstrap peer opened the connection, only the addresses that it tells show that it
-        // is one.
+        // An inbound connection comes from an ephemeral port, so a bootstrap peer may only be
+        // recognized now, by its listen addresses.
         if !state.is_asked_for_peers
             && report.mine.iter().any(|address| self.bootstrap.contains(address))
         {
@@ -258,6 +260,7 @@ impl PeerDiscovery {
             }
         }
         if is_first_report {
+            // Notify the subscribers of the new peer.
             for (peer, state) in self.peers.iter().filter(|(peer, _)| **peer != from) {
                 let news = usable(&self.peers[&from].listening, state.remote);
                 if state.subscribed_until.is_some_and(|until| now < until) && !news.is_empty() {
@@ -300,8 +303,8 @@ fn send_addresses(peer: NodeId, others: Vec<(NodeId, Vec<SocketAddr>)>) -> Outpu
     Output::Send(peer, Message::Addresses(report))
 }
 
-/// The addresses that lead a node at `remote` to the same place as this node. A loopback address
-/// does so only on the same machine.
+/// The dialable addresses that mean the same to this node and to a peer at `remote`. Loopback
+/// addresses do so only if the peer is on this machine.
 fn usable(addresses: &[SocketAddr], remote: IpAddr) -> Vec<SocketAddr> {
     let usable = |address: &&SocketAddr| {
         address.port() != 0

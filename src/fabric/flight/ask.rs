@@ -1,12 +1,13 @@
-//! Asking holders for an answer: the best one first, another one if that takes long.
+//! Fetches a recorded answer from peers, with hedged requests.
 //!
-//! A holder is a peer that has recorded the answer. An ask is a question to one peer. A flight is a
-//! question that callers of this node wait for; it may have several asks.
+//! A *flight* gets the answer to one question for all local callers that want it. It looks up the
+//! *holders*, the peers that have announced the answer, and sends the best one a request, called an
+//! *ask*. If that holder is slow or fails, the next candidate is asked. A response is verified
+//! outside the state machine ([`Output::CheckAnswer`]), then recorded and delivered. A large reply
+//! arrives without its payloads, which `transfer` downloads in chunks.
 //!
-//! An ask ends with an answer, with a refusal, when the connection is lost, or after
-//! [`ASK_TIMEOUT`]. A peer that is busy with other answers gets more time. Invariant:
-//! `Fabric::flight_of_ask` has all open asks of all flights. An answer to an ask that is not there is
-//! dropped.
+//! An ask ends with an answer, a refusal, a lost connection or a timeout. Invariant:
+//! `Fabric::flight_of_ask` has every open ask. Responses to any other ask are ignored.
 
 use std::time::Duration;
 
@@ -27,15 +28,16 @@ use crate::message::{AskId, Message};
 use crate::proof::Evidence;
 use crate::verified::{Checked, VerifiedReply};
 
-/// One ask to one holder.
+/// A request for an answer that was sent to one peer and has not ended.
 #[derive(Debug)]
 pub(super) struct OpenAsk {
     pub(super) peer: NodeId,
     pub(super) sent_at: Time,
     pub(super) timeout: TimerKey,
-    /// Whether the answer came and is being verified.
+    /// Whether the response has arrived and is being verified.
     is_verifying: bool,
-    /// Whether this node may announce that it holds the answer, too. The answer's producer decides.
+    /// Whether the response permits this node to announce itself as a further holder. The answer's
+    /// producer limits how many nodes do.
     may_announce: bool,
     kind: AskKind,
 }
@@ -66,8 +68,8 @@ pub(in crate::fabric) enum AskFailure {
 }
 
 impl Fabric {
-    /// Looks up the holders of a question and asks the best one. Done once for each flight, as soon
-    /// as a caller accepts a held answer.
+    /// Looks up the holders and asks the best one. Does nothing if fetching has started, or if the
+    /// callers accept no recorded answer from another node.
     pub(super) fn start_fetch(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let has_started = !matches!(flight.fetch, Fetch::NotStarted);
@@ -81,17 +83,18 @@ impl Fabric {
             .filter(|peer| self.liveness(step.now, **peer) == Liveness::Away)
             .take(MAX_HOLDERS_ASKED);
         let disconnected: Vec<_> = disconnected.copied().collect();
+        // Keep `Alive` and `Suspect` peers.
         holders.retain(|peer| self.liveness(step.now, *peer) <= Liveness::Suspect);
         if !recorded_only {
             // Computing is quicker than asking a peer that hardly ever has what it announced.
             holders.retain(|peer| self.scores.may_be_asked(*peer, step.now));
         }
         let accept = flight.accept.clone();
+        // Peers that the callers explicitly list as trusted come first.
         holders.sort_by_key(|peer| (!accept.lists(*peer), self.holder_rank(step.now, *peer)));
         holders.truncate(MAX_HOLDERS_ASKED);
         if holders.is_empty() {
-            // No known holder can be asked now. Those that are not connected are looked for, and
-            // `ask_new_peer` asks them as soon as they are connected.
+            // Try to reach the disconnected holders. `ask_new_peer` asks them once connected.
             for peer in disconnected {
                 self.discovery.search(peer, step.now, step.out);
             }
@@ -118,15 +121,14 @@ impl Fabric {
         }
     }
 
-    /// The known holders of an answer that are connected. `fingerprint` is the fingerprint of its id.
+    /// The connected holders of an answer, by the 64-bit fingerprint of the question's id.
     pub(in crate::fabric) fn connected_holders(&self, fingerprint: u64) -> Vec<NodeId> {
         let mut holders = self.holders.holders(fingerprint);
         holders.retain(|peer| self.is_connected_member(*peer));
         holders
     }
 
-    /// A peer has connected. It is asked for the answers that it holds and callers wait for, unless
-    /// another peer is being asked for the same.
+    /// Asks a newly connected peer for the answers that it holds, for flights without an open ask.
     pub(in crate::fabric) fn ask_new_peer(&mut self, step: &mut Step<'_>, peer: NodeId) {
         if !self.scores.may_be_asked(peer, step.now) {
             return;
@@ -150,14 +152,13 @@ impl Fabric {
         }
     }
 
-    /// The key by which holders are sorted before they are asked: those that were not silent lately
-    /// come first, then those with the shortest expected wait.
+    /// The sort key of holders: responsive peers first, then by expected wait.
     fn holder_rank(&self, now: Time, peer: NodeId) -> (bool, Duration, NodeId) {
         let round_trip = self.round_trip(peer).unwrap_or(INITIAL_RTT);
         (self.is_suspect(now, peer), self.scores.expected_wait(peer, round_trip), peer)
     }
 
-    /// Asks the next candidate, if there is one. If it takes long, a timer asks the one after it.
+    /// Asks the next connected candidate, if any, and sets the hedge timer if more remain.
     pub(super) fn ask_next_candidate(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let is_connected = |peer: &NodeId| self.peers.get(peer).is_some_and(Peer::is_member);
@@ -176,8 +177,7 @@ impl Fabric {
         }
     }
 
-    /// Notes an ask, which the caller then sends. With `is_following`, it is for an answer that the peer
-    /// still computes, else for one that the peer holds.
+    /// Opens an ask and starts its timeout. Does not send the message.
     pub(super) fn register_ask(
         &mut self,
         step: &Step<'_>,
@@ -197,7 +197,8 @@ impl Fabric {
         ask
     }
 
-    /// A peer says that it still computes the answer: the ask stays open for another timeout.
+    /// Restarts the timeout of a `Follow` ask, because the peer has confirmed that it is still
+    /// computing.
     pub(super) fn extend_ask(&mut self, now: Time, from: NodeId, ask: AskId) {
         let Some((_, open_ask)) = self.open_ask_mut(from, ask) else { return };
         if open_ask.kind == AskKind::Lookup {
@@ -211,8 +212,8 @@ impl Fabric {
         }
     }
 
-    /// The timeout of an ask has passed. The peer gets more time, up to [`BUSY_PEER_TIMEOUT`], if it
-    /// answers other asks or still computes. Else the ask fails.
+    /// Fails an ask whose timer has fired. The timeout is extended instead, up to
+    /// [`BUSY_PEER_TIMEOUT`], if the peer is working through earlier asks or is still computing.
     pub(in crate::fabric) fn on_ask_timeout(&mut self, step: &mut Step<'_>, ask: AskId) {
         let flight = self.flight_of_ask.get(&ask).and_then(|flight_id| self.flights.get(flight_id));
         let Some(open_ask) = flight.and_then(|flight| flight.asks.get(&ask)) else { return };
@@ -231,7 +232,7 @@ impl Fabric {
         }
     }
 
-    /// The first holder takes long: another one is asked as well.
+    /// Asks another holder because the previous one is slow.
     pub(in crate::fabric) fn on_hedge(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.hedge_timer = None;
@@ -240,7 +241,7 @@ impl Fabric {
         self.counters.hedged += self.counters.asks_sent - before;
     }
 
-    /// A holder sent an answer: it has to be verified.
+    /// Has a holder's response verified. `evidence` is the signed record that describes the answer.
     pub(in crate::fabric) fn on_held(
         &mut self,
         step: &mut Step<'_>,
@@ -264,7 +265,8 @@ impl Fabric {
         }
     }
 
-    /// An answer was verified, or is not valid. It came with an ask, or was assembled from chunks.
+    /// Handles the result of verifying an answer, either a direct response or one that a transfer
+    /// has assembled from chunks.
     pub(in crate::fabric) fn on_answer_checked(
         &mut self,
         step: &mut Step<'_>,
@@ -301,7 +303,7 @@ impl Fabric {
         }
     }
 
-    /// An answer is complete and valid: it is recorded on this node and delivered to the callers.
+    /// Records a complete, verified answer and delivers it to the callers.
     pub(super) fn deliver_fetched(
         &mut self,
         step: &mut Step<'_>,
@@ -316,7 +318,7 @@ impl Fabric {
         let fingerprint = verified.record().request.fingerprint();
         let reply = verified.reply().clone();
         let delivery = Delivery { reply, origin: Origin::Peer(from), recorded: true };
-        // The producer counts the nodes that it allows to announce; this node may know of more.
+        // Even with a permit, do not announce if this node already knows enough holders.
         let may_announce = may_announce && self.connected_holders(fingerprint).len() < MAX_HOLDERS;
         // Recorded first, so that a caller that asks again after the delivery finds it in memory.
         step.out.push(Output::RecordFetched(verified, may_announce));
@@ -329,7 +331,8 @@ impl Fabric {
         self.advance_flight(step, flight_id);
     }
 
-    /// A peer refuses an ask, whatever it was for.
+    /// Handles `NotHeld` and `Busy`. The same two messages refuse requests for an answer, for a
+    /// chunk, and for a segment of a peer's log (see `log_sync`).
     pub(in crate::fabric) fn on_refused(
         &mut self,
         step: &mut Step<'_>,
@@ -341,8 +344,7 @@ impl Fabric {
             let is_following = open_ask.kind == AskKind::Follow;
             self.note_response(step.now, from, None);
             if is_following && why == AskFailure::Busy {
-                // The peer still computes the answer or has it. It is asked again with each
-                // heartbeat.
+                // Not a failure: a `Follow` request is repeated every second anyway.
                 self.extend_ask(step.now, from, ask);
             } else {
                 self.fail_ask(step, ask, why);
@@ -354,7 +356,7 @@ impl Fabric {
         }
     }
 
-    /// Ends all asks to a peer that is gone.
+    /// Fails all asks to a disconnected or dead peer.
     pub(in crate::fabric) fn fail_asks_to(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let asks = self.flights.values().flat_map(|flight| &flight.asks);
         let lost: Vec<_> =
@@ -383,7 +385,7 @@ impl Fabric {
         self.advance_flight(step, flight_id);
     }
 
-    /// Removes a peer from the known holders of an answer, because it does not have it.
+    /// Corrects the holder index after a peer turned out not to have an answer.
     pub(super) fn remove_false_holder(&mut self, step: &Step<'_>, peer: NodeId, fingerprint: u64) {
         // A peer that never announced the answer keeps its score.
         if self.holders.holders(fingerprint).contains(&peer) {
@@ -392,7 +394,7 @@ impl Fabric {
         self.holders.remove_fact(peer, fingerprint);
     }
 
-    /// Forgets all open asks of a flight, and tells the peers.
+    /// Cancels all open asks of a flight.
     pub(super) fn cancel_asks(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let asks: Vec<_> = flight.asks.keys().copied().collect();
@@ -401,7 +403,8 @@ impl Fabric {
         }
     }
 
-    /// Forgets an ask; with `tell`, the peer hears that the answer is not needed any more.
+    /// Closes an ask. If the peer has not responded, sends it a cancellation, and lowers its score
+    /// if the response is overdue.
     pub(super) fn cancel_ask(&mut self, step: &mut Step<'_>, ask: AskId) {
         let Some(open_ask) = self.remove_ask(ask) else { return };
         if !open_ask.is_verifying {

@@ -1,4 +1,12 @@
-//! flight/compute
+//! Local evaluation: starts it, has its reply recorded, and delivers the reply.
+//!
+//! A *flight* gets the answer to one request for all callers (its waiters) that want it. Here its
+//! `compute` state goes from `Running` through `Recording` back to `Idle`. The node does the actual
+//! work: [`Output::Compute`] comes back as `on_computed`, and [`Output::Record`], which appends to
+//! the ledger on disk, as `on_recorded`.
+//!
+//! The flight may have a *lease*, which makes other nodes wait for this node's answer instead of
+//! computing it too. The lease is released when the answer is recorded or the evaluation fails.
 
 use std::sync::Arc;
 
@@ -11,7 +19,8 @@ use crate::record::{Evaluated, Resolved};
 use crate::request::{Class, Options};
 
 impl Fabric {
-    /// Starts an evaluation on this node.
+    /// Starts a local evaluation (a run). It uses the id of its flight, unless a cancelled run of
+    /// the same flight may still report a result under that id.
     pub(super) fn start_evaluation(
         &mut self,
         step: &mut Step<'_>,
@@ -35,7 +44,7 @@ impl Fabric {
         self.flight_of_run.remove(&run_id).unwrap_or(run_id)
     }
 
-    /// An evaluation ended.
+    /// Handles the result of a local evaluation.
     pub(in crate::fabric) fn on_computed(
         &mut self,
         step: &mut Step<'_>,
@@ -52,8 +61,8 @@ impl Fabric {
         let (request, took) = (Arc::clone(&run.request), step.now - run.started_at);
         let result = result.and_then(|evaluated| {
             if request.request.class.is_reproducible() {
-                // No record can contain files with very long names. An answer that cannot be
-                // computed again is delivered even then.
+                // Output paths that are too long cannot be recorded, which is an error. An answer
+                // that cannot be reproduced is delivered anyway, rather than lost.
                 evaluated.check_path_lengths(&request)?;
             }
             Ok(evaluated)
@@ -61,7 +70,8 @@ impl Fabric {
         match result {
             Ok(Evaluated { reply, .. }) if request.request.class == Class::Volatile => {
                 let delivery = Delivery { reply, origin: Origin::Computed, recorded: false };
-                // This also cancels the evaluation, which does nothing, since it has ended.
+                // Volatile answers are never recorded. Ending the flight in the state `Running`
+                // emits a cancellation, which is harmless after the run has finished.
                 self.resolve_waiters(step, flight_id, |_| Some(Ok(delivery.clone())));
             }
             Ok(evaluated) => {
@@ -73,6 +83,7 @@ impl Fabric {
                 step.out.push(Output::Record(flight_id, id, request, evaluated));
             }
             Err(error) => {
+                // If only a GPU was missing, try to offload the evaluation to a peer.
                 if !self.start_placing(step, flight_id, &request, &error) {
                     self.fail_compute(step, flight_id, &error, Some(&request.request.options));
                 }
@@ -80,11 +91,10 @@ impl Fabric {
         }
     }
 
-    /// Computing has ended without a reply. Callers get `error`, unless a holder sends an answer.
+    /// Ends computing without a reply. Callers get `error`, unless a peer still sends an answer.
     ///
-    /// `ran_with` has the limits of the evaluation if it ran on this node. Callers that allow more do
-    /// not fail: it runs again for them. `None` if it was left to a peer. That peer may hold the answer
-    /// now, and has been asked for it.
+    /// `ran_with` has the resource limits of a local evaluation; it is repeated for callers with
+    /// higher limits. It is `None` if the evaluation was to be offloaded to a peer.
     pub(super) fn fail_compute(
         &mut self,
         step: &mut Step<'_>,
@@ -92,8 +102,8 @@ impl Fabric {
         error: &EvalError,
         ran_with: Option<&Options>,
     ) {
-        // While an answer is fetched from a peer that computed it, this node keeps the lease. So
-        // others wait for it, and do not compute the same.
+        // After offloading, the answer may still be on its way from that peer. Keep the lease so
+        // that other nodes do not compute it again.
         if ran_with.is_some() {
             self.end_lease(step, flight_id, LeaseOutcome::NoAnswer);
         }
@@ -107,8 +117,7 @@ impl Fabric {
         self.advance_flight(step, flight_id);
     }
 
-    /// A computed reply is in the ledger, or could not be written. It is an answer either way, and
-    /// all callers get it, even those that asked only for a recorded one.
+    /// Delivers a computed reply to all callers, whether or not writing it to the ledger succeeded.
     pub(in crate::fabric) fn on_recorded(
         &mut self,
         step: &mut Step<'_>,
@@ -124,12 +133,14 @@ impl Fabric {
             self.note_recorded(step, flight_id);
         }
         if is_observation {
+            // The answer is non-deterministic: reconcile it with those of other nodes.
             self.on_observed(step, id, delivery.reply.answer());
         }
         self.resolve_waiters(step, flight_id, |_| Some(Ok(delivery.clone())));
     }
 
-    /// The answer was appended to the ledger, or will be at once. So this node holds it.
+    /// Releases the lease and prepares to serve waiting peers, once the answer has been handed to
+    /// the ledger.
     pub(super) fn note_recorded(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         if let Some(flight) = self.flights.get(&flight_id) {
             self.followers.note_recorded(step.now, flight.id);

@@ -1,14 +1,14 @@
-//! Followers: peers that wait for the answer that this node computes.
+//! Serves *followers*: peers that wait for an answer that this node is computing, instead of
+//! computing it too (see `lease`).
 //!
-//! A follower counts as a caller of the flight, which is the question that callers wait for. So the
-//! evaluation goes on as long as a follower waits. When the flight ends with an answer, the answer
-//! is looked up in the ledger and sent.
+//! A follower is added as a waiter to the *flight*, the local in-progress request, so the
+//! evaluation continues even if all local callers leave. When the flight has its answer, the
+//! follower is served like any peer that asks for a recorded answer (`on_ask`).
 //!
-//! Only a durable answer may be sent. A look-up right after the answer was recorded comes too early
-//! and finds nothing. So it is repeated every few milliseconds ([`DURABILITY_POLL_INTERVAL`]), until a few
-//! seconds after the answer was recorded ([`DURABILITY_TIMEOUT`]).
+//! Peers are served only answers that are synced to disk, so a look-up right after recording
+//! misses. It is retried every [`DURABILITY_POLL_INTERVAL`], for up to [`DURABILITY_TIMEOUT`].
 //!
-//! Invariant: `Followers::caller_ids` has exactly those callers of flights that are peers.
+//! Invariant: `Followers::caller_ids` has exactly the waiters that are peers.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +19,13 @@ use crate::limits::{DURABILITY_POLL_INTERVAL, DURABILITY_TIMEOUT, MAX_FOLLOWERS,
 use crate::message::{AskId, Lease, Message};
 use crate::request::Accept;
 
-/// The followers of this node, and the look-ups that are repeated for peers.
+/// This node's followers, and the look-ups to retry for peers.
 #[derive(Debug, Default)]
 pub(in crate::fabric) struct Followers {
-    /// The job (the number as a caller) of each follower, by peer and ask.
+    /// Each follower's key in `Flight::waiters`, by peer and the id of the peer's request.
     caller_ids: BTreeMap<(NodeId, AskId), CallerId>,
-    /// Questions whose answers were recorded lately, by fingerprint. Each has the time until which
-    /// look-ups that find nothing are repeated.
+    /// Questions whose answers may not be synced yet, and until when to retry look-ups. The key is
+    /// the 64-bit fingerprint of the question's id.
     recently_recorded: BTreeMap<u64, (ContentId, Time)>,
     /// The look-ups to repeat when [`Timer::RetryLookups`] fires.
     lookups_to_retry: BTreeMap<(NodeId, AskId), ContentId>,
@@ -36,22 +36,22 @@ impl Followers {
         self.caller_ids.len()
     }
 
-    /// Notes that an answer was recorded, and will be durable soon. If too many are noted already,
-    /// it is not, and a look-up that comes too early is not repeated.
+    /// Notes that an answer will be durable soon. If the map is full (it shares the bound of the
+    /// lease table), an early look-up of this answer is reported as a miss.
     pub(super) fn note_recorded(&mut self, now: Time, id: ContentId) {
         if self.recently_recorded.len() < MAX_LEASES {
             self.recently_recorded.insert(id.fingerprint(), (id, now + DURABILITY_TIMEOUT));
         }
     }
 
-    /// Forgets answers that were recorded so long ago that they are durable.
+    /// Removes the entries whose retry period is over.
     pub(super) fn expire_recently_recorded(&mut self, now: Time) {
         self.recently_recorded.retain(|_, (_, until)| *until > now);
     }
 }
 
 impl Fabric {
-    /// A peer wants the answer that this node computes. It repeats this message while it waits.
+    /// Adds a follower and confirms with `Coming`. The peer repeats its request as a keep-alive.
     pub(super) fn on_follow(
         &mut self,
         step: &mut Step<'_>,
@@ -65,13 +65,13 @@ impl Fabric {
             return step.out.push(Output::Send(from, Message::Lease(Lease::Coming(ask))));
         }
         let caller = self.fresh_internal_caller_id();
+        // Only flights with the default trust setting (any member's answer) use leases.
         let flight_id = self.joinable_flights.get(&(id, Accept::Members)).copied();
         let flight = flight_id.and_then(|flight_id| self.flights.get_mut(&flight_id));
         let Some((flight_id, flight)) =
             flight_id.zip(flight).filter(|(_, flight)| flight.may_be_followed())
         else {
-            // Nothing is computed here: the flight has ended, follows another node, or only asks
-            // holders. The peer gets the answer if it is recorded here.
+            // This node is not computing the answer, but may have recorded it already.
             return self.on_ask(step, from, ask, id);
         };
         if self.followers.count() >= MAX_FOLLOWERS {
@@ -83,8 +83,7 @@ impl Fabric {
         step.out.push(Output::Send(from, Message::Lease(Lease::Coming(ask))));
     }
 
-    /// A follower's wait has ended: it gets the answer, or hears that there is none. Its flight has
-    /// forgotten it already.
+    /// Responds to a follower that has just been removed from its flight.
     pub(super) fn serve_follower(
         &mut self,
         step: &mut Step<'_>,
@@ -100,14 +99,14 @@ impl Fabric {
         }
     }
 
-    /// A peer does not wait any more. Does nothing if it was no follower.
+    /// Removes the follower with this request, if there is one.
     pub(super) fn remove_follower(&mut self, step: &mut Step<'_>, peer: NodeId, ask: AskId) {
         if let Some(caller) = self.followers.caller_ids.remove(&(peer, ask)) {
             self.on_abandon(step, caller);
         }
     }
 
-    /// A peer is gone, and waits for nothing any more.
+    /// Removes a disconnected peer from all flights that it follows.
     pub(super) fn remove_followers_of(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let of_peer = (peer, AskId(0))..=(peer, AskId(u64::MAX));
         let asks: Vec<_> =
@@ -117,8 +116,8 @@ impl Fabric {
         }
     }
 
-    /// A look-up for a peer found no answer. Returns whether it is repeated, because the answer was
-    /// recorded lately.
+    /// Schedules a retry of a look-up that missed, if the answer was recorded recently. Returns
+    /// whether it did.
     pub(in crate::fabric) fn schedule_lookup_retry(
         &mut self,
         now: Time,

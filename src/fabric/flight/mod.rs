@@ -1,27 +1,26 @@
-//! A flight: one question that callers of this node wait for. It begins with the first caller, and
-//! ends when all have been answered.
+//! Flights: getting the answer to one question for all callers that want it (single-flight).
 //!
-//! A question becomes a flight if this node has no recorded answer to it, or if a caller wants a
-//! new one. Two things go on side by side, each with a state of its own:
+//! A *question* is a request to evaluate something. It starts a flight if this node has no recorded
+//! answer, or if the caller wants a fresh one. A flight races two activities, and the first to
+//! succeed answers the callers:
 //!
-//! - [`Fetch`]: the answer is fetched from a holder, which is a peer that has recorded it. Such an
-//!   answer is called held.
-//! - [`Compute`]: the answer is computed, by this node or by a peer.
+//! - [`Fetch`]: get the answer from a *holder*, a peer that has recorded it. A request to one peer
+//!   is an *ask* (see `ask`). Large replies are downloaded in chunks (`transfer`).
+//! - [`Compute`]: evaluate the request locally (`compute`), or on a peer that has the required GPU
+//!   (`placement`). The flight usually claims a fleet-wide *lease* first. If another node has the
+//!   lease, the flight *follows* that node, that is, waits for its answer (`lease`, `followers`).
 //!
-//! What succeeds first answers the callers. [`Fabric::advance_flight`] decides what a flight does next.
+//! This file adds and removes callers, and picks the next step in [`Fabric::advance_flight`].
 //!
-//! An ask is a question to one peer. Only the type [`CallerQuestion`] is something else: a caller's question.
-//!
-//! | class of the question | callers share a flight | a computed answer |
+//! | class of the question | callers share a flight | a computed answer is |
 //! |---|---|---|
-//! | `Portable`, `Device`: reproducible | yes | is recorded and used again |
-//! | `Observed`: an observation, such as the answer of a language model | yes | the same |
-//! | `Effectful`: has side effects | no | is recorded, but not used again |
-//! | `Volatile`: differs each time | no | is not recorded |
+//! | `Portable`, `Device`: deterministic | yes | recorded and reused |
+//! | `Observed`: non-deterministic, such as an LLM call | yes | recorded and reused |
+//! | `Effectful`: has side effects | no | recorded, not reused |
+//! | `Volatile`: must not be cached | no | not recorded |
 //!
-//! Invariants: a flight runs at most one evaluation at a time. Callers of the same question share
-//! one flight if its class allows that ([`Class::is_memoised`]) and they accept the answers of the
-//! same nodes ([`Accept`]).
+//! Invariants: a flight runs at most one evaluation at a time. Callers share a flight only if they
+//! trust the answers of the same nodes ([`Accept`]).
 
 pub(super) mod ask;
 mod compute;
@@ -51,34 +50,32 @@ use crate::record::Resolved;
 use crate::reply::Reply;
 use crate::request::{Accept, AnswerFrom, Class};
 
-/// How far a flight is with fetching the answer from a holder.
+/// The state of fetching the answer from a holder.
 #[derive(Debug)]
 enum Fetch {
-    /// Holders were not looked up. That is done as soon as a caller accepts a held answer.
+    /// Holders have not been looked up, because no caller has accepted a recorded answer so far.
     NotStarted,
-    /// Holders are asked. Computing (the fallback) starts when this timer fires, or when no ask is
-    /// open any more.
+    /// Holders have a head start. Computing (the fallback) starts when the timer fires or all asks
+    /// have failed.
     HoldersFirst(TimerKey),
-    /// Computing does not wait for holders any more. Asks may still be open.
+    /// The head start is over. Asks may still be open.
     FallbackAllowed,
     /// A holder's record was verified, and its payloads are being fetched in chunks.
     Transferring(Box<Transfer>),
 }
 
-/// How far a flight is with computing the answer.
+/// The state of computing the answer.
 #[derive(Debug)]
 enum Compute {
-    /// Nothing is computed: that was not needed yet, or the last evaluation has ended.
+    /// No evaluation has been needed yet, or the last one has ended.
     Idle,
-    /// The question's owner was asked for a lease, which is the permission to compute. The owner is
-    /// the member that decides which node computes; see `lease`.
+    /// Waiting for the response to a claim of the lease.
     Claiming(Arc<Resolved>),
-    /// The node `leaseholder` computes the answer, and this flight waits for it. `ask` is among the flight's
-    /// asks.
+    /// Another node is computing the answer. `ask`, one of `Flight::asks`, waits for it.
     Following { leaseholder: NodeId, ask: AskId },
     /// An evaluation runs on this node.
     Running(Run),
-    /// The evaluation has ended, and its reply is being appended to the ledger.
+    /// The reply is being written to disk. `is_observation` is set for the class `Observed`.
     Recording { reply: Box<Reply>, is_observation: bool },
     /// The evaluation failed with this error, because this node has no GPU for it. Its program and
     /// inputs are being loaded, to be sent to a peer that has one.
@@ -87,8 +84,9 @@ enum Compute {
     Placed(Box<Placed>),
 }
 
-/// Names an evaluation that runs on this node. It is the id of its flight, or a new one if the
-/// flight has cancelled an evaluation before, since the result of that one may still come.
+/// Identifies a local evaluation. Normally this is the id of its flight. After a flight has
+/// cancelled an evaluation, later ones get fresh ids, so that a late result of the cancelled one is
+/// not mistaken for theirs.
 pub(super) type RunId = FlightId;
 
 /// An evaluation that runs on this node.
@@ -105,18 +103,19 @@ pub(super) struct Flight {
     pub(super) id: ContentId,
     /// Whose answers its callers accept.
     accept: Accept,
-    /// The callers that wait, by their numbers. Some are peers; see `followers`.
+    /// The waiting callers, including peers that follow this node.
     pub(super) waiters: BTreeMap<CallerId, Waiter>,
-    /// Open asks for the answer. Each goes to one peer, and ends when it fails or its answer was
-    /// verified. `Transfer`, `Placed` and `LeaseState` keep asks of their own.
+    /// Open asks for the answer itself. Asks for chunks, placement and leases are tracked in
+    /// `fetch`, `compute` and `lease`.
     asks: BTreeMap<AskId, OpenAsk>,
     /// Holders to ask next, the best first.
     candidates: VecDeque<NodeId>,
-    /// When this timer fires, the next candidate is asked too, because the last one takes long.
+    /// Fires when the last holder asked is slow enough to ask the next candidate as well.
     hedge_timer: Option<TimerKey>,
     fetch: Fetch,
     compute: Compute,
     lease: LeaseState,
+    /// Whether an evaluation was cancelled in order to follow another node; see [`RunId`].
     has_cancelled_run: bool,
 }
 
@@ -153,7 +152,7 @@ impl Flight {
         !self.asks.is_empty() || self.transfer().is_some()
     }
 
-    /// Whether some caller accepts a held answer.
+    /// Whether some caller accepts a previously recorded answer.
     pub(super) fn accepts_recorded(&self) -> bool {
         self.waiters.values().any(Waiter::accepts_recorded)
     }
@@ -183,8 +182,8 @@ impl Flight {
         self.asks.len() + transfer + placed + usize::from(self.lease.has_open_claim())
     }
 
-    /// Whether this flight goes on without callers. An observation that is being made may have cost
-    /// money, and a reply that is being recorded can serve the next caller.
+    /// Whether the flight must continue even without callers. An `Observed` evaluation may already
+    /// have cost money, and a reply that is being recorded can serve the next caller.
     pub(super) fn outlives_callers(&self) -> bool {
         match &self.compute {
             Compute::Running(run) => run.request.request.class == Class::Observed,
@@ -199,18 +198,17 @@ impl Flight {
 }
 
 impl Fabric {
-    /// Whether an observation is being made, which may cost money, or any reply is being recorded.
-    /// A node that stops waits for that, even if no caller is left.
+    /// Whether a shutdown should wait: an `Observed` evaluation is running, or a reply is being
+    /// recorded.
     #[must_use]
     pub fn has_flight_to_finish(&self) -> bool {
         self.flights.values().any(|flight| flight.outlives_callers())
     }
 
-    /// A caller asks: it joins the flight of this question, or starts one.
+    /// Adds a caller to the flight of its question, starting the flight if there is none.
     pub(super) fn on_eval(&mut self, step: &mut Step<'_>, question: &CallerQuestion) {
         self.counters.asked += 1;
-        // Whether callers of this question share a flight. A question without a request does, since
-        // it accepts only held answers.
+        // A question without a request is a pure look-up by id, which can always be shared.
         let is_shared =
             question.request.as_ref().is_none_or(|resolved| resolved.request.class.is_memoised());
         let key = (question.id, question.accept.clone());
@@ -241,8 +239,8 @@ impl Fabric {
         self.advance_flight(step, flight_id);
     }
 
-    /// Whether there is room for one more caller, and for one more flight unless it joins one.
-    /// Followers, which are peers that wait for a flight, have a limit of their own.
+    /// Fails if there is no capacity for another caller, or for another flight unless the caller
+    /// `joins` one. Followers have a separate limit.
     fn check_capacity(&self, joins: bool) -> Result<(), EvalError> {
         let busy = |what: &str, bound: usize| {
             Err(EvalError::Busy { what: what.to_owned(), bound: bound as u64 })
@@ -256,8 +254,8 @@ impl Fabric {
         Ok(())
     }
 
-    /// Decides what a flight does next, and ends the wait of callers that nothing can answer any
-    /// more. Ends the flight if no caller is left, unless it outlives them. Called after whatever may change that.
+    /// Starts computing if that is due, and fails the callers that can no longer get an answer.
+    /// Must be called after every change to a flight's callers, asks or evaluation.
     fn advance_flight(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         self.review_lease_wait(step, flight_id);
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
@@ -284,8 +282,8 @@ impl Fabric {
         });
     }
 
-    /// Ends the wait of every caller for which `outcome` returns a result. Ends the flight if no
-    /// caller is left.
+    /// Completes and removes every waiter for which `outcome` returns a result. Ends the flight if
+    /// none is left, unless it [outlives its callers](Flight::outlives_callers).
     fn resolve_waiters(
         &mut self,
         step: &mut Step<'_>,
@@ -302,7 +300,7 @@ impl Fabric {
             }
             match waiter.follower {
                 Some(peer) => followers.push((peer, outcome.is_ok())),
-                // It only kept the flight alive, and nobody waits.
+                // A background fetch has nobody to deliver to.
                 None if waiter.is_placeholder => {}
                 None => step.out.push(Output::Deliver(*caller, outcome)),
             }
@@ -316,7 +314,7 @@ impl Fabric {
         }
     }
 
-    /// A caller went away.
+    /// Removes a caller that no longer waits.
     pub(super) fn on_abandon(&mut self, step: &mut Step<'_>, caller: CallerId) {
         let Some(flight_id) = self.flight_of_caller.remove(&caller) else { return };
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
@@ -327,7 +325,7 @@ impl Fabric {
         self.advance_flight(step, flight_id);
     }
 
-    /// A caller has waited as long as it wanted to.
+    /// Fails a caller whose timeout has expired.
     pub(super) fn on_deadline(&mut self, step: &mut Step<'_>, caller: CallerId) {
         let flight =
             self.flight_of_caller.get(&caller).and_then(|flight_id| self.flights.get(flight_id));
@@ -338,8 +336,8 @@ impl Fabric {
         self.on_abandon(step, caller);
     }
 
-    /// Holders have not answered yet. Computing starts, unless they are busy with other answers.
-    /// Answers of holders are accepted even then.
+    /// Ends the holders' head start, or extends it if one of them is still working through a
+    /// backlog of earlier asks. The asks stay open either way.
     pub(super) fn on_fallback_due(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         if let Fetch::HoldersFirst(_) = flight.fetch {

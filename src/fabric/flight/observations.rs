@@ -1,17 +1,21 @@
-//! Makes members agree on one answer if they have different ones to the same question.
+//! Makes the members of the fleet converge on one answer to a non-deterministic question.
 //!
-//! An observation is an answer that is different each time it is computed, such as that of a
-//! language model. A question has several if both sides of a network partition asked it, or if a
-//! user wanted a new one. Of the observations that a node has recorded, it uses the one that was
-//! made last.
+//! An *observation* is an answer that differs each time it is computed, such as that of a language
+//! model. A question gets several if both sides of a network partition evaluated it, or if a user
+//! forced a fresh run. Each node uses the newest observation that it has recorded, so nodes agree
+//! once they have fetched each other's.
 //!
-//! So a node fetches a member's answer if it may differ from its own. The driver compares what
-//! members announce with the node's own answers, and reports differences to `fetch_answers`. This
-//! module looks for more when the node has made an observation, or has fetched one for a caller. A
-//! fetch that fails is repeated with the next heartbeats.
+//! Members announce 64-bit fingerprints of the questions and answers that they record. A difference
+//! is detected in either order:
 //!
-//! Invariant: no caller waits for these fetches. Each is a flight, which is a question in progress,
-//! and its answer is only recorded.
+//! - The local answer came first. The node compares each announcement with its storage while
+//!   verifying it, and the differences are passed to `fetch_answers`. `note_announced` covers
+//!   answers that were still being written at that time.
+//! - The announcement came first. `fetch_announced` compares each new local observation with the
+//!   recent announcements.
+//!
+//! Each fetch runs in the background as a *flight* (an in-progress request) with a placeholder
+//! instead of a caller. Its answer is only recorded. Failed fetches are retried every second.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,7 +28,8 @@ use crate::message::{Batch, LogItem};
 use crate::request::{Accept, Class};
 use crate::verified::VerifiedReply;
 
-/// New observations that are remembered. An announcement is verified within milliseconds.
+/// The length of `Observations::recent`. It only has to span the few milliseconds in which an
+/// announcement is verified.
 const MAX_RECENT: usize = 64;
 /// How many fetches are repeated with one heartbeat.
 const RETRIES_PER_HEARTBEAT: usize = 64;
@@ -32,9 +37,9 @@ const RETRIES_PER_HEARTBEAT: usize = 64;
 /// What is known of the answers of other members.
 #[derive(Debug, Default)]
 pub(in crate::fabric) struct Observations {
-    /// Answers to fetch, by question and member, with how often the member was asked for each.
+    /// The number of attempts so far for each pending fetch, by question and member.
     to_fetch: BTreeMap<(ContentId, NodeId), u32>,
-    /// The latest announced answers: the fingerprints of question and answer, and the member.
+    /// The most recently announced answers, oldest first.
     announced: VecDeque<AnnouncedAnswer>,
     /// The latest observations that this node made, or that callers got from members: the question
     /// and the fingerprint of the answer.
@@ -59,27 +64,26 @@ impl Fabric {
     ) {
         for id in ids {
             if self.observations.to_fetch.len() >= MAX_OBSERVATION_FETCHES {
-                // The map is sorted by question, so this drops any one, not the oldest.
+                // Evict an arbitrary entry.
                 self.observations.to_fetch.pop_first();
             }
-            // A new report starts the count of tries anew.
+            // This also resets the attempts of a pending fetch.
             self.observations.to_fetch.insert((id, from), 0);
             self.try_fetch(step, id, from);
         }
     }
 
-    /// This node has made an observation. Members may have made others earlier.
+    /// Fetches the competing answers after this node has computed an observation.
     pub(super) fn on_observed(&mut self, step: &mut Step<'_>, id: ContentId, answer: Digest) {
-        // Not all of these have announced their answers to this node.
+        // The holder index says who has an answer, but not which one, so ask them all.
         for holder in self.holders.holders(id.fingerprint()) {
             self.fetch_answers(step, holder, vec![id]);
         }
         self.fetch_announced(step, id, answer, self.config.me);
     }
 
-    /// Remembers the answers that a member announces, for [`Self::fetch_announced`]. Fetches those
-    /// that differ from this node's latest observations: these may not have been recorded when the
-    /// announcement was compared with this node's answers.
+    /// Remembers the answers in a verified announcement, and fetches those that differ from this
+    /// node's most recent observations.
     pub(in crate::fabric) fn note_announced(&mut self, step: &mut Step<'_>, batch: &Batch) {
         let mut differing = Vec::new();
         let Observations { announced, recent, .. } = &mut self.observations;
@@ -96,7 +100,7 @@ impl Fabric {
         self.fetch_answers(step, batch.head.node, differing);
     }
 
-    /// A member's answer arrived and is valid.
+    /// Called for every verified answer from a peer, whether or not this module requested it.
     pub(super) fn on_fetched(
         &mut self,
         step: &mut Step<'_>,
@@ -106,8 +110,8 @@ impl Fabric {
     ) {
         let id = reply.record().request;
         self.observations.to_fetch.remove(&(id, from));
-        // Without a caller, this module asked for the answer. It does that only if this node has
-        // one already, and it has then asked others with different ones, too.
+        // A background fetch needs no comparison: this node already had an answer, and has compared
+        // the announcements with that.
         let has_caller = self
             .flights
             .get(&flight_id)
@@ -117,8 +121,8 @@ impl Fabric {
         }
     }
 
-    /// This node has its first answer to a question, an observation that `from` made or sent. Other
-    /// members may have announced different ones while this node had none to compare them with.
+    /// Fetches the recently announced answers that differ from `answer`, a new local observation.
+    /// `from` is where it came from: this node or a peer.
     fn fetch_announced(
         &mut self,
         step: &mut Step<'_>,
@@ -166,8 +170,8 @@ impl Fabric {
         let (flight_id, caller) = (FlightId(self.fresh_id()), self.fresh_internal_caller_id());
         let mut flight = Flight::new(id, Accept::Members);
         flight.waiters.insert(caller, Waiter::placeholder());
-        // In this state holders are not looked up any more, so only `from` is asked. Nothing is
-        // computed, because no caller waits.
+        // Skip the look-up of holders, so that only `from` is asked. A placeholder has no request,
+        // so the fallback to computing never happens.
         (flight.fetch, flight.candidates) = (Fetch::FallbackAllowed, [from].into());
         self.flights.insert(flight_id, Box::new(flight));
         self.flight_of_caller.insert(caller, flight_id);

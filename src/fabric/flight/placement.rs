@@ -1,16 +1,18 @@
-//! Placement: a peer evaluates GPU programs for which this node has no device.
+//! Placement: offloads a GPU evaluation to a peer when this node has no suitable device.
 //!
-//! Each node offers its peers the classes of its devices. If an evaluation fails here for want of a
-//! device, program and inputs (the work) are sent to a peer with a fitting offer. The evaluation is
-//! then placed at that peer. The peer records the answer as its own, and is then asked for it like
-//! any other holder, so its answer is verified as usual. If the peer cannot evaluate the program
-//! either, the next one is tried. If all have too much to do, the evaluation waits.
+//! Each node sends its peers an *offer*, the classes (models) of its GPUs. When the evaluation of a
+//! *flight*, an in-progress request of local callers, fails for lack of a device:
 //!
-//! Messages can be lost. So the peer is asked now and then whether it still evaluates the program.
-//! If not, the work is sent again.
+//! 1. Its program and inputs (the [`Work`]) are loaded and sent to a peer with a matching offer.
+//! 2. The peer evaluates them, records the answer as its own, and responds `Done`. If it fails, the
+//!    next peer is tried.
+//! 3. This node fetches and verifies the answer like any other that a peer has recorded.
 //!
-//! Invariants: an evaluation is placed at one peer at a time. An evaluation that a peer placed here
-//! is not sent on to a third node, and ends when the peer cancels it or is gone.
+//! Messages can be lost, so the peer is polled with `Wanted`. If it responds `Unknown`, the work is
+//! placed again. An [`AskId`] identifies one attempt in all these messages.
+//!
+//! This file has both sides. Invariants: an evaluation is placed on one peer at a time. The peer
+//! never forwards it to a third node, and stops when the requester cancels or disconnects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +34,7 @@ pub(in crate::fabric) struct Placements {
     own_offer: Vec<Name>,
     /// The device classes of each peer that has any.
     offers: BTreeMap<NodeId, BTreeSet<Name>>,
-    /// Evaluations for peers that run here: who asked, under which number.
+    /// Evaluations that run here for peers, with the requester and the id of its request.
     for_peers: BTreeMap<PeerEvalId, (NodeId, AskId)>,
 }
 
@@ -55,15 +57,15 @@ pub(super) struct Placed {
     work: Work,
     /// The peers that the work was sent to so far.
     tried: BTreeSet<NodeId>,
-    /// What callers get if no peer succeeds: why the evaluation failed here, or at a peer with too
-    /// little memory.
+    /// What callers get if no peer succeeds: the local error, or a peer's memory limit error, which
+    /// is more informative.
     error: EvalError,
-    /// When the peer got the work, or was last asked about it.
+    /// When the work was sent or the peer last polled.
     last_polled_at: Time,
 }
 
-/// Whether this request failed only because this node has no device for it, and may be sent to
-/// peers.
+/// Whether the request failed only for lack of a device, and can be sent to a peer: it needs no
+/// capabilities (access to this host) and fits in one message.
 fn is_placeable(request: &Request, error: &EvalError) -> bool {
     let no_device = matches!(
         error,
@@ -114,8 +116,9 @@ impl Fabric {
         }
     }
 
-    /// Starts to place an evaluation that failed here. Returns `false` if it cannot be placed.
-    /// Callers that want it on this node get the error.
+    /// Starts to place an evaluation that failed locally with `error`, and returns whether it did.
+    /// The callers must trust the answers of all members. Those that insist on a local evaluation
+    /// get the error.
     pub(super) fn start_placing(
         &mut self,
         step: &mut Step<'_>,
@@ -157,7 +160,8 @@ impl Fabric {
         }
     }
 
-    /// Sends work to the offering peer that does least for this node, among those not tried yet.
+    /// Sends work to the untried, suitable peer that runs the fewest evaluations for this node.
+    /// Fails with `error` if there is none.
     fn place(
         &mut self,
         step: &mut Step<'_>,
@@ -230,7 +234,7 @@ impl Fabric {
         }
     }
 
-    /// A peer evaluated what was placed there, or could not.
+    /// Handles a peer's report that a placed evaluation has succeeded or failed.
     fn on_placed_done(
         &mut self,
         step: &mut Step<'_>,
@@ -246,17 +250,18 @@ impl Fabric {
         };
         match result {
             Ok(()) => {
+                // Fetch the answer from the peer that has just recorded it.
                 if let Some(flight) = self.flights.get_mut(&flight_id) {
                     flight.candidates.push_front(from);
                 }
                 self.ask_next_candidate(step, flight_id);
-                // Nothing is computed any more. Callers get this error if the peer does not send
-                // the answer.
+                // Despite the success, mark computing as failed so that it does not start again.
+                // Callers see the error only if the fetch fails too.
                 self.fail_compute(step, flight_id, &placed.error, None);
             }
             Err(EvalError::Busy { .. }) if !self.has_untried(&placed) => {
-                // All peers are busy. This one counts as evaluating. When it is asked about the
-                // work, it does not know it, and the work is placed anew.
+                // No other peer is left, so back off: leave the work placed on this one. The next
+                // poll gets `Unknown`, which starts a new round over all peers.
                 self.flight_of_ask.insert(ask, flight_id);
                 if let Some(flight) = self.flights.get_mut(&flight_id) {
                     let placed =
@@ -294,22 +299,22 @@ impl Fabric {
         Some(*placed)
     }
 
-    /// Nobody waits for a placed evaluation any more: the peer is told.
+    /// Cancels the placed evaluation of a flight, if there is one.
     pub(super) fn cancel_placed(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         if let Some(Placed { peer, ask, .. }) = self.take_placed(flight_id, |_| true) {
             step.out.push(Output::Send(peer, Message::Cancel { ask }));
         }
     }
 
-    /// A peer is gone: what it did for this node is placed elsewhere, and what this node did for it
-    /// is cancelled.
+    /// Handles a disconnection: cancels the evaluations that run here for the peer, and reassigns
+    /// those that it ran for this node.
     pub(in crate::fabric) fn drop_placements_of(&mut self, step: &mut Step<'_>, peer: NodeId) {
         self.placements.offers.remove(&peer);
         self.cancel_for_peers(step, |asker, _| asker == peer);
         self.reassign_placed(step, peer);
     }
 
-    /// Places elsewhere what a peer does for this node.
+    /// Moves the evaluations that are placed on `peer` to other peers.
     pub(in crate::fabric) fn reassign_placed(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let at_peer = |flight: &Flight| flight.placed().is_some_and(|placed| placed.peer == peer);
         let lost = self.flights.iter().filter(|(_, flight)| at_peer(flight));
@@ -350,7 +355,8 @@ impl Fabric {
         }
     }
 
-    /// A peer does not need an answer any more: it cancels work, or waits for this node no longer.
+    /// Handles a peer's `Cancel`. It refers either to work that the peer placed here, or to its
+    /// wait for one of this node's own evaluations (see `followers`).
     pub(in crate::fabric) fn on_cancel(&mut self, step: &mut Step<'_>, from: NodeId, ask: AskId) {
         self.cancel_for_peers(step, |asker, number| (asker, number) == (from, ask));
         self.remove_follower(step, from, ask);

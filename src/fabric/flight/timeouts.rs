@@ -1,8 +1,11 @@
-//! How long a node waits for others before it computes an answer itself.
+//! How long to wait for a peer's response before asking another peer or computing the answer
+//! locally.
 //!
-//! If a peer is silent, that is about one round trip. If it answers other questions meanwhile, it
-//! has much to do. Then computing the same twice would give the fleet even more to do. So this node
-//! waits as long as such answers arrive.
+//! For a silent peer the timeout is about one round trip, so a failed look-up adds little latency.
+//! It grows under load, when duplicate evaluations would only add more load: if this node has many
+//! open requests (*asks*), or while the peer keeps responding to earlier ones.
+//!
+//! A *flight* is one request in progress, with the callers (waiters) that want its answer.
 
 use std::time::Duration;
 
@@ -15,10 +18,7 @@ use crate::reply::Payload;
 use crate::request::{Code, Program};
 
 impl Fabric {
-    /// How long to wait for a peer before the answer is also computed here: about a round trip. A
-    /// node that waits for many answers at the same time waits longer for each. That does not pay
-    /// if the program is quick. An observation may cost money or minutes, so a peer that has it is
-    /// waited for as long as the callers allow.
+    /// How long a flight waits for `peer` before it also computes the answer locally.
     pub(super) fn peer_timeout(&self, peer: NodeId, flight: FlightId) -> Duration {
         let waiters = || self.flights.get(&flight).into_iter().flat_map(|it| it.waiters.values());
         let request = waiters().find_map(|waiter| waiter.request.as_ref()).map(|it| &it.request);
@@ -26,11 +26,14 @@ impl Fabric {
         let base = self.fallback_delay(peer, is_reproducible);
         let Some(request) = request else { return base };
         if !is_reproducible && self.config.fallback_delay.is_none() {
+            // A second evaluation would give a different answer and may cost money.
             return self.max_peer_timeout(flight).max(base);
         }
         if self.run_time_estimate(&request.program).is_some_and(|run_time| run_time < base) {
+            // Computing is quicker than waiting any longer.
             return base;
         }
+        // Responses queue behind each other: on average, half of the open asks come first.
         let asks = self.flight_of_ask.len();
         let factor = if asks > ASK_BACKLOG_THRESHOLD {
             u32::try_from(asks / 2).unwrap_or(u32::MAX)
@@ -40,8 +43,9 @@ impl Fabric {
         base.saturating_mul(factor).min(self.max_peer_timeout(flight).max(base))
     }
 
-    /// The longest time to wait for any peer: an eighth of the shortest time limit of a caller, and
-    /// at most [`OWNER_TIMEOUT`].
+    /// The cap on timeouts for a flight: an eighth of its callers' shortest timeout, which leaves
+    /// most of the time for computing. It never exceeds [`OWNER_TIMEOUT`], after which even a peer
+    /// that coordinates the evaluation counts as unresponsive.
     pub(super) fn max_peer_timeout(&self, flight: FlightId) -> Duration {
         let waiters = self.flights.get(&flight).into_iter().flat_map(|it| it.waiters.values());
         let deadlines = waiters.filter_map(|waiter| waiter.deadline);
@@ -49,8 +53,8 @@ impl Fabric {
         shortest.unwrap_or(OWNER_TIMEOUT).min(OWNER_TIMEOUT)
     }
 
-    /// Notes that a peer answered an ask. `sent_at` is when the ask was sent, if the peer had to
-    /// look something up for it.
+    /// Records that a peer responded. `sent_at` is when the ask was sent, and is given only for
+    /// successful look-ups, since other responses may bypass the peer's queue.
     pub(super) fn note_response(&mut self, now: Time, peer: NodeId, sent_at: Option<Time>) {
         if let Some(peer) = self.peers.get_mut(&peer) {
             peer.last_response_at = now;
@@ -59,9 +63,11 @@ impl Fabric {
         }
     }
 
-    /// Until when to wait for the answer to an ask. A peer that has much to do answers older asks
-    /// first, so the wait begins anew with each of its answers. If the peer has answered an ask
-    /// that was sent much later, this one is lost, and the wait does not begin anew.
+    /// When an ask sent at `sent_at` times out.
+    ///
+    /// A busy peer serves asks roughly in order, so each of its responses restarts the timeout.
+    /// That stops once it has served an ask sent more than `timeout` later: this one was probably
+    /// lost.
     pub(super) fn response_deadline(&self, peer: NodeId, sent_at: Time, timeout: Duration) -> Time {
         match self.peers.get(&peer) {
             Some(peer) if peer.newest_served_sent_at <= sent_at + timeout => {
@@ -71,7 +77,7 @@ impl Fabric {
         }
     }
 
-    /// How long a program takes, as far as this node knows.
+    /// The estimated run time of a program, if it has run on this node.
     pub(super) fn run_time_estimate(&self, program: &Program) -> Option<Duration> {
         self.run_times.get(&program_key(program)).copied()
     }
@@ -83,14 +89,12 @@ impl Fabric {
         if previous.is_none() && self.run_times.len() >= MAX_TIMED_PROGRAMS {
             self.run_times.pop_first();
         }
-        // The same program may be quick for one question and slow for another. So a known cost
-        // falls by at most half at a time.
+        // Run times vary with the input, so the estimate rises at once but at most halves.
         self.run_times.insert(key, took.max(previous.unwrap_or_default() / 2));
     }
 
-    /// How long to wait for a holder before the answer is also computed here: one round trip and a
-    /// little more, however much round trips vary. A question that is not `is_reproducible` waits
-    /// longer, since a second evaluation may have side effects or give another answer.
+    /// The timeout without load: the configured value, or else one round trip plus a grace period.
+    /// A request that is not reproducible waits at least for the hedge delay.
     pub(in crate::fabric) fn fallback_delay(
         &self,
         peer: NodeId,
@@ -101,8 +105,8 @@ impl Fabric {
         self.config.fallback_delay.unwrap_or_else(|| usual().max(at_least()))
     }
 
-    /// How long to wait for a holder before another one is asked: two round trips, or longer if its
-    /// answers usually take longer.
+    /// How long to wait for a peer before sending a hedged request to another: two round trips, or
+    /// the peer's usual response time plus four deviations (as in TCP) if that is longer.
     pub(super) fn hedge_delay(&self, peer: NodeId) -> Duration {
         let round_trips = self.round_trip(peer).unwrap_or(INITIAL_RTT / 2) * 2;
         self.scores
@@ -111,8 +115,8 @@ impl Fabric {
     }
 }
 
-/// The key under which the cost of a program is noted. Two large programs that begin alike and have
-/// the same length share a cost, which does no harm.
+/// A cheap hash of a program, the key of `Fabric::run_times`. Large programs with the same prefix
+/// and length collide, which only skews an estimate.
 fn program_key(program: &Program) -> u64 {
     const HASHED_PREFIX: usize = 1024;
     let mut hasher = blake3::Hasher::new();

@@ -1,8 +1,9 @@
-//! A caller that waits for an answer, and which outcomes end its wait.
+//! A caller that waits for an answer, and which outcomes it accepts.
 //!
-//! Callers of the same question share one evaluation, but each has limits of its own, since limits
-//! are not part of the question's id. An answer is held if it was recorded, here or by a peer.
-//! Invariant: a caller never gets an error from a limit that was lower than its own.
+//! Concurrent callers of the same request share one *flight*, which fetches a recorded answer from
+//! a peer or computes a new one. Resource limits are not part of a request's id, so callers of one
+//! flight may have different limits. Invariant: a caller never fails because of a limit lower than
+//! its own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,11 +27,12 @@ pub(in crate::fabric) struct Waiter {
     pub(super) deadline: Option<(TimerKey, Duration)>,
     /// Why the answer cannot be computed. The caller gets this error if no peer has the answer.
     pub(super) failure: Option<EvalError>,
-    /// Whether an evaluation of this node waits for the answer.
+    /// Whether the caller is itself a program that this node is evaluating.
     pub(super) is_nested: bool,
-    /// If the caller is a peer that waits for this node's evaluation: the peer and its ask.
+    /// Set if the caller is a peer that waits for this node's evaluation: the peer and the id of
+    /// its request.
     pub(super) follower: Option<(NodeId, AskId)>,
-    /// Whether nobody waits. Then this only keeps the flight alive until its answer is recorded.
+    /// Set for a background fetch. There is no caller; the waiter only keeps the flight alive.
     pub(in crate::fabric) is_placeholder: bool,
 }
 
@@ -81,16 +83,17 @@ impl Waiter {
         self.accepts_computed() && self.failure.is_none()
     }
 
-    /// Notes that the answer cannot be computed for this caller. If the caller accepts only held
-    /// answers, that changes nothing.
+    /// Notes that computing has failed, unless the caller wanted only a recorded answer anyway.
     pub(super) fn fail(&mut self, error: &EvalError) {
         if self.accepts_computed() {
             self.failure = Some(error.clone());
         }
     }
 
-    /// Whether a peer may evaluate the question for this caller.
+    /// Whether the evaluation may be placed on (offloaded to) a peer.
     pub(super) fn accepts_placed(&self) -> bool {
+        // Of the waiters without a request, only a follower waits for an evaluation, and it does
+        // not care where that runs.
         let must_run_here = self
             .request
             .as_ref()
@@ -98,13 +101,14 @@ impl Waiter {
         self.answer_from == AnswerFrom::Anywhere && !must_run_here
     }
 
-    /// Whether an evaluation that ended with `error` may succeed with this caller's limits. `used`
-    /// has the limits that the evaluation had.
+    /// Whether `error` is about a limit that is higher for this caller than in `used`, the options
+    /// of the failed evaluation. If so, it is worth evaluating again.
     pub(super) fn has_higher_limit(&self, used: &Options, error: &EvalError) -> bool {
         let (EvalError::Limit(hit), Some(own)) = (error, &self.request) else { return false };
         let own = &own.request.options;
-        // A caller without a limit gets the node's. The failed evaluation had that too, unless it
-        // ended at a caller's limit.
+        // `bound` is the value that was exceeded; `None` stands for the node's default. An explicit
+        // limit helps if it is above `bound`, unless the same value was already requested and the
+        // node capped it. The default may help if `bound` came from another caller.
         let is_higher = |own: Option<u64>, used: Option<u64>, bound: u64| match own {
             Some(own) => own > bound && used != Some(own),
             None => used == Some(bound),

@@ -1,4 +1,13 @@
-//! holders/insert
+//! Inserts facts into the holder index, and evicts others to stay within its limits.
+//!
+//! A *fact* says that a node holds the answer to a question, and comes from that node's log. The
+//! table stores it as a pair of a *key*, the truncated question id, and a *run*, the id shared by
+//! all facts from one segment (range of positions) of one log. There are two limits:
+//!
+//! - A key has at most [`MAX_HOLDERS`] holders. Those with the lowest rank are kept: reachable
+//!   nodes first, then by a hash, so the order of insertion does not matter.
+//! - Memory has a budget. Near it, the oldest runs of the node with the longest round trip are
+//!   evicted. Their memory is freed gradually, by a *sweep* over the table's pages.
 
 use super::HolderIndex;
 use super::log::{Log, Presence};
@@ -8,8 +17,8 @@ use crate::limits::{INSERTS_PER_SWEPT_PAGE, MAX_HOLDERS};
 const BYTES_PER_FACT: usize = 5;
 
 impl HolderIndex {
-    /// Adds a fact to a segment that now reaches at least to `end`. `presence` counts if the log's
-    /// node is not connected.
+    /// Adds a fact from `segment` of a log, whose run then covers the positions up to `end`.
+    /// `presence` is the reachability to assume for the log's node if it is not connected.
     pub(super) fn insert_fact(
         &mut self,
         log_index: usize,
@@ -19,6 +28,7 @@ impl HolderIndex {
         presence: Presence,
     ) {
         let existing_run = self.logs[log_index].runs.get(&segment).copied();
+        // The (rank, run) of the key's current holders, in the first `count` elements.
         let mut holders = [((Presence::Connected, 0), 0); MAX_HOLDERS];
         let mut count = 0;
         for other in self.table.runs(key) {
@@ -45,6 +55,7 @@ impl HolderIndex {
                 self.logs[evicted].stats.redundant += 1;
             }
         }
+        // Insertions drive the sweep, so that it finishes before the memory runs out.
         if self.runs.is_sweeping() {
             self.inserts_since_sweep += 1;
             if self.inserts_since_sweep >= INSERTS_PER_SWEPT_PAGE {
@@ -64,12 +75,13 @@ impl HolderIndex {
         self.logs[log_index].stats.facts += 1;
     }
 
-    /// Whether another fact of this log fits. Near the limit, facts of more distant nodes are
-    /// removed.
+    /// Returns whether another fact of this log fits. Near the budget, first evicts facts of a more
+    /// distant node, if there is one.
     fn make_room_for(&mut self, log_index: usize) -> bool {
         // The reserve takes the facts that arrive before evicted runs have been swept.
         let reserve = self.budget / 16;
         if self.bytes() > self.budget - reserve && !self.runs.is_sweeping() {
+            // The search below has already failed for an earlier fact of the same message.
             if self.no_room_for == Some(log_index) {
                 return false;
             }

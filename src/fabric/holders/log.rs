@@ -1,4 +1,10 @@
-//! holders/log
+//! What the holder index knows about one node's log.
+//!
+//! A log lists the answers that its node holds; each such entry is a *fact*. The node publishes new
+//! entries in signed batches, the *announcements*. Those of one *epoch*, a period between restarts,
+//! form a hash chain, which exposes a node that signs two different histories.
+//!
+//! The facts themselves are in the index's table, under a *key*, the truncated id of the question.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,45 +14,46 @@ use crate::id::NodeId;
 use crate::message::{Announcement, EpochStart, chain_start};
 use crate::proof::Hash;
 
-/// The log of one node.
+/// The replication state of one node's log.
 #[derive(Debug)]
 pub(super) struct Log {
     pub(super) node: NodeId,
-    /// The epochs of the log. A new one begins whenever the node starts.
+    /// The log's epochs, oldest first.
     pub(super) lineage: Vec<EpochStart>,
-    /// Everything before this position is known.
+    /// All entries before this position have been merged.
     pub(super) known_length: u64,
-    /// The hash chain of the current epoch at `known`, if it is known.
+    /// The hash chain's value at `known_length`; `None` if nothing was merged since `lineage`
+    /// changed.
     pub(super) chain: Option<Hash>,
-    /// The start of the last batch and the chain after it. Another chain at the same place proves
-    /// that the author signed two histories.
+    /// The first position of the last merged announcement, and the chain's value after it.
     pub(super) last_batch: Option<(u64, Hash)>,
-    /// The run of each segment that contains facts, by the numbers of both.
+    /// Maps the number of a segment (a fixed-size range of positions) to its run: the id with which
+    /// the table tags this log's facts from that segment.
     pub(super) runs: BTreeMap<u64, u32>,
     /// The round trip to the node; `Duration::MAX` if it is not connected.
     pub(super) round_trip: Duration,
     pub(super) stats: LogStats,
 }
 
-/// How likely it is that a holder can be asked.
+/// How likely a node is to be reachable, most likely first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Presence {
     Connected,
-    /// It is not connected, but other nodes have just passed on its announcement.
+    /// Not connected, but probably running: a peer has just relayed its announcement.
     Relayed,
     Disconnected,
 }
 
 impl Log {
-    /// The rank of this log's node among the holders of a key. Connected nodes come first. If there
-    /// are too many holders, the lowest ranks stay.
+    /// Ranks this node among the holders of `key`. If there are too many, the lowest ranks are
+    /// kept. `unless_connected` is the presence to assume if the node is not connected.
     pub(super) fn rank(&self, key: u64, unless_connected: Presence) -> (Presence, u64) {
         let is_connected = self.round_trip < Duration::MAX;
         let presence = if is_connected { Presence::Connected } else { unless_connected };
         (presence, tie_breaker(key, self.node))
     }
 
-    /// The value of the hash chain at `known`: that of the last announcement, or the epoch's start.
+    /// The chain value that the next announcement must continue; `None` if it is unknown.
     pub(super) fn current_chain(&self) -> Option<Hash> {
         let epoch = self.lineage.last()?;
         self.chain.or_else(|| {
@@ -54,7 +61,8 @@ impl Log {
         })
     }
 
-    /// Whether an announcement claims another history than the last one that was merged.
+    /// Whether an announcement starts at the same position as the last merged one, but differs from
+    /// it.
     pub(super) fn contradicts(&self, announcement: &Announcement) -> bool {
         let batch = &announcement.batch;
         let is_current = self.lineage.last().is_some_and(|epoch| epoch.epoch == batch.head.epoch);
@@ -63,11 +71,10 @@ impl Log {
     }
 }
 
-/// The order of equally present holders of a key. It is the same on every node.
+/// A pseudo-random order of the holders of a key, which is the same on every node.
 fn tie_breaker(key: u64, node: NodeId) -> u64 {
     let tag = u64::from_le_bytes(*node.as_bytes().first_chunk().expect("32 bytes"));
-    // Two rounds of the splitmix64 finaliser. Keys and ids are uniform already, but their
-    // combination must not be monotonic.
+    // Mix as in splitmix64's finaliser, so that each key orders the nodes independently.
     let mut mixed = (key ^ tag).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)

@@ -1,4 +1,19 @@
-//! holders/merge
+//! Merges other nodes' logs into the holder index, the map from a question to the nodes that hold
+//! its answer.
+//!
+//! A log is append-only, and a *fact* in it says that its author has the answer to a question. Each
+//! start of the author begins a new *epoch*; the *lineage* lists the epochs with their first
+//! positions. Facts arrive in two forms, whose signatures and digests the caller verifies:
+//!
+//! - An *announcement* is a batch of new entries, with a *head* that states the author, the epoch
+//!   and the epoch's length. The announcements of an epoch form a hash chain, and are merged in
+//!   order.
+//! - A *segment* has the facts of [`SEGMENT`] positions as *keys* (truncated question ids), without
+//!   their exact positions. A *manifest* lists all segments of a log. They are merged in any order,
+//!   and then `finish_manifest` advances the log's known length.
+//!
+//! The facts of one log in one segment form a *run*, which can only be truncated by removing it
+//! whole.
 
 use super::HolderIndex;
 use super::log::{Log, Presence};
@@ -16,16 +31,18 @@ pub enum Merge {
     Known,
     /// There is a gap before it, or its epoch is unknown.
     Gap,
-    /// It exceeds what its head covers, or belongs to another log.
+    /// Its positions lie outside the epoch that its own head describes.
     OutOfRange,
     /// It is signed, but contradicts an earlier announcement of the same author.
     Equivocation,
 }
 
 impl HolderIndex {
-    /// Sets the epochs of a node's log. If they do not continue the known ones, the node was
-    /// restored from an older copy or lost its ledger: then its log is learned from the start.
-    /// Returns `false` if there is no room for another log.
+    /// Sets the epochs of a node's log, and discards the facts that they invalidate. Returns
+    /// `false` if the log is new and there is no room for it.
+    ///
+    /// If the lineage does not extend the known one, the node was restored from a backup or has
+    /// lost its data, and its log is replicated again from the start.
     pub fn set_lineage(&mut self, node: NodeId, lineage: Vec<EpochStart>) -> bool {
         // `logs` doubles its memory when it grows.
         let growth = self.logs.capacity() * size_of::<Log>() + size_of_val(&lineage[..]);
@@ -37,8 +54,8 @@ impl HolderIndex {
         if log.lineage == lineage {
             return true;
         }
-        // Even the shared part may differ: the log may have lost entries that the restored copy
-        // still has.
+        // Known entries stay valid up to the start of the first new epoch, if there is one. If the
+        // lineages diverge, none do: a backup may differ even within the epochs that both share.
         let next = first_new_epoch(&log.lineage, &lineage);
         let valid_length =
             next.map_or(0, |next| lineage.get(next).map_or(u64::MAX, |next| next.start));
@@ -50,7 +67,7 @@ impl HolderIndex {
         let invalid_runs: Vec<_> =
             log.runs.extract_if(.., |_, run| self.runs.end(*run) > valid_length).collect();
         for (segment, run) in invalid_runs {
-            // The valid part of the run comes again with its segment.
+            // Rewind to the start of the segment, so that its valid facts are fetched again.
             self.logs[log_index].known_length =
                 self.logs[log_index].known_length.min(segment * SEGMENT);
             self.remove_run(log_index, segment, run);
@@ -58,7 +75,8 @@ impl HolderIndex {
         true
     }
 
-    /// The expected result of [`Self::merge`], before signature and chain are verified.
+    /// Predicts the result of [`Self::merge`] without hashing, so that useless announcements need
+    /// no signature check. `Merged` means that the announcement is worth verifying.
     #[must_use]
     pub fn predict_merge(&self, announcement: &Announcement) -> Merge {
         let batch = &announcement.batch;
@@ -73,9 +91,10 @@ impl HolderIndex {
             return Merge::OutOfRange;
         }
         if log.contradicts(announcement) {
-            // It must be verified, so that `merge` can tell that its author signed two histories.
+            // Only a valid signature proves an equivocation, which `merge` then reports.
             return Merge::Merged;
         }
+        // Announcements of past epochs are ignored; their facts arrive in segments.
         if epoch_index + 1 < log.lineage.len() || batch.end() <= log.known_length {
             return Merge::Known;
         }
@@ -142,7 +161,8 @@ impl HolderIndex {
         }
     }
 
-    /// Notes that all segments of a manifest are merged.
+    /// Advances a log to the end of a manifest whose segments have all been merged, unless the
+    /// manifest has become stale.
     pub fn finish_manifest(&mut self, node: NodeId, manifest: &Manifest) {
         let Some(log_index) = self.index_of(node) else { return };
         let log = &mut self.logs[log_index];
@@ -153,8 +173,9 @@ impl HolderIndex {
     }
 }
 
-/// Whether the epochs `new` of a log continue the `known` ones. Returns the place of the first new
-/// one in `new`. Both lists may lack the oldest epochs.
+/// If the lineage `new` extends `known`, returns the index in `new` after the last known epoch
+/// (`new.len()` if none was added). Returns `None` if they diverge. Either list may omit its oldest
+/// epochs.
 pub(in crate::fabric) fn first_new_epoch(
     known: &[EpochStart],
     new: &[EpochStart],

@@ -1,15 +1,20 @@
-//! The holder index: which node holds the answer to which question, learned from the logs of all
-//! nodes.
+//! The holder index: an in-memory map from a question (a content-addressed request) to the nodes
+//! that hold its answer.
 //!
-//! A fact is a log entry that says that the log's node has an answer. A key is the shortened
-//! fingerprint of a question. A run is the part of one log that lies in one segment, which is a
-//! range of positions. Recent entries come as announcements, older ones as segments. Both end in
-//! one table of pairs (key, run). If a node no longer has old entries, or memory is short, whole
-//! runs are removed. The index only suggests holders: the answer of the suggested node decides.
+//! Each node publishes an append-only log. A *fact* is a log entry that says that the node has the
+//! answer to a question. Each start of the node begins a new *epoch* of its log, and the *lineage*
+//! lists the epochs. `merge` and `insert` add facts to the index; this file has queries and
+//! removal.
 //!
-//! Invariants: there are no gaps before the position `known` of a log. Memory stays within the
-//! budget, and facts that do not fit are counted. Of all holders of a key, K ([`MAX_HOLDERS`]) are
-//! kept: those with the lowest rank, so the order of merging does not matter.
+//! A fact is stored in `table` as a pair (key, run). The *key* is a truncation of the question's
+//! 64-bit fingerprint. A *run* is the group of facts that one log has in one *segment*, a range of
+//! [`SEGMENT`] positions, so it also identifies the node. Removing a run hides all its facts at
+//! once; an incremental *sweep* deletes them from the table later.
+//!
+//! The index only gives hints: keys can collide, and a node may have deleted an answer.
+//!
+//! Invariants: each log is merged without gaps up to its `known_length`. Memory stays within the
+//! budget; facts that do not fit are dropped and counted.
 
 mod insert;
 mod log;
@@ -37,20 +42,22 @@ use crate::message::EpochStart;
 /// Memory for an entry of `by_node`, in a hash table that is at most seven eighths full.
 const BY_NODE_ENTRY_BYTES: usize = (size_of::<(NodeId, u32)>() + 1) * 8 / 7 + 1;
 
-/// The index.
+/// Maps questions to the nodes that have announced an answer, within a memory budget.
 #[derive(Debug)]
 pub struct HolderIndex {
     logs: Vec<Log>,
-    /// The place of each node's log in `logs`. Elsewhere it is called `log_index`.
+    /// The index of each node's log in `logs`.
     by_node: HashMap<NodeId, u32, foldhash::fast::RandomState>,
     runs: Runs,
     table: Table,
+    /// The memory limit in bytes.
     budget: usize,
     /// Memory of all lineages.
     lineage_bytes: usize,
     /// Insertions since the last page was swept.
     inserts_since_sweep: u32,
-    /// The log that is being merged, once it is known that no room can be made for it.
+    /// The index of the log being merged, once a search for facts to evict in its favour has
+    /// failed. Avoids repeating the search for each fact of the same message.
     no_room_for: Option<usize>,
 }
 
@@ -70,8 +77,8 @@ impl HolderIndex {
         }
     }
 
-    /// Removes segments that lie completely below a node's floor, because the node has dropped
-    /// them.
+    /// Removes the segments that lie entirely below `floor`, the first position of its log that the
+    /// node still stores.
     pub fn raise_floor(&mut self, node: NodeId, floor: u64) {
         let first = floor / SEGMENT;
         let Some(log_index) = self.index_of(node) else { return };
@@ -81,7 +88,7 @@ impl HolderIndex {
         }
     }
 
-    /// The first unknown position of a node's log.
+    /// The position up to which a node's log has been merged.
     #[must_use]
     pub fn known_length(&self, node: NodeId) -> u64 {
         self.log(node).map_or(0, |log| log.known_length)
@@ -93,14 +100,14 @@ impl HolderIndex {
         self.log(node)?.lineage.last().copied()
     }
 
-    /// The current epoch of a node's log, and the first unknown position.
+    /// The current epoch of a node's log, and its [`Self::known_length`].
     #[must_use]
     pub fn epoch_and_length(&self, node: NodeId) -> Option<(EpochStart, u64)> {
         let log = self.log(node)?;
         Some((*log.lineage.last()?, log.known_length))
     }
 
-    /// Whether the known part of a node's log contains facts.
+    /// Whether the index has or has counted any fact of a node's log, including dropped ones.
     #[must_use]
     pub fn has_facts(&self, node: NodeId) -> bool {
         self.stats_of(node) != LogStats::default()
@@ -142,7 +149,7 @@ impl HolderIndex {
         self.table.remove(key(fingerprint), |run| removed.contains(&run));
     }
 
-    /// Forgets a node's log, so that there is room for another one.
+    /// Removes a node's log with all its facts.
     pub fn remove_log(&mut self, node: NodeId) {
         let Some(log_index) = self.index_of(node) else { return };
         for (segment, run) in self.logs[log_index].runs.clone() {
@@ -194,7 +201,7 @@ impl HolderIndex {
         self.table.bytes() + self.metadata_bytes()
     }
 
-    /// Figures about the index.
+    /// Statistics of the whole index.
     #[must_use]
     pub fn stats(&self) -> IndexStats {
         let sum = |of: fn(&LogStats) -> u64| self.logs.iter().map(|log| of(&log.stats)).sum();
@@ -209,7 +216,7 @@ impl HolderIndex {
         }
     }
 
-    /// Figures about one log.
+    /// Statistics of one log.
     #[must_use]
     pub fn stats_of(&self, node: NodeId) -> LogStats {
         self.log(node).map_or_else(LogStats::default, |log| log.stats)
@@ -252,6 +259,7 @@ impl HolderIndex {
         self.index_of(node).map(|log_index| &self.logs[log_index])
     }
 
+    /// The index of a node's log, which is created if needed; `None` if there are too many logs.
     fn find_or_insert(&mut self, node: NodeId) -> Option<usize> {
         if let Some(log_index) = self.index_of(node) {
             return Some(log_index);
@@ -273,14 +281,14 @@ impl HolderIndex {
         Some(log_index as usize)
     }
 
-    /// Memory of runs and logs. Each entry of `Log::runs` takes about 18 bytes.
+    /// The memory of everything but the table.
     fn metadata_bytes(&self) -> usize {
         let logs =
             self.logs.capacity() * size_of::<Log>() + self.by_node.capacity() * BY_NODE_ENTRY_BYTES;
         self.runs.bytes() + logs + self.lineage_bytes
     }
 
-    /// Removes a run of a log. The table's entries of it count no more, and are deleted later.
+    /// Removes a run from a log. Its facts are hidden at once, and deleted by a later sweep.
     fn remove_run(&mut self, log_index: usize, segment: u64, run: u32) {
         self.logs[log_index].runs.remove(&segment);
         self.logs[log_index].stats.facts -= u64::from(self.runs.facts(run));

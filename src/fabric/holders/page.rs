@@ -1,9 +1,12 @@
-//! One page of the table, which leads from keys to runs (see the front page of `holders`).
+//! One bit-packed page (bucket) of the holder index's hash table.
 //!
-//! An entry has the remainder of a key, which is the part that the page's number does not tell, and
-//! the number of a run. All entries are packed to the same number of bits. They are sorted by
-//! remainder, except for a short tail. The table tells the length of a remainder (`rem_bits`),
-//! which depends on the page's number. Invariant: `run_bits` suffices for every run in the page.
+//! The table maps uniformly distributed keys to *runs*, small integers that are opaque here. The
+//! low bits of a key select the page, so an entry stores only the other bits, the remainder
+//! (`rem`), followed by the run. All entries of a page take `rem_bits + run_bits` bits. The table
+//! passes `rem_bits` to each call, so that pages need not store it.
+//!
+//! Entries are sorted by remainder, except for a short tail of recent appends. Invariant: every run
+//! in the page fits in `run_bits`.
 
 /// How many entries may be appended before the page is sorted again.
 const MAX_UNSORTED: usize = 16;
@@ -34,7 +37,7 @@ impl Page {
         )]
         entries.sort();
         let max_run = entries.iter().map(|(_, run)| *run).max().unwrap_or(0);
-        // At least one bit, so that every run begins inside the words.
+        // At least one bit, or reading the last entry's run could go out of bounds.
         let run_bits = (u32::BITS - max_run.leading_zeros()).max(1);
         let bits = (entries.len() + MAX_UNSORTED) * (rem_bits + run_bits) as usize;
         // One additional word, so that reading two words at any entry stays in bounds.
@@ -51,12 +54,13 @@ impl Page {
         self.len as usize
     }
 
-    /// Memory in bytes, including the allocator's share.
+    /// Memory in bytes, including allocator overhead.
     pub(super) fn bytes(&self) -> usize {
         PAGE_OVERHEAD + self.words.len() * 8
     }
 
-    /// The maximum growth of a page for one additional entry.
+    /// The bytes to allow for rebuilding a page with one more entry: that entry and a new tail at
+    /// the greatest width, plus two words for rounding and padding.
     pub(super) fn max_growth(rem_bits: u32) -> usize {
         (MAX_UNSORTED + 1) * (rem_bits + u32::BITS) as usize / 8 + 16
     }
@@ -87,8 +91,8 @@ impl Page {
         fits
     }
 
-    /// The place of the first sorted entry whose remainder is not smaller. Remainders are uniform,
-    /// so the search starts at the estimated place.
+    /// The index of the first sorted entry whose remainder is at least `rem`. Remainders are
+    /// uniform, so a linear search from the interpolated index is short.
     fn lower_bound(&self, rem: u64, rem_bits: u32) -> usize {
         let sorted = self.sorted as usize;
         let guess = (u128::from(rem) * sorted as u128) >> rem_bits;

@@ -1,15 +1,18 @@
-//! The runs to which the table's entries belong. A run is the part of one log that lies in one
-//! segment, which is a range of positions.
+//! Runs: the groups in which entries are removed from the holder index.
 //!
-//! Removing a run hides all its entries at once. A sweep later deletes them from the table, page by
-//! page, and then the run's number is free for another run. Invariant: no entry of the table has a
-//! free number.
+//! The index's table has one entry, a *fact*, for each answer that a node has listed in its log.
+//! Each fact is tagged with the number of its *run*, which stands for one fixed-size range of
+//! positions in one node's log.
+//!
+//! Removing a run hides all its facts at once. An incremental *sweep* later deletes them from the
+//! table, page by page, and only then can the run's number be reused. Invariant: no entry of the
+//! table has a free number.
 
 use super::table::Table;
 
 #[derive(Debug, Clone, Copy)]
 struct Run {
-    /// The place of its log in the index; `REMOVED` once the run is removed.
+    /// The index of its log in `HolderIndex::logs`, or [`REMOVED`].
     log: u32,
     /// The number of its entries in the table.
     facts: u32,
@@ -20,6 +23,7 @@ struct Run {
 /// The approximate size of a run's entry in the `BTreeMap` of its log.
 const LOG_ENTRY_BYTES: usize = 18;
 
+/// The value of `Run::log` that marks a removed run.
 const REMOVED: u32 = u32::MAX;
 
 #[derive(Debug, Default)]
@@ -67,6 +71,7 @@ impl Runs {
         self.all[run as usize].end
     }
 
+    /// Raises the log position up to which a run has facts.
     pub(super) fn extend(&mut self, run: u32, end: u64) {
         let run = &mut self.all[run as usize];
         run.end = run.end.max(end);
@@ -84,6 +89,7 @@ impl Runs {
         self.all.len()
     }
 
+    /// The memory used for runs, including their entries in their logs.
     pub(super) fn bytes(&self) -> usize {
         let numbers =
             self.free.capacity() + self.awaiting_sweep.capacity() + self.being_swept.capacity();
@@ -92,7 +98,8 @@ impl Runs {
             + self.len() * LOG_ENTRY_BYTES
     }
 
-    /// The maximum growth in bytes for one additional run. 18 of them are in `Log::runs`.
+    /// An upper bound on how much one more run adds to [`Self::bytes`]. A full `Vec` doubles, and
+    /// an empty one grows to four elements.
     pub(super) fn max_growth(&self) -> usize {
         if self.all.len() == self.all.capacity() {
             (self.all.len() + 4) * size_of::<Run>() + LOG_ENTRY_BYTES

@@ -1,6 +1,10 @@
-//! holders/stats
+//! Statistics of the holder index, the in-memory map from a question to the nodes that hold its
+//! answer.
+//!
+//! The index is built from one *log* per node. A *fact* is a log entry that says that the node has
+//! the answer to one question.
 
-/// Figures about one log.
+/// What has become of the facts of one node's log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogStats {
     /// Facts in the index.
@@ -13,12 +17,12 @@ pub struct LogStats {
     pub corrected: u64,
 }
 
-/// Figures about the whole index.
+/// Totals over all logs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct IndexStats {
     /// The number of logs.
     pub logs: u64,
-    /// Facts in the table, including those of removed runs that are not swept yet.
+    /// Facts in memory, including removed ones that have not been garbage-collected yet.
     pub facts: u64,
     /// Memory in bytes.
     pub bytes: u64,

@@ -1,8 +1,11 @@
-//! The hash table of the index: from a key to its runs, with about 4.5 bytes per fact.
+//! The hash table of the holder index: a compact multimap from keys to runs, with about 4.5 bytes
+//! per entry.
 //!
-//! A key stands for a question, and a run for a part of one node's log; see the front page of
-//! `holders`. The table uses linear hashing: the low bits of a key select its page, and the page
-//! stores the other bits, the remainder. The table grows by splitting one page at a time, so no
+//! A *key* is a question's id, truncated to [`KEY_BITS`] uniformly distributed bits. A *run* is a
+//! small integer from which the parent module finds a node that holds the answer.
+//!
+//! The table uses linear hashing: the low bits of a key select its page, and the page stores only
+//! the other bits, the remainder (`rem`). The table grows by splitting one page at a time, so no
 //! insertion has to rebuild all of it. Invariant: `entries` and `bytes` are the sums over all
 //! pages.
 
@@ -36,7 +39,7 @@ impl Table {
         self.entries
     }
 
-    /// Memory in bytes, including the allocator's share and unused capacity.
+    /// Memory in bytes, including allocator overhead and unused capacity.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + (self.pages.capacity() - self.pages.len()) * size_of::<Page>()
     }
@@ -53,7 +56,7 @@ impl Table {
         self.pages.len()
     }
 
-    /// The runs of a key, including removed ones that are not swept yet.
+    /// The runs stored under a key.
     pub(super) fn runs(&self, key: u64) -> impl Iterator<Item = u32> {
         let (page, rem, rem_bits) = self.locate(key);
         self.pages[page].find(rem, rem_bits)
@@ -107,7 +110,7 @@ impl Table {
         removed
     }
 
-    /// Writes a page anew, with these entries.
+    /// Rebuilds a page with these entries.
     fn replace(&mut self, page: usize, entries: Vec<Entry>, rem_bits: u32) {
         let old = &self.pages[page];
         self.bytes -= old.bytes();
@@ -146,13 +149,13 @@ impl Table {
         self.replace(other, high, rem_bits - 1);
     }
 
-    /// By how much the list of pages grows. Doubling it would need a large part of the budget at
-    /// once.
+    /// How many slots to add to a full `pages`. Doubling would take a large part of the index's
+    /// memory budget at once.
     fn capacity_step(&self) -> usize {
         self.pages.len() / 16 + 16
     }
 
-    /// The page of a key, what the page stores of the key, and in how many bits.
+    /// Returns a key's page, its remainder, and the remainder's length in bits.
     fn locate(&self, key: u64) -> (usize, u64, u32) {
         let low = |bits: u32| {
             usize::try_from(key & ((1 << bits) - 1)).expect("fewer pages than addresses")

@@ -1,4 +1,16 @@
-//! log_sync/announcements
+//! Receives announcements: signed batches of consecutive entries of another node's log.
+//!
+//! A log lists the answers that its *author* has. An announcement covers the positions `first..end`
+//! of one *epoch* (a period between restarts of the author), and may be relayed by another peer. It
+//! takes two steps:
+//!
+//! 1. `on_announcement` drops duplicates, and has the signature checked asynchronously. If earlier
+//!    entries are missing, it *pulls* (requests) them instead.
+//! 2. `on_announcement_checked` merges the entries into the index `holders` and passes them on.
+//!    Checks finish in any order, but a log is merged in order, so some announcements are queued.
+//!
+//! A bad signature gets the sender banned. A valid signature on entries that contradict the known
+//! log gets the author banned.
 
 use std::sync::Arc;
 
@@ -8,8 +20,7 @@ use crate::id::NodeId;
 use crate::message::{Announcement, BatchDigest, Row};
 
 impl Fabric {
-    /// Has an announcement verified if it brings something new. If entries before it are missing,
-    /// those are pulled instead.
+    /// Starts the signature check of an announcement, unless it is a duplicate or follows a gap.
     pub(in crate::fabric) fn on_announcement(
         &mut self,
         step: &mut Step<'_>,
@@ -21,24 +32,22 @@ impl Fabric {
             return;
         }
         let (epoch, end) = (announcement.batch.head.epoch, announcement.batch.end());
-        // The sender has these entries, so they are not sent to it.
+        // Remember not to gossip these entries back to the sender.
         self.note_peer_has(from, &Row { node: author, epoch, length: end });
         // The result of merging it, if its signature is valid.
         let expected = self.holders.predict_merge(&announcement);
         if expected == Merge::Known || self.log_sync.is_pending(author, first) {
             self.counters.duplicates += 1;
-            // A neighbour that sends duplicates is told to send only rows.
+            // Prune the redundant gossip link.
             return self.on_duplicate(step, from);
         }
         if expected == Merge::Gap && !self.log_sync.is_predecessor_pending(author, first) {
-            // This is enough to show that entries are missing here. The end is noted once a
-            // signature for it was verified.
+            // `end` is unverified, so note only the least length that implies the gap.
             self.note_reported_length(author, first.saturating_add(1));
             return self.pull(step, author, from);
         }
-        // Verified now: what can be merged, what follows an announcement that is being verified, and
-        // what contradicts the known epochs (`Merge::OutOfRange`). For that one, the signature tells
-        // whether the author or the sender lies.
+        // An announcement that contradicts the known log is checked too: the signature shows
+        // whether the author or the sender is at fault.
         if self.reserve_check(from) {
             self.log_sync.checking.insert((author, first), PendingCheck { sender: from, end });
             step.out.push(Output::CheckAnnouncement(from, announcement));
@@ -60,8 +69,7 @@ impl Fabric {
             && self.log_sync.is_predecessor_pending(author, first)
         {
             let waiting = VerifiedAnnouncement { sender: from, announcement, digest };
-            // A second peer may have sent the same, after the first one was silent; see
-            // `reassign_log_requests`.
+            // Two copies can be checked at once if the first sender disconnected meanwhile.
             if let Some(replaced) = self.log_sync.out_of_order.insert((author, first), waiting) {
                 self.release_check(replaced.sender);
             }
@@ -79,11 +87,12 @@ impl Fabric {
         }
         self.merge_successors(step, author);
         self.pull_if_behind(step, author, from);
+        // A slot for checks is free again, which a pull may have been waiting for.
         self.pull_postponed(step, from);
     }
 
-    /// Merges the verified announcements that can follow now. Drops those that never can, because
-    /// an earlier one was not merged.
+    /// Merges the queued announcements that now continue the log. Drops those whose predecessor
+    /// failed its check; their entries are pulled again.
     fn merge_successors(&mut self, step: &mut Step<'_>, author: NodeId) {
         while let Some(next) =
             self.log_sync.out_of_order.remove(&(author, self.holders.known_length(author)))
@@ -122,8 +131,8 @@ impl Fabric {
             Merge::Known => {}
             Merge::Gap => self.pull(step, author, from),
             Merge::OutOfRange | Merge::Equivocation => {
-                // Its signature is valid, so the author lied, not the sender. An honest restart
-                // never ends here: its new epoch is a `Gap` until its lineage is known.
+                // The signature is valid, so the author is at fault. An honest restart does not get
+                // here: an announcement of an unknown epoch is a `Gap`.
                 self.counters.equivocations += 1;
                 self.ban(step, author, "two signed histories of one epoch".to_owned());
             }

@@ -1,32 +1,20 @@
-//! Learns from the logs of other nodes which answers they have.
+//! Replicates the logs of the other members of the fleet, to learn which answers they have.
 //!
-//! Each node is the author of a log. An entry is a fact if it says that the author has the answer
-//! to a question. This module verifies the logs of all members and merges them into the index
-//! `holders`, which tells whom to ask.
+//! Each node is the *author* of one append-only log, which lists the questions that it has answers
+//! to. Entries are numbered by *position*. Each start of the author begins a new *epoch*, which
+//! continues the numbering; the *lineage* lists the epochs. Verified entries are merged into
+//! `Fabric::holders`, the index that says whom to ask for an answer.
 //!
-//! | word | meaning |
-//! |---|---|
-//! | announcement | a message with consecutive entries of a log, signed by its author |
-//! | pull | a message that requests the entries of a log from a position on |
-//! | manifest | the signed list of a log's segments; each has the facts of many positions |
-//! | epoch | the entries that an author wrote between two starts; the lineage lists the epochs |
-//! | position | the number of an entry in its log; a new epoch continues the numbers |
-//! | row | the current epoch of a log and the length of the whole log, as the sender knows them |
-//! | neighbour | a peer that passes on the logs of others, in a large fleet (see `overlay`) |
+//! - `announcements`: authors push new entries in signed batches, called announcements.
+//! - `pulls`: a node that is behind requests the entries from a position on.
+//! - `segments`: if it is far behind, the response is a signed *manifest* of the log's compressed
+//!   segments, which it then fetches.
 //!
-//! Nothing here sends or verifies. That is requested by an [`Output`], and the result comes back in
-//! an `on_…` call.
+//! In a large fleet, peers relay the logs of others, so the sender of a message need not be its
+//! author. This file has the state that the three parts share.
 //!
-//! Authors announce new entries. If some are missing, because an announcement was lost or this node
-//! is new, they are pulled from the author or a neighbour. The answer is announcements, or a
-//! manifest if much is missing. Then its segments are fetched (see `segments`).
-//!
-//! A peer that sends something invalid is disconnected and refused for a while (`ban`). If
-//! an announcement has a valid signature but contradicts what is known of its log, that happens to
-//! its author, not to the peer that passed it on.
-//!
-//! Invariants: nothing is merged that its author did not sign. A signature is verified only if the
-//! message would bring something new, and only a few are verified at a time for each peer, so that
+//! Invariants: nothing is merged that its author did not sign. Signatures are checked
+//! asynchronously, only for messages that add something, and only a few at a time per peer, so
 //! floods and replays cost little.
 
 mod announcements;
@@ -41,25 +29,25 @@ use crate::id::NodeId;
 use crate::limits::{INITIAL_RTT, MAX_LOGS, MAX_VERIFICATIONS_PER_PEER};
 use crate::message::{Announcement, AskId, BatchDigest, EpochStart, Manifest, Row, SegmentName};
 
-/// What is being requested and verified.
+/// The requests and signature checks that are in progress.
 #[derive(Debug, Default)]
 pub(super) struct LogSync {
-    /// How long each log is, as peers say. That may be wrong, so it only tells what to pull.
+    /// The greatest length that any peer has reported for each log. This is an unverified hint,
+    /// which triggers pulls but never adds to the index.
     reported_lengths: HashMap<NodeId, u64, foldhash::fast::RandomState>,
-    /// Pulls without an answer so far, by author. Each heartbeat renews or drops them.
+    /// Pulls that await a response, by author. They are retried or dropped every second.
     pulls: BTreeMap<NodeId, Pull>,
-    /// Pulls that wait until fewer announcements of the same peer are being verified, as (peer,
+    /// Pulls that wait until the source has capacity for more signature checks, as (source,
     /// author).
     postponed: BTreeSet<(NodeId, NodeId)>,
     /// Logs whose segments are being fetched, by author.
     fetches: BTreeMap<NodeId, SegmentFetch>,
-    /// The requests for segments, each with the author of the log.
+    /// The author of the log for each open segment request, by request id.
     asks: BTreeMap<AskId, NodeId>,
-    /// Announcements being verified, by author and first position, with the sender and the position
-    /// after the last entry.
+    /// Announcements whose signatures are being checked, by author and first position.
     checking: BTreeMap<(NodeId, u64), PendingCheck>,
-    /// Verified announcements that wait until earlier ones are merged, with their senders. They
-    /// still count towards the sender's limit of verifications.
+    /// Announcements whose check finished before that of a predecessor, keyed like `checking`. They
+    /// still count towards the sender's limit of checks.
     out_of_order: BTreeMap<(NodeId, u64), VerifiedAnnouncement>,
 }
 
@@ -84,12 +72,11 @@ struct VerifiedAnnouncement {
 struct Pull {
     /// The peer that was asked.
     source: NodeId,
-    /// How many peers were asked in vain before it.
+    /// How many earlier attempts got no response.
     failed_attempts: usize,
 }
 
-/// A manifest whose segments are being fetched: those with facts that are unknown here, and in a
-/// large fleet also some that neighbours may ask for.
+/// The download of the segments of one manifest.
 #[derive(Debug)]
 struct SegmentFetch {
     /// The peer that is asked for the segments.
@@ -102,7 +89,8 @@ struct SegmentFetch {
     /// Segments that were requested or are being verified. Invariant: `LogSync::asks` has exactly
     /// these.
     in_flight: BTreeMap<AskId, SegmentName>,
-    /// Whether a segment arrived since the last heartbeat. It is also set when `from` is set.
+    /// Whether a segment arrived, or `from` was chosen, since the last once-a-second check for
+    /// stalls.
     has_progress: bool,
 }
 
@@ -113,7 +101,7 @@ impl LogSync {
         self.fetches.len()
     }
 
-    /// How long a node's log is, as peers say.
+    /// The greatest length reported for a log; 0 if there was no report.
     pub(super) fn reported_length(&self, author: NodeId) -> u64 {
         self.reported_lengths.get(&author).copied().unwrap_or(0)
     }
@@ -145,7 +133,7 @@ impl LogSync {
         self.checking.contains_key(&key) || self.out_of_order.contains_key(&key)
     }
 
-    /// Whether the announcement that ends where this one begins is pending.
+    /// Whether an announcement that ends at position `first` is pending.
     fn is_predecessor_pending(&self, author: NodeId, first: u64) -> bool {
         let earlier = (author, 0)..(author, first);
         let mut checking = self.checking.range(earlier.clone());
@@ -156,7 +144,7 @@ impl LogSync {
 }
 
 impl Fabric {
-    /// A peer described its own log in its hello, the first message of a connection.
+    /// Starts to replicate a peer's log, given the lineage and length from its handshake.
     pub(super) fn on_log_in_hello(
         &mut self,
         step: &mut Step<'_>,
@@ -166,13 +154,13 @@ impl Fabric {
     ) {
         self.holders.set_lineage(from, lineage);
         self.holders.set_round_trip(from, self.round_trip(from).unwrap_or(INITIAL_RTT));
-        // A node restored from an older copy may have a shorter log.
+        // Discard earlier reports: a node that was restored from a backup has a shorter log.
         self.log_sync.reported_lengths.remove(&from);
         self.note_reported_length(from, length);
         self.pull_if_behind(step, from, from);
     }
 
-    /// Notes how long a node's log is, as a peer says.
+    /// Raises the reported length of a log.
     pub(super) fn note_reported_length(&mut self, author: NodeId, length: u64) {
         let lengths = &mut self.log_sync.reported_lengths;
         if lengths.len() >= MAX_LOGS {
@@ -182,7 +170,8 @@ impl Fabric {
         *reported = length.max(*reported);
     }
 
-    /// Whether a row describes entries of a member that are not known here.
+    /// Whether `row`, a peer's report of a log's epoch and length, suggests that entries of another
+    /// member are missing here.
     pub(super) fn has_unknown_entries(&self, row: &Row) -> bool {
         row.node != self.config.me
             && self.fleet.members.is_member(row.node)
@@ -193,7 +182,7 @@ impl Fabric {
             }
     }
 
-    /// Removes what is known of a node's log, because the node is no member any more.
+    /// Forgets the log of a node that is no longer a member.
     pub(super) fn forget_log(&mut self, author: NodeId) {
         self.log_sync.reported_lengths.remove(&author);
         self.log_sync.pulls.remove(&author);
@@ -201,8 +190,8 @@ impl Fabric {
         self.holders.remove_log(author);
     }
 
-    /// Counts one more verification for this peer. Returns `false` if it has reached its limit.
-    /// Then the message is dropped. A later heartbeat tells of its entries, and they are pulled.
+    /// Reserves one of a peer's slots for signature checks. If this returns `false`, the message
+    /// must be dropped. Its entries are pulled once a heartbeat shows that they are missing.
     fn reserve_check(&mut self, from: NodeId) -> bool {
         let Some(peer) = self.peers.get_mut(&from) else { return false };
         let has_room = peer.pending_checks < MAX_VERIFICATIONS_PER_PEER;
@@ -211,7 +200,7 @@ impl Fabric {
         has_room
     }
 
-    /// Takes back what `reserve_check` counted for one message.
+    /// Frees a slot that [`Self::reserve_check`] reserved.
     fn release_check(&mut self, from: NodeId) {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.pending_checks = peer.pending_checks.saturating_sub(1);

@@ -1,4 +1,15 @@
-//! log_sync/pulls
+//! Pulls: requests for the entries of another node's log that this node has missed.
+//!
+//! A log lists the answers that its *author* has. This node is behind if peers report a greater
+//! length than it has merged into its index, `holders`. It then pulls from a *source*: the author
+//! or, in a large fleet, a gossip *neighbour* that caches the log. The source responds with up to
+//! [`PULL_WINDOW`] *announcements* (signed batches of entries). If much is missing, it sends a list
+//! of segments instead, which starts a *fetch* (see `segments`).
+//!
+//! Only a limited number of signatures are checked at a time for each peer, and further messages
+//! are dropped. So a pull is *postponed* while its response could exceed that limit.
+//!
+//! Invariant: at most one pull per log is outstanding.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -10,7 +21,7 @@ use crate::limits::{MAX_PULLS, MAX_VERIFICATIONS_PER_PEER, PULL_ROUNDS, PULL_WIN
 use crate::message::{Message, Row};
 
 impl Fabric {
-    /// Pulls a log from `source` if that is longer than what is known of it here.
+    /// Pulls `author`'s log from `source` if it is reported to be longer than the part known here.
     pub(in crate::fabric) fn pull_if_behind(
         &mut self,
         step: &mut Step<'_>,
@@ -27,6 +38,7 @@ impl Fabric {
         self.send_pull(step, author, Pull { source, failed_attempts: 0 });
     }
 
+    /// Sends or postpones a pull. Drops it if it is redundant or there are too many.
     fn send_pull(&mut self, step: &mut Step<'_>, author: NodeId, pull: Pull) {
         // What is being fetched or verified may be all that is missing. If not, a pull follows
         // afterwards.
@@ -45,23 +57,24 @@ impl Fabric {
         }
     }
 
-    /// Whether all logs in these rows can be pulled now: there is room for it, and this node has
-    /// heard that their authors are members. If not, the rows must be sent again.
+    /// Whether this node can act on all `rows`, the log lengths in a peer's heartbeat: it knows
+    /// their authors as members, and has capacity for the pulls. If not, the heartbeat is not
+    /// acknowledged, and the peer repeats the rows.
     pub(in crate::fabric) fn can_pull_all(&self, rows: &[Row]) -> bool {
         let pulls = self.log_sync.pulls.len() + self.log_sync.postponed.len();
         let news = rows.iter().filter(|row| self.has_unknown_entries(row)).count();
         pulls + news <= MAX_PULLS && rows.iter().all(|row| self.fleet.members.is_member(row.node))
     }
 
-    /// Whether the answer to one more pull could be verified, which may be `PULL_WINDOW`
-    /// announcements. Those beyond the limit would be dropped.
+    /// Whether full responses to the outstanding pulls from `source`, and to one more, would stay
+    /// within its limit of signature checks.
     fn has_room_for_pull(&self, source: NodeId) -> bool {
         let checking = self.peers.get(&source).map_or(0, |peer| peer.pending_checks);
         let pulls = self.log_sync.pulls.values().filter(|pull| pull.source == source).count();
         checking + (pulls + 1) * PULL_WINDOW <= MAX_VERIFICATIONS_PER_PEER
     }
 
-    /// Sends the pulls that had to wait for this peer.
+    /// Sends as many of the postponed pulls from `source` as there is now room for.
     pub(super) fn pull_postponed(&mut self, step: &mut Step<'_>, source: NodeId) {
         while self.has_room_for_pull(source)
             && let Some(&(_, author)) = self.log_sync.postponed.range(of_peer(source)).next()
@@ -71,7 +84,8 @@ impl Fabric {
         }
     }
 
-    /// Repeats unanswered requests, to other peers if possible. Called with every heartbeat.
+    /// Retries unanswered pulls and stalled fetches, with other sources if possible. Called once a
+    /// second.
     pub(in crate::fabric) fn retry_log_requests(&mut self, step: &mut Step<'_>) {
         for (author, pull) in std::mem::take(&mut self.log_sync.pulls) {
             self.retry_pull(step, author, pull);
@@ -102,10 +116,10 @@ impl Fabric {
         }
         let (attempts, neighbours) = (pull.failed_attempts + 1, self.neighbour_count());
         if attempts >= neighbours {
-            // All neighbours were asked in vain.
+            // No neighbour has responded, so try to connect to the author.
             self.discovery.search(author, step.now, step.out);
         }
-        // After a few rounds the pull is given up, until there is news of the log.
+        // Give up after a few rounds. The next report about the log starts a new pull.
         if attempts < PULL_ROUNDS * neighbours
             && let Some(source) = self.next_neighbour(pull.source, &BTreeSet::new())
         {
@@ -113,10 +127,10 @@ impl Fabric {
         }
     }
 
-    /// A peer is gone or silent: what it was asked for is requested from others.
+    /// Moves the pulls and fetches of a disconnected or dead peer to other sources.
     pub(in crate::fabric) fn reassign_log_requests(&mut self, step: &mut Step<'_>, peer: NodeId) {
-        // Forgotten here, so that others may send the same announcements. The verdicts on the
-        // forgotten ones still arrive.
+        // Stop treating other peers' copies of its unverified announcements as duplicates. The
+        // results of the running checks still arrive.
         self.log_sync.checking.retain(|_, check| check.sender != peer);
         let pulls = self.log_sync.pulls.extract_if(.., |_, pull| pull.source == peer);
         let mut authors: BTreeSet<_> = pulls.map(|(author, _)| author).collect();
@@ -133,8 +147,7 @@ impl Fabric {
         }
     }
 
-    /// A peer pulls a log. That of another node is answered from what this node keeps of it for its
-    /// neighbours.
+    /// Serves a peer's pull, from this node's own log or from the cache of relayed logs.
     pub(in crate::fabric) fn on_pull(
         &mut self,
         step: &mut Step<'_>,

@@ -1,10 +1,16 @@
-//! Catching up with the log of another node by its segments.
+//! Catches up with another node's log in bulk, by fetching its segments.
 //!
-//! A segment has the facts of many log positions: which questions the log's author has answers to.
-//! A manifest is the author's signed list of all segments. Those that are missing here are
-//! requested from the peer that sent the manifest, a few at a time, and merged into the index
-//! (`holders`) when their digests are verified. Invariant: one manifest at a time is fetched for
-//! each log.
+//! A log lists the questions that its *author* has answers to; each such entry is a *fact*. A
+//! *segment* is the compressed set of the facts in a range of positions. A *manifest* is the
+//! author's signed list of all segments (a [`SegmentName`] has the range and digest of one) and of
+//! the log's *lineage*: its epochs, one for each start of the author.
+//!
+//! A peer sends a manifest when this node *pulls* (requests) entries from far back. Once its
+//! signature is checked, the missing segments are requested a few at a time, verified, and merged
+//! into the index `holders`. In a large fleet, which uses a gossip overlay, manifests and segments
+//! are also cached to serve this node's *neighbours*.
+//!
+//! Invariant: at most one fetch per log is in progress.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,8 +26,7 @@ use crate::limits::{MAX_LOG_FETCHES, SEGMENTS_IN_FLIGHT};
 use crate::message::{AskId, Manifest, Message, Row, SegmentName};
 
 impl Fabric {
-    /// A manifest arrived. It is verified if it brings something new and its segments can be
-    /// fetched now.
+    /// Starts the signature check of a manifest, if it adds something and another fetch can start.
     pub(in crate::fabric) fn on_manifest(
         &mut self,
         step: &mut Step<'_>,
@@ -78,8 +83,7 @@ impl Fabric {
         self.log_sync.pulls.remove(&author);
         let mut wanted: VecDeque<_> = self.holders.missing_segments(author, &manifest).into();
         if self.uses_overlay() {
-            // Neighbours may ask for segments whose facts are known here from announcements. So
-            // these are fetched, too.
+            // Also fetch segments whose facts are already indexed, to cache them for neighbours.
             let more = self
                 .relay_cache
                 .uncached_segments(&manifest)
@@ -94,8 +98,9 @@ impl Fabric {
         self.pull_postponed(step, from);
     }
 
-    /// Notes the log's epochs that a manifest lists, if they continue the known ones. Others are
-    /// accepted only from the author itself. Returns whether they were noted.
+    /// Adopts a manifest's lineage if it extends the known one, and returns whether it did. A
+    /// diverging lineage is accepted only directly from the author, since a relayed one may be
+    /// stale.
     fn update_lineage(&mut self, from: NodeId, manifest: &Manifest) -> bool {
         let known = self.holders.lineage(manifest.node);
         let continues = first_new_epoch(known, &manifest.lineage).is_some();
@@ -103,7 +108,8 @@ impl Fabric {
             && self.holders.set_lineage(manifest.node, manifest.lineage.clone())
     }
 
-    /// Requests the next segments. If none is left, the log is known up to the manifest's end.
+    /// Requests the next segments. When all are merged, completes the fetch, relays the manifest,
+    /// and pulls any entries after its end.
     fn continue_fetch(&mut self, step: &mut Step<'_>, author: NodeId) {
         let Some(fetch) = self.log_sync.fetches.get_mut(&author) else { return };
         while fetch.in_flight.len() < SEGMENTS_IN_FLIGHT
@@ -170,7 +176,7 @@ impl Fabric {
                 self.relay_segment(name.digest, bytes);
                 self.continue_fetch(step, author);
             }
-            // The sender's fault. Its connection is closed, so another peer is asked.
+            // A wrong digest is the sender's fault. The ban moves the fetch to another peer.
             Some(Err(why @ WrongSegment::NotRequested)) => {
                 self.ban(step, from, why.to_string());
             }
@@ -179,7 +185,7 @@ impl Fabric {
                 self.abort_fetch(author);
                 self.ban(step, author, why.to_string());
             }
-            // As if it had been lost: it is requested again with a later heartbeat.
+            // Treated as lost: the fetch stalls, and `retry_log_requests` picks it up.
             None => {}
         }
     }
@@ -190,7 +196,7 @@ impl Fabric {
         self.log_sync.asks.get(&ask).copied()
     }
 
-    /// A peer does not have a segment that it was asked for: another one is asked.
+    /// Switches to another peer after the current one has refused a segment.
     pub(in crate::fabric) fn on_segment_refused(
         &mut self,
         step: &mut Step<'_>,
@@ -206,8 +212,8 @@ impl Fabric {
         }
     }
 
-    /// Requests the segments from another peer: the author if it is connected, else the next
-    /// neighbour.
+    /// Moves a fetch to an untried peer: the author if it is connected, else the next neighbour. If
+    /// there is none and facts are missing, aborts the fetch and tries to connect to the author.
     pub(super) fn switch_segment_source(&mut self, step: &mut Step<'_>, author: NodeId) {
         let Some(fetch) = self.log_sync.fetches.get_mut(&author) else { return };
         fetch.tried.insert(fetch.from);
@@ -229,8 +235,8 @@ impl Fabric {
         if let Some(fetch) = self.log_sync.fetches.get_mut(&author) {
             match next {
                 Some(next) => (fetch.from, fetch.has_progress) = (next, true),
-                // All facts are known. What is left was only for neighbours, and is given up:
-                // `continue_fetch` ends a fetch that wants nothing.
+                // The remaining segments were wanted only for the cache. Skip them, so that
+                // `continue_fetch` completes the fetch.
                 None => fetch.wanted.clear(),
             }
         }

@@ -1,4 +1,15 @@
-//! overlay/cache
+//! A cache of other nodes' logs, from which this node serves its gossip neighbours in a large
+//! fleet.
+//!
+//! Each node is the *author* of an append-only log whose *facts* say which answers it has. Only
+//! what the author signed can be relayed, so the cache keeps the original messages:
+//!
+//! - *announcements*: batches of consecutive new entries;
+//! - *segments*: the compressed facts of a large range of positions;
+//! - *manifests*: the digests of a log's segments, and its *lineage*, the list of its epochs. An
+//!   *epoch* begins whenever the author starts.
+//!
+//! All three are bounded. On a miss, the neighbour turns to another node or to the author.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -12,12 +23,14 @@ use crate::limits::{
 };
 use crate::message::{Announcement, Manifest, Message, SegmentName};
 
+/// The cached announcements, manifests and segments.
 #[derive(Debug, Default)]
 pub(in crate::fabric) struct RelayCache {
     /// The cached announcements by author, ordered by position.
     announcements: HashMap<NodeId, VecDeque<Arc<Announcement>>, RandomState>,
     /// The same announcements, oldest first: the order in which they are dropped.
     announcement_order: VecDeque<Arc<Announcement>>,
+    /// At most one manifest per author.
     manifests: HashMap<NodeId, Arc<Manifest>, RandomState>,
     segments: BTreeMap<Digest, Bytes>,
     /// The cached segments, oldest first.
@@ -30,8 +43,8 @@ impl RelayCache {
         self.segments.get(digest).cloned()
     }
 
-    /// What is cached of a log from a position on: announcements if they continue there, else the
-    /// manifest.
+    /// The response to a request for `node`'s log from position `from`: consecutive announcements
+    /// if one starts exactly there, else the manifest. Empty on a miss.
     pub(in crate::fabric) fn log_from(&self, node: NodeId, from: u64) -> Vec<Message> {
         let manifest = self.manifests.get(&node).filter(|manifest| manifest.end >= from);
         let epoch_start = self
@@ -45,7 +58,8 @@ impl RelayCache {
         // Each epoch has its own hash chain. So announcements of an earlier epoch do not lead to
         // the current one, and the manifest is sent instead.
         let first = first.filter(|_| from >= epoch_start);
-        // A node that is at the start of an epoch may not know that epoch yet.
+        // At the start of an epoch, send both: the requester accepts the announcements only after
+        // it has learned of the epoch from the manifest.
         let manifest = manifest.filter(|_| first.is_none() || from == epoch_start);
         let mut found: Vec<_> = manifest.cloned().map(Message::Manifest).into_iter().collect();
         let mut at = from;
@@ -60,22 +74,21 @@ impl RelayCache {
         found
     }
 
-    /// Segments of a manifest that have facts and are not cached, so neighbours could not get them
-    /// from this node. Of a long log only the newest ones count.
+    /// The non-empty segments among a manifest's newest [`RELAYED_PER_LOG`] that are not cached.
     pub(in crate::fabric) fn uncached_segments(&self, manifest: &Manifest) -> Vec<SegmentName> {
         let names: Vec<_> = manifest.segment_names().collect();
         let newest = names.into_iter().rev().take(RELAYED_PER_LOG);
         newest.filter(|name| name.facts > 0 && !self.segments.contains_key(&name.digest)).collect()
     }
 
-    /// Whether the newest epoch of a manifest is in no cached manifest.
+    /// Whether `manifest` ends with an epoch that the author's cached manifest does not list.
     pub(in crate::fabric) fn lacks_newest_epoch_of(&self, manifest: &Manifest) -> bool {
         let known = self.manifests.get(&manifest.node);
         let newest = manifest.lineage.last();
         newest.is_some_and(|newest| known.is_none_or(|known| !known.lineage.contains(newest)))
     }
 
-    /// Whether neighbours could not learn about this epoch from this node.
+    /// Whether there is no cached manifest of `node` whose newest epoch is `epoch`.
     pub(super) fn lacks_epoch(&self, node: NodeId, epoch: EpochId) -> bool {
         let known = self.manifests.get(&node).and_then(|manifest| manifest.lineage.last());
         known.is_none_or(|known| known.epoch != epoch)
@@ -98,10 +111,10 @@ impl RelayCache {
         }
     }
 
-    /// Caches an announcement. The oldest one goes if there are too many.
+    /// Caches an announcement, and evicts the oldest one if the cache is full.
     pub(super) fn insert_announcement(&mut self, announcement: Arc<Announcement>) {
         let of_author = self.announcements.entry(announcement.author()).or_default();
-        // Drop announcements that the author has replaced.
+        // An author that was restored from a backup reuses positions. Drop the old entries.
         while of_author.back().is_some_and(|last| last.batch.first >= announcement.batch.first) {
             of_author.pop_back();
         }
@@ -118,7 +131,7 @@ impl RelayCache {
         }
     }
 
-    /// Caches a segment. The oldest one goes if there are too many.
+    /// Caches a segment, and evicts the oldest one if the cache is full.
     pub(super) fn insert_segment(&mut self, digest: Digest, bytes: Bytes) {
         if self.segments.insert(digest, bytes).is_none() {
             self.segment_order.push_back(digest);

@@ -1,4 +1,11 @@
-//! overlay/grafts
+//! The graft timeouts of the Plumtree gossip protocol.
+//!
+//! Nodes gossip the entries of each other's logs along a tree. Neighbours outside the tree (lazy
+//! links) send only a [`Row`], which says how long the log of some node, its author, now is. This
+//! node then waits for the entries to arrive through the tree. If they do not, the parent module
+//! requests them from that neighbour, which is called a graft.
+//!
+//! This file tracks the waits, at most one per log, and adapts the timeout to the observed delays.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,43 +17,47 @@ use crate::id::NodeId;
 use crate::limits::{MAX_GRAFT_ROUND_TRIPS, MAX_PULLS, MIN_GRAFT_ROUND_TRIPS};
 use crate::message::Row;
 
-/// Entries that a lazy link has told of and that have not arrived yet.
+/// Entries that a neighbour has reported, but that have not arrived.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Missing {
-    /// The peer that told of them first.
+    /// The neighbour that reported them first.
     pub(super) via: NodeId,
+    /// The reported length of the log.
     length: u64,
     since: Time,
     timer: TimerKey,
 }
 
+/// The entries that this node is waiting for.
 #[derive(Debug, Default)]
 pub(in crate::fabric) struct GraftWaits {
+    /// By the author of the log.
     missing: BTreeMap<NodeId, Missing>,
-    /// How late entries arrive after a lazy link told of them: smoothed mean and deviation.
+    /// The time from a report to the arrival of the entries: smoothed mean and mean deviation.
     delay: Option<(Duration, Duration)>,
 }
 
 impl GraftWaits {
-    /// Whether entries of this log, or of too many logs, are awaited already.
+    /// Whether no wait can be added for this log, because it has one or the map is full.
     pub(super) fn is_waiting_or_full(&self, author: NodeId) -> bool {
         self.missing.contains_key(&author) || self.missing.len() >= MAX_PULLS
     }
 
-    /// How long to wait for entries before asking for them: as long as nearly all took in the past,
-    /// and at least a few round trips.
+    /// How long to wait before grafting: the mean delay plus four deviations, as for TCP's
+    /// retransmission timeout, clamped to a few round trips.
     pub(super) fn timeout(&self, round_trip: Duration) -> Duration {
         let estimate =
             self.delay.map_or(Duration::ZERO, |(smoothed, deviation)| smoothed + deviation * 4);
         estimate.clamp(round_trip * MIN_GRAFT_ROUND_TRIPS, round_trip * MAX_GRAFT_ROUND_TRIPS)
     }
 
-    /// Notes entries that a lazy link told of.
+    /// Starts to wait for the entries that `via` has reported. The caller has set `timer`.
     pub(super) fn wait_for(&mut self, row: &Row, via: NodeId, since: Time, timer: TimerKey) {
         self.missing.insert(row.node, Missing { via, length: row.length, since, timer });
     }
 
-    /// Entries arrived. If they were awaited, returns the timer of [`Self::wait_for`].
+    /// Notes that a log has arrived up to `row.length`. If that ends a wait, returns its timer for
+    /// the caller to clear.
     pub(super) fn note_arrival(&mut self, row: &Row, now: Time) -> Option<TimerKey> {
         let missing =
             self.missing.get(&row.node).filter(|missing| missing.length <= row.length).copied()?;
@@ -60,7 +71,7 @@ impl GraftWaits {
         self.missing.remove(&author)
     }
 
-    /// Counts entries that did not arrive in time, so that the next wait is longer.
+    /// Backs off after a timeout, by counting twice the time waited as a sample of the delay.
     pub(super) fn note_timeout(&mut self, missing: &Missing, now: Time) {
         self.delay = Some(smooth(self.delay, (now - missing.since) * 2));
     }

@@ -1,18 +1,22 @@
-//! Spreading announcements: to all peers while they are few, and over an overlay beyond that.
+//! Broadcasts new log entries: directly to all peers in a small fleet, by gossip in a large one.
 //!
-//! Each node has a log. An entry is a fact if it says that the node has an answer. An announcement
-//! has new entries of a log. A new epoch of the log begins whenever the node starts. A row is a
-//! log's epoch and length, as the sender knows them. `learn` describes the messages.
+//! Each node is the *author* of a log whose *facts* say which answers it has. New entries travel in
+//! signed *announcements*. A node that is behind *pulls* (requests) entries, and may get a
+//! *manifest*, the signed list of the log's epochs and compressed *segments*. An *epoch* is a
+//! period between restarts of the author. A [`Row`] is a short summary of a log: author, epoch and
+//! length.
 //!
-//! In the overlay each node chooses a few neighbours and is chosen by about as many. Eager links
-//! carry announcements at once. Lazy links carry only rows, and the receiver asks for the entries
-//! (a graft) if they do not arrive within a few round trips. A link that delivers a duplicate
-//! becomes lazy, so the eager links form a tree (as in Plumtree).
+//! The gossip protocol is Plumtree. Each node chooses a few *neighbours*, and is chosen by about as
+//! many. An eager link carries announcements, and a lazy link only rows (`Have`). A link that
+//! delivers a duplicate becomes lazy (`Prune`), so the eager links form a tree. If entries that a
+//! row promised do not arrive in time, the receiver requests them and makes the link eager
+//! (`Graft`).
 //!
-//! Heartbeats repeat the rows that the neighbour has not confirmed, so lost messages are noticed.
-//! Entries that a neighbour has shown to have are not sent to it. Logs without facts are not
-//! forwarded: in a large fleet most nodes may have none. Invariant: entries that are not sent at
-//! once are found through rows, unless their log has no facts.
+//! To repair message loss, heartbeats repeat each changed row until the neighbour acknowledges it.
+//! `progress` numbers the changes with *versions* and tracks which neighbour has what. `grafts` has
+//! the graft timeouts, and `cache` the data from which pulls are served.
+//!
+//! Logs without any fact are not gossiped, since in a large fleet most nodes may have none.
 
 pub(super) mod cache;
 pub(super) mod grafts;
@@ -47,7 +51,7 @@ impl Fabric {
     ) {
         if !self.uses_overlay() {
             if from.is_none() {
-                // Readers, which have a role but are no members, get them, too.
+                // Every admitted peer gets them, including read-only ones.
                 let admitted = self.peers.iter().filter(|(_, peer)| peer.role().is_some());
                 let admitted: Vec<_> = admitted.map(|(node, _)| *node).collect();
                 self.counters.batches += admitted.len() as u64;
@@ -77,13 +81,13 @@ impl Fabric {
             }
         }
         if from.is_some() {
-            // Neighbours may ask this node for it.
+            // Cache it for pulls. This node's own announcements are kept by `own_log`.
             self.relay_cache.insert_announcement(announcement);
         }
     }
 
-    /// Whether the log has facts up to the end of this announcement. A log without facts need not
-    /// be followed: whoever receives its first fact asks for the entries before it.
+    /// Whether the log has any fact up to the end of this announcement. Not gossiping it until then
+    /// is safe: a node that receives the first fact sees the gap and pulls the earlier entries.
     fn log_has_facts(&self, announcement: &Announcement) -> bool {
         let author = announcement.author();
         let before = if author == self.config.me {
@@ -94,7 +98,8 @@ impl Fabric {
         before || announcement.batch.items.iter().any(|item| matches!(item, LogItem::Fact { .. }))
     }
 
-    /// Forwards the manifest of another node's log, and keeps it for neighbours that pull the log.
+    /// Forwards and caches another node's manifest. `row` summarizes it, and is `None` if it lists
+    /// no epoch. For a large manifest only the row is sent, even over eager links.
     pub(super) fn relay_manifest(
         &mut self,
         step: &mut Step<'_>,
@@ -154,14 +159,16 @@ impl Fabric {
             .collect()
     }
 
-    /// Notes that a peer has a log up to this length. Returns whether this node has as much.
+    /// Notes that a peer has a log up to `row.length`. Returns `true` if the peer is a neighbour
+    /// and this node has already gossiped that much, so the row needs no further action.
     pub(super) fn note_peer_has(&mut self, peer: NodeId, row: &Row) -> bool {
         let bit = self.peers.get(&peer).map_or(0, |peer| peer.link.bit);
         self.log_progress.evict_non_members(&self.fleet.members);
         self.log_progress.note_neighbour_has(bit, row)
     }
 
-    /// Gives a neighbour a bit, and takes it back when the link is off.
+    /// Allocates or frees the bit that stands for a peer in the bit sets of `progress`, after it
+    /// has become or ceased to be a neighbour.
     fn update_neighbour_bit(&mut self, peer: NodeId) {
         let Some(Peer { link, .. }) = self.peers.get_mut(&peer) else { return };
         if link.is_neighbour() && link.bit == 0 {
@@ -171,14 +178,15 @@ impl Fabric {
         }
     }
 
-    /// Forgets which entries a peer has shown to know, because it is gone.
+    /// Frees the bit of a disconnected neighbour.
     pub(super) fn forget_link(&mut self, link: Link) {
         if link.bit != 0 {
             self.log_progress.free_bit(link.bit);
         }
     }
 
-    /// Chooses the neighbours: the live peers with the lowest rank. The rank differs for each node.
+    /// Chooses the responsive members with the lowest [`link_rank`] as neighbours, and notifies the
+    /// peers for which the choice has changed.
     pub(super) fn choose_neighbours(&mut self, step: &mut Step<'_>) {
         let me = self.config.me;
         let uses_overlay = self.uses_overlay();
@@ -201,8 +209,8 @@ impl Fabric {
         }
     }
 
-    /// Asks a peer for its manifest if this node could not tell neighbours about the peer's epoch.
-    /// The manifest that follows a hello may have been lost.
+    /// Requests a peer's manifest unless one for its current `epoch` is cached. Neighbours need it
+    /// to accept relayed announcements, and the copy sent after the handshake may have been lost.
     pub(super) fn request_manifest_if_missing(
         &mut self,
         step: &mut Step<'_>,
@@ -248,14 +256,14 @@ impl Fabric {
         }
     }
 
-    /// A neighbour got something twice, so its link becomes lazy on this side, too.
+    /// Makes a link lazy at the neighbour's request.
     pub(super) fn on_prune(&mut self, from: NodeId) {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.link.lazy = true;
         }
     }
 
-    /// A neighbour did not get entries in time. It gets them, and later ones at once.
+    /// Makes a link eager at the neighbour's request, and sends `node`'s log from `position` on.
     pub(super) fn on_graft(
         &mut self,
         step: &mut Step<'_>,
@@ -269,8 +277,7 @@ impl Fabric {
         self.on_pull(step, from, node, position);
     }
 
-    /// A lazy link told of new entries. This node asks for them only if they do not arrive over an
-    /// eager link soon.
+    /// Starts a graft timer for each row that reports unknown entries.
     pub(super) fn on_have(&mut self, step: &mut Step<'_>, from: NodeId, rows: &[Row]) {
         for row in rows {
             if !self.note_peer_has(from, row)
@@ -285,7 +292,7 @@ impl Fabric {
         }
     }
 
-    /// The entries did not arrive: asks the peer that told of them first.
+    /// Sends a graft to the neighbour that first reported the entries, if they are still missing.
     pub(super) fn on_graft_due(&mut self, step: &mut Step<'_>, author: NodeId) {
         let Some(missing) = self.graft_waits.stop_waiting(author) else { return };
         let known = self.holders.known_length(author);
@@ -299,8 +306,8 @@ impl Fabric {
         }
     }
 
-    /// The rows for the next heartbeat to a neighbour: those that it has neither confirmed nor sent
-    /// itself. Also returns the version up to which its answer confirms them.
+    /// Returns the rows for the next heartbeat to a peer, and the version that its pong will
+    /// acknowledge. Omits rows that the peer has acknowledged or is known to have.
     pub(super) fn rows_for(&mut self, to: NodeId) -> (Vec<Row>, u64) {
         let link = self.peers.get(&to).map(|peer| peer.link).unwrap_or_default();
         if !self.uses_overlay() || !link.is_neighbour() {
@@ -331,7 +338,7 @@ impl Fabric {
         }
     }
 
-    /// Rows in a neighbour's heartbeat: entries that are missing here are requested at once.
+    /// Handles the rows in a heartbeat. Unlike after `Have`, missing entries are pulled at once.
     pub(super) fn on_rows(&mut self, step: &mut Step<'_>, from: NodeId, rows: &[Row]) {
         for row in rows.iter().filter(|row| row.node != from) {
             if !self.note_peer_has(from, row) && self.has_unknown_entries(row) {

@@ -1,15 +1,15 @@
-//! What a node keeps for its neighbours in a large fleet (see `overlay`): how long each log is,
-//! which neighbours know that already, and a cache of announcements, manifests and segments.
+//! Tracks how much of each log this node and its gossip neighbours have, so that a neighbour is not
+//! sent what it already knows.
 //!
-//! A manifest lists the segments of a log, and a segment has the facts of a range of positions. A
-//! log begins a new epoch whenever its node starts. The lineage is the list of its epochs. A row is
-//! the epoch and the length of a log.
+//! Every node publishes an append-only log, which the others replicate. A [`Row`] summarizes a log
+//! by its node, its length and its *epoch*, a random id that changes when that node restarts.
 //!
-//! Each change of a log gets a number, its version. Each neighbour has a bit. It is set in a log's
-//! mask when the neighbour sends entries of the log, or a row about it; then it is not told again.
-//! Invariant 1: a neighbour's bit is set for a length only if it showed over the current connection
-//! that it has the log up to there. Invariant 2: the caches have limits; what they lack is fetched
-//! from the author.
+//! Each neighbour is assigned one bit of a `u64`, so a set of neighbours is a bit mask. Each time a
+//! log grows here, the change gets the next *version* number, so the rows that a neighbour has yet
+//! to acknowledge are those after some version.
+//!
+//! Invariant: a neighbour's bit is set for a log only if, on its current connection, it has sent
+//! entries or a row that reach `Progress::length`.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap};
@@ -25,7 +25,7 @@ use crate::message::Row;
 #[derive(Debug)]
 struct Progress {
     epoch: EpochId,
-    /// The length known to this node when the log last changed.
+    /// The length of this node's copy, as of the last `note_change`.
     own_length: u64,
     /// The greatest length that this node or a neighbour knows.
     length: u64,
@@ -35,11 +35,11 @@ struct Progress {
     known_by: u64,
 }
 
-/// The versions, bits and caches of this node.
+/// The progress of all logs, each identified by the node that writes it.
 #[derive(Debug, Default)]
 pub(in crate::fabric) struct LogProgress {
-    /// Logs by the version of their last change. Invariant: contains exactly the logs in `log`
-    /// whose version is not 0.
+    /// Logs by the version of their last change. Invariant: has exactly the entries of `logs` whose
+    /// version is not 0.
     changes: BTreeMap<u64, NodeId>,
     logs: HashMap<NodeId, Progress, RandomState>,
     /// The version of the last change of any log.
@@ -49,8 +49,8 @@ pub(in crate::fabric) struct LogProgress {
 }
 
 impl LogProgress {
-    /// A free bit for a new neighbour; 0 if there is none, and then the neighbour is told
-    /// everything.
+    /// Returns a one-bit mask for a new neighbour. Returns 0 if all 64 bits are in use; that
+    /// neighbour is not tracked, and is sent everything.
     pub(super) fn allocate_bit(&mut self) -> u64 {
         // The lowest bit that is not in use.
         let bit = !self.used_bits & self.used_bits.wrapping_add(1);
@@ -64,7 +64,7 @@ impl LogProgress {
         self.logs.values_mut().for_each(|log| log.known_by &= !bit);
     }
 
-    /// Forgets logs of nodes that are no members if there are too many logs.
+    /// If the map is full, evicts the logs of nodes that are not members of the fleet.
     pub(super) fn evict_non_members(&mut self, members: &Members) {
         if self.logs.len() >= MAX_LOGS {
             self.logs.retain(|node, _| members.is_member(*node));
@@ -72,7 +72,8 @@ impl LogProgress {
         }
     }
 
-    /// Notes that a neighbour has a log up to this length. Returns whether this node has as much.
+    /// Notes that the neighbour with `bit` has a log up to `row.length`. Returns whether this node
+    /// is known to have at least as much; always `false` for an untracked neighbour.
     pub(super) fn note_neighbour_has(&mut self, bit: u64, row: &Row) -> bool {
         if bit == 0 {
             return false;
@@ -88,7 +89,7 @@ impl LogProgress {
             self.logs.insert(row.node, log);
             return false;
         };
-        // Only the author can tell which of two epochs is newer, so nothing is noted.
+        // Epoch ids are not ordered, so the row may be older or newer. Ignore it.
         if log.epoch != row.epoch {
             return false;
         }
@@ -108,7 +109,7 @@ impl LogProgress {
         self.logs.get(&row.node).is_some_and(up_to_there)
     }
 
-    /// Notes that this node knows more of a log.
+    /// Notes that this node's copy of a log has advanced to `row`, and assigns the next version.
     pub(super) fn note_change(&mut self, row: &Row) {
         self.version += 1;
         let fresh = Progress {

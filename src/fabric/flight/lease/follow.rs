@@ -1,4 +1,12 @@
-//! flight/lease/follow
+//! Following: waiting for the answer of the node that has the lease, instead of computing it too.
+//!
+//! Before a *flight* (an in-progress request, with the callers that wait for it) computes, it
+//! claims a lease from the request's *owner*, the node that coordinates it. If the owner names
+//! another leaseholder, the flight sends that node a `Follow` request. This is tracked like any
+//! other request for an answer, as an *ask* in `Flight::asks`. `followers` has the leaseholder's
+//! side.
+//!
+//! Invariant: nodes never wait for each other in a cycle; see [`Flight::may_follow`].
 
 use std::sync::Arc;
 
@@ -11,7 +19,7 @@ use crate::limits::OWNER_TIMEOUT;
 use crate::message::{AskId, Lease, Message};
 
 impl Fabric {
-    /// Another node computes the answer. It is followed if that is possible.
+    /// Handles the owner's response that another node has the lease, and follows it if possible.
     pub(super) fn on_taken(
         &mut self,
         step: &mut Step<'_>,
@@ -22,14 +30,14 @@ impl Fabric {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let may_follow = is_connected && flight.may_follow(self.config.me, leaseholder);
         match &flight.compute {
-            // Waiting could end in a circle, or that node is gone.
+            // Following is not possible, so compute without the lease.
             Compute::Claiming(request) if !may_follow => {
                 let request = Arc::clone(request);
                 return self.start_evaluation(step, flight_id, request);
             }
             Compute::Claiming(_) => {}
-            // This evaluation did not wait for the owner. It has only just begun, so little work is
-            // lost.
+            // The evaluation started without waiting for the owner, but so recently that cancelling
+            // it loses little work.
             Compute::Running(run) if may_follow && step.now - run.started_at < OWNER_TIMEOUT => {
                 step.out.push(Output::CancelCompute(run.id));
                 self.flight_of_run.remove(&run.id);
@@ -46,6 +54,8 @@ impl Fabric {
         step.out.push(Output::Send(leaseholder, Message::Lease(Lease::Follow(ask, flight.id))));
     }
 
+    /// Returns a following flight to `Idle` if its ask has ended or it may no longer follow.
+    /// `advance_flight` then claims the lease again or computes, if an answer is still needed.
     pub(super) fn review_following(
         &mut self,
         step: &mut Step<'_>,
@@ -70,8 +80,7 @@ impl Fabric {
         }
         flight.lease.failed_leaseholder = Some(leaseholder);
         self.counters.leases_lost += 1;
-        // `advance_flight` goes on after this. If the search for holders has ended, it starts again first:
-        // somebody may hold the answer by now.
+        // Some peer may have recorded the answer by now, so look for one again before computing.
         if let Fetch::FallbackAllowed = flight.fetch {
             flight.fetch = Fetch::NotStarted;
             self.start_fetch(step, flight_id);
@@ -80,9 +89,11 @@ impl Fabric {
 }
 
 impl Flight {
-    /// Whether this flight may wait for the evaluation of the node `leaseholder`. If an evaluation waits for
-    /// this flight, here or on a peer, `leaseholder` must have a lower id than this node. So evaluations
-    /// never wait for each other in a circle.
+    /// Whether this flight may wait for `leaseholder`.
+    ///
+    /// A running program can make nested requests, so evaluations on different nodes could
+    /// deadlock. As with lock ordering, a flight that a program or a peer waits for may only follow
+    /// a node with a lower id.
     fn may_follow(&self, me: NodeId, leaseholder: NodeId) -> bool {
         let is_evaluation = |waiter: &Waiter| waiter.is_nested || waiter.follower.is_some();
         let in_order = leaseholder < me || !self.waiters.values().any(is_evaluation);

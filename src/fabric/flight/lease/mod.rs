@@ -1,29 +1,20 @@
-//! Leases: when several nodes want the same new answer, one computes it and the others wait for it.
+//! Leases: when several nodes want the same new answer, one computes it and the others wait.
 //!
-//! | word | meaning |
-//! |---|---|
-//! | flight | a question that callers of this node wait for |
-//! | holder | a peer that has recorded the answer |
-//! | owner | the member that decides who computes a question; a hash says which one it is |
-//! | claim | this node's request to the owner to compute the answer |
-//! | lease | the owner's permission to compute, which the node renews every second |
-//! | follow | wait for the node that has the lease, which sends its answer |
-//! | observation | an answer that differs each time it is computed, and may cost money |
+//! Every question (a request to evaluate something) has an *owner*, the member of the fleet that
+//! coordinates it, chosen by rendezvous hashing. Before a *flight*, this node's in-progress
+//! question, starts to compute, it sends the owner a *claim* ([`Lease::Want`]). The owner responds:
 //!
-//! Before a node computes, it sends the owner a claim. The first node gets the lease. The others
-//! hear which node that is, and follow it. If it is gone or fails, they send a new claim. A node that
-//! must not wait for that one computes, too; see [`Flight::may_follow`].
+//! - `Granted` to the first claimant. This *leaseholder* computes the answer, renews the lease
+//!   every second (see `renew`), and releases it with `Ended`.
+//! - `Taken` to later ones, naming the leaseholder. They *follow* it, that is, wait for its answer,
+//!   and claim again if it fails (see `follow`).
 //!
-//! A node does not wait long for a silent owner. After about a round trip it computes without a
-//! lease. It stops if the owner names another node soon after that. For an observation, the next
-//! owner is asked instead.
+//! This file has the claimant's side, and `owner` the other.
 //!
-//! Without peers there is no claim. A program that is known to take less than a few round trips
-//! needs none either, unless it makes an observation.
-//!
-//! Invariants: an owner that has noted a lease gives one to a second node only if the first one is
-//! gone, has ended without an answer, has not renewed the lease for [`LEASE_TTL`], or was followed in
-//! vain. Nodes never follow each other in a circle.
+//! A lease only avoids duplicate work, so a node may always compute without one. If the owner does
+//! not respond within about a round trip, a reproducible evaluation simply starts. An *observation*
+//! (class `Observed`, such as a call of a language model) differs each time and may cost money, so
+//! it waits longer and then tries the next owner in hash order.
 
 mod follow;
 pub(in crate::fabric) mod owner;
@@ -45,20 +36,21 @@ use crate::message::{AskId, Lease, Message};
 use crate::record::Resolved;
 use crate::request::{Accept, Class};
 
-/// What one flight knows about its owner and the nodes that it followed.
+/// The lease state of one flight.
 #[derive(Debug, Default)]
 pub(super) struct LeaseState {
-    /// The claim that the owner has not answered. It stays open if this node computes meanwhile.
+    /// The claim that awaits a response. It stays open if this node starts computing meanwhile.
     claim: Option<Claim>,
-    /// Owners that did not answer a claim, or are gone. They get no other claim, only renewals.
+    /// Owners that timed out or disconnected. Further claims skip them.
     unresponsive_owners: Vec<NodeId>,
-    /// The owner that gave this node the lease, or may have. It gets renewals, and is told when this
-    /// node stops.
+    /// The owner that granted this node the lease, or may have. Renewals and the release go there.
     granted_by: Option<NodeId>,
-    /// How many nodes were followed, and when that began for the last one.
+    /// How many leaseholders the flight has followed.
     times_followed: usize,
+    /// When it began to follow the latest one.
     following_since: Time,
-    /// The last node that was followed and sent no answer, until an owner has heard that.
+    /// A leaseholder that was followed but sent no answer. The next claim reports it, so that the
+    /// owner reassigns the lease.
     failed_leaseholder: Option<NodeId>,
 }
 
@@ -69,13 +61,14 @@ pub(super) enum LeaseOutcome {
     NoAnswer,
 }
 
-/// A claim that is open.
+/// A claim that awaits the owner's response.
 #[derive(Debug)]
 struct Claim {
+    /// The request id, which the response repeats.
     ask: AskId,
     owner: NodeId,
     sent_at: Time,
-    /// Fires when the owner counts as silent.
+    /// The claim's timeout.
     timer: TimerKey,
 }
 
@@ -86,7 +79,8 @@ impl LeaseState {
 }
 
 impl Fabric {
-    /// Starts to compute the answer of a flight, or asks the owner whether another node does.
+    /// Called when a flight needs its answer computed. Claims the lease, starts the evaluation, or
+    /// both.
     pub(super) fn claim_or_compute(
         &mut self,
         step: &mut Step<'_>,
@@ -94,8 +88,8 @@ impl Fabric {
         request: Arc<Resolved>,
     ) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
-        // If a holder was asked and is late, callers have waited already. So this node computes
-        // while it waits for the owner, unless a second evaluation would be a second observation.
+        // An open ask means that the callers have already waited for a peer that holds a recorded
+        // answer. Do not delay them by another round trip if duplicate work is harmless.
         let is_holder_late = !flight.asks.is_empty();
         let computes_meanwhile = request.request.class.is_reproducible() && is_holder_late;
         if !self.is_worth_a_claim(step.now, flight_id, &request) {
@@ -108,8 +102,8 @@ impl Fabric {
         }
     }
 
-    /// Whether other nodes may compute the same now, and the evaluation takes so long that asking
-    /// the owner pays.
+    /// Whether the callers could use another node's answer, and the evaluation is expensive enough
+    /// to justify a round trip to the owner.
     fn is_worth_a_claim(&self, now: Time, flight_id: FlightId, request: &Resolved) -> bool {
         let Some(flight) = self.flights.get(&flight_id) else { return false };
         let class = &request.request.class;
@@ -129,18 +123,18 @@ impl Fabric {
             || self.run_time_estimate(&request.request.program).is_none_or(is_slow)
     }
 
-    /// Waits for the owner's permission to compute. Computes at once if there is no owner to ask.
+    /// Claims the lease and defers the evaluation. Computes at once if there is no owner to ask.
     fn claim_and_wait(&mut self, step: &mut Step<'_>, flight_id: FlightId, request: Arc<Resolved>) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        // This comes first, since the owner may be this node, which answers at once.
+        // Set the state first: if this node is the owner, the response is handled synchronously.
         flight.compute = Compute::Claiming(Arc::clone(&request));
         if !self.send_claim(step, flight_id, &request) {
             self.start_evaluation(step, flight_id, request);
         }
     }
 
-    /// Sends a claim to the first owner that was not silent. Returns whether there is one. After
-    /// [`MAX_OWNERS_ASKED`] silent owners no other is asked.
+    /// Sends a claim to the first responsive owner. Returns `false` if there is none, or if
+    /// [`MAX_OWNERS_ASKED`] have failed to respond.
     fn send_claim(&mut self, step: &mut Step<'_>, flight_id: FlightId, request: &Resolved) -> bool {
         let Some(flight) = self.flights.get(&flight_id) else { return false };
         let (id, unresponsive) = (flight.id, &flight.lease.unresponsive_owners);
@@ -148,8 +142,7 @@ impl Fabric {
             .owner(step.now, id, unresponsive)
             .filter(|_| unresponsive.len() < MAX_OWNERS_ASKED);
         let Some(owner) = owner else { return false };
-        // An earlier claim may still be open: this node did not wait for it, then had a peer
-        // evaluate the question, and now begins again for a new caller.
+        // The claim of an earlier evaluation of this flight may still be open.
         self.close_claim(flight_id);
         let ask = AskId(self.fresh_id());
         let timeout = self.claim_timeout(flight_id, owner, request);
@@ -171,7 +164,7 @@ impl Fabric {
         }
     }
 
-    /// Sends a message about leases. One to this node itself is handled at once.
+    /// Sends a message, or handles it directly if it is addressed to this node.
     fn send_lease_message(&mut self, step: &mut Step<'_>, to: NodeId, message: Lease) {
         if to == self.config.me {
             self.on_lease(step, to, message);
@@ -180,6 +173,8 @@ impl Fabric {
         }
     }
 
+    /// Dispatches a lease message. `Follow` is a follower's request for the answer, repeated as a
+    /// keep-alive, and `Coming` is the leaseholder's acknowledgement.
     pub(in crate::fabric) fn on_lease(
         &mut self,
         step: &mut Step<'_>,
@@ -203,15 +198,15 @@ impl Fabric {
             Lease::Ended(id, has_answer) => self.on_lease_ended(step.now, from, id, has_answer),
             Lease::Follow(ask, id) => self.on_follow(step, from, ask, id),
             Lease::Coming(ask) if !self.flight_of_ask.contains_key(&ask) => {
-                // The peer had answered before a repeated `Follow` reached it. Now it believes that
-                // this node waits again.
+                // A repeated `Follow` crossed with the answer, and the peer has registered this
+                // node as a follower again. Undo that.
                 step.out.push(Output::Send(from, Message::Cancel { ask }));
             }
             Lease::Coming(ask) => self.extend_ask(step.now, from, ask),
         }
     }
 
-    /// The owner lets this node compute.
+    /// Starts the evaluation that was waiting for the lease.
     fn on_granted(&mut self, step: &mut Step<'_>, flight_id: FlightId, owner: NodeId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.lease.granted_by = Some(owner);
@@ -221,7 +216,7 @@ impl Fabric {
         }
     }
 
-    /// An owner has not answered a claim in time.
+    /// Handles a claim's timeout: waits longer, computes without a lease, or tries the next owner.
     pub(in crate::fabric) fn on_claim_timeout(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let (Some(claim), Compute::Claiming(request)) = (&flight.lease.claim, &flight.compute)
@@ -233,7 +228,7 @@ impl Fabric {
         let until = self.response_deadline(claim.owner, claim.sent_at, timeout);
         let until = until.min(claim.sent_at + BUSY_PEER_TIMEOUT);
         if until > step.now {
-            // The owner answers others, so it is waited for longer.
+            // The owner is working through earlier requests, so extend the timeout.
             let timer = self.timers.set(until, Timer::Claim(flight_id));
             if let Some(flight) = self.flights.get_mut(&flight_id)
                 && let Some(claim) = &mut flight.lease.claim
@@ -247,13 +242,13 @@ impl Fabric {
         }
     }
 
-    /// An owner is silent or gone: the next one is asked. That is done also if this node computes
-    /// already, since others may have begun as well.
+    /// Moves the open claim from an unresponsive owner to the next one. This is useful even if the
+    /// evaluation has started, since other nodes may be computing the same answer.
     fn try_next_owner(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(owner) = self.close_claim(flight_id) else { return };
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.lease.unresponsive_owners.push(owner);
-        // Its permission would come too late, and others would wait for this node in vain.
+        // Release the lease in case the old owner still grants it. `false` means "no answer".
         let id = flight.id;
         self.send_lease_message(step, owner, Lease::Ended(id, false));
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
@@ -278,7 +273,8 @@ impl Fabric {
         Some(claim.owner)
     }
 
-    /// Closes the claim that an owner has answered. `None` if it is not open any more.
+    /// Closes the claim that a response refers to, and returns its flight; `None` if it is not
+    /// open.
     fn close_answered_claim(&mut self, now: Time, from: NodeId, ask: AskId) -> Option<FlightId> {
         let flight_id = *self.flight_of_ask.get(&ask)?;
         let lease = &mut self.flights.get_mut(&flight_id)?.lease;
@@ -289,18 +285,18 @@ impl Fabric {
         Some(flight_id)
     }
 
-    /// Looks whether a flight that waits for an owner or follows a node has to go on without it.
-    /// Called whenever the flight changes.
+    /// Stops waiting for an owner or a leaseholder if the wait has become pointless.
+    /// `advance_flight` calls this after every change to the flight, before it picks the next step.
     pub(super) fn review_lease_wait(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         match flight.compute {
-            // Who is left waits for holders only.
+            // The remaining callers want only a recorded answer.
             Compute::Claiming(_) if !flight.waiters.values().any(Waiter::wants_computed) => {
                 self.end_lease(step, flight_id, LeaseOutcome::NoAnswer);
             }
             Compute::Claiming(_) if flight.must_compute_here() => {
-                // `advance_flight` decides when this node computes. The owner may have given the lease by
-                // now, so it is told when this node does not need it any more.
+                // A new caller requires a local evaluation, which `advance_flight` will start. The
+                // owner may have granted the lease by now, so remember to release it.
                 let owner = self.close_claim(flight_id);
                 if let Some(flight) = self.flights.get_mut(&flight_id) {
                     flight.compute = Compute::Idle;
@@ -314,7 +310,7 @@ impl Fabric {
         }
     }
 
-    /// This node does not compute the answer any more: tells the owner.
+    /// Withdraws the flight's claim and releases its lease, if it has either.
     pub(super) fn end_lease(
         &mut self,
         step: &mut Step<'_>,
@@ -335,8 +331,8 @@ impl Fabric {
 }
 
 impl Flight {
-    /// Whether no other node may compute the answer: a caller has set the option `here`, or accepts
-    /// no held answer. What another node computes counts as held.
+    /// Whether some caller rules out another node's answer, by requiring a local or a fresh
+    /// evaluation.
     fn must_compute_here(&self) -> bool {
         let here = |waiter: &Waiter| {
             waiter.request.as_ref().is_some_and(|resolved| resolved.request.options.compute_locally)

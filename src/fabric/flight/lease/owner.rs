@@ -1,11 +1,19 @@
-//! flight/lease/owner
+//! The owner's side of leases: decides which node computes an answer that several nodes want.
+//!
+//! Every question (a request to evaluate something) has an *owner* among the members of the fleet.
+//! A node sends the owner a *claim* before it computes. The first claimant gets the lease. Later
+//! ones are told who has it, and wait for that node's answer.
+//!
+//! Invariant: a stored lease passes to another node only if its leaseholder has disconnected, has
+//! released it without an answer, has not renewed it for [`LEASE_TTL`], or is reported to have
+//! failed by a node that waited for it.
 
 use crate::fabric::{Fabric, Step, Time};
 use crate::id::{ContentId, NodeId};
 use crate::limits::{LEASE_TTL, MAX_LEASES};
 use crate::message::{AskId, Lease};
 
-/// Who computes a question, or has just done so; and until when that counts.
+/// The node that is computing an answer or has just done so, and when its lease expires.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::fabric) struct GrantedLease {
     pub(super) leaseholder: NodeId,
@@ -13,8 +21,8 @@ pub(in crate::fabric) struct GrantedLease {
 }
 
 impl Fabric {
-    /// The owner of a question: the member with the highest hash of its id and the question's.
-    /// `except` are members that did not answer. `None` if no other peer is left.
+    /// Picks a question's owner by rendezvous hashing, among this node and the responsive members
+    /// that are not in `except`. Returns `None` if there is no such peer to coordinate with.
     pub(in crate::fabric) fn owner(
         &self,
         now: Time,
@@ -34,8 +42,8 @@ impl Fabric {
         peers.chain(this_node).max_by_key(weight)
     }
 
-    /// A node wants to compute a question that this node owns, or renews its lease. `failed_leaseholder` is a
-    /// node that it followed, and that sent no answer.
+    /// Handles a claim or a renewal. `ask` is the request id for the response. `failed_leaseholder`
+    /// is a node that the claimant has waited for without getting an answer.
     pub(super) fn on_claim(
         &mut self,
         step: &mut Step<'_>,
@@ -53,8 +61,8 @@ impl Fabric {
         if let Some(lease) = granted.filter(is_taken) {
             return self.send_lease_message(step, from, Lease::Taken(ask, lease.leaseholder));
         }
-        // The lease is noted, so that others follow `from`. That is not done for a reader, whose
-        // answers nobody uses, nor if there are too many leases. Then others may compute as well.
+        // The claim is granted in any case. But the lease is not stored, so nobody waits for it, if
+        // the table is full or the claimant is not a member, whose answer nobody would trust.
         let is_member = from == self.config.me || self.is_connected_member(from);
         if is_member && (granted.is_some() || self.granted_leases.len() < MAX_LEASES) {
             self.granted_leases
@@ -65,7 +73,7 @@ impl Fabric {
         self.send_lease_message(step, from, Lease::Granted(ask));
     }
 
-    /// A node does not compute a question any more.
+    /// Handles the release of a lease.
     pub(super) fn on_lease_ended(
         &mut self,
         now: Time,
@@ -76,7 +84,8 @@ impl Fabric {
         let lease = self.granted_leases.get_mut(&id).filter(|lease| lease.leaseholder == from);
         let Some(lease) = lease else { return };
         if has_answer {
-            // Others follow that node until they have heard that it holds the answer.
+            // Keep directing claimants to that node until the fleet has learned that it has the
+            // answer.
             lease.until = now + LEASE_TTL;
         } else {
             self.granted_leases.remove(&id);

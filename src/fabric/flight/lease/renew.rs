@@ -1,4 +1,12 @@
-//! flight/lease/renew
+//! Keeps leases up to date as time passes and peers come and go.
+//!
+//! A lease makes one node, the *leaseholder*, compute an answer, while other nodes *follow* it:
+//! they wait for its result. It is granted on a *claim* (`Lease::Want`) by the question's *owner*,
+//! and expires unless it is renewed. The owner is chosen by hashing over the connected members, so
+//! it can change while an evaluation runs.
+//!
+//! This node can have all three roles. `Fabric::granted_leases` is its state as an owner. Its state
+//! as a leaseholder or follower is in each *flight*, an in-progress question of local callers.
 
 use crate::fabric::flight::ask::AskFailure;
 use crate::fabric::flight::{Compute, Flight};
@@ -15,8 +23,8 @@ enum Renew {
 }
 
 impl Fabric {
-    /// Forgets what is over, renews the leases of this node, and asks the nodes that it follows
-    /// whether they still compute. Called with every heartbeat.
+    /// Expires granted leases, renews this node's own, and sends keep-alives to the nodes that it
+    /// follows. Called once a second.
     pub(in crate::fabric) fn renew_leases(&mut self, step: &mut Step<'_>) {
         self.granted_leases.retain(|_, lease| lease.until > step.now);
         self.followers.expire_recently_recorded(step.now);
@@ -37,15 +45,15 @@ impl Fabric {
         }
     }
 
-    /// Members came or went, so some questions have new owners. These are told what this node
-    /// computes.
+    /// Renews the leases whose owner has changed because a member connected or disconnected.
     pub(in crate::fabric) fn notify_new_owners(&mut self, step: &mut Step<'_>) {
         self.send_renewals(step, Renew::ChangedOwners);
     }
 
-    /// Sends renewals of this node's leases to all owners, or to `only_new` ones. A renewal is a
-    /// claim that is not noted as open, so its answer is ignored. An owner that was silent gets
-    /// renewals too, since other nodes ask it first.
+    /// Renews this node's leases with their current owners.
+    ///
+    /// A renewal is a claim whose id is not registered, so the response is ignored. Owners that
+    /// missed an earlier claim are not skipped, because other nodes still ask them first.
     fn send_renewals(&mut self, step: &mut Step<'_>, renew: Renew) {
         let leased = self.flights.iter().filter(|(_, flight)| flight.lease.granted_by.is_some());
         let leased: Vec<_> = leased.map(|(flight_id, flight)| (*flight_id, flight.id)).collect();
@@ -60,7 +68,7 @@ impl Fabric {
         }
     }
 
-    /// A peer is gone: others may compute what it computed, and its questions have new owners.
+    /// Handles the disconnection of a peer, as a leaseholder, as a follower and as an owner.
     pub(in crate::fabric) fn drop_leases_of(&mut self, step: &mut Step<'_>, peer: NodeId) {
         self.granted_leases.retain(|_, lease| lease.leaseholder != peer);
         self.remove_followers_of(step, peer);

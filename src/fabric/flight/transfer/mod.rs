@@ -1,15 +1,17 @@
-//! Transfers: the payloads of a large reply, fetched in chunks from several holders at once.
+//! Transfers: downloads the payloads of a large reply in chunks, from several peers at once.
 //!
-//! A holder is a peer that has recorded the answer. A transfer starts with the verified record of
-//! one holder, which names each payload by digest. A chunk is sent leaf by leaf (16 KiB), after the
-//! hashes of its leaves. Each leaf is verified on arrival, so a wrong one costs 16 KiB, and valid
-//! ones are kept. `pieces` decides which holder is asked for which chunk.
+//! A transfer belongs to a *flight*, an in-progress question of local callers. It starts when a
+//! *holder*, a peer that has the answer, has sent a valid record, which lists the digest and length
+//! of each payload. The holders that are asked for chunks are the transfer's *sources*, and each
+//! request is an *ask*. `scheduler` assigns chunks to sources, and `receive` verifies the data, one
+//! 16 KiB *leaf* at a time. Finally the node builds the reply from record and payloads
+//! ([`Output::AssembleAnswer`]).
 //!
-//! A holder that is lost, refuses or stalls is replaced by others. A slow transfer goes on while
-//! the answer is computed here, too; whatever is ready first counts. The transfer fails when no
-//! holder is left, or after [`TRANSFER_STALL_TIMEOUT`] without a valid leaf. When all payloads are here,
-//! the driver assembles the reply. Invariant: memory grows with the bytes that arrived, not with
-//! the length that a record claims.
+//! This file manages the life cycle. A source that disconnects, refuses or stalls is replaced. A
+//! slow transfer is raced against a local evaluation. The transfer fails when no source is left, or
+//! after [`TRANSFER_STALL_TIMEOUT`] without progress.
+//!
+//! Invariant: memory grows with the bytes received, not with the length that a record claims.
 
 mod receive;
 mod scheduler;
@@ -37,23 +39,25 @@ pub(super) struct Transfer {
     /// The holder that the answer is attributed to: the one that sent the record, unless only
     /// others sent payloads.
     pub(super) primary: NodeId,
+    /// The record with its producer's signature.
     evidence: Evidence,
-    /// Whether this node may announce that it holds the answer, too. The answer's producer decides.
+    /// Whether the producer permits this node to announce itself as a further holder.
     may_announce: bool,
     scheduler: ChunkScheduler,
     /// Holders that refused or stalled: they are not asked again.
     excluded: BTreeSet<NodeId>,
     /// When the last valid leaf arrived.
     last_progress_at: Time,
-    /// When the current [`SLOW_TRANSFER_WINDOW`] began, and how many bytes have arrived in it.
+    /// The start of the current period of [`SLOW_TRANSFER_WINDOW`], over which throughput is
+    /// measured.
     period_started_at: Time,
     bytes_in_period: u64,
-    /// Whether too little arrived in some window. Then computing does not wait for the transfer any
-    /// more.
+    /// Set once the throughput of any period was too low. A local evaluation may then start.
     pub(super) is_slow: bool,
-    /// When the transfer is next checked for silent holders.
+    /// The time and timer of the next `on_transfer_check`.
     next_check: Option<(Time, TimerKey)>,
-    /// Set when all payloads are here and the reply is being assembled.
+    /// Set while the reply is being assembled. Assembly is local, but is tracked like an ask to
+    /// `primary`, so that its result takes the same path as that of verifying a small answer.
     assembly: Option<AskId>,
 }
 
@@ -66,7 +70,8 @@ impl Transfer {
         self.scheduler.is_consistent()
     }
 
-    /// Ends the current window if it is over. Returns whether the transfer has become slow with it.
+    /// Starts a new measuring period if the current one is over. Returns `true` the first time that
+    /// a period's throughput was too low.
     fn becomes_slow(&mut self, now: Time) -> bool {
         let (since, bytes) = (self.period_started_at, self.bytes_in_period);
         if now - since < SLOW_TRANSFER_WINDOW {
@@ -97,6 +102,7 @@ impl Fabric {
         } else {
             let mut scheduler = ChunkScheduler::new(record);
             scheduler.add_source(from, round_trip, step.now);
+            // More sources do not help if all chunks can be requested from one at once.
             let one_source = scheduler.fits_one_window();
             let transfer = Transfer {
                 primary: from,
@@ -127,7 +133,7 @@ impl Fabric {
         self.flights.get_mut(&flight_id)?.transfer_mut()
     }
 
-    /// Adds all known good holders of the answer to the sources of a transfer.
+    /// Adds the responsive, reliable holders of the answer as sources, up to [`MAX_HOLDERS`].
     fn add_holders_as_sources(&mut self, step: &Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let Some(transfer) = flight.transfer() else { return };
@@ -164,8 +170,8 @@ impl Fabric {
         }
     }
 
-    /// Asks for as many chunks as the sources may be asked for at once. Has the reply assembled
-    /// when all chunks are here.
+    /// Fills each source's window of requests and schedules the next check. Starts the assembly
+    /// once all chunks have arrived.
     fn continue_transfer(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let id = flight.id;
@@ -178,8 +184,7 @@ impl Fabric {
             let ask = AskId(self.next_id);
             transfer.assembly = Some(ask);
             self.flight_of_ask.insert(ask, flight_id);
-            // The answer is attributed to one of the holders that sent payloads. All get a better
-            // score.
+            // Credit every source that contributed. The primary is credited on delivery.
             let senders: Vec<_> = transfer.scheduler.senders().collect();
             if !senders.contains(&transfer.primary) {
                 transfer.primary = senders.first().copied().unwrap_or(transfer.primary);
@@ -201,6 +206,7 @@ impl Fabric {
             let message = Message::GetChunk { ask, id, blob: blob.digest, offset, len };
             step.out.push(Output::Send(next.peer, message));
         }
+        // Check more often while an idle source could steal (also request) a slower one's chunk.
         let next_check = step.now
             + if transfer.scheduler.may_steal() {
                 STEAL_INTERVAL
@@ -239,6 +245,7 @@ impl Fabric {
         if transfer.becomes_slow(step.now) {
             transfer.scheduler.sources().for_each(|peer| self.scores.note_miss(peer, step.now));
         }
+        // Bring in more sources early, well before a silent one counts as stalled.
         if transfer.is_slow
             || !transfer.scheduler.silent_sources(SOURCE_STALL_TIMEOUT / 4, step.now).is_empty()
         {
@@ -264,7 +271,7 @@ impl Fabric {
         self.advance_flight(step, flight_id);
     }
 
-    /// The reply was assembled from its payloads, or could not be.
+    /// Delivers the assembled reply, or fails the transfer if assembly did not succeed.
     pub(super) fn on_assembled(
         &mut self,
         step: &mut Step<'_>,
@@ -282,7 +289,8 @@ impl Fabric {
         }
     }
 
-    /// A holder refuses a chunk, or the assembled reply cannot be used.
+    /// Handles the refusal of a chunk by a source, or of the assembly by this node (which is
+    /// overloaded, or no longer accepts the record).
     pub(super) fn fail_chunk(
         &mut self,
         step: &mut Step<'_>,
@@ -292,8 +300,8 @@ impl Fabric {
     ) {
         let Some((flight_id, transfer)) = self.transfer_of(from, ask) else { return };
         let (is_primary, is_assembly) = (transfer.primary == from, transfer.assembly == Some(ask));
-        // The lead sent this record, so it should have the payloads, and the index is wrong about
-        // it. Other sources may hold another answer to the same question.
+        // The primary sent the record, so it should have the payloads. Other sources are not at
+        // fault: they may hold a different answer to the same question.
         if is_primary && why == AskFailure::NotHeld {
             let fingerprint = self.flights[&flight_id].id.fingerprint();
             self.remove_false_holder(step, from, fingerprint);
@@ -305,7 +313,7 @@ impl Fabric {
         self.continue_transfer(step, flight_id);
     }
 
-    /// A connection is lost: transfers go on with other holders.
+    /// Replaces a disconnected or dead peer in all transfers.
     pub(super) fn remove_source_from_transfers(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let loses_peer = |transfer: &Transfer| {
             transfer.scheduler.has_source(peer) && transfer.assembly.is_none()
@@ -327,8 +335,7 @@ impl Fabric {
         self.replace_source(step, flight_id, peer);
     }
 
-    /// Removes a source and adds all other known holders. Without any, the transfer fails.
-    /// `exclude` means that the source must not be added again.
+    /// Removes a source and adds the other known holders. Fails the transfer if no source is left.
     fn replace_source(&mut self, step: &mut Step<'_>, flight_id: FlightId, peer: NodeId) {
         let flight = self.flights.get_mut(&flight_id);
         let Some(transfer) = flight.and_then(|flight| flight.transfer_mut()) else { return };
@@ -364,7 +371,8 @@ impl Fabric {
         flight.fetch = Fetch::FallbackAllowed;
     }
 
-    /// Whether this ask is for a chunk from this peer, or for the assembly that it leads.
+    /// Whether `ask` is for a chunk from this peer, or for an assembly with this peer as the
+    /// primary.
     pub(super) fn is_part_of_transfer(&mut self, from: NodeId, ask: AskId) -> bool {
         self.transfer_of(from, ask).is_some()
     }

@@ -1,4 +1,12 @@
-//! flight/transfer/receive
+//! Verifies the data that arrives during a transfer, the chunked download of a large reply.
+//!
+//! A payload's digest is the root of a BLAKE3 Merkle tree with 16 KiB *leaves*. Each request (an
+//! *ask*) is for a *chunk* of consecutive leaves. The peer first sends their hashes with a Merkle
+//! proof (`on_leaves`), then each leaf (`on_leaf`). A chunk of a single leaf comes in one message
+//! with its proof (`on_chunk`).
+//!
+//! Every leaf is verified on arrival. A peer that sends invalid data is banned after wasting at
+//! most one leaf, and the valid leaves that it sent before are kept.
 
 use bytes::Bytes;
 
@@ -8,7 +16,7 @@ use crate::id::NodeId;
 use crate::message::AskId;
 
 impl Fabric {
-    /// A chunk that is a single leaf arrived.
+    /// Verifies a chunk that consists of a single leaf. `siblings` is its Merkle proof.
     pub(in crate::fabric) fn on_chunk(
         &mut self,
         step: &mut Step<'_>,
@@ -24,7 +32,7 @@ impl Fabric {
         let Some(range) = transfer.scheduler.range_of(ask) else { return };
         if len as u64 != u64::from(range.len) {
             self.count_wasted(len);
-            let why = "a chunk of another length than asked for".to_owned();
+            let why = "a chunk whose length is not the requested one".to_owned();
             return self.ban(step, from, why);
         }
         let blob = transfer.scheduler.blob(range);
@@ -32,7 +40,7 @@ impl Fabric {
         self.on_leaf_checked(step, from, ask, len, proven);
     }
 
-    /// The hashes of a chunk's leaves arrived; the leaves follow.
+    /// Verifies and stores the hashes of a chunk's leaves.
     pub(in crate::fabric) fn on_leaves(
         &mut self,
         step: &mut Step<'_>,
@@ -46,8 +54,8 @@ impl Fabric {
         }
     }
 
-    /// A leaf arrived. It is hashed right here: that takes microseconds, less than handing it to
-    /// another thread.
+    /// Verifies the leaf with index `number` in its chunk. Hashing it inline takes microseconds,
+    /// less than handing it to another thread.
     pub(in crate::fabric) fn on_leaf(
         &mut self,
         step: &mut Step<'_>,
@@ -66,7 +74,7 @@ impl Fabric {
         }
     }
 
-    /// A leaf was verified, or is not valid.
+    /// Stores a valid leaf of `len` bytes and requests more, or bans the sender of an invalid one.
     fn on_leaf_checked(
         &mut self,
         step: &mut Step<'_>,

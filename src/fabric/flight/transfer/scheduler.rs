@@ -1,14 +1,16 @@
-//! Which holder is asked for which part of a large reply.
+//! Decides which peer is asked for which part of a large reply, and collects the parts.
 //!
-//! A reply has payloads: its standard output, log and files. Its record names them by digest and
-//! length. A holder is a node that has the reply.
+//! A reply's record lists its payloads (*blobs*: standard output, log, files) by digest and length.
+//! They are requested in *chunks* of up to 256 KiB from several peers, the *sources*, and arrive as
+//! 16 KiB *leaves* of a BLAKE3 tree. The `Proven…` types hold data that has been verified against
+//! the digest. The parent module sends the requests, each identified by an [`AskId`].
 //!
-//! Payloads are asked for in chunks of up to 256 KiB and verified leaf by leaf (16 KiB). A source
-//! is a holder that is asked for chunks. It may have only as many chunks open as it sends in about
-//! a round trip, so faster sources get more. When everything is asked for, an idle source is also
-//! asked for the last chunk of a much slower one (the chunk is stolen); the first valid copy of
-//! each leaf counts. Leaves that a lost source did not send are asked of others. Invariant: each
-//! leaf is either not asked for, asked of one or two sources, or here.
+//! Each source has a window of open requests, sized to its bandwidth-delay product, so faster
+//! sources get more chunks. Once everything has been requested, a source with a free window may
+//! *steal* a chunk from a much slower one (endgame mode): both requests stay open, and the first
+//! valid copy of each leaf wins.
+//!
+//! Invariant: each leaf is unrequested, requested from one or two sources, or received.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +31,7 @@ use crate::reply::BlobRef;
 /// Sources that send a chunk faster than this are fast: more than 128 MiB/s.
 const FAST_CHUNK_TIME: Duration = Duration::from_millis(2);
 
-/// A leaf: the number of its payload, and its first byte.
+/// The index of a leaf's payload, and the leaf's byte offset in it.
 type LeafPosition = (usize, u64);
 
 /// Consecutive leaves of one payload.
@@ -56,7 +58,7 @@ impl LeafRange {
     }
 }
 
-/// An open ask for a chunk.
+/// A request for a chunk that has not fully arrived.
 #[derive(Debug)]
 struct OpenRequest {
     peer: NodeId,
@@ -68,16 +70,16 @@ struct OpenRequest {
     missing_bytes: u64,
 }
 
-/// A holder that is asked for chunks.
+/// A peer that chunks are requested from.
 #[derive(Debug)]
 struct Source {
-    /// When it began with its current chunk: it had completed the one before, or nothing was open.
+    /// When it completed its previous chunk, or got a request while it was idle.
     chunk_started_at: Time,
-    /// When it last sent anything valid.
+    /// When it last sent valid data, or got a request while it was idle.
     last_received_at: Time,
     /// Its round trip before the transfer.
     round_trip: Duration,
-    /// The smoothed time in which it sends a chunk. Its round trip, before the first one.
+    /// A moving average. Until the first chunk is complete, the round trip serves as an estimate.
     time_per_chunk: Duration,
     /// How many chunks it completed.
     completed_chunks: u64,
@@ -97,11 +99,11 @@ pub(super) struct NextRequest {
 /// What a valid leaf changed.
 #[derive(Debug, Default)]
 pub(super) struct LeafOutcome {
-    /// Whether it was missing.
+    /// Whether this was the first copy of the leaf.
     pub(super) is_new: bool,
     /// Whether it completed the chunk that was asked for.
     pub(super) completes_chunk: bool,
-    /// The asks that are complete: the one that the leaf answers, and that of a second source.
+    /// The requests that the leaf completed. There can be two if its chunk was stolen.
     pub(super) finished_asks: Vec<AskId>,
 }
 
@@ -113,10 +115,10 @@ pub(super) struct ChunkScheduler {
     contiguous: Vec<ProvenPrefix>,
     /// The first leaf that was never asked for.
     cursor: LeafPosition,
-    /// Leaves that were asked for in vain, with the length of each range.
+    /// Ranges whose request failed and must be repeated: start and length in bytes.
     requeued: BTreeMap<LeafPosition, u32>,
     requests: BTreeMap<AskId, OpenRequest>,
-    /// Leaves that are here, but not all leaves before them.
+    /// Received leaves that cannot be appended to `contiguous` yet.
     out_of_order: BTreeMap<LeafPosition, ProvenChunk>,
     sources: BTreeMap<NodeId, Source>,
 }
@@ -171,7 +173,7 @@ impl ChunkScheduler {
         self.sources.iter().filter(|(_, source)| source.has_contributed).map(|(node, _)| *node)
     }
 
-    /// Adds a holder that may be asked for chunks.
+    /// Adds a source, unless it is one already.
     pub(super) fn add_source(&mut self, node: NodeId, round_trip: Duration, now: Time) {
         let round_trip = round_trip.max(Duration::from_micros(1));
         let source = || Source {
@@ -185,7 +187,7 @@ impl ChunkScheduler {
         self.sources.entry(node).or_insert_with(source);
     }
 
-    /// Removes a source. What it did not send is to be asked for again. Returns its open asks.
+    /// Removes a source and requeues what it has not sent. Returns the ids of its open requests.
     pub(super) fn remove_source(&mut self, node: NodeId) -> Vec<AskId> {
         self.sources.remove(&node);
         let removed: Vec<_> =
@@ -196,10 +198,9 @@ impl ChunkScheduler {
         removed.into_iter().map(|(ask, _)| ask).collect()
     }
 
-    /// Marks the missing leaves of a range as not asked for, unless another source is asked for
-    /// them.
+    /// Requeues the leaves of `range` that are neither received nor requested from another source.
     fn requeue_missing(&mut self, range: LeafRange) {
-        // Consecutive leaves are returned as one range.
+        // Coalesce consecutive leaves into one range.
         let mut gap: Option<LeafRange> = None;
         for (blob, at) in range.leaves() {
             let len = u32::try_from(LEAF.min(range.end() - at)).expect("a leaf is at most 16 KiB");
@@ -228,8 +229,8 @@ impl ChunkScheduler {
         self.requests.get(&ask).map(|request| request.range)
     }
 
-    /// The next chunk to ask for, if a source may be asked for more. The caller must send the ask
-    /// and call [`Self::mark_requested`].
+    /// Picks the next chunk, and the source with a free window that would deliver it soonest. The
+    /// caller must send the request and call [`Self::mark_requested`].
     pub(super) fn next_request(&mut self, now: Time) -> Option<NextRequest> {
         let next_unrequested = self.next_unrequested();
         let expected = |peer: &NodeId| self.expected_time(*peer, 1, now);
@@ -240,6 +241,7 @@ impl ChunkScheduler {
             .min_by_key(|peer| (expected(peer), **peer))
             .copied()?;
         if let Some(mut range) = next_unrequested {
+            // Only new ranges are shortened; a requeued one is requested whole.
             if (range.blob, range.offset) == self.cursor {
                 range.len = range.len.min(self.chunk_len(peer));
             }
@@ -252,9 +254,8 @@ impl ChunkScheduler {
         })
     }
 
-    /// Whether a source may be asked for another chunk: it should have as many open as it sends in
-    /// a round trip, and one more. Beyond that nothing arrives sooner, and other messages wait
-    /// longer.
+    /// Whether a source can take another request. Its window is the number of chunks that it sends
+    /// in a round trip, plus one. A larger window would only delay other messages.
     fn has_free_window(&self, peer: NodeId) -> bool {
         let window = self.sources.get(&peer).filter(|source| source.completed_chunks > 0).map_or(
             CHUNKS_IN_FLIGHT,
@@ -267,8 +268,8 @@ impl ChunkScheduler {
         self.requests_to(peer).count() < window
     }
 
-    /// How much a source is asked for at once. Less for a fast one: small messages have to wait
-    /// while a chunk is handled.
+    /// The chunk size for a source. A fast one gets smaller chunks, because small messages have to
+    /// wait while a burst of leaves is processed.
     fn chunk_len(&self, peer: NodeId) -> u32 {
         let fast = self.sources.get(&peer).is_some_and(|source| {
             source.completed_chunks > 0 && source.time_per_chunk < FAST_CHUNK_TIME
@@ -281,8 +282,8 @@ impl ChunkScheduler {
         self.requests.iter().filter(move |(_, request)| request.peer == peer)
     }
 
-    /// How long a source will take for its open chunks and `extra_chunks` others. At least as long as it
-    /// has been busy with the first of them.
+    /// Estimates how long a source needs for its open requests plus `extra_chunks`. The estimate is
+    /// at least the time already spent on the current chunk, so it grows when the source stalls.
     fn expected_time(&self, peer: NodeId, extra_chunks: usize, now: Time) -> Duration {
         let (source, outstanding) = (&self.sources[&peer], self.requests_to(peer).count());
         let busy = if outstanding > 0 { now - source.chunk_started_at } else { Duration::ZERO };
@@ -290,7 +291,7 @@ impl ChunkScheduler {
         (source.time_per_chunk * chunks).max(busy)
     }
 
-    /// The next chunk that no source is asked for.
+    /// The first requeued range, or else the chunk at the cursor, which skips finished payloads.
     fn next_unrequested(&mut self) -> Option<LeafRange> {
         if let Some((&(blob, offset), &len)) = self.requeued.first_key_value() {
             return Some(LeafRange { blob, offset, len });
@@ -320,7 +321,7 @@ impl ChunkScheduler {
         self.requested_only_from(*slowest).last().and_then(|range| self.trim_received(range))
     }
 
-    /// A range without the leaves at its start that are here.
+    /// Removes the received leaves from the start of a range; `None` if nothing remains.
     fn trim_received(&self, range: LeafRange) -> Option<LeafRange> {
         let (blob, offset) = range.leaves().find(|leaf| !self.is_received(*leaf))?;
         Some(LeafRange { blob, offset, len: u32::try_from(range.end() - offset).ok()? })
@@ -338,7 +339,7 @@ impl ChunkScheduler {
             .filter(move |range| !shared(*range))
     }
 
-    /// Whether a source has nothing to do while another one still has chunks open.
+    /// Whether one source has a free window while another has a chunk that could be stolen.
     pub(super) fn may_steal(&self) -> bool {
         let is_free = |peer: &&NodeId| self.has_free_window(**peer);
         let has_victim = |idle: &NodeId| {
@@ -369,7 +370,8 @@ impl ChunkScheduler {
             .insert(ask, OpenRequest { peer, range, sent_at, leaf_hashes: None, missing_bytes });
     }
 
-    /// The hashes of a chunk's leaves arrived. A second copy is ignored.
+    /// Verifies and stores the hashes that a source sends before the leaves of a chunk. Ignores
+    /// duplicates.
     pub(super) fn set_leaf_hashes(
         &mut self,
         ask: AskId,
@@ -387,7 +389,7 @@ impl ChunkScheduler {
         Ok(())
     }
 
-    /// Verifies a leaf; `None` if the hashes of its chunk are missing.
+    /// Verifies the leaf with index `number` in a chunk; `None` if the chunk's hashes are missing.
     pub(super) fn verify_leaf(
         &self,
         ask: AskId,
@@ -397,7 +399,8 @@ impl ChunkScheduler {
         self.requests.get(&ask)?.leaf_hashes.as_ref().map(|leaves| leaves.prove(number, bytes))
     }
 
-    /// A valid leaf arrived.
+    /// Stores a verified leaf, closes the requests that it completes, and updates the source's
+    /// speed.
     pub(super) fn on_leaf(&mut self, ask: AskId, chunk: ProvenChunk, now: Time) -> LeafOutcome {
         let Some(request) = self.requests.get(&ask) else { return LeafOutcome::default() };
         let (peer, sent_at) = (request.peer, request.sent_at);
@@ -446,8 +449,8 @@ impl ChunkScheduler {
         if silent.len() < self.sources.len() { silent } else { Vec::new() }
     }
 
-    /// If all sources are silent for too long, asks or answers were lost: all open chunks are to be
-    /// asked for again. Returns the asks that are given up.
+    /// Requeues all open requests if every source has stalled, which suggests lost messages.
+    /// Returns the ids of the abandoned requests.
     pub(super) fn requeue_if_all_stalled(&mut self, now: Time) -> Vec<AskId> {
         if self.silent_sources(SOURCE_STALL_TIMEOUT, now).len() < self.sources.len() {
             return Vec::new();
@@ -465,7 +468,7 @@ impl ChunkScheduler {
         complete.then(|| std::mem::take(&mut self.contiguous))
     }
 
-    /// Whether a leaf is here.
+    /// Whether a leaf has arrived.
     fn is_received(&self, leaf: LeafPosition) -> bool {
         self.contiguous.get(leaf.0).is_some_and(|prefix| leaf.1 < prefix.len())
             || self.out_of_order.contains_key(&leaf)
