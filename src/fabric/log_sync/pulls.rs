@@ -45,11 +45,15 @@ impl Fabric {
         let is_busy = self.log_sync.pulls.contains_key(&author)
             || self.log_sync.fetches.contains_key(&author)
             || self.log_sync.is_checking(author);
-        if is_busy || self.log_sync.pulls.len() + self.log_sync.postponed.len() >= MAX_PULLS {
+        if is_busy || self.log_sync.pulls.len() >= MAX_PULLS {
             return;
         }
         if !self.has_room_for_pull(pull.source) {
-            self.log_sync.postponed.insert((pull.source, author));
+            // Postponed pulls count only here, so that the backlog of one peer cannot block pulls
+            // from the others.
+            if self.log_sync.pulls.len() + self.log_sync.postponed.len() < MAX_PULLS {
+                self.log_sync.postponed.insert((pull.source, author));
+            }
         } else if self.is_connected_member(pull.source) {
             self.log_sync.pulls.insert(author, pull);
             let message = Message::Pull { node: author, from: self.holders.known_length(author) };

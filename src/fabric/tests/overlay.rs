@@ -336,4 +336,6 @@ fn rows_of_more_logs_than_can_be_pulled_are_told_again() {
     let (last, first) = rows.split_last().expect("many");
     assert!(tell_rows(&mut script, &peers[0], first.to_vec()));
     assert!(!tell_rows(&mut script, &peers[1], vec![*last]));
+    let sources = pulled(&mut script, last.node);
+    assert_eq!(sources, [peers[1].node()], "the backlog of one peer does not block another");
 }
