@@ -40,6 +40,10 @@ impl Fabric {
 
     /// Sends or postpones a pull. Drops it if it is redundant or there are too many.
     fn send_pull(&mut self, step: &mut Step<'_>, author: NodeId, pull: Pull) {
+        // The author may have been expelled while one of its announcements was being checked.
+        if !self.fleet.members.is_member(author) {
+            return;
+        }
         // What is being fetched or verified may be all that is missing. If not, a pull follows
         // afterwards.
         let is_busy = self.log_sync.pulls.contains_key(&author)

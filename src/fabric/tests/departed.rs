@@ -158,3 +158,14 @@ fn a_node_with_enough_peers_dials_only_whom_it_wants_to_ask() {
     script.ask(2, AnswerFrom::Anywhere);
     assert!(tell(&mut script, &peers[0], 52), "it holds the answer");
 }
+
+#[test]
+fn a_late_signature_check_does_not_pull_the_log_of_an_expelled_node() {
+    let (mut script, founder) = (Script::new(), Identity::from_seed([99; 32]));
+    let [relay, author] = &mut holders(&mut script, 0..2)[..] else { panic!("two") };
+    script.say(relay, Message::Announce(author.announce(&[request(2).0])));
+    script.give(Input::GrantIssued(members().sign(&founder, author.node(), None)));
+    script.check_all();
+    assert_eq!(script.fabric.holders().stats().logs, 1);
+    assert!(!script.sent(relay).iter().any(|sent| matches!(sent, Message::Pull { .. })));
+}
