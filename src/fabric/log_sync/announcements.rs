@@ -63,7 +63,10 @@ impl Fabric {
         verdict: SignatureCheck,
     ) {
         let (author, first) = (announcement.author(), announcement.batch.first);
-        self.log_sync.checking.remove(&(author, first));
+        // If `from` has disconnected, the entry may now belong to another peer's copy.
+        if self.log_sync.checking.get(&(author, first)).is_some_and(|check| check.sender == from) {
+            self.log_sync.checking.remove(&(author, first));
+        }
         if let SignatureCheck::Valid(digest) = verdict
             && first > self.holders.known_length(author)
             && self.log_sync.is_predecessor_pending(author, first)

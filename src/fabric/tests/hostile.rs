@@ -328,3 +328,20 @@ fn a_large_reply_that_does_not_count_is_refused_before_it_is_fetched() {
     assert!(script.sent(&peer).is_empty(), "no chunk is asked for");
     assert!(matches!(script.deliveries()[..], [(_, Err(EvalError::NotHeld { .. }))]));
 }
+
+#[test]
+fn a_late_result_for_a_forgery_leaves_the_genuine_announcement_pending() {
+    let (mut script, liar, mut author) = (Script::new(), Remote::new(1), Remote::new(2));
+    script.join(&liar, ms(1));
+    script.join(&author, ms(1));
+    let genuine = author.announce(&[request(1).0]);
+    let mut forged = Arc::clone(&genuine);
+    Arc::make_mut(&mut forged).batch.items[0] = LogItem::Skip(1);
+    script.say(&liar, Message::Announce(Arc::clone(&forged)));
+    script.give(Input::PeerDown(liar.node()));
+    script.outputs.clear();
+    script.say(&author, Message::Announce(genuine));
+    script.give(Input::AnnouncementChecked(liar.node(), forged, SignatureCheck::Forged, vec![]));
+    script.learn(&mut author, &[request(2).0]);
+    assert_eq!(script.fabric.holders().known_length(author.node()), 2);
+}
