@@ -141,6 +141,7 @@ impl Fabric {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         (peer.role, peer.last_received_at) = (Some(role), step.now);
         if role == Role::Reader {
+            self.send_recent_retractions(step, from);
             return self.send_heartbeat(step, from);
         }
         self.on_log_in_hello(step, from, lineage, length);

@@ -1,9 +1,8 @@
 //! Tells peers about retractions.
 //!
 //! A user can retract (withdraw) a recorded answer, for example because it is out of date. This
-//! node then notifies the connected members of the fleet, which retract the copies that they got
-//! from it. The latest retractions are sent again to each member that connects, in case it missed
-//! them.
+//! node then notifies its peers, which retract the copies that they got from it. The latest
+//! retractions are sent again to each peer that connects, in case it missed them.
 
 use std::collections::VecDeque;
 
@@ -19,7 +18,9 @@ pub(super) struct Retractions(VecDeque<(ContentId, Digest)>);
 impl Fabric {
     /// Broadcasts and remembers retractions that this node has made.
     pub(super) fn on_retracted(&mut self, step: &mut Step<'_>, answers: Vec<(ContentId, Digest)>) {
-        let peers: Vec<_> = self.live_peers().collect();
+        // Peers with the read-only role keep copies of answers too.
+        let admitted = self.peers.iter().filter(|(_, peer)| peer.role.is_some());
+        let peers: Vec<_> = admitted.map(|(node, _)| *node).collect();
         for chunk in answers.chunks(MAX_RETRACTED) {
             let send = |peer: &NodeId| Output::Send(*peer, Message::Retracted(chunk.to_vec()));
             step.out.extend(peers.iter().map(send));
@@ -29,7 +30,7 @@ impl Fabric {
         recent.drain(..recent.len().saturating_sub(MAX_RETRACTED));
     }
 
-    /// Sends the remembered retractions to a member that has just connected.
+    /// Sends the remembered retractions to a peer that has just connected.
     pub(super) fn send_recent_retractions(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let Retractions(recent) = &self.retractions;
         if !recent.is_empty() {

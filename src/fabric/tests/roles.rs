@@ -320,3 +320,21 @@ fn a_caller_gets_only_answers_of_nodes_that_it_accepts() {
     script.check_all();
     assert!(matches!(&script.deliveries()[..], [(to, Ok(_))] if *to == caller));
 }
+
+#[test]
+fn readers_are_sent_retractions_at_once_or_when_they_connect() {
+    let founder = Identity::from_seed([99; 32]);
+    let mut script = Script::with(Config { members: fleet_of(std::iter::empty()), ..config() });
+    let readers = [1, 2].map(Remote::new);
+    for reader in &readers {
+        let grant = script.fabric.members().sign(&founder, reader.node(), Some(Role::Reader));
+        script.give(Input::GrantIssued(grant));
+    }
+    let answers = vec![(request(1).0, crate::id::Digest::of(b"stale"))];
+    script.join(&readers[0], ms(1));
+    script.give(Input::Retracted(answers.clone()));
+    script.join(&readers[1], ms(1));
+    for reader in &readers {
+        assert!(script.sent(reader).contains(&Message::Retracted(answers.clone())));
+    }
+}
