@@ -25,12 +25,8 @@ use crate::request::{Accept, AnswerFrom, Class, Request};
 
 impl Eval for Node {
     fn admit(&self, request: &Request) -> Result<(), EvalError> {
-        let granted_capabilities = &self.inner.granted_capabilities;
-        match request
-            .capabilities
-            .iter()
-            .find(|capability| !granted_capabilities.contains(capability))
-        {
+        let granted = &self.inner.granted_capabilities;
+        match request.capabilities.iter().find(|capability| !granted.contains(capability)) {
             Some(refused) => Err(Refusal::Capability(refused.to_string()).into()),
             None => self.inner.evaluators.admit(request),
         }
@@ -57,7 +53,7 @@ impl Node {
         };
         let (caller_id, answer_from) = (self.next_caller_id(), AnswerFrom::HeldOnly);
         let (request, timeout, is_nested) = (None, None, false);
-        self.ask(
+        self.ask_loop(
             CallerQuestion {
                 caller: caller_id,
                 id,
@@ -108,9 +104,10 @@ impl Node {
             if !accepts || self.holders(id).await?.nodes.is_empty() {
                 return Err(EvalError::InputMissing(missing));
             }
-            let ask = CallerQuestion::new(self.next_caller_id(), id, resolved);
-            let ask = CallerQuestion { answer_from: AnswerFrom::HeldOnly, request: None, ..ask };
-            return match self.ask(ask, miss).await {
+            let question = CallerQuestion::new(self.next_caller_id(), id, resolved);
+            let question =
+                CallerQuestion { answer_from: AnswerFrom::HeldOnly, request: None, ..question };
+            return match self.ask_loop(question, miss).await {
                 Err(EvalError::NotHeld { .. }) => Err(EvalError::InputMissing(missing)),
                 answer => answer,
             };
@@ -122,8 +119,8 @@ impl Node {
         // If a running program made this request, add an edge to the wait-for graph until it is
         // answered. This fails if the edge would close a cycle.
         let _edge = parent.map(|outer| self.inner.waits.add_edge(outer, id)).transpose()?;
-        let ask = CallerQuestion::new(self.next_caller_id(), id, resolved);
-        self.ask(CallerQuestion { is_nested: parent.is_some(), ..ask }, miss).await
+        let question = CallerQuestion::new(self.next_caller_id(), id, resolved);
+        self.ask_loop(CallerQuestion { is_nested: parent.is_some(), ..question }, miss).await
     }
 
     /// A program or input that the request gives by digest and that this node cannot read. Probes
@@ -208,10 +205,11 @@ impl Node {
     }
 
     /// Asks the loop. `miss` says why the cassette has no answer.
-    async fn ask(&self, ask: CallerQuestion, miss: NotHeld) -> Result<Answer, EvalError> {
-        let id = ask.id;
-        let mut guard = AbandonOnDrop { events: &self.inner.events, caller_id: Some(ask.caller) };
-        let outcome = self.call(|caller| Event::Ask(ask, caller)).await;
+    async fn ask_loop(&self, question: CallerQuestion, miss: NotHeld) -> Result<Answer, EvalError> {
+        let id = question.id;
+        let mut guard =
+            AbandonOnDrop { events: &self.inner.events, caller_id: Some(question.caller) };
+        let outcome = self.call(|caller| Event::Ask(question, caller)).await;
         guard.caller_id = None;
         match outcome.flatten() {
             Ok(delivery) => Ok(self.answer(id, delivery)),

@@ -76,14 +76,14 @@ impl NetworkStatus {
                 self.refused.remove(&name);
                 Input::BootstrapResolved(address)
             }
-            PeerEvent::Refused(refused) => {
-                self.on_refused(refused);
+            PeerEvent::DialFailed(refused) => {
+                self.on_dial_failed(refused);
                 return None;
             }
         })
     }
 
-    fn on_refused(&mut self, refused: RefusedPeer) {
+    fn on_dial_failed(&mut self, refused: RefusedPeer) {
         let known = &mut self.refused;
         let has_room = known.len() < MAX_REFUSED || known.contains_key(&refused.address);
         // Warn once for each address and reason. If the map is full, repeats cannot be detected, so

@@ -26,7 +26,7 @@ pub(super) enum PeerEvent {
     /// The host name of a configured peer resolved to this address.
     Resolved(String, SocketAddr),
     /// Dialing an address failed.
-    Refused(RefusedPeer),
+    DialFailed(RefusedPeer),
     /// This node listens here.
     Listening(SocketAddr),
     /// This node does not listen here any more.
@@ -99,7 +99,7 @@ mod network {
         }
 
         /// Adds an address at which the transport dials this node while it is not connected.
-        pub(in crate::node) fn learn(&self, node: NodeId, address: SocketAddr) {
+        pub(in crate::node) fn add_address(&self, node: NodeId, address: SocketAddr) {
             if let Some(net) = &self.0 {
                 net.add_address(node, address);
             }
@@ -136,7 +136,7 @@ mod network {
                 Some(NetEvent::Resolved { name, addr }) => {
                     PeerEvent::Resolved(name.to_string(), addr)
                 }
-                Some(NetEvent::DialFailed { addr, reason }) => PeerEvent::Refused(RefusedPeer {
+                Some(NetEvent::DialFailed { addr, reason }) => PeerEvent::DialFailed(RefusedPeer {
                     address: addr.to_string(),
                     other_secret: matches!(reason, DialFailure::OtherSecret),
                     reason: match reason.hint() {
@@ -180,7 +180,7 @@ mod no_network {
 
         pub(in crate::node) fn expect_bulk(&self, _: NodeId, _: usize) {}
 
-        pub(in crate::node) fn learn(&self, _: NodeId, _: SocketAddr) {}
+        pub(in crate::node) fn add_address(&self, _: NodeId, _: SocketAddr) {}
 
         pub(in crate::node) fn disconnect(&self, _: NodeId, _: &str) {}
 

@@ -200,7 +200,7 @@ impl Effects for NodeEffects {
 
     /// Gives the transport an address of a node, to dial whenever that node is not connected.
     fn dial(&mut self, node: NodeId, address: SocketAddr) {
-        self.peers.learn(node, address);
+        self.peers.add_address(node, address);
     }
 
     /// Loads the program and its inputs, and starts the evaluator.
