@@ -46,26 +46,29 @@ impl Node {
 
     /// A recorded answer to a question of which only the id is known, from this node or its peers.
     pub async fn get(&self, id: ContentId) -> Result<Answer, EvalError> {
-        let accept = self.inner.accept.clone();
+        self.get_accepted(id, self.inner.accept.clone()).await
+    }
+
+    /// Like [`Self::get`], but only an answer that was produced by a node in `accept`.
+    pub(super) async fn get_accepted(
+        &self,
+        id: ContentId,
+        accept: Accept,
+    ) -> Result<Answer, EvalError> {
         let miss = match self.look_up(id, &accept).await? {
             Ok(answer) => return Ok(answer),
             Err(miss) => miss,
         };
-        let (caller_id, answer_from) = (self.next_caller_id(), AnswerFrom::HeldOnly);
-        let (request, timeout, is_nested) = (None, None, false);
-        self.ask_loop(
-            CallerQuestion {
-                caller: caller_id,
-                id,
-                request,
-                answer_from,
-                accept,
-                timeout,
-                is_nested,
-            },
-            miss,
-        )
-        .await
+        let question = CallerQuestion {
+            caller: self.next_caller_id(),
+            id,
+            request: None,
+            answer_from: AnswerFrom::HeldOnly,
+            accept,
+            timeout: None,
+            is_nested: false,
+        };
+        self.ask_loop(question, miss).await
     }
 
     /// Answers a request. An input may be the output of another request, which is answered
@@ -89,7 +92,8 @@ impl Node {
             // The caller also accepts a recorded answer from another kind of GPU.
             #[cfg(feature = "gpu")]
             if resolved.request.options.approximate
-                && let Some(answer) = self.approximate_answer(&resolved.request, id).await?
+                && let Some(answer) =
+                    self.approximate_answer(&resolved.request, id, &accept).await?
             {
                 return Ok(answer);
             }

@@ -11,7 +11,7 @@ use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::gpu::{Devices, GpuEvaluator};
 use crate::id::ContentId;
-use crate::request::{Class, Name, Request};
+use crate::request::{Accept, Class, Name, Request};
 
 impl Node {
     /// The GPUs of this node and the results of their self-tests. The first call finds and tests
@@ -36,10 +36,12 @@ impl Node {
 
     /// Looks for a recorded answer here and at peers: first under the request's own `id`, then
     /// under the id that it would have with each other known device class. Computes nothing.
+    /// `accept` says which nodes the answer may come from.
     pub(super) async fn approximate_answer(
         &self,
         request: &Request,
         id: ContentId,
+        accept: &Accept,
     ) -> Result<Option<Answer>, EvalError> {
         let Class::Device(requested) = &request.class else { return Ok(None) };
         let none_if_missing = |result: Result<Answer, EvalError>| match result {
@@ -47,12 +49,12 @@ impl Node {
             Err(EvalError::NotHeld { .. }) => Ok(None),
             Err(error) => Err(error),
         };
-        if let Some(answer) = none_if_missing(self.get(id).await)? {
+        if let Some(answer) = none_if_missing(self.get_accepted(id, accept.clone()).await)? {
             return Ok(Some(answer));
         }
         for class in self.classes_in_fleet().await?.into_iter().filter(|class| class != requested) {
             let id = request.clone().class(Class::Device(class)).id()?;
-            if let Some(answer) = none_if_missing(self.get(id).await)? {
+            if let Some(answer) = none_if_missing(self.get_accepted(id, accept.clone()).await)? {
                 return Ok(Some(answer));
             }
         }

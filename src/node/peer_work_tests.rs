@@ -163,3 +163,20 @@ fn a_cancellation_does_not_end_an_evaluation_that_others_wait_for() {
     unable.shutdown();
     able.shutdown();
 }
+
+#[test]
+fn an_approximate_answer_comes_only_from_an_accepted_node() {
+    let slow = Slow::default();
+    slow.finish.store(true, Ordering::SeqCst);
+    let (able, unable) = pair(&slow);
+    ask(&unable, question(1)).unwrap();
+    for class in [class(), "gpu:other".parse().unwrap()] {
+        let mut request = question(1).class(Class::Device(class));
+        request.options.approximate = true;
+        ask(&unable, request.clone()).expect("the peer's answer is accepted by default");
+        let own = ask(&unable, request.accept("own".parse().unwrap()));
+        assert!(own.is_err(), "{own:?}");
+    }
+    unable.shutdown();
+    able.shutdown();
+}
