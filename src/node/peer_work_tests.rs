@@ -13,6 +13,7 @@ use crate::error::{EvalError, LimitHit};
 use crate::eval::{Answer, Eval};
 use crate::evaluator::{Done, Evaluator, Job};
 use crate::fabric::Input;
+use crate::ledger::{FaultyStorage, MemoryStorage, Storage};
 use crate::membership::Role;
 use crate::node::Node;
 use crate::reply::Reply;
@@ -74,8 +75,14 @@ fn network() -> Network {
 
 /// A node that can evaluate, and one that cannot.
 fn pair(slow: &Slow) -> (Node, Node) {
-    let able =
-        Node::builder().without_gpu().evaluator(slow.clone()).network(network()).start().unwrap();
+    pair_on_disk(slow, MemoryStorage::volatile())
+}
+
+/// Like [`pair`], with the storage of the node that can evaluate.
+fn pair_on_disk(slow: &Slow, disk: impl Storage + 'static) -> (Node, Node) {
+    let mut able = Node::builder().without_gpu().evaluator(slow.clone()).network(network());
+    able.storage = Some(Arc::new(disk));
+    let able = able.start().unwrap();
     let unable = Node::builder().without_gpu().network(network()).start().unwrap();
     let invitation = block_on(able.invite(Role::Member, 1, Duration::from_mins(1))).unwrap();
     block_on(unable.join(&invitation)).unwrap();
@@ -177,6 +184,20 @@ fn an_approximate_answer_comes_only_from_an_accepted_node() {
         let own = ask(&unable, request.accept("own".parse().unwrap()));
         assert!(own.is_err(), "{own:?}");
     }
+    unable.shutdown();
+    able.shutdown();
+}
+
+#[test]
+fn a_peer_that_cannot_record_its_answer_says_so_without_waiting_for_a_sync() {
+    let (slow, disk) = (Slow::default(), FaultyStorage::new(MemoryStorage::default()));
+    slow.finish.store(true, Ordering::SeqCst);
+    let (able, unable) = pair_on_disk(&slow, disk.clone());
+    disk.fill(0, 5);
+    let large = Request::new(Program::gpu(vec![1; 20_000])).class(Class::Device(class()));
+    let error = ask(&unable, large.timeout(Duration::from_secs(4))).unwrap_err();
+    assert!(!matches!(error, EvalError::Limit(LimitHit::Deadline { .. })), "{error}");
+    disk.heal();
     unable.shutdown();
     able.shutdown();
 }

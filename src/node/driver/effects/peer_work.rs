@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::NodeEffects;
 use crate::error::EvalError;
-use crate::eval::Eval;
+use crate::eval::{Answer, Eval};
 use crate::fabric::{FlightId, Input, PeerEvalId};
 use crate::identity::Signer;
 use crate::message::Work;
@@ -58,7 +58,11 @@ async fn evaluate_for_peer(
     signer: Arc<dyn Signer>,
     work: Work,
 ) -> Result<(), EvalError> {
-    let id = node.eval(work.into_request()).await?.id;
+    let Answer { id, recorded, .. } = node.eval(work.into_request()).await?;
+    if !recorded {
+        // Peers can fetch only recorded answers. On this error the requester tries another node.
+        return Err(EvalError::Ledger("the answer could not be recorded".to_owned()));
+    }
     let durable = async {
         loop {
             let (cassette, signer) = (node.cassette().clone(), Arc::clone(&signer));
