@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tracing::{debug, warn};
 
@@ -74,8 +74,7 @@ pub(in crate::node) struct NodeEffects {
     work_for_peers: BTreeMap<PeerEvalId, AbortHandle>,
     /// The total size of the large replies that wait to be written; see [`Self::write_or_drop`].
     pub(in crate::node) pending_write_bytes: Arc<AtomicU64>,
-    /// Limits the retraction messages that are applied more than once.
-    retry_permits: Arc<Semaphore>,
+    retraction_permits: retractions::Permits,
     /// When the fabric's next timer is due. Initially zero, so that it runs at once.
     pub(super) wake_at: Time,
 }
@@ -94,7 +93,7 @@ impl NodeEffects {
             evaluations: BTreeMap::new(),
             work_for_peers: BTreeMap::new(),
             pending_write_bytes: Arc::default(),
-            retry_permits: Arc::new(Semaphore::new(retractions::MAX_RETRYING)),
+            retraction_permits: retractions::Permits::new(),
             wake_at: Time::default(),
         }
     }

@@ -7,10 +7,12 @@
 //! A copy may still be downloading, or queued for the disk, when its retraction arrives. So the
 //! cassette, this node's store of answers, is searched again a few times.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::debug;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tracing::{debug, warn};
 
 use super::NodeEffects;
 use crate::id::{ContentId, Digest, NodeId};
@@ -20,11 +22,39 @@ use crate::node::Node;
 const SEARCH_DELAYS: [Duration; 4] =
     [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(10), Duration::from_mins(1)];
 /// Messages whose search may be waiting for a retry. Further messages get only the first search.
-pub(super) const MAX_RETRYING: usize = 64;
+const MAX_RETRYING: usize = 64;
+/// Messages of one peer that may be in progress: up to a million retractions, in 64 MiB. Further
+/// ones are dropped. The limit is per peer, so that a flood displaces nobody else's retractions.
+const MAX_PENDING_PER_PEER: usize = 1024;
+
+/// Bounds the tasks that apply retractions.
+pub(super) struct Permits {
+    /// [`MAX_PENDING_PER_PEER`] permits for each peer that has messages in progress.
+    pending: BTreeMap<NodeId, Arc<Semaphore>>,
+    /// [`MAX_RETRYING`] permits.
+    retrying: Arc<Semaphore>,
+}
+
+impl Permits {
+    pub(super) fn new() -> Self {
+        Self { pending: BTreeMap::new(), retrying: Arc::new(Semaphore::new(MAX_RETRYING)) }
+    }
+
+    /// A permit for one more message of `peer`. `None` if it has reached its limit.
+    fn admit(&mut self, peer: NodeId) -> Option<OwnedSemaphorePermit> {
+        self.pending.retain(|_, permits| permits.available_permits() < MAX_PENDING_PER_PEER);
+        let new = || Arc::new(Semaphore::new(MAX_PENDING_PER_PEER));
+        Arc::clone(self.pending.entry(peer).or_insert_with(new)).try_acquire_owned().ok()
+    }
+}
 
 /// Applies one message of retractions in a background task.
 pub(super) fn apply(effects: &mut NodeEffects, peer: NodeId, answers: Vec<(ContentId, Digest)>) {
-    let retry_permit = Arc::clone(&effects.retry_permits).try_acquire_owned();
+    let Some(pending_permit) = effects.retraction_permits.admit(peer) else {
+        warn!(peer = %peer.short(), count = answers.len(), "too many retractions; dropping some");
+        return;
+    };
+    let retry_permit = Arc::clone(&effects.retraction_permits.retrying).try_acquire_owned();
     let (node, answers) = (effects.node.clone(), Arc::new(answers));
     let thread_permits = effects.threads.peer_thread_permits();
     effects.node.inner.runtime.spawn(async move {
@@ -39,6 +69,7 @@ pub(super) fn apply(effects: &mut NodeEffects, peer: NodeId, answers: Vec<(Conte
                 break;
             }
         }
+        drop(pending_permit);
     });
 }
 
@@ -50,5 +81,28 @@ fn retract_copies(node: &Node, peer: NodeId, answers: &[(ContentId, Digest)]) {
                 debug!(id = %id.short(), ?result, "a peer retracted its answer");
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::Identity;
+
+    #[test]
+    fn a_flood_from_one_peer_is_bounded_and_does_not_displace_other_peers() {
+        let node = Node::builder().start().unwrap();
+        let mut effects = NodeEffects::new(node.clone(), Arc::new(Identity::from_seed([1; 32])));
+        // No search can start, as if all threads waited for a slow disk.
+        effects.threads.peer_thread_permits().forget_permits(usize::MAX);
+        let tasks = || node.runtime().metrics().num_alive_tasks();
+        // After this the loop's own task exists.
+        crate::node::block_on(node.status());
+        let before = tasks();
+        for _ in 0..2 * MAX_PENDING_PER_PEER {
+            apply(&mut effects, NodeId::from_bytes([2; 32]), Vec::new());
+        }
+        apply(&mut effects, NodeId::from_bytes([3; 32]), Vec::new());
+        assert_eq!(tasks() - before, MAX_PENDING_PER_PEER + 1);
     }
 }
