@@ -77,9 +77,15 @@ pub(super) fn apply(effects: &mut NodeEffects, peer: NodeId, answers: Vec<(Conte
 fn retract_copies(node: &Node, peer: NodeId, answers: &[(ContentId, Digest)]) {
     for &(id, answer) in answers {
         if node.cassette().has_answer_from(id, answer, peer) {
-            node.inner.recorder.retract(id, answer, node.unix_micros(), move |result| {
-                debug!(id = %id.short(), ?result, "a peer retracted its answer");
-            });
+            node.inner.recorder.retract(
+                id,
+                answer,
+                node.unix_micros(),
+                move |result| match result {
+                    Ok(_) => debug!(id = %id.short(), "a peer retracted its answer"),
+                    Err(error) => warn!(%error, id = %id.short(), "cannot record a retraction"),
+                },
+            );
         }
     }
 }

@@ -51,7 +51,10 @@ pub(super) fn chunk(
     effects.threads.run_for_peer(
         move |_| Input::TooBusyToServe(peer, ask),
         move || {
-            let chunk = cassette.payload_chunk(id, blob, offset, len).ok().flatten();
+            let chunk = cassette.payload_chunk(id, blob, offset, len).unwrap_or_else(|error| {
+                warn!(%error, id = %id.short(), "cannot serve a chunk");
+                None
+            });
             Input::FoundChunk(peer, ask, chunk)
         },
     );
