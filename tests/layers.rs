@@ -1,5 +1,5 @@
-//! House rules as tests: which layer may know which (the table of ARCHITECTURE.md), and what the
-//! bare crate contains.
+//! House rules as tests: which layer may know which (the table of ARCHITECTURE.md), what the bare
+//! crate contains, where `unsafe` may stand, and how long a line may be.
 //!
 //! Reads `src/` as text and links nothing, so it is cheap; a violation is named by file and line.
 
@@ -28,8 +28,13 @@ const VALUES: &[&str] = &[
     "verified",
 ];
 
-/// Folders whose files must not need each other in a circle.
-const WITHOUT_CIRCLES: &[&str] = &["src/ledger", "src/ledger/storage", "src/cassette"];
+/// The files with `unsafe`: those that run or confine foreign programs, and one for system calls.
+const WITH_UNSAFE: &[&str] = &[
+    "src/evaluator/subprocess/confine.rs",
+    "src/evaluator/wasm/native_code.rs",
+    "src/observe/linux/sys.rs",
+    "src/sys.rs",
+];
 
 /// What every layer may use besides: private files, system calls, and help for tests.
 const SHARED: &[&str] = &["private_files", "sys", "interleavings"];
@@ -139,31 +144,51 @@ fn every_value_needs_only_values_before_it() {
     assert!(wrong.is_empty(), "values that are used before their place:\n{}", wrong.join("\n"));
 }
 
+/// A parent and its child may need each other. Siblings may not, also not through their children.
 #[test]
-fn files_do_not_need_each_other_in_a_circle() {
-    for folder in WITHOUT_CIRCLES {
-        let mut uses: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        for file in rust_files(Path::new(folder)) {
-            let name = module_of(file.strip_prefix(folder).expect("below the folder"));
-            if matches!(name.as_str(), "mod" | "tests") {
-                continue;
+fn sibling_modules_do_not_need_each_other_in_a_circle() {
+    let files = rust_files(Path::new("src")).into_iter().map(|file| (module_path(&file), file));
+    let is_test = |module: &[String]| module.iter().any(|name| name.ends_with("tests"));
+    let modules: BTreeMap<_, _> = files.filter(|(module, _)| !is_test(module)).collect();
+    let mut edges = BTreeSet::new();
+    for (module, file) in &modules {
+        for used in used_paths(module, file) {
+            let common = module.iter().zip(&used).take_while(|(a, b)| a == b).count();
+            if let (Some(from), Some(to)) = (module.get(..=common), used.get(..=common)) {
+                edges.insert((from.join("::"), to.join("::")));
             }
-            let code: Vec<_> = code_lines(&file).into_iter().map(|(_, line)| line).collect();
-            let named = code.join("\n");
-            let named = named.split("super::").skip(1).map(|rest| word(rest).to_owned());
-            uses.entry(name).or_default().extend(named);
         }
-        // Removes files that need no other one until only circles are left.
-        while let Some(free) = uses
-            .iter()
-            .find(|(name, used)| !used.iter().any(|used| used != *name && uses.contains_key(used)))
-            .map(|(name, _)| name.clone())
-        {
-            uses.remove(&free);
-        }
-        let circle: Vec<_> = uses.keys().collect();
-        assert!(circle.is_empty(), "{folder}: these files need each other: {circle:?}");
     }
+    // An edge of a circle has both a predecessor and a successor. Remove all others.
+    loop {
+        let (sources, targets): (BTreeSet<_>, BTreeSet<_>) = edges.iter().cloned().unzip();
+        let before = edges.len();
+        edges.retain(|(from, to)| targets.contains(from) && sources.contains(to));
+        if edges.len() == before {
+            break;
+        }
+    }
+    assert!(edges.is_empty(), "these modules need each other: {edges:?}");
+}
+
+#[test]
+fn unsafe_code_is_only_in_the_listed_files() {
+    let mut files = rust_files(Path::new("src"));
+    files.retain(|file| code_lines(file).iter().any(|(_, line)| line.contains("unsafe_code")));
+    files.sort();
+    assert_eq!(files, WITH_UNSAFE.iter().map(Path::new).collect::<Vec<_>>());
+}
+
+/// rustfmt leaves comments, strings and macros as long as they are.
+#[test]
+fn lines_end_at_100_columns() {
+    let mut wrong = Vec::new();
+    for file in ["src", "tests"].into_iter().flat_map(|folder| rust_files(Path::new(folder))) {
+        let text = fs::read_to_string(&file).expect("source is UTF-8");
+        let long = (1..).zip(text.lines()).filter(|(_, line)| line.chars().count() > 100);
+        wrong.extend(long.map(|(number, _)| format!("{}:{number}", file.display())));
+    }
+    assert!(wrong.is_empty(), "lines that are too long:\n{}", wrong.join("\n"));
 }
 
 #[test]
@@ -263,4 +288,36 @@ fn crate_paths(line: &str) -> Vec<String> {
     }
     names.retain(|name| name.chars().next().is_some_and(char::is_lowercase));
     names
+}
+
+/// The path of a file's module: `["net", "driver"]` for `src/net/driver.rs`.
+fn module_path(file: &Path) -> Vec<String> {
+    let below = file.strip_prefix("src").expect("below src").with_extension("");
+    let names = below.iter().map(|name| name.to_string_lossy().into_owned());
+    names.filter(|name| name != "mod" && name != "lib").collect()
+}
+
+/// The paths that a module names with `crate::` or `super::`, made absolute. Inline tests are left
+/// out. A group such as `super::{a, b::C}` counts as `super::a` and `super::b`.
+fn used_paths(module: &[String], file: &Path) -> Vec<Vec<String>> {
+    let lines = code_lines(file).into_iter().map(|(_, line)| line);
+    let code = lines.take_while(|line| line != "mod tests {").collect::<Vec<_>>().join(" ");
+    let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
+    let mut paths = Vec::new();
+    for (start, _) in starts.filter(|(start, _)| !code[..*start].ends_with("::")) {
+        let (mut path, mut rest) = (module.to_vec(), &code[start..]);
+        while let Some(after) = rest[word(rest).len()..].strip_prefix("::") {
+            match word(rest) {
+                "crate" => path.clear(),
+                "super" => drop(path.pop()),
+                name => path.push(name.to_owned()),
+            }
+            rest = after;
+        }
+        let group = rest.strip_prefix('{').and_then(|group| group.split(';').next());
+        for last in group.unwrap_or(word(rest)).split(',') {
+            paths.push([&path[..], &[word(last.trim()).to_owned()]].concat());
+        }
+    }
+    paths
 }
