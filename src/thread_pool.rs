@@ -64,11 +64,11 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// By depth of nesting; 0 for tasks that no other task waits for.
+    /// Queued tasks by depth of nesting, which is 0 for top-level ones. Empty queues are removed.
     queues: BTreeMap<usize, VecDeque<Task>>,
     /// Tasks that hold a permit. Can exceed the number of permits after blocked tasks resume.
     running: usize,
-    /// Tasks that run on after they released their permit.
+    /// Tasks that keep running after `release_permit`.
     long_running: usize,
     /// Tasks that wait for another one.
     blocked: usize,
@@ -156,6 +156,7 @@ impl ThreadPool {
             let what = "evaluations that wait for other evaluations".to_owned();
             return Err(EvalError::Busy { what, bound: MAX_BLOCKED_TASKS as u64 });
         }
+        // `+ 1` for this task, which is not counted as blocked yet.
         if state.live_threads < shared.threads_needed(&state) + 1
             && let Err(error) = shared.add_thread(&mut state)
         {

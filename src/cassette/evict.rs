@@ -12,7 +12,7 @@
 //! Steps 1 and 3 use the clock algorithm: they cycle through the segments, and spare a recently
 //! used payload once. The evictor runs concurrently with the ledger's writer.
 //!
-//! Invariants: nothing is deleted of a question that the user has *pinned*. An answer that was
+//! Invariants: the valid answers to a question that the user has *pinned* stay. An answer that was
 //! *retracted* (declared invalid) stays retracted, even if the entry that says so is deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,9 +35,11 @@ pub(super) type Append<'a> = &'a mut dyn FnMut(Vec<Entry>) -> Result<(), LedgerE
 /// Which payloads a pass over the segments may delete.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
+    /// Those that can be computed again (step 1).
     ReproducibleOnly,
     All,
 }
+
 /// The bytes of the payloads that a visit to a segment has spared.
 #[derive(Clone, Copy, Default)]
 struct SparedBytes {
@@ -56,10 +58,11 @@ impl SparedBytes {
 
 /// Deletes payloads. It remembers where it stopped the last time.
 pub(super) struct Evictor {
+    /// Gives access to the ledger, and to the index that finds the entries of a question.
     cassette: Cassette,
     /// Carries out the deletions.
     compactor: Compactor,
-    /// The first entry of the segment that is visited next.
+    /// The sequence number at which the next segment to visit begins.
     clock_hand: u64,
     /// The result of the last complete visit to each sealed segment (any but the newest), by its
     /// first entry. Lets a pass skip segments in which nothing is left to evict.
@@ -71,7 +74,7 @@ pub(super) struct Evictor {
     added_at_last_scan: Option<u64>,
     /// Whether the disk was too full to rewrite a segment, which needs a copy.
     is_disk_full: bool,
-    /// Ends an eviction early.
+    /// Set by another thread to end an eviction early.
     pub(super) stopped: Arc<AtomicBool>,
 }
 
@@ -108,24 +111,24 @@ impl Evictor {
     }
 
     /// Deletes payloads until the ledger takes at most `budget` bytes of disk, or nothing more may
-    /// be deleted. `at` is the current time in microseconds since 1970.
+    /// be deleted. `now_micros` counts from 1970, and dates the entries that step 4 appends.
     pub(super) fn evict(
         &mut self,
         budget: u64,
-        at: u64,
+        now_micros: u64,
         append: Append<'_>,
     ) -> Result<Freed, LedgerError> {
-        let freed = self.evict_to_budget(budget, at, append);
+        let freed = self.evict_to_budget(budget, now_micros, append);
         self.compactor.end_eviction();
         freed
     }
 
-    /// The body of [`Self::evict`]. Its steps turn on the compactor's protection of payloads that
-    /// the writer records concurrently; the caller turns it off, also after an error.
+    /// The body of [`Self::evict`]. Its steps call `begin_eviction`, which protects the payloads of
+    /// entries written from then on. The caller must call `end_eviction`, also after an error.
     fn evict_to_budget(
         &mut self,
         budget: u64,
-        at: u64,
+        now_micros: u64,
         append: Append<'_>,
     ) -> Result<Freed, LedgerError> {
         let mut freed = Freed::default();
@@ -141,7 +144,7 @@ impl Evictor {
             }
             let segments = self.compactor.sealed_segments();
             let Some(oldest) = segments.first() else { break };
-            let dropped = self.drop_segments(oldest.end, at, append)?;
+            let dropped = self.drop_segments(oldest.end, now_micros, append)?;
             if dropped.deleted_segments == 0 {
                 break;
             }
@@ -259,12 +262,15 @@ impl Evictor {
             let Some(record) = stored.entry.record() else { continue };
             let is_reproducible = record.class.is_reproducible();
             let is_eligible = is_reproducible || pass == Pass::All;
+            // `record.request` is the id of the question.
             let is_used = is_eligible && index.take_used_flag(&record.request);
             let is_spared =
                 !is_eligible || is_used || self.pinned_questions.contains(&record.request);
             let inline: BTreeSet<BlobRef> = stored.inline_refs().collect();
+            // Each `blob` names one payload by its digest and length.
             for blob in record.blobs() {
                 let is_inline = inline.contains(&blob);
+                // Records can share a file, so each file has a flag of its own.
                 let is_file_used = is_eligible
                     && !is_inline
                     && index.recently_used.take(blob.digest.fingerprint());
@@ -317,7 +323,7 @@ impl Evictor {
     pub(super) fn drop_segments(
         &mut self,
         end: u64,
-        at: u64,
+        now_micros: u64,
         append: Append<'_>,
     ) -> Result<Freed, LedgerError> {
         let index = &self.cassette.inner.index;
@@ -338,6 +344,7 @@ impl Evictor {
                     Entry::Retracted { request, answer, .. } => Some((request, answer)),
                     _ => None,
                 },
+                // The entry is unreadable, but the index may still know what it retracted.
                 None => index.damaged_retraction(seq)?,
             };
             if let Some((request, answer)) = retraction
@@ -346,10 +353,14 @@ impl Evictor {
                 retracted.insert((request, answer));
             }
         }
-        let copies =
-            retracted.into_iter().map(|(request, answer)| Entry::Retracted { request, answer, at });
-        // The checkpoint documents that the ledger will start at the entry `floor`.
-        append(copies.chain([Entry::Checkpoint { floor, head: None, at }]).collect())?;
+        let copies = retracted.into_iter().map(|(request, answer)| Entry::Retracted {
+            request,
+            answer,
+            at: now_micros,
+        });
+        // The checkpoint documents that the ledger will start at the entry `floor`. Its `head`, a
+        // signed summary of the deleted entries, is optional.
+        append(copies.chain([Entry::Checkpoint { floor, head: None, at: now_micros }]).collect())?;
         let freed = self.compactor.delete_before(floor)?;
         self.spared.retain(|first, _| *first >= floor);
         // Writes nothing, but makes the writer notify the node of the ledger's new start.

@@ -5,9 +5,10 @@
 //! stored as the *tag*, and the rest is dropped. Lookups therefore return *candidates*, which the
 //! caller must read and check. A shard is loaded from the ledger's index files at its first lookup.
 //!
-//! The sibling module `index` has two of these tables. The one keyed by request id keeps every
-//! entry, because each may record or invalidate an answer. The one keyed by the digest of a payload
-//! (an output in a reply) needs just one surviving copy, so it keeps only the newest few entries.
+//! The sibling module `index` has two of these tables. One is keyed by the hash of a request (a
+//! program with its inputs). It keeps every entry, because each may record or invalidate a result.
+//! The other is keyed by the hash of a *payload* (one output of a program, such as its stdout). Any
+//! surviving copy of a payload will do, so that table keeps only the newest few entries per tag.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -28,7 +29,7 @@ const MIN_SLOTS: usize = 8;
 /// Further ones go to [`Shard::overflow`], or replace older ones.
 const MAX_SAME_TAG: usize = 16;
 
-/// The sequence numbers of the entries that may have a fingerprint, in order.
+/// The sequence numbers of the entries that may have a given fingerprint, in ascending order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Candidates {
     None,
@@ -84,6 +85,7 @@ struct SharedShard {
     shard: RwLock<Shard>,
 }
 
+/// The 28 bits below the top 8, which select the shard.
 fn tag(fingerprint: u64) -> u64 {
     (fingerprint >> TAG_BITS) & ((1 << TAG_BITS) - 1)
 }
@@ -172,6 +174,7 @@ impl Shard {
             index = self.next_index(index);
         }
         if let Candidates::Many(all) = &mut found {
+            // A tag overflows only after it has taken all the slots that it may use.
             if all.len() == MAX_SAME_TAG {
                 all.extend(self.overflow.get(&tag).into_iter().flatten());
             }
@@ -231,7 +234,7 @@ impl FingerprintTable {
     }
 
     /// Fills a shard from the ledger's index files. The shard is not locked while they are read, so
-    /// that the writer can add entries.
+    /// that `insert` never waits for the disk.
     fn load(&self, shard_index: u8) -> Result<(), ReadError> {
         let shared = self.shard(shard_index);
         let _loading = shared.loading.lock().expect(NOT_POISONED);

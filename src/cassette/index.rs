@@ -5,12 +5,16 @@
 //! *question* is a request, identified by a [`ContentId`]; an *answer* is identified by the digest
 //! of a reply. An entry records an answer or *retracts* (invalidates) one. A question can have
 //! several answers: for an *observation* ([`Class::Observed`], such as a fetched web page) the
-//! latest is preferred, otherwise the first.
+//! latest is preferred, otherwise the first. A *record* describes a reply, and refers to its
+//! outputs, the *payloads*. An entry is *lost* if it or a payload is damaged or deleted.
 //!
 //! A lookup tries three levels:
 //! 1. `replies`, the cache of whole replies.
 //! 2. `states`, the cached summaries of questions with several entries.
 //! 3. `questions`, which maps a *fingerprint* (the first 8 bytes of an id) to candidate entries.
+//!
+//! The ledger's own index files also have a *fact* for an entry: the fingerprints of its question
+//! and answer. A fact can be read without the entry, even if that is lost.
 //!
 //! Invariant: neither cache hides a retraction or a more preferred answer. Readers fill the caches
 //! while the single writer adds entries, so a reader takes a [`Version`] before it reads, and its
@@ -35,8 +39,8 @@ use super::reply_cache::{CachedReply, ReplyCache};
 pub(super) enum Location {
     /// In memory.
     Cached(Arc<CachedReply>),
-    /// In this entry, if the entry is about this question at all: another question may have the
-    /// same fingerprint.
+    /// In the entry with this `seq`. The caller must check that the entry is about its question:
+    /// another one may have the same fingerprint.
     Entry(u64),
     /// There is no usable answer, for this reason.
     Missing(NotHeld),
@@ -61,6 +65,7 @@ pub(super) enum Change {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Version(u64);
 
+/// The lookup tables and caches, shared by the cassette's writer and all its readers.
 pub(super) struct Index {
     ledger: LedgerReader,
     replies: ReplyCache,
@@ -74,7 +79,7 @@ pub(super) struct Index {
     versions: Vec<AtomicU64>,
     /// An estimate, for statistics.
     question_count: AtomicU64,
-    /// What eviction from disk should spare.
+    /// What was read lately, and should be kept when disk space is reclaimed.
     pub(super) recently_used: RecentlyUsed,
 }
 
@@ -148,6 +153,7 @@ impl Index {
     /// one.
     fn add_answer(&self, id: &ContentId, entry: AnswerEntry) -> bool {
         let inserted = self.questions.insert(id.fingerprint(), entry.seq);
+        // `Inserted::Unknown` (that part of the table is not loaded yet) counts as a new question.
         if inserted != Inserted::Additional {
             self.question_count.fetch_add(1, Ordering::Relaxed);
         }
@@ -173,7 +179,7 @@ impl Index {
     /// The cached reply to a question. Marks it as used.
     pub(super) fn cached_reply(&self, id: &ContentId) -> Option<Arc<CachedReply>> {
         let cached = self.replies.get(id)?;
-        // `recently_used` has a lock, which repeated hits should not take.
+        // True only if the flag was clear, so repeated hits do not take `recently_used`'s lock.
         if cached.set_used_flag() {
             self.recently_used.add_reply(&cached.record);
         }
@@ -225,8 +231,8 @@ impl Index {
                 },
                 Ok(None) => {}
                 Err(error) if error.is_loss() => {
-                    // The entry is damaged or deleted. The ledger's index files may still have its
-                    // fact: the fingerprints of its question and answer.
+                    // Assume that the lost entry is about this question, unless its fact says
+                    // otherwise.
                     let fact = self.ledger.fact(seq)?;
                     if fact.is_none_or(|(_, fact)| fact.question == id.fingerprint()) {
                         state.add_lost(seq, fact);
@@ -288,8 +294,8 @@ impl Index {
         self.read_state(id, self.questions.find(id.fingerprint())?.as_slice())
     }
 
-    /// The time of a question's latest answer or retraction, or 0 if it has none. Skips unreadable
-    /// entries.
+    /// The time of a question's latest answer or retraction in microseconds since 1970, or 0 if it
+    /// has none. Skips unreadable entries.
     pub(super) fn latest_timestamp(&self, id: &ContentId) -> Result<u64, ReadError> {
         let mut latest = 0;
         for &seq in self.questions.find(id.fingerprint())?.as_slice() {
@@ -297,11 +303,11 @@ impl Index {
                 Err(error) if error.is_loss() => continue,
                 stored => stored?,
             };
-            let at = stored.and_then(|stored| match &stored.entry {
+            let timestamp = stored.and_then(|stored| match &stored.entry {
                 Entry::Retracted { request, at, .. } => (request == id).then_some(*at),
                 entry => entry.record().filter(|it| it.request == *id).map(|it| it.observed_at),
             });
-            latest = latest.max(at.unwrap_or_default());
+            latest = latest.max(timestamp.unwrap_or_default());
         }
         Ok(latest)
     }
@@ -336,6 +342,7 @@ impl Index {
         Ok(self.question_state(id)?.valid_seqs())
     }
 
+    /// Whether this answer to the question is recorded, retracted or unknown.
     pub(super) fn answer_state(
         &self,
         id: &ContentId,

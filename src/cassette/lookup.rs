@@ -1,5 +1,8 @@
-//! Looks up the reply to a question (a request, identified by its [`ContentId`]): first in the
-//! memory cache, then in the ledger, the node's append-only log on disk.
+//! Lookups in the `Cassette`, a node's local store of replies. They try the memory cache first, and
+//! then the ledger, the node's append-only log on disk.
+//!
+//! A *question* is a request to evaluate a program, identified by its [`ContentId`]. An *answer* is
+//! a result of it, and a `Reply` holds that result's status and outputs.
 //!
 //! A ledger entry, numbered by `seq`, has a *record* of who gave which answer. The record refers by
 //! digest to the reply's *payloads*: stdout, stderr and output files. A question can have several
@@ -80,8 +83,9 @@ impl FoundReply {
 }
 
 impl Cassette {
-    /// Looks up the reply to a question. Of several usable answers it returns the first, or the
-    /// latest if the request has the class `Observed`, whose answers change over time.
+    /// Looks up the reply to a question. Of several usable answers it prefers the one recorded
+    /// first. For a request of `Class::Observed`, whose answer changes over time (such as a fetched
+    /// web page), it prefers the latest.
     pub fn lookup(&self, id: ContentId) -> Result<Lookup, CassetteError> {
         self.lookup_with(id, u64::MAX, |_| true)
     }
@@ -200,12 +204,14 @@ impl Cassette {
         if !self.is_trusted(&record) {
             return Ok(Err(NotHeld::Untrusted));
         }
+        // Tells eviction that this reply is still in use.
         self.inner.index.recently_used.add_reply(&record);
-        let total = record.blobs().map(|blob| blob.len).fold(0, u64::saturating_add);
+        let total_len = record.blobs().map(|blob| blob.len).fold(0, u64::saturating_add);
         let read = |blob: BlobRef| {
-            let is_streamed = total > load_limit && blob.len >= MIN_OUTBOARD_PAYLOAD;
+            let is_streamed = total_len > load_limit && blob.len >= MIN_OUTBOARD_PAYLOAD;
             if is_streamed || blob.len > MAX_PAYLOAD {
-                // Reading one byte finds out whether the payload exists.
+                // Reading one byte finds out whether the payload exists. `Stored` is a reference
+                // without the bytes.
                 return ledger.payload_range(seq, blob, 0, 1).map(|_| Payload::Stored(blob));
             }
             ledger.payload_of(&stored, blob).map(Payload::Inline)

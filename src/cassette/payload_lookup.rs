@@ -1,15 +1,16 @@
-//! Reads single payloads from the cassette, a node's local store of replies.
+//! Reads single payloads from the cassette, a node's local store of replies to *questions*
+//! (requests to evaluate a program).
 //!
 //! A *payload*, or blob, is one output of a reply: stdout, stderr or a file. The reply's *record*
 //! refers to it by a [`BlobRef`] (digest and length). Records are entries of the ledger, the log on
 //! disk, numbered by `seq`. Short payloads are inline in their entry; long ones have their own
 //! files.
 //!
-//! The `payload_*` methods search only the records of one question (the request `id`). `blob` and
+//! The `payload_*` methods search only the records of one question, given by its id. `blob` and
 //! `blob_range` search by digest alone. Reads are noted in `recently_used`, to delay eviction.
 //!
-//! Invariant: returned bytes match the requested digest. It is therefore not checked whether the
-//! node that produced them is trusted.
+//! Invariant: returned bytes match the requested digest. So it does not matter which node produced
+//! them, and that is not checked.
 
 use bytes::Bytes;
 
@@ -27,16 +28,18 @@ impl Cassette {
     /// the end of the payload. `None` if there is no such payload.
     pub fn payload_range(
         &self,
-        id: ContentId,
+        question: ContentId,
         digest: Digest,
         offset: u64,
         len: u32,
     ) -> Result<Option<Bytes>, CassetteError> {
-        if let Some((_, bytes)) = self.cached_payload(id, digest)? {
+        if let Some((_, bytes)) = self.cached_payload(question, digest)? {
             return Ok(Some(clamped_slice(&bytes, offset, len)));
         }
         let ledger = &self.inner.ledger;
-        self.read_payload(id, digest, |seq, blob| ledger.payload_range(seq, blob, offset, len))
+        self.read_payload(question, digest, |seq, blob| {
+            ledger.payload_range(seq, blob, offset, len)
+        })
     }
 
     /// Reads a chunk of a payload that a record of this question refers to, with the proof that it
@@ -44,7 +47,7 @@ impl Cassette {
     /// to the 16 KiB leaves of the payload's hash tree; see [`bao`].
     pub fn payload_chunk(
         &self,
-        id: ContentId,
+        question: ContentId,
         digest: Digest,
         offset: u64,
         len: u32,
@@ -54,7 +57,7 @@ impl Cassette {
             let range = offset..offset.saturating_add(u64::from(len)).min(blob.len);
             bao::is_whole_leaves(&range, blob.len).then_some(range)
         };
-        if let Some((blob, bytes)) = self.cached_payload(id, digest)? {
+        if let Some((blob, bytes)) = self.cached_payload(question, digest)? {
             let Some(range) = aligned_range(blob) else { return Ok(None) };
             // A large payload has its hash tree on disk (the outboard). A small one is hashed now.
             let proof = if blob.len < MIN_OUTBOARD_PAYLOAD {
@@ -67,7 +70,7 @@ impl Cassette {
             }
             // The payload's file is missing or damaged. The read below marks its entry as lost.
         }
-        let chunk = self.read_payload(id, digest, |seq, blob| {
+        let chunk = self.read_payload(question, digest, |seq, blob| {
             aligned_range(blob).map(|range| ledger.payload_chunk(seq, blob, &range)).transpose()
         })?;
         Ok(chunk.flatten())
@@ -76,12 +79,12 @@ impl Cassette {
     /// Streams a payload of any length. `None` if no record of this question refers to it.
     pub fn payload_reader(
         &self,
-        id: ContentId,
+        question: ContentId,
         digest: Digest,
     ) -> Result<Option<PayloadReader>, CassetteError> {
         let ledger = &self.inner.ledger;
         // Reading one byte finds out whether the payload exists.
-        self.read_payload(id, digest, |seq, blob| {
+        self.read_payload(question, digest, |seq, blob| {
             ledger.payload_range(seq, blob, 0, 1).map(|_| ledger.payload_reader(seq, blob))
         })
     }
@@ -98,7 +101,7 @@ impl Cassette {
                 Err(error) => return Err(error.into()),
             }
         }
-        // It could not be read from an entry, but it may have a file.
+        // No entry yielded the payload. If it has its own file, the digest is enough to find it.
         index.recently_used.add(digest.fingerprint());
         Ok(ledger.blob(digest)?)
     }
@@ -119,13 +122,13 @@ impl Cassette {
         Ok(self.blob(blob.digest)?.map(|bytes| clamped_slice(&bytes, offset, len)))
     }
 
-    /// A payload of the reply that is cached for a question.
+    /// A payload of the reply that is cached in memory for a question, if it has this digest.
     fn cached_payload(
         &self,
-        id: ContentId,
+        question: ContentId,
         digest: Digest,
     ) -> Result<Option<(BlobRef, Bytes)>, ReadError> {
-        let Location::Cached(cached) = self.inner.index.find(&id)? else { return Ok(None) };
+        let Location::Cached(cached) = self.inner.index.find(&question)? else { return Ok(None) };
         let mut payloads = cached.record.blobs().zip(cached.reply.payloads());
         let payload = payloads.find(|(blob, _)| blob.digest == digest);
         Ok(payload.and_then(|(blob, payload)| Some((blob, payload.bytes()?.clone()))))
@@ -136,15 +139,15 @@ impl Cassette {
     /// them.
     fn read_payload<T>(
         &self,
-        id: ContentId,
+        question: ContentId,
         digest: Digest,
         read: impl Fn(u64, BlobRef) -> Result<T, ReadError>,
     ) -> Result<Option<T>, CassetteError> {
-        for seq in self.inner.index.valid_entries(&id)? {
+        for seq in self.inner.index.valid_entries(&question)? {
             match self.read_from_entry(seq, digest, |blob| read(seq, blob)) {
                 Ok(Some(payload)) => return Ok(Some(payload)),
                 Ok(None) => {}
-                Err(error) if error.is_loss() => self.mark_lost(id, seq, &error)?,
+                Err(error) if error.is_loss() => self.mark_lost(question, seq, &error)?,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -166,7 +169,7 @@ impl Cassette {
         if let (Some(record), Some(_)) = (&record, in_record) {
             self.inner.index.recently_used.add_reply(record);
         }
-        // If a newer version wrote the entry, its record cannot be read. Its inline payloads can.
+        // A record from a newer evalmesh may be undecodable, but its inline payloads can be read.
         let blob = in_record.or_else(|| stored.inline_refs().find(is_wanted));
         blob.map(read).transpose()
     }

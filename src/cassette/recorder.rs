@@ -1,13 +1,13 @@
-//! Group commit: one thread writes for all callers to the cassette, the node's local store of
-//! replies. The cassette appends to the ledger, a log on disk.
+//! Group commit: one thread does all writes to the *cassette*, the node's local store of replies
+//! (results of evaluations). The cassette appends entries to the *ledger*, a log on disk.
 //!
 //! The recorder thread takes all operations in its queue and appends them. Then it writes once, and
 //! syncs once if any of them must be durable. Operations that arrive during a sync form the next
 //! group. Every queued operation is executed, even if its caller has gone away.
 //!
 //! Most operations store a *record* (who produced which reply for which request) with its
-//! *payloads* (the reply's outputs). If there is a disk budget, a second thread evicts old
-//! payloads, and sends the entries that it needs written through the same queue.
+//! *payloads* (the reply's outputs). If there is a disk budget, the *eviction thread*
+//! (`BudgetThread`) deletes old payloads. It sends its own ledger entries through the same queue.
 //!
 //! The clock, locks, channels and threads are imported from the parent module because
 //! `cassette/tests/interleavings.rs` compiles this file a second time with simulated ones.
@@ -41,7 +41,8 @@ use super::sync::{Arc, Mutex, RwLock};
 use super::thread::{self, JoinHandle};
 use super::writer::{CassetteWriter, Recorded, Ticket};
 
-/// Called when an operation is complete. Runs on the recorder thread, so it must not block.
+/// Called when an operation is complete. Runs on the recorder thread, so it must not block. If the
+/// operation fails before it is queued, this runs on the caller's thread instead.
 pub type Done = Box<dyn FnOnce(Result<Recorded, LedgerError>) + Send>;
 
 /// Called with the number of durable entries whenever it has grown, or when old entries were
@@ -62,6 +63,7 @@ pub struct RecorderHandle {
 
 struct Inner {
     queue: Arc<Queue>,
+    /// The recorder thread, which returns the number of durable entries. `None` once closed.
     thread: Mutex<Option<JoinHandle<Result<u64, LedgerError>>>>,
 }
 
@@ -84,15 +86,15 @@ enum Action {
     Record(Box<PreparedRecord>),
     /// A reply of another node. With `announce`, other nodes are told that this one has it, too.
     Adopt { prepared: Box<PreparedRecord>, announce: bool },
-    /// Declares an answer to the request `id` invalid. `at` is in microseconds since 1970.
+    /// See `RecorderHandle::retract`.
     Retract { id: ContentId, answer: Digest, at: u64 },
     /// Entries that must be durable before the eviction thread deletes old files of the ledger.
     Eviction(Vec<Entry>),
 }
 
 impl Action {
-    /// Bytes in memory. An adopted reply counts with its entry, because the proof in it is longer
-    /// than many replies.
+    /// Bytes in memory. For another node's reply this includes the ledger entry, because the proof
+    /// of origin in it is longer than many replies.
     fn memory_len(&self) -> u64 {
         match self {
             Self::Record(prepared) => prepared.payload_bytes_in_memory(),
@@ -128,7 +130,7 @@ impl Recorder {
         let cassette = writer.cassette();
         let (sender, ops) = sync_channel(MAX_QUEUED_OPS);
         let queue = Arc::new(Queue { ops: RwLock::new(Some(sender)), bytes: AtomicU64::new(0) });
-        let budget = writer.disk_budget().map(|budget| {
+        let evictor = writer.disk_budget().map(|budget| {
             let queue = queue.clone();
             let append = move |entries| queue.append_and_wait(entries);
             BudgetThread::start(cassette.clone(), budget, Box::new(append))
@@ -139,7 +141,7 @@ impl Recorder {
             on_durable,
             queue: queue.clone(),
             sync_deadline: None,
-            budget: budget.transpose()?,
+            evictor: evictor.transpose()?,
             last_group_len: 0,
             sync_time: Duration::ZERO,
         };
@@ -213,7 +215,8 @@ impl RecorderHandle {
         self.send_prepared(PreparedRecord::adopted(*reply), adopt, Box::new(log));
     }
 
-    /// Declares an answer invalid; see [`CassetteWriter::retract`].
+    /// Declares the reply with the digest `answer` invalid for the request `id`; see
+    /// [`CassetteWriter::retract`]. `at` is the current time in microseconds since 1970.
     pub fn retract(
         &self,
         id: ContentId,
@@ -321,7 +324,7 @@ struct Worker {
     /// Moving average of the time that a sync takes.
     sync_time: Duration,
     /// The eviction thread. `None` without a disk budget.
-    budget: Option<BudgetThread>,
+    evictor: Option<BudgetThread>,
 }
 
 /// Operations that one write serves.
@@ -352,8 +355,8 @@ impl Worker {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
-        // The budget thread may wait for one of the operations, so it ends after the last one.
-        drop(self.budget.take());
+        // The eviction thread may wait for one of the operations, so it ends after the last one.
+        drop(self.evictor.take());
         self.commit()?;
         self.writer.close()
     }
@@ -374,8 +377,8 @@ impl Worker {
         if needs_sync {
             self.last_group_len = waiting.len();
         }
-        // Updates the disk's health for the node's status. A group of duplicates writes nothing, so
-        // its success does not show that the disk works.
+        // Updates the disk's health for the node's status. Replies that were already recorded are
+        // not written again, so their success does not show that the disk works.
         if outcome.is_err() || waiting.iter().any(|(ticket, _)| ticket.appended) {
             self.writer.cassette().inner.health.update(&outcome);
         }
@@ -398,8 +401,8 @@ impl Worker {
         {
             let len = action.memory_len();
             self.queue.bytes.fetch_sub(len, Ordering::Relaxed);
-            if let Some(budget) = &mut self.budget {
-                budget.add_recorded_bytes(action.disk_len());
+            if let Some(evictor) = &mut self.evictor {
+                evictor.add_recorded_bytes(action.disk_len());
             }
             let appended = match action {
                 Action::Record(prepared) => self.writer.record_prepared(prepared),
@@ -457,6 +460,7 @@ impl Worker {
         }
     }
 
+    /// Writes and syncs everything that was appended. Returns the number of durable entries.
     fn commit(&mut self) -> Result<u64, LedgerError> {
         self.sync_deadline = None;
         let started = now();
@@ -466,6 +470,7 @@ impl Worker {
         outcome
     }
 
+    /// Calls `on_durable` if the range of durable entries has changed.
     fn report_durable(&mut self) {
         let entries = self.writer.cassette().ledger().durable_entries();
         if entries != self.reported

@@ -1,9 +1,11 @@
 //! The in-memory cache of replies: at most one per request id, bounded in bytes, with second-chance
-//! (clock) eviction.
+//! (clock) eviction. A *reply* is the result of running a program, and the id is the hash of the
+//! request for that run.
 //!
-//! Its owner, the index of the node's local store, decides which of a request's replies is cached,
-//! and removes replies that become invalid. Every cached reply was also written to the ledger, the
-//! node's log on disk. *Payloads* are a reply's outputs: stdout, stderr and files.
+//! A request can have several recorded replies. The cache's owner, the index of the node's local
+//! store, decides which of them is cached, and removes replies that become invalid. Every cached
+//! reply was also written to the ledger, the node's log on disk. *Payloads* are a reply's outputs:
+//! stdout, stderr and files.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -19,9 +21,10 @@ use super::limits::{CACHED_REPLY_OVERHEAD, MIN_CACHED_REPLIES};
 /// A reply in memory.
 #[derive(Debug)]
 pub(super) struct CachedReply {
-    /// Set by every hit. Eviction clears it and spares the reply once.
+    /// Set by the cache's owner on every hit. Eviction, from memory or from disk, clears it and
+    /// spares the reply once.
     used: AtomicBool,
-    /// The sequence number of the reply's ledger entry.
+    /// The sequence number of the reply's ledger entry. It tells replies to one request apart.
     pub(super) seq: u64,
     /// Who produced the reply and when, with the digests of its payloads.
     pub(super) record: Record,
@@ -39,13 +42,13 @@ impl CachedReply {
         Arc::new(Self { used: AtomicBool::new(false), seq, record, reply })
     }
 
-    /// Returns whether the flag was clear before.
+    /// Sets the `used` flag and returns whether it was clear before.
     pub(super) fn set_used_flag(&self) -> bool {
         // Reading first avoids a contended write on every hit.
         !self.used.load(Ordering::Relaxed) && !self.used.swap(true, Ordering::Relaxed)
     }
 
-    /// Clears the flag and returns whether it was set.
+    /// Clears the `used` flag and returns whether it was set.
     pub(super) fn take_used_flag(&self) -> bool {
         self.used.swap(false, Ordering::Relaxed)
     }
@@ -84,7 +87,7 @@ impl ReplyCache {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Does not set the reply's `used` flag.
+    /// The cached reply to the request `id`. Does not set the reply's `used` flag.
     pub(super) fn get(&self, id: &ContentId) -> Option<Arc<CachedReply>> {
         self.replies.get(id).map(|cached| cached.clone())
     }
@@ -94,8 +97,9 @@ impl ReplyCache {
         payload_bytes.saturating_add(CACHED_REPLY_OVERHEAD) <= self.max_bytes / MIN_CACHED_REPLIES
     }
 
-    /// Caches a reply if `id` has none yet and `is_current` returns `true`. The check and the
-    /// insertion are atomic with respect to [`Self::remove_if`].
+    /// Caches a reply if `id` has none yet and `is_current` confirms that the reply has not become
+    /// stale since it was read. The check and the insertion are atomic with respect to
+    /// [`Self::remove_if`].
     pub(super) fn insert_if(
         &self,
         id: ContentId,

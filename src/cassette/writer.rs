@@ -1,15 +1,19 @@
 //! The writing side of the cassette, a node's local store of replies.
 //!
-//! A *change* either records an answer to a question (a request), or *retracts* an answer, which
-//! declares it invalid. It takes two steps:
+//! A *question* is a request, identified by a `ContentId`. A *record* describes one reply to it,
+//! and refers to the reply's outputs, the *payloads* or blobs. An *answer* is the `Digest` of a
+//! reply's result, so several records can have the same answer. The request's *class* says whether
+//! a reply can be reproduced and reused. Replies of the class `Observed` depend on the outside
+//! world, so their age matters.
+//!
+//! A *change* either records an answer or *retracts* it (declares it invalid), in two steps:
 //! 1. `record`, `adopt` or `retract` appends an entry to the write buffer of the ledger, the node's
 //!    log on disk, and returns a [`Ticket`]. The change is now *pending*.
 //! 2. `flush` writes the buffer, and `commit` also syncs it. Each change that has reached its
 //!    [`Durability`] is then *complete*: it is added to the index, where lookups see it.
 //!
 //! The writer has no thread or clock, so that the simulator can drive it. In a real node the
-//! [`Recorder`](super::Recorder) does. *Payloads* (blobs) are the outputs in a reply, and
-//! *segments* are the files of the ledger.
+//! [`Recorder`](super::Recorder) does. *Segments* are the files of the ledger.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -70,8 +74,8 @@ struct Pending {
     inline_payloads: Vec<Digest>,
     /// Keys for finding the record by its inputs, such as the files that were read.
     provenance: Vec<u64>,
-    /// `None` for a reply that is kept only as history, such as that of a request with side
-    /// effects.
+    /// The update of the index. `None` for a reply that is never reused and is kept only as
+    /// history, such as that of a request with side effects.
     change: Option<Change>,
 }
 
@@ -90,7 +94,7 @@ pub struct CassetteWriter {
     pub(super) ledger: Ledger,
     cassette: Cassette,
     options: CassetteOptions,
-    /// The number of written entries.
+    /// The number of entries that were written to a segment, whether synced or not.
     written: u64,
     /// In order of their sequence numbers.
     pending: VecDeque<Pending>,
@@ -108,13 +112,13 @@ impl fmt::Debug for CassetteWriter {
 }
 
 impl CassetteWriter {
-    /// Opens the ledger for writing.
+    /// Opens the ledger for writing. Also returns what was found in it, such as damaged entries.
     pub fn open(
         storage: Arc<dyn Storage>,
-        opening: &OpenParams,
+        params: &OpenParams,
         options: CassetteOptions,
     ) -> Result<(Self, Recovery), OpenError> {
-        let (ledger, recovery) = Ledger::open(storage, opening)?;
+        let (ledger, recovery) = Ledger::open(storage, params)?;
         let index = Index::new(ledger.reader(), options.ram_bytes);
         let writer = Self {
             cassette: Cassette::new(ledger.reader(), index, recovery.clone()),
@@ -139,10 +143,12 @@ impl CassetteWriter {
         self.record_prepared(Box::new(PreparedRecord::new(record, blobs)?))
     }
 
+    /// Like `record`, for a record that is already encoded and whose payloads are hashed.
     pub(super) fn record_prepared(
         &mut self,
         prepared: Box<PreparedRecord>,
     ) -> Result<Ticket, LedgerError> {
+        // A reply that can be computed again after a crash need not wait for a sync.
         let default = if prepared.record().class.is_reproducible() {
             Durability::Batched(BATCHED_SYNC_DELAY)
         } else {
@@ -157,12 +163,14 @@ impl CassetteWriter {
     /// Stores a verified reply of another node. With `announce`, peers are told that this node has
     /// it too. Fails if the answer was retracted.
     ///
-    /// Appends nothing if a trusted record of the same answer exists. The exception is a more
-    /// recent record of the class `Observed`, where the timestamp decides which answer is served.
+    /// Appends nothing if the same answer is already stored from a producer that this node trusts.
+    /// An `Observed` reply that is newer than the stored one is still appended, because the
+    /// timestamp decides which answer is served.
     pub fn adopt(&mut self, reply: VerifiedReply, announce: bool) -> Result<Ticket, LedgerError> {
         self.adopt_prepared(Box::new(PreparedRecord::adopted(reply)?), announce)
     }
 
+    /// Like `adopt`, for a reply that is already encoded.
     pub(super) fn adopt_prepared(
         &mut self,
         prepared: Box<PreparedRecord>,
@@ -216,11 +224,11 @@ impl CassetteWriter {
         durability: Durability,
     ) -> Result<Ticket, LedgerError> {
         let record = prepared.record();
-        let (id, answer, is_memoised) =
+        let (id, answer, is_reusable) =
             (record.request, prepared.answer(), record.class.is_memoised());
         let bytes: u64 = record.blobs().map(|blob| blob.len).sum();
         let provenance = provenance_keys(record);
-        let announce = announce && is_memoised;
+        let announce = announce && is_reusable;
         let seq = self.ledger.append_encoded(&prepared.entry, &prepared.blobs, announce)?;
         let Inner { index, counters, .. } = &*self.cassette.inner;
         increment(&counters.records, 1);
@@ -229,8 +237,9 @@ impl CassetteWriter {
         let blobs = prepared.blobs.iter().map(Blob::blob_ref);
         let inline_payloads = blobs.filter(|blob| blob.len <= MAX_INLINE_PAYLOAD as u64);
         let inline_payloads = inline_payloads.map(|blob| blob.digest).collect();
-        let change = is_memoised.then(|| {
+        let change = is_reusable.then(|| {
             let entry = AnswerEntry::new(seq, prepared.record(), answer);
+            // `cached` is the reply for the cache in memory.
             let may_cache = index.may_cache(usize::try_from(bytes).unwrap_or(usize::MAX));
             let cached = if may_cache { prepared.into_cached(seq) } else { None };
             Change::Answer { id, entry, cached }
@@ -247,14 +256,14 @@ impl CassetteWriter {
     }
 
     /// Retracts an answer: it is no longer served or adopted, unless this node records it again.
-    /// `at` is the current time in microseconds since 1970. Always durable.
+    /// `now` is the current time in microseconds since 1970. Always durable.
     pub fn retract(
         &mut self,
         id: ContentId,
         answer: Digest,
-        at: u64,
+        now: u64,
     ) -> Result<Ticket, LedgerError> {
-        let entry = Entry::Retracted { request: id, answer, at };
+        let entry = Entry::Retracted { request: id, answer, at: now };
         let seq = self.append_unannounced(&entry)?;
         increment(&self.cassette.inner.counters.retracted, 1);
         let ticket = Ticket { seq, durability: Durability::Durable, appended: true };
@@ -307,30 +316,33 @@ impl CassetteWriter {
         for digest in &garbage.files {
             freed += compactor.delete_payload(digest)?;
         }
-        for (segment, entries) in &garbage.segments {
+        // `segment` is the range of sequence numbers in one segment file.
+        for (segment, garbage_seqs) in &garbage.segments {
             if segment.end == self.ledger.next_seq() {
                 // The segment that is being appended to cannot be rewritten.
                 self.ledger.start_segment()?;
             }
-            let mut keep_payload = |seq, _| !entries.contains(&seq);
+            let mut keep_payload = |seq, _| !garbage_seqs.contains(&seq);
             freed += compactor.rewrite(segment, &mut keep_payload)?;
         }
         Ok(freed)
     }
 
     /// Deletes payloads until the ledger takes at most `budget` bytes of disk, or nothing more may
-    /// be deleted. `at` is the current time in microseconds since 1970.
-    pub fn evict(&mut self, budget: u64, at: u64) -> Result<Freed, LedgerError> {
+    /// be deleted. `now` is the current time in microseconds since 1970.
+    pub fn evict(&mut self, budget: u64, now: u64) -> Result<Freed, LedgerError> {
         self.commit()?;
-        Evictor::new(self.cassette()).evict(budget, at, &mut |entries| self.append_durably(entries))
+        Evictor::new(self.cassette())
+            .evict(budget, now, &mut |entries| self.append_durably(entries))
     }
 
-    /// Deletes the oldest segments whose entries are all before the entry `end`. Stops at the first
-    /// record of a question that the user has pinned. Retractions stay in effect.
-    pub fn drop_segments(&mut self, end: u64, at: u64) -> Result<Freed, LedgerError> {
+    /// Deletes the oldest segments whose sequence numbers are all below `end_seq`. Stops at the
+    /// first record of a question that the user has pinned (protected from eviction). Retractions
+    /// stay in effect. `now` is in microseconds since 1970.
+    pub fn drop_segments(&mut self, end_seq: u64, now: u64) -> Result<Freed, LedgerError> {
         self.commit()?;
         let mut evictor = Evictor::new(self.cassette());
-        evictor.drop_segments(end, at, &mut |entries| self.append_durably(entries))
+        evictor.drop_segments(end_seq, now, &mut |entries| self.append_durably(entries))
     }
 
     fn append_durably(&mut self, entries: Vec<Entry>) -> Result<(), LedgerError> {
@@ -338,14 +350,14 @@ impl CassetteWriter {
         self.commit().map(drop)
     }
 
-    /// Appends an entry that has no payloads, and returns its sequence number.
+    /// Appends an entry with no payloads, without telling peers. Returns its sequence number.
     fn append_unannounced(&mut self, entry: &Entry) -> Result<u64, LedgerError> {
         self.ledger.append(entry, &[], false)
     }
 
     /// Appends what the evictor needs before it deletes segments: copies of their retractions, and
-    /// a checkpoint. A retraction is skipped if its answer has been recorded again meanwhile.
-    /// Returns the ticket of the last entry.
+    /// a checkpoint that names the first entry to keep. A retraction is skipped if its answer has
+    /// been recorded again meanwhile. Returns the ticket of the last entry.
     pub(super) fn append_eviction_entries(
         &mut self,
         entries: Vec<Entry>,

@@ -1,4 +1,6 @@
-//! The background node: the first command that needs a node starts one, and all others use it.
+//! The background node. A node is the process that runs programs and caches their results. The
+//! first `evalmesh` command that needs one starts it, and all others with the same data directory
+//! (`directory` in this file) use it.
 //!
 //! This node is the process `evalmesh up --background`, in a session of its own. It has no
 //! terminal, and inherits no open files and only a few environment variables. It logs to
@@ -77,12 +79,12 @@ pub(super) async fn stop_node(directory: &Path) -> Result<bool, ClientError> {
         Err(OpenError::Locked { pid, .. }) => Some(pid),
         _ => None,
     };
-    let Some(node) = lock_holder() else {
+    let Some(node_pid) = lock_holder() else {
         return Err(ClientError::NotRunning(directory.to_owned()));
     };
     let is_stopping = Client::stop(directory).await?;
     // Wait for the lock's owner to change, not for a free lock: a new node may take it at once.
-    while is_stopping && lock_holder() == Some(node) {
+    while is_stopping && lock_holder() == Some(node_pid) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(is_stopping)
@@ -218,6 +220,7 @@ fn spawn(directory: &Path) -> Result<Option<Spawned>, Failure> {
         let name = name.to_string_lossy();
         INHERITED_ENV_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
     });
+    // Keep the node from inheriting the descriptors that this process has inherited.
     sys::close_on_exec();
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
     command
@@ -232,7 +235,8 @@ fn spawn(directory: &Path) -> Result<Option<Spawned>, Failure> {
     Ok(Some(Spawned { child: command.spawn().map_err(failed)?, _start_lock: start_lock }))
 }
 
-/// The error for a node that ended while it started. Its log says why.
+/// The error for a node that ended while it started. Its log says why. `code` is its exit status,
+/// or `None` if a signal killed it.
 fn startup_failure(directory: &Path, code: Option<i32>) -> Failure {
     let path = directory.join(LOG_FILE);
     let log = std::fs::read_to_string(&path).unwrap_or_default();
@@ -247,8 +251,9 @@ fn startup_failure(directory: &Path, code: Option<i32>) -> Failure {
     Failure::new(code, message, None)
 }
 
-/// Waits until a new node in a fleet has begun to read a peer's log, which announces the results
-/// that the peer has. Otherwise its first request would recompute what it could fetch.
+/// Waits until a new node in a fleet has begun to read a peer's log: not a log of diagnostics, but
+/// the list of the results that the peer has. Otherwise its first request would recompute what it
+/// could fetch.
 async fn wait_for_peer_log(client: &Client) -> Result<(), Failure> {
     for _ in 0..PEER_LOG_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         let status = client.status().await?;

@@ -1,9 +1,11 @@
-//! `evalmesh cache`: turns the node on this machine into a remote cache for build tools.
+//! `evalmesh cache`: turns the node (the evalmesh service) on this machine into a remote cache for
+//! build tools.
 //!
 //! The cache is on while the node's data directory has the file `build-cache.json`, with the port
-//! and the secret for tokens. The command ([`run`]) writes that file. The node process
-//! ([`serve_while_on`]) rereads it whenever a client connects to its control socket, and listens on
-//! the loopback interface accordingly.
+//! and the secret from which access tokens are derived. The command ([`run`]) writes that file. The
+//! node process ([`serve_while_on`]) rereads it whenever a client connects to its control socket
+//! (through which `evalmesh` commands talk to it), and listens on the loopback interface
+//! accordingly.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -232,8 +234,8 @@ async fn is_status_ok(port: u16, token: &str) -> std::io::Result<bool> {
     Ok(status_line == *b"HTTP/1.1 200")
 }
 
-/// Runs in the node's process: serves the cache whenever it is on. Never returns. `is_on` tells the
-/// caller that the node must not exit as idle.
+/// Runs in the node's process: serves the cache whenever it is on. Never returns. Sets `is_on`
+/// while the cache is on, so that the caller does not shut the node down as idle.
 pub(super) async fn serve_while_on(node: &Node, directory: &Path, is_on: &AtomicBool) {
     loop {
         let settings = Settings::read(directory);

@@ -1,6 +1,7 @@
 //! The error type of the command line: a one-line message, an optional hint, and an exit code.
 //!
-//! The `From` impls choose the exit code and the hint for each error of the library.
+//! The `From` impls choose the exit code and the hint for each error of the library. Many come
+//! from the *node*, the evalmesh instance that evaluates requests and stores their answers.
 
 use std::fmt;
 use std::path::Path;
@@ -17,14 +18,15 @@ use crate::slot::SlotError;
 /// The error of a command.
 #[derive(Debug)]
 pub struct Failure {
-    /// The exit code. See `exit`.
+    /// The exit code of the process. The module `cli::exit` lists the codes.
     pub code: u8,
     message: String,
     hint: Option<String>,
 }
 
 impl Failure {
-    /// An error with this exit code, message and hint.
+    /// An error with this exit code, message and hint. The hint tells the user what to do next;
+    /// pass a string or `None`.
     pub fn new(
         code: u8,
         message: impl Into<String>,
@@ -74,6 +76,7 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The message may quote untrusted text, so control characters are escaped.
         write!(f, "evalmesh: {}", printable(&self.message))?;
         self.hint.iter().try_for_each(|hint| write!(f, " (hint: {hint})"))
     }
@@ -84,9 +87,11 @@ impl From<EvalError> for Failure {
         let code = match &error {
             EvalError::Request(_) | EvalError::Refused(_) => exit::REFUSED,
             EvalError::Limit(_) => exit::LIMIT,
+            // "Not held": the wanted answer or input is not stored.
             EvalError::NotHeld { .. } | EvalError::InputMissing(_) => exit::NOT_HELD,
             EvalError::Busy { .. } => exit::BUSY,
             EvalError::Closed => exit::NO_NODE,
+            // The ledger is the node's log on disk.
             EvalError::Ledger(_) => exit::LEDGER,
             EvalError::Cancelled | EvalError::Failed(_) => exit::FAILED,
         };
@@ -94,6 +99,7 @@ impl From<EvalError> for Failure {
     }
 }
 
+/// Errors of starting a node.
 impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {
         let code = match &error {
@@ -107,6 +113,7 @@ impl From<StartError> for Failure {
     }
 }
 
+/// Errors of talking to a node that runs in another process.
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         match error {
@@ -116,6 +123,7 @@ impl From<ClientError> for Failure {
     }
 }
 
+/// Errors that such a node sends back.
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         let (code, hint) = match error {
@@ -125,13 +133,15 @@ impl From<CallError> for Failure {
             CallError::NotInThisBuild(_) => {
                 (exit::REFUSED, Some("build the node's evalmesh with that feature"))
             }
+            // The connection has too many calls in progress.
             _ => (exit::BUSY, Some("try again in a moment")),
         };
         Self::new(code, error.to_string(), hint)
     }
 }
 
-/// A slot is a wasm program that is registered under a name.
+/// A slot is a wasm program that is registered under a name. Its kind, such as `Filter`, fixes the
+/// signature with which it is called.
 impl From<SlotError> for Failure {
     fn from(error: SlotError) -> Self {
         let (code, hint) = match &error {
@@ -147,6 +157,7 @@ impl From<SlotError> for Failure {
             SlotError::KindChange { .. } => {
                 (exit::REFUSED, Some("remove it first: a slot keeps its kind"))
             }
+            // The slot could not be written to disk.
             SlotError::NotKept { .. } => (
                 exit::DATA_DIR,
                 Some("check the owner, the permissions and the space of the data directory"),
@@ -157,7 +168,7 @@ impl From<SlotError> for Failure {
     }
 }
 
-/// Errors of inviting to, joining, or expelling from a fleet of nodes.
+/// Errors of inviting to, joining, or expelling from a fleet (a cluster of nodes).
 impl From<FleetError> for Failure {
     fn from(error: FleetError) -> Self {
         let code = match error {

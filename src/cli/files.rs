@@ -23,7 +23,8 @@ use crate::limits::{MAX_INPUTS, MAX_PAYLOAD};
 use crate::reply::{OutputFile, Payload};
 use crate::request::{RelPath, Request, Slot, Source};
 
-/// The directory that a program neither sees nor changes.
+/// The directory that a program neither sees nor changes. A hook written there would run outside of
+/// the sandbox.
 const GIT: &str = ".git";
 
 /// The host directories given with `--dir`. The program sees a copy of them.
@@ -96,8 +97,8 @@ impl Mounts {
         for mount in &self.0 {
             let entries = WalkDir::new(&mount.path).follow_links(true).into_iter();
             for entry in entries.filter_entry(|entry| entry.file_name() != GIT) {
-                let added = entry.map_err(io::Error::from).and_then(|entry| mount.input(&entry));
-                let (slot, data) = match added {
+                let input = entry.map_err(io::Error::from).and_then(|entry| mount.input(&entry));
+                let (slot, data) = match input {
                     Ok(Some(input)) => input,
                     Ok(None) => continue,
                     // A symlink to nothing, or a file that was deleted just now, needs no warning.
@@ -119,10 +120,10 @@ impl Mounts {
 
     /// Finds the innermost mount that contains an output file. Returns the mount's host path, and
     /// the file's path relative to it.
-    fn find<'a>(&self, file: &'a str) -> Option<(&Path, &'a str)> {
+    fn find_mount<'a>(&self, file_name: &'a str) -> Option<(&Path, &'a str)> {
         let relative = |mount: &'_ Mount| match mount.name.as_str() {
-            "" => Some(file),
-            name => file.strip_prefix(name)?.strip_prefix('/'),
+            "" => Some(file_name),
+            name => file_name.strip_prefix(name)?.strip_prefix('/'),
         };
         let found =
             self.0.iter().filter_map(|mount| Some((mount.path.as_path(), relative(mount)?)));
@@ -139,8 +140,8 @@ impl Mounts {
         let mut unwritten = 0;
         for file in &answer.reply.files {
             let name = file.path.as_str();
-            match self.find(name).or_else(|| output_dir.map(|dir| (dir, name))) {
-                Some((dir, name)) => write(dir, name, file)?,
+            match self.find_mount(name).or_else(|| output_dir.map(|dir| (dir, name))) {
+                Some((dir, name)) => write_output(dir, name, file)?,
                 None => unwritten += 1,
             }
         }
@@ -149,8 +150,8 @@ impl Mounts {
 }
 
 impl Mount {
-    /// Reads an entry as an input of the request: its [`Slot`] (where the program finds it) and its
-    /// bytes. `None` for the virtual root, and for special files such as sockets.
+    /// Reads a directory entry as an input of the request: its [`Slot`] (where the program finds
+    /// it) and its bytes. `None` for the virtual root, and for special files such as sockets.
     fn input(&self, entry: &DirEntry) -> io::Result<Option<(Slot, Bytes)>> {
         let relative = entry.path().strip_prefix(&self.path).unwrap_or(entry.path());
         let name = normalize(&Path::new(&self.name).join(relative));
@@ -187,7 +188,7 @@ impl Mount {
 }
 
 /// Writes one output file below `dir`.
-fn write(dir: &Path, name: &str, file: &OutputFile) -> Result<(), Failure> {
+fn write_output(dir: &Path, name: &str, file: &OutputFile) -> Result<(), Failure> {
     let bytes = file.data.bytes().map_or(&[][..], |bytes| bytes);
     write_below(dir, Path::new(name), bytes, file.executable).map_err(|error| {
         let path = dir.join(name);
@@ -202,6 +203,7 @@ fn write_below(dir: &Path, name: &Path, bytes: &[u8], is_executable: bool) -> io
     }
     // Drop a trailing slash, with which `symlink_metadata` would follow a symlink.
     let mut path: PathBuf = dir.components().collect();
+    // Each round checks or creates the directory that is to contain `part`, starting with `dir`.
     for part in name {
         if part.eq_ignore_ascii_case(GIT) {
             return Err(io::Error::other("programs do not write into .git"));
@@ -239,16 +241,16 @@ fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
         return Ok(());
     }
     let name = path.file_name().unwrap_or(OsStr::new("file")).to_string_lossy();
-    let new = path.with_file_name(format!(".{name}.{}.new", std::process::id()));
-    let written = File::create_new(&new).and_then(|mut file| {
+    let temp = path.with_file_name(format!(".{name}.{}.new", std::process::id()));
+    let written = File::create_new(&temp).and_then(|mut file| {
         file.write_all(bytes)?;
         if let Some(old) = old {
             file.set_permissions(old.permissions())?;
         }
-        fs::rename(&new, path)
+        fs::rename(&temp, path)
     });
     if written.is_err() {
-        let _ = fs::remove_file(&new);
+        let _ = fs::remove_file(&temp);
     }
     written
 }
@@ -261,8 +263,8 @@ mod tests {
 
     #[test]
     fn files_are_not_written_through_links() {
-        let all = tempfile::tempdir().unwrap();
-        let (dir, elsewhere) = (all.path().join("out"), all.path().join("elsewhere"));
+        let root = tempfile::tempdir().unwrap();
+        let (dir, elsewhere) = (root.path().join("out"), root.path().join("elsewhere"));
         fs::create_dir(&elsewhere).unwrap();
         fs::write(elsewhere.join("kept"), "old").unwrap();
         let write = |name: &str| write_below(&dir, Path::new(name), b"new", false);
@@ -278,9 +280,9 @@ mod tests {
         write("linked/more/kept").unwrap_err();
         write("a/.Git/hooks/x").unwrap_err();
         assert_eq!(fs::read(dir.join("link")).unwrap(), b"new");
-        symlink(&elsewhere, all.path().join("other")).unwrap();
+        symlink(&elsewhere, root.path().join("other")).unwrap();
         for name in ["other", "other/"] {
-            write_below(&all.path().join(name), Path::new("kept"), b"new", false).unwrap_err();
+            write_below(&root.path().join(name), Path::new("kept"), b"new", false).unwrap_err();
         }
         assert_eq!(fs::read(elsewhere.join("kept")).unwrap(), b"old");
         assert_eq!(fs::read_dir(&elsewhere).unwrap().count(), 1);

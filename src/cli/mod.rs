@@ -165,7 +165,8 @@ pub fn main() -> ExitCode {
     crate::evaluator::worker::enter_worker_role();
     #[cfg(target_os = "linux")]
     make_undumpable();
-    // This executable may have been started through a shim, for example as `cargo`.
+    // This executable may have been started through a shim: a stand-in for a tool such as `cargo`,
+    // which `evalmesh wrap` installs.
     #[cfg(unix)]
     if let Some(result) = wrap::run_as_shim() {
         return exit_code(result);
@@ -188,6 +189,9 @@ pub fn main() -> ExitCode {
     exit_code(dispatch(cli.command))
 }
 
+/// Runs a subcommand. For `run` and `call`, `with_reserved_code` maps evalmesh's own failures to
+/// the exit codes 125 to 127, as `env` does, to set them apart from the status of the user's
+/// program.
 fn dispatch(command: Command) -> Result<u8, Failure> {
     match command {
         Command::Run(args) => run::run(&args).map_err(Failure::with_reserved_code),
@@ -230,6 +234,7 @@ fn dispatch(command: Command) -> Result<u8, Failure> {
     }
 }
 
+/// Converts a subcommand's result to an exit code, and prints the failure, if any.
 fn exit_code(result: Result<u8, Failure>) -> ExitCode {
     match result {
         Ok(code) => ExitCode::from(code),
@@ -244,7 +249,8 @@ fn exit_code(result: Result<u8, Failure>) -> ExitCode {
 /// private key from memory.
 #[cfg(target_os = "linux")]
 fn make_undumpable() {
-    // Wasmtime resets memories faster with `/proc/self/pagemap`, which cannot be opened afterwards.
+    // Wasmtime resets wasm memories faster with `/proc/self/pagemap`, which an undumpable process
+    // cannot open.
     #[cfg(feature = "wasm")]
     crate::evaluator::wasm::open_page_map();
     // This fails only for an invalid argument.
@@ -260,5 +266,5 @@ fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
 
 /// Parses a size: bytes, or a number with a unit.
 fn parse_size(text: &str) -> Result<u64, String> {
-    text.parse::<bytesize::ByteSize>().map(|parse_size| parse_size.as_u64())
+    text.parse::<bytesize::ByteSize>().map(|size| size.as_u64())
 }

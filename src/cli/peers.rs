@@ -1,11 +1,14 @@
 //! `evalmesh peers`, `evalmesh peers expel` and `evalmesh holders`.
 //!
 //! A fleet is a group of nodes that share answers (results of programs). Nodes join it by
-//! invitation, as trusted members or as readers that only fetch. A peer is a node that this one is
-//! connected to, and a holder is a node that has a given answer.
+//! invitation, as members, whose answers the others accept, or as readers that only fetch. A peer
+//! is a node that this one is connected to, and a holder is a node that has a given answer.
+//!
+//! Each command queries the node that is running in the data directory, and returns an exit status.
 //!
 //! The less obvious columns of the tables:
 //!
+//! - `state`: `alive`, `suspect` or `dead`, judging by its heartbeats; `away` if not connected.
 //! - `answers in`: the peer's smoothed response time.
 //! - `served`: the share of recent requests for which it had the answer.
 //! - `log known`: how far this node has read the log in which the peer announces its answers.
@@ -147,11 +150,11 @@ pub(super) fn holders(args: &HoldersArgs) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
     let holders =
         runtime()?.block_on(async { Client::connect(&directory).await?.holders(args.id).await })?;
-    let partial = "this node does not know of everything that others hold";
+    let caveat = "this node does not know of everything that others hold";
     if holders.nodes.is_empty() {
         let id = args.id.short();
-        let more = if holders.is_partial { format!("; {partial}") } else { String::new() };
-        let message = format!("no other node is known to hold the answer to {id}{more}");
+        let suffix = if holders.is_partial { format!("; {caveat}") } else { String::new() };
+        let message = format!("no other node is known to hold the answer to {id}{suffix}");
         return Err(Failure::new(
             exit::NOT_HELD,
             message,
@@ -175,7 +178,7 @@ pub(super) fn holders(args: &HoldersArgs) -> Result<u8, Failure> {
     };
     print_text(&text)?;
     if holders.is_partial {
-        eprintln!("there may be more: {partial}");
+        eprintln!("there may be more: {caveat}");
     }
     Ok(exit::OK)
 }
@@ -187,6 +190,7 @@ fn new_table<const N: usize>(header: [&str; N]) -> Table {
     table
 }
 
+/// `role` is `None` for a peer that is not in the fleet.
 fn role_name(role: Option<Role>) -> &'static str {
     match role {
         Some(Role::Member) => "member",

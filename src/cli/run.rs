@@ -2,9 +2,9 @@
 //! Arguments, stdin, stdout and exit status pass through, so it can be put in front of any command
 //! line.
 //!
-//! In this file a program is a wasm or GPU program: it is sent to the node as a [`Request`] and
-//! runs in a sandbox. Anything else, such as `cargo test`, is a native command and is handed to the
-//! module `command`.
+//! In this file a program is a wasm or GPU program: it is sent to the node (the local service that
+//! runs programs and caches their answers) as a [`Request`] and runs in a sandbox. Anything else,
+//! such as `cargo test`, is a native command and is handed to the module `command`.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -127,6 +127,7 @@ impl Args {
     }
 }
 
+/// `evalmesh run`. Returns the exit status for this process.
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     if is_native_command(Path::new(&args.command[0])) {
         return run_native(args);
@@ -205,9 +206,9 @@ fn run_native(args: &Args) -> Result<u8, Failure> {
         let message = "commands are not cached on this system, so there is no answer";
         return Err(Failure::new(exit::NOT_HELD, message, None));
     }
-    let line = &args.command;
-    let program = Path::new(&line[0]);
-    let status = std::process::Command::new(program).args(&line[1..]).status();
+    let argv = &args.command;
+    let program = Path::new(&argv[0]);
+    let status = std::process::Command::new(program).args(&argv[1..]).status();
     let status = status.map_err(|error| Failure::no_program(program, &error))?;
     let code = status.code().and_then(|code| u8::try_from(code).ok());
     Ok(code.unwrap_or(exit::FAILED))
@@ -215,9 +216,10 @@ fn run_native(args: &Args) -> Result<u8, Failure> {
 
 /// Evaluates a program, and reads this process's stdin only if the program needs it.
 ///
-/// Stdin is part of the request, but reading it up front could block forever. So the first attempt
-/// has none. A program that reads it traps with `NoInput`, and is evaluated again with all of it.
-/// Returns the answer and the duration of the last attempt.
+/// `evaluate` makes one attempt with the given stdin. Stdin is part of the request, but reading it
+/// up front could block forever. So the first attempt has none. A program that reads it traps with
+/// `NoInput`, and is evaluated again with all of it. Returns the answer and the duration of the
+/// last attempt.
 #[expect(clippy::disallowed_methods, reason = "the time shown to the person at the terminal")]
 pub(super) async fn eval_with_lazy_stdin(
     evaluate: impl AsyncFn(Option<Bytes>) -> Result<Answer, Failure>,
@@ -260,7 +262,8 @@ async fn with_progress<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Builds the request. The flag is `true` for `--class device`: the caller must then restrict the
-/// request to the class of the node's best GPU.
+/// request to the class of the node's best GPU, that is, to devices that give the same results as
+/// that one. `mounts` are the directories given with `--dir`.
 fn build_request(args: &Args, mounts: &Mounts) -> Result<(Request, bool), Failure> {
     let (program, program_args) = args.command.split_first().expect("clap requires it");
     let program = Path::new(program);

@@ -1,6 +1,6 @@
 //! `evalmesh slot` and `evalmesh call`. A slot is a wasm program that is registered with the node
-//! under a name, like a plugin. Callers use the name, so the program can be replaced by a new
-//! version while the node runs.
+//! (the local evalmesh service) under a name, like a plugin. Callers use the name, so the program
+//! can be replaced by a new version while the node runs.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -84,6 +84,7 @@ pub(super) struct CallArgs {
     node: NodeArgs,
 }
 
+/// `evalmesh slot`. Returns the exit status for this process.
 pub(super) fn run(command: Command) -> Result<u8, Failure> {
     match command {
         Command::Set(args) => set(args),
@@ -153,12 +154,14 @@ fn remove(args: &RemoveArgs) -> Result<u8, Failure> {
     }
 }
 
-/// Runs the program of a slot, and returns its exit status.
+/// `evalmesh call`: runs the program of a slot, and returns its exit status.
 pub(super) fn call(args: &CallArgs) -> Result<u8, Failure> {
     let (slot, program_args) = args.command.split_first().expect("clap requires it");
     let slot: Name = slot.parse().map_err(EvalError::from)?;
     let (answer, took) = runtime()?.block_on(async {
+        // The empty set: no capabilities (extra permissions) are requested for programs.
         let node = CommandNode::find(&args.node, &BTreeSet::new()).await?;
+        // The first attempt has no `input`. Stdin is read only if the program tries to read it.
         let result = eval_with_lazy_stdin(async |input: Option<Bytes>| {
             let (slot, kind, args) = (slot.clone(), args.kind, program_args.to_vec());
             match node.call(Call::Invoke { slot, kind, args, input }).await? {
@@ -174,9 +177,11 @@ pub(super) fn call(args: &CallArgs) -> Result<u8, Failure> {
     Ok(exit::of_program(answer.reply.status))
 }
 
-/// Sends one call to the node of this command.
+/// Sends one control request to the node, which is started if none runs. A `Call` is any such
+/// request, not only the call of a slot.
 fn call_node(node: &NodeArgs, call: Call) -> Result<Response, Failure> {
     runtime()?.block_on(async {
+        // The empty set: no capabilities (extra permissions) are requested for programs.
         let node = CommandNode::find(node, &BTreeSet::new()).await?;
         let response = node.call(call).await;
         node.close();

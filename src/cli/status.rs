@@ -51,8 +51,8 @@ fn json(status: &Status) -> Result<String, Failure> {
     Ok(format!("{value:#}\n"))
 }
 
-/// The node's fleet and role. The answers of a member are trusted, while a reader only fetches.
-fn fleet(fleet: Option<&FleetStatus>) -> String {
+/// The node's fleet and role. Members accept each other's answers; a reader may only fetch them.
+fn fleet_summary(fleet: Option<&FleetStatus>) -> String {
     let Some(FleetStatus { founder, members, role, refused }) = fleet else {
         return "none, so no port is open".to_owned();
     };
@@ -81,13 +81,14 @@ fn text(status: &Status) -> String {
     if let Some(directory) = &status.data_dir {
         line("data", directory.display().to_string());
     }
-    line("fleet", fleet(status.fleet.as_ref()));
+    line("fleet", fleet_summary(status.fleet.as_ref()));
     line(
         "listening",
         status.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
     );
     line("evaluators", status.evaluators.join(", "));
     line("gpu", status.gpu.clone());
+    // GPUs of one class compute identical results.
     for class in &status.device_classes {
         line("", class.clone());
     }
@@ -113,8 +114,10 @@ fn text(status: &Status) -> String {
             line("wasm code", origin.to_owned());
         }
     }
+    // Requests that are not answered yet.
     line("in flight", status.in_flight.to_string());
-    // Each peer announces its answers in a log, which this node has read up to `log_known`.
+    // Each peer announces its answers in a numbered list, its log. This node has read that up to
+    // the position `log_known`.
     for peer in &status.peers {
         let round_trip = peer
             .round_trip
@@ -168,7 +171,9 @@ fn leases(leases: &LeaseCounts) -> String {
 }
 
 /// Asks are requests to peers, and batches carry announcements of answers. `disbelieved` counts
-/// received answers and batches that failed verification.
+/// received answers and batches that failed verification. A hedged ask goes to a further peer
+/// because the first is slow. `dropped` counts messages that found a peer's queue full, and
+/// `wasted` received bytes that were wrong, late or duplicates.
 fn traffic(traffic: &TrafficCounts) -> String {
     format!(
         "{} asks sent ({} hedged), {} served, {} batches, {} failed verification, \

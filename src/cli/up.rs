@@ -1,8 +1,12 @@
 //! `evalmesh up`: configures a node and runs it until Ctrl-C or SIGTERM.
 //!
 //! A node stores answers (results of programs) in its data directory, and shares them with the
-//! other nodes of its fleet. Other subcommands start this one with `--background` when they need a
-//! node. Only one node can use a data directory, so a foreground node first stops a background one.
+//! other nodes of its *fleet*, a group that is joined by invitation. Other subcommands run
+//! `up --background` when they need a node. Only one node can use a data directory, so a foreground
+//! node first stops a background one.
+//!
+//! Two file locks are involved. The *directory lock* (`DirLock`) is held for as long as a process
+//! writes to the data directory. The *start lock* keeps two commands from starting a node at once.
 
 use std::fs::File;
 use std::io::IsTerminal;
@@ -188,6 +192,7 @@ fn configure(args: &Args, directory: &Path, peers: Vec<PeerAddr>) -> Result<Node
     Ok(builder)
 }
 
+/// Runs the node until it stops, and returns the exit code.
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     if args.background {
         background::detach();
@@ -202,11 +207,13 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     // Until this node has started, no command may start another one.
     let start_lock = in_foreground.then(|| runtime.block_on(replace_background(&directory)));
     runtime.block_on(wait_for_dir_lock(&directory));
+    // Later commands read this to decide whether to replace a background node.
     background::write_launch_info(&directory, args.background);
     let node = builder.start()?;
     drop(start_lock);
     #[cfg(feature = "gpu")]
     if !args.background {
+        // Starts to find and test the GPUs, so that they are ready for the first request.
         node.prepare_devices();
     }
     let status = runtime.block_on(node.status());
@@ -222,15 +229,16 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
             warn!("no peer is dialed before this node is in their fleet; run `evalmesh join`");
         }
     }
-    // While `evalmesh cache` is on, a node in the background does not end for lack of clients.
-    let has_cache = AtomicBool::new(false);
-    let is_used = || has_cache.load(Ordering::Relaxed);
+    // A background node does not exit as idle while it serves the build cache (`evalmesh cache`).
+    let cache_is_on = AtomicBool::new(false);
+    let is_used = || cache_is_on.load(Ordering::Relaxed);
     let code = runtime.block_on(async {
         tokio::select! {
             signal = stop_signal() => signal?,
             // The node was idle for too long, or a client asked it to stop.
             () = node.wait_until_unused(background::IDLE_TIMEOUT, is_used), if args.background => {}
-            () = cache::serve_while_on(&node, &directory, &has_cache) => {}
+            // Never returns. Keeps `cache_is_on` up to date.
+            () = cache::serve_while_on(&node, &directory, &cache_is_on) => {}
             // The node stopped on an internal error. Exit, so that a supervisor can restart it.
             () = node.closed() => {
                 error!("the node has failed, and this process ends; please report what it logged");
@@ -272,7 +280,8 @@ async fn wait_for_dir_lock(directory: &Path) {
     }
 }
 
-/// Ends the node in the background. No command can start another until the result is dropped.
+/// Takes the start lock and stops the background node, if any. Returns the lock, or `None` if it
+/// could not be taken.
 async fn replace_background(directory: &Path) -> Option<File> {
     let mut start_lock = None;
     for _ in 0..LOCK_TIMEOUT.as_millis() / LOCK_POLL_INTERVAL.as_millis() {
@@ -291,12 +300,13 @@ async fn replace_background(directory: &Path) -> Option<File> {
     start_lock
 }
 
-/// The directories and https addresses from which compiled programs are read.
+/// The directories and https addresses from which compiled programs (*artifacts*) are read. If
+/// `source_label` is given, only those published with that `--source` are used.
 #[cfg(feature = "wasm")]
 fn artifact_sources(
     locations: &[String],
     signers: &[NodeId],
-    source: Option<&String>,
+    source_label: Option<&String>,
 ) -> Result<Vec<RemoteConfig>, Failure> {
     let remote = |location: &String| {
         let fetch: Arc<dyn Fetch> = if location.contains("://") {
@@ -304,7 +314,7 @@ fn artifact_sources(
         } else {
             Arc::new(Folder(location.into()))
         };
-        Ok(RemoteConfig { signers: signers.to_vec(), source: source.cloned(), fetch })
+        Ok(RemoteConfig { signers: signers.to_vec(), source: source_label.cloned(), fetch })
     };
     locations.iter().map(remote).collect()
 }

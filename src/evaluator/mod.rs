@@ -1,4 +1,6 @@
-//! Evaluators run programs. They compute the reply to a request if no node has a recorded one.
+//! Evaluators run programs. A *request* is a program with its inputs, and its *reply* is the exit
+//! status and outputs. An `Answer` is a reply together with where it came from. A node (one peer of
+//! the network) uses an evaluator when it finds no cached reply that it may use.
 //!
 //! There is one [`Evaluator`] for each kind of program: WebAssembly (`wasm`), GPU shaders (`gpu`),
 //! and Rust functions of this process (`host`). A node passes it a [`Job`]. [`Evaluator::start`]
@@ -60,7 +62,8 @@ pub trait Evaluator: Send + Sync {
     fn start(&self, job: Job, done: Done);
 }
 
-/// The completion callback of an evaluation. [`Evaluated`] is the reply with its dependencies.
+/// The completion callback of an evaluation. [`Evaluated`] is the reply with its dependencies, such
+/// as the nested requests that the program made.
 pub type Done = Box<dyn FnOnce(Result<Evaluated, EvalError>) + Send>;
 
 /// One evaluation: a request with the bytes of its program and inputs.

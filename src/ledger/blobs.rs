@@ -1,10 +1,15 @@
 //! Content-addressed files for the long payloads of the ledger, a node's log on disk.
 //!
-//! A *payload*, or blob, is one output of a recorded reply. A log entry refers to it by a
-//! [`BlobRef`]: its BLAKE3 digest and length. A short payload is *inline* in the entry's frame. Any
-//! other is stored as `blobs/ab/<digest>`. From [`MIN_OUTBOARD_PAYLOAD`] bytes on, it also has an
-//! *outboard*, `<digest>.bao`: its BLAKE3 tree, with which each 16 KiB *leaf* can be verified
-//! alone.
+//! A *payload*, or blob, is one output of a program: stdout, stderr or a file. A log entry refers
+//! to it by a [`BlobRef`]: its BLAKE3 digest and length. A short payload is *inline* in the entry's
+//! *frame*, the bytes that encode the entry in the log. Any other is stored as `blobs/ab/<digest>`,
+//! where `ab` is the start of the digest.
+//!
+//! From [`MIN_OUTBOARD_PAYLOAD`] bytes on, a payload also has an *outboard*, `<digest>.bao`: its
+//! BLAKE3 tree, with which each 16 KiB *leaf* can be verified alone. A *proof* is the hashes of
+//! that tree that connect a range of leaves to the digest.
+//!
+//! `Shared` is the state that the ledger's writer and readers share, including its file system.
 //!
 //! Invariant: a file is written under a temporary name, synced, and durably renamed before an entry
 //! that refers to it is written. Outboards are not synced, but rebuilt if missing or damaged.
@@ -96,6 +101,7 @@ fn store(
     // just now, because an older entry has the same payload and is being evicted.
     let guard = shared.guards.guard(blob.digest);
     if is_intact(&*shared.storage, blob)? {
+        // Whoever renamed the file into place may not have synced its directory.
         sync_parent_dir(&*shared.storage, blob)?;
         return Ok(guard);
     }
@@ -105,7 +111,7 @@ fn store(
     files.install(blob)
 }
 
-/// Makes the name of a payload's file durable.
+/// Makes the directory entry of a payload's file durable.
 pub(super) fn sync_parent_dir(storage: &dyn Storage, blob: BlobRef) -> io::Result<()> {
     storage.sync_dir(&subdirectory(&blob.digest))
 }
@@ -113,6 +119,7 @@ pub(super) fn sync_parent_dir(storage: &dyn Storage, blob: BlobRef) -> io::Resul
 /// Fails if no entry can be written now, for example because the disk is full. Finds out by writing
 /// a temporary file of the size of a large frame.
 pub(super) fn check_writable(shared: &Arc<Shared>) -> Result<(), LedgerError> {
+    // A failed sync poisons the ledger, because it is then unknown what is on disk.
     shared.check_not_poisoned()?;
     let files =
         TempPayloadFiles::create(shared).map_err(|source| shared.write_error(DIR, source))?;
@@ -168,8 +175,8 @@ impl TempPayloadFiles {
         let is_new = open_if_exists(storage, &path(digest))?.is_none();
         storage.rename(&self.path, &path(digest))?;
         if is_new {
-            let outboard = self.outboard.as_ref().map_or(0, |(_, len)| *len);
-            self.shared.payload_usage.add(blob.len + outboard);
+            let outboard_len = self.outboard.as_ref().map_or(0, |(_, len)| *len);
+            self.shared.payload_usage.add(blob.len + outboard_len);
         }
         storage.sync_dir(&subdirectory(digest))?;
         Ok(guard)
@@ -257,8 +264,9 @@ fn to_usize(n: u64) -> io::Result<usize> {
     usize::try_from(n).map_err(|_| io::Error::from(io::ErrorKind::OutOfMemory))
 }
 
-/// Reads and verifies whole leaves (of 16 KiB) of a payload, with their proof. A payload without an
-/// outboard must be read as a whole. The proof is empty in that case, and if the read fails.
+/// Reads and verifies whole leaves (of 16 KiB) of a payload, with their proof. `range` is in bytes.
+/// A payload too short to have an outboard must be read as a whole. The proof is empty in that
+/// case, and if the payload is missing or damaged.
 pub(super) fn load_leaves(
     storage: &dyn Storage,
     blob: BlobRef,
@@ -294,7 +302,8 @@ pub(super) fn proof(
     }
 }
 
-/// Reads a proof from the outboard. Rebuilds the outboard if it is missing or damaged.
+/// Reads a proof from the outboard. Rebuilds the outboard from `file`, the payload, if it is
+/// missing or damaged. `None` if rebuilding finds the payload damaged too.
 fn proof_from_outboard(
     storage: &dyn Storage,
     file: &dyn StorageFile,
@@ -327,11 +336,11 @@ fn rebuild_outboard(
     digest: &Digest,
 ) -> io::Result<Option<Vec<u8>>> {
     let mut outboard = Vec::new();
-    let found = hash(file, &mut |part, _| {
+    let actual_digest = hash(file, &mut |part, _| {
         outboard.extend(part);
         Ok(())
     })?;
-    if found != *digest {
+    if actual_digest != *digest {
         return Ok(None);
     }
     let temp = format!("{DIR}/{TEMP_PREFIX}{digest}{OUTBOARD_SUFFIX}");

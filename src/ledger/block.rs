@@ -17,7 +17,8 @@
 //! 7. Leaves: per entry, its hash in the Merkle tree (32 bytes).
 //!
 //! Parts are read separately, so each has a checksum. The `read_*` methods return `None` on a
-//! mismatch, and the caller then rebuilds the part from the frames.
+//! mismatch, and the caller then rebuilds the part from the frames. Checksums are seeded with the
+//! segment's `Salt`, so that a block of another segment or node does not pass.
 
 use std::ops::Range;
 
@@ -30,8 +31,8 @@ use super::row::{EntryEffect, EntryKind, Fact, IndexRow};
 pub(super) const BLOCK_HEADER_LEN: usize = 128;
 /// The maximum number of entries in a block, because positions have 16 bits.
 pub(super) const MAX_BLOCK_ENTRIES: usize = u16::MAX as usize;
-/// The last leaves of a block have a checksum of their own, because opening a ledger needs only
-/// them.
+/// The length of a block's *tail*: its last leaves. They have a checksum of their own, because
+/// opening a ledger needs only them.
 pub(super) const TAIL_LEAVES: usize = 256;
 
 const MAGIC: [u8; 8] = *b"EVMINDEX";
@@ -83,13 +84,15 @@ pub(super) struct LastFrame {
 /// Statistics of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct RunTotals {
+    /// Entries that hold the result of an evaluation.
     pub(super) records: u32,
+    /// Entries that declare an earlier answer invalid.
     pub(super) retractions: u32,
     /// Entries of a kind or version that this program does not know.
     pub(super) unknown: u32,
     /// Records that lookups may return. The others are only history.
     pub(super) answers: u32,
-    /// The total length of the recorded replies' outputs.
+    /// The total length of the records' outputs (stdout, stderr and files).
     pub(super) payload_bytes: u64,
     /// One plus the position of the last entry that documents a deletion of old segments, or 0.
     pub(super) checkpoint: u32,
@@ -126,11 +129,14 @@ pub(super) struct MerkleSummary {
 /// The result of [`unpack_offset`]: these fields of an [`IndexRow`].
 pub(super) struct OffsetAndFlags {
     pub(super) offset: u32,
+    /// Whether the entry adds an answer, retracts one, or does neither.
     pub(super) effect: EntryEffect,
+    /// Whether peers are told that this node has the answer.
     pub(super) announced: bool,
 }
 
 impl RunTotals {
+    /// Sums up a run. An `IndexRow` is the summary of one entry, not a row of a `Table`.
     pub(super) fn of(rows: &[IndexRow]) -> Self {
         let mut totals = Self::default();
         for (row, position) in rows.iter().zip(1..) {
@@ -147,8 +153,8 @@ impl RunTotals {
     }
 }
 
-/// Packs a frame's offset and two more fields of its row into 32 bits. Offsets are multiples of 8,
-/// which frees three bits.
+/// Packs an entry's `OffsetAndFlags` into 32 bits. The offset of a frame in its segment is a
+/// multiple of 8, which frees three bits for the flags.
 pub(super) fn pack_offset(row: &IndexRow) -> u32 {
     let effect = match row.effect {
         EntryEffect::None => 0,
@@ -270,6 +276,7 @@ impl BlockHeader {
             && self.leaves().end == self.len as usize
     }
 
+    /// Where the page hashes are in the block: after the epoch starts, which are padded to 8 bytes.
     fn pages(&self) -> Range<usize> {
         let start = BLOCK_HEADER_LEN + (self.epoch_count as usize * 4).next_multiple_of(8);
         start..start + self.page_count as usize * 32
@@ -330,7 +337,7 @@ impl BlockHeader {
         }
         let epoch_starts = bytes[..self.epoch_count as usize * 4]
             .chunks_exact(4)
-            .filter_map(|at| u32_at(at, 0))
+            .filter_map(|raw| u32_at(raw, 0))
             .collect();
         let pages = &bytes[self.pages().start - BLOCK_HEADER_LEN..];
         Some(MerkleSummary { epoch_starts, pages: hashes(pages) })
@@ -343,7 +350,7 @@ impl BlockHeader {
 
     /// Reads the bytes at [`Self::facts`].
     pub(super) fn read_facts(&self, bytes: &[u8], salt: Salt) -> Option<Vec<Fact>> {
-        let fact = |at: &[u8]| Some(Fact { question: u64_at(at, 0)?, answer: u64_at(at, 8)? });
+        let fact = |raw: &[u8]| Some(Fact { question: u64_at(raw, 0)?, answer: u64_at(raw, 8)? });
         (salt.checksum(bytes) == self.checksums.facts)
             .then(|| bytes.chunks_exact(16).filter_map(fact).collect())
     }
@@ -378,6 +385,7 @@ impl BlockHeader {
         entries: &[u8],
     ) -> Option<(Range<usize>, u32)> {
         let rows = self.table(table);
+        // The first bucket has no predecessor in the directory, and starts at row 0.
         let start = if entries.len() > 8 { u32_at(entries, 0)? as usize } else { 0 };
         let last_entry = entries.len() - 8;
         let (end, checksum) =
@@ -390,7 +398,7 @@ impl BlockHeader {
     ///
     /// When runs are merged, the new block overwrites an older one. A crash can leave an old bucket
     /// with its matching checksum inside the new block. To detect that, bucket checksums are
-    /// chained to the checksum of the block's facts.
+    /// also seeded with the checksum of the block's facts.
     pub(super) fn read_bucket(
         &self,
         bytes: &[u8],

@@ -1,10 +1,11 @@
-//! The operations that free disk space in a ledger, a node's log on disk. The caller decides what
-//! to delete. This file deletes payload files and old segments; `rewrite` shrinks a segment.
+//! The operations that free disk space in a ledger, a node's log on disk. The caller
+//! (`cassette::evict`) decides what to delete. This file deletes payload files and old segments;
+//! `Compactor::rewrite`, in a sibling module, shrinks a segment.
 //!
 //! A *segment* is a file of numbered entries. A *payload* is an output of a recorded reply: short
-//! ones are in the segment, long ones have their own files. All operations run concurrently with
-//! the writer, which appends only to the newest segment; the others are *sealed*. Deleting a
-//! payload file needs no free space, so it also works on a full disk.
+//! ones are in the segment, long ones have their own files (see `blobs`). All operations run
+//! concurrently with the writer, which appends only to the newest segment; the others are *sealed*.
+//! Deleting a payload file needs no free space, so it also works on a full disk.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -52,16 +53,18 @@ pub struct Compactor {
 }
 
 impl Compactor {
-    /// For the ledger of this reader.
+    /// Creates a compactor for the ledger that `reader` reads.
     #[must_use]
     pub fn new(reader: LedgerReader) -> Self {
         Self { reader }
     }
 
+    /// What the ledger's writer and readers share. Its `read` and `write` lock the in-memory state.
     pub(super) fn shared(&self) -> &Shared {
         &self.reader.shared
     }
 
+    /// Converts I/O errors at `path`, which is relative to the ledger's directory (itself `""`).
     pub(super) fn io_error(&self, path: &str) -> impl Fn(io::Error) -> LedgerError + '_ {
         let path = path.to_owned();
         move |error| self.shared().write_error(&path, error)
@@ -149,11 +152,11 @@ impl Compactor {
         Ok(Freed { bytes, payloads: u64::from(bytes > 0), ..Freed::default() })
     }
 
-    /// Deletes all segments before the one that begins with the entry `first`.
+    /// Deletes all segments before the one whose first entry has the sequence number `first`.
     ///
     /// The caller must have committed an [`Entry::Checkpoint`](super::Entry::Checkpoint) for
     /// `first`, and a copy of each [`Entry::Retracted`](super::Entry::Retracted) in these segments
-    /// that still applies. Otherwise the answers that they invalidate could be accepted again.
+    /// that still applies. Otherwise the replies that they invalidate could be accepted again.
     pub fn delete_before(&self, first: u64) -> Result<Freed, LedgerError> {
         let storage = &self.shared().storage;
         // The file that says where the ledger begins must be durable before the first segment is
@@ -170,13 +173,13 @@ impl Compactor {
             .collect();
         self.shared().write().set_log_start(start);
         let mut freed = Freed::default();
-        for (first, runs) in deleted {
-            let path = segment_path(first);
+        for (segment_start, runs) in deleted {
+            let path = segment_path(segment_start);
             let delete = || {
                 // Reads in progress must still be able to use the files.
                 runs.iter().try_for_each(|run| run.keep_open())?;
                 let len = storage.open(&path)?.len()?;
-                delete_segment(&**storage, first)?;
+                delete_segment(&**storage, segment_start)?;
                 Ok(len)
             };
             freed.bytes += delete().map_err(self.io_error(&path))?;

@@ -1,5 +1,6 @@
-//! The entries of a ledger, the append-only log in which a node records replies. An entry is stored
-//! as a kind byte and a body, whose first byte is a version.
+//! The entries of a ledger, the append-only log in which a node records *replies*: the results of
+//! requests to run a program. Each entry has a sequence number, its position in the ledger, and is
+//! stored as a kind byte and a body, whose first byte is a version.
 //!
 //! A [`Record`] says which node gave which reply to which request. An *epoch* lasts from one
 //! opening of the ledger to the next. Its entries are the leaves of a Merkle tree, and the node
@@ -25,8 +26,8 @@ const ADOPTED: u8 = 2;
 const RETRACTED: u8 = 3;
 const CHECKPOINT: u8 = 4;
 
-/// The version byte of all bodies except those of observed records, which have the record's
-/// version.
+/// The version byte of all bodies except that of `Entry::Observed`, which starts with the record's
+/// own version byte.
 const BODY_V1: u8 = 1;
 
 /// The link from an epoch to the previous one, which makes changes to history detectable.
@@ -63,7 +64,8 @@ pub enum Entry {
     Observed(Record),
     /// A record fetched from another node, with the Merkle proof and signed head of its producer.
     Adopted(Evidence),
-    /// Declares the earlier records of an answer invalid, so that they are no longer served.
+    /// Invalidates the earlier records with this `request` and `answer`, so that their reply is no
+    /// longer served.
     Retracted {
         /// The request that was answered.
         request: ContentId,
@@ -74,14 +76,15 @@ pub enum Entry {
     },
     /// The oldest entries are being deleted to free disk space.
     Checkpoint {
-        /// The first entry that is kept.
+        /// The sequence number of the first entry that is kept.
         floor: u64,
-        /// A signed head that covers the deleted entries. Eviction does not write one.
+        /// A signed head that covers the deleted entries. Only tests write one.
         head: Option<SignedHead>,
         /// The time in microseconds since 1970.
         at: u64,
     },
-    /// An entry that a newer version of this program wrote.
+    /// An entry that a newer version of this program wrote, or a malformed one (see
+    /// `decode_or_unknown`).
     Unknown {
         /// Its kind byte.
         kind: u8,
@@ -177,7 +180,7 @@ impl Entry {
         Self::decode(kind, body).unwrap_or_else(|_| Self::Unknown { kind, body: body.clone() })
     }
 
-    /// The record of this node or of another one. `None` if the entry has no record.
+    /// The record in an `Observed` or `Adopted` entry. `None` for other kinds.
     #[must_use]
     pub fn record(&self) -> Option<Cow<'_, Record>> {
         match self {

@@ -1,8 +1,11 @@
 //! The errors of opening, writing and reading a ledger, a node's append-only log on disk.
 //!
-//! A ledger has numbered entries in *segment* files. Most entries are *records* of replies, and
-//! refer by digest to *payloads*, the replies' outputs. An *epoch* is the entries between two
-//! openings; a Merkle tree over them proves them to peers.
+//! A ledger has numbered entries in *segment* files. Most entries are *records*: each describes the
+//! reply to a request, and refers by digest to *payloads* (blobs), the reply's outputs. An *answer*
+//! is the digest of a reply's result.
+//!
+//! Each time the ledger is opened, a new *epoch* begins. Its entries form a Merkle tree, with which
+//! the node *proves* to peers that an entry is in its ledger.
 
 use std::io;
 use std::path::PathBuf;
@@ -22,7 +25,7 @@ pub enum OpenError {
         /// What was to be opened.
         path: PathBuf,
     },
-    /// There is no permission.
+    /// The OS denied access.
     #[error("no permission for `{}`", .path.display())]
     Permission {
         /// What was to be opened.
@@ -53,7 +56,7 @@ pub enum OpenError {
         path: PathBuf,
         /// The owner.
         found: NodeId,
-        /// The node that opened it.
+        /// The node that tried to open it.
         expected: NodeId,
     },
     /// A newer version of this program has written to the directory.
@@ -61,7 +64,7 @@ pub enum OpenError {
     Newer {
         /// A file in the newer format.
         path: PathBuf,
-        /// Its format.
+        /// Its format version.
         found: u32,
         /// The newest format that this version can read.
         known: u32,
@@ -128,7 +131,7 @@ pub enum LedgerError {
         /// The first failure.
         cause: String,
     },
-    /// Something is too large. Nothing was written.
+    /// A size or count exceeds its limit. Nothing was written.
     #[error("{what} is {found}, the limit is {bound}")]
     TooLarge {
         /// What is too large.
@@ -138,7 +141,7 @@ pub enum LedgerError {
         /// How large it may be.
         bound: u64,
     },
-    /// A payload does not match the record. Nothing was written.
+    /// A payload is not the one that the record refers to. Nothing was written.
     #[error("payload {position} does not match the record")]
     Payload {
         /// Its position in the order of `Record::blobs`.

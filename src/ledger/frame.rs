@@ -1,5 +1,6 @@
 //! The format of a segment, one file of the ledger (a node's log on disk): a header, then one frame
-//! per entry. `docs/ledger-format.md` is the specification. All numbers are little-endian.
+//! per entry. `docs/ledger-format.md` is the specification. All numbers are little-endian. The
+//! diagram gives the byte offset of each field.
 //!
 //! ```text
 //! header  0 magic   8 format version   16 node id   48 first sequence number   60 checksum
@@ -8,11 +9,11 @@
 //!         32 body, payload table, payloads, padding
 //! ```
 //!
-//! The *body* is the encoded entry. The *inline payloads* are the short outputs of the reply that
-//! it records. The entry checksum covers everything from byte 8 to the end of the table. The
-//! payloads have their own checksum, so that an entry survives damage to them. Both are seeded with
-//! the node, the segment and the offset, so that a frame is invalid anywhere else, for example
-//! inside a payload.
+//! The *body* is the encoded entry. The *inline payloads* are the short outputs of the reply (a
+//! program's result) that it records. The entry checksum covers everything from byte 8 to the end
+//! of the table. The payloads have their own checksum, so that an entry survives damage to them.
+//! Both are seeded with the node, the segment and the offset, so that a frame is invalid anywhere
+//! else, for example inside a payload.
 
 use std::ops::Range;
 
@@ -78,8 +79,8 @@ impl SegmentHeader {
 pub(super) struct Salt(u32);
 
 impl Salt {
-    pub(super) fn new(node: NodeId, first: u64) -> Self {
-        Self(crc32c::crc32c_append(crc32c::crc32c(node.as_bytes()), &first.to_le_bytes()))
+    pub(super) fn new(node: NodeId, first_seq: u64) -> Self {
+        Self(crc32c::crc32c_append(crc32c::crc32c(node.as_bytes()), &first_seq.to_le_bytes()))
     }
 
     /// The checksum of a part of the segment's index file.
@@ -100,10 +101,14 @@ impl Salt {
 
 /// The content of a frame.
 pub(super) struct FrameContent<'a> {
+    /// The entry's sequence number: its position in the ledger.
     pub(super) seq: u64,
+    /// The type of the entry, which says how to decode the body.
     pub(super) kind: u8,
+    /// The flag `ANNOUNCED`.
     pub(super) announced: bool,
     pub(super) body: &'a [u8],
+    /// Digest and length of each inline payload, and its bytes.
     pub(super) payloads: &'a [(BlobRef, &'a Bytes)],
 }
 
@@ -153,8 +158,11 @@ pub(super) type InlinePayloads = SmallVec<[(BlobRef, Range<usize>); 2]>;
 /// A frame with a valid entry. All ranges are relative to its start.
 #[derive(Debug)]
 pub(super) struct Frame {
+    /// The entry's sequence number: its position in the ledger.
     pub(super) seq: u64,
+    /// The type of the entry, which says how to decode the body.
     pub(super) kind: u8,
+    /// The flag `ANNOUNCED`.
     pub(super) announced: bool,
     pub(super) body: Range<usize>,
     pub(super) payloads: InlinePayloads,
@@ -183,21 +191,21 @@ impl Frame {
             return None;
         }
         let mut payloads = InlinePayloads::with_capacity(count);
-        let mut at = table_end;
+        let mut cursor = table_end;
         for row in bytes[body.end..table_end].chunks_exact(TABLE_ROW_LEN) {
             let len = u32_at(row, 32)?;
-            let end = at + len as usize;
+            let end = cursor + len as usize;
             let blob = BlobRef {
                 digest: Digest::from_bytes(row[..32].try_into().ok()?),
                 len: u64::from(len),
             };
-            payloads.push((blob, at..end));
-            at = end;
+            payloads.push((blob, cursor..end));
+            cursor = end;
         }
-        if at != table_end + payload_len {
+        if cursor != table_end + payload_len {
             return None;
         }
-        let len = at.next_multiple_of(ALIGN);
+        let len = cursor.next_multiple_of(ALIGN);
         let rest = bytes.get(table_end..len);
         let payloads_intact = rest.is_some_and(|rest| {
             crc32c::crc32c_append(seed, rest) == u32_at(bytes, 24).unwrap_or(0)
@@ -246,7 +254,8 @@ pub(super) fn has_entry_checksum(bytes: &[u8], salt: Salt, offset: u64, checksum
 /// for.
 ///
 /// Used to resynchronize after damage. `bytes` begin at offset `base` of the segment. `from` and
-/// the result are positions in `bytes`.
+/// the result are positions in `bytes`. Only every `ALIGN`th position is tried, so `from` must be
+/// aligned like a frame.
 pub(super) fn find_next_frame(
     bytes: &[u8],
     salt: Salt,

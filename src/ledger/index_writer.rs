@@ -1,12 +1,13 @@
 //! Writes the index file of a segment, one of the files of the ledger (a node's log on disk).
 //!
-//! The index says where each entry's frame is in the segment. The file is a series of *blocks*,
-//! each for a *run* of consecutive entries. The writer and recovery collect index rows in memory
-//! ([`Unindexed`]) and call [`IndexWriter::write`] to turn them into runs.
+//! The index says where each entry's frame (its encoded bytes) is in the segment. The file is a
+//! series of *blocks*, each for a *run* of consecutive entries. The ledger's writer, and recovery
+//! (the scan when a ledger is opened), collect one index *row* per entry in memory ([`Unindexed`])
+//! and call [`IndexWriter::write`] to turn them into runs.
 //!
-//! Only durable entries are indexed, so after a crash the index never describes more than the
-//! segment has. The file is only a cache and is never synced. Failing to write a block is not an
-//! error either: the run keeps its index in memory, and the next recovery rebuilds the file from
+//! Only durable (synced) entries are indexed, so after a crash the index never describes more than
+//! the segment has. The file is only a cache and is never synced. Failing to write a block is not
+//! an error either: the run keeps its index in memory, and the next recovery rebuilds the file from
 //! that block on.
 
 use std::io;
@@ -30,12 +31,13 @@ use super::storage::{Storage, StorageFile};
 pub(super) struct IndexWriter {
     /// `None` before the first block.
     file: Option<Arc<dyn StorageFile>>,
-    /// Where the next block goes.
+    /// The byte offset of the next block.
     end: u64,
 }
 
 impl IndexWriter {
-    /// Continues an index file after its last valid block. Everything after that is cut off.
+    /// Continues an index file after its last valid block, which ends at byte `end`. Everything
+    /// after that is cut off.
     pub(super) fn resume(file: Arc<dyn StorageFile>, end: u64) -> io::Result<Self> {
         if file.len()? > end {
             file.set_len(end)?;
@@ -71,8 +73,8 @@ impl IndexWriter {
                     }
                 }
             }
-            // The write failed, or there is damage. Damage gets no block on purpose, so that every
-            // recovery scans these entries and reports it again.
+            // The write failed, or some of the entries are damaged. Damage gets no block on
+            // purpose, so that every recovery scans these entries and reports it again.
             new.runs.push(run_in_memory(segment, std::mem::take(&mut pending)));
         }
         new
@@ -123,14 +125,15 @@ impl IndexWriter {
         let count = entries.rows.len().min(MAX_BLOCK_ENTRIES);
         let file = self.file(storage, segment.first)?;
         let rows = &entries.rows[..count];
+        // The byte offset in the segment at which the frames of this run end.
         let end = entries.rows.get(count).map_or(entries.end, |next| next.offset);
         let last_offset = rows[count - 1].offset;
         // By the checksum of the last frame, recovery checks that the block matches the segment.
         let frame_header = segment.file()?.read_exact(u64::from(last_offset), FRAME_HEADER_LEN)?;
         let checksum = entry_checksum(&frame_header);
         let end_seq = entries.first + count as u64;
-        // The block also maps the short outputs stored in the frames (inline payloads) to entries,
-        // which it numbers from the start of the run.
+        // The block also maps the fingerprint (hash prefix) of each inline payload (a short program
+        // output stored in a frame) to its entry's position in the run.
         let with_position = |(fingerprint, seq): &(u64, u64)| {
             Some((*fingerprint, u16::try_from(seq.checked_sub(entries.first)?).ok()?))
         };
@@ -151,13 +154,13 @@ impl IndexWriter {
         Ok(run)
     }
 
-    /// The index file. Creates it before the first block, or empties an old one. `first` is the
-    /// segment's first entry.
-    fn file(&mut self, storage: &dyn Storage, first: u64) -> io::Result<Arc<dyn StorageFile>> {
+    /// The index file. Creates it before the first block, or empties an old one. `first_seq`, the
+    /// sequence number of the segment's first entry, names the file.
+    fn file(&mut self, storage: &dyn Storage, first_seq: u64) -> io::Result<Arc<dyn StorageFile>> {
         if let Some(file) = &self.file {
             return Ok(file.clone());
         }
-        let path = index_path(first);
+        let path = index_path(first_seq);
         match storage.create_new(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 storage.open(&path)?.set_len(0)?;

@@ -3,8 +3,8 @@
 //!
 //! A ledger is a series of *segment* files, each named after the sequence number of its first
 //! entry, with one checksummed *frame* per entry. Unlike a normal reader, an [`Inspector`] ignores
-//! the index and scans all frames. It changes nothing and takes no lock, so it may run while a node
-//! is writing; the newest entry may then look incomplete.
+//! the index files and scans all frames. It changes nothing and takes no lock, so it may run while
+//! a node is writing; the newest entry may then look incomplete.
 
 use std::io;
 use std::ops::Range;
@@ -57,13 +57,13 @@ pub struct Inspector<'a> {
     segments: Vec<SegmentFile>,
     /// Files that are not segments of this ledger.
     misplaced: Vec<Damage>,
-    /// Where the ledger begins if old segments were deleted to free space. Otherwise it begins at
-    /// 0.
+    /// Where the ledger begins if old segments were deleted to free space. `None` if it begins at
+    /// entry 0.
     pub(super) start: Option<LogStart>,
 }
 
 impl<'a> Inspector<'a> {
-    /// Lists the segments. `None` if there is no ledger.
+    /// Lists the segments. `None` if there is no ledger, or no segment has a valid header.
     pub fn open(storage: &'a dyn Storage) -> Result<Option<Self>, OpenError> {
         let error_at = |path: &str| {
             let path = storage.locate(path);
@@ -77,6 +77,7 @@ impl<'a> Inspector<'a> {
         for name in names {
             let path = format!("{SEGMENTS_DIR}/{name}");
             let Some(first) = parse_segment_name(&name) else {
+                // The file is not opened, so its length is reported as 0.
                 misplaced.push(Damage::outside_segments(0, Cause::Misplaced));
                 continue;
             };
@@ -126,7 +127,7 @@ impl<'a> Inspector<'a> {
         self.node
     }
 
-    /// The first entry that was not deleted with its segment.
+    /// The sequence number of the first entry that was not deleted with its segment.
     #[must_use]
     pub fn log_start(&self) -> u64 {
         self.start.as_ref().map_or(0, |start| start.first)
@@ -138,24 +139,24 @@ impl<'a> Inspector<'a> {
         self.segments.iter().map(|segment| segment.first)
     }
 
-    /// The total length of the segments, beginning with the one that contains the entry `from`.
+    /// The total length of the segments, beginning with the one that has the entry `from_seq`.
     #[must_use]
-    pub fn bytes(&self, from: u64) -> u64 {
-        self.segments[self.segment_index(from)..].iter().map(|segment| segment.len).sum()
+    pub fn bytes(&self, from_seq: u64) -> u64 {
+        self.segments[self.segment_index(from_seq)..].iter().map(|segment| segment.len).sum()
     }
 
-    /// The position of the segment that contains the entry `from`.
-    fn segment_index(&self, from: u64) -> usize {
-        self.segments.partition_point(|segment| segment.first <= from).saturating_sub(1)
+    /// The position of the segment that contains the entry `from_seq`.
+    fn segment_index(&self, from_seq: u64) -> usize {
+        self.segments.partition_point(|segment| segment.first <= from_seq).saturating_sub(1)
     }
 
     /// Reads the entries of all segments, beginning with the segment that contains the entry
-    /// `from`. Checks only checksums; [`Inspector::verify`] checks more.
-    pub fn walk(&self, from: u64, visit: &mut dyn FnMut(Visit<'_>)) -> Result<(), OpenError> {
+    /// `from_seq`. Checks only checksums; [`Inspector::verify`] checks more.
+    pub fn walk(&self, from_seq: u64, visit: &mut dyn FnMut(Visit<'_>)) -> Result<(), OpenError> {
         for damage in &self.misplaced {
             visit(Visit::Finding(Finding::Damage(damage.clone())));
         }
-        let start = self.segment_index(from);
+        let start = self.segment_index(from_seq);
         let mut next_seq = if start == 0 { self.log_start() } else { self.segments[start].first };
         let mut buffer = Bytes::new();
         for (index, segment) in self.segments.iter().enumerate().skip(start) {
@@ -195,6 +196,8 @@ impl<'a> Inspector<'a> {
         visit: &mut dyn FnMut(Visit<'_>),
     ) -> u64 {
         let (first, is_newest) = (segment.first, following.is_none());
+        // `range` is the damaged bytes, and `lost` the sequence numbers of the entries that are
+        // lost with them, which may be none.
         let damage = |range, lost, cause| {
             Visit::Finding(Finding::Damage(Damage::in_range(first, range, lost, cause)))
         };
@@ -204,16 +207,17 @@ impl<'a> Inspector<'a> {
         {
             visit(damage(0..SEGMENT_HEADER_LEN as u64, 0..0, Cause::Header));
         }
-        let base = bytes.len().min(SEGMENT_HEADER_LEN);
+        let header_len = bytes.len().min(SEGMENT_HEADER_LEN);
         let context = ScanContext {
+            // The initial value of this segment's checksums.
             salt: Salt::new(self.node, first),
-            base_offset: base as u64,
+            base_offset: header_len as u64,
             next_seq: first,
             owner: self.node,
             may_be_torn: is_newest,
         };
-        let (mut next_seq, mut frame_start) = (first, base as u64);
-        let end = scan(&bytes.slice(base..), context, &mut |event| match event {
+        let (mut next_seq, mut frame_start) = (first, header_len as u64);
+        let scanned_len = scan(&bytes.slice(header_len..), context, &mut |event| match event {
             ScanEvent::Entry(ScannedEntry { stored, end, .. }) => {
                 visit(Visit::Entry { stored, segment: first, place: frame_start..end });
                 (next_seq, frame_start) = (stored.seq + 1, end);
@@ -222,15 +226,16 @@ impl<'a> Inspector<'a> {
                 (next_seq, frame_start) = (seqs.end, range.end);
                 visit(damage(range, seqs, cause));
             }
+            // Only program output stored in the frame is damaged; the entry is still readable.
             ScanEvent::DamagedPayloads { range } => {
                 visit(damage(range, next_seq..next_seq, Cause::Payload))
             }
         });
-        let end = base + end;
+        let frames_end = header_len + scanned_len;
         // Zeros after the last frame are preallocated space. Anything else is an unfinished write
         // in the newest segment, and damage in any other.
-        if bytes[end..].iter().any(|byte| *byte != 0) {
-            let (offset, len) = (end as u64, (bytes.len() - end) as u64);
+        if bytes[frames_end..].iter().any(|byte| *byte != 0) {
+            let (offset, len) = (frames_end as u64, (bytes.len() - frames_end) as u64);
             match following {
                 None => visit(Visit::Finding(Finding::Tail { segment: first, offset, bytes: len })),
                 Some(following) => {

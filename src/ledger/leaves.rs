@@ -1,10 +1,14 @@
 //! Computes Merkle roots and audit paths for the ledger (a node's log on disk), loading leaves from
-//! disk as needed.
+//! disk as needed. An *audit path* is the list of hashes that proves a leaf to be under a root.
 //!
 //! Each *epoch* (the entries between two openings of the ledger) has a tree with one leaf per
 //! entry. Of a full *page* of 256 leaves only the hash is in memory; see
 //! [`PagedTree`](super::tree::PagedTree). The leaves are in the index files, grouped by *runs* of
 //! consecutive entries. The leaf of a *lost* (damaged or missing) entry may be unknown.
+//!
+//! Sequence numbers (`seq`) count the entries of the whole ledger, while leaves and pages are
+//! counted within their epoch. `Shared` is what the ledger's writer and readers share, and `State`
+//! is the part of it behind the read-write lock.
 //!
 //! Invariant: the ledger's state is not locked during disk reads, so that they never block the
 //! writer. A computation that needs a page therefore aborts, loads it without the lock, and
@@ -34,7 +38,7 @@ pub(super) enum LeafSource {
 
 /// An index file could not be read.
 pub(super) struct IndexReadError {
-    /// The sequence number after which the file is named.
+    /// The first sequence number of the indexed log file (segment). It names the index file.
     segment: u64,
     pub(super) source: io::Error,
 }
@@ -59,9 +63,9 @@ impl State {
             if seq < self.log_start {
                 // The entry was deleted to free space. Its leaf was retained if it shares a page
                 // with the first remaining entry.
-                let from = self.retained_leaves.len().checked_sub(to_usize(self.log_start - seq));
-                let Some(from) = from else { break };
-                let kept = self.retained_leaves[from..].iter().take(remaining);
+                let skip = self.retained_leaves.len().checked_sub(to_usize(self.log_start - seq));
+                let Some(skip) = skip else { break };
+                let kept = self.retained_leaves[skip..].iter().take(remaining);
                 let leaves: Vec<_> = kept.copied().collect();
                 seq += leaves.len() as u64;
                 sources.push(LeafSource::InMemory(leaves));
@@ -132,7 +136,7 @@ impl Shared {
         // The pages loaded for this query. The shared cache could drop them between two attempts.
         let mut pages: BTreeMap<u64, Arc<Tree>> = BTreeMap::new();
         loop {
-            let (page, first, sources, hash) = {
+            let (page, first_seq, sources, expected_hash) = {
                 let state = self.read();
                 let Some(epoch) = state.epochs.get(epoch_index) else { return Ok(None) };
                 let first_entry = |page| epoch.start + page * PAGE_LEAVES;
@@ -145,24 +149,24 @@ impl Shared {
                 match query(epoch, &mut fetch) {
                     Ok(result) => return Ok(result),
                     Err(PageNotLoaded(page)) => {
-                        let first = first_entry(page);
-                        let sources = state.leaf_sources(first..first + PAGE_LEAVES);
-                        (page, first, sources, epoch.tree.page_hash(page))
+                        let first_seq = first_entry(page);
+                        let sources = state.leaf_sources(first_seq..first_seq + PAGE_LEAVES);
+                        (page, first_seq, sources, epoch.tree.page_hash(page))
                     }
                 }
             };
-            pages.insert(page, self.load_page(first, &sources, hash)?);
+            pages.insert(page, self.load_page(first_seq, &sources, expected_hash)?);
         }
     }
 
-    /// Reads a full page, whose first leaf is that of the entry `first`. `hash` is the page's hash
-    /// in the epoch's tree. Recently used pages are cached, because reading and hashing one is most
-    /// of the cost of a proof.
+    /// Reads a full page, which begins at the entry `first_seq`. `expected_hash` is the page's hash
+    /// in the epoch's tree. An intact page is cached, because reading and hashing it is most of the
+    /// cost of a proof.
     fn load_page(
         &self,
-        first: u64,
+        first_seq: u64,
         sources: &[LeafSource],
-        hash: Option<Hash>,
+        expected_hash: Option<Hash>,
     ) -> Result<Arc<Tree>, ReadError> {
         let read = |check| {
             let leaves = read_leaves(sources, check)
@@ -170,10 +174,10 @@ impl Shared {
             Ok::<Tree, ReadError>(leaves.into_iter().collect())
         };
         let mut leaves = read(LeafCheck::Unverified)?;
-        if leaves.subtree(0, PAGE_LEAVES) != hash {
+        if leaves.subtree(0, PAGE_LEAVES) != expected_hash {
             // The index file is damaged. A checked read notices that and rehashes the entries.
             leaves = read(LeafCheck::Checksum)?;
-            if leaves.subtree(0, PAGE_LEAVES) != hash {
+            if leaves.subtree(0, PAGE_LEAVES) != expected_hash {
                 // The entries are damaged too. `PagedTree` will reject this page, and the query
                 // returns `None`.
                 return Ok(Arc::new(leaves));
@@ -184,10 +188,11 @@ impl Shared {
         if pages.len() >= MAX_CACHED_PAGES {
             pages.clear();
         }
-        pages.insert(first, Arc::clone(&leaves));
+        pages.insert(first_seq, Arc::clone(&leaves));
         Ok(leaves)
     }
 
+    /// Recently loaded pages, by the sequence number of their first entry.
     fn page_cache(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Tree>>> {
         self.pages.lock().expect("no code panics while it holds the pages")
     }

@@ -1,10 +1,12 @@
 //! Reads payloads from the ledger, a node's log on disk.
 //!
-//! A *payload*, or blob, is one output of a recorded reply. The log entry with the number `seq`
-//! refers to it by a [`BlobRef`]: its BLAKE3 digest and length. A short payload is *inline* in the
-//! entry, and a longer one has its own file. From [`MIN_OUTBOARD_PAYLOAD`] bytes on, a payload is
-//! *large*: its BLAKE3 tree is stored too (the outboard), so that each 16 KiB *leaf* can be
-//! verified without reading the rest.
+//! A *payload*, or blob, is one output of a recorded program run, such as its standard output or a
+//! file. `seq` is the number of an entry in the ledger.
+//!
+//! An entry refers to a payload by a [`BlobRef`]: its BLAKE3 digest and length. A short payload is
+//! *inline* in the entry, and a longer one has its own file. From [`MIN_OUTBOARD_PAYLOAD`] bytes
+//! on, a payload is *large*: its BLAKE3 tree is stored too (the *outboard*), so that each 16 KiB
+//! *leaf* can be verified without reading the rest.
 //!
 //! Invariant: all returned bytes were verified by a checksum or against the digest.
 
@@ -25,7 +27,7 @@ use super::storage::open_if_exists;
 use super::stored::StoredEntry;
 
 impl LedgerReader {
-    /// A payload that this entry refers to.
+    /// Like `payload`, for an entry that was already read.
     pub fn payload_of(&self, stored: &StoredEntry, blob: BlobRef) -> Result<Bytes, ReadError> {
         let seq = stored.seq;
         if let Some(payload) = stored.inline_payload(blob) {
@@ -76,6 +78,7 @@ impl LedgerReader {
         range: &Range<u64>,
     ) -> Result<(Bytes, ChunkProof), ReadError> {
         if blob.len < MIN_OUTBOARD_PAYLOAD {
+            // No tree is stored, so the proof is computed from the whole payload.
             let payload = self.payload(seq, blob)?;
             let clamp = |offset: u64| {
                 usize::try_from(offset).map_or(payload.len(), |offset| offset.min(payload.len()))
@@ -103,7 +106,7 @@ impl LedgerReader {
         proof.map_err(|error| self.shared.read_error(&blobs::path(&blob.digest), error))
     }
 
-    /// The bytes of a payload that was looked up, or the error if they are missing or damaged.
+    /// Converts the result of reading a payload's file. `seq` and `blob` are only for the error.
     fn bytes_or_error(
         &self,
         seq: u64,
@@ -143,11 +146,11 @@ impl LedgerReader {
         }
     }
 
-    /// A payload that already has a file, to be appended with another entry that refers to it. Its
-    /// bytes are not read. `None` if there is no such file.
+    /// A handle to a payload's existing file, so that a new entry can refer to it without storing
+    /// it again. Its bytes are not read. `None` if the file is missing or has another length.
     pub fn stored_blob(&self, blob: BlobRef) -> Result<Option<Blob>, ReadError> {
-        // The guard prevents eviction. It is taken first, so that the file cannot vanish after the
-        // check.
+        // The guard keeps the file from being deleted to free space. It is taken first, so that the
+        // file cannot vanish after the check.
         let guard = self.shared.guards.guard(blob.digest);
         let path = blobs::path(&blob.digest);
         match open_if_exists(&*self.shared.storage, &path)

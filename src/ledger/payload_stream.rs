@@ -1,5 +1,5 @@
-//! Streams payloads (the outputs of replies) into and out of the ledger, a node's log on disk, so
-//! that they never have to fit in memory.
+//! Streams payloads (a program's stdout, stderr and output files) into and out of the ledger, a
+//! node's log on disk, so that they never have to fit in memory.
 //!
 //! A short payload ends up inline in the log entry that refers to it. A longer one is written to a
 //! temporary file, synced, and renamed to its digest. The parent nodes of its BLAKE3 tree go to a
@@ -25,17 +25,20 @@ use super::shared::Shared;
 ///
 /// A failed write does not affect the ledger, because no entry refers to the payload yet.
 pub struct PayloadWriter {
+    /// The ledger's state, including its file system.
     shared: Arc<Shared>,
     hasher: TreeHasher,
+    /// Bytes accepted so far, including those in `buffer`.
     len: u64,
-    /// Bytes that are not written yet.
+    /// Bytes that are not in the file yet. Written when there are `STREAM_PIECE` of them.
     buffer: Vec<u8>,
     /// Created when the buffer is first written.
     files: Option<TempPayloadFiles>,
 }
 
 impl LedgerReader {
-    /// Writes a payload piece by piece, for an entry that is appended later.
+    /// Writes a payload piece by piece, for an entry that is appended later. A reader can do this
+    /// because the log itself is not changed.
     #[must_use]
     pub fn payload_writer(&self) -> PayloadWriter {
         PayloadWriter {
@@ -47,7 +50,8 @@ impl LedgerReader {
         }
     }
 
-    /// Reads a payload of any length piece by piece. The entry `seq` must refer to it.
+    /// Reads a payload of any length piece by piece. `blob` is its digest and length, and `seq` the
+    /// sequence number of a log entry that refers to it.
     #[must_use]
     pub fn payload_reader(&self, seq: u64, blob: BlobRef) -> PayloadReader {
         PayloadReader { ledger: self.clone(), seq, blob, offset: 0, unread: Bytes::new() }
@@ -73,7 +77,7 @@ impl PayloadWriter {
         self.len == 0
     }
 
-    /// Completes the payload. The result must be appended with an entry that refers to the payload.
+    /// Completes the payload. Pass the result to the ledger with the entry that refers to it.
     /// If the payload is too long to be inline, it is durable when this returns.
     pub fn finish(mut self) -> Result<Blob, LedgerError> {
         if self.files.is_none() && self.buffer.len() <= MAX_INLINE_PAYLOAD {
@@ -83,6 +87,7 @@ impl PayloadWriter {
         self.install_files().map_err(|source| shared.write_error(DIR, source))
     }
 
+    /// Writes what is left, and durably renames the temporary files to their final paths.
     fn install_files(mut self) -> io::Result<Blob> {
         self.write_buffer()?;
         let (digest, last_parents) = std::mem::take(&mut self.hasher).finish();
@@ -132,7 +137,7 @@ impl Write for PayloadWriter {
 #[derive(Debug)]
 pub struct PayloadReader {
     ledger: LedgerReader,
-    /// The entry that refers to the payload.
+    /// The sequence number of the log entry that refers to the payload.
     seq: u64,
     blob: BlobRef,
     /// Where the next piece begins.

@@ -5,6 +5,9 @@
 //! the answer to a *question* (a request), whose outputs are called *payloads*. Every opening of
 //! the ledger starts an *epoch* with a random id, by which peers notice if the log was rolled back.
 //!
+//! The *index* locates entries, and finds them by *fingerprint*: the first eight bytes of a
+//! question's id or a payload's digest.
+//!
 //! Invariant: every entry that is returned has passed its checksum.
 
 use std::fmt;
@@ -70,7 +73,7 @@ impl LedgerReader {
         self.shared.read().segments.len() as u64
     }
 
-    /// The first entry that was not deleted; see [`super::Compactor::delete_before`].
+    /// The `seq` of the first entry that was not deleted; see [`super::Compactor::delete_before`].
     #[must_use]
     pub fn log_start(&self) -> u64 {
         self.shared.read().log_start
@@ -82,7 +85,7 @@ impl LedgerReader {
         self.log_start()..self.durable()
     }
 
-    /// The durable epochs, oldest first.
+    /// The epochs whose first entry is durable, oldest first.
     #[must_use]
     pub fn lineage(&self) -> Vec<EpochStart> {
         let durable = self.durable();
@@ -133,9 +136,9 @@ impl LedgerReader {
         }
     }
 
-    /// Whether an entry records or retracts (invalidates) an answer, and which one. Comes from the
-    /// index, so it works even if the entry is damaged. `None` for other entries, and for those
-    /// that the index does not know.
+    /// Whether an entry records or retracts (invalidates) an answer, and its `Fact`: the
+    /// fingerprints of the question and of that answer. Comes from the index, so it works even if
+    /// the entry is damaged. `None` for other entries, and for those that the index does not know.
     pub fn fact(&self, seq: u64) -> Result<Option<(EntryEffect, Fact)>, ReadError> {
         self.shared.fact(seq)
     }
@@ -149,8 +152,8 @@ impl LedgerReader {
     /// Calls `visit` with the upper 48 bits of every fingerprint in a shard of a table, and the
     /// sequence number of its entry, for all entries that existed when the ledger was opened.
     ///
-    /// A fingerprint is the first eight bytes of a question's id or a payload's digest. The layer
-    /// above, the cassette, loads its lookup tables with this method, one shard at a time.
+    /// A *shard* is the fingerprints with the same upper 8 bits. The store of answers on top of the
+    /// ledger (`Cassette`) loads its lookup tables with this method, one shard at a time.
     pub fn visit_shard(
         &self,
         table: Table,
@@ -166,7 +169,7 @@ impl LedgerReader {
         block::shard_of(fingerprint)
     }
 
-    /// Bytes of the index and the Merkle trees in memory.
+    /// The bytes of memory used by the index and by the Merkle trees over each epoch's entries.
     #[must_use]
     pub fn index_bytes(&self) -> usize {
         self.shared.read().bytes()
@@ -179,7 +182,8 @@ impl LedgerReader {
     }
 
     /// Writes files for those payloads of a new entry that are too long for its frame, so that the
-    /// writer does not have to. They are durable when this returns.
+    /// writer does not have to. They are durable when this returns. Pass the result to the writer:
+    /// it has the same payloads, and protects their files from eviction in the meantime.
     pub fn store_payloads(&self, payloads: &[Blob]) -> Result<Vec<Blob>, LedgerError> {
         Ok(blobs::spill_to_files(&self.shared, payloads)?.into_owned())
     }

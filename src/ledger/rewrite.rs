@@ -1,10 +1,11 @@
 //! Compacts a segment, one file of the ledger (a node's log on disk), by rewriting it without some
-//! of its inline payloads.
+//! of its inline payloads. The node's store (`cassette`) does this to free disk space.
 //!
-//! A segment has one *frame* per entry. *Inline payloads* are the short outputs of the recorded
-//! reply, stored in the frame. The entries themselves do not change, so their Merkle proofs stay
-//! valid. But the frames move, so the segment's index file is rewritten too. It has one block for
-//! each *run* of consecutive entries.
+//! A segment has one *frame* per entry: the entry's bytes with a header and checksums. If the entry
+//! records the result of a program, short outputs such as stdout are stored in the frame too. These
+//! are the *inline payloads*, each named by a `BlobRef` (digest and length). The entries themselves
+//! do not change, so their Merkle proofs stay valid. But the frames move, so the segment's index
+//! file is rewritten too. It has one block for each *run* of consecutive entries.
 //!
 //! The new segment replaces the old one by a rename, so a crash leaves one or the other. Reads in
 //! progress keep using the old files.
@@ -29,31 +30,35 @@ use super::storage::{self, remove_if_exists};
 
 /// What the index needs to know of an entry in a rewritten segment.
 struct RewrittenEntry {
+    /// The entry's summary in the index, which includes the offset of its frame.
     row: IndexRow,
-    /// Where its frame ends.
-    end: u32,
+    /// The offset in the new segment at which its frame ends.
+    frame_end: u32,
     /// The first 8 bytes of the digest of each remaining inline payload.
     fingerprints: Vec<u64>,
 }
 
 impl Compactor {
-    /// Rewrites the segment with this range of entries, which must not be the newest one. `keep` is
-    /// called with each inline payload and its entry's sequence number. A damaged segment is left
-    /// as it is, because it may still be repaired by hand.
+    /// Rewrites the segment whose entries have the sequence numbers `seqs`. It must not be the
+    /// newest segment. `keep` is called with each inline payload and its entry's sequence number,
+    /// and returns whether the payload stays. A damaged segment is left as it is, because it may
+    /// still be repaired by hand.
     pub fn rewrite(
         &self,
-        segment: &Range<u64>,
+        seqs: &Range<u64>,
         keep: &mut dyn FnMut(u64, BlobRef) -> bool,
     ) -> Result<Freed, LedgerError> {
         let mut freed = Freed::default();
         let node = self.shared().node;
-        let header = SegmentHeader { format: FORMAT_VERSION, node, first: segment.start };
+        let header = SegmentHeader { format: FORMAT_VERSION, node, first: seqs.start };
         let (mut bytes, mut rewritten) = (header.encode().to_vec(), Vec::new());
-        let salt = Salt::new(node, segment.start);
+        // The initial value of the frames' checksums.
+        let salt = Salt::new(node, seqs.start);
         let reader = &self.reader;
-        for seq in segment.clone() {
+        for seq in seqs.clone() {
             let stored = match reader.read(seq) {
                 Ok(Some(stored)) => stored,
+                // For example an I/O error: a later read may succeed.
                 Err(error) if !error.is_loss() => return Err(error.into()),
                 // The entry is lost or damaged.
                 _ => return Ok(Freed::default()),
@@ -80,19 +85,19 @@ impl Compactor {
             let to_u32 = |n: usize| u32::try_from(n).expect("shorter than the old segment");
             let row = stored.row(to_u32(offset), node);
             let fingerprints = kept.iter().map(|(blob, _)| blob.digest.fingerprint()).collect();
-            rewritten.push(RewrittenEntry { row, end: to_u32(bytes.len()), fingerprints });
+            rewritten.push(RewrittenEntry { row, frame_end: to_u32(bytes.len()), fingerprints });
         }
         if freed.payloads == 0 {
             return Ok(freed);
         }
-        let path = segment_path(segment.start);
-        let old_len = self.replace_file(segment, &path, &bytes).map_err(|error| {
+        let path = segment_path(seqs.start);
+        let old_len = self.replace_file(seqs, &path, &bytes).map_err(|error| {
             // The disk may be full, so the unfinished file must not stay.
             let _ = self.shared().storage.remove(REWRITE_TEMP);
             self.io_error(&path)(error)
         })?;
-        self.replace_index(segment, &bytes, &rewritten)
-            .map_err(self.io_error(&index_path(segment.start)))?;
+        self.replace_index(seqs, &bytes, &rewritten)
+            .map_err(self.io_error(&index_path(seqs.start)))?;
         freed.bytes = old_len.saturating_sub(bytes.len() as u64);
         freed.rewritten_segments = 1;
         Ok(freed)
@@ -100,15 +105,16 @@ impl Compactor {
 
     /// Replaces the file of a segment and returns its old length. The old index does not match the
     /// new frames, so it is deleted first.
-    fn replace_file(&self, segment: &Range<u64>, path: &str, bytes: &[u8]) -> io::Result<u64> {
+    fn replace_file(&self, seqs: &Range<u64>, path: &str, bytes: &[u8]) -> io::Result<u64> {
         let storage = &self.shared().storage;
         let old_len = storage.open(path)?.len()?;
         let file = storage::create(&**storage, REWRITE_TEMP)?;
         file.write_at(bytes, 0)?;
         file.sync()?;
-        // Readers reopen files by name on demand, which would give them the new content.
-        self.runs(segment).iter().try_for_each(|run| run.keep_open())?;
-        remove_if_exists(&**storage, &index_path(segment.start))?;
+        // Readers reopen files by name on demand, which would give them the new content at the old
+        // offsets. So the old files are held open.
+        self.runs(seqs).iter().try_for_each(|run| run.keep_open())?;
+        remove_if_exists(&**storage, &index_path(seqs.start))?;
         storage.sync_dir(INDEX_DIR)?;
         storage.rename(REWRITE_TEMP, path)?;
         storage.sync_dir(SEGMENTS_DIR)?;
@@ -139,7 +145,7 @@ impl Compactor {
                 first,
                 rows: &rows,
                 inline_payloads: &payload_positions(in_run),
-                end: last.end,
+                end: last.frame_end,
                 checksum: entry_checksum(&bytes[last.row.offset as usize..]),
                 pages: &pages,
             };
@@ -151,7 +157,7 @@ impl Compactor {
                 run
             } else {
                 let index = MemoryIndex { rows, inline_payloads: payload_positions(in_run) };
-                Run::in_memory(segment.clone(), first, last.end, index)
+                Run::in_memory(segment.clone(), first, last.frame_end, index)
             };
             runs.push(Arc::new(run));
             (entries, first) = (rest, end_seq);
@@ -178,7 +184,7 @@ impl Compactor {
 /// How many of the first `entries` fit into one run. At least one.
 fn next_run_len(entries: &[RewrittenEntry]) -> usize {
     let start = entries[0].row.offset;
-    let fits = |entry: &&RewrittenEntry| u64::from(entry.end - start) <= RUN_BYTES;
+    let fits = |entry: &&RewrittenEntry| u64::from(entry.frame_end - start) <= RUN_BYTES;
     entries.iter().take(RUN_ENTRIES).take_while(fits).count().max(1)
 }
 

@@ -5,11 +5,13 @@
 //! - the offset of each frame;
 //! - two tables that map *fingerprints* (the first 8 bytes of a hash) of questions (requests) and
 //!   of inline payloads (short outputs) to entries;
-//! - each entry's *fact*: the fingerprints of its question and answer;
+//! - each entry's *fact*: the fingerprints of its question and answer (the result's digest);
 //! - each entry's leaf in the Merkle tree that proves it to peers.
 //!
 //! If a part fails its checksum, it is rebuilt from the frames. An entry is *lost* if its frame is
-//! damaged or missing.
+//! damaged or missing. Checksums are seeded with the segment's `salt`.
+//!
+//! A `position` is an entry's number within the run, from 0.
 
 use std::io;
 use std::ops::Range;
@@ -34,7 +36,7 @@ pub(super) struct Run {
     /// The sequence number of the first entry.
     pub(super) first: u64,
     pub(super) count: u64,
-    /// Where the frames end in the segment.
+    /// The byte offset in the segment at which the run's last frame ends.
     pub(super) end: u32,
     index: RunIndex,
 }
@@ -54,14 +56,15 @@ struct DiskBlock {
     /// Where the block begins in the file.
     block_offset: u64,
     header: BlockHeader,
-    /// The result of [`block::pack_offset`] for each entry. Loaded at the first use.
+    /// Each entry's frame offset and flags, packed by [`block::pack_offset`]. Loaded at first use.
     offsets: OnceLock<Box<[u8]>>,
 }
 
 /// An index in memory.
 pub(super) struct MemoryIndex {
+    /// One row for each entry, including lost ones: its offset, flags, fact and leaf.
     pub(super) rows: Vec<IndexRow>,
-    /// The fingerprints of inline payloads, each with the number of its entry in the run.
+    /// The fingerprints of inline payloads, each with the position of its entry.
     pub(super) inline_payloads: Vec<(u64, u32)>,
 }
 
@@ -77,7 +80,7 @@ pub(super) struct FrameSpan {
 pub(super) struct EntryFact {
     /// Whether peers are told that this node has the answer.
     pub(super) announced: bool,
-    /// Whether the entry records or retracts the answer.
+    /// Whether the entry records the answer, retracts it (declares it invalid), or does neither.
     pub(super) effect: EntryEffect,
     pub(super) fact: Fact,
 }
@@ -158,6 +161,7 @@ impl Run {
         Ok((run, block_offset + bytes.len() as u64))
     }
 
+    /// The sequence numbers of the entries.
     pub(super) fn range(&self) -> Range<u64> {
         self.first..self.first + self.count
     }
@@ -171,7 +175,7 @@ impl Run {
         self.segment.file.as_ref().map_or(Ok(()), |file| file.keep_open())
     }
 
-    /// Bytes in memory.
+    /// The memory that this run uses, in bytes.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>()
             + match &self.index {
@@ -263,8 +267,8 @@ impl Run {
         Ok(rows.iter().flat_map(|row| block::pack_offset(row).to_le_bytes()).collect())
     }
 
-    /// Calls `visit` with the upper bits of every fingerprint in a shard of a table and the
-    /// sequence number of its entry. A shard has the fingerprints with the same upper 8 bits.
+    /// Calls `visit` with each fingerprint in `table` whose top byte is `shard`, and the sequence
+    /// number of its entry. The fingerprint's lowest bits are zero, as tables do not store them.
     pub(super) fn visit_shard(
         &self,
         table: Table,
@@ -277,8 +281,8 @@ impl Run {
             return Ok(());
         };
         // A table is divided into buckets. Its directory says where the shard's bucket is.
-        let entries = block.read(&block.header.directory_entries(table, shard))?;
-        if let Some((bucket, checksum)) = block.header.locate_bucket(table, &entries) {
+        let directory = block.read(&block.header.directory_entries(table, shard))?;
+        if let Some((bucket, checksum)) = block.header.locate_bucket(table, &directory) {
             let bytes = block.read(&bucket)?;
             if let Some(rows) = block.header.read_bucket(&bytes, checksum, shard, self.segment.salt)
             {
@@ -307,6 +311,7 @@ impl Run {
         let RunIndex::OnDisk(block) = &self.index else {
             return Ok(from_rows(self.rows().unwrap_or_default()));
         };
+        // `all_leaves` and `tail` are byte ranges in the block; `from` and `to` count leaves.
         let all_leaves = block.header.leaves();
         if check == LeafCheck::Unverified {
             let bytes = block
@@ -331,7 +336,8 @@ impl Run {
         }
     }
 
-    /// What recovery needs to rebuild the Merkle trees. `None` if it is damaged or not on disk.
+    /// What is needed to rebuild the Merkle trees at startup without reading all leaves. `None` if
+    /// it is damaged or not on disk.
     pub(super) fn merkle_summary(&self) -> io::Result<Option<MerkleSummary>> {
         let RunIndex::OnDisk(block) = &self.index else {
             return Ok(None);
@@ -374,7 +380,7 @@ impl Run {
 
     /// For merging a short run with the next one: the offset of its block, which will be
     /// overwritten, and its index rebuilt in memory. `None` if it has no block, has a lost entry,
-    /// or is longer than `limit` bytes.
+    /// or its frames take more than `limit` bytes.
     pub(super) fn index_for_merge(&self, limit: u32) -> io::Result<Option<(u64, MemoryIndex)>> {
         let RunIndex::OnDisk(DiskBlock { block_offset, header, .. }) = &self.index else {
             return Ok(None);
@@ -392,6 +398,7 @@ impl Run {
         self.scan_frames()
     }
 
+    /// Builds the index by reading the run's frames from the segment.
     fn scan_frames(&self) -> io::Result<MemoryIndex> {
         let start = self.header().map_or(0, |header| header.start);
         let bytes =
@@ -403,6 +410,7 @@ impl Run {
             base_offset: u64::from(start),
             next_seq: self.first,
             owner,
+            // These frames were indexed, so none was cut short by a crash.
             may_be_torn: false,
         };
         scan::scan(&bytes.into(), context, &mut |event| index.add(event));
@@ -431,6 +439,7 @@ impl MemoryIndex {
         }
     }
 
+    /// See `Run::visit_shard`. `first` is the sequence number of the first row.
     fn visit_shard(&self, first: u64, table: Table, shard: u8, visit: &mut dyn FnMut(u64, u64)) {
         match table {
             Table::Questions => {

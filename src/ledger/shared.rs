@@ -2,9 +2,11 @@
 //! locked [`State`] that says where entries are, and some caches. Also the index lookups that may
 //! have to read the disk.
 //!
-//! Entries are numbered by `seq` and stored in segment files. The index is split into *runs* of
-//! consecutive entries, which are read from index files on demand; the newest entries are still
-//! *unindexed* and described in memory. A *fingerprint* is the first 8 bytes of a hash.
+//! Entries are numbered by `seq` and stored as *frames* in segment files. An entry typically
+//! records an *answer*, the result of a request to run a program, or *retracts* one as invalid. The
+//! index is split into *runs* of consecutive entries, which are read from index files on demand;
+//! the newest entries are still *unindexed* and described in memory. A *fingerprint* is the first 8
+//! bytes of a hash.
 //!
 //! Invariant: readers release the lock on the state before they read the disk, so that a slow read
 //! never blocks the writer.
@@ -37,11 +39,12 @@ pub(super) struct RunAnnouncements {
 /// What the writer and the readers of a ledger share.
 pub(super) struct Shared {
     pub(super) storage: Arc<dyn Storage>,
+    /// The node that owns the ledger.
     pub(super) node: NodeId,
     /// The number of entries when the ledger was opened.
     pub(super) length_at_open: u64,
     state: RwLock<State>,
-    /// The number of durable entries. Invariant: it is at most `state.length()` and never
+    /// The number of durable (synced) entries. Invariant: it is at most `state.length()` and never
     /// decreases.
     durable: AtomicU64,
     /// The error of a failed sync. Nothing more is written after it.
@@ -53,7 +56,7 @@ pub(super) struct Shared {
     pub(super) pages: Mutex<BTreeMap<u64, Arc<Tree>>>,
     /// The run that a peer requested last. Peers read in order, so it is usually requested again.
     pub(super) announcement_cache: Mutex<Option<RunAnnouncements>>,
-    /// Protects the files of payloads (outputs of replies) from eviction until their entries are
+    /// Protects the files of payloads (outputs of programs) from eviction until their entries are
     /// written.
     pub(super) guards: PayloadGuards,
     /// The disk space of all payload files.

@@ -1,10 +1,11 @@
 //! The in-memory map of a ledger (a node's append-only log): where each written entry is, and the
-//! Merkle trees over the entries. Recovery builds it, the writer extends it, and readers share it
-//! behind a lock.
+//! Merkle trees over the entries. Recovery builds it when the ledger is opened, the writer extends
+//! it, and readers share it behind a lock.
 //!
 //! Entries are numbered by `seq` and stored as frames in *segment* files. They are indexed in
 //! batches of consecutive entries, called *runs*. The newest entries belong to no run yet; their
-//! index rows wait in [`Unindexed`]. An entry is *lost* if its frame is damaged or missing.
+//! index rows wait in [`Unindexed`]. An entry is *lost* if its frame is damaged or missing. A
+//! typical entry records a *reply*, the exit status and outputs of a program.
 //!
 //! Invariant: the runs cover the sequence numbers from 0 without gaps, and the unindexed entries
 //! follow the last run. Entries that are still in the writer's buffer are not included.
@@ -111,6 +112,7 @@ impl State {
         if row.is_lost() {
             return Some(EntryLocation::Lost);
         }
+        // Rows have no length: a frame extends at most to the next one that is not lost.
         let next = (seq + 1..self.length())
             .find_map(|seq| self.unindexed_row(seq).filter(|row| !row.is_lost()));
         let len = next.map_or(self.unindexed.end, |next| next.offset).saturating_sub(row.offset);
@@ -138,8 +140,8 @@ impl State {
         (epoch.start + epoch.tree.len()).min(durable).min(self.epoch_end(epoch_index))
     }
 
-    /// Adds an entry whose frame ends at `end`. If it is the first of an epoch, `starts_epoch` is
-    /// that epoch's id.
+    /// Adds an entry whose frame ends at byte `end` of the newest segment. If it is the first of an
+    /// epoch, `starts_epoch` is that epoch's id.
     pub(super) fn push(&mut self, row: IndexRow, end: u32, starts_epoch: Option<EpochId>) {
         let seq = self.length();
         if let Some(id) = starts_epoch {
@@ -156,7 +158,7 @@ impl State {
         self.unindexed.end = end;
     }
 
-    /// Adds entries that were just written.
+    /// Adds entries that were just written, which makes them visible to readers.
     pub(super) fn publish(&mut self, mut write: SegmentWrite) {
         self.unindexed.inline_payloads.append(&mut write.inline_payloads);
         for BufferedEntry { row, end, starts_epoch } in write.entries {
@@ -172,7 +174,7 @@ impl State {
         self.unindexed = Unindexed { first, end, ..Unindexed::default() };
     }
 
-    /// Bytes in memory.
+    /// The memory that the index and the Merkle trees use, in bytes.
     pub(super) fn bytes(&self) -> usize {
         let runs: usize = self.runs.iter().map(|run| run.bytes()).sum();
         let trees: usize = self.epochs.iter().map(|epoch| epoch.tree.bytes()).sum();
@@ -185,6 +187,7 @@ impl State {
     pub(super) fn totals(&self) -> LedgerTotals {
         let mut totals = LedgerTotals::default();
         for run in &self.runs {
+            // A run in an index file has its totals in a header. A run in memory has only rows.
             match (run.header(), run.rows()) {
                 (Some(header), _) => totals.add(&header.totals),
                 (None, rows) => totals.add(&RunTotals::of(rows.unwrap_or_default())),

@@ -1,9 +1,10 @@
 //! An append-only Merkle tree that keeps few of its leaves in memory. The ledger (a node's log on
-//! disk) has one for each epoch, the entries between two openings, to prove them to peers.
+//! disk) has one for each *epoch*: the entries appended from one opening of the ledger to the next.
+//! Each leaf is the hash of an entry, so the tree proves to peers that an entry is in the log.
 //!
 //! Memory holds the hash of every full page of 256 leaves, and the leaves after the last full page.
-//! The leaves of full pages are in the index files and are fetched when a proof needs them. The
-//! shape is that of [`crate::proof::Tree`] (RFC 6962).
+//! The leaves of full pages are in the ledger's index files and are fetched when a proof needs
+//! them. The shape is that of [`crate::proof::Tree`] (RFC 6962).
 
 use std::sync::Arc;
 
@@ -76,13 +77,15 @@ impl PagedTree {
         self.pages.leaf(page)
     }
 
-    /// The hashes of the pages that leaves `from..to` complete.
-    pub(super) fn pages_between(&self, from: u64, to: u64) -> impl Iterator<Item = Hash> + '_ {
-        (from / PAGE_LEAVES..to / PAGE_LEAVES).map_while(|page| self.pages.leaf(page))
+    /// The hashes of the pages whose last leaf is in `start..end`. For example, `300..900` gives
+    /// pages 1 and 2, which have the leaves `256..768`.
+    pub(super) fn pages_between(&self, start: u64, end: u64) -> impl Iterator<Item = Hash> + '_ {
+        (start / PAGE_LEAVES..end / PAGE_LEAVES).map_while(|page| self.pages.leaf(page))
     }
 
-    /// The root over the first `length` leaves. `fetch` returns the leaves of a full page. `None`
-    /// if there are fewer leaves, or if a fetched page does not match its hash.
+    /// The root over the first `length` leaves. `fetch` returns the leaves of the full page with
+    /// the given number. `None` if there are fewer leaves, or if a fetched page does not match its
+    /// hash.
     pub(super) fn root<E>(
         &self,
         length: u64,
@@ -95,8 +98,8 @@ impl PagedTree {
         }
     }
 
-    /// The audit path of leaf `index` in the tree of the first `length` leaves; see
-    /// [`Tree::path`] and [`Self::root`].
+    /// The audit path of leaf `index` in the tree of the first `length` leaves: the sibling hashes
+    /// from the leaf up to the root, as in [`Tree::path`]. For `fetch` see [`Self::root`].
     pub(super) fn path<E>(
         &self,
         index: u64,
@@ -131,6 +134,7 @@ impl PagedTree {
         hi: u64,
         fetch: &mut dyn FnMut(u64) -> Result<Arc<Tree>, E>,
     ) -> Result<Option<Hash>, E> {
+        // Only complete subtrees have stored hashes. Others are computed from their halves.
         if hi - lo > PAGE_LEAVES && !(hi - lo).is_power_of_two() {
             let middle = lo + proof::split(hi - lo);
             let left = self.subtree(lo, middle, fetch)?;
@@ -163,8 +167,8 @@ mod tests {
             (0..1500u64).map(|n| leaf_hash(OBSERVED, &n.to_le_bytes())).collect();
         let (mut plain, mut paged) = (Tree::default(), PagedTree::default());
         let mut fetch = |page: u64| {
-            let at = usize::try_from(page * PAGE_LEAVES).expect("small");
-            Ok::<_, Infallible>(Arc::new(leaves[at..at + 256].iter().copied().collect()))
+            let start = usize::try_from(page * PAGE_LEAVES).expect("small");
+            Ok::<_, Infallible>(Arc::new(leaves[start..start + 256].iter().copied().collect()))
         };
         for leaf in &leaves {
             plain.push(*leaf);

@@ -1,7 +1,10 @@
 //! The full verification of a ledger (a node's log on disk), for `evalmesh ledger verify`.
 //!
+//! Entries are numbered by `seq` and stored in *segment* files. Most hold a *record*: the result of
+//! evaluating a program. Problems are reported as `Finding`s, and do not stop the verification.
+//!
 //! On top of the checksums, which [`Inspector::walk`] checks, it verifies:
-//! - The digest of every *payload* (an output of a recorded reply), whether it is inline in its
+//! - The digest of every *payload* or blob (an output of a record), whether it is inline in its
 //!   entry or has its own file, and the *outboard* (stored hash tree) of each large one.
 //! - The proof and signature of every record that was *adopted*, that is, fetched from a peer.
 //! - The Merkle root of every finished *epoch*, the entries between two openings of the ledger. The
@@ -30,7 +33,7 @@ use super::tree::PagedTree;
 
 impl Inspector<'_> {
     /// Verifies all entries, payloads, proofs and Merkle roots, and passes what it finds to
-    /// `visit`.
+    /// `visit`. `verifier` checks signatures.
     pub fn verify(
         &self,
         verifier: &dyn Verifier,
@@ -100,6 +103,7 @@ impl Inspector<'_> {
         let file = self.storage.open(&blobs::path(&blob.digest))?;
         let outboard = open_if_exists(self.storage, &blobs::outboard_path(&blob.digest))?;
         let mut outboard_matches = outboard.is_some();
+        // Hashing recomputes the outboard, which is compared piece by piece with the stored one.
         let digest = blobs::hash(&*file, &mut |expected, offset| {
             if let Some(outboard) = outboard.as_ref().filter(|_| outboard_matches) {
                 let mut found = vec![0; expected.len()];
@@ -129,8 +133,9 @@ impl Inspector<'_> {
 /// The epoch of the current entry: what was appended between two openings of the ledger.
 struct CurrentEpoch {
     id: EpochId,
+    /// The sequence number of its first entry.
     start: u64,
-    /// The leaves up to the first lost one.
+    /// The Merkle tree with one leaf per entry, up to the first entry that is lost (unreadable).
     tree: PagedTree,
 }
 
@@ -144,6 +149,7 @@ struct EntryChecker<'a> {
 }
 
 impl EntryChecker<'_> {
+    /// Checks the next entry of the log. `segment` identifies its file, for the findings.
     fn check_entry(&mut self, stored: &StoredEntry, segment: u64) -> Vec<Finding> {
         let mut findings = Vec::new();
         match &stored.entry {
@@ -163,6 +169,7 @@ impl EntryChecker<'_> {
         if let Some(epoch) = &mut self.epoch {
             epoch.tree.push(stored.leaf());
         }
+        // Inline payloads are checked now. The others are left to `verify_files`.
         for (blob, bytes) in stored.payloads() {
             if bytes.is_none_or(|bytes| Digest::of(&bytes) != blob.digest) {
                 findings.push(Finding::PayloadDamaged { seq: stored.seq, blob });
@@ -176,7 +183,7 @@ impl EntryChecker<'_> {
         findings
     }
 
-    /// Compares the current epoch with what the entry of the next one says about it.
+    /// Compares the current epoch with what the first entry of the next one says about it.
     fn check_parent(&self, parent: Option<&Parent>, segment: u64) -> Option<Finding> {
         let (epoch, parent) = (self.epoch.as_ref()?, parent?);
         let is_same_epoch = (epoch.id, epoch.start) == (parent.epoch, parent.start);

@@ -62,7 +62,7 @@ impl OpenParams {
 /// The writer of a ledger. There is only one for each ledger. It has no thread, clock or randomness
 /// of its own.
 pub struct Ledger {
-    /// What the readers use, too.
+    /// Shared with the readers. Its `read` and `write` lock the in-memory state; they do no I/O.
     pub(super) shared: Arc<Shared>,
     segment_bytes: u64,
     buffer: WriteBuffer,
@@ -103,7 +103,7 @@ impl IoFailure {
 
 impl Ledger {
     /// Opens a ledger for writing. Creates it if it does not exist, recovers it, and starts a new
-    /// epoch, which is durable when this returns.
+    /// epoch, which is durable when this returns. Also returns a report of what recovery found.
     pub fn open(
         storage: Arc<dyn Storage>,
         params: &OpenParams,
@@ -151,8 +151,8 @@ impl Ledger {
         let open_error =
             |IoFailure { path, source, .. }| OpenError::io(shared.storage.locate(&path), source);
         if !shared.read().unindexed.rows.is_empty() {
-            // Recovered entries are indexed before new ones are added. If some are damaged, the
-            // index of all stays in memory, so that the next opening finds the damage again.
+            // Recovered entries are indexed before new ones are added. If any is damaged, their
+            // index is kept in memory only, so that the next opening finds the damage again.
             self.sync().map_err(open_error)?;
             self.write_index();
         }
@@ -258,7 +258,7 @@ impl Ledger {
     }
 
     /// Makes everything durable and writes the index, so that the next opening does not have to
-    /// read any frames.
+    /// read any frames. Returns the number of entries in the ledger.
     pub fn close(mut self) -> Result<u64, LedgerError> {
         self.commit()?;
         self.write_index();
@@ -317,6 +317,7 @@ impl Ledger {
             active
                 .write(&write.bytes, write.offset, self.segment_bytes)
                 .map_err(IoFailure::of_write(path))?;
+            // From here on, readers see the entries.
             self.shared.write().publish(write);
         }
         if self.is_index_due() {
@@ -348,6 +349,7 @@ impl Ledger {
     fn is_index_due(&self) -> bool {
         let state = self.shared.read();
         let Unindexed { rows, end, .. } = &state.unindexed;
+        // There is a row for each entry, and `end` is the offset after the last frame.
         let bytes = rows.first().map_or(0, |row| u64::from(end.saturating_sub(row.offset)));
         bytes >= RUN_BYTES || rows.len() >= RUN_ENTRIES
     }
@@ -357,8 +359,8 @@ impl Ledger {
     fn write_index(&mut self) {
         let Some(active) = &mut self.active else { return };
         let Shared { storage, .. } = &*self.shared;
-        let new = active.index.write(&**storage, &self.shared.read(), &active.segment);
-        self.shared.write().install(new);
+        let new_runs = active.index.write(&**storage, &self.shared.read(), &active.segment);
+        self.shared.write().install(new_runs);
     }
 
     /// Removes the preallocated zeros after the last frame.
@@ -370,15 +372,17 @@ impl Ledger {
     }
 }
 
-/// Checks that callers may append this entry. A record must come with all of its payloads, because
-/// a node announces only what it can serve.
+/// Checks that callers may append this entry. A record (the description of a reply) must come with
+/// all of its payloads, because a node announces only what it can serve.
 fn check_appendable(entry: &EncodedEntry, payloads: &[Blob]) -> Result<(), LedgerError> {
     if payloads.len() > MAX_PAYLOADS {
         let (what, found) = ("an entry's number of payloads", payloads.len() as u64);
         return Err(LedgerError::TooLarge { what, found, bound: MAX_PAYLOADS as u64 });
     }
     match entry.entry() {
+        // Only `Ledger::open` starts epochs.
         Entry::Epoch { .. } => return Err(LedgerError::EpochEntry),
+        // `Observed` is the record of a reply that this node produced.
         Entry::Observed(record) if !record.has_ordered_files() => return Err(LedgerError::Files),
         _ => {}
     }

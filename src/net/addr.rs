@@ -18,7 +18,8 @@ use crate::id::NodeId;
 /// Multihash code of a `PeerId` that contains the key itself.
 const IDENTITY_HASH: u64 = 0;
 
-/// The `PeerId` of a node. `None` if the id is no valid Ed25519 key, so that no node can have it.
+/// The `PeerId` of a node. `None` if the id is not a valid Ed25519 key, so that no node can have
+/// it.
 pub(super) fn peer_id(node: NodeId) -> Option<PeerId> {
     let key = ed25519::PublicKey::try_from_bytes(node.as_bytes()).ok()?;
     Some(PublicKey::from(key).to_peer_id())
@@ -125,7 +126,8 @@ impl FromStr for HostAddr {
 pub struct PeerAddr {
     /// The address to dial.
     pub addr: HostAddr,
-    /// The expected node. If `None`, any node that knows the shared fleet secret is accepted.
+    /// The expected node. If `None`, any node that knows the fleet secret (the cluster's pre-shared
+    /// key) is accepted.
     pub node: Option<NodeId>,
 }
 
@@ -225,10 +227,10 @@ mod tests {
         for text in ["127.0.0.1:7117", "[::1]:7117", "[2001:db8::5]:1"] {
             let addr: SocketAddr = text.parse().unwrap();
             for transport in TRANSPORTS.iter().copied() {
-                let long = multiaddr(addr, transport);
-                assert_eq!(socket_addr(&long), Some((addr, transport)));
+                let multi = multiaddr(addr, transport);
+                assert_eq!(socket_addr(&multi), Some((addr, transport)));
                 assert_eq!(
-                    socket_addr(&long.with(Protocol::P2p(PeerId::random()))),
+                    socket_addr(&multi.with(Protocol::P2p(PeerId::random()))),
                     Some((addr, transport))
                 );
             }

@@ -5,6 +5,8 @@
 //! Each peer has one *main* connection, and optionally a *bulk* connection for large frames.
 //! [`Connections`] decides which connections to keep; this module feeds it swarm events and turns
 //! its decisions into swarm actions. Dialing is up to `driver`, which polls the swarm.
+//!
+//! A `NodeId` is a node's Ed25519 public key; libp2p's `PeerId` is another encoding of it.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -55,6 +57,7 @@ pub(super) struct Behaviour {
     connections: Connections,
     /// The channel into which handlers put received frames.
     events: Sender<NetEvent>,
+    /// Timeouts, passed on to each handler.
     timings: Timings,
 }
 
@@ -105,6 +108,7 @@ fn ip_of(addr: &Multiaddr) -> IpAddr {
 /// happen for a connected node.
 fn to_swarm(decision: Decision) -> Option<ToSwarm<ConnectionChange, Accept>> {
     match decision {
+        // Tells the handler to accept the stream that the dialing peer has offered.
         Decision::Accept(node, conn) => {
             let (peer_id, handler) = (peer_id(node)?, NotifyHandler::One(conn));
             Some(ToSwarm::NotifyHandler { peer_id, handler, event: Accept })
@@ -187,6 +191,7 @@ impl NetworkBehaviour for Behaviour {
                 ..
             }) => {
                 let Some(node) = node_id(peer_id) else { return };
+                // As in `ip_of`, the fallback is for transports that this crate never builds.
                 let unknown = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
                 let remote = socket_addr(endpoint.get_remote_address())
                     .unwrap_or((unknown, TransportKind::Tcp));

@@ -126,6 +126,7 @@ impl Peer {
 /// The connections with all peers, and the decisions that are yet to be executed.
 #[derive(Debug)]
 pub(super) struct Connections {
+    /// This node's id. In the methods, `node` is always the peer's.
     me: NodeId,
     peers: BTreeMap<NodeId, Peer>,
     /// Dials for bulk that are not connected yet.
@@ -162,6 +163,7 @@ impl Connections {
     /// Whether to admit a new connection with `node`. `dialed_for` is the kind of stream that this
     /// node dialed for, or `None` if the connection is inbound.
     pub(super) fn admits(&self, node: NodeId, dialed_for: Option<StreamKind>) -> bool {
+        // The first connection with a peer cannot be for bulk, which needs a main stream.
         let Some(peer) = self.peers.get(&node) else { return dialed_for != Some(StreamKind::Bulk) };
         match dialed_for {
             Some(StreamKind::Bulk) => {
@@ -177,7 +179,7 @@ impl Connections {
         }
     }
 
-    /// A connection was established.
+    /// A connection was established. `outbound` says whether this node dialed it.
     pub(super) fn on_established(
         &mut self,
         node: NodeId,
@@ -197,6 +199,7 @@ impl Connections {
                 self.close(node, id, DownReason::Closed);
             }
         } else if has_lower_id && outbound && peer.main_conn.is_none() {
+            // The tie-break: the lower node keeps its own dial, since no offer came first.
             peer.main_conn = Some(id);
         }
     }
@@ -261,6 +264,7 @@ impl Connections {
 
     /// The peer offers its main stream on this connection.
     fn on_main_offered(&mut self, node: NodeId, id: ConnectionId) {
+        // The tie-break: the lower node has kept its own dial.
         if self.me < node && self.peers[&node].main_is_outbound() {
             return self.close(node, id, DownReason::Closed);
         }

@@ -1,8 +1,8 @@
 //! Decides which peer addresses to dial, and when.
 //!
-//! The network driver takes due dials from [`DialSchedule::next_dial`] and reports their results
-//! back. This module has no I/O and no clock, and its jitter is derived from the node's id, so it
-//! is deterministic.
+//! The *driver*, the task that manages connections, takes due dials from
+//! [`DialSchedule::next_dial`] and reports their results back. This module has no I/O and no clock,
+//! and its jitter is derived from the node's id, so it is deterministic.
 //!
 //! Each address is a [`Target`]. It is either *configured* by the user, or *learned* from local
 //! discovery, from another peer, or from the file of known peers. Failed dials are retried with
@@ -17,7 +17,7 @@
 //!
 //! Invariants:
 //! 1. At most [`MAX_DIALS`] dials are in progress, of which at most [`MAX_UNRESPONSIVE_DIALS`] go
-//!    to unresponsive targets. At most [`MAX_LEARNED_ADDRS`] learned addresses are kept.
+//!    to learned addresses that keep failing. At most [`MAX_LEARNED_ADDRS`] learned ones are kept.
 //! 2. No address of a connected node is dialed, nor a configured IP address that turned out to be
 //!    this node's own.
 
@@ -169,7 +169,7 @@ impl DialSchedule {
         self.add_learned(node, addr, now + wait, now)
     }
 
-    /// Adds an address that the user of `Net` learned from another peer and wants to connect to.
+    /// Adds an address that a higher layer learned from another peer and wants to connect to.
     /// The node there may not know this one, so the dial is neither delayed nor throttled.
     pub(super) fn add_requested(&mut self, node: NodeId, addr: SocketAddr, now: Instant) {
         self.add_learned(node, addr, now, now);
@@ -227,7 +227,7 @@ impl DialSchedule {
             learned()
                 .filter(is_not_dialing)
                 .filter(is_disconnected)
-                .min_by_key(|(id, old)| (old.last_connected, Reverse(**id)))
+                .min_by_key(|(id, target)| (target.last_connected, Reverse(**id)))
         } else {
             return true;
         };
@@ -284,7 +284,7 @@ impl DialSchedule {
         let Some(target) = self.targets.get_mut(&id) else { return false };
         if target.node == Some(self.me) {
             // An address listed under this node's own id is dialed once, to detect another machine
-            // that runs with a copy of the key.
+            // that runs with a copy of this node's secret key.
             self.targets.remove(&id);
             return *failure == DialFailure::SameKey;
         }
@@ -417,6 +417,7 @@ impl DialSchedule {
             None => self.timings.max_backoff,
         };
         let mut wait = (self.timings.initial_backoff * (1 << doublings)).min(max_backoff);
+        // The peer probably redials too, so the higher id waits longer, as in `add_discovered`.
         if target.learned && target.node.is_some_and(|node| self.me > node) {
             wait += self.timings.higher_id_delay;
         }
@@ -433,7 +434,7 @@ impl DialSchedule {
         let mut hasher = blake3::Hasher::new_derive_key("evalmesh 2026-11-21 redial jitter v1");
         hasher.update(self.me.as_bytes());
         hasher.update(&self.jitter_counter.to_le_bytes());
-        let draw = hasher.finalize().as_bytes()[0];
-        wait * 3 / 4 + wait / 2 * u32::from(draw) / 255
+        let random_byte = hasher.finalize().as_bytes()[0];
+        wait * 3 / 4 + wait / 2 * u32::from(random_byte) / 255
     }
 }

@@ -116,6 +116,7 @@ impl Driver {
         let runtime = Handle::current();
         // Nobody has to wait for these tasks: they end with the runtime of the network thread.
         let settings = libp2p::swarm::Config::with_executor(move |task| drop(runtime.spawn(task)))
+            // A new connection counts as idle until its stream is open.
             .with_idle_connection_timeout(timings.open_stream)
             .with_max_negotiating_inbound_streams(MAX_STREAMS);
         let mut driver = Self {
@@ -233,10 +234,11 @@ impl Driver {
         self.dial_failed(dial.id, dial.addr, DialFailure::Unresolved(why));
     }
 
-    /// Starts a scheduled dial at its resolved address.
+    /// Starts a scheduled dial at its resolved address. `dial.node` is the node expected there, if
+    /// any, and `peer_id` converts its id to libp2p's form.
     fn dial(&mut self, dial: Dial, addr: SocketAddr) {
         // The peer hung up on the previous attempt. That is harmless if both nodes dialed
-        // simultaneously and the other connection survived. A retry shows that it was a failure.
+        // simultaneously and the other connection survived. A retry is needed, so none did.
         if dial.unreported_hangup {
             let reason = DialFailure::HungUp;
             self.event_queue.push(NetEvent::DialFailed { addr: addr.into(), reason });
@@ -288,9 +290,10 @@ impl Driver {
     }
 
     /// Records a failed dial, and emits an event unless the schedule considers the failure routine.
-    fn dial_failed(&mut self, id: TargetId, addr: HostAddr, reason: DialFailure) {
+    /// `target` identifies the dialed address in the schedule.
+    fn dial_failed(&mut self, target: TargetId, addr: HostAddr, reason: DialFailure) {
         tracing::debug!(%addr, %reason, "a dial failed");
-        if self.schedule.on_failed(id, &reason, Instant::now()) {
+        if self.schedule.on_failed(target, &reason, Instant::now()) {
             self.event_queue.push(NetEvent::DialFailed { addr, reason });
         }
     }
@@ -358,6 +361,7 @@ impl Driver {
                 let peer = stream.peer();
                 tracing::debug!(%peer, %addr, outbound, "connected");
                 self.schedule.on_connected(peer, now);
+                // Only the side that dialed the main connection dials the bulk one.
                 if outbound {
                     self.bulk_dials.peer_up(peer, multiaddr(addr, transport));
                 }
@@ -445,7 +449,8 @@ impl Driver {
     }
 }
 
-/// Starts discovery. A machine without multicast runs without it.
+/// Starts to look on the local network for nodes with the same pre-shared key, `secret`. Returns
+/// `None` if that fails, as on a machine without multicast.
 fn start_discovery(secret: &FleetSecret, me: NodeId) -> Option<LocalDiscovery> {
     LocalDiscovery::open(secret, me)
         .inspect_err(|error| tracing::warn!(%error, "no discovery on the local network"))

@@ -2,7 +2,8 @@
 //! losing a peer ([`DownReason`]) and dialing one ([`DialFailure`]).
 //!
 //! A *frame* is one length-prefixed message. A *fleet* is a cluster of nodes that share a secret,
-//! without which the handshake fails.
+//! without which the handshake fails. Each node also has its own key, from which its `NodeId`
+//! derives. A *peer* is another node, and to *dial* is to open a connection to it.
 
 use std::net::SocketAddr;
 
@@ -26,7 +27,7 @@ pub enum NetError {
         /// Why.
         source: std::io::Error,
     },
-    /// The thread or its runtime did not start.
+    /// The network thread or its async runtime did not start.
     #[error("cannot start the network thread")]
     Thread(#[source] std::io::Error),
     /// The node's key does not work for the handshake.
@@ -54,7 +55,7 @@ impl NetError {
 /// Why a frame was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// That node is not connected.
+    /// The recipient is not connected.
     #[error("that node is not connected")]
     NotConnected,
     /// The peer's send queue is full. Frames that were queued earlier stay queued.
@@ -63,7 +64,7 @@ pub enum SendError {
     /// The frame is longer than `MAX_FRAME`.
     #[error("a frame of {len} bytes, the limit is {MAX_FRAME}")]
     TooLarge {
-        /// Its length.
+        /// Its length in bytes.
         len: usize,
     },
     /// The frame has no bytes.
@@ -96,7 +97,7 @@ pub enum DownReason {
     #[error("another connection replaced this one")]
     Replaced,
     /// The extra connection for large frames was idle. The peer stays connected through its main
-    /// connection, so this is never the reason of a `NetEvent::Down`.
+    /// connection, so this is never reported as the loss of a peer (`NetEvent::Down`).
     #[error("the second connection was idle")]
     Idle,
     /// This node disconnected the peer, for this reason.
@@ -120,7 +121,7 @@ pub enum DialFailure {
     /// The node there is of the same fleet, but its protocol has another version.
     #[error("another version of evalmesh")]
     OtherVersion,
-    /// The address was given as `NODEID@host:port`, and a different node listens there.
+    /// A certain node was expected, as with `NODEID@host:port`, and a different one listens there.
     #[error("node {} answers, not {}", found.short(), expected.short())]
     OtherNode {
         /// The expected node.
@@ -128,7 +129,8 @@ pub enum DialFailure {
         /// The node that listens there.
         found: NodeId,
     },
-    /// The address is this node's own. It is not dialed again.
+    /// The address is this node's own. An IP address is not dialed again. A DNS name is, because it
+    /// may also resolve to other nodes.
     #[error("this node itself")]
     Itself,
     /// The DNS lookup failed. It is repeated for each attempt.
@@ -177,8 +179,8 @@ impl DialFailure {
         }
     }
 
-    /// Whether a retry would fail in the same way. Discovered addresses may then be dropped;
-    /// configured ones are kept.
+    /// Whether a retry would fail in the same way. Addresses that the node learned at run time may
+    /// then be dropped; configured ones are kept.
     pub(super) fn is_permanent(&self) -> bool {
         matches!(
             self,

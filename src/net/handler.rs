@@ -1,9 +1,9 @@
 //! The libp2p `ConnectionHandler`: opens the single stream of a connection, polls it, and reports
-//! its state to the behaviour.
+//! its state to the *behaviour*, the libp2p `NetworkBehaviour` that manages all connections.
 //!
 //! The stream carries frames (length-prefixed messages). It is set up in three steps:
 //! 1. The dialer opens a stream. The protocol name tells its [`StreamKind`]: the peer's main
-//!    stream, or an extra one for large frames.
+//!    stream, or an extra *bulk* stream for large frames.
 //! 2. The listener reports [`HandlerReport::Offered`]. Its behaviour responds with [`Accept`], or
 //!    closes the connection, for example because it duplicates another one.
 //! 3. The listener sends [`ACCEPTED`], and frames can flow.
@@ -50,7 +50,7 @@ pub(super) struct Accept;
 pub(super) enum HandlerReport {
     /// The peer, which dialed, offers a stream of this kind.
     Offered(StreamKind),
-    /// The stream is open.
+    /// The stream is open. Frames are sent through this handle.
     Open(Arc<PeerStream>),
     /// The stream has ended.
     Ended(DownReason),
@@ -67,7 +67,9 @@ enum State {
     AwaitingAccept(BoxFuture<'static, io::Result<Stream>>),
     /// Listener: waiting for the behaviour to accept the stream.
     Offered(Stream, StreamKind),
+    /// Frames flow: polling the `StreamIo` reads and writes them.
     Open(Box<StreamIo<Stream>>),
+    /// The stream has closed, or could not be opened.
     Ended,
 }
 
@@ -191,6 +193,7 @@ impl ConnectionHandler for Handler {
 
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<Option<Self::ToBehaviour>> {
         if let State::Open(io) = &mut self.state {
+            // Writes and reads what it can without waiting.
             io.finish(cx);
         }
         self.state = State::Ended;
@@ -236,6 +239,7 @@ impl ConnectionHandler for Handler {
             ConnectionEvent::DialUpgradeError(DialUpgradeError { error, .. }) => {
                 self.fail(match error {
                     StreamUpgradeError::Timeout => DialFailure::TimedOut,
+                    // The peer does not know the protocol name, which includes the version.
                     StreamUpgradeError::NegotiationFailed => DialFailure::OtherVersion,
                     StreamUpgradeError::Io(_) => DialFailure::HungUp,
                     StreamUpgradeError::Apply(never) => match never {},

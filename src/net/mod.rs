@@ -1,9 +1,9 @@
 //! Sends frames between this node and its peers, over libp2p. A *frame* is one opaque message. The
 //! nodes that share a secret, and so can connect to each other, form a *fleet*.
 //!
-//! A [`Net`] runs a swarm on its own thread. It keeps one connection with each peer that it was
-//! given ([`NetConfig::peers`]), that it discovered on the local network, or that dialed it. If a
-//! connection ends, it dials that node until it is back, also after a restart
+//! A [`Net`] runs a libp2p swarm on its own thread. It keeps one connection with each peer that it
+//! was given ([`NetConfig::peers`]), that it discovered on the local network, or that dialed it. If
+//! a connection ends, it dials that node until it is back, also after a restart
 //! ([`NetConfig::known_peers`]).
 //!
 //! [`Net::send`] queues a frame and never waits. Everything that happens is a [`NetEvent`] in a
@@ -15,7 +15,7 @@
 //!
 //! Invariants:
 //! 1. Only nodes with the same [`FleetSecret`] can connect, and a peer has proven that it has the
-//!    key that is its [`NodeId`].
+//!    secret key for its [`NodeId`], which is a public key.
 //! 2. For each peer the events are `Up`, any number of `Frame`s, `Down`, then `Up` again, and so
 //!    on.
 //! 3. Every queue is bounded; see [`limits`]. A slow peer delays no other peer, and a full event
@@ -122,10 +122,10 @@ pub enum NetEvent {
     Frame {
         /// The sender.
         from: NodeId,
-        /// At least one byte and at most `MAX_FRAME`.
+        /// At least one byte and at most `limits::MAX_FRAME`.
         bytes: Bytes,
     },
-    /// The name of a configured peer was looked up, and is dialed at this address.
+    /// The host name of a configured peer was looked up, and is dialed at this address.
     Resolved {
         /// `name:port`, as it was configured.
         name: Arc<str>,
@@ -147,7 +147,7 @@ pub enum NetEvent {
 pub struct Net {
     /// The send queue of each connected peer.
     routes: Arc<Routes>,
-    /// Requests to the event loop on the network thread.
+    /// Requests to the event loop (`Driver`) on the network thread.
     commands: Sender<Command>,
     local_addrs: Vec<SocketAddr>,
     runtime: Handle,
@@ -181,7 +181,7 @@ impl Net {
         events: Sender<NetEvent>,
     ) -> Result<Self, NetError> {
         let routes = Arc::new(Routes::default());
-        // There is no use in queueing more addresses than the dial schedule can keep.
+        // Sized for `add_address`: the network thread keeps no more learned addresses than this.
         let (commands, received_commands) = channel(MAX_LEARNED_ADDRS);
         let (stop, stopped) = oneshot::channel();
         // Carries the addresses of the listeners, or why the start failed.
@@ -251,10 +251,10 @@ impl Net {
     /// Hints that `bytes` of large frames will be exchanged with a peer, for example because they
     /// were just requested. Once the total reaches a mebibyte, the bulk connection is opened,
     /// provided that this node dialed the peer.
-    pub fn expect_bulk(&self, from: NodeId, bytes: usize) {
-        if self.routes.expect_bulk(from, bytes) {
+    pub fn expect_bulk(&self, peer: NodeId, bytes: usize) {
+        if self.routes.expect_bulk(peer, bytes) {
             // If the channel is full, the next large frame tries again.
-            let _ = self.commands.try_send(Command::DialForBulk(from));
+            let _ = self.commands.try_send(Command::DialForBulk(peer));
         }
     }
 

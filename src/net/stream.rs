@@ -2,8 +2,9 @@
 //!
 //! [`PeerStream`] is the half that any thread may hold: a bounded send queue and a way to
 //! disconnect. [`StreamIo`] is the half in the connection's task: it writes queued frames, and
-//! moves received ones to the events channel. On the wire a frame is its length as `u32`,
-//! little-endian, and that many bytes.
+//! moves received ones to the *events channel*, through which the network reports to the rest of
+//! the node. The libp2p connection handler (`handler`) polls it. On the wire a frame is its length
+//! as `u32`, little-endian, and that many bytes.
 //!
 //! Invariants:
 //! 1. No frame reaches the events channel before [`PeerStream::start`] or after
@@ -202,6 +203,7 @@ pub(super) struct StreamIo<S> {
     /// Whether reading is paused because the events channel is full. The peer's silence is not
     /// counted meanwhile.
     read_paused: bool,
+    /// Drives both watchdogs.
     ticker: Interval,
     /// Counts ticks in which nothing is received.
     receive_watchdog: Watchdog,
@@ -211,7 +213,8 @@ pub(super) struct StreamIo<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
     /// Wraps a negotiated stream. `outbound` says whether this node dialed the connection.
-    /// `preamble` is written as raw bytes ahead of all frames.
+    /// `preamble` is written as raw bytes ahead of all frames: the listener uses it to tell the
+    /// dialer that the stream is accepted.
     pub(super) fn new(
         io: S,
         stream: Arc<PeerStream>,
@@ -333,9 +336,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
                         self.events.send_item(NetEvent::Frame { from: self.stream.peer, bytes });
                     continue;
                 }
+                // An empty frame, which `PeerStream::send` never sends.
                 Poll::Ready(Some(Ok(_))) => Poll::Ready(DownReason::BadFrame),
                 Poll::Ready(Some(Err(error))) => Poll::Ready(end_reason(&error)),
                 Poll::Ready(None) => Poll::Ready(DownReason::Closed),
+                // `set_len` is false if the buffered bytes exceed the budget of the peer's address.
                 Poll::Pending if !self.partial_frame.set_len(self.framed.read_buffer().len()) => {
                     Poll::Ready(DownReason::TooManyPartialFrames)
                 }
@@ -357,17 +362,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> StreamIo<S> {
     fn tick(&mut self) -> Option<DownReason> {
         let reading = self.stream.started.load(Ordering::Acquire) && !self.read_paused;
         let recently_used = self.stream.recently_used.swap(false, Ordering::Relaxed);
-        let unsent = !self.framed.write_buffer().is_empty();
+        let has_unsent = !self.framed.write_buffer().is_empty();
         let (expects_data, timeout_reason) = match self.stream.kind {
+            // A live peer sends heartbeats on its main stream, so silence means failure.
             StreamKind::Main => (reading, DownReason::Silent),
             // A bulk stream has no heartbeats. It times out only while this node does not use it
             // either.
-            StreamKind::Bulk => (reading && !recently_used && !unsent, DownReason::Idle),
+            StreamKind::Bulk => (reading && !recently_used && !has_unsent, DownReason::Idle),
         };
         if self.receive_watchdog.tick(expects_data) {
             return Some(timeout_reason);
         }
-        self.send_watchdog.tick(unsent).then_some(DownReason::Stalled)
+        self.send_watchdog.tick(has_unsent).then_some(DownReason::Stalled)
     }
 }
 

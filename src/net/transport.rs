@@ -1,8 +1,9 @@
 //! Builds the libp2p transport, which connects only nodes that know the same fleet secret (the
-//! pre-shared key of their cluster).
+//! pre-shared key of their cluster). The network `driver` calls `build` when it starts.
 //!
-//! - TCP uses noise and yamux. A key derived from the secret is the noise prologue, so with
-//!   different secrets the first encrypted message fails to decrypt.
+//! - TCP uses noise and yamux. A key derived from the secret is the noise prologue (data that
+//!   both sides mix into the handshake without sending it), so with different secrets the first
+//!   encrypted message fails to decrypt.
 //! - QUIC has no prologue, so both sides prove the secret after the handshake (`secret_proof`).
 //!
 //! Invariant: a handshake that fails does so in bounded time, with one [`HandshakeError`].
@@ -152,12 +153,13 @@ fn quic(key: &Keypair, secret: &FleetSecret, timings: &Timings) -> NetTransport 
     let proved = quic::tokio::Transport::new(config)
         .map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection)))
         .and_then(move |(peer, connection), point: ConnectedPoint| {
+            // A node id is the Ed25519 key in a `PeerId`. A peer with another kind of key has none.
             let ids = me.zip(node_id(peer));
             let side = if point.is_dialer() { Side::Dialer } else { Side::Listener };
             let secret = secret.clone();
             async move {
-                let (me, node) = ids.ok_or(HandshakeError::OtherProtocol)?;
-                let proved = SecretProof::new(&secret, me).prove(connection, node, side).await;
+                let (me, remote) = ids.ok_or(HandshakeError::OtherProtocol)?;
+                let proved = SecretProof::new(&secret, me).prove(connection, remote, side).await;
                 proved.map(|connection| (peer, connection))
             }
         });
@@ -185,6 +187,7 @@ fn tcp(key: &Keypair, secret: &FleetSecret, timings: &Timings) -> Result<NetTran
     let noise = noise::Config::new(key).map_err(|error| error.to_string())?.with_prologue(prologue);
     let mut yamux = yamux::Config::default();
     yamux.set_max_num_streams(MAX_STREAMS);
+    // How long an orderly close may take.
     let close = timings.close;
     Ok(tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
         .map(|stream, _| {
@@ -222,6 +225,7 @@ fn tcp(key: &Keypair, secret: &FleetSecret, timings: &Timings) -> Result<NetTran
 struct BoundedClose<M> {
     inner: M,
     limit: Duration,
+    /// Started when `poll_close` first has to wait.
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 

@@ -1,4 +1,5 @@
-//! Plans the faults of a run before it starts. The plan depends on the scenario and its seed only.
+//! Plans the faults of a simulated run before it starts. The plan depends only on the scenario (the
+//! run's settings) and its seed. All times count from the start of the run.
 //!
 //! A fault is an [`Episode`] of a few steps on a few nodes. Each kind of fault has its own random
 //! numbers, and episodes are numbered, so `shrink`, which minimizes a failing run, can leave one
@@ -30,7 +31,8 @@ pub(super) enum Action {
     Pause(NodeIndex, Duration),
     /// Closes the connection of two nodes. They may connect again soon.
     Reset(NodeIndex, NodeIndex),
-    /// Drops all frames from the first node to the second one. Until it ends, they cannot connect.
+    /// Drops all frames (network messages) from the first node to the second one. Until it ends,
+    /// they cannot connect.
     Cut(NodeIndex, NodeIndex),
     /// Ends a `Cut`.
     Uncut(NodeIndex, NodeIndex),
@@ -77,7 +79,7 @@ pub enum FaultKind {
     Cut,
     /// Frames in one direction are lost.
     OneWay,
-    /// The fleet is split into two halves.
+    /// The nodes are split into two halves.
     Partition,
     /// Nodes are disconnected one by one, and reconnected in another order.
     Swizzle,
@@ -134,7 +136,8 @@ impl Episode {
 /// What happens in an episode, and when.
 type Steps = Vec<(Duration, Action)>;
 
-/// All faults of a scenario, ordered by kind. `neighbours` lists the neighbours of each node.
+/// All faults of a scenario, ordered by kind. `neighbours` lists, for each node, the nodes to which
+/// it has a network link.
 pub(super) fn plan(scenario: &Scenario, neighbours: &[Vec<NodeIndex>]) -> Vec<Episode> {
     let counts = &scenario.faults;
     // No fault begins later.
@@ -184,11 +187,12 @@ fn episode(
 
 /// The affected nodes, chosen at random: one, a connected pair, or a set.
 fn targets(kind: FaultKind, neighbours: &[Vec<NodeIndex>], rng: &mut Rng) -> Vec<NodeIndex> {
-    let nodes = neighbours.len();
-    let mut all: Vec<_> = (0..nodes).collect();
+    let node_count = neighbours.len();
+    let mut all: Vec<_> = (0..node_count).collect();
     rng.shuffle(&mut all);
     let is_pair =
         matches!(kind, FaultKind::Reset | FaultKind::Cut | FaultKind::OneWay | FaultKind::Flap);
+    // A pair must have a link, or the fault would have no effect.
     if let [first, second, ..] = &mut all[..]
         && is_pair
         && !neighbours[*first].contains(second)
@@ -197,8 +201,8 @@ fn targets(kind: FaultKind, neighbours: &[Vec<NodeIndex>], rng: &mut Rng) -> Vec
     }
     all.truncate(match kind {
         _ if is_pair => 2,
-        FaultKind::Partition => nodes / 2,
-        FaultKind::Swizzle => 1 + rng.index(nodes.min(8)),
+        FaultKind::Partition => node_count / 2,
+        FaultKind::Swizzle => 1 + rng.index(node_count.min(8)),
         _ => 1,
     });
     all
@@ -319,8 +323,8 @@ fn links_across(nodes: &[NodeIndex], neighbours: &[Vec<NodeIndex>]) -> Vec<(Node
     let mut inside = vec![false; neighbours.len()];
     // Links are listed in the random order of the set.
     let mut order = vec![0; neighbours.len()];
-    for (at, node) in nodes.iter().enumerate() {
-        (inside[*node], order[*node]) = (true, at);
+    for (position, node) in nodes.iter().enumerate() {
+        (inside[*node], order[*node]) = (true, position);
     }
     let mut links = Vec::new();
     for other in (0..neighbours.len()).filter(|other| !inside[*other]) {

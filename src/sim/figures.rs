@@ -3,6 +3,9 @@
 //!
 //! `cargo test --profile sim --no-default-features --features sim --lib sim::figures -- --ignored
 //! --nocapture --test-threads 1`
+//!
+//! A *scenario*, such as `swarm`, describes the nodes, workload and faults of a simulation. With a
+//! *seed* it determines one run. A *violation* is a correctness check that the run failed.
 
 use super::*;
 
@@ -10,7 +13,7 @@ use super::*;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A scenario of `simulations/`.
+/// The scenario with this name in the directory `simulations/`.
 fn built_in(name: &str) -> Scenario {
     library::scenario(name).expect("known").expect("valid")
 }
@@ -19,7 +22,7 @@ fn built_in(name: &str) -> Scenario {
 fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/thread-self/stat").expect("Linux");
     let after_name = stat.rsplit_once(')').expect("a name").1;
-    // The fields 14 and 15 are the time in the program and in the kernel.
+    // Fields 14 and 15 are the user and system time. `after_name` begins with field 3.
     let ticks: f64 = after_name
         .split_whitespace()
         .skip(11)
@@ -73,8 +76,8 @@ fn a_thousand_nodes_for_five_minutes_take_two_minutes_and_two_gigabytes() {
     assert!(took < 120.0 && memory < 2048, "{took} s, {memory} MB");
 }
 
-/// With `NODES=1000` in the environment, there are fewer nodes. With `KINDS=`, events are also
-/// counted by kind: the first two words of their description.
+/// The environment variable `NODES` overrides the number of nodes. If `KINDS` is set, events are
+/// also counted by kind: the first two words of their description.
 #[test]
 #[ignore = "a measurement: needs an optimised build"]
 fn ten_thousand_nodes_for_five_minutes_take_ten_minutes_and_four_gigabytes() {
@@ -114,7 +117,8 @@ fn ten_thousand_nodes_for_five_minutes_take_ten_minutes_and_four_gigabytes() {
     assert!(took < 600.0 && memory < 4096, "{took} s, {memory} MB");
 }
 
-/// Runs many seeds. The environment says which: `SCENARIO=storm,disks SEED=0 SEEDS=1000`.
+/// Runs many seeds. The environment says which: `SCENARIO=storm,disks SEED=0 SEEDS=1000` runs the
+/// seeds 0 to 999 of two scenarios.
 #[test]
 #[ignore = "a long sweep: needs an optimised build"]
 fn sweep() {
@@ -156,6 +160,7 @@ fn replay() {
     let number = |name: &str| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let name = std::env::var("SCENARIO").unwrap_or_else(|_| "storm".to_owned());
     let failing = built_in(&name).with_seed(number("SEED").unwrap_or(0));
+    // The closures leave each simulation unchanged and report no progress.
     let Some(shrunk) = shrink(&failing, &|run| run, &mut |_, _| {}).expect("valid") else {
         return println!("{name} {} passes", failing.seed);
     };

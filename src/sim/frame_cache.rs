@@ -1,6 +1,9 @@
-//! A cache of the network frames that many simulated nodes forward: announcements (new entries of a
-//! node's log) and manifests (lists of a log's segments). Each is encoded and decoded once, an
-//! announcement is also verified once, and all nodes share the result.
+//! A cache of the frames (encoded network messages) that many simulated nodes forward.
+//!
+//! Each node publishes a *log* of the results that it has. An *announcement* carries new entries of
+//! a log. Older entries are fetched in chunks called *segments*, which a *manifest* lists. Each
+//! announcement and manifest is encoded and decoded once, an announcement is also verified once,
+//! and all nodes share the result. They also share one copy of each segment.
 //!
 //! Without the cache, ten thousand nodes would keep ten thousand copies of each announcement. All
 //! other frames are encoded and decoded each time. Invariant: what is shared was made by the real
@@ -41,7 +44,7 @@ struct Addresses {
     frame: usize,
 }
 
-/// The cache.
+/// The cache that all nodes of one simulation share.
 #[derive(Default)]
 pub(super) struct FrameCache {
     /// Shared messages by their address.
@@ -50,7 +53,7 @@ pub(super) struct FrameCache {
     decoded_by_frame: BTreeMap<usize, usize>,
     /// The keys of the cached frames, oldest first.
     eviction_queue: VecDeque<Addresses>,
-    /// Checked parts of logs, by their digest.
+    /// Segments by their digest.
     segments: BTreeMap<Digest, Bytes>,
 }
 
@@ -125,7 +128,7 @@ impl FrameCache {
         }
     }
 
-    /// One shared copy of a segment that was checked.
+    /// Returns the shared copy of a segment. The caller has verified `bytes` against `digest`.
     pub(super) fn intern_segment(&mut self, digest: Digest, bytes: Bytes) -> Bytes {
         if self.segments.len() >= MAX_SEGMENTS {
             self.segments.clear();
@@ -200,7 +203,7 @@ mod tests {
     fn what_is_remembered_is_bounded() {
         let mut frames = FrameCache::default();
         for first in 0..MAX_FRAMES as u64 + 10 {
-            // Unsigned announcements are faster to make.
+            // These changes invalidate the signature, which `encode` does not check.
             let mut announced = announcement(0).as_ref().clone();
             if first > 20 {
                 announced.batch.items.clear();

@@ -6,6 +6,10 @@
 //! the *answer* from a peer, and appends a *record* of the answer to its *ledger*, the log on its
 //! disk. It then announces the new entry to its peers as a *fact*: "I hold an answer to this
 //! question". Facts name questions by *fingerprint*, the first eight bytes of the id.
+//!
+//! A question's id (`ContentId`) is its hash. An answer appears here as a `Digest`: the hash of the
+//! exit status and outputs in a `Reply`. A *payload* is one such output. The *fleet* is all nodes
+//! together, and a *dishonest* node is one that breaks the protocol on purpose.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -240,7 +244,7 @@ pub struct Opened {
     pub at: Time,
     /// Whether the disk was replaced by an older snapshot.
     pub restored: bool,
-    /// Whether the crash before left a random subset of the blocks that were not synced.
+    /// Whether the preceding crash kept only a random subset of the unsynced disk blocks.
     pub torn: bool,
     /// Whether bits were flipped.
     pub bit_rot: bool,
@@ -274,7 +278,7 @@ pub enum Found {
     Other,
 }
 
-/// A batch that a node announced.
+/// A batch of consecutive log entries that a node announced to its peers.
 #[derive(Debug, Clone)]
 pub struct Announced {
     /// The node.
@@ -283,7 +287,7 @@ pub struct Announced {
     pub at: Time,
     /// The epoch of the log. A new one begins each time the ledger is opened.
     pub epoch: EpochId,
-    /// Position and question of each fact. A question is the fingerprint of its id.
+    /// For each fact, its position in the log and the fingerprint of its question.
     pub facts: Vec<(u64, u64)>,
 }
 
@@ -329,11 +333,11 @@ pub struct Accusation {
 /// The highest values seen.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Peaks {
-    /// Questions in flight on one node.
+    /// Questions that one node was working on at the same time.
     pub flights: usize,
-    /// Bytes in one frame.
+    /// Bytes in one frame (an encoded message).
     pub frame: usize,
-    /// Items in one batch.
+    /// Items in one announced batch of log entries.
     pub batch: usize,
 }
 
@@ -344,13 +348,13 @@ pub struct FinalState {
     pub up: bool,
     /// The nodes to which it is connected.
     pub peers: BTreeSet<NodeIndex>,
-    /// Questions that are still in flight.
+    /// How many questions it is still working on.
     pub in_flight: usize,
     /// The questions that its log announces, in order, as fingerprints of their ids.
     pub log: Vec<u64>,
-    /// The durable length of its ledger.
+    /// How many entries of its ledger are synced to disk.
     pub durable: u64,
-    /// Its answers to questions to which each evaluation gives a different answer.
+    /// Its answers to non-reproducible questions, where each evaluation gives a different one.
     pub observations: BTreeMap<ContentId, Digest>,
     /// Questions that it announces, but whose answers it cannot prove to a peer.
     pub unserved: Vec<ContentId>,

@@ -4,10 +4,13 @@
 //! Most lies target an answer or an announcement. An answer ([`Message::Held`]) carries the output
 //! bytes (payloads) and [`Evidence`]: the record of the evaluation, a Merkle path from the record
 //! to the head of its producer's log, and the producer's signature of that head. Large payloads
-//! follow in chunks, with Merkle proofs. An announcement lists facts: which answers a node holds.
+//! follow in chunks, made of leaves of the payload's own hash tree; `siblings` is their Merkle
+//! proof. An announcement lists facts: to which questions (requests) a node holds answers.
 //!
-//! A wrong result that a member signs cannot be detected, so liars compute wrong answers only in
-//! scenarios that expel them. Invariant: no lie needs another node's secret key.
+//! Peers cannot detect a wrong result that is properly signed by a node they trust. So liars
+//! compute wrong answers only in scenarios that later *expel* them, which revokes that trust.
+//!
+//! Invariant: no lie needs another node's secret key.
 
 use std::sync::Arc;
 
@@ -56,13 +59,14 @@ impl Liar {
             rng,
             lies_per_mille: settings.share,
             lies,
+            // `expelled` is the time of the expulsion, and zero means never.
             computes_wrong_answers: !settings.expelled.is_zero(),
             earlier_answer: None,
         }
     }
 
-    /// What is sent to `to` instead of this message. This is often the message itself.
-    pub(super) fn tamper(&mut self, message: Message, to: NodeId) -> Tampered {
+    /// What is sent to `recipient` instead of this message. This is often the message itself.
+    pub(super) fn tamper(&mut self, message: Message, recipient: NodeId) -> Tampered {
         // The handshake is never falsified, so that liars get connected at all.
         if matches!(message, Message::Hello { .. }) || !self.rng.happens(self.lies_per_mille) {
             if let Message::Held { evidence, payloads, .. } = &message {
@@ -71,11 +75,11 @@ impl Liar {
             return Tampered::Message(message);
         }
         let lie = *self.rng.pick(&self.lies).unwrap_or(&Lie::Silence);
-        self.apply(lie, message, to)
+        self.apply(lie, message, recipient)
     }
 
     /// Applies a lie to a message. A lie that does not fit the message changes nothing.
-    fn apply(&mut self, lie: Lie, mut message: Message, to: NodeId) -> Tampered {
+    fn apply(&mut self, lie: Lie, mut message: Message, recipient: NodeId) -> Tampered {
         match (lie, &mut message) {
             (Lie::Silence, _) => return Tampered::Nothing,
             (Lie::Garbage, _) => {
@@ -108,7 +112,7 @@ impl Liar {
                 _ => siblings.iter_mut().for_each(|sibling| sibling[31] ^= 1),
             },
             (Lie::ForgedRecord, Message::Held { evidence, payloads, .. }) => {
-                if let Some(forged) = forge_answer(evidence, to) {
+                if let Some(forged) = forge_answer(evidence, recipient) {
                     (*evidence, *payloads) = forged;
                 }
             }
@@ -126,6 +130,7 @@ impl Liar {
             (Lie::Denial, Message::Held { ask, .. }) => {
                 return Tampered::Message(Message::NotHeld { ask: *ask });
             }
+            // Claims to hold answers to random questions.
             (Lie::FalseHolder, Message::Announce(announcement)) => {
                 for item in &mut Arc::make_mut(announcement).batch.items {
                     if let LogItem::Fact { question, .. } = item {
@@ -140,6 +145,7 @@ impl Liar {
                 Arc::make_mut(announcement).batch.head.length += 1
             }
             (Lie::ForgedHead, Message::Held { evidence, .. }) => evidence.head.length += 1,
+            // Shifts the announced entries back by 1 to 5 positions in the log.
             (Lie::Misplaced, Message::Announce(announcement)) => {
                 Arc::make_mut(announcement).batch.first =
                     announcement.batch.first.wrapping_sub(1 + self.rng.below(5));
@@ -160,8 +166,8 @@ impl Liar {
     }
 }
 
-/// Makes an answer in the name of another node, the victim. All of it is correct, except for the
-/// signature.
+/// Makes an answer in the name of another node, the victim. The output is made up, but its digest
+/// and the Merkle proof fit, so that only the signature gives it away.
 fn forge_answer(evidence: &Evidence, victim: NodeId) -> Option<(Evidence, Vec<Bytes>)> {
     let forged = Bytes::from_static(b"forged");
     let mut record = Record::decode(&evidence.record).ok()?;

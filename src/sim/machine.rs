@@ -1,9 +1,12 @@
 //! A simulated machine: the key, disk and neighbours of a node, which outlive the node's crashes.
 //!
-//! A node appends a record of each answer to its ledger, the log on its disk, and reads it through
-//! its cassette. The machine tracks which records the ledger should contain, and audits it after
-//! every start and at the end of the run. The findings go into the [`History`], together with the
-//! faults that might excuse them, and are judged later by the checks.
+//! A *question* is a request to evaluate a program, and an *answer* is its result. A node appends a
+//! record of each answer to the *ledger* on its disk, and reads it through its *cassette*. Its
+//! *log* is what peers see of the ledger: a *fact* for each answer that it announces to them.
+//!
+//! The machine tracks which records the ledger should contain, and audits it after every start and
+//! at the end of the run. The findings (`Opened`) go into the [`History`], together with the faults
+//! that might excuse them, and are judged later by the checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,8 +28,10 @@ use crate::request::Class;
 /// The record that a ledger position must contain.
 #[derive(Debug, Clone, Copy)]
 struct ExpectedRecord {
+    /// The id of the question.
     id: ContentId,
     answer: Digest,
+    /// Whether the record was acknowledged as synced, so that it must survive a crash.
     durable: bool,
 }
 
@@ -36,7 +41,7 @@ pub(super) struct Machine {
     pub(super) disk: Disk,
     /// The neighbours: nodes to which the scenario connects this one.
     pub(super) neighbours: Vec<NodeIndex>,
-    /// The first node, and all that this one has dialled or been connected to. It picks from them
+    /// Node 0, and all that this one has dialled or been connected to. It picks from them
     /// in scenarios that limit the number of connections.
     pub(super) known_peers: BTreeSet<NodeIndex>,
     /// Nodes whose logs this node must know at the end.
@@ -110,6 +115,7 @@ impl Machine {
 
     /// Adds to `expected` what the history has recorded since the last call.
     fn update_expected(&mut self, node_index: NodeIndex, history: &History) {
+        // A `lost` record could not be written, and another entry took its position.
         let own = |entry: &&Appended| entry.node == node_index && !entry.lost;
         for entry in history.appended[self.appended_cursor..].iter().filter(own) {
             self.expected.insert(
@@ -131,7 +137,8 @@ impl Machine {
         self.acknowledged_cursor = history.acknowledged.len();
     }
 
-    /// Compares a ledger that was just opened with what was appended to it.
+    /// Compares a ledger that was just opened with what was appended to it. `at` is the current
+    /// time. The audit is *complete* unless an I/O error prevents a read.
     pub(super) fn audit_ledger(
         &mut self,
         node: &Node,
@@ -161,6 +168,7 @@ impl Machine {
         if !read_failed {
             (self.restored, self.torn, self.damage_reported) = (false, false, false);
         }
+        // Whether the simulation has corrupted stored bytes on this disk.
         let bit_rot = history.nodes[node_index].bit_rot;
         Opened { node: node_index, at, restored, torn, bit_rot, damage_reported, missing }
     }
@@ -179,9 +187,9 @@ impl Machine {
         let cassette = &node.state.cassette;
         let log = announced_questions(cassette);
         let announced: BTreeSet<_> = log.iter().collect();
-        let held = asked.iter().filter(|id| announced.contains(&id.fingerprint()));
+        let announced_ids = asked.iter().filter(|id| announced.contains(&id.fingerprint()));
         // An announced answer must be available with its proof, whatever its size.
-        let unserved = held
+        let unserved = announced_ids
             .filter(|id| !matches!(cassette.evidence(**id, u64::MAX, &self.identity), Ok(Some(_))))
             .copied()
             .collect();
@@ -193,7 +201,7 @@ impl Machine {
             _ => None,
         };
         let observations = asked.iter().filter_map(observation).collect();
-        // The holder index has a fact for each answer that this node knows a peer to hold.
+        // `fabric` is the node's protocol state. Its holder index has the facts from peers' logs.
         let mut facts = node.fabric.holders().facts();
         let known = self
             .followed
@@ -207,6 +215,7 @@ impl Machine {
         };
         let removed_facts = self.followed.iter().map(removed_facts).collect();
         let peers = node.state.connected.clone();
+        // The numbers of unfinished questions and of durable ledger entries.
         let (in_flight, durable) = (node.fabric.in_flight(), cassette.ledger().durable());
         // The ledger was not opened again. With this number, all of its entries are compared.
         let all = Recovery { entries: u64::MAX, ..Recovery::default() };
@@ -255,23 +264,24 @@ fn find_mismatch(
             *read_failed = true;
             None
         }
+        // The ledger reports the entry as damaged.
         Err(_) => Some(Found::Quarantined),
     }
 }
 
-/// The questions that a node's own log announces, in order, as fingerprints of their ids.
+/// The questions that a node's own log announces, in order, as 64-bit fingerprints of their ids.
 fn announced_questions(cassette: &Cassette) -> Vec<u64> {
     let mut facts = Vec::new();
-    let mut from = 0;
-    while let Some(batch) = cassette.ledger().batch(from, BATCH_FACTS) {
+    let mut next_seq = 0;
+    while let Some(batch) = cassette.ledger().batch(next_seq, BATCH_FACTS) {
         facts.extend(batch.items.iter().filter_map(|item| match item {
             LogItem::Fact { question, .. } => Some(u64::from_le_bytes(*question)),
             LogItem::Skip(_) => None,
         }));
-        if batch.end() <= from {
+        if batch.end() <= next_seq {
             break;
         }
-        from = batch.end();
+        next_seq = batch.end();
     }
     facts
 }

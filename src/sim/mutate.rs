@@ -4,6 +4,11 @@
 //! found within 200 seeds (see `tests`). The switches are in the simulator's own code, so the code
 //! under test is that of real nodes. This file implements those that change messages, signatures or
 //! storage.
+//!
+//! A caller asks a node a *question*, a request to run a program. The node *evaluates* (runs) it or
+//! fetches the *answer* from a peer, and *delivers* the answer to the caller. It records answers in
+//! its *ledger* on disk. Peers learn which answers it holds from its *log*, a summary of the ledger
+//! that it announces to them. An *epoch* is the part of the log between two starts of the node.
 
 use std::fmt;
 use std::io;
@@ -31,18 +36,18 @@ pub enum Mutation {
     DeliverTwice,
     /// Some answers are never delivered.
     LoseDeliveries,
-    /// Nodes never ask for lost log entries.
+    /// Nodes never ask for the entries of a peer's log that they missed.
     NeverPull,
     /// A node restored from an older disk snapshot continues its last epoch, although each start
     /// must begin a new epoch of its log.
     ReuseEpoch,
-    /// A retracted answer is accepted from a peer.
+    /// An answer that was retracted (declared invalid) is accepted from a peer.
     FetchRetracted,
-    /// A question that accepts recorded answers only is computed all the same.
+    /// A question is evaluated even if its caller asked only for an already recorded answer.
     ComputeUnasked,
-    /// Timeouts are forgotten.
+    /// The timeouts that callers set on their questions are ignored.
     ForgetTimeouts,
-    /// A question gets the reply of the evaluation before.
+    /// A question gets the result of the node's previous evaluation.
     SwapReplies,
     /// A message contains the secret key.
     LeakKey,
@@ -53,11 +58,12 @@ pub enum Mutation {
     AnnounceUnheld,
     /// A file that was read once is not read again after it was changed.
     TrustOldFiles,
-    /// Answers of expelled nodes are still trusted.
+    /// Answers of nodes whose membership was revoked are still accepted.
     TrustExpelled,
     /// Nodes that lost their connection never dial each other again.
     StayApart,
-    /// The lease to compute a question is granted to every node that asks, instead of to one.
+    /// The lease (the exclusive right) to evaluate a question is granted to every node that asks,
+    /// instead of to one.
     GrantToAll,
     /// Nodes keep their answer to a non-reproducible question (an observation), even if others
     /// announce a different one.
@@ -96,18 +102,20 @@ impl Mutation {
     }
 
     /// What a node with this bug sends instead of a message. `None` if it sends nothing.
-    pub(super) fn tamper(self, mut message: Message, secret: &[u8; 32]) -> Option<Message> {
+    pub(super) fn tamper(self, mut message: Message, secret_key: &[u8; 32]) -> Option<Message> {
         let keep_last_epoch =
             |lineage: &mut Vec<EpochStart>| drop(lineage.drain(..lineage.len().saturating_sub(1)));
         match (self, &mut message) {
             (Self::NeverPull, Message::Pull { .. }) => return None,
+            // `Held` carries a recorded answer to a peer.
             (Self::LeakKey, Message::Held { payloads, .. }) => {
-                payloads.push(secret.to_vec().into())
+                payloads.push(secret_key.to_vec().into())
             }
             (Self::ForgetEpochs, Message::Hello { lineage, .. }) => keep_last_epoch(lineage),
             (Self::GrantToAll, Message::Lease(lease)) => {
-                if let Lease::Taken(ask, _) = lease {
-                    *lease = Lease::Granted(*ask);
+                // `Taken` is the refusal: another node has the lease.
+                if let Lease::Taken(ask_id, _) = lease {
+                    *lease = Lease::Granted(*ask_id);
                 }
             }
             (Self::ForgetEpochs, Message::Manifest(manifest)) => {
@@ -117,6 +125,7 @@ impl Mutation {
                 if let Some(LogItem::Fact { question, .. }) =
                     Arc::make_mut(announcement).batch.items.last_mut()
                 {
+                    // The item now claims an answer to a question with a different id.
                     question[0] ^= 0xFF;
                 }
             }

@@ -1,9 +1,12 @@
-//! The virtual network: connections between pairs of nodes, with latency, loss, duplicates,
+//! The simulator's network: connections between pairs of nodes, with latency, loss, duplicates,
 //! reordering, limited bandwidth, and faults that cut or reset them.
 //!
-//! Nodes exchange real encoded frames. As in a real network, the first frame of a connection (the
-//! hello) is not overtaken, and is lost only if the link is cut. Each direction of each link has
-//! its own random numbers. Invariant: nothing that is sent while a link is cut arrives.
+//! This file only decides whether and when a *frame* (an encoded message) arrives; the caller
+//! delivers it. A *link* is one direction between two nodes, and has its own random numbers. The
+//! first frame in each direction of a connection, the *hello*, is never overtaken or duplicated,
+//! and is lost only if the link is cut.
+//!
+//! Invariant: nothing that is sent while a link is cut arrives.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -16,7 +19,7 @@ use super::rng::{Purpose, Rng};
 use super::scenario;
 use crate::fabric::Time;
 
-/// The address at which a simulated node listens: its index within 10.0.0.0/8, and any port.
+/// The address at which a simulated node listens: its index within 10.0.0.0/8, and a fixed port.
 pub(super) fn address(node: NodeIndex) -> SocketAddr {
     let [.., a, b, c] = (node as u64).to_be_bytes();
     SocketAddr::from(([10, a, b, c], 7))
@@ -42,7 +45,7 @@ struct Link {
     last_arrival: Time,
 }
 
-/// Totals for the report.
+/// Totals for the simulation's report. `frames` and `bytes` include the `lost` frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Traffic {
     pub(super) frames: u64,
@@ -83,7 +86,8 @@ impl Network {
         }
     }
 
-    /// Removes all faults: nothing is lost and no link is cut from now on.
+    /// Undoes all cuts and ends random loss, duplication and reordering. Latency and the bandwidth
+    /// limit remain.
     pub(super) fn heal(&mut self) {
         self.faulty = false;
         self.links.iter_mut().flat_map(HashMap::values_mut).for_each(|link| link.cuts = 0);
@@ -92,6 +96,7 @@ impl Network {
     fn link(&mut self, from: NodeIndex, to: NodeIndex) -> &mut Link {
         let seed = self.seed;
         self.links[from].entry(to).or_insert_with(|| {
+            // An independent random sequence, determined by the seed and the two nodes.
             let rng = Rng::stream(seed, Purpose::Link, ((from as u64) << 32) | to as u64);
             Link {
                 rng,
@@ -171,7 +176,8 @@ impl Network {
         let [lost, duplicated, overtakes] = [settings.loss, settings.duplicate, settings.reorder]
             .map(|per_mille| link.rng.happens(chance(per_mille)));
         let duplicate_delay = link.rng.within(&settings.latency);
-        let sent = match settings.bandwidth {
+        let departs = match settings.bandwidth {
+            // Unlimited bandwidth.
             0 => now,
             kilobytes_per_second => {
                 link.busy_until.max(now)
@@ -179,12 +185,13 @@ impl Network {
             }
         };
         let is_hello = link.hello_arrival.is_none();
-        let queue_is_full = sent - now > MAX_QUEUE_DELAY && !is_hello;
+        let queue_is_full = departs - now > MAX_QUEUE_DELAY && !is_hello;
         if !queue_is_full {
-            link.busy_until = sent;
+            link.busy_until = departs;
         }
         let dropped = link.cuts > 0 || queue_is_full || (lost && !is_hello);
-        let arrives = sent + latency;
+        let arrives = departs + latency;
+        // A frame waits for all earlier ones; a reordered frame waits only for the hello.
         let at = match link.hello_arrival {
             Some(hello) if overtakes => arrives.max(hello),
             _ => arrives.max(link.last_arrival),
@@ -213,6 +220,7 @@ mod tests {
         network
     }
 
+    /// Sends from node 0 to node 1 and returns the arrival time. Times are in milliseconds.
     fn at(network: &mut Network, now: u64, len: usize) -> Option<u128> {
         network
             .send(Time(Duration::from_millis(now)), 0, 1, len)

@@ -16,26 +16,26 @@ use crate::id::Digest;
 const HASH_BUFFER_BYTES: usize = 32 * 1024;
 
 /// The key by which events are ordered. It has three parts in one number, because that is faster to
-/// compare: the time in nanoseconds, a sequence number that breaks ties, and the event's slot.
+/// compare: the time in nanoseconds, a sequence number that breaks ties, and the event's *slot*,
+/// its index in `Queue::events`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct OrderKey(u128);
 
 impl OrderKey {
-    /// Bits for the slot, an index into `Queue::events`. It bounds how many events can wait at
-    /// once.
+    /// Bits for the slot. It bounds how many events can wait at once.
     const SLOT_BITS: u32 = 26;
     /// Bits for the sequence number. It bounds how many events a run can have.
     const SEQUENCE_BITS: u32 = 64 - Self::SLOT_BITS;
 
-    fn new(at: u64, sequence: u64, slot: usize) -> Self {
+    fn new(nanos: u64, sequence: u64, slot: usize) -> Self {
         assert!(
             slot >> Self::SLOT_BITS == 0 && sequence >> Self::SEQUENCE_BITS == 0,
             "a run of fewer than 2^38 events, 2^26 at a time"
         );
-        Self((u128::from(at) << 64) | (u128::from(sequence) << Self::SLOT_BITS) | slot as u128)
+        Self((u128::from(nanos) << 64) | (u128::from(sequence) << Self::SLOT_BITS) | slot as u128)
     }
 
-    fn at(self) -> u64 {
+    fn due_nanos(self) -> u64 {
         (self.0 >> 64) as u64
     }
 
@@ -44,7 +44,7 @@ impl OrderKey {
     }
 }
 
-/// The queue.
+/// The pending events and the clock of one simulation run.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     heap: BinaryHeap<Reverse<OrderKey>>,
@@ -57,7 +57,7 @@ pub(super) struct Queue {
     processed: u64,
     now: Time,
     hasher: blake3::Hasher,
-    /// The last events, which are not hashed yet.
+    /// The encoded fields of the most recently popped events, buffered for `hasher`.
     unhashed: Vec<u8>,
 }
 
@@ -89,24 +89,24 @@ impl Queue {
     /// Takes the next event before `end` and sets the clock to its time.
     pub(super) fn pop(&mut self, end: Time) -> Option<Event> {
         let next = self.heap.peek_mut()?;
-        let at = next.0.at();
-        if at >= nanos(end) {
+        let due_nanos = next.0.due_nanos();
+        if due_nanos >= nanos(end) {
             return None;
         }
         let slot = PeekMut::pop(next).0.slot();
         let event = self.events[slot].take().expect("every key in the heap has an event");
         self.free_slots.push(slot);
-        self.now = Time(Duration::from_nanos(at));
+        self.now = Time(Duration::from_nanos(due_nanos));
         self.processed += 1;
-        self.add_to_digest(at, &event);
+        self.add_to_digest(due_nanos, &event);
         Some(event)
     }
 
     /// Adds an event to the digest.
-    fn add_to_digest(&mut self, at: u64, event: &Event) {
+    fn add_to_digest(&mut self, due_nanos: u64, event: &Event) {
         let (kind, numbers) = event.digest_fields();
         self.unhashed.push(kind);
-        self.unhashed.extend_from_slice(&at.to_le_bytes());
+        self.unhashed.extend_from_slice(&due_nanos.to_le_bytes());
         for number in numbers {
             self.unhashed.extend_from_slice(&number.to_le_bytes());
         }

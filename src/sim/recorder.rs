@@ -1,7 +1,11 @@
 //! Writes the records of a simulated node, in place of the real node's recorder thread.
 //!
-//! A record says which answer a question got. It goes through the real [`CassetteWriter`] into the
-//! ledger, the log on disk, in three stages: it is appended to a buffer, written, and synced. Each
+//! A *record* says which *answer* (a hash of exit status and outputs) a *question* (a program with
+//! its inputs, named by a `ContentId`) got. A `Reply` has the outputs themselves, the *payloads*.
+//! The *cassette* is a node's store of records, on top of the *ledger*, its log on disk.
+//!
+//! A record goes through the real [`CassetteWriter`] into the ledger, where `seq` is its position.
+//! That takes three stages: it is appended to a buffer, written, and synced (made *durable*). Each
 //! record that is appended, lost or acknowledged as durable is also noted in the [`History`], so
 //! that checks can tell what must survive a crash.
 //!
@@ -36,6 +40,7 @@ pub(super) struct Recorder {
 #[derive(Clone, Copy)]
 pub(super) struct WriteContext {
     pub(super) node: NodeIndex,
+    /// The id of that same node.
     pub(super) me: NodeId,
     pub(super) now: Time,
 }
@@ -62,7 +67,7 @@ impl Recorder {
         self.writer.cassette()
     }
 
-    /// Appends the record of an evaluation.
+    /// Appends the record of a program that this node ran. `flight` waits for the next `flush`.
     pub(super) fn record(
         &mut self,
         context: WriteContext,
@@ -93,8 +98,8 @@ impl Recorder {
         let is_lost = |seq: u64| seq >= length;
         let lost: Vec<_> = self.unsynced.extract_if(.., |(seq, _)| is_lost(*seq)).collect();
         for lost in lost {
-            let mut own = history.appended.iter_mut().filter(|entry| entry.node == context.node);
-            if let Some(entry) = own.rfind(|entry| (entry.seq, entry.id) == lost) {
+            let mut of_node = history.appended.iter_mut().filter(|it| it.node == context.node);
+            if let Some(entry) = of_node.rfind(|entry| (entry.seq, entry.id) == lost) {
                 entry.lost = true;
             }
         }
@@ -123,7 +128,7 @@ impl Recorder {
         ticket.map(drop)
     }
 
-    /// Retracts an answer and makes that durable at once.
+    /// Records that an answer must not be served again, and makes that durable at once.
     pub(super) fn retract(
         &mut self,
         context: WriteContext,
@@ -182,8 +187,8 @@ impl Recorder {
         WriteOutcome { synced: must_sync && written.is_ok(), flights: done.map(outcome).collect() }
     }
 
-    /// Makes everything that was appended durable, then deletes old ledger segments beyond
-    /// `min_entries`.
+    /// Makes everything that was appended durable, then deletes the ledger's oldest files
+    /// (segments), keeping at least `min_entries` entries.
     pub(super) fn commit(
         &mut self,
         context: WriteContext,
@@ -192,6 +197,7 @@ impl Recorder {
         let WriteContext { node, now: at, .. } = context;
         let acknowledge = |(seq, id): (u64, ContentId)| Acknowledged { node, at, seq, id };
         if self.mutation == Some(Mutation::AcknowledgeEarly) {
+            // The planted bug: acknowledges everything, and writes without a sync.
             history.acknowledged.extend(self.unsynced.drain(..).map(acknowledge));
             return self.writer.flush().map(drop);
         }

@@ -3,6 +3,11 @@
 //!
 //! In a run, callers ask nodes questions. A node answers from its own records, fetches the answer
 //! from a peer, or evaluates the question. It logs each answer and announces its log to its peers.
+//!
+//! A *question* is a request to run a program, and to *evaluate* it is to run that program. It is
+//! *reproducible* if a second evaluation gives the same bytes. A *frame* is one network message.
+//! The simulator injects *faults*, such as crashes, and later *heals* them all. All times are
+//! simulated.
 
 use serde::Serialize;
 
@@ -92,9 +97,11 @@ pub struct Report {
 }
 
 impl Report {
+    /// Summarizes a finished run. `history` has every question and evaluation, and `samples` are
+    /// periodic measurements of all nodes. The caller fills in `news`.
     pub(super) fn new(
         scenario: &Scenario,
-        (digest, events): (Digest, u64),
+        (trace_digest, events): (Digest, u64),
         history: &History,
         samples: &[Sample],
         traffic: Traffic,
@@ -104,7 +111,7 @@ impl Report {
             scenario: scenario.name.clone(),
             seed: scenario.seed,
             nodes: scenario.nodes,
-            trace_digest: digest.to_string(),
+            trace_digest: trace_digest.to_string(),
             events,
             outcomes: outcomes(history),
             evaluations: history.evaluations.len() as u64,
@@ -119,13 +126,14 @@ impl Report {
         }
     }
 
-    /// Whether a safety check failed, as opposed to a liveness check.
+    /// Whether a safety check failed: one that must hold at all times. A liveness check need only
+    /// hold at the end of the run.
     #[must_use]
     pub fn is_unsafe(&self) -> bool {
         self.violations.iter().any(|violation| violation.phase == Phase::Safety)
     }
 
-    /// Answers from memory or from a peer, per thousand answers.
+    /// Answers that needed no evaluation (`hits` and `fetched`), per thousand answers.
     #[must_use]
     pub fn hit_ratio(&self) -> u64 {
         let Outcomes { hits, fetched, computed, .. } = self.outcomes;
@@ -135,6 +143,7 @@ impl Report {
 
 fn outcomes(history: &History) -> Outcomes {
     let mut counts = Outcomes::default();
+    // A question should have one outcome. It has a list so that the checks can detect a second.
     for (_, outcome) in history.asks.iter().filter_map(|ask| ask.outcomes.first()) {
         let count = match outcome {
             Outcome::Answered { source: Source::Memory, .. } => &mut counts.hits,
@@ -157,11 +166,11 @@ fn duplicates(history: &History) -> u64 {
 }
 
 fn latency(history: &History) -> Latency {
-    let answered = |ask: &Asked| match ask.outcomes.first() {
+    let wait_micros = |ask: &Asked| match ask.outcomes.first() {
         Some((at, Outcome::Answered { .. })) => u64::try_from((*at - ask.at).as_micros()).ok(),
         _ => None,
     };
-    let mut waits: Vec<_> = history.asks.iter().filter_map(answered).collect();
+    let mut waits: Vec<_> = history.asks.iter().filter_map(wait_micros).collect();
     waits.sort_unstable();
     let [p50, p99, max] = [50, 99, 100].map(|percent| percentile(&waits, percent));
     Latency { p50, p99, max }
@@ -180,6 +189,7 @@ pub(super) fn percentile<T: Copy + Default>(sorted: &[T], percent: usize) -> T {
 fn settled(history: &History, samples: &[Sample]) -> Option<u64> {
     let healed_at = millis(history.healed_at?);
     let after: Vec<_> = samples.iter().filter(|sample| sample.at > healed_at).collect();
+    // `behind` counts the log entries that nodes have yet to learn from their neighbours.
     let last_behind = after.iter().rposition(|sample| sample.behind > 0);
     let settled = after.get(last_behind.map_or(0, |last| last + 1))?;
     Some(settled.at - healed_at)
@@ -194,13 +204,13 @@ mod tests {
     use crate::sim::history::{Asked, Evaluated};
     use std::time::Duration;
 
-    fn ask(at: u64, took: u64, outcome: Outcome) -> Asked {
+    fn ask(at_ms: u64, took_ms: u64, outcome: Outcome) -> Asked {
         let ms = |n| Time(Duration::from_millis(n));
         let (class, answer_from, outcomes) =
-            (Class::Portable, AnswerFrom::Anywhere, vec![(ms(at + took), outcome)]);
+            (Class::Portable, AnswerFrom::Anywhere, vec![(ms(at_ms + took_ms), outcome)]);
         let id = ContentId::of(b"q");
         Asked {
-            at: ms(at),
+            at: ms(at_ms),
             node: 0,
             id,
             class,

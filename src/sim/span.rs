@@ -1,5 +1,5 @@
 //! Parses and formats durations, such as `5ms` or `1.5s`, and ranges of them (a [`Span`]), such as
-//! `100us..5ms`.
+//! `100us..5ms`. The simulator's scenario files use them, for example for a random latency.
 //!
 //! Invariant: what is formatted and parsed again has the same value.
 
@@ -24,7 +24,7 @@ pub struct SpanError(String);
 pub struct Span {
     /// The shortest duration.
     pub from: Duration,
-    /// All durations are shorter than this.
+    /// The end of the range.
     pub to: Duration,
 }
 
@@ -42,22 +42,24 @@ impl From<Range<Duration>> for Span {
     }
 }
 
-/// Parses a duration.
+/// Parses a number with at most nine decimals, followed by `min`, `s`, `ms`, `us` or `ns`.
 pub fn parse(text: &str) -> Result<Duration, SpanError> {
     let error = || SpanError(text.to_owned());
     let text = text.trim();
     let (number, unit) =
         text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(error)?);
-    let nanos = UNITS.iter().find(|(name, _)| *name == unit.trim()).ok_or_else(error)?.1;
+    let unit_nanos = UNITS.iter().find(|(name, _)| *name == unit.trim()).ok_or_else(error)?.1;
     let (whole, fraction) = number.trim().split_once('.').unwrap_or((number.trim(), ""));
     let whole: u64 = whole.parse().map_err(|_| error())?;
     let digits =
         u32::try_from(fraction.len()).ok().filter(|digits| *digits <= 9).ok_or_else(error)?;
     let fraction: u64 =
         if fraction.is_empty() { 0 } else { fraction.parse().map_err(|_| error())? };
-    let fraction = fraction.checked_mul(nanos).ok_or_else(error)? / 10_u64.pow(digits);
-    let total =
-        whole.checked_mul(nanos).and_then(|whole| whole.checked_add(fraction)).ok_or_else(error)?;
+    let fraction = fraction.checked_mul(unit_nanos).ok_or_else(error)? / 10_u64.pow(digits);
+    let total = whole
+        .checked_mul(unit_nanos)
+        .and_then(|whole| whole.checked_add(fraction))
+        .ok_or_else(error)?;
     Ok(Duration::from_nanos(total))
 }
 
@@ -108,8 +110,7 @@ impl<'de> Deserialize<'de> for Span {
     }
 }
 
-/// Serialises a field that is a single duration, if the field has `#[serde(with =
-/// "span::duration")]`.
+/// The same text format for a `Duration` field: `#[serde(with = "span::duration")]`.
 pub(super) mod duration {
     use std::time::Duration;
 

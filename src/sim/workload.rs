@@ -3,6 +3,9 @@
 //! A *question* is a request to evaluate a program. An *ask* is one caller putting a question to a
 //! node, so a question can have many asks. Each aspect of the plan draws from its own random
 //! stream, so that changing one setting leaves the rest of the plan as it was.
+//!
+//! A `Scenario` has the settings. Its `faulty` is the length of the period in which faults happen
+//! and callers ask. Its chances, which go to `Rng::happens`, are per thousand.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,8 +36,8 @@ pub(super) struct Question {
     pub(super) resolved: Arc<Resolved>,
 }
 
-/// A question in a workload of your own. Its timeout and the allowed sources of the answer are
-/// options of the request.
+/// An ask in a hand-written workload. Its timeout and the allowed sources of the answer are options
+/// of the request.
 #[derive(Debug, Clone)]
 pub struct Ask {
     /// When, from the start of the run.
@@ -52,8 +55,10 @@ pub(super) struct PlannedAsk {
     pub(super) node: NodeIndex,
     /// An index in [`Workload::questions`]. Unused if there are `reads`.
     pub(super) question: usize,
-    /// The node's files that the question is about. Such a question is made when it is asked.
+    /// The indices of the node's files that the question is about. Files can be edited, so such a
+    /// question is built only when it is asked.
     pub(super) reads: Vec<usize>,
+    /// Whether the caller accepts a recorded answer, a newly computed one, or both.
     pub(super) answer_from: AnswerFrom,
     pub(super) timeout: Option<Duration>,
     /// The number of evaluation steps (fuel) that the caller allows.
@@ -64,7 +69,8 @@ pub(super) struct PlannedAsk {
     pub(super) probe: bool,
 }
 
-/// At the time `at`, `node` retracts its answer to the question with this index, if it has one.
+/// At the time `at`, `node` retracts (declares invalid) its answer to the question with this index,
+/// if it has one.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PlannedRetraction {
     pub(super) at: Duration,
@@ -151,15 +157,15 @@ impl Workload {
     /// Each node asks at a fixed rate: something new, or an earlier question of any node.
     fn add_steady_asks(&mut self, scenario: &Scenario, rng: &mut Rng) {
         let every = scenario.workload.every;
-        // The earlier questions are for the other patterns.
+        // The questions that are already in the plan are used only by the other patterns.
         let first = self.questions.len();
-        let mut round = Duration::ZERO;
-        while round < scenario.faulty {
+        let mut round_start = Duration::ZERO;
+        while round_start < scenario.faulty {
             for node in scenario.askers() {
-                let at = round
+                let at = round_start
                     + rng.within(&Span {
                         from: Duration::ZERO,
-                        to: every.min(scenario.faulty.saturating_sub(round)),
+                        to: every.min(scenario.faulty.saturating_sub(round_start)),
                     });
                 let asked_before = self.questions.len() - first;
                 let question = if asked_before > 0 && rng.happens(scenario.workload.repeats) {
@@ -169,12 +175,13 @@ impl Workload {
                 };
                 self.asks.push(PlannedAsk::new(at, node, question));
             }
-            round += every;
+            round_start += every;
         }
     }
 
     /// Adds a question and returns its index. The seed and `number` determine its kind.
     fn add_random(&mut self, scenario: &Scenario, number: u64) -> usize {
+        // Stream 0 is taken by `from_scenario`.
         let mut rng = Rng::stream(scenario.seed, Purpose::Workload, number + 1);
         let [observed, volatile] = [scenario.questions.observed, scenario.questions.volatile]
             .map(|per_mille| rng.happens(per_mille));
@@ -235,8 +242,8 @@ impl Workload {
         (0..scenario.workload.retractions).filter_map(retraction).collect()
     }
 
-    /// Adds questions that check that the fleet answers after all faults: each of `nodes` is asked
-    /// a new question and one from the workload.
+    /// Adds questions that check that the nodes answer after all faults have ended at `heal_at`:
+    /// each of `nodes` is asked a new question and one from the workload.
     pub(super) fn add_probes(&mut self, heal_at: Duration, nodes: &[NodeIndex]) {
         let old = self
             .questions

@@ -3,6 +3,10 @@
 //! A frame is a version byte and the postcard encoding of a [`Message`]. Decoding checks the length
 //! of every list and payload, but no signatures or digests: see `VerifiedReply::check` for that.
 //! `net` sends the frames, and `fabric` acts on the messages.
+//!
+//! Most limits concern two kinds of traffic. Nodes copy each other's *logs*, which list the program
+//! results (*answers*) that a node holds. And they fetch those answers, whose outputs (*payloads*)
+//! come in the same message if they are small (`INLINE_REPLY`), and in *chunks* otherwise.
 
 use bytes::Bytes;
 
@@ -93,14 +97,17 @@ fn check_lengths(message: &Message) -> Result<(), WireError> {
     match message {
         // A lineage lists the epochs of a node's log: one for each time the log was opened.
         Message::Hello { lineage, .. } => check("lineage", lineage.len(), MAX_LINEAGE),
+        // A row gives the length of one node's log.
         Message::Heartbeat { rows, .. } | Message::Have { rows } => {
             check("rows", rows.len(), MAX_ROWS)
         }
+        // A manifest lists the parts (segments) in which a log can be downloaded.
         Message::Manifest(manifest) => {
             check("lineage", manifest.lineage.len(), MAX_LINEAGE)?;
             check("segments", manifest.segments.len(), MAX_SEGMENTS)
         }
         Message::Segment { bytes, .. } => check("segment", bytes.len(), MAX_SEGMENT_BYTES),
+        // An answer. `evidence.path` is the Merkle proof that its record is in a signed log.
         Message::Held { evidence, payloads, .. } => {
             check("record", evidence.record.len(), MAX_RECORD)?;
             check("proof", evidence.path.len(), MAX_PROOF)?;
@@ -124,6 +131,7 @@ fn check_lengths(message: &Message) -> Result<(), WireError> {
             check("listen addresses", longest, MAX_LISTEN_ADDRS)?;
             check("peer list", addresses.others.len(), MAX_LISTED_PEERS)
         }
+        // Grants show which nodes have been admitted to the group.
         Message::Membership(Membership::Grants(grants)) => {
             check("grants", grants.len(), MAX_GRANTS)
         }

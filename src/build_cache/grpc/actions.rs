@@ -1,7 +1,8 @@
 //! The services `Capabilities` and `ActionCache` of Bazel's Remote Execution API.
 //!
 //! An action is one command of a build. Its result refers to the output files as blobs: content
-//! named by hash and length.
+//! named by hash and length. Each request carries the client's `Rights`, which say what parts of
+//! the cache it may read and write.
 //!
 //! Invariant: a result is returned only if all of its blobs are in the cache. Blobs are evicted
 //! independently, and a client that cannot download an output may fail the build.
@@ -54,7 +55,10 @@ impl api::capabilities_server::Capabilities for GrpcHandler {
     }
 }
 
-/// The key of an action's result. It is the same as over HTTP.
+/// The key of an action's result. The cache's HTTP interface uses the same key.
+///
+/// `instance` is a namespace that the client chooses. `function` is the protobuf value of the
+/// `DigestFunction` that made `digest`.
 fn result_key(instance: &str, digest: Option<&api::Digest>, function: i32) -> Result<Key, Status> {
     // Fails if the digest is malformed.
     BlobId::from_digest(digest, function)?;
@@ -125,8 +129,8 @@ impl api::action_cache_server::ActionCache for GrpcHandler {
         value.duration = duration(&result);
         match self.store.write(&rights, &key, &value).await.map_err(to_status)? {
             WriteOutcome::Stored => Ok(Response::new(result)),
-            // The first result wins, and `evalmesh flaky` lists the key. An error would fail the
-            // build.
+            // The key already has a different result. That one stays, and `evalmesh flaky` lists
+            // the key. The client is sent that result, because an error would fail its build.
             WriteOutcome::Conflict => {
                 Ok(Response::new(self.find_result(&rights, &key).await?.unwrap_or(result)))
             }
@@ -134,7 +138,7 @@ impl api::action_cache_server::ActionCache for GrpcHandler {
     }
 }
 
-/// How long an action took.
+/// How long an action took. Zero if its timestamps are missing or invalid.
 pub(in crate::build_cache) fn duration(result: &api::ActionResult) -> Duration {
     let metadata = result.execution_metadata.as_ref();
     let times = metadata
@@ -161,7 +165,7 @@ impl GrpcHandler {
         Ok(api::ActionResult::decode(self.read_value(value).await?).ok())
     }
 
-    /// Whether all blobs that a result names are in the cache.
+    /// Whether all blobs that a result names are in the cache. `function` is as in `result_key`.
     async fn has_all_outputs(
         &self,
         rights: &Rights,

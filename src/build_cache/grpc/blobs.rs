@@ -1,6 +1,11 @@
 //! Bazel's service `ContentAddressableStorage`: reads and writes several blobs in one message.
 //!
-//! A blob is content that is named by its hash and length. `stream` serves blobs of any size.
+//! Build tools call it to use this node as their remote cache. A *blob* is content that is named by
+//! its *digest*: its hash and length. `BlobId` is a validated digest. Blobs that are too large for
+//! one message go through the sibling module `stream`.
+//!
+//! `Rights` come from the client's access token, and say which parts of the cache it may read and
+//! which one it may write.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -31,12 +36,12 @@ impl api::content_addressable_storage_server::ContentAddressableStorage for Grpc
         let rights = &request_rights(&request)?;
         let api::FindMissingBlobsRequest { blob_digests, digest_function, .. } =
             request.into_inner();
-        let missing = |digest: api::Digest| async move {
+        let if_missing = |digest: api::Digest| async move {
             let blob = BlobId::from_digest(Some(&digest), digest_function)?;
             let has_blob = self.has_blob(rights, &blob).await?;
             Ok::<_, Status>((!has_blob).then_some(digest))
         };
-        let missing = stream::iter(blob_digests).map(missing).buffered(CONCURRENT_LOOKUPS);
+        let missing = stream::iter(blob_digests).map(if_missing).buffered(CONCURRENT_LOOKUPS);
         let missing: Vec<_> = missing.try_collect().await?;
         let missing_blob_digests = missing.into_iter().flatten().collect();
         Ok(Response::new(api::FindMissingBlobsResponse { missing_blob_digests }))
@@ -149,6 +154,7 @@ impl api::content_addressable_storage_server::ContentAddressableStorage for Grpc
     }
 }
 
+/// Fails if `len`, the total bytes of the blobs in a batch, exceeds the limit.
 fn check_batch_size(len: usize) -> Result<(), Status> {
     if len <= MAX_BATCH_BYTES as usize {
         return Ok(());
@@ -214,7 +220,7 @@ impl GrpcHandler {
         &self,
         rights: &Rights,
         root: BlobId,
-        function: i32,
+        digest_function: i32,
     ) -> Result<Vec<api::Directory>, Status> {
         let (mut found, mut seen) = (Vec::new(), BTreeSet::from([root.key.name.clone()]));
         let mut queue = VecDeque::from([root]);
@@ -229,7 +235,7 @@ impl GrpcHandler {
             let dir = api::Directory::decode(bytes)
                 .map_err(|_| Status::failed_precondition("the blob is not a directory"))?;
             for child in &dir.directories {
-                let blob = BlobId::from_digest(child.digest.as_ref(), function)?;
+                let blob = BlobId::from_digest(child.digest.as_ref(), digest_function)?;
                 if seen.insert(blob.key.name.clone()) {
                     queue.push_back(blob);
                 }

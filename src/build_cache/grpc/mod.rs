@@ -1,5 +1,6 @@
 //! The gRPC interface of the build cache: the caching part of Bazel's Remote Execution API, version
-//! 2. It uses the same key-value store as the HTTP interface.
+//! 2. It uses the same key-value store as the HTTP interface. The server in the parent module
+//! passes each gRPC request to `GrpcHandler::handle`.
 //!
 //! In that API a blob is content named by its hash and length. An action is one command of a build,
 //! and its result refers to its output files as blobs. This file routes requests and has the
@@ -12,7 +13,8 @@
 //! | `ByteStream`: blobs of any size, resumable uploads | `stream` |
 //!
 //! Actions are never executed. The instance name that a client sends is a namespace for action
-//! results; blobs are shared by all instances.
+//! results; blobs are shared by all instances. Independently of that, the store is divided into
+//! *scopes*, and a client's token gives it `Rights`: one scope to write, and some to read.
 
 mod actions;
 mod blobs;
@@ -51,8 +53,8 @@ pub(super) const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
 
 /// Whether this is a request of a gRPC client.
 pub(super) fn is_grpc_request(request: &hyper::Request<Incoming>) -> bool {
-    let kind = request.headers().get(hyper::header::CONTENT_TYPE);
-    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+    let content_type = request.headers().get(hyper::header::CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// Erases the error type of a body, so that HTTP and gRPC responses have the same type.
@@ -66,6 +68,7 @@ pub(super) const MAX_IN_MEMORY_BYTES: u64 = 64 * 1024 * 1024;
 /// Implements all gRPC services.
 pub(super) struct GrpcHandler {
     store: Store,
+    /// Unfinished `ByteStream` uploads, which their clients may resume.
     interrupted: InterruptedUploads,
 }
 
@@ -90,6 +93,7 @@ impl GrpcHandler {
         request.extensions_mut().insert(rights);
         // The path is `/PACKAGE.SERVICE/METHOD`.
         let service = request.uri().path().split('/').nth(1).unwrap_or_default().to_owned();
+        // The error type is `Infallible`: gRPC reports failures inside the response.
         let Ok(response) = match service.rsplit('.').next().unwrap_or_default() {
             "Capabilities" => CapabilitiesServer::from_arc(self).call(request).await,
             "ActionCache" => {
@@ -121,7 +125,8 @@ impl GrpcHandler {
         }
     }
 
-    /// Reads a value into memory. Fails if it is larger than [`MAX_IN_MEMORY_BYTES`].
+    /// Reads the bytes of a value that `Store::find` returned. Fails if it is larger than
+    /// [`MAX_IN_MEMORY_BYTES`].
     async fn read_value(&self, value: Value) -> Result<Bytes, Status> {
         if value.len > MAX_IN_MEMORY_BYTES {
             return Err(Status::resource_exhausted("the value is too large to read into memory"));
@@ -185,8 +190,8 @@ fn request_rights<T>(request: &tonic::Request<T>) -> Result<Rights, Status> {
     rights.ok_or_else(|| Status::unauthenticated("no token"))
 }
 
-/// Converts an error of the node to a status after which clients continue without the cache.
-/// `Ledger` means that the node's disk is full or failing.
+/// Converts an error of the store to a status after which clients continue without the cache.
+/// `EvalError::Ledger` means that the local disk is full or failing.
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn to_status(error: EvalError) -> Status {
     tracing::warn!(%error, "a request of a build tool failed");

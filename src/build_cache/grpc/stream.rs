@@ -1,10 +1,12 @@
 //! Bazel's `ByteStream` service: content of any size is read and uploaded in many messages.
 //!
-//! - A blob is content that is named by its hash and length.
+//! - A blob is content that is named by its digest: its hash and length.
 //! - A resource name is the text by which clients of this service name a blob.
+//! - `Rights` are the scopes (namespaces of the build cache, such as `main` or `pr-17`) that a
+//!   client's access token may read, and the one that it may write.
 //!
 //! An interrupted upload is kept, and the client may resume it. Invariant: nobody can read a blob
-//! before all of its bytes are there and have its hash.
+//! before all of its bytes are there and match its hash.
 
 use std::io::Write;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -65,6 +67,7 @@ impl InterruptedUploads {
 
 /// An upload that is not complete.
 struct PartialUpload {
+    /// The decoded bytes so far, on their way into the store.
     content: Upload,
     /// Only for an upload that is sent in compressed form.
     decoder: Option<zstd::stream::write::Decoder<'static, Vec<u8>>>,
@@ -80,7 +83,7 @@ impl PartialUpload {
         Self { content: Upload::new(store, &resource.blob.key), decoder, received: 0 }
     }
 
-    /// Adds the data of one message.
+    /// Adds the data of one message. Fails if the content becomes longer than `blob`.
     async fn add(&mut self, data: &[u8], blob: &BlobId) -> Result<(), Status> {
         self.received += i64::try_from(data.len()).unwrap_or(0);
         let too_long = || Status::invalid_argument("there are more bytes than the digest says");
@@ -108,7 +111,8 @@ impl PartialUpload {
 /// `INSTANCE/uploads/ID/blobs/HASH/LENGTH` to write it.
 ///
 /// With `compressed-blobs/zstd` in place of `blobs` the bytes are sent in compressed form. The name
-/// of the hash function may stand before the hash.
+/// of the hash function may precede the hash. Bazel's instance name and the upload's `ID` do not
+/// affect which blob is meant.
 #[derive(Debug, PartialEq, Eq)]
 struct Resource {
     blob: BlobId,
@@ -126,8 +130,8 @@ impl Resource {
     fn parse(name: &str, access: Access) -> Result<Self, Status> {
         let invalid = || Status::invalid_argument(format!("`{name}` is not a valid resource name"));
         let parts: Vec<_> = name.split('/').collect();
-        let is_kind = |part: &&str| matches!(*part, "blobs" | "compressed-blobs");
-        let index = parts.iter().position(is_kind).ok_or_else(invalid)?;
+        let is_marker = |part: &&str| matches!(*part, "blobs" | "compressed-blobs");
+        let index = parts.iter().position(is_marker).ok_or_else(invalid)?;
         if access == Access::Write && (index < 2 || parts[index - 2] != "uploads") {
             return Err(invalid());
         }
@@ -153,7 +157,7 @@ impl Resource {
     }
 }
 
-/// One zstd frame with these bytes.
+/// Compresses `bytes` into one zstd frame, at zstd's default level.
 pub(super) fn compress(bytes: &[u8]) -> Result<Vec<u8>, Status> {
     zstd::bulk::compress(bytes, 0).map_err(|error| Status::internal(error.to_string()))
 }
@@ -186,6 +190,7 @@ impl api::byte_stream_server::ByteStream for GrpcHandler {
         if is_compressed && limit > 0 {
             return Err(Status::invalid_argument("compressed blobs are read without a limit"));
         }
+        // The API requires the empty blob to exist even if nobody has uploaded it.
         if blob.len == 0 {
             return Ok(Response::new(stream::empty().boxed()));
         }
@@ -194,7 +199,8 @@ impl api::byte_stream_server::ByteStream for GrpcHandler {
         let value = value.ok_or_else(|| Status::not_found("the blob is not in the cache"))?;
         // A limit of 0 means none.
         let end = if limit == 0 { blob.len } else { blob.len.min(start.saturating_add(limit)) };
-        // Each chunk becomes one zstd frame. Concatenated frames are a valid zstd stream.
+        // The store yields the blob in chunks. Each can be compressed alone, because concatenated
+        // zstd frames are a valid zstd stream.
         let chunks = self.store.clone().read(value, start..end).map(move |chunk| {
             let chunk = chunk.map_err(to_status)?;
             if is_compressed { compress(&chunk).map(Bytes::from) } else { Ok(chunk) }
@@ -202,9 +208,9 @@ impl api::byte_stream_server::ByteStream for GrpcHandler {
         let messages = chunks.map_ok(|chunk| {
             let starts = (0..chunk.len()).step_by(MESSAGE_BYTES);
             let part =
-                move |index: usize| chunk.slice(index..chunk.len().min(index + MESSAGE_BYTES));
+                move |start: usize| chunk.slice(start..chunk.len().min(start + MESSAGE_BYTES));
             stream::iter(
-                starts.map(move |index| Ok(api::ReadResponse { data: part(index).into() })),
+                starts.map(move |start| Ok(api::ReadResponse { data: part(start).into() })),
             )
         });
         Ok(Response::new(messages.try_flatten().boxed()))

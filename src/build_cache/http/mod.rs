@@ -1,8 +1,11 @@
-//! The HTTP interface of the build cache.
+//! The HTTP interface of the build cache, for tools such as Bazel, Gradle and Turborepo.
 //!
 //! Build tools store values (opaque bytes) under keys, which `routes` takes from the path. GET and
 //! HEAD read a value or a range of it, and PUT writes it. MKCOL, PROPFIND and OPTIONS are supported
 //! as far as `WebDAV` clients such as sccache need them before they write.
+//!
+//! Every request needs an access token. Its `Rights` name the *scopes* (namespaces of keys, such as
+//! `main` or `pr-17`) that the client may read, and the one that it writes to.
 //!
 //! Invariants: the token is checked before the body is received. A value becomes readable only
 //! after its whole body was received.
@@ -38,7 +41,7 @@ const MAX_EVENTS_BYTES: usize = 1024 * 1024;
 /// The body of any response of the cache, over HTTP or gRPC.
 pub(super) type Body = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
-/// The header with Turborepo's signature of a value.
+/// The header with Turborepo's signature of a value, its *tag*. It is stored and sent back as is.
 const TAG_HEADER: &str = "x-artifact-tag";
 /// The header that says how many milliseconds it took to make a value.
 const DURATION_HEADER: &str = "x-artifact-duration";
@@ -50,14 +53,14 @@ const ALLOWED_METHODS: &str = "GET, HEAD, PUT, PROPFIND, MKCOL, OPTIONS";
 type HttpResponse = Response<UnsyncBoxBody<Bytes, EvalError>>;
 
 /// Erases the error type of a body, so that HTTP and gRPC responses have the same type.
-pub(super) fn box_body(response: UnsyncBoxBody<Bytes, EvalError>) -> Body {
-    response.map_err(Into::into).boxed_unsync()
+pub(super) fn box_body(body: UnsyncBoxBody<Bytes, EvalError>) -> Body {
+    body.map_err(Into::into).boxed_unsync()
 }
 
 /// Handles the HTTP requests of all connections.
 pub(super) struct HttpHandler {
     pub(super) store: Store,
-    /// The key with which tokens are verified.
+    /// Verifies access tokens.
     pub(super) secret: Secret,
 }
 
@@ -196,7 +199,8 @@ impl HttpHandler {
         }
     }
 
-    /// Looks a key up. The empty content always exists: Bazel does not upload it.
+    /// Looks a key up. A key that is the hash of zero bytes is always found, because Bazel does not
+    /// upload empty content.
     async fn find(&self, rights: &Rights, key: &Key) -> Result<Option<Value>, EvalError> {
         if key.is_empty_content() {
             return Ok(Some(Value::empty()));
@@ -285,6 +289,7 @@ impl HttpHandler {
                 upload.add(bytes).await.map_err(write_error)?;
             }
         }
+        // Only a key that is the hash of its content can fail this check.
         if !upload.matches_key() {
             return Err(bad_request("the content does not match its SHA-256 hash"));
         }

@@ -1,4 +1,5 @@
-//! The key-value store of the build cache, on top of a [`Node`].
+//! The key-value store behind the remote build cache, whose clients are tools such as Bazel and
+//! ccache. It is built on a [`Node`], this process's member of the peer-to-peer network.
 //!
 //! Nodes map questions (a [`Request`], named by its [`ContentId`]) to answers (a [`Reply`]). This
 //! store turns each key into a question and records the value as its answer. Values are therefore
@@ -113,7 +114,7 @@ impl Store {
     ) -> Result<WriteOutcome, EvalError> {
         let request = value_question(rights.writable(), key)?;
         let (id, reply) = (request.id()?, value.to_reply()?);
-        // The digest of a reply covers its bytes, but not the reported duration.
+        // `Reply::answer` is a digest of the reply's bytes, without the reported duration.
         let new_digest = reply.answer();
         if let Some(existing) = self.lookup(id).await? {
             if existing.answer() == new_digest {
@@ -123,9 +124,9 @@ impl Store {
                 self.report_conflict(&request, key).await?;
                 return Ok(WriteOutcome::Conflict);
             }
-            // `forget` retracts the old value here and on the peers that fetched it from here. If
-            // it finds no local record, the value came from a peer, and must be retracted by its
-            // digest.
+            // `forget` retracts (invalidates) the old value here and on the peers that fetched it
+            // from here. If it finds no local record, the value came from a peer, and must be
+            // retracted by its digest.
             if self.node.forget(Forget::Answer(id)).await?.is_empty() {
                 self.node.retract(id, existing.answer()).await?;
             }
@@ -139,6 +140,7 @@ impl Store {
         Ok(WriteOutcome::Stored)
     }
 
+    /// Stores `reply` on this node as the answer to `request`.
     async fn record(&self, request: Request, reply: Reply) -> Result<(), EvalError> {
         let _permit = self.write_permits.acquire().await.map_err(failed)?;
         self.node.record(request, reply).await.map(drop)
@@ -153,7 +155,7 @@ impl Store {
         }
     }
 
-    /// Whether every chunk of a value is stored locally or announced by a peer.
+    /// Whether every chunk of a value is stored locally, or a peer has announced that it holds it.
     async fn has_all_chunks(&self, value: &Value) -> Result<bool, EvalError> {
         let Body::Chunked(digests) = &value.body else { return Ok(true) };
         for digest in digests {
@@ -199,7 +201,7 @@ impl Store {
     }
 
     /// Whether content with this hash exists. An action's result does not name its hash function,
-    /// so both are tried.
+    /// so both are tried. Empty content always exists, without being stored.
     async fn has_content(&self, rights: &Rights, hash: &str) -> Result<bool, EvalError> {
         for key in [Key::from_sha256(hash), Key::from_blake3(hash)] {
             if key.is_empty_content() || self.find(rights, &key).await?.is_some() {
@@ -228,6 +230,7 @@ impl Store {
         let trace = Some(Trace { roots: vec![root] });
         let evaluated = Evaluated { reply: Reply::ok(text), trace, upstream: Vec::new() };
         let key = Bytes::copy_from_slice(id.as_bytes());
+        // The report is an answer too, to a question of the kind `FLAKY`.
         self.node.record_evaluated(question(FLAKY, None, key)?, evaluated).await?;
         Ok(())
     }
@@ -274,6 +277,7 @@ impl Store {
 
     async fn read_chunk(&self, digest: Digest) -> Result<Bytes, EvalError> {
         let reply = self.node.get(chunk_question(digest)?.id()?).await?.reply;
+        // `Reply::ok` in `write_chunk` stored the bytes as the reply's standard output.
         let bytes = reply.stdout.as_ref().and_then(Payload::bytes);
         let bytes = bytes.filter(|bytes| Digest::of(bytes) == digest).cloned();
         bytes.ok_or_else(|| failed("a chunk of a value does not match its digest"))

@@ -1,8 +1,9 @@
 //! A client of the caching part of Bazel's Remote Execution API. `TaskCache` uses it to talk to a
-//! server, or to a node in this process.
+//! server, or to an evalmesh node (a cache that shares its content with peers) in this process.
 //!
-//! The result of a task is stored as an `ActionResult`, and its files as blobs named by SHA-256
-//! hash and length. Blobs always go over `ByteStream`, which has no size limit.
+//! A *task* is a build step, which the API calls an action. Its result is stored as an
+//! `ActionResult`, and its files as blobs named by SHA-256 hash and length. Blobs always go over
+//! `ByteStream`, which has no size limit.
 //!
 //! Invariant: a download succeeds only if the bytes match the requested digest.
 
@@ -58,6 +59,7 @@ pub(super) enum Connection {
 }
 
 impl Connection {
+    /// Prepares a connection to the server at the URL `address`. It connects on first use.
     pub(super) fn open(address: &str, token: Option<&str>) -> Result<Self, TaskError> {
         let malformed = |error: &dyn std::fmt::Display| {
             TaskError::Malformed(format!("`{address}` or its token: {error}"))
@@ -143,7 +145,7 @@ impl Client {
         ActionCacheClient::new(self.connection.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    /// The result of a task.
+    /// The result that is stored under the digest `task`. `None` on a cache miss.
     pub(super) async fn get_result(
         &self,
         task: api::Digest,
@@ -176,9 +178,10 @@ impl Client {
         Ok(())
     }
 
-    /// Uploads those of the blobs that the cache does not have yet.
-    pub(super) async fn upload_missing(&self, mut contents: Blobs) -> Result<(), TaskError> {
-        let digests: Vec<_> = contents.values().map(|(digest, _)| digest.clone()).collect();
+    /// Uploads those of the blobs that the cache does not have yet. `blobs` maps each hash to the
+    /// full digest and the `Source` of the bytes.
+    pub(super) async fn upload_missing(&self, mut blobs: Blobs) -> Result<(), TaskError> {
+        let digests: Vec<_> = blobs.values().map(|(digest, _)| digest.clone()).collect();
         for digests in digests.chunks(DIGESTS_PER_QUERY) {
             let mut client = ContentAddressableStorageClient::new(self.connection.clone())
                 .max_decoding_message_size(MAX_MESSAGE_BYTES);
@@ -189,7 +192,7 @@ impl Client {
             };
             let missing = receive(client.find_missing_blobs(request)).await?.missing_blob_digests;
             let to_send: Vec<_> =
-                missing.into_iter().filter_map(|it| contents.remove(&it.hash)).collect();
+                missing.into_iter().filter_map(|it| blobs.remove(&it.hash)).collect();
             let sent = stream::iter(to_send)
                 .map(|(digest, source)| self.upload(digest, source))
                 .buffer_unordered(CONCURRENT_TRANSFERS);
@@ -282,8 +285,8 @@ impl Client {
     }
 }
 
-/// The messages that upload `len` bytes from `reader`. A tonic request stream cannot yield errors,
-/// so on a read error it ends and leaves the error in `read_error`.
+/// The messages that upload `len` bytes from `reader` to the resource `name`. A tonic request
+/// stream cannot yield errors, so on a read error it ends and leaves the error in `read_error`.
 fn upload_messages(
     name: String,
     len: i64,
@@ -303,12 +306,12 @@ fn upload_messages(
                 *read_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
                 return None;
             }
-            let end = write_offset + i64::try_from(data.len()).unwrap_or(i64::MAX);
+            let next_offset = write_offset + i64::try_from(data.len()).unwrap_or(i64::MAX);
             // If the file was truncated meanwhile, finish early. The server then rejects the
             // upload.
-            let finish_write = end >= len || data.is_empty();
+            let finish_write = next_offset >= len || data.is_empty();
             let message = WriteRequest { resource_name, write_offset, finish_write, data };
-            Some((message, (reader, end, finish_write)))
+            Some((message, (reader, next_offset, finish_write)))
         }
     })
 }

@@ -10,6 +10,7 @@
 //! # use evalmesh::build_cache::tasks::{TaskCache, TaskRun};
 //! # fn run_build() -> Result<TaskRun, std::io::Error> { Ok(TaskRun::default()) }
 //! # async fn example(node: &evalmesh::node::Node) -> Result<(), Box<dyn std::error::Error>> {
+//! // Writes and reads the namespace `main`, and reads no others.
 //! let cache = TaskCache::new(node, Rights::new("main", &[])?, "/home/me/project");
 //! let task = b"npm run build; node 24; sources 5d41402abc4b2a76b9719d911017c592";
 //! let restored = async {
@@ -17,7 +18,7 @@
 //!     cache.restore(&hit).await.map(|()| Some(hit))
 //! };
 //! let restored = match restored.await {
-//!     // A cache that cannot be reached never fails a build.
+//!     // `degrades`: the cache is unreachable or refuses, so the build continues without it.
 //!     Err(error) if error.degrades() => None,
 //!     restored => restored?,
 //! };
@@ -87,8 +88,9 @@ pub struct TaskRun {
 /// The stored result of a task.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TaskHit {
-    /// How it ended when it ran.
+    /// How the task ended when it ran.
     pub run: TaskRun,
+    /// The result in Bazel's format, which lists the outputs with their digests.
     result: api::ActionResult,
 }
 
@@ -97,6 +99,7 @@ impl TaskCache {
     /// For a purely local cache, pass a node with a data directory and no network.
     #[must_use]
     pub fn new(node: &Node, rights: Rights, workspace: impl Into<PathBuf>) -> Self {
+        // The node's own implementation of Bazel's API is called directly, with no instance name.
         let grpc = Arc::new(GrpcHandler::new(Store::new(node.clone())));
         Self::from_connection(Connection::Node(grpc, rights), String::new(), workspace.into())
     }
@@ -178,8 +181,9 @@ impl TaskCache {
         if matches!(self.policy, Policy::ReadOnly | Policy::Disabled | Policy::Replay) {
             return Ok(());
         }
-        let names: Vec<_> = outputs.iter().map(|name| (*name).to_owned()).collect();
-        let Outputs { mut result, mut contents } = self.scan_outputs(names).await?;
+        let paths: Vec<_> = outputs.iter().map(|path| (*path).to_owned()).collect();
+        let Outputs { mut result, mut contents } = self.scan_outputs(paths).await?;
+        // Copies a short text to `raw`. Adds a long one to the uploads and returns its digest.
         let mut inline_or_blob = |text: &Bytes, raw: &mut Vec<u8>| {
             if text.len() <= MAX_INLINE_BYTES {
                 *raw = text.to_vec();
@@ -192,11 +196,12 @@ impl TaskCache {
         result.stdout_digest = inline_or_blob(&run.stdout, &mut result.stdout_raw);
         result.stderr_digest = inline_or_blob(&run.stderr, &mut result.stderr_raw);
         result.exit_code = run.status;
-        let end = unix_micros();
+        // The API has a start and an end time, so the task is taken to have ended just now.
+        let now = unix_micros();
         let micros = u64::try_from(run.duration.as_micros()).unwrap_or(u64::MAX);
         result.execution_metadata = Some(api::ExecutedActionMetadata {
-            execution_start_timestamp: Some(timestamp(end.saturating_sub(micros))),
-            execution_completed_timestamp: Some(timestamp(end)),
+            execution_start_timestamp: Some(timestamp(now.saturating_sub(micros))),
+            execution_completed_timestamp: Some(timestamp(now)),
             ..api::ExecutedActionMetadata::default()
         });
         self.client.upload_missing(contents).await?;
@@ -210,9 +215,9 @@ impl TaskCache {
         let files = result.output_files.iter().map(|file| &file.path);
         let dirs = result.output_directories.iter().map(|dir| &dir.path);
         let links = result.output_symlinks.iter().map(|link| &link.path);
-        let names = files.chain(dirs).chain(links).cloned().collect();
+        let paths = files.chain(dirs).chain(links).cloned().collect();
         // Files that are here already are not fetched. If they cannot be read, all are fetched.
-        let existing = self.scan_outputs(names).await.unwrap_or_default();
+        let existing = self.scan_outputs(paths).await.unwrap_or_default();
         if outputs::have_same_outputs(&existing.result, result) {
             return Ok(());
         }
@@ -220,9 +225,9 @@ impl TaskCache {
     }
 
     /// Hashes what the workspace currently has at these paths.
-    async fn scan_outputs(&self, names: Vec<String>) -> Result<Outputs, TaskError> {
+    async fn scan_outputs(&self, paths: Vec<String>) -> Result<Outputs, TaskError> {
         let workspace = self.workspace.clone();
-        blocking(move || outputs::scan(&workspace, &names)).await
+        blocking(move || outputs::scan(&workspace, &paths)).await
     }
 }
 

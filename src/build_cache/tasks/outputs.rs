@@ -1,5 +1,6 @@
 //! Scans and hashes the outputs of a build task, and describes them in the messages of Bazel's
-//! remote API: files, symlinks, and directories as Merkle trees.
+//! remote API: files, symlinks, and directories as Merkle trees. `TaskCache` scans outputs to store
+//! them, and before a restore to see what is already there.
 //!
 //! In this file a `name` is a path relative to the workspace (the task's root directory), and a
 //! `path` includes the workspace.
@@ -24,7 +25,8 @@ use crate::id::Digest;
 /// Bytes of a file that are hashed at a time.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
-/// The blobs that a result refers to, by their hexadecimal hash.
+/// The blobs (such as file contents and encoded trees) that an `ActionResult` refers to, by their
+/// hexadecimal hash.
 pub(super) type Blobs = BTreeMap<String, (api::Digest, Source)>;
 
 /// Where the bytes of a blob can be read.
@@ -62,6 +64,7 @@ pub(super) fn finalize_hex(hasher: Sha256) -> String {
     Digest::from_bytes(hasher.finalize().into()).to_string()
 }
 
+/// The digest that the remote API uses: the SHA-256 hash and the size.
 pub(super) fn digest(bytes: &[u8]) -> api::Digest {
     let size_bytes = i64::try_from(bytes.len()).unwrap_or(i64::MAX);
     api::Digest { hash: finalize_hex(Sha256::new_with_prefix(bytes)), size_bytes }

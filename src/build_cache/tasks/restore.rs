@@ -1,4 +1,6 @@
-//! Restores the cached outputs of a build task into its workspace, all or nothing.
+//! Restores the cached outputs of a build task into its workspace (the task's root directory), all
+//! or nothing. `TaskCache::restore` calls it with a *result*, the message of Bazel's remote API
+//! that lists the outputs with their digests.
 //!
 //! The outputs are first built in a temporary staging directory inside the workspace. Then the old
 //! outputs are renamed away and the new ones into place. If a rename fails, the earlier ones are
@@ -58,8 +60,8 @@ struct Move {
     name: String,
 }
 
-/// Puts the outputs of `result` into the workspace. Files whose content is in `local` are copied
-/// from there, and not fetched.
+/// Puts the outputs of `result` into the workspace. Files whose content is in `local`, the outputs
+/// that the workspace already has, are copied from there, and not fetched.
 pub(super) async fn restore(
     client: &Client,
     workspace: &Path,
@@ -93,6 +95,7 @@ pub(super) async fn restore(
     .await
 }
 
+/// Validates `result` and lists what to create. Downloads directory listings, but writes nothing.
 async fn make_plan(
     client: &Client,
     workspace: &Path,
@@ -195,8 +198,8 @@ impl Plan {
                 let hash = child.digest.as_ref().map_or("", |digest| &digest.hash);
                 let malformed =
                     || TaskError::Malformed(format!("{} has no content", name.display()));
-                let is_short = name.as_os_str().len() <= MAX_PATH_BYTES;
-                let child = children.get(hash).filter(|_| is_short).ok_or_else(malformed)?;
+                let path_fits = name.as_os_str().len() <= MAX_PATH_BYTES;
+                let child = children.get(hash).filter(|_| path_fits).ok_or_else(malformed)?;
                 pending.push((path, name, child));
             }
             self.add_dir(path, &name, dir)?;
@@ -242,6 +245,7 @@ fn join_child(path: &Path, name: &Path, file_name: &str) -> Result<(PathBuf, Pat
     Ok((path.join(file_name), name.join(file_name)))
 }
 
+/// The permissions in `properties` without setuid, setgid and sticky, or else `default`.
 fn mode(properties: Option<&api::NodeProperties>, default: u32) -> u32 {
     let mode = properties.and_then(|it| it.unix_mode.as_ref());
     mode.map_or(default, |mode| mode.value & 0o777)

@@ -5,7 +5,8 @@
 //! exit status and written files), and replays it as long as the files that it read are unchanged.
 //! [`crate::commands`] implements that; this file handles the options.
 //!
-//! If the command cannot be observed or the node is unavailable, the command runs uncached.
+//! The node is the local evalmesh daemon. If it is unavailable or the command cannot be observed,
+//! the command runs uncached.
 
 pub(super) mod ran;
 pub(super) mod reports;
@@ -77,6 +78,7 @@ pub(super) struct Invocation<'a> {
     pub(super) accept: Option<Accept>,
     pub(super) timeout: Option<Duration>,
     pub(super) options: &'a Options,
+    /// Where the node's data directory is, and whether a node may be started.
     pub(super) node: &'a NodeArgs,
     pub(super) is_verbose: bool,
 }
@@ -101,7 +103,8 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         return unobserved();
     };
     question.timeout = timeout;
-    // `--verify` skips the lookup at random. A different outcome shows up in `evalmesh flaky`.
+    // `--verify` skips the lookup at random, so that the command runs again. If its outcome differs
+    // from the cached one, `evalmesh flaky` lists it.
     if options.verify.is_some_and(with_probability) && policy == Policy::Normal {
         policy = Policy::WriteOnly;
     }
@@ -129,6 +132,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         match commands::run(&host, &data_dir, question, policy, on_wait).await {
             Ok(outcome) => {
                 if is_verbose {
+                    // The stored record of the answer adds details to the summary.
                     let record = match outcome.id {
                         Some(id) => client.explain(id).await.ok(),
                         None => None,
@@ -259,6 +263,7 @@ mod tests {
             let words = ["evalmesh", "run", option, "no-such-program"].map(OsString::from);
             let not_utf8 = OsString::from_vec(vec![0xff]);
             let cli = Cli::parse_from(words.into_iter().chain([not_utf8]));
+            // `dispatch` turns `NOT_HELD` (no node has the answer) into `NO_ANSWER`.
             // An attempt to run it would end with `NO_PROGRAM`.
             assert_eq!(dispatch(cli.command).unwrap_err().code, exit::NO_ANSWER, "{option}");
         }

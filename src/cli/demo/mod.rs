@@ -1,5 +1,5 @@
-//! `evalmesh demo`: starts three nodes on this machine, and shows how they share answers (the
-//! results of programs).
+//! `evalmesh demo`: starts three nodes on this machine, and shows how they share answers. A
+//! *question* is a program with its inputs, and its *answer* is the result of running it.
 //!
 //! The first part caches `cargo test` across clones of a project; see `cargo_test`. The second part
 //! runs wasm programs in four rounds:
@@ -42,14 +42,16 @@ struct Row {
     question: String,
     /// The node that was asked.
     node_name: &'static str,
-    /// Where the answer came from, for people.
+    /// `origin` as it is printed, for example "peer A".
     source: String,
     origin: Origin,
     took: Duration,
+    /// The size of the program's outputs.
     bytes: u64,
     is_correct: bool,
 }
 
+/// Runs the demo and returns the exit code.
 pub(super) fn run(_: &Args) -> Result<u8, Failure> {
     let dir = tempfile::Builder::new().prefix("evalmesh-demo-").tempdir().map_err(|error| {
         Failure::new(exit::FAILED, format!("cannot make a temporary directory: {error}"), None)
@@ -72,6 +74,7 @@ async fn run_both_parts(dir: &std::path::Path) -> Result<(bool, Vec<Row>), Failu
     let client_b = b.client().await?;
     let mut c = NodeProcess::start("C", dir)?;
     let client_c = c.client().await?;
+    // B and C join A with the same invitation.
     let uses = 2;
     let invitation = client_a.invite(Role::Member, uses, Duration::from_hours(1)).await?;
     client_b.join(invitation.clone()).await?;
@@ -80,6 +83,7 @@ async fn run_both_parts(dir: &std::path::Path) -> Result<(bool, Vec<Row>), Failu
     for (client, name) in [(&client_a, "A"), (&client_b, "B"), (&client_c, "C")] {
         names.insert(client.status().await?.node, name);
     }
+    // Wait only for the connections: there are no answers to know of yet.
     for client in [&client_a, &client_b, &client_c] {
         wait_until_synced(client, PEERS, 0).await?;
     }
@@ -149,6 +153,7 @@ async fn ask_all(
     Ok(())
 }
 
+/// Asks one node one question, and checks the answer. `names` has the letter of each node.
 #[expect(clippy::disallowed_methods, reason = "the table shows how long each answer took")]
 async fn ask(
     round: &'static str,
@@ -178,8 +183,8 @@ fn table(rows: &[Row]) -> String {
     render_table(
         ["round", "question", "asked on", "answered by", "time", "answer"],
         rows.iter().map(|row| {
-            let right = if row.is_correct { "right" } else { "WRONG" };
-            [row.round, &row.question, row.node_name, &row.source, &millis(row.took), right]
+            let verdict = if row.is_correct { "right" } else { "WRONG" };
+            [row.round, &row.question, row.node_name, &row.source, &millis(row.took), verdict]
                 .map(str::to_owned)
         }),
     )

@@ -1,5 +1,8 @@
 //! Reads the manifest of a GPU program: a TOML file that names the shader and its buffers, and says
 //! what to run. `docs/gpu.md` describes it.
+//!
+//! A *binding* connects a buffer to a variable of the shader. A *dispatch* runs one entry point of
+//! the shader, and a *stage* is a list of dispatches that may be repeated.
 
 use std::path::{Path, PathBuf};
 
@@ -79,6 +82,9 @@ struct DispatchTable {
 }
 
 /// Reads a manifest, its shader, and the inputs that it names.
+///
+/// Returns the program, the name and content of each such input, and the *class*: which GPUs must
+/// agree on the result. The default, `Portable`, means all of them.
 pub(super) fn read(path: &Path) -> Result<(GpuProgram, Inputs, ClassArg), Failure> {
     let malformed = |why: String| {
         Failure::new(
@@ -99,7 +105,7 @@ pub(super) fn read(path: &Path) -> Result<(GpuProgram, Inputs, ClassArg), Failur
     let specs = manifest
         .bindings
         .into_iter()
-        .map(|buffer| buffer.into_spec(dir))
+        .map(|table| table.into_spec(dir))
         .collect::<Result<Vec<_>, Failure>>()?;
     let (bindings, inputs) = resolve_buffers(specs)?;
     let stage = |table: StageTable| {
@@ -137,6 +143,7 @@ fn resolve_inside(dir: &Path, name: &str) -> Result<PathBuf, Failure> {
 }
 
 impl BindingTable {
+    /// Checks the table and loads the content of an input. `dir` is the directory of the manifest.
     fn into_spec(self, dir: &Path) -> Result<BufferSpec, Failure> {
         let malformed = |why: &str| usage_error(&format!("binding `{}`: {why}", self.name));
         let mut sources = Vec::new();
@@ -163,7 +170,7 @@ impl BindingTable {
             // Unused: an input has the size of its content.
             _ if is_input => Size::Bytes(0),
             (Some(bytes), None) => Size::Bytes(bytes),
-            // `resolve_buffers` fills in the index of the other buffer.
+            // `resolve_buffers` replaces the 0 with the index of the buffer named by `like`.
             (None, Some(_)) => Size::Of {
                 binding: 0,
                 times: self.times.unwrap_or(1),
@@ -219,13 +226,13 @@ mod tests {
 
     #[test]
     fn a_manifest_names_only_files_in_its_folder() {
-        let all = tempfile::tempdir().unwrap();
-        let dir = all.path().join("checkout");
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("checkout");
         fs::create_dir_all(dir.join("data")).unwrap();
-        fs::write(all.path().join("secret"), "secret").unwrap();
+        fs::write(root.path().join("secret"), "secret").unwrap();
         fs::write(dir.join("data/table"), "1234").unwrap();
         fs::write(dir.join("kernel.wgsl"), "").unwrap();
-        std::os::unix::fs::symlink(all.path().join("secret"), dir.join("link")).unwrap();
+        std::os::unix::fs::symlink(root.path().join("secret"), dir.join("link")).unwrap();
         std::os::unix::fs::symlink("data/table", dir.join("near")).unwrap();
         let read = |shader: &str, file: &str| {
             let manifest = format!(
@@ -238,7 +245,7 @@ mod tests {
         };
         assert_eq!(read("kernel.wgsl", "data/table").unwrap(), b"1234");
         assert_eq!(read("kernel.wgsl", "near").unwrap(), b"1234");
-        let absolute = all.path().join("secret").display().to_string();
+        let absolute = root.path().join("secret").display().to_string();
         for outside in ["../secret", "data/../../secret", "link", absolute.as_str()] {
             for refused in [read("kernel.wgsl", outside), read(outside, "near")] {
                 let refused = refused.unwrap_err().to_string();

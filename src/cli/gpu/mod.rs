@@ -2,7 +2,8 @@
 //! with `--bind` options, or from a TOML manifest.
 //!
 //! GPUs differ in their results, for example for floats, so a request has a class. It says which
-//! devices may share a cached answer: all of them (portable), or those of one device class.
+//! devices may share a cached answer: all of them (portable), or those of one device class, a
+//! group of like GPUs with a name that begins with `gpu:`.
 
 mod bind;
 pub(super) mod devices;
@@ -72,7 +73,7 @@ impl FromStr for ClassArg {
     }
 }
 
-/// Whether this file is a GPU program.
+/// Whether the extension is that of a GPU program: a shader or a manifest.
 pub(super) fn is_gpu(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "wgsl" || extension == "toml")
 }
@@ -82,12 +83,14 @@ struct BufferSpec {
     binding: Binding,
     /// The content of an input.
     bytes: Option<Vec<u8>>,
-    /// The name of the buffer from whose size this one's is derived.
+    /// The name of the buffer that determines this one's size. If set, the index in the binding's
+    /// `Size::Of` is a placeholder until `resolve_buffers` has run.
     size_from: Option<String>,
 }
 
 /// Builds the request. If the returned class is `BestDevice`, the caller must still pass the
-/// request to [`with_best_device_class`]. An empty `entry` means `main`.
+/// request to [`with_best_device_class`]. `entry` names the shader's entry point; empty means
+/// `main`.
 pub(super) fn build_request(
     path: &Path,
     entry: &str,
@@ -117,6 +120,7 @@ pub(super) fn build_request(
     }
     let class = args.class.clone().unwrap_or(class);
     match &class {
+        // A new request is portable, and only the node knows which device is its best.
         ClassArg::Portable | ClassArg::BestDevice => {}
         ClassArg::Device(name) => request.class = Class::Device(name.clone()),
     }

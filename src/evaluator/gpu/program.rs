@@ -6,7 +6,8 @@
 //! files of the *reply*, the request's result.
 //!
 //! Invariant: a decoded program is within its `limits`, and all binding indices in it are valid.
-//! The shader text is not parsed here.
+//! The shader text is not parsed here. A `Refusal` is the error that says why a program may not
+//! run.
 
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +65,7 @@ pub enum Size {
     /// A number of bytes.
     Bytes(u64),
     /// The size of another buffer, times `times`, divided by `over`, rounded up to a multiple of
-    /// four.
+    /// four. For example, `times: 1, over: 2` gives 12 bytes if the other buffer has 20.
     Of {
         /// The other buffer's index in [`GpuProgram::bindings`]. It must be an input or have a
         /// fixed size.
@@ -109,8 +110,9 @@ pub enum Groups {
 }
 
 impl GpuProgram {
-    /// A request to run this program, to which the caller adds the inputs. Its class is `Portable`:
-    /// the shader must give identical results on every device.
+    /// A request to run this program, to which the caller adds the inputs. It is marked `Portable`,
+    /// which lets other machines reuse its reply, so the shader must give identical results on
+    /// every device.
     pub fn request(&self) -> Result<Request, EvalError> {
         Ok(Request::new(Program::gpu(self.encode()?)))
     }
@@ -205,6 +207,7 @@ impl GpuProgram {
     fn check(&self) -> Result<(), EvalError> {
         check_limit("bytes of the shader", self.shader.len(), limits::MAX_SHADER_BYTES)?;
         check_limit("bindings", self.bindings.len(), limits::MAX_BINDINGS)?;
+        // The `+ 1` counts the stage itself.
         let count = self.stages.iter().map(|stage| stage.dispatches.len() + 1).sum::<usize>();
         check_limit("stages and dispatches", count, limits::MAX_STAGES_AND_DISPATCHES)?;
         for (index, binding) in self.bindings.iter().enumerate() {
@@ -216,15 +219,15 @@ impl GpuProgram {
         if self.stages.iter().all(|stage| stage.dispatches.is_empty()) {
             return Err(Refusal::Shader("it has no dispatch".to_owned()).into());
         }
-        let mut dispatches = 0;
+        let mut total_dispatches = 0;
         for stage in &self.stages {
             if stage.repeat == 0 {
                 return Err(Refusal::Shader("a stage has `repeat = 0`".to_owned()).into());
             }
-            dispatches += u64::from(stage.repeat) * stage.dispatches.len() as u64;
+            total_dispatches += u64::from(stage.repeat) * stage.dispatches.len() as u64;
             stage.dispatches.iter().try_for_each(|dispatch| self.check_dispatch(dispatch))?;
         }
-        check_limit("dispatches", dispatches, limits::MAX_DISPATCHES)
+        check_limit("dispatches", total_dispatches, limits::MAX_DISPATCHES)
     }
 
     fn check_binding(&self, binding: &Binding, earlier: &[Binding]) -> Result<(), EvalError> {
@@ -265,8 +268,8 @@ impl GpuProgram {
             | Kind::Scratch(Size::Of { binding: other, over, .. }) => {
                 let is_independent =
                     |other: &Binding| !matches!(other.declared_size(), Some(Size::Of { .. }));
-                let found = self.bindings.get(*other as usize).is_some_and(is_independent);
-                if found && *over > 0 {
+                let has_base = self.bindings.get(*other as usize).is_some_and(is_independent);
+                if has_base && *over > 0 {
                     Ok(())
                 } else {
                     refuse("its size refers to a binding that is no input and has no fixed size")

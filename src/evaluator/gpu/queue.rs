@@ -37,8 +37,8 @@ pub(super) struct PendingJob {
     pub(super) age: Stopwatch,
 }
 
-/// The queue of a device that passed its tests. All clones are the same queue. Its thread runs
-/// until [`Self::close`].
+/// The queue of a device that passed its self-tests. All clones are the same queue. Its thread
+/// runs until [`Self::close`].
 #[derive(Clone)]
 pub(super) struct DeviceQueue(Arc<Shared>);
 
@@ -75,23 +75,24 @@ impl DeviceQueue {
         worker: Worker,
         config: QueueConfig,
     ) -> std::io::Result<Self> {
+        // A class is a name shared by devices that give bit-identical results.
         let class = report.class.as_ref().map_or("", |class| class.as_str());
-        let evaluator = format_smolstr!("{VERSION} {class}");
+        let evaluator_name = format_smolstr!("{VERSION} {class}");
         let (state, changed) = (Mutex::default(), Condvar::new());
         let shared = Arc::new(Shared { report, state, changed });
         let queue = Self(Arc::clone(&shared));
         thread::Builder::new().name("evalmesh-gpu".to_owned()).spawn(move || {
             let QueueConfig { index, worker: worker_config, limits, spare } = config;
-            let (adapter, memory) = (shared.report.adapter.clone(), limits.memory);
+            let (adapter, memory_limit) = (shared.report.adapter.clone(), limits.memory);
             let start_worker = move || {
                 let mut worker = Worker::start(&worker_config)?;
-                let opened = worker.open(&worker_config, &adapter, index, memory);
+                let opened = worker.open(&worker_config, &adapter, index, memory_limit);
                 opened.map(|()| worker).map_err(|why| {
                     EvalError::Failed(format!("the device cannot be opened again: {why}"))
                 })
             };
             let workers = Workers::new(worker, spare, start_worker);
-            let mut device = DeviceThread { workers, limits, evaluator };
+            let mut device = DeviceThread { workers, limits, evaluator_name };
             while let Some(pending) = shared.next() {
                 let result = device.evaluate(&pending);
                 (pending.done)(result.map(Into::into));
@@ -173,13 +174,14 @@ struct DeviceThread {
     workers: Workers<Worker>,
     limits: GpuLimits,
     /// The evaluator's version and the device's class name, recorded in each reply's metadata.
-    evaluator: SmolStr,
+    evaluator_name: SmolStr,
 }
 
 impl DeviceThread {
     /// Runs one evaluation. Its timeout covers the wait in the queue and all attempts.
     fn evaluate(&mut self, pending: &PendingJob) -> Result<Reply, EvalError> {
         let job = &pending.job;
+        // Checks the request, and prepares the worker's command and payloads (program and inputs).
         let evaluation = Evaluation::new(job, &self.limits)?;
         let timeout = job.timeout.unwrap_or(self.limits.time);
         let timed_out = || {
@@ -199,10 +201,11 @@ impl DeviceThread {
             let max_output = evaluation.output_bytes();
             let result =
                 worker.run(&evaluation.command, &evaluation.payloads, max_output, deadline);
+            // The outer error is a failure of the process; the inner one is reported by the worker.
             let cause = match result {
                 Ok(Ok((duration, outputs))) => {
                     self.workers.put_back(worker);
-                    return evaluation.reply(outputs, duration, &self.evaluator);
+                    return evaluation.reply(outputs, duration, &self.evaluator_name);
                 }
                 // The program is invalid or hit a limit. The worker is still usable.
                 Ok(Err(DeviceError::Eval(error))) => {

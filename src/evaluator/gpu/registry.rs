@@ -1,10 +1,11 @@
 //! [`GpuEvaluator`]: discovers and tests this machine's GPUs once, then routes each evaluation (one
 //! run of a WGSL program) to the queue of a suitable device.
 //!
-//! Drivers can crash or hang, so all GPU calls are made in *workers*, which are child processes. A
-//! device that passes its self-tests is *sound* and gets a [`DeviceQueue`]. It also gets a *device
-//! class*, a name shared by devices that give identical results. A request either names a class, or
-//! is *portable* and may run on any sound device.
+//! Drivers can crash or hang, so all GPU calls are made in *workers*, which are child processes. An
+//! *adapter* is a device as its driver lists it. A device that passes its self-tests is *sound* and
+//! gets a [`DeviceQueue`]. It also gets a *device class*, a name shared by devices that give
+//! identical results. A request either names a class, or is *portable* and may run on any sound
+//! device.
 //!
 //! Discovery is lazy: it starts with the first evaluation, or the first call of
 //! [`GpuEvaluator::prepare`] or [`GpuEvaluator::devices`]. Evaluations that arrive meanwhile wait
@@ -190,6 +191,7 @@ impl Evaluator for GpuEvaluator {
         VERSION.to_owned()
     }
 
+    /// Checks the form of a request, without compiling its program or looking for a device.
     fn admit(&self, request: &Request) -> Result<(), EvalError> {
         let program = &request.program;
         if program.engine != Engine::Gpu {
@@ -355,7 +357,8 @@ impl DeviceRegistry {
         (devices, queues)
     }
 
-    /// Tests one adapter, and starts its queue if it passes. `index` tells identical cards apart.
+    /// Tests one adapter, and starts its queue if it passes; otherwise the queue is `None`. `index`
+    /// tells identical cards apart.
     fn start_device(
         &self,
         config: &WorkerConfig,
@@ -469,6 +472,7 @@ fn choose_queue(
 ) -> Result<DeviceQueue, EvalError> {
     let fits = |queue: &&DeviceQueue| match class {
         Class::Device(name) => queue.report().class.as_ref() == Some(name),
+        // `admit` allows only one other class, `Portable`.
         _ => true,
     };
     let no_device = || Refusal::NoDevice { wanted: class.to_string(), why: devices.summary() };

@@ -5,8 +5,10 @@
 //! *command* is a WASI program that reads them from standard input. Registration compiles the
 //! program, checks its exports, and runs it on the *probe*, an optional test input.
 //!
-//! A call uses the [`Version`] that is current when it starts. Its request contains the program and
-//! not the slot's name, so a reply of a replaced program is never mistaken for a current one.
+//! A call uses the [`Version`] that is current when it starts. Its *reply* (exit status and
+//! outputs) may be cached under the hash of its *request* (program and inputs). The request does
+//! not contain the slot's name, so a reply of a replaced program is never mistaken for a current
+//! one.
 //!
 //! Invariants: version numbers start at 1 and rise by one when the program or its limits change; a
 //! registration that fails changes nothing.
@@ -263,8 +265,8 @@ impl Slots {
     }
 }
 
-/// The job of a call. The request refers to the program by its digest, so that its id can be
-/// computed without hashing the program.
+/// Builds what the evaluator needs to run one call. The request refers to the program by its
+/// digest, so that its id can be computed without hashing the program.
 fn job(version: &Version, input: Bytes) -> Result<Job, EvalError> {
     let mut request = version.request(Vec::new(), Some(input.clone()));
     let blob = BlobRef { digest: version.digest, len: version.code.len() as u64 };
@@ -274,8 +276,10 @@ fn job(version: &Version, input: Bytes) -> Result<Job, EvalError> {
         timeout: version.limits.time,
         request: Arc::new(request),
         code: version.code.clone(),
+        // An `InputSlot` says where an input goes. It is unrelated to the slots of this module.
         inputs: vec![(InputSlot::Stdin, input)],
         cancel: Cancel::default(),
+        // The program cannot have other programs evaluated.
         asker: None,
         output: OutputSink::default(),
     })

@@ -1,8 +1,9 @@
-//! The copy-on-write table of slots.
+//! The copy-on-write table behind `Slots`.
 //!
 //! A *slot* is a name for a wasm program that can be replaced at run time. Each replacement is a
 //! new [`Version`] with the next number. A slot's *kind*, the signature with which its program is
-//! called, never changes.
+//! called, never changes. A `Registration` asks to put a program into a slot: it has the slot's
+//! name and kind, the program, and the resource limits of its calls.
 //!
 //! Readers clone an `Arc` of the current map. A writer copies the map, changes the copy, and then
 //! replaces the `Arc`. The lock types come from `super::sync`, so that `tests/interleavings` can
@@ -67,7 +68,7 @@ impl Table {
     }
 
     /// Makes the table contain exactly these programs. On an error nothing changes. `digests[i]` is
-    /// the hash of the program of `registrations[i]`.
+    /// the hash of the program of `registrations[i]`. Returns what happened to each slot.
     pub(super) fn reconcile(
         &self,
         registrations: &[Registration],

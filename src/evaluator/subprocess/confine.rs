@@ -43,7 +43,7 @@ pub(in crate::evaluator) struct AllowedPaths {
 /// Closes all inherited file descriptors except standard input, output and error.
 pub(in crate::evaluator) fn close_inherited_files() {
     #[expect(unsafe_code, reason = "no library has a safe interface for this")]
-    // SAFETY: `main` has just begun, so nothing in this process has opened a file that it still
+    // SAFETY: Workers call this at startup, before anything has opened a file that it still
     // needs. The result is ignored: kernels before 5.9 do not have the call.
     unsafe {
         libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, 0)
@@ -114,6 +114,7 @@ pub(in crate::evaluator) fn allow_only_compute_syscalls() {
     // the C library then uses `clone`.
     let thread = u64::from(libc::CLONE_THREAD.unsigned_abs());
     rules.insert(libc::SYS_clone, first_argument(SeccompCmpOp::MaskedEq(thread), thread));
+    // Signals may only go to this process's own threads, as in `abort`.
     rules.insert(libc::SYS_tgkill, first_argument(SeccompCmpOp::Eq, own_pid()));
     // PID 0 is the caller. A compiler lowers its CPU limit once it knows the program's size.
     rules.insert(libc::SYS_prlimit64, first_argument(SeccompCmpOp::Eq, 0));
@@ -189,7 +190,8 @@ fn own_pid() -> u64 {
     std::process::id().into()
 }
 
-/// Installs a seccomp filter on the calling thread.
+/// Installs a seccomp filter on the calling thread. System calls that match `rules` get
+/// `match_action`, and all others `default_action`.
 fn install_filter(rules: Rules, default_action: SeccompAction, match_action: SeccompAction) {
     let filter = std::env::consts::ARCH
         .try_into()

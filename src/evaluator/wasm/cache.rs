@@ -1,5 +1,5 @@
-//! An in-memory LRU cache of compiled wasm programs. Concurrent evaluations of one program share a
-//! single compilation.
+//! An in-memory LRU cache of compiled wasm programs. The wasm evaluator looks here before an
+//! *evaluation*, one run of a program. Concurrent evaluations of a program share one compilation.
 //!
 //! Each entry is a write-once cell. The first caller for a key creates it and passes its writing
 //! end, a [`PendingProgram`], to the compiler. Every caller gets a reading end, a
@@ -94,7 +94,8 @@ impl ProgramCache {
     }
 
     /// Returns a handle to a program without blocking. On a miss, calls `start_compilation`.
-    /// `queue_capacity` is only reported in the error for a full compile queue.
+    /// `queue_capacity` is only reported in the error for a full compile queue. `counters` are the
+    /// hit and miss statistics; joining a compilation in progress counts as neither.
     pub(super) fn get_or_compile(
         self: &Arc<Self>,
         key: Key,
@@ -126,12 +127,12 @@ impl ProgramCache {
     ) {
         let (should_stop, resume) = (Box::new(should_stop), Box::new(resume));
         self.parked().push(Parked { handle, should_stop, resume });
-        // The compilation may have ended just before.
+        // The compilation may have ended just before the push, and so missed this evaluation.
         self.resume_due();
     }
 
     /// Resumes the parked evaluations that have an outcome or should stop. Called when a
-    /// compilation ends, and every [`TICK`] while evaluations are parked.
+    /// compilation ends, and every [`TICK`] (a few milliseconds) while evaluations are parked.
     pub(super) fn resume_due(&self) {
         let is_due =
             |parked: &mut Parked| parked.handle.outcome().is_some() || (parked.should_stop)();
@@ -179,7 +180,7 @@ impl PendingProgram {
             self.cell.filled.notify_all();
         }
         self.cache.with_entries(|entries| {
-            if !keep && self.is_cached(entries) {
+            if !keep && self.is_in_cache(entries) {
                 entries.by_key.remove(&self.key);
             }
             entries.evict(self.cache.max_bytes);
@@ -197,7 +198,7 @@ impl PendingProgram {
     pub(super) fn remove_if_abandoned(&self) -> bool {
         self.cache.with_entries(|entries| {
             let abandoned = self.count_waiters(entries) == 0;
-            if abandoned && self.is_cached(entries) {
+            if abandoned && self.is_in_cache(entries) {
                 entries.by_key.remove(&self.key);
             }
             abandoned
@@ -208,11 +209,11 @@ impl PendingProgram {
     /// cache entry. Creating a handle needs the lock on `entries`, so the count cannot rise while
     /// the caller holds it.
     fn count_waiters(&self, entries: &Entries) -> usize {
-        Arc::strong_count(&self.cell) - 1 - usize::from(self.is_cached(entries))
+        Arc::strong_count(&self.cell) - 1 - usize::from(self.is_in_cache(entries))
     }
 
     /// Whether the cell is still in the cache. If it was removed, its key may have another cell.
-    fn is_cached(&self, entries: &Entries) -> bool {
+    fn is_in_cache(&self, entries: &Entries) -> bool {
         entries.by_key.get(&self.key).is_some_and(|entry| Arc::ptr_eq(&entry.cell, &self.cell))
     }
 }
@@ -235,7 +236,7 @@ impl ProgramHandle {
     }
 
     /// Blocks this thread until the program is compiled, or until `check_deadline` returns an
-    /// error.
+    /// error. That is polled every `TICK`.
     pub(super) fn wait(&self, check_deadline: impl Fn() -> Result<(), EvalError>) -> Outcome {
         let OutcomeCell { outcome, fill_lock, filled } = &*self.0;
         let mut fill_lock = fill_lock.lock().unwrap_or_else(PoisonError::into_inner);
@@ -290,7 +291,7 @@ impl Entries {
 fn is_cacheable(outcome: &Outcome) -> bool {
     match outcome {
         Ok(_) => true,
-        // An invalid program stays invalid, but a compiler process may start the next time.
+        // An invalid program stays invalid, but a failure to start the compiler process may pass.
         Err(EvalError::Refused(refusal)) => !matches!(refusal, Refusal::WorkerUnavailable(_)),
         Err(EvalError::Limit(limit)) => {
             matches!(limit, LimitHit::CompileTime { .. } | LimitHit::CompileMemory { .. })

@@ -3,6 +3,8 @@
 //! An *artifact* is the native code of one program. The evaluator looks for it in three [`Layer`]s,
 //! and compiles the program only if all of them miss. Native code is not sandboxed, so files are
 //! authenticated first: local ones by a keyed hash, remote ones by a signature.
+//!
+//! The evaluator updates `Counters` as it runs. An `ArtifactReport` is a snapshot of them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -83,7 +85,7 @@ pub enum Miss {
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     ram_hits: AtomicU64,
-    /// All other numbers. Its `ram_hits` is not used.
+    /// All other counts. Its `ram_hits` is not used.
     others: Mutex<ArtifactReport>,
 }
 
@@ -93,7 +95,7 @@ impl Counters {
         self.ram_hits.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Changes one or more of the other numbers.
+    /// Changes any counts except `ram_hits`, under the lock.
     pub(super) fn update(&self, change: impl FnOnce(&mut ArtifactReport)) {
         change(&mut self.others.lock().unwrap_or_else(PoisonError::into_inner));
     }

@@ -34,11 +34,12 @@ use crate::thread_pool::ThreadPool;
 /// Compilations at one time. Each uses several cores itself.
 const MAX_CONCURRENT_COMPILATIONS: usize = 4;
 
-/// A program that is to be compiled.
+/// A program whose native code is to be loaded or compiled.
 struct Queued {
     /// The wasmtime engine to compile for, and its linker.
     toolchain: Arc<Toolchain>,
     wasm: Bytes,
+    /// Its key in the in-memory cache: the digest of `wasm` and the compiler settings.
     key: Key,
     /// Delivers the result to the in-memory cache and to the waiting evaluations.
     pending: PendingProgram,
@@ -47,14 +48,15 @@ struct Queued {
 /// The compile queue with its threads, and the disk and remote caches.
 pub(super) struct Compiler {
     threads: ThreadPool,
-    /// There is one task on `threads` for each entry. A task takes the cheapest entry, which need
-    /// not be the one that it was started for.
+    /// There is one task on `threads` for each entry. A task takes the entry that `pop_cheapest`
+    /// selects, which need not be the one that it was started for.
     queue: Mutex<Vec<Queued>>,
     limits: WasmLimits,
     /// `None` if programs are compiled in this process.
     workers: Option<Workers>,
     disk: Option<DiskCache>,
     remotes: Vec<RemoteConfig>,
+    /// Hit and miss statistics of the caches.
     pub(super) counters: Counters,
 }
 
@@ -72,6 +74,7 @@ impl Compiler {
             Compilation::InProcess => None,
         };
         let counters = Counters::default();
+        // `aot` (ahead of time) holds the settings of the disk cache.
         let disk = setup.aot.map(|config| DiskCache::open(config, &counters)).transpose();
         let disk = disk.map_err(|error| failed("the store of compiled code", error))?;
         let (queue, limits, remotes) = (Mutex::default(), setup.limits, setup.remotes);
@@ -89,7 +92,8 @@ impl Compiler {
         self.queue().push(Queued { toolchain, wasm, key, pending });
         let this = Arc::clone(self);
         if self.threads.spawn(move || this.process_next()).is_err() {
-            // The pool is full. Dropping the entry fails its waiters with `Busy`.
+            // The pool is full. Dropping the entry fails its waiters with `Busy`. That can resume
+            // evaluations, so it is done after the lock is released.
             let rejected: Vec<_> =
                 self.queue().extract_if(.., |queued| queued.key == key).collect();
             drop(rejected);
@@ -125,10 +129,10 @@ impl Compiler {
     fn load_or_compile(
         &self,
         toolchain: &Toolchain,
-        program: Digest,
+        wasm_digest: Digest,
         wasm: &[u8],
     ) -> Result<Program, EvalError> {
-        let fingerprint = toolchain.fingerprint(program);
+        let fingerprint = toolchain.fingerprint(wasm_digest);
         // Programs on disk were validated before they were stored.
         if let Some(disk) = &self.disk {
             match disk.load(&toolchain.engine, &fingerprint, &self.counters) {
@@ -196,18 +200,18 @@ impl Compiler {
     pub(super) fn publish(
         &self,
         toolchain: &Toolchain,
-        program: Digest,
+        wasm_digest: Digest,
         wasm: &[u8],
         source: &str,
         signer: &dyn Signer,
     ) -> Result<Publication, EvalError> {
-        let fingerprint = toolchain.fingerprint(program);
+        let fingerprint = toolchain.fingerprint(wasm_digest);
         let info = validate::validate(wasm, &self.limits)?;
         let code = self.precompile(toolchain, wasm)?;
         Ok(Publication::sign(&fingerprint, &Artifact { info, code }, source, signer))
     }
 
-    /// Compiles a program to native code, in a worker if there are any.
+    /// Compiles a program to serialized native code, in a worker process if there are any.
     fn precompile(&self, toolchain: &Toolchain, wasm: &[u8]) -> Result<Vec<u8>, EvalError> {
         match &self.workers {
             Some(workers) => {

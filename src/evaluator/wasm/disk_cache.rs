@@ -1,4 +1,5 @@
 //! Caches the native code of wasm programs on this node's disk, so that a restart compiles nothing.
+//! The node is the evalmesh process; its `compile` module looks here before it compiles a program.
 //!
 //! Each program is one file, named after its [`Fingerprint`] (the program, engine and validation
 //! rules that the code was compiled for). The file holds the native code, a fixed-size trailer that
@@ -7,7 +8,8 @@
 //! itself.
 //!
 //! Invariant: code is loaded only if its MAC and fingerprint are right. Otherwise the file is
-//! removed and counts as a miss. That also covers files torn by a crash, so none is synced.
+//! removed and counts as a cache miss, with a `Miss` as the reason. That also covers files torn by
+//! a crash, so files are never synced.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, Write};
@@ -68,7 +70,7 @@ impl std::fmt::Debug for AotConfig {
     }
 }
 
-/// An open cache directory.
+/// An open cache directory. Its methods count the files that they remove in `counters`.
 #[derive(Debug)]
 pub(super) struct DiskCache {
     config: AotConfig,
@@ -83,13 +85,13 @@ impl DiskCache {
     pub(super) fn open(config: AotConfig, counters: &Counters) -> io::Result<Self> {
         private_files::create_dir_all(&config.folder)?;
         let cache = Self { config, next_temp_number: AtomicU64::new(0), evicting: Mutex::new(()) };
-        // Files of this process stay, since another evaluator may be writing them.
-        let own_pid = format!("-{}-", std::process::id());
+        // Files of this process stay, since another `DiskCache` in it may be writing them.
+        let pid_infix = format!("-{}-", std::process::id());
         for entry in fs::read_dir(&cache.config.folder)? {
             let path = entry?.path();
             let is_temp = path.extension().is_some_and(|extension| extension == TEMP_EXTENSION);
             let is_own =
-                path.file_name().is_some_and(|name| name.to_string_lossy().contains(&own_pid));
+                path.file_name().is_some_and(|name| name.to_string_lossy().contains(&pid_infix));
             if is_temp && !is_own {
                 cache.remove(&path, counters);
             }
@@ -113,6 +115,7 @@ impl DiskCache {
             let compiled = native_code::load_file(engine, file, code_len, info.is_component)?;
             Ok((compiled, info))
         });
+        // An unreadable file stays: the I/O error says nothing about its content.
         if let Err(why) = &loaded
             && !matches!(why, Miss::Absent | Miss::Unreadable)
         {
@@ -189,10 +192,10 @@ impl DiskCache {
     fn evict(&self, counters: &Counters) {
         let Ok(_evicting) = self.evicting.try_lock() else { return };
         let Ok(entries) = fs::read_dir(&self.config.folder) else { return };
-        let finished = entries
+        let complete = entries
             .flatten()
             .filter(|entry| entry.path().extension().is_some_and(|e| e == EXTENSION));
-        let mut files: Vec<_> = finished
+        let mut files: Vec<_> = complete
             .filter_map(|entry| {
                 let metadata = entry.metadata().ok()?;
                 Some((metadata.modified().ok()?, metadata.len(), entry.path()))
@@ -264,11 +267,12 @@ fn parse_trailer(
     }
     let digest = |part: &[u8]| part.try_into().map(Digest::from_bytes).map_err(|_| Miss::Truncated);
     let (program, engine) = (digest(take(32)?)?, digest(take(32)?)?);
+    // The version of the validation rules.
     let policy = u32::from_le_bytes(take(4)?.try_into().map_err(|_| Miss::Truncated)?);
-    let bits = take(1)?[0];
+    let info_bits = take(1)?[0];
     let found_len = u64::from_le_bytes(take(8)?.try_into().map_err(|_| Miss::Truncated)?);
     if (Fingerprint { program, engine, policy }) != *expected || found_len != code_len {
         return Err(Miss::OtherFingerprint);
     }
-    ProgramInfo::from_bits(bits).ok_or(Miss::Truncated)
+    ProgramInfo::from_bits(info_bits).ok_or(Miss::Truncated)
 }

@@ -22,7 +22,7 @@ use super::limits::{
 use crate::id::Digest;
 use crate::request::Class;
 
-/// The evaluator's name in replies. A test compares the version with `Cargo.lock`.
+/// Recorded with each result as its evaluator. A test compares the version with `Cargo.lock`.
 pub(super) const VERSION: &str = "wasmtime 48.0.8";
 
 /// The BLAKE3 domain separation string of [`compatibility_digest`].
@@ -102,8 +102,10 @@ fn config(flavour: Flavour) -> Config {
         .wasm_features(features(), true)
         .cranelift_nan_canonicalization(flavour == Flavour::Portable)
         .relaxed_simd_deterministic(true)
+        // Lets a timer thread interrupt a program, for timeouts and cancellation.
         .epoch_interruption(true)
         .max_wasm_stack(MAX_STACK_BYTES)
+        // `None` turns backtraces off.
         .wasm_backtrace_max_frames(None);
     #[cfg(feature = "component")]
     config.wasm_component_model(true);
@@ -121,11 +123,14 @@ pub(crate) fn open_page_map() {
 /// The pool of instances. It reserves address space once, so a new instance needs no `mmap`.
 fn pooling_config(limits: &WasmLimits) -> PoolingAllocationConfig {
     let mut pool = PoolingAllocationConfig::new();
-    let (resident, pagemap) = if PoolingAllocationConfig::is_pagemap_scan_available() {
+    // This much of a finished instance's memory is zeroed for reuse, not returned to the system.
+    // It can be more with the page map, since then only dirty pages are zeroed.
+    let (resident_bytes, pagemap) = if PoolingAllocationConfig::is_pagemap_scan_available() {
         (KEEP_RESIDENT_PAGEMAP_BYTES, Enabled::Yes)
     } else {
         (KEEP_RESIDENT_BYTES, Enabled::No)
     };
+    // `limits.instances` counts running programs. A component consists of several core instances.
     let core_instances = limits.instances;
     #[cfg(feature = "component")]
     let core_instances = core_instances.saturating_mul(MAX_CORE_INSTANCES);
@@ -150,7 +155,7 @@ fn pooling_config(limits: &WasmLimits) -> PoolingAllocationConfig {
             usize::try_from(limits.table_elements).unwrap_or(usize::MAX).min(MAX_TABLE_ELEMENTS)
                 + 1,
         )
-        .linear_memory_keep_resident(resident)
+        .linear_memory_keep_resident(resident_bytes)
         .table_keep_resident(KEEP_RESIDENT_BYTES)
         .pagemap_scan(pagemap);
     pool

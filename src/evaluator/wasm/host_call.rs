@@ -63,7 +63,8 @@ impl From<LimitHit> for HostError {
 /// The result of a host function.
 pub(super) type HostResult = Result<(), HostError>;
 
-/// Implemented by the data of a wasmtime store that contains the state `S` of some host functions.
+/// Implemented by the data of a wasmtime store that contains the state `S` of some host functions,
+/// for example `Wasi` for those of WASI.
 pub(super) trait Dispatch<S>: Sized + 'static {
     /// Calls `function` with its state and the program's memory. Returns the errno for the program
     /// (0 for success), or an error that ends the program.
@@ -73,7 +74,8 @@ pub(super) trait Dispatch<S>: Sized + 'static {
     ) -> wasmtime::Result<i32>;
 }
 
-/// One buffer of a vectored read or write. In the program's memory it takes 8 bytes.
+/// One buffer of a vectored read or write. In the program's memory it takes 8 bytes: `ptr`, then
+/// `len`.
 pub(super) struct IoVec {
     pub(super) ptr: u32,
     pub(super) len: u32,
@@ -194,9 +196,9 @@ impl GuestMemory<'_> {
         let mut total = 0_usize;
         for IoVec { ptr, len } in iovecs {
             let buffer = self.bytes_mut(*ptr, *len)?;
-            let read = source(buffer);
-            total += read;
-            if read < *len as usize {
+            let written = source(buffer);
+            total += written;
+            if written < *len as usize {
                 break;
             }
         }

@@ -1,5 +1,6 @@
 //! Describes a wasm file for `evalmesh inspect`, without compiling or running it: its kind,
-//! imports, exports and resource needs, and whether a node would accept it.
+//! imports, exports and resource needs, and whether a node (the service that runs programs) would
+//! accept it.
 //!
 //! A malformed file is described as far as it can be parsed. Lists and texts are truncated, so that
 //! a hostile file cannot produce a huge report.
@@ -159,6 +160,7 @@ impl Inspector {
             } else if self.depth == 1 {
                 self.read_component_section(&payload)?;
             } else {
+                // Imports and exports inside a component are internal, so they are not listed.
                 self.add_needs(&payload)?;
             }
         }
@@ -302,8 +304,8 @@ impl Inspector {
     }
 
     /// Returns the signature of an exported function, and updates `numeric_exports`.
-    fn read_exported_function(&mut self, function: u32) -> String {
-        let ty = self.function_types.get(function as usize).copied();
+    fn read_exported_function(&mut self, function_index: u32) -> String {
+        let ty = self.function_types.get(function_index as usize).copied();
         let has_only_numbers = |ty: &FuncType| {
             ty.params().iter().chain(ty.results()).all(|value| {
                 matches!(value, ValType::I32 | ValType::I64 | ValType::F32 | ValType::F64)
@@ -329,21 +331,21 @@ impl Inspector {
     }
 
     fn kind(&self, bytes: &[u8]) -> GuestKind {
-        let exports = |name: &str, what: &str| {
+        let has_export = |name: &str, what: &str| {
             self.exports.iter().any(|item| item.name == name && item.what == what)
         };
         if !bytes.starts_with(b"\0asm") {
             GuestKind::Unknown
         } else if self.is_component {
             GuestKind::Component
-        } else if exports(wasi::START, "func") {
+        } else if has_export(wasi::START, "func") {
             GuestKind::Command
         } else if self.numeric_exports == 0 {
             GuestKind::Library
         } else if self.imports.is_empty()
-            && exports("memory", "memory")
-            && exports("alloc", "func (i32) -> i32")
-            && exports("run", "func (i32 i32) -> i64")
+            && has_export("memory", "memory")
+            && has_export("alloc", "func (i32) -> i32")
+            && has_export("run", "func (i32 i32) -> i64")
         {
             GuestKind::Filter
         } else {

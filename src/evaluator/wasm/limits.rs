@@ -1,8 +1,9 @@
 //! The limits of the wasm evaluator, with their reasons.
 //!
 //! Each node can configure its own [`WasmLimits`], and a request can override some of them; the
-//! result is the [`RunLimits`] of one evaluation. Exceeding these ends the evaluation with an error
-//! that the program cannot observe, so they never affect a reply.
+//! result is the [`RunLimits`] of one evaluation (one run of a program). Exceeding these ends the
+//! evaluation with an error that the program cannot observe. So they never affect a *reply*, the
+//! program's result, which nodes cache and share.
 //!
 //! The constants are not configurable. Programs can observe some of them, which therefore must be
 //! equal on all nodes.
@@ -79,14 +80,15 @@ impl WasmLimits {
 /// How often running programs check their deadline and cancellation. A cancellation must take
 /// effect within 20 ms.
 pub(super) const TICK: Duration = Duration::from_millis(5);
-/// How often the epoch thread wakes while no program runs, to see whether its engine is gone.
+/// How often the thread that produces the ticks wakes while no program runs, to see whether its
+/// wasmtime engine is gone.
 pub(super) const IDLE_TICK: Duration = Duration::from_secs(10);
 /// Ticks after which a program stops counting against the concurrency of the thread pool, so that
 /// short programs need not queue behind it.
 pub(super) const LONG_RUNNING_TICKS: u32 = 20;
 /// The stack for wasm code. It is part of the thread's 16 MiB, which host functions use too.
 pub(super) const MAX_STACK_BYTES: usize = 1 << 20;
-/// Evaluations that may wait for an instance. Each holds a thread.
+/// Evaluations that may wait because `WasmLimits::instances` is reached. Each holds a thread.
 pub(super) const MAX_PERMIT_WAITERS: usize = 256;
 /// Programs whose digest is remembered, so that they are not hashed for each evaluation.
 pub(super) const MAX_REMEMBERED_PROGRAMS: usize = 64;
@@ -96,7 +98,8 @@ pub(super) const MAX_REMEMBERED_BYTES: usize = 256 << 20;
 pub(super) const MAX_INSTANCE_BYTES: usize = 64 << 20;
 /// The largest memory that 32 bits address.
 pub(super) const MAX_MEMORY_BYTES: usize = 1 << 32;
-/// Elements of the largest table in the pool, which reserves 128 MiB of address space for each.
+/// Elements of the largest table in wasmtime's pooling allocator, which reserves 128 MiB of address
+/// space for each table.
 pub(super) const MAX_TABLE_ELEMENTS: usize = 16 << 20;
 /// How much of a finished instance's memory is zeroed for reuse instead of returned to the system:
 /// zeroing 64 KiB is faster than faulting it in again.
@@ -134,7 +137,7 @@ pub(super) const MAX_LOOPS: u64 = 2_000;
 pub(super) const MAX_FUNCTION_WEIGHT: u64 = 10_000_000;
 /// The weight of all functions together: twenty times that of a 40 MB database engine.
 pub(super) const MAX_PROGRAM_WEIGHT: u64 = 300_000_000;
-/// Imports of a module: preview 1 has fewer than 50 functions.
+/// Imports of a module: WASI preview 1 has fewer than 50 functions.
 pub(super) const MAX_IMPORTS: u64 = 1_000;
 /// Exports of a module.
 pub(super) const MAX_EXPORTS: u64 = 20_000;
@@ -142,11 +145,11 @@ pub(super) const MAX_EXPORTS: u64 = 20_000;
 pub(super) const MAX_GLOBALS: u64 = 10_000;
 /// Tables of a module.
 pub(super) const MAX_TABLES: u32 = 16;
-/// Core modules of a component. Bindings add two or three to the program's own.
+/// Core modules of a component. Generated bindings add two or three to the program's own.
 pub(super) const MAX_CORE_MODULES: u64 = 16;
 /// Core instances of a running component.
 pub(super) const MAX_CORE_INSTANCES: u32 = 16;
-/// Components inside a component. Bindings add one for each exported interface.
+/// Components inside a component. Generated bindings add one for each exported interface.
 pub(super) const MAX_INNER_COMPONENTS: u64 = 4;
 /// Types of a component. `wit/evalmesh.wit` has some twenty.
 pub(super) const MAX_COMPONENT_TYPES: u64 = 1_000;

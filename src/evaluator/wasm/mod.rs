@@ -1,5 +1,8 @@
 //! The wasm evaluator: runs WebAssembly programs on wasmtime, with a deterministic WASI preview 1.
 //!
+//! A node calls it through the `Evaluator` trait with a `Job`: a request with the bytes of its
+//! program and inputs. The result is a `Reply`: the program's exit status and outputs.
+//!
 //! An evaluation looks its program up in `cache`. On a miss, `compile` has it validated
 //! (`validate`) and compiled (`worker`) on other threads. Then `run` calls it in a fresh instance.
 //! A program is a WASI command (`wasi`), a module whose functions are called directly
@@ -98,7 +101,9 @@ struct Shared {
     portable: Arc<Toolchain>,
     /// For [`WasmEvaluator::native_class`]. Created at its first use.
     native: OnceLock<Result<Arc<Toolchain>, EvalError>>,
+    /// The compiled programs in memory, and the jobs that wait for a compilation.
     programs: Arc<ProgramCache>,
+    /// Avoids hashing the same program bytes again for each job.
     digests: DigestCache,
     compiler: Arc<Compiler>,
     /// Limits how many programs are instantiated at a time.
@@ -168,6 +173,7 @@ impl WasmEvaluator {
         let digest = self.shared.digests.digest(code);
         let key = Key { digest, flavour: Flavour::Portable };
         let handle = self.shared.get_or_compile(&self.shared.portable, key, code);
+        // Waits without a deadline.
         handle.wait(|| Ok(()))?.entry(entry)?;
         Ok(digest)
     }
@@ -243,7 +249,8 @@ impl Evaluator for WasmEvaluator {
             );
             return Err(Refusal::ClassNotProven(why).into());
         }
-        // The only supported capability is that of making nested requests.
+        // A capability is a permission that a request asks for. The only supported one, `NESTING`,
+        // lets the program run other programs.
         match request.capabilities.iter().find(|capability| capability.as_str() != NESTING) {
             Some(capability) => Err(Refusal::Capability(capability.to_string()).into()),
             None => Ok(()),
@@ -282,6 +289,7 @@ impl Shared {
             let (shared, job) = (Arc::clone(&self), Arc::clone(&job));
             move || shared.attempt(&job, resumed)
         };
+        // Deeply nested jobs run first, because the programs that started them are waiting.
         run_on(&self.pool.clone(), job.depth(), attempt, move |result| match result {
             Ok(Attempt::Finished(evaluated)) => done(Ok(evaluated)),
             Ok(Attempt::NotCompiled(waiting)) => self.park(job, waiting, done),
@@ -289,6 +297,7 @@ impl Shared {
         });
     }
 
+    /// Sets a job aside until its compilation ends or it should stop, then schedules it again.
     fn park(self: &Arc<Self>, job: Arc<Job>, waiting: Waiting, done: Done) {
         let Waiting { handle, started } = waiting;
         let should_stop = {
@@ -318,6 +327,7 @@ impl Shared {
         let check_deadline = || Ok(deadline.check()?);
         check_deadline()?;
         let digest = match &job.request.program.code {
+            // The request refers to the program by its digest, so there is nothing to hash.
             Code::Bytes(Payload::Stored(blob)) => blob.digest,
             _ => self.digests.digest(&job.code),
         };
@@ -353,6 +363,7 @@ impl Shared {
         match flavour {
             Flavour::Portable => Ok(&self.portable),
             Flavour::Native => {
+                // Nothing to do on a tick: the portable toolchain's ticker polls all parked jobs.
                 let make = || Toolchain::new(flavour, &self.limits, || ()).map(Arc::new);
                 self.native.get_or_init(make).as_ref().map_err(Clone::clone)
             }

@@ -1,12 +1,17 @@
 //! Host functions for *nested requests*: requests that a running wasm program sends to its node.
 //!
+//! A *request* names a program, its inputs and its *capabilities* (permissions). The *node*, this
+//! evalmesh instance, evaluates it or finds it in a cache. The *reply* is the exit status and the
+//! outputs. The *outer* request is that of the running program.
+//!
 //! The program starts a draft request with `program` or `program_self`, sets its fields one call at
 //! a time, and submits it with `ask`. That blocks and returns a handle to the reply, which the
 //! program reads with `status` and `output_*` and frees with `forget`. Each function returns a WASI
 //! errno and writes any other result to `result_ptr`. `docs/wasm.md` specifies them.
 //!
 //! If a nested evaluation fails with an error, the outer one does too. Errors such as timeouts
-//! differ between nodes, so a deterministic program must not see them.
+//! differ between nodes, so a deterministic program must not see them. A trap or a nonzero exit
+//! status is not an error, but an ordinary reply.
 //!
 //! Invariant: a program gains nothing by nesting. A nested request has at most the capabilities of
 //! the outer one, and only the time, memory and output that the outer one has left.
@@ -36,11 +41,13 @@ pub(super) const MODULE: &str = "evalmesh";
 pub(super) struct NestedRequests {
     /// The node, which answers nested requests like any others.
     asker: Arc<dyn Asker>,
+    /// The pool on which the outer evaluation runs.
     pool: ThreadPool,
     /// The request of the running program.
     outer: Arc<Request>,
     /// The wasm bytes of the running program, for `program_self`.
     code: Bytes,
+    /// The full limits of the outer request, regardless of how much is used.
     limits: RunLimits,
     deadline: Deadline,
     /// The part of its memory limit that the program has not used. Updated before each host call.
@@ -51,13 +58,14 @@ pub(super) struct NestedRequests {
     replies: Vec<Option<Reply>>,
     /// Limits the host memory that the evaluation uses, including the draft and the replies.
     budget: Budget,
-    /// The id and answer digest of each distinct nested request. They are recorded as the
+    /// The id of each distinct nested request and the digest of its reply. They are recorded as the
     /// dependencies of the outer result.
     pub(super) upstream: Vec<Upstream>,
 }
 
 impl NestedRequests {
-    /// Fails unless the request has the capability [`NESTING`] and the job runs on a node.
+    /// Fails unless the request has the capability [`NESTING`] and `job`, the outer evaluation,
+    /// runs on a node. An evaluator that is used on its own has nobody to ask.
     pub(super) fn new(
         job: &Job,
         pool: &ThreadPool,
@@ -92,7 +100,8 @@ impl NestedRequests {
         request
     }
 
-    /// Evaluates a request, stores the reply, and returns its handle.
+    /// Evaluates a request, stores the reply, and returns its handle. A `LimitHit` or a `Stop`
+    /// ends the outer program, whereas an `Errno` is returned to it.
     fn evaluate(&mut self, mut request: Request) -> Result<u32, HostError> {
         if self.replies.len() >= MAX_NESTED_REQUESTS {
             return Err(LimitHit::FanOut { bound: MAX_NESTED_REQUESTS as u64 }.into());
@@ -111,6 +120,7 @@ impl NestedRequests {
         let (asker, deadline) = (Arc::clone(&self.asker), self.deadline.clone());
         let check_deadline = move || Ok(deadline.check()?);
         // The pool runs another task while this one blocks, so nesting cannot deadlock it.
+        // `blocking` itself can fail, hence the two layers of `Result`.
         let answered = self
             .pool
             .blocking(move || asker.ask(request, &check_deadline))
@@ -146,8 +156,8 @@ impl NestedRequests {
         })
     }
 
-    /// Evaluates a request and returns the reply by value, for components, which use no handles.
-    /// The caller must refund the reply to the budget.
+    /// Evaluates a request and returns the reply by value, for programs of the wasm component
+    /// model, which use no handles. The caller must refund the reply to the budget.
     #[cfg(feature = "component")]
     pub(super) fn evaluate_and_take(&mut self, request: Request) -> Result<Reply, HostError> {
         let handle = self.evaluate(request)?;
@@ -258,6 +268,7 @@ impl NestedRequests {
         })
     }
 
+    /// Adds a capability. `ask` fails if the outer request lacks it.
     fn capability(&mut self, memory: &mut GuestMemory<'_>, ptr: u32, len: u32) -> HostResult {
         let capability: Name = memory.text(ptr, len)?.parse().map_err(|_| Errno::Inval)?;
         self.edit_draft(len, |request| {
@@ -275,7 +286,7 @@ impl NestedRequests {
         memory.write_u32(result_ptr, handle?)
     }
 
-    /// Writes two numbers: 0 and the exit status, or 1 and the trap's code.
+    /// Writes two `u32`s: 0 and the exit status, or 1 and the trap's code.
     fn status(&mut self, memory: &mut GuestMemory<'_>, handle: u32, result_ptr: u32) -> HostResult {
         let (kind, code) = match self.reply(handle)?.status {
             Status::Exit(code) => (0, code.cast_unsigned()),
@@ -285,6 +296,7 @@ impl NestedRequests {
         memory.write_u32(result_ptr.wrapping_add(4), code)
     }
 
+    /// Writes the length of an output as a `u64`. An empty path means standard output.
     fn output_len(
         &mut self,
         memory: &mut GuestMemory<'_>,
@@ -297,6 +309,8 @@ impl NestedRequests {
         memory.write_u64(result_ptr, len as u64)
     }
 
+    /// Copies up to `len` bytes of an output, from `offset` on, to `buffer_ptr`, and writes how
+    /// many it copied.
     #[expect(clippy::too_many_arguments, reason = "programs import this signature")]
     fn output_read(
         &mut self,
@@ -325,6 +339,7 @@ impl NestedRequests {
     }
 }
 
+/// An input whose bytes are contained in the request.
 fn inline_source(bytes: &[u8]) -> Source {
     Source::Payload(Payload::Inline(Bytes::copy_from_slice(bytes)))
 }
@@ -340,6 +355,7 @@ macro_rules! functions {
         ) -> wasmtime::Result<()> {
             $(
                 let function = |caller: Caller<'_, T>, $($arg: $ty),*| {
+                    // Finds this state and the program's memory in the wasmtime store.
                     T::dispatch(caller, |nested, memory| nested.$name(memory, $($arg),*))
                 };
                 linker.func_wrap(MODULE, stringify!($name), function)?;

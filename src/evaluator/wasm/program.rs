@@ -1,13 +1,15 @@
-//! A compiled and linked wasm program, and how the entry point that a request names is found in it.
+//! A compiled and linked wasm program, and the lookup of its entry points. The wasm evaluator calls
+//! `Program::entry` with the entry name in a request to learn how to call the program.
 //!
 //! The exports of a core module decide how it can be called:
 //!
 //! - As a WASI *command*, if it exports `_start`.
 //! - As a *bytes function*, if it has no imports and exports `memory`, `alloc`, and one of the
-//!   [`BytesFunction`]s, which take the address and length of their input.
+//!   [`BytesFunction`]s, which take the address and length of their input. The host gets that
+//!   address from `alloc(len)`.
 //! - As a *numeric function*: any export whose parameters and results are all numbers.
 //!
-//! A component has a single entry point, `evaluate`.
+//! A component (of the wasm component model) has a single entry point, `evaluate`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -65,9 +67,9 @@ pub(super) struct BytesCall {
 /// The kinds of bytes functions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BytesFunction {
-    /// `run(ptr, len) -> i64` returns bytes.
+    /// `run(ptr, len) -> i64` returns the address and length of its output, packed in one number.
     Run,
-    /// `filter(ptr, len) -> i32` returns 0 or 1.
+    /// `filter(ptr, len) -> i32` returns 1 to accept its input, or 0 to reject it.
     Filter,
     /// `observe(ptr, len)` returns nothing.
     Observe,
@@ -122,7 +124,7 @@ impl Program {
     }
 
     /// The entry point of this name. An empty name means the default one: `evaluate` of a
-    /// component, else `_start`, else `run`.
+    /// component, else `_start`, else `run`. The error says why the program cannot be called so.
     pub(super) fn entry(&self, name: &str) -> Result<Arc<Entry>, Refusal> {
         if let Some(entry) =
             self.resolved_entries.read().unwrap_or_else(PoisonError::into_inner).get(name)
@@ -153,8 +155,8 @@ impl Program {
                 )));
             }
         };
-        if let Some(entry) = BytesFunction::from_entry_name(name) {
-            return self.find_bytes_call(module, entry).map(Entry::Bytes).map_err(refuse);
+        if let Some(kind) = BytesFunction::from_entry_name(name) {
+            return self.find_bytes_call(module, kind).map(Entry::Bytes).map_err(refuse);
         }
         let is_command = module.get_export(wasi::START).is_some();
         if name.is_empty()
@@ -182,10 +184,10 @@ impl Program {
 
     /// Checks that a module can be called as this kind of bytes function. The error says why not.
     fn find_bytes_call(&self, module: &Module, kind: BytesFunction) -> Result<BytesCall, String> {
-        let has_function = |name: &str, parameters: usize, result: Option<&ValType>| {
+        let has_function = |name: &str, i32_params: usize, result: Option<&ValType>| {
             let ty = module.get_export(name).and_then(|export| export.func().cloned());
             ty.is_some_and(|ty| {
-                ty.params().len() == parameters
+                ty.params().len() == i32_params
                     && ty.params().all(|ty| ty.is_i32())
                     && ty.results().len() == usize::from(result.is_some())
                     && ty.results().zip(result).all(|(ty, expected)| ValType::eq(&ty, expected))

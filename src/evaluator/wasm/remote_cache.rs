@@ -35,7 +35,7 @@ const SIGNED_CONTEXT: &str = "evalmesh 2026-11-21 signed artifact v1";
 
 // The keys of the metadata. All are required.
 
-/// [`Fingerprint::name`] in hex.
+/// [`Fingerprint::name`] in hex: the digest after which the file is named.
 const KEY_FINGERPRINT: &str = "fingerprint";
 /// The signer's node id, which is its public key.
 const KEY_SIGNER: &str = "signer";
@@ -57,7 +57,7 @@ pub trait Fetch: fmt::Debug + Send + Sync {
 /// A remote cache from which this node loads compiled programs.
 #[derive(Debug, Clone)]
 pub struct RemoteConfig {
-    /// Trusted signers.
+    /// The nodes whose signed code this node is willing to run.
     pub signers: Vec<NodeId>,
     /// If set, only files that were published with this origin label are accepted.
     pub source: Option<String>,
@@ -66,7 +66,8 @@ pub struct RemoteConfig {
 }
 
 impl RemoteConfig {
-    /// Loads and checks the code for this fingerprint.
+    /// Loads and checks the native code for this fingerprint. The `Artifact` also has the
+    /// `ProgramInfo`: what the signer found when it validated the program.
     pub(super) fn load(&self, expected: &Fingerprint) -> Result<Artifact, Miss> {
         let file = self.fetch.fetch(&expected.name())?;
         let (metadata, signature, code) = split_file(&file)?;
@@ -93,7 +94,7 @@ impl RemoteConfig {
         };
         let (fingerprint, signer, source) =
             (get(KEY_FINGERPRINT)?, get(KEY_SIGNER)?, get(KEY_SOURCE)?);
-        let (platform, engine, bits) =
+        let (platform, engine, program_flags) =
             (get(KEY_PLATFORM)?, get(KEY_ENGINE)?, get(KEY_PROGRAM_FLAGS)?);
         if *fingerprint != expected.name().to_string() {
             return Err(Miss::OtherFingerprint);
@@ -107,7 +108,7 @@ impl RemoteConfig {
         if *platform != platform_label() || *engine != engine_label(expected) {
             return Err(Miss::OtherMachine);
         }
-        bits.parse().ok().and_then(ProgramInfo::from_bits).ok_or(Miss::Truncated)
+        program_flags.parse().ok().and_then(ProgramInfo::from_bits).ok_or(Miss::Truncated)
     }
 }
 
@@ -197,6 +198,7 @@ fn platform_label() -> String {
     format!("{ARCH}-{OS}")
 }
 
+/// The value for `KEY_ENGINE`. `VERSION` is that of wasmtime.
 fn engine_label(fingerprint: &Fingerprint) -> String {
     format!("{VERSION} {}", fingerprint.engine)
 }

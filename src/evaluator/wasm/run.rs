@@ -37,7 +37,10 @@ use crate::thread_pool::ThreadPool;
 static PLATFORM: LazyLock<SmolStr> = LazyLock::new(|| format_smolstr!("{ARCH}-{OS}"));
 
 impl Shared {
-    /// Runs a compiled program on this thread. The caller must hold an instance permit.
+    /// Runs a compiled program on this thread. `job` has the request and its inputs, and
+    /// `toolchain` the wasmtime engine that compiled the program.
+    ///
+    /// The caller must hold one of `self.permits`, which reserve slots in wasmtime's instance pool.
     pub(super) fn run(
         &self,
         job: &Job,
@@ -62,7 +65,9 @@ impl Shared {
             Entry::Numeric(_, ty) => functions::parse_arguments(ty, &job.request.args)?,
             _ => Vec::new(),
         };
+        // Limits the host memory that the program can fill.
         let budget = Budget::new(limits.output);
+        // With a nested request, a program has another one evaluated and waits for the reply.
         let nested = if program.info.nests_requests {
             Some(Box::new(NestedRequests::new(job, &self.pool, limits, deadline, &budget)?))
         } else {
@@ -70,6 +75,7 @@ impl Shared {
         };
         let wasi = if uses_wasi { Some(Box::new(Wasi::new(job, limits, budget)?)) } else { None };
 
+        // The ticker thread advances wasmtime's epoch. It sleeps while nobody holds such a guard.
         let _awake = toolchain.ticker.keep_awake();
         let stopwatch = Stopwatch::start();
         let data = StoreData::new(wasi, nested, limits);
@@ -190,12 +196,13 @@ fn build_reply(termination: Termination, wasi: Option<Box<Wasi>>, facts: Facts) 
     }
 }
 
-/// Creates a store that enforces the memory limits and checks the deadline at every epoch tick.
+/// Creates a store that enforces the memory limits and checks the deadline at every tick of the
+/// epoch, the counter with which wasmtime interrupts running code.
 fn new_store(
     engine: &Engine,
     data: StoreData,
     deadline: &Deadline,
-    pool: ThreadPool,
+    thread_pool: ThreadPool,
 ) -> Store<StoreData> {
     let mut store = Store::new(engine, data);
     store.limiter(|data| &mut data.limiter);
@@ -204,9 +211,9 @@ fn new_store(
     store.epoch_deadline_callback(move |_| {
         deadline.check().map_err(Error::new)?;
         ticks += 1;
-        // Let the pool start another task, so that short ones do not queue behind this one.
+        // Let the thread pool start another task, so that short ones do not queue behind this one.
         if ticks == LONG_RUNNING_TICKS {
-            pool.release_permit();
+            thread_pool.release_permit();
         }
         Ok(UpdateDeadline::Continue(1))
     });

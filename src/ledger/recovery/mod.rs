@@ -47,10 +47,11 @@ use super::storage::{Storage, StorageFile, remove_if_exists};
 /// The result of recovery.
 pub(super) struct Recovered {
     pub(super) state: State,
+    /// What was found and repaired, for the caller of `Ledger::open`.
     pub(super) report: Recovery,
     /// The index of the newest segment.
     pub(super) index: IndexWriter,
-    /// Where the next frame goes in the newest segment.
+    /// The byte offset of the next frame in the newest segment.
     pub(super) end: u64,
     /// Whether the newest segment ends within a frame, so that no other frame can follow.
     pub(super) ends_within_frame: bool,
@@ -92,6 +93,7 @@ pub(super) fn recover(storage: &dyn Storage, node: NodeId) -> Result<Recovered, 
     for dir in [SEGMENTS_DIR, INDEX_DIR, blobs::DIR] {
         storage.create_dir(dir).map_err(error_at(dir))?;
     }
+    // The empty path is the ledger's own directory.
     storage.sync_dir("").map_err(error_at(""))?;
     let mut replay = Replay {
         storage,
@@ -119,6 +121,7 @@ pub(super) fn recover(storage: &dyn Storage, node: NodeId) -> Result<Recovered, 
         let path = segment_path(candidate.first);
         replay.read_segment(candidate, is_newest).map_err(error_at(&path))?;
     }
+    // The bytes of a torn write that will be discarded below.
     replay.report.cut = replay.planned_cut(torn_creation.as_ref());
     remove_temp_files(storage)?;
     // The repairs are written to a file first, so that they are reported even if this opening fails
@@ -158,6 +161,7 @@ fn initial_state(storage: &dyn Storage, node: NodeId) -> Result<State, OpenError
     let start = LogStart::load(storage)?;
     if let Some(start) = start.filter(|start| start.node == node && start.first > 0) {
         let first = start.first;
+        // The file also has the Merkle hashes of the epoch whose first entries were deleted.
         state.epochs.extend(start.epoch.as_ref().map(|epoch| Epoch {
             id: epoch.id,
             start: epoch.start,
@@ -182,7 +186,7 @@ fn remove_temp_files(storage: &dyn Storage) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Moves a file to quarantine under a new name.
+/// Moves a file from the segments' directory to `quarantine/NAME.N`, with the first unused `N`.
 fn quarantine(storage: &dyn Storage, name: &str) -> io::Result<()> {
     storage.create_dir(QUARANTINE_DIR)?;
     storage.sync_dir("")?;
@@ -245,7 +249,8 @@ impl Replay<'_> {
         Ok(candidates)
     }
 
-    /// Reports a file that does not belong here. It is moved to quarantine later.
+    /// Reports a file that does not belong here. It is moved to quarantine later. `segment` is the
+    /// number in its name and `bytes` its length; both are 0 if the name is not a segment's.
     fn report_misplaced(&mut self, name: &str, segment: u64, bytes: u64, cause: Cause) {
         self.misplaced.push(name.to_owned());
         self.report.add_damage(Damage::without_loss(segment, bytes, cause));
@@ -294,15 +299,15 @@ impl Replay<'_> {
         };
         // Set if the last entry is valid, but the file was truncated within its payloads.
         let mut ends_within_frame = false;
-        let end = scan(&rest, context, &mut |event| {
+        let scanned_len = scan(&rest, context, &mut |event| {
             ends_within_frame |=
                 matches!(&event, ScanEvent::DamagedPayloads { range } if range.end > len);
             self.apply_scan_event(event);
         });
-        let only_zeros = is_zero(&rest[end..]);
+        let only_zeros = is_zero(&rest[scanned_len..]);
         self.tail = Some(Tail {
             indexed_end,
-            end: indexed_end + end as u64,
+            end: indexed_end + scanned_len as u64,
             len,
             only_zeros,
             ends_within_frame,
@@ -328,8 +333,8 @@ impl Replay<'_> {
         };
         // Indexes the entries that had to be scanned.
         if let Some(segment) = self.state.segments.last().cloned() {
-            let new = std::mem::take(&mut self.index).write(self.storage, &self.state, &segment);
-            self.state.install(new);
+            let runs = std::mem::take(&mut self.index).write(self.storage, &self.state, &segment);
+            self.state.install(runs);
         }
         let Some((range, cause)) = damage else { return };
         if next_seq < first {
@@ -338,6 +343,7 @@ impl Replay<'_> {
             let previous = previous.unwrap_or_else(|| Segment::new(self.node, next_seq, None));
             self.state.runs.push(Arc::new(Run::lost(previous, &(next_seq..first))));
             self.state.unindexed.first = first;
+            // The epoch's Merkle tree lacks the lost entries, so it cannot prove later ones.
             self.break_epoch();
         }
         self.report.add_damage(Damage::in_range(segment, range, next_seq..first, cause));
@@ -353,6 +359,7 @@ impl Replay<'_> {
         match event {
             // The entry itself is valid, and is the next event.
             ScanEvent::DamagedPayloads { range } => {
+                // The range of lost entries is empty.
                 report(range, self.state.length()..self.state.length(), Cause::Payload)
             }
             ScanEvent::Lost { range, seqs, cause } => {
@@ -362,6 +369,7 @@ impl Replay<'_> {
                 seqs.for_each(|_| self.state.push(IndexRow::LOST, end, None));
             }
             ScanEvent::Entry(scanned) => {
+                // The decoded entry, and its row for the index.
                 let (stored, row) = (scanned.stored, scanned.row());
                 // An epoch entry that states another position or node is a copy, and starts
                 // nothing.
@@ -371,10 +379,12 @@ impl Replay<'_> {
                 {
                     self.start_epoch(epoch, start, parent.as_ref());
                 }
+                // The index also finds the payloads inside frames, by a prefix of their digests.
                 let payloads =
                     stored.inline_refs().map(|blob| (blob.digest.fingerprint(), stored.seq));
                 self.state.unindexed.inline_payloads.extend(payloads);
                 let end = u32::try_from(scanned.end).expect("longer segments are quarantined");
+                // `None`: if the entry starts an epoch, `start_epoch` has already added that.
                 self.state.push(row, end, None);
             }
         }

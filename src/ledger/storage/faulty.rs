@@ -1,5 +1,5 @@
 //! An in-memory [`Storage`] with injected errors, delays and bit flips, for tests and the
-//! simulator.
+//! simulator. `Storage` is the file system interface through which a node keeps its log on disk.
 //!
 //! A failed sync behaves as on ext4 and xfs: what it should have made durable can still be read,
 //! but never reaches the disk. See [`MemoryStorage::lose_unsynced`].
@@ -33,12 +33,12 @@ pub enum Op {
 struct Fault {
     /// `None` stands for any operation.
     op: Option<Op>,
-    /// How many operations of that kind still succeed.
+    /// How many matching operations still succeed.
     after: u64,
     kind: io::ErrorKind,
     /// Bytes that a failing write still writes.
     torn_bytes: usize,
-    /// Whether every later operation of that kind fails, too.
+    /// Whether every later matching operation fails, too.
     permanent: bool,
 }
 
@@ -60,14 +60,14 @@ pub struct FaultyStorage {
 }
 
 impl FaultyStorage {
-    /// Wraps a disk without errors.
+    /// Wraps a disk. No errors are injected yet.
     #[must_use]
     pub fn new(inner: MemoryStorage) -> Self {
         Self { inner, faults: Arc::default(), delays: Arc::default(), bit_flip: Arc::default() }
     }
 
-    /// Lets `after` operations of this kind succeed. The next one fails, once. `None` matches every
-    /// kind of operation.
+    /// Lets `after` operations that match `op` succeed. The next one fails once, with the error
+    /// `kind`. `None` matches every operation.
     pub fn fail(&self, op: Option<Op>, after: u64, kind: io::ErrorKind) {
         self.push(Fault { op, after, kind, torn_bytes: 0, permanent: false });
     }
@@ -96,7 +96,7 @@ impl FaultyStorage {
             Some(BitFlip { after, bit });
     }
 
-    /// Removes all injected errors.
+    /// Removes all injected errors, delays and bit flips.
     pub fn heal(&self) {
         self.delays.lock().expect("no code panics while it holds the faults").clear();
         *self.bit_flip.lock().expect("no code panics while it holds the faults") = None;

@@ -1,7 +1,9 @@
-//! [`Storage`] on a real directory: where a node keeps its ledger, the log of recorded replies.
+//! [`Storage`] on a real directory: where a node keeps its ledger, the log of program results.
 //!
-//! One process at a time may write the ledger, which [`DirLock`] ensures. Replies may contain
+//! One process at a time may write the ledger, which [`DirLock`] ensures. Results may contain
 //! secrets, so files and directories are accessible only to their owner (`private_files`).
+//!
+//! Paths of type `&str` are relative to that directory, and the empty one is the directory itself.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
@@ -14,8 +16,8 @@ use super::{Storage, StorageFile};
 use crate::ledger::error::OpenError;
 use crate::{private_files, sys};
 
-/// A ballast file, which is deleted when the ledger is opened on a full disk. Only an open ledger
-/// can evict data, but opening it needs a little free space.
+/// The *reserve*: a file of zeros that is deleted when the ledger is opened on a full disk. Only an
+/// open ledger can evict data, but opening it needs a little free space.
 const RESERVE_FILE: &str = "reserve";
 /// The length of the reserve.
 const RESERVE_BYTES: usize = 1024 * 1024;
@@ -72,7 +74,7 @@ impl DirLock {
 pub struct FileStorage {
     root: PathBuf,
     read_only: bool,
-    /// Limits the number of open file descriptors.
+    /// Saves file descriptors by closing and reopening the files of `open_pooled`.
     pool: Arc<Pool>,
     /// `None` if other processes may have the directory open, too.
     _lock: Option<DirLock>,
@@ -94,7 +96,7 @@ impl FileStorage {
     }
 
     /// Opens an existing directory that another process may have open, too. Only for files that are
-    /// replaced atomically, such as the list of pinned requests.
+    /// replaced atomically, such as the list of results that the user has pinned against eviction.
     pub fn open_unlocked(root: impl Into<PathBuf>) -> Result<Self, OpenError> {
         let root = root.into();
         if root.exists() && !root.is_dir() {
@@ -277,6 +279,7 @@ impl StorageFile for File {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        // The inherent `File::set_len`, not a recursive call.
         Self::set_len(self, len)
     }
 

@@ -1,7 +1,10 @@
 //! An in-memory [`Storage`] that can simulate power failures, for tests and the simulator. Nodes
 //! without a data directory use it too; see [`MemoryStorage::volatile`].
 //!
-//! It keeps two versions of everything: the *live* one that reads see, and the *synced* one.
+//! `Storage` is the file system interface of the ledger, a node's log on disk. Paths are relative
+//! and separated by `/`; the root is the empty path.
+//!
+//! There are two versions of everything: the *live* one that reads see, and the *synced* one.
 //! Invariant: after [`MemoryStorage::crash`] exactly the synced version is left. As in POSIX, file
 //! contents are synced by `sync`, and names (directory entries) by `sync_dir`.
 
@@ -23,7 +26,7 @@ pub struct MemoryStorage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Target {
     Dir,
-    /// The file with this number in [`Disk::files`].
+    /// The file with this id in [`Disk::files`].
     File(u64),
 }
 
@@ -34,7 +37,7 @@ struct Content {
     live: Vec<u8>,
     /// What survives a crash.
     synced: Vec<u8>,
-    /// Ranges of `live` that may differ from `synced`.
+    /// Ranges of `live` that the next sync copies to `synced`.
     dirty: Vec<Range<usize>>,
     open_handles: usize,
     /// Whether the file's live name was removed or given to another file.
@@ -43,12 +46,13 @@ struct Content {
 
 #[derive(Clone, Default)]
 struct Disk {
-    /// The names that programs see.
+    /// The names that `open` and `list` see, as full paths.
     live: BTreeMap<String, Target>,
     /// The names that survive a crash.
     synced: BTreeMap<String, Target>,
+    /// The files by id, which is like an inode number.
     files: BTreeMap<u64, Content>,
-    next_file: u64,
+    next_file_id: u64,
     /// Counts crashes. Handles that were opened before the last one fail.
     crash_count: u64,
     /// Whether nothing survives a crash. Then no synced copies are kept.
@@ -61,7 +65,7 @@ fn parent(path: &str) -> &str {
 }
 
 impl Disk {
-    fn file(&self, path: &str) -> io::Result<u64> {
+    fn file_id(&self, path: &str) -> io::Result<u64> {
         match self.live.get(path) {
             Some(Target::File(id)) => Ok(*id),
             Some(Target::Dir) => Err(io::ErrorKind::IsADirectory.into()),
@@ -95,7 +99,7 @@ impl Disk {
         }
     }
 
-    /// Deletes files without a name.
+    /// Deletes the files that have neither a live nor a synced name.
     fn drop_unlinked_files(&mut self) {
         let named: BTreeSet<Target> =
             self.live.values().chain(self.synced.values()).copied().collect();
@@ -148,7 +152,7 @@ impl MemoryStorage {
     pub fn crash_torn(&self, torn_bytes: usize) {
         let mut disk = self.lock();
         disk.crash_count += 1;
-        // A name survives only if the names of all directories above it do.
+        // A name survives only if the names of all directories above it do. Parents sort first.
         let mut names: BTreeMap<String, Target> = BTreeMap::new();
         for (path, target) in &disk.synced {
             if parent(path).is_empty() || names.contains_key(parent(path)) {
@@ -198,7 +202,7 @@ impl MemoryStorage {
     /// the file, and its next sync succeeds. But what was unsynced never reaches the disk.
     pub(super) fn lose_unsynced(&self, path: &str) {
         let mut disk = self.lock();
-        if let Ok(id) = disk.file(path)
+        if let Ok(id) = disk.file_id(path)
             && let Some(content) = disk.files.get_mut(&id)
         {
             content.dirty.clear();
@@ -230,8 +234,8 @@ impl Storage for MemoryStorage {
         if disk.live.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let id = disk.next_file;
-        disk.next_file += 1;
+        let id = disk.next_file_id;
+        disk.next_file_id += 1;
         disk.files.insert(id, Content { open_handles: 1, ..Content::default() });
         disk.live.insert(path.to_owned(), Target::File(id));
         Ok(Arc::new(Handle { disk: self.disk.clone(), id, crash_count: disk.crash_count }))
@@ -239,21 +243,21 @@ impl Storage for MemoryStorage {
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn StorageFile>> {
         let mut disk = self.lock();
-        let id = disk.file(path)?;
+        let id = disk.file_id(path)?;
         disk.files.entry(id).or_default().open_handles += 1;
         Ok(Arc::new(Handle { disk: self.disk.clone(), id, crash_count: disk.crash_count }))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
         let mut disk = self.lock();
-        disk.file(path)?;
+        disk.file_id(path)?;
         disk.unlink(path);
         Ok(())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut disk = self.lock();
-        let id = disk.file(from)?;
+        let id = disk.file_id(from)?;
         disk.require_dir(parent(to))?;
         if disk.live.get(to) == Some(&Target::Dir) {
             return Err(io::ErrorKind::IsADirectory.into());
@@ -344,6 +348,7 @@ impl StorageFile for Handle {
         let offset = to_usize(offset)?;
         self.with_content(|content| {
             let live = &mut content.live;
+            // A write past the end also dirties the gap, which is filled with zeros.
             content.dirty.push(offset.min(live.len())..offset + bytes.len());
             if offset > live.len() {
                 live.resize(offset, 0);
@@ -361,9 +366,9 @@ impl StorageFile for Handle {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let len = to_usize(len)?;
         self.with_content(|content| {
-            let old = content.live.len();
+            let old_len = content.live.len();
             content.live.resize(len, 0);
-            content.dirty.push(old.min(len)..len.max(old));
+            content.dirty.push(old_len.min(len)..len.max(old_len));
         })
     }
 

@@ -1,4 +1,11 @@
 //! A test of two nodes that dial each other, with their messages delivered in random orders.
+//!
+//! Each node has a `Connections`, which decides which connections to keep. Both must settle on the
+//! same one for their *main* stream, and on at most one more for the *bulk* stream, which carries
+//! large messages.
+//!
+//! A `node` is 0 or 1, so `1 - node` is its peer. An `id` is an index in `Pair::links`, which
+//! `conn` turns into a `ConnectionId`. `AT` is a dummy address and transport.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +19,15 @@ use super::*;
 enum Message {
     /// The dialer has authenticated the connection.
     Hello,
+    /// The dialer opens a stream.
     Offer(StreamKind),
+    /// The listener accepts the stream.
     Accepted,
+    /// The sender has closed or refused the connection.
     Bye,
 }
 
+/// One dialed connection.
 struct Link {
     dialer: usize,
     kind: StreamKind,
@@ -34,13 +45,14 @@ struct Pair {
     events: [Vec<String>; 2],
     /// The connection with the main stream, as each node sees it.
     main: [Option<usize>; 2],
+    /// The same for the bulk stream.
     bulk: [Option<usize>; 2],
 }
 
 impl Pair {
     const NODES: [NodeId; 2] = [LOW, HIGH];
 
-    /// Dials a second time, if this node dialed the first connection.
+    /// Dials a bulk connection, if this node dialed the main one and has no bulk stream yet.
     fn dial_for_bulk(&mut self, node: usize) {
         let dialed = self.main[node].is_some_and(|id| self.links[id].dialer == node);
         if dialed && self.bulk[node].is_none() {
@@ -53,25 +65,25 @@ impl Pair {
         let id = self.links.len();
         self.links.push(Link { dialer: node, kind, queues: Default::default() });
         // The handshake ends here first. The other side learns of it later.
-        self.tell(1 - node, id, Message::Hello);
-        if self.authenticated(node, id) {
-            self.tell(1 - node, id, Message::Offer(kind));
+        self.send_to(1 - node, id, Message::Hello);
+        if self.on_authenticated(node, id) {
+            self.send_to(1 - node, id, Message::Offer(kind));
         }
     }
 
-    fn tell(&mut self, node: usize, id: usize, message: Message) {
+    fn send_to(&mut self, node: usize, id: usize, message: Message) {
         self.links[id].queues[node].push_back(message);
     }
 
     /// One end of a connection is authenticated. Returns whether this node wants the connection.
-    fn authenticated(&mut self, node: usize, id: usize) -> bool {
+    fn on_authenticated(&mut self, node: usize, id: usize) -> bool {
         let (other, dialed) = (Self::NODES[1 - node], self.links[id].dialer == node);
         let wanted = self.nodes[node].admits(other, dialed.then_some(self.links[id].kind));
         if wanted {
             self.nodes[node].on_established(other, conn(id), dialed, AT);
             self.ends.insert((node, id));
         } else {
-            self.tell(1 - node, id, Message::Bye);
+            self.send_to(1 - node, id, Message::Bye);
         }
         wanted
     }
@@ -81,7 +93,7 @@ impl Pair {
         let Some(message) = self.links[id].queues[node].pop_front() else { return };
         let other = Self::NODES[1 - node];
         if let Message::Hello = message {
-            self.authenticated(node, id);
+            self.on_authenticated(node, id);
         } else if self.ends.contains(&(node, id)) {
             match message {
                 Message::Offer(kind) => self.nodes[node].on_handler_report(
@@ -118,12 +130,12 @@ impl Pair {
             match decision {
                 Decision::Accept(_, id) => {
                     let id = (0..self.links.len()).find(|number| conn(*number) == id).unwrap();
-                    self.tell(1 - node, id, Message::Accepted);
+                    self.send_to(1 - node, id, Message::Accepted);
                     self.open(node, id);
                 }
                 Decision::Close(_, id) => {
                     let id = (0..self.links.len()).find(|number| conn(*number) == id).unwrap();
-                    self.tell(1 - node, id, Message::Bye);
+                    self.send_to(1 - node, id, Message::Bye);
                     self.disconnect(node, id);
                 }
                 Decision::Notify(ConnectionChange::Up { .. }) => {
@@ -142,7 +154,9 @@ impl Pair {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(4000))]
 
-    /// Both nodes end with the same connection, which stays up. In `dials`, 2 and 3 are for bulk.
+    /// Both nodes end with the same connection, which stays up. Node `first` dials first. In
+    /// `dials`, 0 and 1 are further main dials by that node, and 2 and 3 are bulk dials by node 0
+    /// and 1. `order` picks each step: a delivery or the next dial.
     #[test]
     fn crossing_dials_end_with_one_stream(
         first in 0..2_usize,
@@ -180,6 +194,7 @@ proptest! {
         prop_assert_eq!(pair.main[0], pair.main[1]);
         prop_assert_eq!(pair.bulk[0], pair.bulk[1]);
         prop_assert!(pair.bulk[0].is_none() || pair.bulk[0] != pair.main[0]);
+        // No other connection is left. Each has two ends.
         prop_assert_eq!(pair.ends.len(), if pair.bulk[0].is_some() { 4 } else { 2 });
     }
 }

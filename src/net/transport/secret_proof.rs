@@ -8,8 +8,10 @@
 //! own proof.
 //!
 //! Fresh nonces prevent replay. The node ids, which TLS has proven, bind the proof to this pair of
-//! nodes. The side is hashed too, so a proof cannot be reflected to its sender. Invariant: a
-//! connection without a valid proof is never returned.
+//! nodes. The prover's side (dialer or listener) is hashed too, so a proof cannot be reflected to
+//! its sender.
+//!
+//! Invariant: `prove` hands a connection back to the transport only if the peer's proof is valid.
 
 use std::io;
 use std::pin::Pin;
@@ -47,7 +49,7 @@ impl SecretProof {
         Self { key: secret.derive(KEY_CONTEXT), me }
     }
 
-    /// Proves the secret to a peer and checks the peer's proof.
+    /// Proves the secret to a peer and checks the peer's proof. `side` is this node's side.
     pub(super) async fn prove(
         &self,
         mut muxer: StreamMuxerBox,
@@ -62,6 +64,7 @@ impl SecretProof {
         // The stream makes progress only while the muxer is polled.
         let drive = poll_fn(|cx| match Pin::new(&mut muxer).poll(cx) {
             Poll::Ready(Err(error)) => Poll::Ready(error),
+            // An event of no interest (an address change). Ask to be polled again.
             Poll::Ready(Ok(_)) => {
                 cx.waker().wake_by_ref();
                 Poll::Pending
@@ -88,13 +91,13 @@ impl SecretProof {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let io = |error: io::Error| HandshakeError::from_io(&error);
-        let mut frame = [0; 2 * HASH_LEN];
+        let mut response = [0; 2 * HASH_LEN];
         match side {
             Side::Dialer => {
                 stream.write_all(&[&MAGIC[..], &nonce].concat()).await.map_err(io)?;
                 stream.flush().await.map_err(io)?;
-                stream.read_exact(&mut frame).await.map_err(io)?;
-                let (peer_nonce, proof) = frame.split_at(HASH_LEN);
+                stream.read_exact(&mut response).await.map_err(io)?;
+                let (peer_nonce, proof) = response.split_at(HASH_LEN);
                 let ids = (self.me, peer);
                 verify(&self.proof(Side::Listener, ids, (&nonce, peer_nonce)), proof)?;
                 let own_proof = self.proof(Side::Dialer, ids, (&nonce, peer_nonce));

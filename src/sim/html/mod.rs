@@ -1,6 +1,10 @@
 //! Shows a simulated run as one HTML page: the result of its checks, statistics, injected faults, a
 //! diagram of messages between nodes, curves, and a heat map.
 //!
+//! A *run* is one simulation of a cluster of nodes, as set up by a `Scenario`. A *safety* check
+//! must hold at all times, a *liveness* check at the end, after the faults are over. The commands
+//! `evalmesh sim run` and `evalmesh sim replay` can write the page to a file.
+//!
 //! Invariant: the page loads no other files, and all text from the run is escaped.
 
 mod curves;
@@ -63,12 +67,12 @@ fn verdict(report: &Report) -> String {
     format!("<div class='verdict {class}'>{text}</div>")
 }
 
-/// Adds the statistics of the run, each in a box of its own.
+/// Adds the statistics of the run, each in a box of its own. `Report` explains the figures.
 fn add_cards(page: &mut String, report: &Report) {
     let outcomes = report.outcomes;
     let answered = outcomes.hits + outcomes.fetched + outcomes.computed;
-    let ms = |micros: u64| format!("{}.{} ms", micros / 1000, micros % 1000 / 100);
-    let all = [
+    let format_as_ms = |micros: u64| format!("{}.{} ms", micros / 1000, micros % 1000 / 100);
+    let cards = [
         ("nodes", report.nodes.to_string()),
         ("answers", answered.to_string()),
         ("from memory", outcomes.hits.to_string()),
@@ -77,8 +81,8 @@ fn add_cards(page: &mut String, report: &Report) {
         ("duplicate evaluations", report.duplicates.to_string()),
         ("errors", outcomes.errors.to_string()),
         ("abandoned or crashed", (outcomes.abandoned + outcomes.crashed).to_string()),
-        ("median wait", ms(report.latency.p50)),
-        ("99th percentile", ms(report.latency.p99)),
+        ("median wait", format_as_ms(report.latency.p50)),
+        ("99th percentile", format_as_ms(report.latency.p99)),
         ("frames (lost)", format!("{} ({})", report.frames, report.lost)),
         (
             "settled after faults",
@@ -86,7 +90,7 @@ fn add_cards(page: &mut String, report: &Report) {
         ),
     ];
     page.push_str("<div class=cards>");
-    for (name, value) in all {
+    for (name, value) in cards {
         let _ = write!(page, "<div class=card><b>{value}</b><span>{name}</span></div>");
     }
     page.push_str("</div>");
@@ -110,11 +114,13 @@ fn add_violations(page: &mut String, report: &Report) {
     page.push_str("</table>");
 }
 
+/// Adds a figure under a heading. Both are HTML, and are not escaped here.
 fn add_section(page: &mut String, title: &str, figure: &str) {
     let _ = write!(page, "<h2>{title}</h2><figure>{figure}</figure>");
 }
 
-/// Adds a table of the faults, without those that were left out of the run.
+/// Adds a table of the faults, except those skipped with `--skip`. An *episode* is one fault, which
+/// lasts from the time `from` to the time `to`.
 fn add_faults(page: &mut String, run: &Run) {
     page.push_str("<h2>Faults</h2><table><tr><th>#<th>kind<th>nodes<th>from<th>to</tr>");
     let mut episodes: Vec<_> =

@@ -1,6 +1,9 @@
 //! Draws the space-time diagram of a simulated run as SVG. Time goes to the right, and each node
-//! has a row. Network frames are lines from sender to receiver, faults are bars, and the questions
-//! of callers are dots. Colours are CSS variables from `style.css`.
+//! has a row. Frames (network messages) are lines from sender to receiver, and faults are bars. A
+//! dot is a *question*: a simulated caller asks a node for the result of a program.
+//!
+//! The parent module embeds the diagram in its HTML report. Colours are CSS variables from
+//! `style.css`. The `.0` of a simulated time is the `Duration` since the start of the run.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -12,7 +15,7 @@ use crate::sim::history::{Outcome, Source};
 use crate::sim::simulation::Run;
 use crate::sim::timeline::SentFrame;
 
-/// Pixels per second.
+/// The scale of the time axis, in simulated time.
 const PIXELS_PER_SECOND: f64 = 110.0;
 /// Pixels between two rows.
 const ROW_HEIGHT: f64 = 34.0;
@@ -20,7 +23,7 @@ const LEFT_MARGIN: f64 = 46.0;
 /// The last label of the time axis needs this space.
 const RIGHT_MARGIN: f64 = 36.0;
 const TOP_MARGIN: f64 = 20.0;
-/// The maximum number of rows.
+/// Nodes beyond this many are not drawn.
 const MAX_ROWS: usize = 60;
 
 /// Groups of messages: name, colour, and the values of [`SentFrame::kind`] in the group. All other
@@ -33,8 +36,8 @@ const MESSAGE_GROUPS: [(&str, &str, &[&str]); 4] = [
 ];
 
 /// The horizontal position of a time.
-fn x(at: Duration) -> f64 {
-    LEFT_MARGIN + at.as_secs_f64() * PIXELS_PER_SECOND
+fn x(time: Duration) -> f64 {
+    LEFT_MARGIN + time.as_secs_f64() * PIXELS_PER_SECOND
 }
 
 /// The vertical position of the row of a node.
@@ -42,6 +45,7 @@ fn y(node: usize) -> f64 {
     TOP_MARGIN + ROW_HEIGHT * (f64::from(u32::try_from(node).unwrap_or(u32::MAX)) + 0.5)
 }
 
+/// Returns the `<svg>` element, followed by a `<figcaption>` with its legend.
 pub(super) fn figure(run: &Run) -> String {
     let rows = run.history.nodes.len().min(MAX_ROWS);
     let end = run.history.end.0;
@@ -137,12 +141,17 @@ fn draw_frame(svg: &mut String, frame: &SentFrame) {
     );
 }
 
+/// Draws each episode (one fault, from its start to its end) as a bar on the rows of its nodes.
+/// Episodes that were planned but skipped in this run are left out.
 fn draw_faults(svg: &mut String, run: &Run, rows: usize) {
     for episode in run.episodes.iter().filter(|episode| episode.was_injected()) {
         let colour = match episode.kind {
             FaultKind::Crash | FaultKind::Rollback => "var(--bad)",
+            // `Jump` moves a wall clock, and `Edit` changes files.
             FaultKind::Pause | FaultKind::Jump | FaultKind::Edit => "var(--orange)",
+            // Disk faults.
             FaultKind::Full | FaultKind::Error | FaultKind::Slow | FaultKind::Rot => "var(--teal)",
+            // Network faults.
             _ => "var(--purple)",
         };
         let (from, to) = (x(episode.from), x(episode.to));
@@ -159,8 +168,10 @@ fn draw_faults(svg: &mut String, run: &Run, rows: usize) {
     }
 }
 
+/// Draws a dot where and when each question was asked, coloured by its outcome.
 fn draw_questions(svg: &mut String, run: &Run, rows: usize) {
     for ask in run.history.asks.iter().filter(|ask| ask.node < rows) {
+        // There is more than one outcome only if the node has a bug.
         let outcome = ask.outcomes.first().map(|(_, outcome)| outcome);
         let (fill, label) = match outcome {
             Some(Outcome::Answered { source: Source::Memory, .. }) => {

@@ -4,9 +4,10 @@
 //! decisions, and the *cassette*, which stores answers in a log on disk (the ledger). This module
 //! turns events into inputs of the fabric, and `effects` carries out the fabric's outputs.
 //!
-//! A *question* is a request to evaluate a program. Callers with the same question can share
-//! a *flight*, the attempt to fetch or compute the answer. A [`Mutation`] is a bug that is planted
-//! on purpose, to test the simulator's checks.
+//! A *question* is a request to evaluate a program. Callers with the same question can share a
+//! *flight*, the attempt to fetch or compute the answer. A [`Mutation`] is a bug that is planted on
+//! purpose, to test the simulator's checks. Those read the *history*, in which the nodes note what
+//! happens. It is part of `Shared`, along with the event queue and the settings.
 //!
 //! Invariant: the fabric sees only the node's own monotonic clock, never the global virtual time.
 
@@ -44,7 +45,7 @@ use crate::record::{Evaluated, Resolved};
 use crate::reply::Reply;
 use crate::request::{AnswerFrom, Request};
 
-/// How often a node checks whether an answer that it computed for a peer is durable yet.
+/// How often a node checks whether an answer that it computed for a peer is durable (synced) yet.
 const DURABILITY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// After this many retries the peer gets an error.
 const MAX_DURABILITY_POLLS: u32 = 5000;
@@ -64,8 +65,10 @@ pub(super) struct NodeState {
     /// When the node was started.
     started_at: Time,
     clock: Clock,
+    /// The node's signing key.
     identity: Key,
     pub(super) me: NodeId,
+    /// Writes to the ledger, which `cassette` reads.
     recorder: Recorder,
     pub(super) cassette: Cassette,
     /// Peers to which this node believes it is connected.
@@ -100,8 +103,8 @@ impl NodeState {
         WriteContext { node: self.index(), me: self.me, now }
     }
 
-    /// Retracts an answer, so that it is no longer served. Returns whether the retraction is
-    /// durable.
+    /// Retracts the answer with the digest `answer` to the question `id`, so that it is no longer
+    /// served. Returns whether the retraction is durable.
     pub(super) fn retract(&mut self, shared: &mut Shared, id: ContentId, answer: Digest) -> bool {
         let (at, node) = (shared.queue.now(), self.index());
         let unix_micros = shared.environments[node].clock.unix_micros(at);
@@ -121,7 +124,8 @@ impl NodeState {
 
 impl Node {
     /// Starts a node from its disk. Each start begins a new `epoch` of the ledger; the list of all
-    /// epochs is its lineage.
+    /// epochs is its lineage. The returned `Recovery` says what was found when the ledger was
+    /// opened.
     pub(super) fn start(
         identity: Key,
         incarnation: Incarnation,
@@ -134,10 +138,11 @@ impl Node {
         let me = identity.node();
         let (recorder, recovery) = disk.open(me, epoch, clock.unix_micros(started_at))?;
         let cassette = recorder.cassette();
-        let saved = shared.environments[incarnation.node].trust.clone();
-        // No member has been expelled at the start, so the time of the last expulsion is 0.
+        let saved_trust = shared.environments[incarnation.node].trust.clone();
+        // `Trust` says whose answers the node accepts. `lost_at: 0` means that no node has been
+        // expelled from the `members` yet.
         let initial = || Trust { me, members: Arc::clone(&shared.members), lost_at: 0 };
-        let trust = saved.unwrap_or_else(initial);
+        let trust = saved_trust.unwrap_or_else(initial);
         let members = Arc::clone(&trust.members);
         cassette.set_trust(trust);
         let ledger = cassette.ledger();
@@ -288,6 +293,7 @@ impl Node {
         perform(&mut self.outputs, &mut NodeEffects { state: &mut self.state, shared });
     }
 
+    /// An encoded message arrives from a peer.
     pub(super) fn on_frame(&mut self, shared: &mut Shared, from: NodeId, bytes: &Bytes) {
         let input = match shared.frame_cache.decode(bytes) {
             Ok(message) => Input::Message(from, message),
@@ -307,6 +313,7 @@ impl Node {
     }
 
     /// An evaluation ends and frees its thread. If it was cancelled, there is no result.
+    /// `evaluation` is its index in the history.
     pub(super) fn on_computed(&mut self, shared: &mut Shared, flight: FlightId, evaluation: usize) {
         self.state.idle_threads += 1;
         NodeEffects { state: &mut self.state, shared }.start_queued_evaluations();
@@ -323,7 +330,7 @@ impl Node {
         self.apply(shared, Input::Computed(flight, result.map(Evaluated::from)));
     }
 
-    /// Writes the buffered records. If none of them needed a sync at once, schedules one.
+    /// Writes the buffered ledger entries. Schedules a sync, unless the write included one.
     pub(super) fn write_disk(&mut self, shared: &mut Shared) {
         self.state.write_scheduled = false;
         let context = self.state.write_context(shared.queue.now());
@@ -355,7 +362,8 @@ impl Node {
         self.apply(shared, Input::Durable(self.state.cassette.ledger().durable_entries()));
     }
 
-    /// A timer fires. It is ignored if the fabric has set another deadline since.
+    /// The timer that was set for `at`, on the node's own clock, fires. It is ignored if the fabric
+    /// has set another deadline since.
     pub(super) fn on_wake(&mut self, shared: &mut Shared, at: Time) {
         if self.state.wake_at.take_if(|deadline| *deadline == at).is_some() {
             self.apply(shared, Input::Wake);

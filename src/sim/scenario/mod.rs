@@ -1,6 +1,9 @@
 //! Describes what to simulate: how many nodes there are, what they are asked, and what goes wrong.
-//! A question is a request to evaluate a program. A scenario is a TOML file in `simulations/`,
-//! whose keys are the field names here, or a value in a test.
+//! Tests build a scenario in code. Others are TOML files in `simulations/`, whose keys are the
+//! field names here.
+//!
+//! A *question* is a request to evaluate a program, and an *answer* is its result. The *fleet* is
+//! all simulated nodes, and a *frame* is one network message between two of them.
 //!
 //! A scenario and a seed determine a run completely. Invariant: a scenario that passes
 //! [`Scenario::validate`] can be run.
@@ -112,6 +115,8 @@ impl Scenario {
         Self {
             name: "stormy".to_owned(),
             seed,
+            // `special` and `loss` are chances per thousand. `special` is that of each unusual
+            // option of a caller, such as a timeout.
             workload: Asks { pattern: Pattern::Random, special: 80, ..default.workload },
             network: Network { loss: 50, ..default.network },
             faults: Faults { crashes: 4, resets: 4, ..default.faults },
@@ -132,19 +137,22 @@ impl Scenario {
     }
 
     /// Whether the fleet is expected to evaluate each question on one node only. Nodes agree on
-    /// that node through a lease, which needs a reliable full mesh. They ask for a lease only if an
-    /// evaluation takes much longer than a round trip.
+    /// that node through a lease (a temporary claim to evaluate a question), which needs a reliable
+    /// full mesh. They ask for a lease only if an evaluation takes much longer than a round trip.
     pub(super) fn expects_single_evaluation(&self) -> bool {
+        // `latency` and `compute.takes` are ranges `from..to`. `tail` is the share of frames with a
+        // multiple of that latency.
         let Network { latency, tail, loss, reorder, .. } = self.network;
-        let is_mesh = self.degree.is_none() && !self.bootstrap && self.connections.is_none();
+        let is_full_mesh = self.degree.is_none() && !self.bootstrap && self.connections.is_none();
         let min_duration_for_lease = latency.to * 2 * ROUND_TRIPS_WORTH_A_LEASE;
-        is_mesh
+        is_full_mesh
             && (tail, loss, reorder, self.liars.count) == (0, 0, 0, 0)
             && self.faults.partitions == 0
             && self.compute.takes.from >= min_duration_for_lease
     }
 
-    /// Whether announcements go over an overlay and thus reach every node.
+    /// Whether nodes have more than `mesh` connections. They then pass on announcements of new
+    /// answers, which thus reach every node and not only direct neighbours.
     pub(super) fn is_overlay(&self) -> bool {
         self.degree.unwrap_or(self.nodes).min(self.nodes.saturating_sub(1)) > self.mesh
     }

@@ -1,8 +1,11 @@
 //! The sections of a scenario file, such as `[network]` or `[faults]`. Field names are TOML keys.
 //!
 //! In a simulation, callers ask nodes questions: requests to evaluate a program. A node records
-//! each reply and shares it with its peers. Where a duration is a [`Span`], each use draws a random
-//! value from that range.
+//! each result, called a reply or answer, and shares it with its peers. To *retract* an answer is
+//! to declare it invalid. The *fleet* is all nodes, and a *frame* is one message between two of
+//! them. To *expel* a node is to revoke its membership of the fleet.
+//!
+//! Where a duration is a [`Span`], each use draws a random value from that range.
 
 use std::time::Duration;
 

@@ -1,5 +1,9 @@
 //! [`Simulation`], the builder that configures and runs one simulation, and [`Run`], its result.
 //!
+//! A `Scenario` describes the *fleet* (all simulated nodes), its workload and its kinds of faults.
+//! An `Episode` is one fault from its start to its end. Times are virtual, and count from the start
+//! of the run.
+//!
 //! A run has two phases. First, callers ask nodes questions (requests to evaluate a program) while
 //! faults are injected. Then all faults are healed, and the fleet gets time to recover. Afterwards
 //! checks look for violated invariants in the recorded [`History`].
@@ -39,9 +43,11 @@ pub struct Simulation<'a> {
     skip: BTreeSet<usize>,
     /// Faults in addition to those of the scenario.
     extra_faults: Vec<Episode>,
+    /// When to stop early.
     until: Option<Duration>,
     /// A planted bug.
     mutation: Option<Mutation>,
+    /// Whether to fill `Run::sent_frames`.
     draw: bool,
     watch: Option<Watcher<'a>>,
 }
@@ -63,10 +69,10 @@ pub struct Run {
     pub episodes: Vec<Episode>,
     /// Statistics sampled over time.
     pub samples: Vec<Sample>,
-    /// For each pair `(observer, author)`, how many entries of the author's log the observer did
-    /// not know yet, summed over the samples.
+    /// For each pair `(observer, author)`, how many entries of the author's log (its list of the
+    /// answers it holds) the observer did not know yet, summed over the samples.
     pub lag: BTreeMap<(NodeIndex, NodeIndex), u64>,
-    /// The frames that were sent, if [`Simulation::draw`] was called.
+    /// The frames (network messages) that were sent, if [`Simulation::draw`] was called.
     pub sent_frames: Vec<SentFrame>,
 }
 
@@ -111,19 +117,19 @@ impl<'a> Simulation<'a> {
         self
     }
 
-    /// Drops all frames between these nodes and all others during this time, while their
+    /// Drops all frames between these nodes and all others during the time `from..to`, while their
     /// connections seem to stay open.
     pub fn black_holes(mut self, nodes: &[NodeIndex], from: Duration, to: Duration) -> Self {
-        let others =
+        let pairs =
             (0..self.scenario.nodes).flat_map(|other| nodes.iter().map(move |node| (*node, other)));
-        let links =
-            others.filter(|(node, other)| node != other).flat_map(|(a, b)| [(a, b), (b, a)]);
+        let links = pairs.filter(|(node, other)| node != other).flat_map(|(a, b)| [(a, b), (b, a)]);
         let steps = links
             .flat_map(|(a, b)| [(from, Action::Cut(a, b)), (to, Action::Uncut(a, b))])
             .collect();
         self.extra_faults.push(Episode {
-            // Not part of the numbered plan.
+            // Only the faults that are generated from the scenario have real numbers.
             number: usize::MAX,
+            // Each `Cut` blocks one direction, so `links` has both.
             kind: FaultKind::OneWay,
             from,
             to,
@@ -163,12 +169,13 @@ impl<'a> Simulation<'a> {
         let heal_at = self.heal_time();
         let end = heal_at + self.scenario.settle;
         let mut world = self.build_world(heal_at)?;
+        // In a retraction, a node declares an answer invalid.
         let retractions = world.workload.plan_retractions(&self.scenario);
         world.schedule(heal_at, &retractions);
         // When dishonest nodes are expelled from the fleet. Zero means never.
-        let expelled = self.scenario.liars.expelled;
-        if !expelled.is_zero() {
-            world.shared.queue.schedule_at(Time(expelled), Event::Expel);
+        let expel_at = self.scenario.liars.expelled;
+        if !expel_at.is_zero() {
+            world.shared.queue.schedule_at(Time(expel_at), Event::Expel);
         }
         let stop = self.until.map_or(end, |until| until.min(end));
         world.run(Time(stop), self.watch.take());
@@ -177,14 +184,14 @@ impl<'a> Simulation<'a> {
             world.workload.questions.iter().map(|question| question.id).collect();
         let node_ids: Vec<_> = world.machines.iter().map(|machine| machine.id).collect();
         for (node_index, machine) in world.machines.iter_mut().enumerate() {
-            let secret = machine.identity.seed();
+            let secret_key = machine.identity.seed();
             let history = &mut world.shared.history;
-            if history.nodes[node_index].honest && machine.disk.contains(&secret) {
+            if history.nodes[node_index].honest && machine.disk.contains(&secret_key) {
                 history.nodes[node_index].leaks.push("on its disk".to_owned());
             }
-            let (state, opened) = machine.finish(node_index, &node_ids, history, &asked);
+            let (state, disk_audit) = machine.finish(node_index, &node_ids, history, &asked);
             history.final_states.push(state);
-            history.openings.extend(opened);
+            history.openings.extend(disk_audit);
         }
         let traffic = world.shared.network.traffic;
         let Shared { mut queue, history, sent_frames, propagation, .. } = world.shared;
@@ -192,15 +199,16 @@ impl<'a> Simulation<'a> {
         if world.event_limit_exceeded {
             violations.push(check::event_limit_exceeded(queue.processed()));
         }
-        let digest = queue.digest();
+        let events_digest = queue.digest();
         let report = Report::new(
             &self.scenario,
-            (digest, queue.processed()),
+            (events_digest, queue.processed()),
             &history,
             &world.samples,
             traffic,
             violations,
         );
+        // How fast nodes learned of each other's new log entries.
         let report = Report { news: propagation.summary(), ..report };
         let sent_frames = sent_frames.map(|sent_frames| sent_frames.0).unwrap_or_default();
         let lag = world.lag;
@@ -224,7 +232,7 @@ impl<'a> Simulation<'a> {
             }
             _ => Duration::ZERO,
         };
-        let last = self.asks.iter().flatten().map(|ask| ask.at).max().unwrap_or_default();
-        self.scenario.faulty.max(turns).max(last + Duration::from_nanos(1))
+        let last_ask = self.asks.iter().flatten().map(|ask| ask.at).max().unwrap_or_default();
+        self.scenario.faulty.max(turns).max(last_ask + Duration::from_nanos(1))
     }
 }

@@ -1,8 +1,11 @@
 //! Builds the initial [`World`] of a simulation from its scenario: machines, network, planned
 //! questions and planned faults (episodes). Everything random derives from the scenario's seed.
 //!
+//! A *question* is a request to run a program, and an *ask* puts a question to one node at a
+//! planned time. A `Machine` hosts one node, and `Shared` is the state that all machines use.
+//!
 //! The last `liars.count` nodes are liars, which falsify their messages. A [`Mutation`] is a bug
-//! that is planted in all nodes on purpose, to test the checks.
+//! that is planted in all nodes on purpose, to test that the checks of the finished run find it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -93,7 +96,8 @@ impl Simulation<'_> {
         episodes.append(&mut self.extra_faults);
         // Skipped faults stay in the list without steps, so that the others keep their indexes.
         episodes.iter_mut().filter(|e| self.skip.contains(&e.number)).for_each(|e| e.steps.clear());
-        // The streams with low numbers belong to the kinds of faults.
+        // Each kind of fault has its own random stream with a low number. `u64::MAX` avoids them
+        // all.
         let connection_rng = Rng::stream(seed, Purpose::Faults, u64::MAX);
         Ok(World {
             shared,
@@ -107,7 +111,7 @@ impl Simulation<'_> {
         })
     }
 
-    /// The plan of all questions, with those that are asked after all faults to check that the
+    /// Plans all asks, including the *probes*: those that follow the last fault, to check that the
     /// nodes answer again.
     fn build_workload(&mut self, heal_at: Duration) -> Result<Workload, ScenarioError> {
         let scenario = &self.scenario;
@@ -126,7 +130,9 @@ impl Simulation<'_> {
         }
         let first_liar = scenario.nodes - scenario.liars.count;
         let honest = scenario.askers().into_iter().filter(|node_index| *node_index < first_liar);
-        // Slow nodes must first work off their backlog: until then they look paused to their peers.
+        // If handling an event takes time (`compute.event`), nodes build up a backlog, and look
+        // paused to their peers until it is gone. They get half the recovery period (`settle`) for
+        // that.
         let catch_up =
             if scenario.compute.event.is_zero() { Duration::ZERO } else { scenario.settle / 2 };
         workload.add_probes(heal_at + catch_up, &honest.collect::<Vec<_>>());
@@ -134,7 +140,8 @@ impl Simulation<'_> {
     }
 }
 
-/// One machine for each node, with its key and an empty disk.
+/// One machine for each node, with its key and an empty disk. `neighbours[i]` lists the nodes next
+/// to node `i` in the network topology.
 fn build_machines(
     scenario: &Scenario,
     neighbours: Vec<Vec<NodeIndex>>,
@@ -149,10 +156,11 @@ fn build_machines(
         secret[..16].copy_from_slice(&rng.bytes());
         secret[16..].copy_from_slice(&rng.bytes());
         // The nodes whose logs of answers this node must know at the end: its neighbours, plus all
-        // asking nodes if a gossip overlay relays logs, or all nodes if they discover each other.
+        // asking nodes if a gossip overlay relays logs, or all nodes if they discover each other
+        // (`bootstrap`).
         let mut followed: BTreeSet<_> = neighbours.iter().copied().collect();
         if scenario.is_overlay() {
-            followed.extend(askers.iter().filter(|author| **author != node_index));
+            followed.extend(askers.iter().filter(|asker| **asker != node_index));
         }
         if scenario.bootstrap {
             followed.extend((0..scenario.nodes).filter(|other| *other != node_index));
@@ -164,7 +172,7 @@ fn build_machines(
     neighbours.into_iter().enumerate().map(machine).collect()
 }
 
-/// The environment of a node at the start.
+/// The initial environment of a node: the state, apart from its disk, that outlives its restarts.
 fn environment(scenario: &Scenario, node_index: NodeIndex) -> Environment {
     let stream = |purpose| Rng::stream(scenario.seed, purpose, node_index as u64);
     let liars = &scenario.liars;
@@ -179,11 +187,13 @@ fn environment(scenario: &Scenario, node_index: NodeIndex) -> Environment {
         disk_slowdown: 1,
         paused_until: Time::default(),
         backlog: VecDeque::new(),
+        // Until this is set, the node accepts the answers of the initial members.
         trust: None,
     }
 }
 
-/// The members of the fleet: the first node has invited all others.
+/// The members of the fleet, the group of nodes that share answers: the first node has founded it
+/// and signed a membership grant for each of the others.
 fn initial_members(machines: &[Machine]) -> Members {
     let founder = &machines[0].identity;
     let mut members = Members::new(founder.node());

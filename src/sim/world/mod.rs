@@ -1,9 +1,10 @@
 //! The event loop of the simulator: pops events in order of virtual time and dispatches them to the
 //! nodes, or to the handlers in the submodules.
 //!
-//! Faults are injected until [`Event::Heal`]. After it the fleet must recover. Each node runs on a
-//! [`Machine`], which keeps its disk and identity while the node is down. A node that is paused by
-//! a fault, or busy with an earlier event, collects its events in a backlog.
+//! Faults are injected until [`Event::Heal`]. After it the fleet (all nodes together) must recover.
+//! Each node runs on a [`Machine`], which keeps its disk and identity while the node is down. A
+//! node that is paused by a fault, or busy with an earlier event, collects its events in a backlog.
+//! An `Incarnation` names one run of a node, from a start to the next stop.
 //!
 //! Invariant: this module only records what happens in the history. Checks judge it after the run.
 
@@ -29,9 +30,10 @@ use crate::fabric::Time;
 
 /// In scenarios that limit connections, nodes join the fleet one by one at this interval.
 const JOIN_INTERVAL: Duration = Duration::from_millis(100);
-/// How long to wait before a failed start or an expulsion is tried again.
+/// How long to wait before a failed start of a node, or the expulsion of dishonest nodes, is tried
+/// again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The interval between samples.
+/// The interval between samples of statistics.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Called before each event with its time, its node and a description.
@@ -42,7 +44,7 @@ pub(super) struct World {
     /// What all nodes use: the event queue, the network, the recorded history and more.
     pub(super) shared: Shared,
     pub(super) machines: Vec<Machine>,
-    /// The questions that callers ask, and when.
+    /// The questions (requests to run a program) that callers ask, and when.
     pub(super) workload: Workload,
     /// The planned faults. Each consists of steps.
     pub(super) episodes: Vec<Episode>,
@@ -52,8 +54,8 @@ pub(super) struct World {
     pub(super) samples: Vec<Sample>,
     /// Whether the run was stopped because it had too many events.
     pub(super) event_limit_exceeded: bool,
-    /// For each pair `(observer, author)`, how many entries of the author's log the observer did
-    /// not know yet, summed over the samples.
+    /// For each pair `(observer, author)`, how many entries of the author's log (its published list
+    /// of results) the observer did not know yet, summed over the samples.
     pub(super) lag: BTreeMap<(NodeIndex, NodeIndex), u64>,
 }
 
@@ -73,21 +75,22 @@ impl World {
         self.shared.history.end = end;
     }
 
-    /// Schedules everything that is planned before the run. Faults end at `heal_at`.
+    /// Schedules everything that is planned before the run. Faults end at `heal_at`. In a
+    /// retraction, a node declares one of its answers invalid.
     pub(super) fn schedule(&mut self, heal_at: Duration, retractions: &[PlannedRetraction]) {
         let queue = &mut self.shared.queue;
         for node_index in 0..self.machines.len() {
             queue.schedule_at(Time::default(), Event::Start(node_index));
         }
-        for (number, ask) in self.workload.asks.iter().enumerate() {
-            queue.schedule_at(Time(ask.at), Event::Ask(number));
+        for (ask_index, ask) in self.workload.asks.iter().enumerate() {
+            queue.schedule_at(Time(ask.at), Event::Ask(ask_index));
         }
         for &PlannedRetraction { at, node, question } in retractions {
             queue.schedule_at(Time(at), Event::Retract(node, question));
         }
-        for (n, episode) in self.episodes.iter().enumerate() {
+        for (episode_index, episode) in self.episodes.iter().enumerate() {
             for (step, (at, _)) in episode.steps.iter().enumerate() {
-                queue.schedule_at(Time(*at), Event::FaultStep(n, step));
+                queue.schedule_at(Time(*at), Event::FaultStep(episode_index, step));
             }
         }
         if self.shared.max_connections.is_some() {
@@ -104,7 +107,7 @@ impl World {
     fn apply_or_defer(&mut self, event: Event) {
         // Some events, such as `Resume`, belong to no node, so they are never deferred.
         let node_index = match &event {
-            Event::Ask(number) => Some(self.workload.asks[*number].node),
+            Event::Ask(ask_index) => Some(self.workload.asks[*ask_index].node),
             other => other.node(),
         };
         let events_take_time = !self.shared.event_duration.is_zero();
@@ -121,6 +124,7 @@ impl World {
                 }
                 return environment.backlog.push_back(event);
             }
+            // The node is busy with this event, which is modelled as a short pause.
             environment.paused_until = self.shared.queue.now() + self.shared.event_duration;
         }
         self.apply(event);
@@ -129,7 +133,7 @@ impl World {
     /// Applies an event.
     fn apply(&mut self, event: Event) {
         match event {
-            Event::Ask(number) => self.on_ask(number),
+            Event::Ask(ask_index) => self.on_ask(ask_index),
             Event::Abandon(incarnation, caller) => {
                 self.with_node(incarnation, |node, shared| node.on_abandon(shared, caller))
             }
@@ -159,9 +163,9 @@ impl World {
             Event::TaskFinished(incarnation, _, input) => {
                 self.with_node(incarnation, |node, shared| node.apply(shared, *input))
             }
-            Event::Computed(incarnation, flight, number) => {
+            Event::Computed(incarnation, flight, evaluation) => {
                 self.with_node(incarnation, |node, shared| {
-                    node.on_computed(shared, flight, number)
+                    node.on_computed(shared, flight, evaluation)
                 });
             }
             Event::PeerRequest(incarnation, peer_eval, request) => {

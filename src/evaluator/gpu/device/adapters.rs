@@ -15,7 +15,7 @@ use crate::id::Digest;
 use crate::request::Name;
 
 /// The versions of the shader compiler and of this crate's shader rewriting pass
-/// (`shader/rewrite`).
+/// (`shader/rewrite`). Changing this string gives every device a new class.
 const COMPILER: &str = "naga 30.0.1, rewriting 2";
 
 /// All adapters of this machine, sorted by their descriptions.
@@ -26,6 +26,7 @@ pub(in crate::evaluator::gpu) fn list() -> Vec<(AdapterFacts, Adapter)> {
         flags: InstanceFlags::ALLOW_UNDERLYING_NONCOMPLIANT_ADAPTER,
         ..InstanceDescriptor::new_without_display_handle()
     });
+    // On native backends wgpu's futures are ready at once, so one poll is enough.
     let adapters =
         poll_once(instance.enumerate_adapters(wgpu::Backends::PRIMARY)).unwrap_or_default();
     let mut found: Vec<_> =
@@ -34,6 +35,7 @@ pub(in crate::evaluator::gpu) fn list() -> Vec<(AdapterFacts, Adapter)> {
     found
 }
 
+/// The driver's description of an adapter. Identical cards have equal facts.
 fn facts(adapter: &Adapter) -> AdapterFacts {
     let info = adapter.get_info();
     AdapterFacts {
@@ -83,12 +85,14 @@ impl Device {
             workgroup_bytes: required.max_compute_workgroup_storage_size,
             subgroups: features.contains(Features::SUBGROUP),
         };
+        // Everything that is hashed into the device class, except the output of the probes.
         let class_input =
             format!("{COMPILER}\n{facts:?}\n{:?}\n{features:?}\n{supported:?}", adapter.features());
         Ok(Self::new(facts.clone(), class_input, Gpu::new(device, queue, limits)))
     }
 
-    /// Runs the self-tests. If they pass, also computes the device's class and measures its speed.
+    /// Runs the self-tests: shaders whose results are compared with those of the CPU. If they pass,
+    /// also computes the device's class and measures its speed.
     pub(in crate::evaluator::gpu) fn test(&mut self) -> DeviceReport {
         let mut report = DeviceReport {
             adapter: self.facts.clone(),
@@ -98,8 +102,8 @@ impl Device {
             speed: None,
         };
         match selftest::run(self).and_then(|()| probes::float_fingerprint(self)) {
-            Ok(probes) => {
-                report.class = self.class(&probes);
+            Ok(probe_output) => {
+                report.class = self.class(&probe_output);
                 report.speed = probes::speed(self).ok();
             }
             Err(selftest::TestFailure { test, why }) => {
@@ -176,7 +180,7 @@ pub(in crate::evaluator::gpu) fn failure_report(
     }
 }
 
-/// The readable part of a class: the beginning of the adapter's name.
+/// The `<adapter>` part of a class name: "Apple M2 (Pro)" becomes `apple-m2-pro`.
 fn slug(facts: &AdapterFacts) -> String {
     const MAX_LEN: usize = 32;
     let mut slug = String::new();
@@ -196,6 +200,7 @@ fn slug(facts: &AdapterFacts) -> String {
 /// What the user can do if the device fails a test.
 fn advice(facts: &AdapterFacts) -> String {
     let driver = format!("{} {} {}", facts.name, facts.driver, facts.driver_version).to_lowercase();
+    // llvmpipe is Mesa's software device. In Mesa 22 it ends loops after 65,535 iterations.
     if driver.contains("llvmpipe") || driver.contains("mesa") {
         "install Mesa 25 or newer; Debian 12 has it in its backports (mesa-vulkan-drivers)"
             .to_owned()

@@ -1,4 +1,5 @@
-//! The GPU buffers and bind groups for running one program with inputs of given sizes.
+//! The GPU buffers and bind groups for running one program (a WGSL compute shader with its bindings
+//! and dispatches) with inputs of given sizes. Used by the sibling module `run`.
 //!
 //! Besides one buffer per binding, a [`BufferSet`] has two staging buffers, `upload` and
 //! `download`, and the *control buffer*, which the evaluator adds to every shader. The control
@@ -28,7 +29,7 @@ use crate::evaluator::gpu::shader::{Access, CONTROL_GROUP, CONTROL_HEADER_WORDS,
 
 /// The size of the control buffer's header.
 const CONTROL_HEADER_BYTES: u64 = CONTROL_HEADER_WORDS as u64 * 4;
-/// Inputs are read from a pipe in chunks of this size, the pipe's capacity.
+/// Inputs reach this worker process through a pipe, and are read in chunks of the pipe's capacity.
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// All buffers for one run of a program.
@@ -38,6 +39,7 @@ pub(super) struct BufferSet {
     /// The buffer of each binding.
     buffers: Vec<Buffer>,
     control: Buffer,
+    /// The size of the shadow memory, and where each checked buffer's part of it starts.
     shadow: ShadowLayout,
     /// The bind groups, each with its `@group` number.
     pub(super) groups: Vec<(u32, BindGroup)>,
@@ -48,7 +50,8 @@ pub(super) struct BufferSet {
 }
 
 impl BufferSet {
-    /// Allocates the buffers. `sizes` has the bytes of each binding.
+    /// Allocates the buffers. `sizes` has the size of each binding in bytes. Fails if a binding or
+    /// the control buffer exceeds the device's limit for one buffer.
     pub(super) fn new(
         gpu: &Gpu,
         program: &CompiledProgram,
@@ -74,7 +77,7 @@ impl BufferSet {
             let sizes = bindings.filter(|(binding, _)| wanted(binding)).map(|(_, size)| size);
             CONTROL_HEADER_BYTES + sizes.copied().map(aligned).sum::<u64>()
         };
-        let (uploaded, downloaded) =
+        let (upload_bytes, download_bytes) =
             (staging_bytes(Binding::is_input), staging_bytes(Binding::is_output));
         gpu.with_error_scopes(|| {
             let buffers: Vec<_> = program
@@ -90,8 +93,8 @@ impl BufferSet {
                 .collect();
             let control = buffer(control_bytes, storage);
             let groups = bind_groups(gpu, program, &buffers, &control);
-            let upload = buffer(uploaded, BufferUsages::MAP_WRITE | BufferUsages::COPY_SRC);
-            let download = buffer(downloaded, BufferUsages::MAP_READ | BufferUsages::COPY_DST);
+            let upload = buffer(upload_bytes, BufferUsages::MAP_WRITE | BufferUsages::COPY_SRC);
+            let download = buffer(download_bytes, BufferUsages::MAP_READ | BufferUsages::COPY_DST);
             Ok(Self { sizes, buffers, control, shadow, groups, upload, download })
         })
     }
@@ -114,18 +117,18 @@ impl BufferSet {
         map(gpu, &self.upload, MapMode::Write)?;
         let view = self.upload.get_mapped_range_mut(..);
         let mut view = view.map_err(|error| DeviceError::Lost(error.to_string()))?;
-        let mut control = [0; CONTROL_HEADER_WORDS];
-        control[control_word::MAX_STEPS as usize] = max_steps;
-        let offset_words = &mut control[control_word::SHADOW_OFFSETS as usize..];
+        let mut header = [0; CONTROL_HEADER_WORDS];
+        header[control_word::MAX_STEPS as usize] = max_steps;
+        let offset_words = &mut header[control_word::SHADOW_OFFSETS as usize..];
         for (word, start) in offset_words.iter_mut().zip(&self.shadow.offsets) {
             *word = u32::try_from(*start).unwrap_or(u32::MAX);
         }
-        let control: Vec<u8> = control.into_iter().flat_map(u32::to_le_bytes).collect();
-        view.slice(..control.len()).copy_from_slice(&control);
-        let (mut offset, mut chunk) = (control.len(), vec![0; CHUNK_BYTES]);
+        let header: Vec<u8> = header.into_iter().flat_map(u32::to_le_bytes).collect();
+        view.slice(..header.len()).copy_from_slice(&header);
+        let (mut offset, mut chunk) = (header.len(), vec![0; CHUNK_BYTES]);
         for len in lengths {
             let mut remaining = usize::try_from(*len).unwrap_or(usize::MAX);
-            let end = offset + remaining.next_multiple_of(8);
+            let padded_end = offset + remaining.next_multiple_of(8);
             while remaining > 0 {
                 let chunk = &mut chunk[..remaining.min(CHUNK_BYTES)];
                 let read = inputs.read_exact(chunk);
@@ -134,8 +137,8 @@ impl BufferSet {
                 offset += chunk.len();
                 remaining -= chunk.len();
             }
-            view.slice(offset..end).fill(0);
-            offset = end;
+            view.slice(offset..padded_end).fill(0);
+            offset = padded_end;
         }
         drop(view);
         self.upload.unmap();
@@ -211,7 +214,8 @@ impl Outputs {
         self.header_word(control_word::OUT_OF_STEPS) != 0
     }
 
-    /// The code with which the shader reported a data race, if it did.
+    /// The code with which the shader reported a data race, if it did. `RaceDetector::race_error`
+    /// decodes it.
     pub(super) fn race_code(&self) -> Option<u32> {
         Some(self.header_word(control_word::RACE_CODE)).filter(|code| *code != 0)
     }
@@ -261,6 +265,8 @@ fn map(gpu: &Gpu, buffer: &Buffer, mode: MapMode) -> Result<(), DeviceError> {
     }
 }
 
+/// Creates the bind groups, each with its `@group` number. `buffers` parallels `program.resources`,
+/// which has the shader's variable for each binding.
 fn bind_groups(
     gpu: &Gpu,
     program: &CompiledProgram,

@@ -1,13 +1,13 @@
 //! Compiles a [`GpuProgram`] (a WGSL shader with its bindings and dispatches) for one device, and
-//! works out the buffer sizes and workgroup counts of a run.
+//! works out the buffer sizes and workgroup counts with which `run` executes it.
 //!
 //! Compiling validates and rewrites the shader, matches its variables with the program's bindings,
 //! and creates a pipeline for each entry point in use.
 //!
-//! The rewritten shader has one extra binding, the *control buffer*, whose header holds a loop
-//! budget and error flags. A *portable* program, which must give identical results on every device,
-//! also checks itself for data races while it runs. It records its accesses in *shadow memory*,
-//! which follows that header.
+//! The rewritten shader has one extra binding, the *control buffer*, whose header holds a limit on
+//! loop iterations and error flags. A *portable* program, which must give identical results on
+//! every device, also checks itself for data races while it runs. It records its accesses to each
+//! *cell* (a 32-bit scalar) in *shadow memory*, which follows that header.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ use crate::evaluator::gpu::shader::{
 /// A program that is ready to run on one device.
 pub(super) struct CompiledProgram {
     pub(super) program: GpuProgram,
-    /// The shader's variable for each binding.
+    /// The shader's variable for each of `program.bindings`, in the same order.
     pub(super) resources: Vec<Resource>,
     /// The layout of each bind group in use, with its `@group` number. The control buffer's group
     /// is last.
@@ -59,15 +59,16 @@ impl CompiledProgram {
             race_detector.check_workgroup_memory(gpu.limits.workgroup_bytes)
         })?;
         let resources = match_bindings(&program, &resources)?;
-        let entry = |name: &str| {
+        let find_entry = |name: &str| {
             let found = entries.iter().find(|(entry, _)| entry == name).cloned();
             found.ok_or_else(|| Refusal::Entry {
                 entry: name.to_owned(),
-                why: format!("the shader has {}", names(&entries)),
+                why: format!("the shader has {}", entry_names(&entries)),
             })
         };
-        let used_entries = program.entries().map(entry).collect::<Result<Vec<_>, Refusal>>()?;
-        let layouts = layouts(gpu, &resources, race_detector.is_some())?;
+        let used_entries =
+            program.entries().map(find_entry).collect::<Result<Vec<_>, Refusal>>()?;
+        let layouts = bind_group_layouts(gpu, &resources, race_detector.is_some())?;
         let pipelines = gpu.with_error_scopes(|| {
             let source = ShaderSource::Naga(std::borrow::Cow::Owned(module));
             let module =
@@ -120,9 +121,9 @@ impl CompiledProgram {
     /// The size in bytes of each binding, given the lengths of the inputs in binding order. Fails
     /// if a size does not fit the shader's variable.
     pub(super) fn sizes(&self, input_lengths: &[u64]) -> Result<Vec<u64>, EvalError> {
-        let named = self.program.bindings.iter().filter(|binding| binding.is_input());
+        let inputs = self.program.bindings.iter().filter(|binding| binding.is_input());
         let lengths: BTreeMap<_, _> =
-            named.zip(input_lengths).map(|(binding, len)| (binding.name.as_str(), *len)).collect();
+            inputs.zip(input_lengths).map(|(binding, len)| (binding.name.as_str(), *len)).collect();
         let sizes = self.program.sizes(|name| lengths.get(name).copied())?;
         for ((binding, resource), size) in
             self.program.bindings.iter().zip(&self.resources).zip(&sizes)
@@ -180,13 +181,14 @@ impl CompiledProgram {
             entry: dispatch.entry.clone(),
             why: "it was not compiled".to_owned(),
         };
-        let (pipeline, size) = self.pipelines.get(&dispatch.entry).ok_or_else(missing)?;
+        let (pipeline, group_size) = self.pipelines.get(&dispatch.entry).ok_or_else(missing)?;
         let groups = match dispatch.groups {
             Groups::Fixed(groups) => groups,
             // One invocation for every `stride` bytes of the buffer.
             Groups::Cover { binding, stride } => {
                 let bytes = sizes.get(binding as usize).copied().unwrap_or(0);
-                let groups = bytes.div_ceil(u64::from(stride)).div_ceil(u64::from(size[0])).max(1);
+                let groups =
+                    bytes.div_ceil(u64::from(stride)).div_ceil(u64::from(group_size[0])).max(1);
                 let bound = u64::from(limits::MAX_WORKGROUPS_PER_DIMENSION);
                 let too_large = || Refusal::TooLarge {
                     rule: "workgroups that cover a buffer".to_owned(),
@@ -202,17 +204,18 @@ impl CompiledProgram {
         let product = |counts: &[u32]| {
             counts.iter().fold(1_u64, |product, count| product.saturating_mul(u64::from(*count)))
         };
-        let found = product(&groups);
-        if self.race_detector.is_some() && found > limits::MAX_RACE_CHECKED_WORKGROUPS {
+        let group_count = product(&groups);
+        // The race detector has a fixed number of bits to identify a workgroup.
+        if self.race_detector.is_some() && group_count > limits::MAX_RACE_CHECKED_WORKGROUPS {
             let rule = "workgroups of a portable dispatch".to_owned();
             return Err(Refusal::TooLarge {
                 rule,
-                found,
+                found: group_count,
                 bound: limits::MAX_RACE_CHECKED_WORKGROUPS,
             }
             .into());
         }
-        let invocations = found.saturating_mul(product(size));
+        let invocations = group_count.saturating_mul(product(group_size));
         Ok(ResolvedDispatch { pipeline, workgroups: groups, invocations })
     }
 }
@@ -253,6 +256,7 @@ fn match_bindings(program: &GpuProgram, resources: &[Resource]) -> Result<Vec<Re
         if found.next().is_some() {
             return Err(refuse("the shader has two variables there"));
         }
+        // The shader must be able to write every buffer that is not a pure input.
         match (&binding.kind, resource.access) {
             (Kind::Input, _) | (_, Access::ReadWrite) => Ok(resource.clone()),
             (_, Access::Read | Access::Uniform) => {
@@ -268,13 +272,13 @@ fn is_same_slot(binding: &Binding, resource: &Resource) -> bool {
 }
 
 /// The layout of each bind group, by the group's number.
-fn layouts(
+fn bind_group_layouts(
     gpu: &Gpu,
     resources: &[Resource],
     has_shadow: bool,
 ) -> Result<Vec<(u32, BindGroupLayout)>, DeviceError> {
     let mut entries: BTreeMap<u32, Vec<BindGroupLayoutEntry>> = BTreeMap::new();
-    // The minimum size is the header, plus one element of the shadow array if there is one.
+    // The control buffer holds at least its header, plus one word if there is shadow memory.
     let (access, bytes) =
         (Access::ReadWrite, (CONTROL_HEADER_WORDS + usize::from(has_shadow)) as u64 * 4);
     let control = Resource { group: CONTROL_GROUP, binding: 0, access, bytes };
@@ -308,7 +312,7 @@ fn layouts(
 }
 
 /// The names of the first few entry points, for an error message.
-fn names(entries: &[(String, [u32; 3])]) -> String {
+fn entry_names(entries: &[(String, [u32; 3])]) -> String {
     match entries {
         [] => "no compute entry point".to_owned(),
         entries => entries

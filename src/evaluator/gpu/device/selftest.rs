@@ -22,13 +22,15 @@ struct Test {
     /// WGSL that reads the input from `a` and writes the output to `b`.
     shader: &'static str,
     input: fn() -> Vec<u32>,
+    /// The length of `b` in `u32`s.
     output_words: usize,
+    /// How many workgroups are dispatched, all along x.
     workgroups: u32,
     /// Computes the expected output from the input.
     expected: fn(&[u32]) -> Vec<u32>,
 }
 
-/// Runs all tests.
+/// Runs the tests in order, and stops at the first failure.
 pub(super) fn run(device: &mut Device) -> Result<(), TestFailure> {
     for test in TESTS {
         let failure = |why| TestFailure { test: test.name, why };
@@ -64,13 +66,14 @@ pub(super) fn run_shader(
     let input: Vec<u8> = input.iter().flat_map(|word| word.to_le_bytes()).collect();
     let (program, lengths) = (&program, &[input.len() as u64]);
     let inputs = &mut &input[..];
+    // `portable` would demand results that are equal on every device. A step is a loop iteration.
     let mut task = Task { program, lengths, inputs, portable: false, max_steps: MAX_STEPS };
     let (_, mapped) = device.run(&mut task).map_err(|fault| match fault {
         DeviceError::Eval(error) => error.to_string(),
         DeviceError::Lost(why) => format!("the device was lost: {why}"),
     })?;
-    let buffers = mapped.payloads();
-    let output = buffers.first().ok_or("no output")?;
+    let output_buffers = mapped.payloads();
+    let output = output_buffers.first().ok_or("no output")?;
     Ok(output.as_chunks().0.iter().map(|word| u32::from_le_bytes(*word)).collect())
 }
 
@@ -199,6 +202,7 @@ const TESTS: &[Test] = &[
         output_words: 4096,
         workgroups: 64,
         expected: |input| {
+            // The prefix sums of each workgroup's 64 words, in reverse order.
             let group = |words: &[u32]| {
                 let sums = words.iter().scan(0_u32, |sum, word| {
                     *sum = sum.wrapping_add(*word);

@@ -1,6 +1,6 @@
-//! Uniformity analysis: checks that all invocations of a workgroup reach every barrier together.
-//! WGSL requires this, but the shader compiler naga does not check it. A violation hangs some
-//! devices, and makes others read half-written memory.
+//! Uniformity analysis: checks that all invocations (GPU threads) of a workgroup (the threads that
+//! share memory) reach every barrier together. WGSL requires this, but the shader compiler naga
+//! does not check it. A violation hangs some devices, and makes others read half-written memory.
 //!
 //! A value is *uniform* if it is equal in all invocations of a workgroup: constants, uniform and
 //! read-only buffers, the workgroup id, `workgroupUniformLoad`, and whatever is computed from them.
@@ -30,6 +30,7 @@ pub(super) fn check(module: &Module) -> Result<(), Refusal> {
             .iter()
             .map(|argument| is_uniform_builtin(argument.binding.as_ref()))
             .collect();
+        // All invocations start together, so there is no divergence yet.
         let summary = analyzer.analyse(&entry.function, &arguments, None);
         if let Some(divergence) = summary.divergent_barrier {
             let name = truncate_for_error(&entry.name);
@@ -332,6 +333,7 @@ impl Walk<'_, '_> {
                 self.summary.returns_uniform &= uniform && !is_divergent;
                 return DivergentExits { returns: is_divergent, ..DivergentExits::default() };
             }
+            // WGSL's `discard`, which ends the invocation.
             Statement::Kill => {
                 return DivergentExits { returns: true, ..DivergentExits::default() };
             }
@@ -374,7 +376,9 @@ impl Walk<'_, '_> {
         }
     }
 
-    /// Checks a loop that is entered with the given divergence.
+    /// Checks a loop that is entered with the given divergence. In naga, each iteration runs
+    /// `body`, then `continuing` (such as the `i++` of a `for`), and ends the loop if `break_if` is
+    /// true.
     fn check_loop(
         &mut self,
         body: &Block,

@@ -1,6 +1,7 @@
 //! Turns untrusted WGSL text into a naga [`Module`] that is safe to run. [`prepare`] parses,
 //! validates and rewrites it. That happens in a worker process, since parsers can crash; only the
-//! cheap [`check_nesting`] also runs in the node.
+//! cheap [`check_nesting`] also runs in the main process. A `Refusal` is the error that says why a
+//! shader may not run.
 //!
 //! Every rewritten shader gets one extra binding, the *control buffer*, through which the host
 //! passes a budget of *steps* (loop iterations) and reads back error flags.
@@ -8,8 +9,7 @@
 //! A *portable* shader must give identical results on every device. It gets additional static
 //! checks (`portable`), and detects its own data races while it runs (`races`).
 //!
-//! Invariant: an [`PreparedShader`] shader terminates, and accesses no memory outside of its
-//! buffers.
+//! Invariant: a [`PreparedShader`] terminates, and accesses no memory outside of its buffers.
 
 mod barriers;
 mod cost;
@@ -62,8 +62,8 @@ pub(super) enum Access {
 
 /// The bind group of the control buffer. Its binding is 0.
 pub(super) const CONTROL_GROUP: u32 = limits::MAX_BIND_GROUPS;
-/// The length of the control buffer's header in 32-bit words. The race detector's shadow memory
-/// follows it.
+/// The length of the control buffer's header in 32-bit words. The race detector's *shadow memory*
+/// follows it, which records the last access to each scalar of the checked buffers.
 pub(super) const CONTROL_HEADER_WORDS: usize = 12;
 
 /// Indices of the words in the control buffer's header. `races.wgsl` declares the same layout.
@@ -93,7 +93,9 @@ pub(super) fn prepare(
         ));
     }
     let info = validate(&module, has_subgroups)?;
+    // Limits the inlined code size and the memory use, and returns the entry points.
     let entries = cost::check(&module, &info)?;
+    // All invocations of a workgroup must reach each barrier together.
     barriers::check(&module)?;
     let resources = resources(&module)?;
     if portable {
@@ -101,7 +103,7 @@ pub(super) fn prepare(
             Refusal::ClassNotProven(format!("this shader is not portable: {why}"))
         })?;
         // The race detector's runtime is WGSL source that is prepended to the text, so the text is
-        // parsed again. The runtime declares the control buffer; without it, `rewrite` does.
+        // parsed again. The runtime declares the control buffer.
         if let Some(new_text) = races::prepend_runtime(text, &module, &info)? {
             let mut new_module = parse(&new_text)?;
             let new_info = validate(&new_module, has_subgroups)?;
@@ -119,6 +121,7 @@ pub(super) fn prepare(
             });
         }
     }
+    // `None`: there is no control buffer yet, so `rewrite` declares one.
     rewrite::rewrite(&mut module, &info, None)?;
     Ok(PreparedShader { module, resources, entries, race_detector: None })
 }
@@ -184,7 +187,7 @@ fn resources(module: &Module) -> Result<Vec<Resource>, Refusal> {
             return Err(refuse(&format!("groups go up to {}", limits::MAX_BIND_GROUPS - 1)));
         }
         let size = u64::from(layouter[variable.ty].size);
-        let element = match &module.types[variable.ty].inner {
+        let element_size = match &module.types[variable.ty].inner {
             TypeInner::Array { size: ArraySize::Dynamic, stride, .. } => u64::from(*stride),
             TypeInner::BindingArray { .. } => {
                 return Err(refuse("arrays of buffers cannot be bound"));
@@ -195,7 +198,7 @@ fn resources(module: &Module) -> Result<Vec<Resource>, Refusal> {
             group: location.group,
             binding: location.binding,
             access,
-            bytes: size.max(element).max(4), // Buffers hold at least one word.
+            bytes: size.max(element_size).max(4), // Buffers hold at least one word.
         });
     }
     Ok(resources)

@@ -1,9 +1,9 @@
-//! Limits the nesting depth of untrusted WGSL text, by counting tokens before it is parsed.
+//! Limits the nesting depth of an untrusted GPU shader, by counting the tokens of its WGSL text.
 //!
 //! Parsers, validators and drivers recurse over the syntax tree, and 80 KB of `x + x + ...`
 //! overflow their stacks. This scan estimates the tree's depth without building it. It is only a
 //! first filter: text that passes may be invalid, and is parsed in a worker process that may crash
-//! safely.
+//! safely. The GPU evaluator runs the scan before it hands a shader to that worker.
 
 use crate::error::Refusal;
 use crate::evaluator::gpu::limits;
@@ -68,6 +68,7 @@ impl Counts {
     fn count_punctuation(&mut self, byte: u8) -> Result<(), Refusal> {
         match byte {
             b'(' | b'[' | b'{' => {
+                // A block begins a new statement.
                 if byte == b'{' {
                     (self.operators, self.angles) = (0, 0);
                 }
@@ -111,7 +112,8 @@ pub(super) fn comment_end(text: &str, start: usize) -> Result<Option<usize>, Ref
     })
 }
 
-/// The end of a block comment. Block comments nest.
+/// The offset after the block comment at `start`, or the end of the text if it is never closed.
+/// Block comments nest.
 fn block_comment_end(bytes: &[u8], start: usize) -> Result<usize, Refusal> {
     let (mut offset, mut depth) = (start, 0_usize);
     while offset < bytes.len() {
@@ -134,7 +136,8 @@ fn block_comment_end(bytes: &[u8], start: usize) -> Result<usize, Refusal> {
     Ok(offset)
 }
 
-/// Whether this byte can be part of a name, a number or a keyword.
+/// Whether this byte can be part of a name, a number or a keyword. All non-ASCII bytes count,
+/// because names may contain Unicode letters.
 fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte >= 0x80
 }

@@ -6,6 +6,9 @@
 //! - applies only one kind of operation to each atomic variable per entry point. Additions commute
 //!   with each other, for example, but not with `atomicMax` or a load.
 //!
+//! The parent module calls `check` for shaders that must be portable. The checks work on the IR of
+//! naga, wgpu's shader compiler. An *invocation* is one GPU thread that runs the shader.
+//!
 //! Other sources of differences are handled elsewhere. Data races depend on the inputs, so they are
 //! detected at run time (`races`). Out-of-bounds indices, oversized shifts and endless loops get a
 //! fixed meaning in `rewrite`. WGSL itself defines integer overflow and division by zero.
@@ -40,7 +43,7 @@ pub(super) fn check(module: &Module, info: &ModuleInfo) -> Result<(), Reason> {
     for (_, expression) in module.global_expressions.iter() {
         check_integer(expression)?;
     }
-    // naga orders callees before their callers.
+    // naga orders callees before their callers, so a callee's atomics are known when needed.
     let mut atomics_by_function = BTreeMap::new();
     for (handle, function) in module.functions.iter() {
         let atomics = check_function(function, module, &info[handle], &atomics_by_function)?;
@@ -53,7 +56,7 @@ pub(super) fn check(module: &Module, info: &ModuleInfo) -> Result<(), Reason> {
             info.get_entry_point(index),
             &atomics_by_function,
         )?;
-        atomics.check_order(&entry.name, module)?;
+        atomics.check_order_independent(&entry.name, module)?;
     }
     Ok(())
 }
@@ -66,6 +69,7 @@ struct AtomicUses(BTreeMap<Handle<GlobalVariable>, BTreeSet<AtomicOp>>);
 /// stores are caught at run time by `races`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum AtomicOp {
+    /// Addition or subtraction.
     Add,
     And,
     Or,
@@ -81,8 +85,9 @@ impl AtomicUses {
         self.0.entry(variable).or_default().insert(op);
     }
 
-    /// Returns an error if the result depends on the order of invocations.
-    fn check_order(&self, entry: &str, module: &Module) -> Result<(), Reason> {
+    /// Returns an error if a variable has several kinds of operation, so that the result depends on
+    /// the order of invocations. `entry` names the entry point in the message.
+    fn check_order_independent(&self, entry: &str, module: &Module) -> Result<(), Reason> {
         for (variable, ops) in &self.0 {
             if ops.len() > 1 {
                 let name = module.global_variables[*variable].name.as_deref().unwrap_or("?");
@@ -106,7 +111,7 @@ fn check_function(
 ) -> Result<AtomicUses, Reason> {
     function.arguments.iter().try_for_each(|argument| check_builtin(argument.binding.as_ref()))?;
     let mut atomics = AtomicUses::default();
-    // The expressions that are operands of others, or of statements.
+    // The indices of the expressions that are operands of others, or of statements.
     let mut used_expressions = BTreeSet::new();
     for (_, expression) in function.expressions.iter() {
         check_integer(expression)?;
@@ -117,6 +122,7 @@ fn check_function(
             operand
         });
         visited.map_err(|refusal| refusal.to_string())?;
+        // naga represents `atomicLoad` as an ordinary load through a pointer to an atomic.
         if let Expression::Load { pointer } = expression
             && let TypeInner::Pointer { base, .. } = info[*pointer].ty.inner_with(&module.types)
             && matches!(module.types[*base].inner, TypeInner::Atomic(_))
@@ -192,6 +198,7 @@ fn check_statement(
             // used.
             return Ok(());
         }
+        // `atomicStore` is an ordinary store through a pointer to an atomic.
         Statement::Store { pointer, .. } => {
             if let TypeInner::Pointer { base, .. } = info[*pointer].ty.inner_with(&module.types)
                 && matches!(module.types[*base].inner, TypeInner::Atomic(_))

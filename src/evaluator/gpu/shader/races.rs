@@ -6,7 +6,8 @@
 //! access. The *runtime*, `races.wgsl`, is prepended to the shader, and `instrument` inserts a call
 //! to it after every access. The shadow of workgroup variables is in workgroup memory. The shadow
 //! of storage buffers is in the *control buffer*, an extra binding through which the runtime also
-//! reports a race to the host. This file picks the variables and lays out their shadow.
+//! reports a race to the host, as a nonzero *race code*. This file picks the variables and lays out
+//! their shadow. The parent module calls it while it prepares a shader.
 //!
 //! One race-free run proves that every run with the same inputs gives the same result, under any
 //! schedule: portable shaders may not use the results of atomic updates, so invocations can
@@ -63,7 +64,8 @@ struct WorkgroupUsage {
 }
 
 impl RaceDetector {
-    /// Selects the storage and workgroup variables that any entry point writes to.
+    /// Selects the storage and workgroup variables that any entry point writes to, and lays out the
+    /// shadow of the workgroup variables.
     pub(super) fn new(module: &Module, info: &ModuleInfo) -> Self {
         let cells = cells_per_type(module);
         let mut detector = Self::default();
@@ -150,6 +152,9 @@ impl RaceDetector {
 
     /// The error for a race code from the control buffer. The code is the variable's index plus
     /// one, or [`TOO_MANY_BARRIERS`].
+    ///
+    /// A request's *class* is its claim of reproducibility, here "portable". The *device class*
+    /// that the message suggests claims identical results only within one set of similar GPUs.
     pub(in crate::evaluator::gpu) fn race_error(&self, code: u32) -> Refusal {
         let name = self.variables.get(code.wrapping_sub(1) as usize).map(|found| &found.name);
         Refusal::ClassNotProven(match name {
@@ -177,6 +182,7 @@ pub(super) fn prepend_runtime(
     if detector.variables.is_empty() {
         return Ok(None);
     }
+    // WGSL has no arrays of length 0.
     let runtime = RUNTIME_WGSL
         .replace("WORKGROUP_SHADOW_WORDS", &detector.workgroup_shadow_words.max(1).to_string());
     Ok(Some(format!("{runtime}\n{}", strip_directives(text)?)))
@@ -187,8 +193,8 @@ pub(super) fn prepend_runtime(
 fn strip_directives(mut text: &str) -> Result<&str, Refusal> {
     let mut in_directive = false;
     while let Some(next) = text.chars().next() {
-        if let Some(end) = comment_end(text, 0)? {
-            text = &text[end..];
+        if let Some(comment_len) = comment_end(text, 0)? {
+            text = &text[comment_len..];
             continue;
         }
         // WGSL also counts the two text direction marks as blank.
@@ -210,7 +216,7 @@ fn strip_directives(mut text: &str) -> Result<&str, Refusal> {
 pub(super) fn is_runtime_function(function: &Function) -> bool {
     let mut declared =
         RUNTIME_WGSL.lines().filter_map(|line| line.strip_prefix("fn ")?.split('(').next());
-    function.name.as_deref().is_some_and(|name| declared.any(|added| added == name))
+    function.name.as_deref().is_some_and(|name| declared.any(|fn_name| fn_name == name))
 }
 
 /// The control buffer of a shader made by [`prepend_runtime`].

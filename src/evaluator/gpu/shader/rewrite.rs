@@ -1,5 +1,5 @@
-//! Rewrites the naga IR of an untrusted shader, so that it terminates and behaves the same on every
-//! driver:
+//! Rewrites an untrusted shader, in the IR of the shader compiler naga, so that it terminates and
+//! behaves the same on every driver:
 //!
 //! - Indices are clamped: `a[i]` becomes `a[min(i, len - 1)]`. An out-of-bounds store is skipped,
 //!   while loads and atomic read-modify-writes use the last element.
@@ -49,7 +49,7 @@ pub(super) fn rewrite(
             module,
             &info[handle],
             globals,
-            FunctionKind::Helper,
+            FunctionKind::Ordinary,
         )?;
         *module.functions.get_mut(handle) = rewritten;
     }
@@ -81,7 +81,7 @@ impl AddedGlobals {
         let word = module
             .types
             .insert(Type { name: None, inner: TypeInner::Scalar(Scalar::U32) }, Span::UNDEFINED);
-        // This pass needs only the first two words of the control buffer.
+        // This pass needs only the buffer's first two words: `MAX_STEPS` and `OUT_OF_STEPS`.
         let two = const { std::num::NonZeroU32::new(2).expect("2 is not zero") };
         let pair = TypeInner::Array { base: word, size: ArraySize::Constant(two), stride: 4 };
         let pair = module.types.insert(Type { name: None, inner: pair }, Span::UNDEFINED);
@@ -110,6 +110,7 @@ struct Rewriter<'a> {
     /// The expressions of the function as it was.
     old: &'a Arena<Expression>,
     types: &'a UniqueArena<Type>,
+    /// The types of the old expressions.
     info: &'a FunctionInfo,
     /// The expressions of the rewritten function.
     new: Arena<Expression>,
@@ -130,7 +131,8 @@ struct Rewriter<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FunctionKind {
     EntryPoint,
-    Helper,
+    /// A function that only other functions of the shader call.
+    Ordinary,
 }
 
 /// What an old expression became in the new arena.
@@ -221,7 +223,7 @@ impl<'a> Rewriter<'a> {
                     left,
                     ..
                 } => {
-                    wanted.extend(self.shape(*left).map(|(_, bits)| bits - 1));
+                    wanted.extend(self.size_and_bits(*left).map(|(_, bits)| bits - 1));
                 }
                 _ => {}
             }
@@ -245,6 +247,8 @@ impl<'a> Rewriter<'a> {
             replacements[operand.index()].handle
         })?;
         self.first_helper = None;
+        // Operands of `copy` are now new handles. Types are known only for old handles, so each arm
+        // also takes `expression` apart.
         let mut indices = None;
         match &mut copy {
             Expression::Access { base, index } => {
@@ -277,7 +281,7 @@ impl<'a> Rewriter<'a> {
                 let Expression::Binary { left, .. } = expression else {
                     return Err(internal_error());
                 };
-                if let Some((size, bits)) = self.shape(*left) {
+                if let Some((size, bits)) = self.size_and_bits(*left) {
                     let mut mask = self.literal(bits - 1)?;
                     if let Some(size) = size {
                         mask = self.append(Expression::Splat { size, value: mask });
@@ -350,6 +354,7 @@ impl<'a> Rewriter<'a> {
         });
         // A negative index becomes a large one, and so is clamped to the last element too.
         let index = if is_signed {
+            // `convert: None` is a bitcast.
             self.append(Expression::As { expr: index, kind: ScalarKind::Uint, convert: None })
         } else {
             index
@@ -361,6 +366,7 @@ impl<'a> Rewriter<'a> {
 
     /// A statement that stores a value only if the pointer is in bounds. `None` if it always is.
     fn guarded_store(&mut self, pointer: ExprHandle, value: ExprHandle) -> Option<Statement> {
+        // Collects the clamped indices along the pointer: `j` and `i` for `a[i].b[j]`.
         let (mut handle, mut indices) = (pointer, Vec::new());
         while let Expression::Access { base, .. } | Expression::AccessIndex { base, .. } =
             &self.new[handle]
@@ -416,7 +422,7 @@ impl<'a> Rewriter<'a> {
     }
 
     /// The vector size (`None` for a scalar) and the bit width of a shift's left operand.
-    fn shape(&self, handle: ExprHandle) -> Option<(Option<naga::VectorSize>, u32)> {
+    fn size_and_bits(&self, handle: ExprHandle) -> Option<(Option<naga::VectorSize>, u32)> {
         match self.info[handle].ty.inner_with(self.types) {
             TypeInner::Scalar(scalar) => Some((None, u32::from(scalar.width) * 8)),
             TypeInner::Vector { size, scalar } => Some((Some(*size), u32::from(scalar.width) * 8)),
@@ -424,7 +430,7 @@ impl<'a> Rewriter<'a> {
         }
     }
 
-    /// Rewrites the statements of a block.
+    /// Switches a block to the new handles, guards its stores, and makes its loops cost steps.
     fn rewrite_block(&mut self, block: &mut Block) -> Result<(), Refusal> {
         for statement in block.iter_mut() {
             let replacements = &self.replacements;
@@ -475,8 +481,8 @@ impl<'a> Rewriter<'a> {
         ])
     }
 
-    /// The prologue of a loop body: `if steps == 0 { control[OUT_OF_STEPS] = 1; break; } steps -=
-    /// 1;`.
+    /// The prologue of a loop body:
+    /// `if steps_left == 0 { control[OUT_OF_STEPS] = 1; break; } steps_left -= 1;`.
     fn charge_step(&mut self) -> Result<Block, Refusal> {
         let (zero, one) = (self.literal(0)?, self.literal(1)?);
         let remaining = self.append(Expression::Load { pointer: self.steps_left });
@@ -511,12 +517,14 @@ impl<'a> Rewriter<'a> {
         ]))
     }
 
+    /// Appends a helper expression to the new arena.
     fn append(&mut self, expression: Expression) -> ExprHandle {
         let handle = self.new.append(expression, Span::UNDEFINED);
         self.first_helper.get_or_insert(handle);
         handle
     }
 
+    /// A literal that `add_literals` has added.
     fn literal(&self, value: u32) -> Result<ExprHandle, Refusal> {
         self.literals.get(&value).copied().ok_or_else(internal_error)
     }

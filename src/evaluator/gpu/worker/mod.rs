@@ -4,6 +4,10 @@
 //! one [`Command`] at a time over a pipe and blocks for the [`Response`], while a watchdog thread
 //! kills the process if that takes too long. `child` is the code on the other side of the pipe.
 //!
+//! The *node* is the main evalmesh process. Its GPU `registry` starts workers to list and test
+//! *adapters* (GPUs as a driver presents them), and its `queue` starts them to run programs. An
+//! opened adapter is a *device*.
+//!
 //! Invariant: every call returns, with a response or with a [`WorkerError`].
 
 pub(in crate::evaluator) mod child;
@@ -143,6 +147,7 @@ impl Worker {
         })?;
         let mut args = vec![ROLE.into(), config.process_memory.to_string().into()];
         if config.sandboxed {
+            // The presence of this argument, even if empty, tells the worker to sandbox itself.
             args.push(config.cache_dir.clone().unwrap_or_default().into());
         }
         let (env, pid_dir) = (config.environment(), config.pid_dir.as_deref());
@@ -154,7 +159,7 @@ impl Worker {
         let mut worker = Self { stdin, stdout, watchdog, _pid_file: pid_file };
         worker.watchdog.arm(config.start_deadline());
         match worker.receive(0) {
-            Ok((Response::Hello(build), _)) if build == PROTOCOL_VERSION => Ok(worker),
+            Ok((Response::Hello(version), _)) if version == PROTOCOL_VERSION => Ok(worker),
             Ok(_) => Err(unavailable("the executable has another version")),
             Err(error) => Err(unavailable(&format!("it does not start: {error}"))),
         }
@@ -219,7 +224,9 @@ impl Worker {
         self.watchdog.is_alive()
     }
 
-    /// Sends a command with its raw `payloads`, and waits for the response and its outputs.
+    /// Sends a command followed by the byte strings `payloads`, and waits for the response and its
+    /// output buffers. Only `Command::Run` has either, so other commands pass `&[]` and a limit of
+    /// 0.
     fn call(
         &mut self,
         command: &Command,

@@ -70,6 +70,7 @@ struct Shared {
     /// The worker's process, which is also killed when this is dropped.
     child: Mutex<KillOnDrop>,
     state: Mutex<State>,
+    /// Notified when a deadline is set or the watchdog is dropped.
     changed: Condvar,
 }
 
@@ -79,7 +80,7 @@ struct State {
     deadline: Option<Deadline>,
     /// Why the worker was killed, if it was.
     killed: Option<KillReason>,
-    /// Whether the thread is to end.
+    /// Tells the watchdog thread to exit.
     closed: bool,
 }
 
@@ -126,6 +127,7 @@ impl Drop for Watchdog {
 }
 
 impl Shared {
+    /// The loop of the watchdog thread.
     fn watch(&self) {
         let mut state = lock(&self.state);
         while !state.closed {

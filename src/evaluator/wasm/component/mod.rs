@@ -6,6 +6,10 @@
 //! [`Wasi`] state of core modules. It may also import `ask`, with which it makes a *nested*
 //! request: it has another program evaluated and waits for the reply.
 //!
+//! A component that breaks a rule of this interface gets a `contract_violation`: a trap, which is
+//! cached like any other result. Exceeding a limit of this node (`LimitHit`) is an error instead.
+//! Host functions raise both as a `Stop` inside a wasmtime error.
+//!
 //! Invariant: data is charged to the evaluation's budget of host memory before it is copied out of
 //! the component, so a hostile component cannot exhaust the host's memory.
 
@@ -56,6 +60,7 @@ pub(super) struct LinkedComponent {
 }
 
 impl LinkedComponent {
+    /// Resolves the component's imports and finds its `evaluate` export.
     pub(super) fn link(
         linker: &Linker<StoreData>,
         component: &Component,
@@ -149,6 +154,7 @@ pub(super) fn linker(engine: &Engine) -> Result<Linker<StoreData>> {
 fn ask(mut store: StoreContextMut<'_, StoreData>, guest: &GuestRequest) -> Result<(NestedReply,)> {
     let used_before = wasi(&mut store)?.budget().used();
     let program = guest.program.as_ref().map(|list| read_bytes(&mut store, list)).transpose()?;
+    // Without a `program`, the request is for the running component itself.
     let request = nested(&mut store)?.new_request(program);
     let request = read_request(&mut store, request, guest)?;
     let reply = nested(&mut store)?.evaluate_and_take(request).map_err(to_wasmtime_error)?;
@@ -191,6 +197,7 @@ fn read_request(
     Ok(request)
 }
 
+/// The state of the nested requests that this evaluation makes.
 fn nested<'a>(store: &'a mut StoreContextMut<'_, StoreData>) -> Result<&'a mut NestedRequests> {
     store
         .data_mut()
@@ -264,6 +271,7 @@ fn trap_on_abi_error(error: Error) -> Error {
     let is_from_host = error.is::<Stop>()
         || error.is::<PoolConcurrencyLimitError>()
         || error.is::<GcHeapOutOfMemory<()>>();
+    // A trap of core WebAssembly, such as `unreachable`, keeps its own meaning.
     let is_core_trap = error.downcast_ref::<Trap>().is_some_and(|trap| is_known_trap(*trap));
     if is_from_host || is_core_trap {
         error

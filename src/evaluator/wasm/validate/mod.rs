@@ -2,9 +2,13 @@
 //!
 //! A small crafted module can take minutes and gigabytes to compile. So besides running
 //! `wasmparser`'s validator, this pass limits the size of each section and the *weight* of the
-//! code, an estimate of its compile cost that `function` computes. It takes linear time.
+//! code, an estimate of its compile cost: roughly, basic blocks times the values live in them (see
+//! the `function` module). The pass takes linear time.
 //!
-//! Invariant: an accepted program imports only what this evaluator provides, and each of its
+//! `compile` and `inspect` call it. A program is a core module, or a component of the wasm
+//! component model, which can contain modules and other components.
+//!
+//! Invariant: an accepted program imports only what the host provides, and each of its
 //! modules has at most one memory (the multi-memory proposal is disabled).
 
 mod function;
@@ -37,8 +41,8 @@ pub(super) const PAGE_BYTES: u64 = 65_536;
 pub(super) struct ProgramInfo {
     /// Whether it imports anything. Always true for a component.
     pub(super) has_imports: bool,
-    /// Whether it imports the functions for nested requests, with which a running program has other
-    /// programs evaluated.
+    /// Whether it imports the functions for nested requests, with which a running program asks the
+    /// host for the result of another program.
     pub(super) nests_requests: bool,
     /// Whether it is a component.
     pub(super) is_component: bool,
@@ -115,7 +119,7 @@ pub(super) fn is_component(bytes: &[u8]) -> bool {
     bytes.get(4..8) == Some(&[0x0d, 0, 1, 0])
 }
 
-/// The proposals that components need.
+/// The extra wasm features to enable if `bytes` is a component and this build supports components.
 fn component_features(bytes: &[u8]) -> WasmFeatures {
     let enabled = cfg!(feature = "component") && is_component(bytes);
     if enabled { WasmFeatures::COMPONENT_MODEL } else { WasmFeatures::empty() }
@@ -208,8 +212,8 @@ impl ProgramValidator<'_> {
     fn check_module_imports(&mut self, imports: &ImportSectionReader<'_>) -> Result<(), Refusal> {
         check_limit("number of imports", imports.count().into(), MAX_IMPORTS)?;
         if self.info.is_component {
-            // These are resolved inside the component. See `check_component_import` for its
-            // own.
+            // A module in a component gets its imports from that component. What the component
+            // imports from the host is checked by `check_component_import`.
             return Ok(());
         }
         self.info.has_imports = imports.count() > 0;
@@ -288,6 +292,7 @@ impl ProgramValidator<'_> {
             let (module, name) = name.split_once('/').unwrap_or(("", name));
             return Err(Refusal::Import { module: module.to_owned(), name: name.to_owned() });
         }
+        // This is the interface through which components make nested requests.
         self.info.nests_requests |= name == component::FABRIC_INTERFACE;
         Ok(())
     }

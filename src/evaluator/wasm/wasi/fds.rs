@@ -3,10 +3,12 @@
 //!
 //! Descriptors 0 to 2 are the standard streams, and 3 is the preopened root directory. A file
 //! descriptor holds a reference to its file, so an unlinked file lives until it is closed. A
-//! directory descriptor stores names, which are charged to the evaluation's budget of host memory.
+//! directory descriptor stores its path and listing, which count against the program's memory
+//! budget on the host.
 //!
-//! Each function is a method of [`Wasi`], the state of one running program, and has the parameters
-//! of the specification. Those that end in `_ptr` are addresses in the program's memory.
+//! Each WASI function is a method of [`Wasi`], the state of one running program. It takes the
+//! program's memory, then the parameters of the specification. Those that end in `_ptr` are
+//! addresses in that memory.
 
 use super::super::budget::Usage;
 use super::super::host_call::{Errno, GuestMemory, HostError, HostResult};
@@ -24,7 +26,9 @@ const PREOPEN_NAME: &[u8] = b"/";
 #[derive(Debug)]
 pub(super) struct Fd {
     pub(super) kind: FdKind,
+    /// WASI's `rights`: one bit for each permitted operation.
     pub(super) rights: u64,
+    /// WASI's `fdflags`, such as `APPEND`.
     pub(super) flags: u16,
 }
 
@@ -159,7 +163,7 @@ impl Wasi {
         Ok(())
     }
 
-    /// Moves a descriptor to the number `to`. If that is open, it is closed first.
+    /// Moves the descriptor `from` to the number `to`. If that is open, it is closed first.
     pub(super) fn fd_renumber(
         &mut self,
         memory: &mut GuestMemory<'_>,
@@ -191,6 +195,7 @@ impl Wasi {
         result_ptr: u32,
     ) -> HostResult {
         let fd = self.fd(fd)?;
+        // The rights available to descriptors that are opened through this one.
         let inheriting = if let FdKind::Directory { .. } = fd.kind {
             rights::DIRECTORY | rights::FILE
         } else {

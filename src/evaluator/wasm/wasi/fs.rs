@@ -1,4 +1,5 @@
-//! The in-memory file system that a WASI program sees.
+//! The in-memory file system that a WASI program sees during one *evaluation*: a run that turns a
+//! request into a reply, which may be cached.
 //!
 //! It starts with the *inputs*, the files of the program's request, which are copied on write.
 //! Files that the program creates, changes or moves are *outputs*, and go into its reply at the end
@@ -86,6 +87,7 @@ pub(super) struct FileSystem {
 
 impl FileSystem {
     /// Creates a file system with `/tmp` and these inputs. `None` as contents means a directory.
+    /// `max_outputs` limits the number of output files.
     pub(super) fn new<'a>(
         inputs: impl Iterator<Item = (&'a RelPath, Option<&'a Bytes>)>,
         max_outputs: u64,
@@ -244,7 +246,8 @@ impl FileSystem {
 
     /// Marks a file as an output, subject to two limits. [`MAX_OUTPUT_FILES`] is the same for every
     /// evaluation, so the program may see it as an errno. `max_outputs` varies between callers and
-    /// must not influence the reply, so exceeding it ends the evaluation.
+    /// must not influence the reply, which they share through the cache, so exceeding it ends the
+    /// evaluation.
     fn mark_as_output(&mut self, id: FileId) -> Result<(), HostError> {
         if !self.files[id].is_output {
             if self.output_count >= MAX_OUTPUT_FILES {
@@ -302,6 +305,7 @@ impl FileSystem {
         if from == to {
             return Ok(());
         }
+        // A directory cannot be moved into itself.
         if matches!(moved, Entry::Directory(_)) && strip_directory(from, to).is_some() {
             return Err(Errno::Inval.into());
         }
@@ -425,9 +429,10 @@ impl FileSystem {
     }
 }
 
-/// The rest of `full` after the directory `path`. `None` if it is not below it.
-fn strip_directory<'a>(path: &str, full: &'a str) -> Option<&'a str> {
-    let name = if path.is_empty() { full } else { full.strip_prefix(path)?.strip_prefix('/')? };
+/// The rest of `full` after the directory `dir`: `b/c` for `a` and `a/b/c`. `None` if it is not
+/// below it.
+fn strip_directory<'a>(dir: &str, full: &'a str) -> Option<&'a str> {
+    let name = if dir.is_empty() { full } else { full.strip_prefix(dir)?.strip_prefix('/')? };
     (!name.is_empty()).then_some(name)
 }
 

@@ -1,12 +1,13 @@
 //! The functions of WASI preview 1 that read, write and seek.
 //!
 //! Files and standard streams are all in memory. So a write is never partial, and `fd_sync` and
-//! `fd_advise` only check their descriptor. Written bytes are charged to the evaluation's budget of
+//! `fd_advise` only check their descriptor. Written bytes are charged to the program's budget of
 //! host memory: here for the streams, and by the file system for files. Exceeding the budget ends
-//! the evaluation instead of returning an errno.
+//! the program instead of returning an errno.
 //!
 //! Each function is a method of [`Wasi`], the state of one running program, and has the parameters
-//! of the specification. Those that end in `_ptr` are addresses in the program's memory.
+//! of the specification. Those that end in `_ptr` are addresses in the program's memory. `iovs_ptr`
+//! and `iovs_len` give an array of buffers, as in `readv`.
 
 use super::super::budget::Usage;
 use super::super::host_call::{Errno, GuestMemory, HostError, HostResult, IoVec};
@@ -30,6 +31,7 @@ impl Wasi {
     ) -> HostResult {
         let iovecs = memory.iovecs(iovs_ptr, iovs_len)?;
         if let FdKind::Stdin = self.fd(fd)?.kind {
+            // Traps if the program was given no stdin at all, as opposed to an empty one.
             let stdin = self.stdin()?;
             let total = memory.scatter(&iovecs, |buffer| {
                 copy_and_advance(buffer, &stdin, &mut self.stdin_position)
@@ -57,7 +59,7 @@ impl Wasi {
         memory.write_u32(nread_ptr, total)
     }
 
-    /// The file of a descriptor that can be read, and the position.
+    /// The file and current position of a descriptor. Fails unless it is a readable regular file.
     fn readable_file(&self, fd: u32) -> Result<(FileId, u64), Errno> {
         match self.fd(fd)?.kind {
             FdKind::Stdout | FdKind::Stderr => Err(Errno::Badf),
@@ -214,10 +216,10 @@ impl Wasi {
     }
 }
 
-/// Copies as many bytes as fit from `from[*position..]`, advances `position`, and returns the
+/// Copies as many bytes as fit from `source[*position..]`, advances `position`, and returns the
 /// count.
-fn copy_and_advance(buffer: &mut [u8], from: &[u8], position: &mut usize) -> usize {
-    let rest = &from[*position..];
+fn copy_and_advance(buffer: &mut [u8], source: &[u8], position: &mut usize) -> usize {
+    let rest = &source[*position..];
     let len = rest.len().min(buffer.len());
     buffer[..len].copy_from_slice(&rest[..len]);
     *position += len;

@@ -2,8 +2,8 @@
 //!
 //! A program sees only its request: arguments, environment, standard input, and a file system with
 //! the input files. Its clock starts at a fixed time, and its random numbers are seeded with the
-//! request's id. Each WASI function is a method of [`Wasi`] with the same name. This file has those
-//! for arguments and environment, and the table that registers all of them with wasmtime.
+//! request's hash. Each WASI function is a method of [`Wasi`] with the same name. This file has
+//! those for arguments and environment, and the table that registers all of them with wasmtime.
 //!
 //! Invariant: in any two evaluations of one request, on any nodes, all calls return the same
 //! results. Limits that differ between nodes therefore end the evaluation and are never an errno.
@@ -32,9 +32,9 @@ use crate::evaluator::output::{OutputSink, Stream};
 use crate::id::ContentId;
 use crate::request::{RelPath, Slot};
 
-/// The module from which commands import these functions.
+/// The module from which programs import these functions.
 pub(super) const MODULE: &str = "wasi_snapshot_preview1";
-/// The entry point of a command.
+/// The entry point of a WASI command, a program with a `main` function.
 pub(super) const START: &str = "_start";
 /// `argv[0]`, unless the request sets it with a [`Slot::Name`] input.
 const DEFAULT_PROGRAM_NAME: &str = "program";
@@ -77,6 +77,7 @@ impl Wasi {
     pub(super) fn new(job: &Job, limits: &RunLimits, budget: Budget) -> Result<Self, EvalError> {
         let request = &job.request;
         let with_nul = |text: &[u8]| [text, b"\0"].concat();
+        // An input's `Slot` says where the program sees it. `None` marks a directory.
         let inputs = job.inputs.iter().filter_map(|(slot, bytes)| match slot {
             Slot::File(path) => Some((path, Some(bytes))),
             Slot::Directory(path) => Some((path, None)),
@@ -212,7 +213,8 @@ macro_rules! preview1 {
         const FUNCTION_NAMES: &[&str] =
             &["proc_exit", $(stringify!($name),)+ $(stringify!($stub),)+];
 
-        /// Defines all functions of preview 1 in a linker.
+        /// Defines all functions of preview 1 in a linker. `T::dispatch` supplies the `Wasi` and
+        /// the program's memory, and turns the result into an errno or ends the program.
         pub(super) fn add_to_linker<T: Dispatch<Wasi>>(linker: &mut Linker<T>) -> Result<()> {
             $(
                 let function = |caller: Caller<'_, T>, $($arg: $ty),*| {

@@ -14,7 +14,9 @@ use super::fs::{Entry, Resolved};
 use super::metadata::entry_stat;
 
 impl Wasi {
-    /// Reads a path from the program's memory and resolves it against the directory `fd`.
+    /// Reads a path from the program's memory and resolves it against the directory `fd`. The
+    /// resulting path is normalised and need not exist. `must_be_directory` is set if the original
+    /// ended in `/`, `.` or `..`.
     fn resolve(
         &self,
         memory: &GuestMemory<'_>,
@@ -22,8 +24,8 @@ impl Wasi {
         path_ptr: u32,
         path_len: u32,
     ) -> Result<Resolved, HostError> {
-        let from = self.directory(fd)?;
-        Ok(self.fs.resolve(from, memory.path(path_ptr, path_len)?)?)
+        let base_dir = self.directory(fd)?;
+        Ok(self.fs.resolve(base_dir, memory.path(path_ptr, path_len)?)?)
     }
 
     /// Opens a file or directory and writes the new descriptor to `result_ptr`. `base_rights` and
@@ -38,7 +40,7 @@ impl Wasi {
         path_len: u32,
         oflags: u32,
         base_rights: u64,
-        _inheriting: u64,
+        _inheriting_rights: u64,
         flags: u32,
         result_ptr: u32,
     ) -> HostResult {
@@ -82,8 +84,8 @@ impl Wasi {
             }
             None => return Err(Errno::Noent.into()),
         };
-        let fd = self.open(opened)?;
-        memory.write_u32(result_ptr, fd)
+        let new_fd = self.open(opened)?;
+        memory.write_u32(result_ptr, new_fd)
     }
 
     pub(super) fn path_filestat_get(
@@ -191,9 +193,9 @@ impl Wasi {
         fd: u32,
         path_ptr: u32,
         path_len: u32,
-        _buffer: u32,
-        _size: u32,
-        _used: u32,
+        _buffer_ptr: u32,
+        _buffer_len: u32,
+        _result_ptr: u32,
     ) -> HostResult {
         let Resolved { path, .. } = self.resolve(memory, fd, path_ptr, path_len)?;
         self.fs.get(&path).ok_or(Errno::Noent)?;

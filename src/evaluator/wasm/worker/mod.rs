@@ -1,5 +1,6 @@
 //! Compiles wasm programs in child processes, because a compilation in this process could not be
-//! stopped. This is the parent's side; `child` is the worker's.
+//! stopped. Such a process is a *worker*. This is the parent's side, which `wasm::compile` calls;
+//! the module `child` is the worker's.
 //!
 //! A worker compiles one program and exits. One spare worker is started in advance to hide the
 //! start-up time. The limits for CPU time and for the size of the native code grow with the size of
@@ -53,7 +54,7 @@ impl WorkerConfig {
         Self { exe: exe.into(), time: Duration::from_mins(2), memory: 4 << 30, folder: None }
     }
 
-    fn cpu_seconds(&self) -> u64 {
+    fn max_cpu_seconds(&self) -> u64 {
         self.time.as_secs().max(1)
     }
 }
@@ -85,7 +86,7 @@ impl CompileLimits {
 pub(super) struct Workers {
     config: WorkerConfig,
     /// An idle worker. The compiler settings ([`Flavour`]) of a worker are fixed at its start, and
-    /// the spare has the usual ones, `Portable`.
+    /// the spare has the usual ones, `Portable` (bit-identical results on every machine).
     spare: Mutex<Option<Subprocess>>,
 }
 
@@ -101,8 +102,8 @@ impl Workers {
         Ok(workers)
     }
 
-    /// Compiles a validated program. `engine` is the digest of the version and settings of the
-    /// wasmtime engine that will load the code.
+    /// Compiles a validated program to native code. `engine` is the digest of the version and
+    /// settings of the wasmtime engine that will load the code; the worker's engine must match.
     pub(super) fn compile(
         &self,
         flavour: Flavour,
@@ -128,7 +129,9 @@ impl Workers {
 
     fn spawn(&self, flavour: Flavour) -> Result<Subprocess, EvalError> {
         let config = &self.config;
-        let (cpu_seconds, memory) = (config.cpu_seconds().to_string(), config.memory.to_string());
+        // The program is not known yet. The worker lowers its CPU limit when it learns the size.
+        let (cpu_seconds, memory) =
+            (config.max_cpu_seconds().to_string(), config.memory.to_string());
         let args =
             [ROLE, child::flavour_name(flavour), &cpu_seconds, &memory].map(Into::into).to_vec();
         let folder = config.folder.as_deref();
@@ -149,9 +152,11 @@ impl Workers {
         engine: Digest,
         wasm: &[u8],
     ) -> Result<Vec<u8>, EvalError> {
+        // `_pid_file` keeps the PID file until this function returns.
         let Subprocess { mut child, mut stdin, mut stdout, pid_file: _pid_file } = worker;
-        let limits = CompileLimits::for_program(wasm.len() as u64, self.config.cpu_seconds());
+        let limits = CompileLimits::for_program(wasm.len() as u64, self.config.max_cpu_seconds());
         let cpu_time = Duration::from_secs(limits.cpu_seconds);
+        // The CPU limit does not stop a worker that hangs, so there is a wall-clock limit too.
         let timeout = (cpu_time * COMPILE_WALL_TIME_FACTOR).saturating_add(WORKER_START_TIMEOUT);
         let (done_sender, done) = sync_channel::<()>(1);
         let (response, exit) = thread::scope(|scope| {
@@ -220,6 +225,7 @@ enum ExceededLimit {
     Memory,
 }
 
+/// Infers the exceeded resource limit from the signal that killed a worker.
 #[cfg(unix)]
 fn limit_from_signal(status: ExitStatus) -> Option<ExceededLimit> {
     use std::os::unix::process::ExitStatusExt;

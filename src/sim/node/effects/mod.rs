@@ -4,10 +4,12 @@
 //! effects and later gets their results as an [`Input`]. Where a real node uses a background
 //! thread, the work is done at once here, and only its result is delayed in virtual time.
 //!
-//! A node keeps the answers to questions in its cassette, which stores them in a log on disk, the
-//! ledger. Peers learn what is in that log from announcements, or catch up by fetching segments of
-//! it. An [`AskId`] pairs a request between peers with its response, and a [`FlightId`] names a
-//! question in progress on this node.
+//! A node keeps the answers to questions (requests to run a program) in its cassette, which stores
+//! them in a log on disk, the ledger. A reply is the exit status and outputs of an answer, and a
+//! record is its entry in the log. Peers learn what is in that log from announcements, or catch up
+//! by fetching segments (ranges of entries). An [`AskId`] pairs a request between peers with its
+//! response, and a [`FlightId`] names a question in progress on this node. The history is what the
+//! simulator notes for its checks after the run.
 //!
 //! Invariant: the effects are those of a real node, unless the node is set up to lie or a
 //! [`Mutation`] plants a bug on purpose.
@@ -57,7 +59,8 @@ pub(super) struct NodeEffects<'a> {
 }
 
 impl NodeEffects<'_> {
-    /// Passes the result of a background task to the fabric after a random delay.
+    /// Passes the result of a background task to the fabric after a random delay. Some results are
+    /// an `Option`, since a real node may have no time for a check. Here checks always run.
     fn finish_task(&mut self, task: Task, result: Input) {
         let delay = self.shared.environments[self.state.index()].io_rng.within(&TASK_DURATION);
         let finished = Event::TaskFinished(self.state.incarnation, task, Box::new(result));
@@ -85,8 +88,8 @@ impl NodeEffects<'_> {
         }
     }
 
-    /// Tells the fabric whether a peer's reply is valid. A valid reply that was retracted here, or
-    /// whose producer is not trusted, is treated as if the peer had none.
+    /// Tells the fabric whether a peer's reply is valid. A valid reply that was retracted (declared
+    /// invalid) here, or whose producer is not trusted, is treated as if the peer had none.
     fn finish_reply_check(
         &mut self,
         from: NodeId,
@@ -246,7 +249,7 @@ impl Effects for NodeEffects<'_> {
         self.finish_task(Task::FoundAnswer, Input::FoundAnswer(peer, ask, found));
     }
 
-    /// Reads a part of a large output for a peer.
+    /// Reads a part of `blob`, a large output of the answer to the question `id`, for a peer.
     fn read_chunk(
         &mut self,
         peer: NodeId,
@@ -265,18 +268,19 @@ impl Effects for NodeEffects<'_> {
         self.finish_task(Task::FoundChunk, Input::FoundChunk(peer, ask, found));
     }
 
-    /// Reads a segment of this node's log for a peer.
+    /// Reads segment `number` of this node's log, up to position `end`, for a peer. Finds nothing
+    /// if it no longer has the `digest` that the peer expects.
     fn read_segment(&mut self, peer: NodeId, ask: AskId, number: u64, end: u64, digest: Digest) {
         let read_batch = |at, max| self.state.cassette.ledger().batch(at, max);
         let bytes = segment::read_matching(number, end, digest, read_batch);
         self.finish_task(Task::FoundSegment, Input::FoundSegment(peer, ask, bytes));
     }
 
-    /// Reads this node's log from position `from` and signs it as an announcement. `chain` is the
+    /// Reads this node's log from position `start` and signs it as an announcement. `chain` is the
     /// running hash of the entries before.
-    fn build_announcement(&mut self, from: u64, chain: Hash) {
+    fn build_announcement(&mut self, start: u64, chain: Hash) {
         let read_batch = |at, max| self.state.cassette.ledger().batch(at, max);
-        let announcement = Announcement::sign_next(&self.state.identity, &chain, from, read_batch);
+        let announcement = Announcement::sign_next(&self.state.identity, &chain, start, read_batch);
         if let Some(announcement) = &announcement {
             self.note_announcement(announcement);
         }
@@ -364,7 +368,8 @@ impl Effects for NodeEffects<'_> {
     /// A peer did not admit this node. There is no user to tell.
     fn admission_refused(&mut self, _: NodeId, _: NotAdmitted) {}
 
-    /// Applies a peer's retractions. A peer may retract only answers that it produced.
+    /// Applies a peer's retractions. A peer may retract only answers that it produced. Each pair is
+    /// a question's id and the digest of its answer.
     fn apply_retractions(&mut self, peer: NodeId, answers: Vec<(ContentId, Digest)>) {
         for (id, answer) in answers {
             if self.state.cassette.has_answer_from(id, answer, peer) {

@@ -2,11 +2,11 @@
 //! *runtime* (the functions of `races.wgsl`, which are already part of the module).
 //!
 //! - Each entry point first calls `begin`, which gives the invocation an id.
-//! - Each barrier is followed by a call that counts it.
-//! - Each load or store of a checked variable is followed by a call with the range of *cells*
-//!   (scalars) that it touched. The runtime compares the access with the previous one, which it
-//!   keeps in shadow memory. For `a: array<vec2u>`, `a[i] = v` gets `record_storage_access(index of
-//!   a, i * 2, 2, true)`.
+//! - Each barrier is followed by a call that counts it: accesses that it separates do not race.
+//! - Each load or store of a variable that `RaceDetector` lists is followed by a call with the
+//!   range of *cells* (scalars) that it touched. The runtime compares the access with the previous
+//!   one, which it keeps in extra memory, the *shadow*. For a buffer `a: array<vec2u>`, `a[i] = v`
+//!   records a write of 2 cells at offset `i * 2` of `a`.
 //!
 //! In naga, a computed expression is evaluated by the `Emit` statement whose range covers it, while
 //! literals and arguments must not be covered. New expressions are appended after all existing
@@ -44,7 +44,7 @@ pub(in crate::evaluator::gpu::shader) fn instrument_module(
                 &context,
                 module,
                 module.functions[handle].clone(),
-                None,
+                None, // Not an entry point.
             );
             *module.functions.get_mut(handle) = instrumented;
         }
@@ -189,7 +189,7 @@ impl<'a> Instrumenter<'a> {
                         after.push(call(functions.pass_workgroup_barrier));
                     }
                 }
-                // It has a barrier before and after its load. So the load itself cannot race.
+                // `workgroupUniformLoad` has a barrier on each side of its load, which cannot race.
                 Statement::WorkGroupUniformLoad { .. } => {
                     after.push(call(functions.pass_workgroup_barrier));
                 }
@@ -242,9 +242,9 @@ impl<'a> Instrumenter<'a> {
         let mut emit_range = None;
         for ((index, _), stride) in range.dynamic_terms.iter().zip(strides) {
             let binary = |op, left, right| Expression::Binary { op, left, right };
-            let cells = self.append(binary(BinaryOperator::Multiply, *index, stride));
-            let start = emit_range.map_or(cells, |(start, _)| start);
-            offset = self.append(binary(BinaryOperator::Add, offset, cells));
+            let term = self.append(binary(BinaryOperator::Multiply, *index, stride));
+            let start = emit_range.map_or(term, |(start, _)| start);
+            offset = self.append(binary(BinaryOperator::Add, offset, term));
             emit_range = Some((start, offset));
         }
         let emit =
@@ -284,6 +284,7 @@ impl<'a> Instrumenter<'a> {
         {
             return None;
         }
+        // Workgroup variables share one shadow array, each at its own offset. A buffer has 0 here.
         let mut constant_offset = self.context.detector.variables[variable].shadow_offset;
         let mut dynamic_terms = Vec::new();
         let mut ty = self.module.global_variables[handle].ty;
@@ -306,7 +307,7 @@ impl<'a> Instrumenter<'a> {
                     }
                     ty = *base;
                 }
-                // Devices may access a whole vector for one component.
+                // Devices may access a whole vector for one component, so all of it counts.
                 _ => break,
             }
         }
