@@ -1,11 +1,15 @@
-//! A machine-local file per workspace that says which inputs earlier commands built its files from.
+//! Remembers which inputs the files of a workspace were built from, in one machine-local file.
+//!
+//! The parent module *observes* a command (traces its file accesses) and records its result, the
+//! *answer*. While the inputs are unchanged, the answer is *replayed* instead of running the
+//! command again.
 //!
 //! A build tool that finds an up-to-date object file may never open the headers behind it, yet its
 //! result depends on them. So for each file that an observed command wrote, the history keeps the
 //! inputs that the command had accessed until then. Later commands that use the file inherit them.
 //!
-//! The history also lists the commands that observation breaks, and the files that must be in tool
-//! caches (such as `target/`) for a recorded answer to be replayed.
+//! The history also lists the commands that fail under observation, and the files that must be in
+//! tool caches (such as `target/`) for a recorded answer to be replayed.
 //!
 //! Invariant: an entry is valid only while its file has the same [`Stamp`] (inode, size and
 //! modification time). Losing entries causes extra runs, but no wrong answers.
@@ -29,13 +33,13 @@ pub(super) const FILE_NAME_LEN: usize = 16;
 const MAX_WORKSPACES: usize = 200;
 /// Limit on file entries in one history. Exceeding it clears them all.
 const MAX_FILES: usize = 100_000;
-/// Stale file entries are pruned when the count exceeds twice that after the last pruning, plus
-/// this.
+/// Stale file entries are pruned once there are over `2 * len_after_prune + PRUNE_SLACK` entries.
 const PRUNE_SLACK: usize = 500;
 /// Limit on answers with required cache files. Exceeding it clears them all.
 const MAX_ANSWERS: usize = 64;
 
-/// A path or directory listing that a command accessed, with its fingerprint at that time.
+/// A path or directory listing that a command accessed, with its fingerprint (a hash of its state)
+/// at that time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Input {
     pub(super) dependency: Dependency,
@@ -44,7 +48,7 @@ pub(super) struct Input {
     pub(super) accessed_at: i64,
     /// The file's modification time in the same unit. 0 for missing files and listings.
     pub(super) modified: i64,
-    /// Whether later commands need not inherit this input, so that it is not saved: the command
+    /// Set if later commands need not inherit this input, which is then not saved: the command
     /// overwrote the path without reading it, or its tool rechecks it in every run.
     #[serde(skip)]
     pub(super) skip_history: bool,
@@ -60,7 +64,7 @@ struct FileEntry {
     input_count: u32,
 }
 
-/// The origin of a file.
+/// Which command wrote a file, and from which inputs.
 pub(super) struct Origin {
     /// The number of the command that wrote it.
     pub(super) command: u32,
@@ -76,7 +80,8 @@ pub(super) struct History {
     files: HashMap<PathBuf, FileEntry>,
     /// The length of `files` after the last pruning.
     len_after_prune: usize,
-    /// The key digests of commands that fail under observation, such as setuid programs.
+    /// The digests of the cache keys of commands that fail under observation, such as setuid
+    /// programs.
     unobservable: BTreeSet<Digest>,
     /// For each answer id, the files in tool caches that must be unchanged for a replay.
     required_cache_files: HashMap<String, Vec<(PathBuf, Stamp)>>,
@@ -123,14 +128,14 @@ impl History {
             // A file cannot depend on inputs accessed after it was written. A modification time
             // from before the run was copied, as by `cp -p`, so assume that all inputs apply.
             let modified = modified(&metadata);
-            let began = inputs.first().map_or(i64::MAX, |input| input.accessed_at);
-            let until = modified.saturating_add(MTIME_LAG_MICROS);
-            let preceding = if modified < began {
+            let first_access = inputs.first().map_or(i64::MAX, |input| input.accessed_at);
+            let written_by = modified.saturating_add(MTIME_LAG_MICROS);
+            let preceding_inputs = if modified < first_access {
                 inputs.len()
             } else {
-                inputs.partition_point(|input| input.accessed_at <= until)
+                inputs.partition_point(|input| input.accessed_at <= written_by)
             };
-            let input_count = u32::try_from(preceding).unwrap_or(u32::MAX);
+            let input_count = u32::try_from(preceding_inputs).unwrap_or(u32::MAX);
             self.files.insert(path, FileEntry { stamp, command, input_count });
         }
         self.commands.insert(command, inputs);
@@ -145,7 +150,7 @@ impl History {
         self.commands.retain(|command, _| referenced.contains(command));
     }
 
-    /// Whether a command does not work while it is observed.
+    /// Whether the command whose cache key has this digest is known to fail under observation.
     pub(super) fn is_unobservable(&self, key: Digest) -> bool {
         self.unobservable.contains(&key)
     }

@@ -2,10 +2,10 @@
 //!
 //! A [`Question`] is a command line with its environment. Its *answer* is the command's output,
 //! exit status and changed files. The command runs under [`crate::observe`], and its answer is
-//! recorded on a node together with its *inputs*: fingerprints of all paths that it accessed.
-//! Wherever these match again, in any copy of the project and on any machine, the answer is
-//! *replayed*: the output is printed and the files are restored. Lookup and recording are those of
-//! [`crate::tools`].
+//! recorded on a node (an evalmesh instance, reached through a `Host`) together with its *inputs*:
+//! fingerprints of all paths that it accessed. Wherever these match again, in any *workspace* (copy
+//! of the project) and on any machine, the answer is *replayed*: the output is printed and the
+//! files are restored. The CLI calls `run`, which leaves lookup and recording to [`crate::tools`].
 //!
 //! A *check* is a command that is run only for its output and status, such as a test or linter. A
 //! *verdict* is a second, small record of the exit status, which `evalmesh ran` queries.
@@ -156,6 +156,7 @@ struct Answer {
     /// Dependencies on the location of the workspace or home directory, if an output file contains
     /// that absolute path.
     embedded_dirs: BTreeSet<Dependency>,
+    /// The output, exit status and changed files, in the form that the node stores.
     reply: Reply,
     /// Files in tool caches, such as `target/`, that must be unchanged for a replay.
     required_cache_files: Vec<PathBuf>,
@@ -200,6 +201,7 @@ pub(crate) async fn run(
         }
     };
     let mut answered = job.until_recorded(ask, on_wait).await;
+    // `WriteOnly` runs the command even if an answer is recorded.
     let mut may_have_old_answer = policy == Policy::WriteOnly;
     // If the command did not run, the lookup found an answer or failed.
     if job.execution.get().is_none() {
@@ -207,6 +209,7 @@ pub(crate) async fn run(
             // The next comparison need not read the same files again.
             let _ = contents::save(&job.files.file_hashes);
             if let Provenance::Replayed { original_duration } = outcome.provenance {
+                // Update the statistics of the time that replays have saved.
                 let line = job.question.argv.join(" ");
                 let _ = saved::add(data_dir, line, original_duration.saturating_sub(outcome.took));
             }
@@ -226,8 +229,9 @@ pub(crate) async fn run(
         outcome.provenance,
         Provenance::Ran(Err(Unrecordable::FirstFailure | Unrecordable::Flaky))
     ) {
-        // An unconfirmed failure or a flaky result casts doubt on any earlier answer, so retract
-        // it. Errors are ignored: the caller would take one to mean that the command has not run.
+        // Neither a first failure, which may be spurious, nor a result that varies for the same
+        // inputs is recorded. Both cast doubt on any earlier answer, so retract it. Errors are
+        // ignored: the caller would take one to mean that the command has not run.
         if may_have_old_answer {
             let _ = tool.forget(&key).await;
         }
@@ -248,10 +252,11 @@ pub(crate) async fn forget(
     let tool = host.command(COMMAND_ENTRY, question.dirs.workspace.clone(), async |_| {
         Err(EvalError::Cancelled)
     });
-    // The last run may have had another environment, and so another key. Its verdict has its id.
-    let last = find_verdict(host, question).await.ok();
+    // The last run may have had another environment, and so another key. Its verdict holds the id
+    // of its answer, in `output`.
+    let last_verdict = find_verdict(host, question).await.ok();
     let mut retracted_any = tool.forget(&question.key()).await?;
-    if let Some(id) = last.and_then(|(verdict, _)| verdict.output.parse().ok()) {
+    if let Some(id) = last_verdict.and_then(|(verdict, _)| verdict.output.parse().ok()) {
         retracted_any |= !host.forget(Forget::Answer(id)).await?.is_empty();
     }
     verdict::forget(host, question).await?;
@@ -337,7 +342,7 @@ impl Job {
     /// Builds the answer of a finished run, and adds the files that it wrote to the history.
     fn build_answer(
         &self,
-        code: i32,
+        exit_code: i32,
         took: Duration,
         observed: Observed,
         output: &mut Output,
@@ -357,7 +362,7 @@ impl Job {
         let needs_local_cache = !required_cache_files.is_empty();
         let chunks = output.take(dirs)?;
         let (reply, embedded_dirs) =
-            replay::build_reply(needs_local_cache, code, &chunks, &changes, dirs, took)?;
+            replay::build_reply(needs_local_cache, exit_code, &chunks, &changes, dirs, took)?;
         let secrets = self.question.secrets();
         output::reject_secrets(argv.join(" ").as_bytes(), &secrets)?;
         for bytes in reply.payloads().filter_map(Payload::bytes) {
@@ -398,8 +403,9 @@ impl Job {
         answered
     }
 
-    /// Restores the files and prints the output of a recorded answer. Returns `None` if cache files
-    /// that it requires are missing, or if its files cannot be restored safely.
+    /// Restores the files and prints the output of a recorded answer. Returns `None` if its
+    /// manifest (the description of what to print and restore) is unreadable, if cache files that
+    /// it requires are missing, or if its files cannot be restored safely.
     fn replay(&self, (reply, id): Answered, started: Instant) -> Result<Option<Outcome>, RunError> {
         let Some(manifest) = replay::manifest(&reply) else { return Ok(None) };
         let dirs = &self.question.dirs;

@@ -1,8 +1,9 @@
 //! Captures what a command prints, preserving the interleaving of stdout and stderr, so that it can
-//! be recorded and replayed.
+//! be recorded (cached) and later replayed instead of running the command again.
 //!
-//! In recorded output, placeholders replace the paths of the workspace and the home directory. A
-//! replay expands them to the paths of the machine on which it happens.
+//! In recorded output, placeholders replace the paths of the two *base directories*: the workspace
+//! (the project's root) and the home directory. A replay expands them to the paths of the machine
+//! on which it happens.
 
 use std::io::{self, Write};
 
@@ -48,12 +49,12 @@ impl From<Channel> for Stream {
 impl Stream {
     /// Writes to this process's own stream.
     pub(super) fn write(self, bytes: &[u8]) -> io::Result<()> {
-        let mut to: Box<dyn Write> = match self {
+        let mut stream: Box<dyn Write> = match self {
             Self::Stdout => Box::new(io::stdout().lock()),
             Self::Stderr => Box::new(io::stderr().lock()),
         };
-        to.write_all(bytes)?;
-        to.flush()
+        stream.write_all(bytes)?;
+        stream.flush()
     }
 }
 
@@ -107,7 +108,8 @@ impl Output {
     }
 }
 
-/// Fails if `bytes` contain the value of a secret variable. `secrets` has names and values.
+/// Fails if `bytes` contain the value of a secret environment variable. `secrets` has (name, value)
+/// pairs.
 pub(super) fn reject_secrets(
     bytes: &[u8],
     secrets: &[(String, String)],
@@ -129,12 +131,14 @@ pub(super) fn insert_placeholders(bytes: &[u8], dirs: &BaseDirs) -> Vec<u8> {
     bytes
 }
 
-/// Returns a dependency on the location of each base directory whose path occurs in an output file.
-/// Files may be binary and get no placeholders, so they are valid only where that path is the same.
+/// Returns a dependency on the location of each base directory whose path occurs in `bytes`, the
+/// contents of a file or the target of a symlink that the command wrote. Files may be binary and
+/// get no placeholders, so they are valid only where that path is the same.
 pub(super) fn embedded_dirs(bytes: &[u8], dirs: &BaseDirs) -> impl Iterator<Item = Dependency> {
     let is_embedded = |dir: &[u8]| find(bytes, dir).is_some();
     let embedded_dirs =
         substitutions(dirs).zip(LOCATION_NAMES).filter(move |((dir, _), _)| is_embedded(dir));
+    // `External` is the kind for state outside the workspace, such as environment variables.
     embedded_dirs.map(|(_, name)| Dependency { kind: RootKind::External, name: name.to_owned() })
 }
 
@@ -159,18 +163,18 @@ fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
     memchr::memmem::find(bytes, wanted)
 }
 
-/// Replaces `from` with `to`, except where the file name continues: `/home/a` does not match in
-/// `/home/ab`.
-fn replace(bytes: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
+/// Replaces `pattern` with `replacement`, except where the file name continues: `/home/a` does not
+/// match in `/home/ab`.
+fn replace(bytes: &[u8], pattern: &[u8], replacement: &[u8]) -> Vec<u8> {
     let (mut copied_until, mut replaced) = (0, Vec::with_capacity(bytes.len()));
-    for at in memchr::memmem::find_iter(bytes, from) {
-        let end = at + from.len();
+    for start in memchr::memmem::find_iter(bytes, pattern) {
+        let end = start + pattern.len();
         let continues_name = |next: &u8| next.is_ascii_alphanumeric() || b"-_.".contains(next);
         if bytes.get(end).is_some_and(continues_name) {
             continue;
         }
-        replaced.extend_from_slice(&bytes[copied_until..at]);
-        replaced.extend_from_slice(to);
+        replaced.extend_from_slice(&bytes[copied_until..start]);
+        replaced.extend_from_slice(replacement);
         copied_until = end;
     }
     replaced.extend_from_slice(&bytes[copied_until..]);

@@ -1,6 +1,8 @@
 //! A [`Question`] is one invocation of a command: its arguments, environment, working directory,
-//! umask and kind of standard streams. Its [`Key`] is the cache key under which answers are looked
-//! up. The files that the command reads are not in the key: they are discovered while it runs.
+//! umask and kind of standard streams. Its [`Key`] is the cache key under which `evalmesh run`
+//! looks up an *answer*, the recorded result of an earlier run. The files that the command reads
+//! are not in the key: they are discovered by *observing* it, that is, by intercepting its system
+//! calls.
 //!
 //! Reads of environment variables cannot be observed. Every variable is therefore either part of
 //! the key or withheld from the command.
@@ -85,7 +87,8 @@ pub(crate) struct Question {
 }
 
 /// The cache key of a [`Question`]. Placeholders replace the paths of the workspace and home
-/// directory, so that machines can share it. The names of the type and its fields are hashed too.
+/// directory, so that machines can share it. `digest` hashes the `Debug` form, so renaming the type
+/// or a field changes every digest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Key {
     /// The command line, kept readable for listings.
@@ -97,9 +100,9 @@ pub(crate) struct Key {
 }
 
 /// Extracts the command line from the JSON form of a [`Key`]. Returns any other text unchanged.
-pub(crate) fn display_command(question: &str) -> String {
-    let key = serde_json::from_str::<Key>(question);
-    key.map_or_else(|_| question.to_owned(), |key| key.line.join(" "))
+pub(crate) fn display_command(key_json: &str) -> String {
+    let key = serde_json::from_str::<Key>(key_json);
+    key.map_or_else(|_| key_json.to_owned(), |key| key.line.join(" "))
 }
 
 impl Key {
@@ -138,6 +141,7 @@ impl Question {
         }))
     }
 
+    /// What to execute, in the form that the `observe` module takes.
     pub(crate) fn command(&self) -> observe::Command {
         observe::Command {
             program: self.program.clone(),
@@ -177,7 +181,8 @@ impl Question {
         self.env.iter().filter_map(secret).collect()
     }
 
-    /// The looser key that `evalmesh ran` uses: only the command line and the working directory.
+    /// The key of the command's *verdict*, from which `evalmesh ran` reports whether it has
+    /// succeeded. It has only the command line and the working directory.
     pub(crate) fn verdict_key(&self) -> (Vec<String>, String) {
         let Key { line: argv, folder: cwd, .. } = self.key();
         (argv, cwd)
@@ -229,14 +234,14 @@ impl Streams {
     fn current() -> Self {
         let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
         let [stdin, stdout, stderr] = [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()];
-        let file = |fd| rustix::fs::fstat(fd).map_or((0, 0), |stat| (stat.st_dev, stat.st_ino));
+        let file_id = |fd| rustix::fs::fstat(fd).map_or((0, 0), |stat| (stat.st_dev, stat.st_ino));
         let columns = |fd| rustix::termios::tcgetwinsize(fd).map_or(0, |size| size.ws_col);
         Self {
             stdin_type: stdin
                 .try_clone_to_owned()
                 .and_then(|fd| File::from(fd).metadata())
                 .map_or(0, |metadata| metadata.mode() & FILE_TYPE_MASK),
-            is_merged: file(stdout) == file(stderr),
+            is_merged: file_id(stdout) == file_id(stderr),
             columns: [columns(stdout), columns(stderr)],
         }
     }

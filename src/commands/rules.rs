@@ -1,9 +1,10 @@
 //! Knowledge about common build tools: which paths are inputs of a command, and which are tool
 //! caches, temporary files or noise.
 //!
-//! A command's *answer* (output, exit status and changed files) is replayed as long as its inputs
-//! are unchanged. If every accessed path were an input, few commands would ever be replayed,
-//! because tools update their caches, locks and logs in each run.
+//! `evalmesh run` records a command's *answer* (output, exit status and changed files), and replays
+//! it instead of running the command as long as its inputs are unchanged. If every accessed path
+//! were an input, few commands would ever be replayed, because tools update their caches, locks and
+//! logs in each run.
 //!
 //! Invariant: a path that is not an input either cannot affect the answer, or is in a cache that
 //! its own tool validates.
@@ -93,18 +94,19 @@ const HOME_BOOKKEEPING: [&str; 7] = [
 const SYSTEM_PATHS: [&str; 4] = ["/dev", "/proc", "/sys", "/etc/ld.so.cache"];
 
 /// Directories that a replay never writes to: version control data, and settings of editors and
-/// agents.
+/// coding agents.
 const PROTECTED_DIRS: [&str; 7] = [".git", ".hg", ".jj", ".vscode", ".idea", ".claude", ".cursor"];
 
 /// Classifies paths for one command.
 #[derive(Debug)]
 pub(super) struct Rules {
+    /// The root directory of the project.
     workspace: PathBuf,
     home: Option<PathBuf>,
     temp_dirs: Vec<PathBuf>,
     /// Cache directories located through environment variables, each with the program that owns it.
     env_caches: Vec<(PathBuf, &'static str)>,
-    /// The `scratch` directories of `evalmesh.toml`.
+    /// Cache directories that the project lists as `scratch` in its `evalmesh.toml`.
     declared_caches: Vec<PathBuf>,
     /// The `ignore` patterns of `evalmesh.toml`.
     ignored: GlobSet,
@@ -119,7 +121,8 @@ pub(super) struct Rules {
 }
 
 impl Rules {
-    /// `env_path` returns the path in one of the command's environment variables.
+    /// `project` has the settings from `evalmesh.toml`. `env_path` looks up one of the command's
+    /// environment variables, and returns its value as a path.
     pub(super) fn new(
         dirs: &BaseDirs,
         argv: &[String],
@@ -155,6 +158,7 @@ impl Rules {
     /// Classifies a path that is free of symlinks. `programs` has the file names of the programs
     /// that the command has executed so far.
     pub(super) fn kind(&self, path: &Path, programs: &BTreeSet<String>) -> PathKind {
+        // `/dev/shm` is below `/dev`, but is a temporary directory.
         if SYSTEM_PATHS.iter().any(|prefix| path.starts_with(prefix)) && !self.is_temporary(path) {
             return PathKind::Ignored;
         }

@@ -1,12 +1,16 @@
 //! The life cycle of a connection: handshake, message filtering, bans and disconnection.
 //!
 //! Both sides begin with a `Hello`, which has their protocol versions and the state of their *log*,
-//! the published list of the answers that a node has. A hello is repeated every second until the
-//! peer sends a message that implies its receipt (see `heartbeat`).
+//! the published list of the answers (cached evaluation results) that a node has. A hello is
+//! repeated every second until the peer sends a message that implies its receipt (see `heartbeat`).
 //!
-//! A peer is admitted on its hello if it has a role in the fleet: a *member*, whose answers and log
-//! are trusted, or a *reader*, which may only ask. Invariant: until then, only its `Hello` and
-//! `Membership` messages are handled.
+//! A peer is admitted on its hello if it has a role in the *fleet*, the group of nodes that share
+//! answers: a *member*, whose answers and log are trusted, or a *reader*, which may only ask.
+//! Invariant: until then, only its `Hello` and `Membership` messages are handled. The latter
+//! exchange *grants*, the signed role assignments.
+//!
+//! `Fabric`, the state machine of a node, calls these handlers. A `Step` carries the current time
+//! and collects the actions that the node is to perform.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -34,16 +38,17 @@ impl Fabric {
         let old =
             self.peers.insert(peer, Peer::new(step.now, address, self.scores.round_trip(peer)));
         if let Some(old) = old {
+            // The replaced connection may have been a link to a gossip neighbour.
             self.forget_link(old.link);
         }
         self.send_hello(step, peer);
     }
 
-    pub(super) fn send_hello(&self, step: &mut Step<'_>, to: NodeId) {
+    pub(super) fn send_hello(&self, step: &mut Step<'_>, peer: NodeId) {
         let lineage = self.config.lineage.clone();
         let length = self.own_log.announced;
         step.out.push(Output::Send(
-            to,
+            peer,
             Message::Hello { newest: PROTOCOL, oldest: OLDEST_PROTOCOL, lineage, length },
         ));
     }
@@ -62,6 +67,7 @@ impl Fabric {
         self.discovery.on_down(peer);
         self.reassign_log_requests(step, peer);
         self.fail_asks_to(step, peer);
+        // Placements are evaluations that the peer runs for this node, or the other way round.
         self.drop_placements_of(step, peer);
         self.drop_leases_of(step, peer);
     }
@@ -91,10 +97,10 @@ impl Fabric {
     pub(super) fn accept_message(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        sender: NodeId,
         message: &Message,
     ) -> bool {
-        let Some(peer) = self.peers.get_mut(&from) else { return false };
+        let Some(peer) = self.peers.get_mut(&sender) else { return false };
         if matches!(message, Message::Hello { .. } | Message::Membership(_)) {
             return true;
         }
@@ -108,25 +114,25 @@ impl Fabric {
         if !std::mem::replace(&mut peer.hello_acked, true) {
             // The peer now accepts messages: send it this node's GPU classes and addresses.
             let address = peer.address;
-            self.send_offer(step, from);
-            self.discovery.on_up(from, address, step.out);
+            self.send_offer(step, sender);
+            self.discovery.on_up(sender, address, step.out);
         }
         if was_dead {
             // After a long silence, catch up with the peer's log, from the peer itself.
-            self.pull_if_behind(step, from, from);
+            self.pull_if_behind(step, sender, sender);
         }
         true
     }
 
-    /// Admits a peer if its protocol versions and its role allow. `length` is that of its log, and
-    /// `lineage` lists the log's epochs, one for each start of the peer.
+    /// Admits a peer if its protocol versions and its role allow. It speaks the versions
+    /// `oldest..=newest`. `lineage` lists the log's epochs, one for each start of the peer.
     pub(super) fn on_hello(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        sender: NodeId,
         (oldest, newest): (u16, u16),
         lineage: Vec<EpochStart>,
-        length: u64,
+        log_length: u64,
     ) {
         if newest < OLDEST_PROTOCOL || oldest > PROTOCOL {
             let reason = Disconnect::Protocol {
@@ -135,27 +141,28 @@ impl Fabric {
                 ours_oldest: OLDEST_PROTOCOL,
                 ours_newest: PROTOCOL,
             };
-            return self.end_connection(step, from, reason);
+            return self.end_connection(step, sender, reason);
         }
-        let Some(role) = self.admit(step, from) else { return };
-        let Some(peer) = self.peers.get_mut(&from) else { return };
+        let Some(role) = self.admit(step, sender) else { return };
+        let Some(peer) = self.peers.get_mut(&sender) else { return };
         (peer.role, peer.last_received_at) = (Some(role), step.now);
         if role == Role::Reader {
-            self.send_recent_retractions(step, from);
-            return self.send_heartbeat(step, from);
+            // Retractions withdraw wrong or outdated answers. The peer may have missed some.
+            self.send_recent_retractions(step, sender);
+            return self.send_heartbeat(step, sender);
         }
-        self.on_log_in_hello(step, from, lineage, length);
-        self.send_heartbeat(step, from);
+        self.on_log_in_hello(step, sender, lineage, log_length);
+        self.send_heartbeat(step, sender);
         self.choose_neighbours(step);
         if self.uses_overlay() {
             // In a large fleet the peer gossips this node's log to others. They need its manifest,
             // a signed summary that includes the lineage.
-            self.send_manifest(step, from);
+            self.send_manifest(step, sender);
         }
-        self.ask_new_peer(step, from);
-        self.send_recent_retractions(step, from);
-        // The coordinators (owners) of leases are chosen by hashing over the connected members, so
-        // some leases move to the new peer.
+        self.ask_new_peer(step, sender);
+        self.send_recent_retractions(step, sender);
+        // A lease lets one node compute an answer while others wait. Its coordinator (owner) is
+        // chosen by hashing over the connected members, so some leases move to the new peer.
         self.notify_new_owners(step);
     }
 
@@ -187,7 +194,7 @@ impl Fabric {
         }
     }
 
-    /// Whether a node can be asked.
+    /// How responsive a node is, judging by its last message. `Away` if it is not connected.
     #[must_use]
     pub fn liveness(&self, now: Time, node: NodeId) -> Liveness {
         self.peers.get(&node).map_or(Liveness::Away, |peer| peer.liveness(now))

@@ -5,6 +5,11 @@
 //! simulator both implement the trait. No method may block or fail: a result comes back later as an
 //! [`Input`](super::Input) with the same ids. A [`FlightId`] identifies a question (a request to
 //! evaluate something) that local callers wait for, and an [`AskId`] a request between two peers.
+//! A `ContentId` is the hash of a question, and `Resolved` is a question with all inputs known.
+//!
+//! An answer consists of *payloads* (stdout, stderr, files) and a *record* that lists them by
+//! digest. A `Reply` is the result as a caller sees it. The *fleet* is the group of nodes that
+//! share answers.
 //!
 //! A node stores answers in its *ledger* on disk, and publishes a *log* of the questions that it
 //! has answers to. Peers receive new log entries as signed *announcements*. They fetch older ones
@@ -128,7 +133,7 @@ pub enum Output {
     /// [`segment::read_matching`](super::segment::read_matching). Yields `FoundSegment`.
     ReadSegment(NodeId, AskId, u64, u64, Digest),
     /// Read this node's log from a position and sign the entries. Announcements form a hash chain;
-    /// the hash is its current value. Yields `AnnouncementBuilt`.
+    /// the hash is its value at that position. Yields `AnnouncementBuilt`.
     BuildAnnouncement(u64, Hash),
     /// Finish and sign a partial manifest of this node's log, with
     /// [`segment::complete_manifest`](super::segment::complete_manifest). Yields `ManifestBuilt`.
@@ -143,8 +148,8 @@ pub enum Output {
     MembersChanged(Arc<Members>),
     /// Report that a peer refuses to admit this node to the fleet.
     AdmissionRefused(NodeId, NotAdmitted),
-    /// A peer has retracted these (question, answer) pairs. Retract the local copies that came from
-    /// that peer.
+    /// A peer has retracted (withdrawn) these answers, each given by its question and its digest.
+    /// Retract the local copies that came from that peer.
     ApplyRetractions(NodeId, Vec<(ContentId, Digest)>),
     /// Give a caller its answer, or the reason why there is none.
     Deliver(CallerId, Result<Delivery, EvalError>),
@@ -219,7 +224,7 @@ pub trait Effects {
     /// See [`Output::ReadSegment`].
     fn read_segment(&mut self, peer: NodeId, ask: AskId, number: u64, end: u64, digest: Digest);
     /// See [`Output::BuildAnnouncement`].
-    fn build_announcement(&mut self, from: u64, chain: Hash);
+    fn build_announcement(&mut self, start: u64, chain_hash: Hash);
     /// See [`Output::BuildManifest`].
     fn build_manifest(&mut self, manifest: Manifest);
     /// See [`Output::CheckGrants`].
@@ -276,7 +281,7 @@ pub fn perform(outputs: &mut Vec<Output>, effects: &mut impl Effects) {
             Output::ReadSegment(peer, ask, number, end, digest) => {
                 effects.read_segment(peer, ask, number, end, digest)
             }
-            Output::BuildAnnouncement(from, chain) => effects.build_announcement(from, chain),
+            Output::BuildAnnouncement(start, hash) => effects.build_announcement(start, hash),
             Output::BuildManifest(manifest) => effects.build_manifest(manifest),
             Output::CheckGrants(from, grants, members) => {
                 effects.check_grants(from, grants, members)

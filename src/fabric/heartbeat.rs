@@ -1,6 +1,7 @@
 //! The once-a-second tick, and the heartbeats that it sends.
 //!
-//! A heartbeat serves several purposes:
+//! These methods of the `Fabric` state machine do no I/O: `step` has the current time and collects
+//! the messages to send. A heartbeat serves several purposes:
 //!
 //! - Failure detection. A silent peer becomes suspect, then dead, until it sends something again.
 //! - Log repair. Each node publishes a *log* of the answers that it has. A heartbeat states the
@@ -32,11 +33,13 @@ impl Fabric {
     pub(super) fn on_tick(&mut self, step: &mut Step<'_>) {
         self.timers.set(step.now + HEARTBEAT, Timer::Tick);
         self.banned_until.retain(|_, until| step.now < *until);
+        // Free some removed entries of `holders`, the index of which peer has which answer.
         self.holders.sweep(SWEEP_PAGES);
         self.retry_log_requests(step);
         // Retry announcing this node's new log entries, in case reading them failed.
         self.on_durable(step, self.own_log.durable);
         self.ticks = self.ticks.wrapping_add(1);
+        // A peer has a role once this node has accepted its hello, the handshake message.
         let peers: Vec<_> = self
             .peers
             .iter()
@@ -65,8 +68,11 @@ impl Fabric {
         }
         self.disconnect_excess_peers(step);
         self.fail_requests_to_dead_peers(step);
+        // Check on the evaluations that were offloaded to ("placed" on) peers.
         self.poll_placed(step);
+        // A lease keeps other nodes from computing an answer that one is already computing.
         self.renew_leases(step);
+        // Observations are non-deterministic answers, on which nodes may disagree.
         self.retry_observation_fetches(step);
         self.choose_neighbours(step);
         self.spread_heartbeats(step, heartbeats_due);
@@ -125,9 +131,10 @@ impl Fabric {
     /// Whether to send a peer a heartbeat in this tick.
     fn is_heartbeat_due(&self, now: Time, to: NodeId) -> bool {
         let Some(peer) = self.peers.get(&to) else { return false };
-        let differs = peer.grant_exchange.differs(self.fleet.members.digest());
-        // New peers, peers with different grants, and gossip neighbours get one in every tick.
-        if peer.pongs == 0 || differs || (self.uses_overlay() && peer.link.is_neighbour()) {
+        let grants_differ = peer.grant_exchange.differs(self.fleet.members.digest());
+        // New peers, peers with different grants, and gossip neighbours get one in every tick. The
+        // gossip overlay is used only in a large fleet.
+        if peer.pongs == 0 || grants_differ || (self.uses_overlay() && peer.link.is_neighbour()) {
             return true;
         }
         // The others are staggered over the ticks by the first byte of their random ids.
@@ -152,17 +159,18 @@ impl Fabric {
     }
 
     pub(super) fn send_heartbeat(&mut self, step: &mut Step<'_>, to: NodeId) {
-        let fresh = self.fresh_id();
-        let (rows, version) = self.rows_for(to);
+        let fresh_nonce = self.fresh_id();
+        // Once a pong acknowledges `rows_version`, only rows that changed later are sent.
+        let (rows, rows_version) = self.rows_for(to);
         let (epoch, length, floor) =
             (self.own_log.epoch, self.own_log.announced, self.own_log.floor);
         let (pace, members) = (self.pace(), self.fleet.members.digest());
         if let Some(peer) = self.peers.get_mut(&to) {
             let wants_pong = !rows.is_empty() || peer.needs_round_trip_sample(step.now);
             peer.sent_floor = Some(floor);
-            let nonce = if wants_pong { fresh } else { NO_PONG };
+            let nonce = if wants_pong { fresh_nonce } else { NO_PONG };
             if wants_pong {
-                peer.pending_ping = Some(Ping { nonce, sent_at: step.now, rows_version: version });
+                peer.pending_ping = Some(Ping { nonce, sent_at: step.now, rows_version });
             }
             let heartbeat = Message::Heartbeat { epoch, length, floor, rows, nonce, pace, members };
             step.out.push(Output::Send(to, heartbeat));
@@ -187,24 +195,27 @@ impl Fabric {
         }
     }
 
-    /// Pulls the entries that a member's heartbeat shows to be missing from `holders`, the local
-    /// index of all logs. `own` and `floor` describe the sender's log, and `rows` other logs.
+    /// Pulls the entries that a peer's heartbeat shows to be missing from `holders`, the local
+    /// index of all logs. `sender_log` and `floor` describe the sender's log, and `rows` other
+    /// logs.
     pub(super) fn on_log_lengths(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
-        own: Row,
+        sender_log: Row,
         floor: u64,
         rows: &[Row],
     ) {
         // Most heartbeats say nothing new.
-        if self.holders.epoch_and_length(from).is_none_or(|(_, known)| own.length > known) {
-            self.note_reported_length(from, own.length);
+        if self.holders.epoch_and_length(from).is_none_or(|(_, known)| sender_log.length > known) {
+            self.note_reported_length(from, sender_log.length);
             self.pull_if_behind(step, from, from);
         }
         self.holders.raise_floor(from, floor);
         self.on_rows(step, from, rows);
-        self.request_manifest_if_missing(step, from, own.epoch);
+        // Gossip neighbours need the log's manifest (its table of contents) to accept relayed
+        // entries.
+        self.request_manifest_if_missing(step, from, sender_log.epoch);
     }
 
     /// Takes a round-trip sample, and marks the rows of the matching heartbeat as acknowledged.

@@ -2,12 +2,16 @@
 //!
 //! An input is a caller's *question* (a request to evaluate something), a network event, or the
 //! result of an [`Output`](super::Output), whose ids it repeats. A `NodeId` is the peer that sent
-//! the data or is being served, and an `AskId` matches a response to a request between peers.
+//! the data or is being served, and an `AskId` matches a response to a request between peers. A
+//! `FlightId` identifies a question that is in progress here.
+//!
+//! An *answer* is the result of an evaluation. Its *payloads* are the output bytes, and its
+//! *record* is the metadata stored with them.
 //!
 //! A node stores answers in its *ledger* on disk, and publishes a *log* of the questions that it
 //! has answers to. Peers receive new log entries as signed *announcements*. They fetch older ones
 //! in compressed *segments*, which a signed *manifest* lists. A *grant* is a signed statement that
-//! assigns or revokes a node's role in the fleet.
+//! assigns or revokes a node's role in the *fleet*, the group of nodes that share answers.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -34,9 +38,10 @@ use crate::verified::{Checked, InvalidReply};
 pub struct CallerQuestion {
     /// The caller.
     pub caller: CallerId,
-    /// The question.
+    /// The hash that identifies the question.
     pub id: ContentId,
-    /// The request with its inputs resolved; `None` if the caller wants only a recorded answer.
+    /// The request with the outputs of other requests filled in as its inputs; `None` if the caller
+    /// wants only a recorded answer.
     pub request: Option<Arc<Resolved>>,
     /// Whether the caller accepts a recorded answer, a newly computed one, or both.
     pub answer_from: AnswerFrom,
@@ -63,7 +68,7 @@ impl CallerQuestion {
 /// An event for [`Fabric::handle`](super::Fabric::handle).
 #[derive(Debug)]
 pub enum Input {
-    /// A caller asks.
+    /// A caller asks a question.
     Eval(CallerQuestion),
     /// A caller does not wait any more.
     Abandon(CallerId),
@@ -81,9 +86,9 @@ pub enum Input {
     Message(NodeId, Message),
     /// A peer sent bytes that do not decode, with the decoder's error.
     MalformedMessage(NodeId, String),
-    /// An evaluation ended.
+    /// A local evaluation ended.
     Computed(FlightId, Result<Evaluated, EvalError>),
-    /// A computed reply was appended to the ledger, or (`false`) could not be.
+    /// A computed answer was appended to the ledger, or (`false`) could not be.
     Recorded(FlightId, bool),
     /// An answer from a peer was checked; the error says why it is not valid.
     AnswerChecked(NodeId, AskId, Result<Checked, String>),
@@ -104,7 +109,8 @@ pub enum Input {
     FoundSegment(NodeId, AskId, Option<Bytes>),
     /// This node has joined the fleet of these members, and left the one that it was in.
     JoinedFleet(Arc<Members>),
-    /// A peer's invitation was looked up: the grant that it gets, or why it gets none.
+    /// The invitation that a peer presented to join the fleet was looked up: the grant that the
+    /// peer gets, or why it gets none.
     InvitationRedeemed(NodeId, Result<Grant, NotAdmitted>),
     /// This node's user assigned or revoked another node's role.
     GrantIssued(Grant),
@@ -117,16 +123,18 @@ pub enum Input {
     AnnouncementBuilt(Option<Announcement>),
     /// A manifest of this node's log was built; `None` on failure.
     ManifestBuilt(Option<Manifest>),
-    /// The entries of this node's log at these positions are durable. Earlier ones were dropped.
+    /// The entries of this node's log at these positions are synced to disk. Earlier ones were
+    /// dropped.
     Durable(Range<u64>),
     /// This node has durably retracted (withdrawn) these (question, answer) pairs.
     Retracted(Vec<(ContentId, Digest)>),
-    /// This node has devices (GPUs) of these classes.
+    /// This node has devices (GPUs) of these classes (models).
     DeviceClasses(Vec<Name>),
     /// A request's program and inputs were loaded, to offload its evaluation to a peer with a
     /// suitable GPU; `None` on failure.
     LoadedForPlacement(FlightId, Option<Work>),
-    /// An evaluation for a peer ended, and its answer can be served.
+    /// An evaluation that a peer offloaded to this node ended. After `Ok`, its answer can be
+    /// served.
     ComputedForPeer(PeerEvalId, Result<(), EvalError>),
     /// The time set with [`Output::WakeAt`](super::Output::WakeAt) has come.
     Wake,

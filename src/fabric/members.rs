@@ -1,8 +1,9 @@
 //! Fleet membership: admits invited nodes, synchronizes roles with peers, and refuses strangers.
 //!
-//! A node's role is *member* (its answers are trusted) or *reader* (it may only ask). A *grant* is
-//! a member's signed statement that assigns or revokes a role, and [`Members`] derives the roles
-//! from all known grants. Grants spread in three ways:
+//! A *fleet* is a group of nodes that share answers (cached results). A node's role is *member*
+//! (its answers are trusted) or *reader* (it may only ask). A *grant* is a member's signed
+//! statement that assigns or revokes a role, and [`Members`] derives the roles from all known
+//! grants. Grants spread in three ways:
 //!
 //! - Heartbeats carry a digest of the sender's grants. A node that sees a different digest requests
 //!   the grants (`Want`), so a new grant travels about one hop per second.
@@ -11,6 +12,10 @@
 //! - An invited node sends its token to the inviter (`Join`), and receives all grants.
 //!
 //! Grants for readers are not replicated: each reader presents its own when it connects.
+//!
+//! `Fabric` is a state machine without I/O, whose handlers push work to `step.out`. The result of
+//! `CheckGrants` comes back in `on_grants_checked`, that of `RedeemInvitation` in
+//! `on_invitation_redeemed`.
 //!
 //! Invariant: a peer's grants are merged only if they were requested and their signatures are
 //! valid.
@@ -109,7 +114,7 @@ impl Fabric {
             return;
         };
         match message {
-            // Rate limit.
+            // Serve each peer at most twice per heartbeat interval.
             Membership::Join(_) | Membership::Want
                 if last_responded_at.is_some_and(|at| step.now - at < HEARTBEAT / 2) => {}
             Membership::Join(token) => {
@@ -138,14 +143,14 @@ impl Fabric {
         }
     }
 
-    /// Sends a peer the replicated grants, plus `extra`.
+    /// Sends a peer the replicated grants, this node's own reader grants, and `extra`.
     fn send_grants(&self, step: &mut Step<'_>, to: NodeId, extra: Option<Grant>) {
         let grants = self.fleet.members.grants(self.config.me).copied().chain(extra).collect();
         step.out.push(Output::Send(to, Message::Membership(Membership::Grants(grants))));
     }
 
-    /// Merges a peer's verified grants, or bans it for a forgery. `checked` is `None` if this node
-    /// was too busy to verify them.
+    /// Merges a peer's verified grants, or blocks the peer for a while if one is forged. `checked`
+    /// is `None` if this node was too busy to verify them.
     pub(super) fn on_grants_checked(
         &mut self,
         step: &mut Step<'_>,
@@ -189,7 +194,7 @@ impl Fabric {
     }
 
     /// Merges grants whose signatures are valid. Ends the connections to peers whose roles they
-    /// change, and forgets the logs of nodes that are no members any more.
+    /// change, and forgets which answers the former members have.
     pub(super) fn merge_grants(&mut self, step: &mut Step<'_>, grants: Vec<Grant>) {
         let (me, before) = (self.config.me, Arc::clone(&self.fleet.members));
         if grants.is_empty() || !Arc::make_mut(&mut self.fleet.members).merge(me, grants) {

@@ -158,7 +158,7 @@ enum Timer {
     /// A peer reported new entries in the given node's log, but gossip has not delivered them:
     /// request them (a graft, in Plumtree's terms).
     Graft(NodeId),
-    /// Retry look-ups for peers whose answers had not been synced to disk yet.
+    /// Peers asked for answers that this node had not synced to disk yet: look them up again.
     RetryLookups,
 }
 
@@ -168,6 +168,7 @@ pub struct Fabric {
     config: Config,
     /// Connected peers.
     peers: BTreeMap<NodeId, Peer>,
+    /// Who is in the fleet, the group of nodes that share answers.
     fleet: Fleet,
     /// How often [`Timer::Tick`] has fired.
     ticks: u64,
@@ -179,8 +180,11 @@ pub struct Fabric {
     holders: HolderIndex,
     own_log: OwnLog,
     log_sync: LogSync,
+    /// Which logs have grown, so that heartbeats can tell gossip neighbours.
     log_progress: LogProgress,
+    /// Log entries that gossip has yet to deliver; see `Timer::Graft`.
     graft_waits: GraftWaits,
+    /// Parts of logs, kept in order to pass them on to peers.
     relay_cache: RelayCache,
     scores: PeerScores,
     discovery: PeerDiscovery,
@@ -192,15 +196,18 @@ pub struct Fabric {
     run_times: BTreeMap<u64, Duration>,
     /// Peers that wait for an answer that this node is computing.
     followers: Followers,
+    /// Which peers may list this node's answers in their own logs. Only a few may, so that a
+    /// popular answer is not announced by every node.
     announce_permits: AnnouncePermits,
+    /// The most recently withdrawn answers.
     retractions: Retractions,
     /// Reconciles non-deterministic answers on which members disagree.
     observations: Observations,
     flights: BTreeMap<FlightId, Box<Flight>>,
-    /// The flights that further callers may join, by question and by the producers whose answers
-    /// the callers accept.
+    /// The flights that further callers may join, by question and by whose answers the callers
+    /// accept.
     joinable_flights: BTreeMap<(ContentId, Accept), FlightId>,
-    /// Invariant: has exactly the waiters of all flights.
+    /// Invariant: has exactly the waiting callers (`waiters`) of all flights.
     flight_of_caller: BTreeMap<CallerId, FlightId>,
     /// Invariant: has exactly the open asks of all flights.
     flight_of_ask: BTreeMap<AskId, FlightId>,
@@ -277,7 +284,7 @@ impl Fabric {
 
     fn on_input(&mut self, step: &mut Step<'_>, input: Input) {
         match input {
-            Input::Eval(ask) => self.on_eval(step, &ask),
+            Input::Eval(question) => self.on_eval(step, &question),
             Input::Abandon(caller) => self.on_abandon(step, caller),
             Input::PeerUp(peer, address) => self.on_peer_up(step, peer, address),
             Input::PeerDown(peer) => self.on_peer_down(step, peer),
@@ -288,12 +295,14 @@ impl Fabric {
             Input::MalformedMessage(from, error) => {
                 self.end_connection(step, from, Disconnect::MalformedMessage(error))
             }
-            Input::Computed(flight, result) => self.on_computed(step, flight, result),
+            Input::Computed(run, result) => self.on_computed(step, run, result),
             Input::Recorded(flight, recorded) => self.on_recorded(step, flight, recorded),
             Input::AnswerChecked(from, ask, result) => {
                 self.on_answer_checked(step, from, ask, result)
             }
             Input::AnnouncementChecked(from, announcement, verdict, differing) => {
+                // `differing` lists the non-deterministic questions to which this node has recorded
+                // another answer than the author.
                 self.fetch_answers(step, announcement.author(), differing);
                 if let SignatureCheck::Valid(_) = verdict {
                     self.note_announced(step, &announcement.batch);
@@ -364,13 +373,13 @@ impl Fabric {
                 self.on_hello(step, from, (oldest, newest), lineage, length);
             }
             Message::Heartbeat { epoch, length, floor, rows, nonce, pace, members } => {
-                let own = Row { node: from, epoch, length };
+                let sender_log = Row { node: from, epoch, length };
                 self.acknowledge_heartbeat(step, from, nonce, pace, &rows);
                 if !self.is_connected_member(from) {
                     return;
                 }
                 self.on_grants_digest(step, from, members);
-                self.on_log_lengths(step, from, own, floor, &rows);
+                self.on_log_lengths(step, from, sender_log, floor, &rows);
             }
             Message::Pong { nonce } => self.on_pong(step, from, nonce),
             Message::Pull { node, from: position } => self.on_pull(step, from, node, position),

@@ -1,8 +1,8 @@
 //! Publishes this node's log, from which peers learn which answers it has.
 //!
-//! The log has one position for each entry of the node's ledger on disk. An entry that says "this
-//! node has the answer to question X" is a *fact*; other entries are skipped. Each start of the
-//! node begins a new *epoch*, and the *lineage* lists the epochs.
+//! The log has one position for each entry of the *ledger*, the node's append-only store of answers
+//! on disk. An entry that says "this node has the answer to question (request) X" is a *fact*. Each
+//! start of the node begins a new *epoch*, and the *lineage* lists the epochs.
 //!
 //! New entries are broadcast in signed batches, the *announcements*. A peer that has missed some
 //! sends a *pull* with the first position that it lacks. If that is recent, it gets the
@@ -35,9 +35,9 @@ pub(super) struct OwnLog {
     pub(super) durable: u64,
     /// Entries before this position were announced, or belong to an earlier epoch.
     pub(super) announced: u64,
-    /// Entries before this position were dropped.
+    /// Entries before this position were deleted from the ledger.
     pub(super) floor: u64,
-    /// Whether the log is known to contain facts.
+    /// Whether the log is known to contain facts. Until then, its length need not be gossiped.
     pub(super) has_facts: bool,
     /// The value of the hash chain at `announced`.
     chain: Hash,
@@ -60,15 +60,15 @@ pub(super) struct OwnLog {
 impl OwnLog {
     pub(super) fn new(config: &Config) -> Self {
         let epoch = config.lineage.last();
-        let name = epoch.map_or(EpochId::from_bytes([0; 16]), |epoch| epoch.epoch);
+        let epoch_id = epoch.map_or(EpochId::from_bytes([0; 16]), |epoch| epoch.epoch);
         Self {
-            epoch: name,
+            epoch: epoch_id,
             durable: config.log.end,
             // Entries of earlier epochs are served as segments.
             announced: epoch.map_or(config.log.end, |epoch| epoch.start),
             floor: config.log.start,
             has_facts: false,
-            chain: chain_start(config.me, name),
+            chain: chain_start(config.me, epoch_id),
             is_announcing: false,
             last_due: None,
             recent: VecDeque::new(),
@@ -113,7 +113,7 @@ impl Fabric {
         self.own_log.is_announcing = false;
         // If reading failed, it is tried again after the next heartbeat.
         let Some(announcement) =
-            announcement.filter(|read| read.batch.first == self.own_log.announced)
+            announcement.filter(|built| built.batch.first == self.own_log.announced)
         else {
             return;
         };
@@ -127,10 +127,12 @@ impl Fabric {
         }
         let announcement = Arc::new(announcement);
         log.recent.push_back(Arc::clone(&announcement));
-        let row = Row { node: self.config.me, epoch: log.epoch, length: log.announced };
-        self.broadcast(step, None, row, Arc::clone(&announcement));
+        let log_end = Row { node: self.config.me, epoch: log.epoch, length: log.announced };
+        // `None`: the announcement is our own, not relayed from a peer.
+        self.broadcast(step, None, log_end, Arc::clone(&announcement));
         self.own_log.has_facts |=
             announcement.batch.items.iter().any(|item| matches!(item, LogItem::Fact { .. }));
+        // Schedule the next announcement if entries are left.
         self.on_durable(step, self.own_log.durable);
     }
 
@@ -149,18 +151,18 @@ impl Fabric {
         self.own_log.full_segments.clear();
     }
 
-    /// Responds to a pull of this node's log, starting at position `from`.
-    pub(super) fn serve_own_log(&mut self, step: &mut Step<'_>, to: NodeId, from: u64) {
+    /// Responds to a pull of this node's log, starting at position `start`.
+    pub(super) fn serve_own_log(&mut self, step: &mut Step<'_>, to: NodeId, start: u64) {
         let log = &mut self.own_log;
-        if let Some(at) =
-            log.recent.iter().position(|announcement| announcement.batch.first == from)
+        if let Some(index) =
+            log.recent.iter().position(|announcement| announcement.batch.first == start)
         {
-            let wanted = log.recent.iter().skip(at).take(PULL_WINDOW);
+            let wanted = log.recent.iter().skip(index).take(PULL_WINDOW);
             return step.out.extend(
                 wanted.map(|found| Output::Send(to, Message::Announce(Arc::clone(found)))),
             );
         }
-        if from >= log.announced {
+        if start >= log.announced {
             return;
         }
         self.send_manifest(step, to);
@@ -200,9 +202,9 @@ impl Fabric {
         log.is_building_manifest = false;
         let awaiting_manifest = std::mem::take(&mut log.awaiting_manifest);
         let Some(manifest) = manifest.map(Arc::new) else { return };
-        let full = usize::try_from(manifest.end / SEGMENT).unwrap_or(usize::MAX);
+        let full_count = usize::try_from(manifest.end / SEGMENT).unwrap_or(usize::MAX);
         log.has_facts |= manifest.segment_names().any(|name| name.facts > 0);
-        log.full_segments = manifest.segments.iter().take(full).copied().collect();
+        log.full_segments = manifest.segments.iter().take(full_count).copied().collect();
         let connected = awaiting_manifest.into_iter().filter(|peer| self.peers.contains_key(peer));
         step.out.extend(
             connected.map(|peer| Output::Send(peer, Message::Manifest(Arc::clone(&manifest)))),

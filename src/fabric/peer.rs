@@ -1,10 +1,11 @@
-//! The state that the fabric keeps for one connected peer. It is discarded on disconnection.
+//! The state that the fabric, a node's protocol state machine, keeps for one connected peer. It is
+//! discarded on disconnection.
 //!
 //! A connection begins with a `Hello` from each side (see `connections`). The peer then has a role:
 //! a *member* of the fleet, whose answers are trusted, or a *reader*, which may only ask.
 //!
-//! Every node publishes a *log* of the answers that it has, and sends new entries as
-//! *announcements*. Periodic heartbeats carry the log's length and detect failures (see
+//! Every node publishes a *log* of the answers (cached results) that it has, and sends new entries
+//! as *announcements*. Periodic heartbeats carry the log's length and detect failures (see
 //! `heartbeat`). In a large fleet they also carry *rows*, the lengths of other nodes' logs. A local
 //! counter, the *rows version*, increases whenever one of these lengths changes.
 
@@ -42,7 +43,8 @@ pub(super) struct Peer {
     pub(super) address: SocketAddr,
     /// Its role in the fleet, once it said hello.
     pub(super) role: Option<Role>,
-    /// Whether the peer has accepted this node's hello, as implied by any later kind of message.
+    /// Whether the peer has accepted this node's hello, as implied by a message that follows the
+    /// handshake.
     pub(super) hello_acked: bool,
     pub(super) grant_exchange: GrantExchange,
     /// When the connection opened.
@@ -51,7 +53,8 @@ pub(super) struct Peer {
     pub(super) last_received_at: Time,
     /// The seconds between two of its heartbeats.
     pub(super) pace: u8,
-    /// The peer's requests that this node is working on, with the fingerprint of the requested id.
+    /// The peer's requests that this node is working on, each with the 64-bit short form of the id
+    /// that it asks for.
     pub(super) serving: BTreeMap<AskId, u64>,
     /// How many of its signed log messages are being verified or wait to be merged.
     pub(super) pending_checks: usize,
@@ -61,11 +64,11 @@ pub(super) struct Peer {
     pub(super) last_announced_at: Option<Time>,
     /// The first retained position of this node's log, as of the last heartbeat to the peer.
     pub(super) sent_floor: Option<u64>,
-    /// Pongs over this connection.
+    /// How many pongs have arrived over this connection.
     pub(super) pongs: u32,
     /// When the last pong arrived.
     pub(super) last_pong_at: Time,
-    /// The measured round trip. The first guess is that of the last connection.
+    /// The measured round trip. Starts with the value from the previous connection, if any.
     pub(super) round_trip: Option<RoundTrip>,
     /// When the peer last responded to a request of this node.
     pub(super) last_response_at: Time,
@@ -152,8 +155,9 @@ impl Peer {
     }
 }
 
-/// The state of a connection in the gossip overlay of a large fleet (see `overlay`). Two nodes are
-/// neighbours if either has chosen the other.
+/// The state of a connection in the gossip overlay of a large fleet (see `overlay`), where
+/// announcements are relayed between *neighbours* instead of being sent to every peer. Two nodes
+/// are neighbours if either has chosen the other.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Link {
     /// This node chose the peer as a neighbour.

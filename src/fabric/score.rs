@@ -1,9 +1,10 @@
 //! Peer scores: how fast a peer responds, and its hit ratio, the share of requests to it that
 //! return a valid answer.
 //!
-//! Of several peers that have announced an answer, the one with the shortest expected wait is asked
-//! first. A peer with a very low hit ratio is on probation: after each miss it is skipped for
-//! [`PROBATION`]. Scores outlive connections, so reconnecting does not clear them.
+//! An *answer* is the stored result of an evaluation. When several peers have announced that they
+//! hold one, the node first asks the peer with the shortest expected wait. A peer with a very low
+//! hit ratio is on probation: after each miss it is skipped for [`PROBATION`]. Scores outlive
+//! connections, so reconnecting does not clear them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +25,8 @@ struct PeerScore {
     hit_ratio: u32,
     /// Smoothed time to an answer and its mean deviation.
     latency: Option<(Duration, Duration)>,
-    /// The round trip of its last connection.
+    /// The network round trip of its last connection. Unlike `latency`, it does not include the
+    /// time to look up an answer.
     round_trip: Option<RoundTrip>,
     /// While the peer is on probation, it is not asked before this time.
     retry_at: Time,
@@ -122,7 +124,7 @@ impl PeerScores {
             .is_none_or(|score| score.hit_ratio >= PROBATION_RATIO || score.retry_at <= now)
     }
 
-    /// The share of asks that ended with a valid answer, in [0, 1].
+    /// The share of recent requests that ended with a valid answer, in [0, 1].
     pub(super) fn hit_ratio(&self, peer: NodeId) -> f64 {
         self.by_peer.get(&peer).map_or(1.0, |score| f64::from(score.hit_ratio) / f64::from(ONE))
     }
@@ -142,7 +144,7 @@ impl PeerScores {
         self.by_peer.get(&peer).and_then(|score| score.round_trip)
     }
 
-    /// How long an answer is expected to take, failed asks included: latency over hit ratio.
+    /// How long an answer is expected to take, failed requests included: latency over hit ratio.
     /// `round_trip` stands in for the latency of a peer that never answered.
     pub(super) fn expected_wait(&self, peer: NodeId, round_trip: Duration) -> Duration {
         // The lower bound avoids a division by zero.

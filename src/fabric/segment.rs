@@ -20,17 +20,17 @@ use crate::identity::Signer;
 use crate::limits::{MAX_SEGMENTS, SEGMENT};
 use crate::message::{Batch, LogItem, Manifest, SegmentName};
 
-/// The length of a key. With 10^8 facts in the fleet, one look-up in 1,400 is a false positive,
+/// The length of a key. With 10^8 facts across all nodes, one look-up in 1,400 is a false positive,
 /// which costs one needless request to a peer.
 pub const KEY_BITS: u32 = 37;
 const KEY_MASK: u64 = (1 << KEY_BITS) - 1;
 const SEGMENT_V1: u8 = 1;
-const HEADER: usize = 5;
+const HEADER_LEN: usize = 5;
 
 /// The key of a question, given the 64-bit fingerprint of its id.
 #[must_use]
-pub fn key(question: u64) -> u64 {
-    question & KEY_MASK
+pub fn key(fingerprint: u64) -> u64 {
+    fingerprint & KEY_MASK
 }
 
 /// Why bytes are not a valid segment.
@@ -70,18 +70,18 @@ pub fn encode_keys(mut keys: Vec<u64>) -> Vec<u8> {
     keys.sort_unstable();
     keys.dedup();
     let shift = shift_for(keys.len() as u64);
-    let mut bits = BitWriter { bytes: vec![SEGMENT_V1], pending: 0, count: 0 };
+    let mut bits = BitWriter { bytes: vec![SEGMENT_V1], pending: 0, pending_len: 0 };
     bits.bytes.extend_from_slice(&u32::try_from(keys.len()).unwrap_or(u32::MAX).to_le_bytes());
     // The smallest key that can follow. The difference to it is stored.
-    let mut next = 0;
+    let mut min_key = 0;
     for key in keys {
-        let gap = key - next;
+        let gap = key - min_key;
         for _ in 0..gap >> shift {
             bits.put(1, 1);
         }
         bits.put(0, 1);
         bits.put(gap & ((1 << shift) - 1), shift);
-        next = key + 1;
+        min_key = key + 1;
     }
     bits.finish()
 }
@@ -94,25 +94,25 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<u64>, SegmentError> {
         return Err(SegmentError::Codes);
     }
     let shift = shift_for(count);
-    let mut bits = BitReader { bytes: codes, at: 0 };
+    let mut bits = BitReader { bytes: codes, bit_offset: 0 };
     let mut keys = Vec::with_capacity(usize::try_from(count).unwrap_or(0));
-    let mut next: u64 = 0;
+    let mut min_key: u64 = 0;
     for _ in 0..count {
         let quotient = bits.unary().ok_or(SegmentError::Codes)?;
         let low = bits.take(shift).ok_or(SegmentError::Codes)?;
-        let key = next + ((quotient << shift) | low);
+        let key = min_key + ((quotient << shift) | low);
         if key > KEY_MASK {
             return Err(SegmentError::Codes);
         }
         keys.push(key);
-        next = key + 1;
+        min_key = key + 1;
     }
     bits.is_at_end().then_some(keys).ok_or(SegmentError::Codes)
 }
 
-/// The codes and the number of keys.
+/// Parses the header. Returns the codes that follow it, and the number of keys.
 fn header(bytes: &[u8]) -> Result<(&[u8], u64), SegmentError> {
-    let Some((&[version, a, b, c, d], codes)) = bytes.split_first_chunk::<HEADER>() else {
+    let Some((&[version, a, b, c, d], codes)) = bytes.split_first_chunk::<HEADER_LEN>() else {
         return Err(SegmentError::Codes);
     };
     if version != SEGMENT_V1 {
@@ -122,27 +122,27 @@ fn header(bytes: &[u8]) -> Result<(&[u8], u64), SegmentError> {
     if count > SEGMENT { Err(SegmentError::TooMany(count)) } else { Ok((codes, count)) }
 }
 
-/// Encodes segment `number` of a log, stopping at position `end`. `log(position, max_items)` reads
-/// the log. Returns `None` if the log does not reach that far.
+/// Encodes segment `number` of a log, stopping at position `end`. `read_log(position, max_items)`
+/// reads the log. Returns `None` if the log does not reach that far.
 pub fn read(
     number: u64,
     end: u64,
-    mut log: impl FnMut(u64, usize) -> Option<Batch>,
+    mut read_log: impl FnMut(u64, usize) -> Option<Batch>,
 ) -> Option<Vec<u8>> {
     let end = end.min((number + 1).checked_mul(SEGMENT)?);
-    let mut at = number * SEGMENT;
+    let mut position = number * SEGMENT;
     let mut keys = Vec::new();
-    while at < end {
-        let batch = log(at, usize::try_from(end - at).ok()?)
-            .filter(|batch| batch.first == at && batch.end() > at)?;
+    while position < end {
+        let batch = read_log(position, usize::try_from(end - position).ok()?)
+            .filter(|batch| batch.first == position && batch.end() > position)?;
         for item in &batch.items {
             if let LogItem::Fact { question, .. } = item
-                && at < end
+                && position < end
             {
                 keys.push(key(u64::from_le_bytes(*question)));
             }
             // An item that is not a fact can skip many positions.
-            at = at.saturating_add(item.positions());
+            position = position.saturating_add(item.positions());
         }
     }
     Some(encode_keys(keys))
@@ -154,20 +154,21 @@ pub fn read_matching(
     number: u64,
     end: u64,
     digest: Digest,
-    log: impl FnMut(u64, usize) -> Option<Batch>,
+    read_log: impl FnMut(u64, usize) -> Option<Batch>,
 ) -> Option<Bytes> {
-    read(number, end, log).filter(|bytes| Digest::of(bytes) == digest).map(Bytes::from)
+    read(number, end, read_log).filter(|bytes| Digest::of(bytes) == digest).map(Bytes::from)
 }
 
-/// Adds the missing segments of this node's own log to a manifest, and signs it.
+/// Adds the missing segments of this node's own log to a manifest, and signs it. `None` if the log
+/// cannot be read up to `manifest.end`, or the manifest would be inconsistent.
 pub fn complete_manifest(
     mut manifest: Manifest,
     signer: &dyn Signer,
-    mut log: impl FnMut(u64, usize) -> Option<Batch>,
+    mut read_log: impl FnMut(u64, usize) -> Option<Batch>,
 ) -> Option<Manifest> {
     while (manifest.segments.len() as u64) < manifest.end.div_ceil(SEGMENT).min(MAX_SEGMENTS as u64)
     {
-        let bytes = read(manifest.segments.len() as u64, manifest.end, &mut log)?;
+        let bytes = read(manifest.segments.len() as u64, manifest.end, &mut read_log)?;
         let (_, count) = header(&bytes).ok()?;
         manifest.segments.push((u32::try_from(count).ok()?, Digest::of(&bytes)));
     }
@@ -183,33 +184,34 @@ pub fn check(name: &SegmentName, bytes: &[u8]) -> Result<Vec<u64>, WrongSegment>
     if keys.len() == name.facts as usize { Ok(keys) } else { Err(WrongSegment::Facts) }
 }
 
-/// The Rice parameter: log2 of the mean gap times ln 2 (about 710/1024), rounded down.
+/// The Rice parameter: `floor(log2(mean_gap * ln 2))`, with 710/1024 for ln 2.
 fn shift_for(count: u64) -> u32 {
-    let mean = (1_u64 << KEY_BITS) / count.max(1);
-    (mean.saturating_mul(710) / 1024).checked_ilog2().unwrap_or(1).clamp(1, KEY_BITS)
+    let mean_gap = (1_u64 << KEY_BITS) / count.max(1);
+    (mean_gap.saturating_mul(710) / 1024).checked_ilog2().unwrap_or(1).clamp(1, KEY_BITS)
 }
 
 struct BitWriter {
     bytes: Vec<u8>,
     /// Bits that do not fill a byte yet, and their number.
     pending: u64,
-    count: u32,
+    pending_len: u32,
 }
 
 impl BitWriter {
+    /// Appends `value` as `len` bits.
     fn put(&mut self, value: u64, len: u32) {
         // At most 7 bits are pending, and no part of a code is longer than KEY_BITS.
-        self.pending |= value << self.count;
-        self.count += len;
-        while self.count >= 8 {
+        self.pending |= value << self.pending_len;
+        self.pending_len += len;
+        while self.pending_len >= 8 {
             self.bytes.push((self.pending & 0xff) as u8);
             self.pending >>= 8;
-            self.count -= 8;
+            self.pending_len -= 8;
         }
     }
 
     fn finish(mut self) -> Vec<u8> {
-        if self.count > 0 {
+        if self.pending_len > 0 {
             self.bytes.push((self.pending & 0xff) as u8);
         }
         self.bytes
@@ -218,24 +220,23 @@ impl BitWriter {
 
 struct BitReader<'a> {
     bytes: &'a [u8],
-    /// The number of the next bit.
-    at: usize,
+    bit_offset: usize,
 }
 
 impl BitReader<'_> {
     /// At least the next 57 bits; zeros after the end.
     fn window(&self) -> u64 {
-        let rest = self.bytes.get(self.at / 8..).unwrap_or_default();
+        let rest = self.bytes.get(self.bit_offset / 8..).unwrap_or_default();
         let word = match rest.first_chunk::<8>() {
             Some(eight) => u64::from_le_bytes(*eight),
             None => rest.iter().rev().fold(0, |word, byte| (word << 8) | u64::from(*byte)),
         };
-        word >> (self.at % 8)
+        word >> (self.bit_offset % 8)
     }
 
     /// The number of bits that are left.
     fn left(&self) -> usize {
-        (self.bytes.len() * 8).saturating_sub(self.at)
+        (self.bytes.len() * 8).saturating_sub(self.bit_offset)
     }
 
     /// Reads a number n in unary: n ones, then a zero.
@@ -247,22 +248,23 @@ impl BitReader<'_> {
             if run as usize >= self.left() {
                 return None;
             }
-            self.at += run as usize;
+            self.bit_offset += run as usize;
             ones += u64::from(run);
             if run < 56 {
-                self.at += 1;
+                self.bit_offset += 1;
                 // A greater quotient would exceed the range of keys for every shift.
                 return (ones <= KEY_MASK >> 1).then_some(ones);
             }
         }
     }
 
+    /// Reads a number of `len` bits.
     fn take(&mut self, len: u32) -> Option<u64> {
         if len as usize > self.left() {
             return None;
         }
         let value = self.window() & ((1 << len) - 1);
-        self.at += len as usize;
+        self.bit_offset += len as usize;
         Some(value)
     }
 

@@ -1,4 +1,8 @@
-//! Serves recorded answers, and chunks of their payloads, to peers.
+//! Serves recorded answers (results of evaluations) to peers.
+//!
+//! An answer is found by the `ContentId` of its *question*, the program and inputs. It consists of
+//! *payloads*, such as output files, and `Evidence`: their description, signed by the *producer*,
+//! the node that computed it. Large payloads are requested separately, in chunks.
 //!
 //! Each request (an *ask*) becomes an [`Output`] for the node to read from disk. The result comes
 //! back in an `on_found_…` call and is sent to the peer. In between, the ask is listed in
@@ -34,12 +38,12 @@ pub(super) struct AnnouncePermits {
 }
 
 impl AnnouncePermits {
-    /// Grants `to` a permit if the answer has few enough holders, and returns whether it did.
-    /// `holders` are the connected members of the fleet that have announced the answer.
+    /// Grants `requester` a permit if the answer has few enough holders, and returns whether it
+    /// did. `holders` are the connected peers that have announced the answer.
     fn try_grant(
         &mut self,
         fingerprint: u64,
-        to: NodeId,
+        requester: NodeId,
         holders: &[NodeId],
         is_connected_member: impl Fn(NodeId) -> bool,
     ) -> bool {
@@ -51,11 +55,13 @@ impl AnnouncePermits {
             }
         };
         // Do not count a peer twice, nor one that has disconnected.
-        granted.retain(|peer| *peer != to && is_connected_member(*peer) && !holders.contains(peer));
+        granted.retain(|peer| {
+            *peer != requester && is_connected_member(*peer) && !holders.contains(peer)
+        });
         // One more holder is this node, the producer.
         let is_allowed = granted.len() + holders.len() + 1 < MAX_HOLDERS;
         if is_allowed {
-            granted.push(to);
+            granted.push(requester);
         }
         if self.order.len() > MAX_ANNOUNCE_COUNTERS
             && let Some(oldest) = self.order.pop_front()
@@ -76,7 +82,7 @@ impl Fabric {
         }
     }
 
-    /// A peer asks for a part of a payload.
+    /// A peer asks for a byte range of the payload with the digest `blob`, in the answer to `id`.
     pub(super) fn on_get_chunk(
         &mut self,
         step: &mut Step<'_>,
@@ -93,7 +99,8 @@ impl Fabric {
     }
 
     /// Registers a peer's request. Returns `false` if the peer has too many in progress, or is
-    /// reusing the id of one of them.
+    /// reusing the id of one of them. `fingerprint` is the shortened id of the question, which is
+    /// kept for `on_found_answer`.
     pub(super) fn begin_serving(&mut self, to: NodeId, ask: AskId, fingerprint: u64) -> bool {
         let Some(peer) = self.peers.get_mut(&to) else { return false };
         let has_room = peer.serving.len() < MAX_ASKS_PER_PEER && !peer.serving.contains_key(&ask);
@@ -104,7 +111,7 @@ impl Fabric {
         has_room
     }
 
-    /// The result of [`Output::LookUp`].
+    /// Handles the result of [`Output::LookUp`]: evidence and payloads, or `None` for a miss.
     pub(super) fn on_found_answer(
         &mut self,
         step: &mut Step<'_>,
@@ -151,16 +158,16 @@ impl Fabric {
         ask: AskId,
         found: Option<(Bytes, ChunkProof)>,
     ) {
-        let leaf = usize::try_from(LEAF).unwrap_or(usize::MAX);
+        let leaf_len = usize::try_from(LEAF).unwrap_or(usize::MAX);
         match found {
             None => {
                 self.finish_serving(step, to, ask, Message::NotHeld { ask });
             }
-            Some((bytes, proof)) if bytes.len() > leaf => {
+            Some((bytes, proof)) if bytes.len() > leaf_len => {
                 if self.finish_serving(step, to, ask, Message::Leaves { ask, proof }) {
                     let leaves = (0..bytes.len())
-                        .step_by(leaf)
-                        .map(|at| bytes.slice(at..bytes.len().min(at + leaf)));
+                        .step_by(leaf_len)
+                        .map(|start| bytes.slice(start..bytes.len().min(start + leaf_len)));
                     let leaves = (0..).zip(leaves).map(|(number, bytes)| Message::Leaf {
                         ask,
                         number,
@@ -178,7 +185,7 @@ impl Fabric {
         }
     }
 
-    /// Ends a look-up and sends its result, unless the peer is gone. Returns whether it was sent.
+    /// Ends an ask and sends its result, unless the peer is gone. Returns whether it was sent.
     pub(super) fn finish_serving(
         &mut self,
         step: &mut Step<'_>,

@@ -1,8 +1,9 @@
-//! Read-only views of the fabric, for `evalmesh status`, the simulator and tests.
+//! Read-only views of the fabric (the state machine that makes a node's distributed decisions), for
+//! `evalmesh status`, the simulator and tests.
 //!
-//! A *question* is a request to evaluate something, and a *holder* is a peer that has recorded its
-//! answer. Nodes learn who holds what by replicating each other's *logs*: new entries arrive in
-//! *announcements*, old ones in *segments* that a *manifest* lists.
+//! A *question* is a request to evaluate something, and a *holder* is a peer that has stored its
+//! result, the *answer*. Nodes learn who holds what by replicating each other's *logs*: new entries
+//! arrive in *announcements*, old ones in *segments* that a *manifest* lists.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -27,9 +28,9 @@ pub struct Counters {
     pub asks_sent: u64,
     /// The part of `asks_sent` that was sent because another holder was slow.
     pub hedged: u64,
-    /// Chunks of large replies that arrived and are valid.
+    /// Chunks of large answers that arrived and are valid.
     pub chunks: u64,
-    /// Bytes of large replies that were of no use: wrong, late, or a second copy.
+    /// Bytes of large answers that were of no use: wrong, late, or a second copy.
     pub wasted: u64,
     /// Chunks asked of a second holder because the first one was slow.
     pub stolen: u64,
@@ -53,7 +54,7 @@ pub struct Counters {
     /// Requests refused because their sender had too many in progress.
     pub refused: u64,
     /// Messages ignored because they came before the handshake, were unsolicited, or were not
-    /// allowed for the sender's role.
+    /// allowed from a read-only peer.
     pub ignored_messages: u64,
     /// Times that a node was found to have signed two conflicting versions of its log.
     pub equivocations: u64,
@@ -68,7 +69,8 @@ pub struct Counters {
 }
 
 impl Fabric {
-    /// Connected members of the fleet that have completed the handshake, even if silent since.
+    /// Connected members (peers that may supply answers, unlike read-only ones) that have completed
+    /// the handshake, even if silent since.
     pub fn live_peers(&self) -> impl Iterator<Item = NodeId> {
         self.peers.iter().filter(|(_, peer)| peer.is_member()).map(|(node, _)| *node)
     }
@@ -115,8 +117,9 @@ impl Fabric {
         self.counters
     }
 
-    /// The number of questions in progress, excluding background fetches, which have a placeholder
-    /// instead of a caller.
+    /// The number of questions in progress, excluding background fetches, which only store an
+    /// answer. Each question is one `Flight`, whose waiters are its callers or, for a background
+    /// fetch, a placeholder.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         let has_caller = |flight: &Flight| !flight.waiters.values().any(|it| it.is_placeholder);

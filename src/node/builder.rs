@@ -1,8 +1,9 @@
 //! [`NodeBuilder`], the settings of a node, and [`StartError`].
 //!
-//! A node runs programs with evaluators, and records their answers in its ledger, an append-only
-//! log on disk. The cassette is the index and memory cache over the ledger. With a [`Network`], the
-//! node can share answers with other nodes, its fleet.
+//! A node runs programs with evaluators, and records their results, the *answers*, in its ledger,
+//! an append-only log on disk. The cassette is the index and memory cache over the ledger. With a
+//! [`Network`], the node can share answers with other nodes, its fleet. The node's *key* is the
+//! private key that identifies it to them.
 
 use std::io;
 #[cfg(feature = "net")]
@@ -110,7 +111,7 @@ pub struct NodeBuilder {
 #[cfg(feature = "gpu")]
 #[derive(Default)]
 pub(super) enum GpuUse {
-    /// It uses every GPU that passes its tests.
+    /// It uses every GPU that passes the self-tests.
     #[default]
     Default,
     Configured(crate::evaluator::gpu::GpuConfig),
@@ -189,8 +190,8 @@ impl NodeBuilder {
         self
     }
 
-    /// The memory for replies, in bytes; [`RAM_BYTES`](crate::cassette::limits::RAM_BYTES) by
-    /// default.
+    /// The memory for cached answers, in bytes; [`RAM_BYTES`](crate::cassette::limits::RAM_BYTES)
+    /// by default.
     #[must_use]
     pub fn memory_budget(mut self, bytes: usize) -> Self {
         self.cassette.ram_bytes = bytes;
@@ -222,16 +223,16 @@ impl NodeBuilder {
         self
     }
 
-    /// Whose recorded answers callers get, unless their request overrides it. By default those of
-    /// all members of the fleet.
+    /// Sets the nodes whose recorded answers are trusted; by default, all members of the fleet. A
+    /// request can override this.
     #[must_use]
     pub fn accept(mut self, accept: Accept) -> Self {
         self.accept = accept;
         self
     }
 
-    /// Adds an evaluator, which runs the programs of one engine. It replaces another one for the
-    /// same engine.
+    /// Adds an evaluator, which runs one kind of program (its *engine*, such as wasm). It replaces
+    /// any other evaluator for the same engine.
     #[must_use]
     pub fn evaluator(mut self, evaluator: impl Evaluator + 'static) -> Self {
         self.evaluators.push(Arc::new(evaluator));
@@ -258,9 +259,9 @@ impl NodeBuilder {
         self
     }
 
-    /// How GPUs are used. By default the node uses every device that passes its tests, and looks
-    /// for devices when the first GPU program or the first question about them comes. GPU programs
-    /// run in worker processes if `main` of this process began with
+    /// How GPUs are used. By default the node uses every device that passes the self-tests, and
+    /// looks for devices only when it first gets a GPU program or is asked about its GPUs. GPU
+    /// programs run in worker processes if `main` of this process began with
     /// [`enter_worker_role`](crate::evaluator::worker::enter_worker_role).
     #[cfg(feature = "gpu")]
     #[must_use]

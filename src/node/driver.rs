@@ -25,12 +25,12 @@ use crate::node::peer_streams::PeerEvents;
 use crate::node::peer_streams::PeerStreams;
 use crate::request::AnswerFrom;
 
-/// How a caller's question ended.
+/// What a caller gets: the answer and where it came from, or an error.
 pub(super) type Outcome = Result<Delivery, EvalError>;
 
 /// What is sent to the loop.
 pub(super) enum Event {
-    /// A caller asks; the outcome goes to the sender.
+    /// A caller asks; the outcome is sent back through the channel.
     Ask(CallerQuestion, oneshot::Sender<Outcome>),
     /// A caller has stopped waiting.
     Abandon(CallerId),
@@ -55,7 +55,7 @@ pub(super) struct Driver {
     pub(super) fabric: Fabric,
     pub(super) effects: NodeEffects,
     events: mpsc::Receiver<Event>,
-    /// Changes when ledger entries became durable or were deleted.
+    /// Changes when ledger entries were synced to disk or deleted.
     durable: watch::Receiver<u64>,
     peer_events: PeerEvents,
     /// Empty between two inputs. Kept so that its memory is reused.
@@ -76,9 +76,9 @@ impl Driver {
         Self { clock, fabric, effects, events, durable, peer_events, outputs, shutdown_deadline }
     }
 
-    /// Runs the loop until the node stops (`None`), or until an interruption. The caller then runs
-    /// the interruption, and calls this again. When the state is dropped, callers get
-    /// [`EvalError::Closed`].
+    /// Runs the loop until the node stops (`None`), or until an interruption. Run the interruption
+    /// on the returned driver, and then call this again. When the driver is dropped, all unanswered
+    /// questions fail with [`EvalError::Closed`].
     pub(super) async fn run(mut self) -> Option<(Self, Interruption)> {
         while self.should_continue() {
             let fabric_due = self.effects.wake_at;
@@ -134,10 +134,10 @@ impl Driver {
 
     fn on_event(&mut self, event: Event) {
         match event {
-            Event::Ask(ask, caller) => self.on_ask(ask, caller),
-            Event::Abandon(job) => {
-                self.effects.callers.remove(&job);
-                self.apply(Input::Abandon(job));
+            Event::Ask(question, outcome_tx) => self.on_ask(question, outcome_tx),
+            Event::Abandon(caller) => {
+                self.effects.callers.remove(&caller);
+                self.apply(Input::Abandon(caller));
             }
             Event::Fabric(input) => self.apply(input),
             Event::Inspect(read) => read(self),
@@ -147,31 +147,34 @@ impl Driver {
         }
     }
 
-    fn on_ask(&mut self, ask: CallerQuestion, caller: oneshot::Sender<Outcome>) {
-        if caller.is_closed() || self.shutdown_deadline.is_some() {
+    fn on_ask(&mut self, question: CallerQuestion, outcome_tx: oneshot::Sender<Outcome>) {
+        if outcome_tx.is_closed() || self.shutdown_deadline.is_some() {
             // If the caller still waits, it gets `EvalError::Closed`: its channel is dropped.
             return;
         }
-        if let Some(delivery) = self.recorded_meanwhile(&ask) {
+        if let Some(delivery) = self.recorded_meanwhile(&question) {
             // A caller that has gone away needs no answer.
-            drop(caller.send(Ok(delivery)));
+            drop(outcome_tx.send(Ok(delivery)));
             return;
         }
-        self.effects.callers.insert(ask.caller, caller);
-        self.apply(Input::Eval(ask));
+        self.effects.callers.insert(question.caller, outcome_tx);
+        self.apply(Input::Eval(question));
     }
 
     /// The answer to a question, if it was recorded after the caller had looked for it. Without
     /// this look-up it would be computed twice. Looks only in the memory cache of the cassette (the
     /// answer store), so that it does not block.
-    fn recorded_meanwhile(&self, ask: &CallerQuestion) -> Option<Delivery> {
-        // There is no request if the caller knows only the id, and so wants a recorded answer.
-        let is_memoised = ask.request.as_ref().is_none_or(|it| it.request.class.is_memoised());
-        if !is_memoised || ask.answer_from == AnswerFrom::ComputedOnly {
+    fn recorded_meanwhile(&self, question: &CallerQuestion) -> Option<Delivery> {
+        // The request's class says whether answers may be reused; not if it has side effects, for
+        // example. There is no request if the caller knows only the id, and so wants a recorded
+        // answer.
+        let is_memoised = question.request.as_ref().is_none_or(|it| it.request.class.is_memoised());
+        if !is_memoised || question.answer_from == AnswerFrom::ComputedOnly {
             return None;
         }
-        let cached = self.effects.node.cassette().lookup_cached(ask.id)?;
-        if !cached.record().is_accepted(self.effects.node.id(), &ask.accept) {
+        let cached = self.effects.node.cassette().lookup_cached(question.id)?;
+        // The caller may trust only the answers of certain nodes.
+        if !cached.record().is_accepted(self.effects.node.id(), &question.accept) {
             return None;
         }
         Some(Delivery { reply: cached.into_reply(), origin: Origin::Ram, recorded: true })

@@ -1,9 +1,13 @@
 //! How a node answers a question: a [`Request`], named by its hash, the [`ContentId`].
 //!
-//! This code runs in the caller's task. It resolves the inputs, checks permissions, and looks the
-//! id up in the cassette, the local store of recorded answers. On a miss it passes the question to
-//! the node's event loop, whose state machine (the fabric) fetches the answer from a peer or has it
-//! computed. An answer is "held" if this node or a peer has recorded it.
+//! This code runs in the caller's task. It *resolves* the request (fills in the inputs that are
+//! outputs of other requests), checks permissions, and looks the id up in the cassette, the local
+//! store of recorded answers. On a miss it passes the question to the node's event loop, whose
+//! state machine (the fabric) fetches the answer from a peer or has it computed. An answer is
+//! "held" if this node or a peer has recorded it.
+//!
+//! An `Answer` is the *reply* (the program's status and output) plus where it came from. The
+//! cassette keeps a `Record` of each answer in the *ledger*, its log on disk.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -33,6 +37,7 @@ impl Eval for Node {
     }
 
     fn eval(&self, request: Request) -> AnswerFuture<'_> {
+        // Depth 0: this request is not an input of another one.
         Box::pin(self.answer_request(request, 0))
     }
 }
@@ -49,7 +54,7 @@ impl Node {
         self.get_accepted(id, self.inner.accept.clone()).await
     }
 
-    /// Like [`Self::get`], but only an answer that was produced by a node in `accept`.
+    /// Like [`Self::get`], but only an answer that was computed by a node that `accept` allows.
     pub(super) async fn get_accepted(
         &self,
         id: ContentId,
@@ -104,8 +109,8 @@ impl Node {
             // The program cannot run without this input, but a peer may hold the answer. Pass on
             // only the id: concurrent callers share one evaluation, and if it used this incomplete
             // request, it would also fail those who did supply the input.
-            let accepts = resolved.request.accepts_recorded();
-            if !accepts || self.holders(id).await?.nodes.is_empty() {
+            let accepts_recorded = resolved.request.accepts_recorded();
+            if !accepts_recorded || self.holders(id).await?.nodes.is_empty() {
                 return Err(EvalError::InputMissing(missing));
             }
             let question = CallerQuestion::new(self.next_caller_id(), id, resolved);
@@ -144,7 +149,8 @@ impl Node {
         self.run_blocking(move || Ok(references.into_iter().find(is_missing))).await
     }
 
-    /// Fails if an answer of this class cannot be recorded now.
+    /// Fails if an answer cannot be recorded now: its reproducibility class rules that out, or the
+    /// ledger is not writable.
     async fn check_recordable(&self, class: &Class) -> Result<(), EvalError> {
         if *class == Class::Volatile {
             return Err(EvalError::Ledger("volatile answers are never recorded".to_owned()));
@@ -164,8 +170,8 @@ impl Node {
         self.run_blocking(move || Ok(resolved.request.id()?)).await
     }
 
-    /// Looks an answer up in the cassette: in memory here, on disk on a blocking thread. The inner
-    /// error says why there is none.
+    /// Looks an answer up in the cassette: first in memory, then, on a blocking thread, on disk.
+    /// The inner error says why there is none.
     async fn look_up(
         &self,
         id: ContentId,
@@ -208,12 +214,13 @@ impl Node {
         CallerId(self.inner.next_caller_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Asks the loop. `miss` says why the cassette has no answer.
+    /// Passes a question to the event loop and waits for the answer. `miss` says why the cassette
+    /// has none, and becomes the reason in a `NotHeld` error.
     async fn ask_loop(&self, question: CallerQuestion, miss: NotHeld) -> Result<Answer, EvalError> {
         let id = question.id;
         let mut guard =
             AbandonOnDrop { events: &self.inner.events, caller_id: Some(question.caller) };
-        let outcome = self.call(|caller| Event::Ask(question, caller)).await;
+        let outcome = self.call(|responder| Event::Ask(question, responder)).await;
         guard.caller_id = None;
         match outcome.flatten() {
             Ok(delivery) => Ok(self.answer(id, delivery)),
@@ -223,20 +230,21 @@ impl Node {
         }
     }
 
-    /// Sends the loop an event and waits for what it sends back.
+    /// Sends the loop an event and waits for the response. `make_event` is given the channel on
+    /// which to respond.
     pub(super) async fn call<T>(
         &self,
-        event: impl FnOnce(oneshot::Sender<T>) -> Event,
+        make_event: impl FnOnce(oneshot::Sender<T>) -> Event,
     ) -> Result<T, EvalError> {
         let events = &self.inner.events;
-        let (caller, answer) = oneshot::channel();
-        events.try_send(event(caller)).map_err(|error| match error {
+        let (responder, response) = oneshot::channel();
+        events.try_send(make_event(responder)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => queue_full_error(),
             mpsc::error::TrySendError::Closed(_) => EvalError::Closed,
         })?;
         tokio::select! {
             biased;
-            answer = answer => answer.map_err(|_| EvalError::Closed),
+            response = response => response.map_err(|_| EvalError::Closed),
             // The loop has ended. Nobody takes the event out of the queue any more.
             () = events.closed() => Err(EvalError::Closed),
         }

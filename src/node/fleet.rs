@@ -1,10 +1,11 @@
 //! How a node founds a fleet, invites others, joins one, and expels nodes.
 //!
-//! A fleet is a group of nodes that share answers. Members are trusted and may invite; readers may
-//! only ask. A member vouches for a node by signing a grant, and a node keeps its role as long as
-//! some member vouches for it. The founder can also ban any node. The current [`Members`] live in
-//! the fabric, the state machine in the node's event loop ([`Driver`]), and are saved in the file
-//! `fleet`.
+//! A fleet is a group of nodes that share answers (recorded results of programs). Each has one of
+//! two roles: a *member* supplies answers and may invite; a *reader* may only request answers. A
+//! member vouches for a node by signing a grant, and a node keeps its role as long as some member
+//! vouches for it. The *founder*, the node that made the first invitation, can expel any other
+//! node. The current [`Members`] live in the fabric, the state machine in the node's event loop
+//! ([`Driver`]), and are saved in the data directory's file `fleet`.
 //!
 //! A node without a fleet has no network thread and listens nowhere. The first invitation that it
 //! makes or uses starts its network, without a restart.
@@ -37,11 +38,14 @@ impl Node {
         lifetime: Duration,
     ) -> Result<Invitation, FleetError> {
         let (me, now) = (self.id(), unix_micros());
+        // Fail early if this node cannot have a network.
         self.network_identity()?;
         if self.members().await?.role(me) == Some(Role::Reader) {
             return Err(FleetError::Reader);
         }
         let random_failed = |error: std::io::Error| FleetError::NotRecorded(error.to_string());
+        // The token identifies the invitation. The secret, which all nodes of a fleet need for
+        // their handshakes, is used only if this call founds the fleet.
         let (token, new_secret) =
             (Token::from_bytes(random().map_err(random_failed)?), random().map_err(random_failed)?);
         let lifetime = u64::try_from(lifetime.as_micros()).unwrap_or(u64::MAX);
@@ -64,8 +68,10 @@ impl Node {
     /// changes.
     pub async fn join(&self, invitation: &Invitation) -> Result<(), FleetError> {
         let (invitation, inner) = (invitation.clone(), Arc::clone(&self.inner));
+        // A handle without the guard does not keep the node running.
         let node = Node { inner, _guard: None };
-        // If the caller goes away, this goes on, so that the node is not left without a network.
+        // Joining stops and restarts the network. It is a task of its own, so that cancelling the
+        // caller cannot leave the network stopped.
         let joining =
             self.inner.runtime.spawn(async move { node.join_to_completion(invitation).await });
         joining.await.map_err(|_| FleetError::Node(EvalError::Closed))?
@@ -77,8 +83,8 @@ impl Node {
             let why = "this node made it; use it on another one".to_owned();
             return Err(FleetError::NoInvitation(why));
         }
-        // Stop this node's network. `redeem` opens its own connection, and the inviter accepts only
-        // one connection for each key.
+        // Stop this node's network. `redeem` presents the invitation over its own connection, and
+        // the inviter accepts only one connection for each node id.
         self.with_loop_paused(|driver| {
             driver.set_network(PeerStreams::default(), PeerEvents::default());
             Ok(())
@@ -90,6 +96,7 @@ impl Node {
         let joined = match self.run_blocking(redeem).await.map_err(FleetError::from).flatten() {
             Ok((grants, inviter)) => {
                 let store_fleet = move |stored: &mut Option<Fleet>| {
+                    // When rejoining the same fleet, keep what is stored about it.
                     let known = stored.take().filter(|known| known.founder == founder);
                     let mut fleet = known.unwrap_or_else(|| Fleet::new(founder, secret));
                     fleet.grants.extend(grants);
@@ -117,20 +124,21 @@ impl Node {
         result
     }
 
-    /// Revokes the role of the node whose id begins with `node`. Nodes that are in the fleet only
-    /// through it lose their roles, too. Only the founder, or a member that vouches for the node,
-    /// can do this.
-    pub async fn expel(&self, node: &str) -> Result<Expelled, FleetError> {
+    /// Revokes the role of the node whose id begins with `id_prefix`. Nodes that are in the fleet
+    /// only through it lose their roles, too. Only the founder, or a member that vouches for the
+    /// node, can do this.
+    pub async fn expel(&self, id_prefix: &str) -> Result<Expelled, FleetError> {
         let (me, identity) = (self.id(), self.network_identity()?.clone());
         let members = self.members().await?;
         if members.role(me) == Some(Role::Reader) {
             return Err(FleetError::Reader);
         }
-        let node = self.resolve_id_prefix(node, &members)?;
+        let node = self.resolve_id_prefix(id_prefix, &members)?;
         let founder = members.founder();
         if node == founder {
             return Err(FleetError::Founder(node));
         }
+        // A node's standing is its role and one member that vouches for it, `invited_by`.
         let standing = members.standings().find(|(known, _)| *known == node).map(|known| known.1);
         let is_vouched_by_me = match standing {
             Some(standing) => {
@@ -160,7 +168,7 @@ impl Node {
             .send(Event::Fabric(Input::GrantIssued(grant)))
             .await
             .map_err(|_| FleetError::Node(EvalError::Closed))?;
-        // The loop handles events in order, so it knows the grant when it answers.
+        // The loop handles events in order, so it has applied the grant when this returns.
         self.members().await?;
         // Changes nothing itself, but writes the new grant to the file.
         self.change_fleet(|_| Ok(())).await?;
@@ -188,16 +196,16 @@ impl Node {
         Ok(members.chain(readers).filter(is_absent).collect())
     }
 
-    /// The node of the fleet whose id begins with `text`. A complete id is accepted even if it is
+    /// The node of the fleet whose id begins with `prefix`. A complete id is accepted even if it is
     /// unknown.
-    fn resolve_id_prefix(&self, text: &str, members: &Members) -> Result<NodeId, FleetError> {
-        let text = text.to_lowercase();
+    fn resolve_id_prefix(&self, prefix: &str, members: &Members) -> Result<NodeId, FleetError> {
+        let prefix = prefix.to_lowercase();
         let others = members.standings().map(|(node, _)| node).filter(|node| *node != self.id());
-        let mut found = others.filter(|node| node.to_string().starts_with(&text));
+        let mut found = others.filter(|node| node.to_string().starts_with(&prefix));
         match (found.next(), found.next()) {
             (Some(node), None) => Ok(node),
-            (Some(_), Some(_)) => Err(FleetError::Ambiguous(text)),
-            _ => text.parse().map_err(|_| FleetError::Unknown(text)),
+            (Some(_), Some(_)) => Err(FleetError::Ambiguous(prefix)),
+            _ => prefix.parse().map_err(|_| FleetError::Unknown(prefix)),
         }
     }
 
@@ -211,8 +219,9 @@ impl Node {
         network.map(|(identity, _)| identity).ok_or(FleetError::NoNetwork)
     }
 
-    /// Changes the file `fleet`. First copies the current membership into it, which the cassette
-    /// (the answer store) has for its trust checks.
+    /// Changes the file `fleet`. `change` gets its contents, or `None` if the node is in no fleet.
+    /// The membership in them is first updated from the cassette (the answer store), which keeps a
+    /// current copy to decide whose answers to trust.
     async fn change_fleet<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut Option<Fleet>) -> Result<T, FleetError> + Send + 'static,

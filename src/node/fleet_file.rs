@@ -1,5 +1,6 @@
 //! The file `fleet` in a node's data directory: the membership of its fleet, the secret for
-//! handshakes, and the invitations that this node has issued.
+//! handshakes, and the invitations that this node has issued. A fleet is a group of nodes that
+//! share computed answers. Its founder is the node that created it.
 //!
 //! Membership is stored as grants. A [`Grant`] is a member's signed statement that gives a node a
 //! role (member, or reader, which may only ask) or revokes it. A new node, the guest, gets its
@@ -36,7 +37,7 @@ pub(super) const MAX_INVITATIONS: usize = 64;
 /// With this many grants a fleet admits no more members. The rest is headroom for revocations.
 const MAX_GRANTS_FOR_ADMISSION: usize = MAX_GRANTS - 240;
 
-/// Why a node does not know its fleet.
+/// Why the fleet file could not be loaded or saved.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FleetFileError {
@@ -90,13 +91,15 @@ impl Fleet {
         Self { founder, secret, lost_at: 0, grants: Vec::new(), invitations: Vec::new() }
     }
 
+    /// The roles that follow from the stored grants. `me` is this node.
     pub(super) fn members(&self, me: NodeId) -> Members {
         let mut members = Members::new(self.founder);
         members.merge(me, self.grants.iter().copied());
         members
     }
 
-    /// Adds an invitation, and forgets expired ones. Returns whether there is room for it.
+    /// Adds an invitation, and forgets expired ones. Returns whether there is room for it. `now` is
+    /// in microseconds since 1970.
     pub(super) fn invite(&mut self, invitation: IssuedInvitation, now: u64) -> bool {
         // The readers that this node let in are known only from their invitations, so expired
         // invitations with readers are kept while there is room.
@@ -135,9 +138,9 @@ impl Fleet {
 
     /// The readers that this node invited.
     pub(super) fn readers(&self) -> BTreeSet<NodeId> {
-        let invitation =
+        let for_readers =
             self.invitations.iter().filter(|invitation| invitation.role == Role::Reader);
-        invitation.flat_map(|invitation| invitation.used_by.iter().copied()).collect()
+        for_readers.flat_map(|invitation| invitation.used_by.iter().copied()).collect()
     }
 
     /// Whether a node used one of these invitations.
@@ -167,10 +170,11 @@ impl Fleet {
     }
 }
 
-/// The file, and what it holds. `None` while the node is alone.
+/// The file, and a copy of its contents.
 pub(super) struct FleetFile {
-    /// `None` for a node in memory.
+    /// `None` for a node without a data directory.
     path: Option<PathBuf>,
+    /// `None` while the node is in no fleet.
     fleet: Mutex<Option<Fleet>>,
 }
 
@@ -246,10 +250,10 @@ impl FleetFile {
                 return Err(NotAdmitted::Full);
             }
             let grant = members.sign(signer, guest, Some(role));
-            let mut after = members.clone();
-            after.merge(signer.node(), [grant]);
+            let mut with_grant = members.clone();
+            with_grant.merge(signer.node(), [grant]);
             // The founder may have banned the guest, or this node.
-            after.role(guest).map(|_| grant).ok_or(NotAdmitted::NoRole)
+            with_grant.role(guest).map(|_| grant).ok_or(NotAdmitted::NoRole)
         };
         self.change(redeem_and_sign).unwrap_or_else(|error| {
             warn!(%error, "the use of an invitation cannot be recorded");
@@ -326,11 +330,11 @@ mod tests {
         for invitation in [member, reader] {
             fleet.invite(IssuedInvitation { expires: u64::MAX, ..invitation }, 0);
         }
-        let found = |stored: &mut Option<Fleet>| {
+        let set_fleet = |stored: &mut Option<Fleet>| {
             *stored = Some(fleet);
             Ok::<_, Infallible>(())
         };
-        assert!(file.change(found).is_ok());
+        assert!(file.change(set_fleet).is_ok());
         let mut members = Members::new(me);
         let mut admit = |n, token| {
             let granted = file.admit(&founder, node(n), token, &members);
@@ -371,11 +375,11 @@ mod tests {
         let file = open().expect("there is none");
         assert!(file.read().is_none());
         let fleet = Fleet::new(node(0), [7; 32]);
-        let found = |stored: &mut Option<Fleet>| {
+        let set_fleet = |stored: &mut Option<Fleet>| {
             *stored = Some(fleet.clone());
             Ok::<_, Infallible>(())
         };
-        assert!(file.change(found).is_ok());
+        assert!(file.change(set_fleet).is_ok());
         assert!(open().expect("it is whole").read().as_ref() == Some(&fleet));
         let path = directory.path().join(FILE);
         #[cfg(unix)]

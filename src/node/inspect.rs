@@ -1,5 +1,5 @@
-//! Collects a node's [`Status`], and lists the holders of an answer: the peers that have recorded
-//! it.
+//! Collects a node's [`Status`], and lists the holders of an answer (a cached result): the peers
+//! that have recorded it.
 //!
 //! Most of the data belongs to the fabric, the state machine inside the node's event loop
 //! ([`Driver`]), so it is read by a closure that is sent to the loop. The fabric learns about
@@ -25,6 +25,7 @@ use crate::membership::Role;
 /// The part of the status that only the node's loop knows.
 #[derive(Default)]
 struct Snapshot {
+    /// The group of nodes that this one belongs to. `None` if its network is not running.
     fleet: Option<FleetStatus>,
     addresses: Vec<std::net::SocketAddr>,
     peers: Vec<PeerStatus>,
@@ -32,6 +33,7 @@ struct Snapshot {
     counters: Counters,
     /// Messages to peers that were not sent.
     dropped: u64,
+    /// How many answers are being fetched or computed.
     in_flight: u64,
     /// Entries of the holder index, which says which peers have which answers.
     index_facts: u64,
@@ -45,7 +47,7 @@ impl Snapshot {
         let members = fabric.members();
         // Each node's role in the fleet, and who invited it.
         let standings: BTreeMap<_, _> = members.standings().collect();
-        let peer = |(node, address): (&_, &_)| PeerStatus {
+        let peer_status = |(node, address): (&_, &_)| PeerStatus {
             node: *node,
             address: fabric.listens_at(*node).unwrap_or(*address),
             role: standings.get(node).map(|standing| standing.role),
@@ -68,7 +70,7 @@ impl Snapshot {
         Self {
             fleet: effects.peers.is_up().then_some(fleet),
             addresses: effects.network.listening.clone(),
-            peers: effects.network.peers.iter().map(peer).collect(),
+            peers: effects.network.peers.iter().map(peer_status).collect(),
             refused: effects.network.refused.values().cloned().collect(),
             counters: fabric.counters(),
             dropped: effects.network.dropped,
@@ -98,8 +100,8 @@ impl Node {
         self.call(event).await
     }
 
-    /// The other nodes that have an answer to this question, according to their logs. The most
-    /// responsive come first.
+    /// The other nodes that have an answer to the request with this id, according to their logs.
+    /// The most responsive come first.
     pub async fn holders(&self, id: ContentId) -> Result<Holders, EvalError> {
         let mut holders = self
             .inspect(move |Driver { clock, fabric, effects, .. }| {

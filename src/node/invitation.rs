@@ -1,14 +1,15 @@
-//! An invitation to a fleet: one line of text, and how it is used.
+//! An invitation to a *fleet*, a group of nodes that share results. This file has its format, one
+//! line of text, and the joining node's side of redeeming it.
 //!
 //! ```text
 //! 10.0.0.5:7117,[fd00::5]:7117/INVITER/FOUNDER/SECRET/TOKEN
 //! ```
 //!
 //! The last four parts are hexadecimal digits: the ids of the node that made the invitation and of
-//! the one that founded the fleet, the secret that the fleet's nodes prove in their handshakes, and
-//! a random token that identifies the invitation. The addresses, where the inviter listens, may be
-//! corrected by hand. Whoever has the line can use it, but only at the inviter, which counts the
-//! uses.
+//! the one that founded the fleet, the secret that the fleet's nodes must know to connect to each
+//! other, and a random token that identifies the invitation. The addresses, where the inviter
+//! listens, may be corrected by hand. Whoever has the line can use it, but only at the inviter,
+//! which counts the uses.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -92,9 +93,10 @@ impl FromStr for Invitation {
 }
 
 impl Invitation {
-    /// Presents the invitation to the inviter over a temporary network. Returns the grants (the
-    /// signed statements that define the fleet's membership, now including this node) and the
-    /// inviter's address. Starting and stopping that network blocks for some milliseconds.
+    /// Presents the invitation to the inviter over a temporary instance of the network layer.
+    /// Returns the grants (the signed statements that define the fleet's membership, now including
+    /// this node) and the inviter's address. Starting and stopping that instance blocks for some
+    /// milliseconds.
     pub(super) async fn redeem(
         &self,
         identity: &Identity,
@@ -114,9 +116,9 @@ impl Invitation {
         };
         let net =
             Net::start(config, sender).map_err(|error| FleetError::Network(error.to_string()))?;
-        let answer =
+        let outcome =
             timeout(REDEEM_TIMEOUT, self.present_token(&net, events, identity.node())).await;
-        answer.unwrap_or_else(|_| Err(FleetError::Unreachable("no answer in time".to_owned())))
+        outcome.unwrap_or_else(|_| Err(FleetError::Unreachable("no answer in time".to_owned())))
     }
 
     /// Connects, sends the token, and waits for the response.
@@ -150,6 +152,8 @@ impl Invitation {
                             return Err(why.into());
                         }
                         (Ok(Message::Membership(Membership::Grants(grants))), Some(addr)) => {
+                            // Check that signed grants lead from the founder to this node. If
+                            // verification fails, no grants are left, and so this node has no role.
                             let mut members = Members::new(self.founder);
                             let grants = members.check(grants, &Ed25519).unwrap_or_default();
                             members.merge(me, grants.iter().copied());

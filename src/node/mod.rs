@@ -1,5 +1,5 @@
 //! A running node: answers questions (requests), and shares the answers with the other nodes of its
-//! fleet.
+//! *fleet*, the group that it has joined.
 //!
 //! A [`Node`] is a cheap handle; the node stops with [`Node::shutdown`], or when the last handle is
 //! dropped. Its methods are spread over the child modules by topic.
@@ -7,6 +7,8 @@
 //! `eval` first looks in the cassette, the local store of recorded answers. On a miss it sends an
 //! event to the node's event loop (`driver`) and waits on a oneshot channel. The loop fetches the
 //! answer from a peer or has it computed.
+//!
+//! Other processes on this machine use the node as *clients* of its control socket (`control`).
 
 mod blocking;
 mod builder;
@@ -93,9 +95,9 @@ pub struct Node {
 struct Inner {
     me: NodeId,
     data_dir: Option<PathBuf>,
-    /// The capabilities that programs get if they ask for them.
+    /// The capabilities (kinds of access to the host) that programs get if they ask for them.
     granted_capabilities: Vec<Name>,
-    /// Whose answers are accepted, unless a request overrides it.
+    /// The nodes whose answers are trusted, unless a request overrides it.
     accept: Accept,
     /// The persistent membership of the fleet.
     fleet: FleetFile,
@@ -104,8 +106,9 @@ struct Inner {
     network: Option<(Identity, Network)>,
     /// The thread that writes answers to disk.
     recorder: RecorderHandle,
+    /// The engines that compute answers, such as the wasm runtime.
     evaluators: Arc<Evaluators>,
-    /// Which evaluations wait for nested requests; detects cycles.
+    /// Which evaluations wait for requests that their own programs made; detects cycles.
     waits: Arc<nested::WaitGraph>,
     /// The loop's queue.
     events: mpsc::Sender<Event>,
@@ -118,6 +121,7 @@ struct Inner {
     /// How many answers came from memory, and how many from disk.
     ram_hits: AtomicU64,
     disk_hits: AtomicU64,
+    /// The wasm programs that are registered under a name.
     #[cfg(feature = "wasm")]
     slots: slots::NodeSlots,
     /// The clients of the control socket.
@@ -132,6 +136,7 @@ struct Running {
     stop: mpsc::OwnedPermit<Event>,
 }
 
+/// Stops the node immediately, without a grace period, when dropped.
 struct StopOnDrop(Arc<Inner>);
 
 impl Drop for StopOnDrop {
@@ -147,6 +152,7 @@ impl Inner {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(Running { thread, stop }) = running else { return };
         stop.send(Event::Stop { immediately });
+        // This may run on the node's own thread, which cannot join itself.
         if thread.thread().id() != thread::current().id() && thread.join().is_err() {
             tracing::error!("the node's thread panicked");
         }
@@ -189,6 +195,7 @@ impl Node {
     /// Like [`Self::shutdown`], but always with the grace period. The calling thread must be
     /// allowed to block.
     pub(crate) fn shutdown_blocking(self) {
+        // First wait for running tool calls that may have cost money.
         let costly_calls = self.costly_calls();
         drop(blocking::block_on(self.runtime().spawn(async move { costly_calls.drain().await })));
         self.inner.stop(false);
@@ -206,9 +213,9 @@ impl Node {
     }
 
     /// Waits until a node that runs as a background daemon should exit: either a client of its
-    /// control socket asks it to stop, or it is idle. It is idle if no client was connected for the
-    /// time `idle`, it is in no fleet, and `is_used` returns false.
-    pub async fn wait_until_unused(&self, idle: Duration, is_used: impl Fn() -> bool) {
+    /// control socket asks it to stop, or it is idle. It is idle if no client was connected for
+    /// `idle_timeout`, it is in no fleet, and `is_used` returns false.
+    pub async fn wait_until_unused(&self, idle_timeout: Duration, is_used: impl Fn() -> bool) {
         let mut state = self.inner.clients.state.subscribe();
         loop {
             let control::ClientState { connected, stop_requested } = *state.borrow_and_update();
@@ -216,7 +223,7 @@ impl Node {
                 return;
             }
             let needed = connected > 0 || self.status().await.fleet.is_some();
-            let changed = tokio::time::timeout(idle, state.changed()).await;
+            let changed = tokio::time::timeout(idle_timeout, state.changed()).await;
             if changed.is_err() && !needed && !is_used() {
                 return;
             }
@@ -254,7 +261,7 @@ impl Node {
     }
 }
 
-/// The identity of the node with this data directory; made if there is none yet.
+/// Loads the key pair of the node with this data directory, or creates it if there is none yet.
 pub fn identity(data_dir: &Path) -> Result<Identity, StartError> {
     crate::private_files::create_dir_all(data_dir)
         .map_err(|source| StartError::System { what: "data directory", source })?;

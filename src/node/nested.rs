@@ -25,7 +25,7 @@ pub(super) struct WaitGraph(Mutex<BTreeMap<ContentId, Vertex>>);
 /// An evaluation that waits, or is waited for.
 #[derive(Debug, Default)]
 struct Vertex {
-    /// The longest chain of evaluations that wait for this one.
+    /// The deepest nesting level at which it has been requested; 0 for an outermost evaluation.
     depth: usize,
     /// Its outgoing edges, each with a count: a question may be evaluated again while an earlier
     /// evaluation of it still runs, and both may wait for the same answer.
@@ -44,8 +44,8 @@ impl WaitGraph {
         self.graph().get(&id).map_or(0, |vertex| vertex.depth)
     }
 
-    /// Notes that `from` waits for `to`, until the result is dropped. Does not block. Refuses what
-    /// would make a cycle or too long a path.
+    /// Notes that `from` waits for `to`, until the returned edge is dropped. Does not itself wait.
+    /// A cycle is nesting without end, so it fails with the same error as a path that is too long.
     pub(super) fn add_edge(
         self: &Arc<Self>,
         from: ContentId,
@@ -108,7 +108,7 @@ impl Drop for Edge {
     }
 }
 
-/// Answers the requests of one running evaluation.
+/// Answers the nested requests of one running evaluation, blocking its thread meanwhile.
 pub(super) struct NodeAsker {
     pub(super) node: Node,
     /// The question that is being evaluated.
@@ -129,8 +129,11 @@ impl Asker for NodeAsker {
         mut request: Request,
         check_cancelled: &dyn Fn() -> Result<(), EvalError>,
     ) -> Result<Answer, EvalError> {
+        // Refuse the request if it needs a capability that this node does not grant, or if its
+        // evaluator rejects it.
         Eval::admit(&self.node, &request)?;
         request.options.accept.clone_from(&self.accept);
+        // This makes `eval` add the edge to the `WaitGraph`.
         request.options.parent = Some(self.id);
         block_on_while(self.node.eval(request), check_cancelled)
     }

@@ -1,6 +1,9 @@
 //! The node's connections to its peers: [`PeerStreams`] sends, [`PeerEvents`] receives.
 //!
-//! Without a network, or without the feature `net`, there are no peers: nothing arrives, and
+//! They wrap the transport (`crate::net`), so that the node's event loop is the same with and
+//! without it. A *frame* is one encoded message.
+//!
+//! If no network was started, or the feature `net` is off, there are no peers: nothing arrives, and
 //! nothing can be sent.
 
 use std::net::SocketAddr;
@@ -27,9 +30,9 @@ pub(super) enum PeerEvent {
     Resolved(String, SocketAddr),
     /// Dialing an address failed.
     DialFailed(RefusedPeer),
-    /// This node listens here.
+    /// This node has begun to listen at this address.
     Listening(SocketAddr),
-    /// This node does not listen here any more.
+    /// This node no longer listens at this address.
     NotListening(SocketAddr),
 }
 
@@ -44,7 +47,7 @@ mod network {
     use crate::net::{DialFailure, Net, NetConfig, NetError, NetEvent};
 
     /// Capacity of the queue of [`PeerEvents`]. While it is full, nothing is read from peers.
-    const PEER_EVENTS: usize = 4096;
+    const EVENT_QUEUE_CAPACITY: usize = 4096;
 
     /// Sends frames to peers. The default value has no network.
     #[derive(Clone, Default)]
@@ -57,7 +60,7 @@ mod network {
     impl PeerStreams {
         /// Starts a network.
         pub(in crate::node) fn start(config: NetConfig) -> Result<(Self, PeerEvents), NetError> {
-            let (sender, events) = mpsc::channel(PEER_EVENTS);
+            let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
             let net = Net::start(config, sender)?;
             Ok((Self(Some(Arc::new(net))), PeerEvents(Some(events))))
         }
@@ -67,7 +70,7 @@ mod network {
             self.0.as_ref().map(|net| net.runtime())
         }
 
-        /// Whether there is a network, which does not say that a peer is connected.
+        /// Whether a network was started, even if no peer is connected.
         pub(in crate::node) fn is_up(&self) -> bool {
             self.0.is_some()
         }
@@ -81,24 +84,25 @@ mod network {
         /// frame does not delay small ones.
         pub(in crate::node) fn send(
             &self,
-            to: NodeId,
+            peer: NodeId,
             frame: Bytes,
             bulk: bool,
         ) -> Result<(), String> {
             let net = self.0.as_ref().ok_or("there is no network")?;
-            let sent = if bulk { net.send_bulk(to, frame) } else { net.send(to, frame) };
+            let sent = if bulk { net.send_bulk(peer, frame) } else { net.send(peer, frame) };
             sent.map_err(|error| error.to_string())
         }
 
         /// Tells the transport that this many bulk bytes were requested from a peer, so that it can
         /// open the second connection in time.
-        pub(in crate::node) fn expect_bulk(&self, from: NodeId, bytes: usize) {
-            if let Some(net) = self.0.as_ref().filter(|_| bytes > 0) {
-                net.expect_bulk(from, bytes);
+        pub(in crate::node) fn expect_bulk(&self, peer: NodeId, byte_count: usize) {
+            if let Some(net) = self.0.as_ref().filter(|_| byte_count > 0) {
+                net.expect_bulk(peer, byte_count);
             }
         }
 
-        /// Adds an address at which the transport dials this node while it is not connected.
+        /// Adds an address at which the transport dials the peer `node` while that peer is not
+        /// connected.
         pub(in crate::node) fn add_address(&self, node: NodeId, address: SocketAddr) {
             if let Some(net) = &self.0 {
                 net.add_address(node, address);
@@ -121,7 +125,7 @@ mod network {
     }
 
     impl PeerEvents {
-        /// The next event. Cancel-safe.
+        /// The next event. Never completes if there is no network or it has shut down. Cancel-safe.
         pub(in crate::node) async fn next(&mut self) -> PeerEvent {
             let event = match &mut self.0 {
                 Some(events) => events.recv().await,
@@ -138,6 +142,7 @@ mod network {
                 }
                 Some(NetEvent::DialFailed { addr, reason }) => PeerEvent::DialFailed(RefusedPeer {
                     address: addr.to_string(),
+                    // A different handshake secret means a different fleet (group of nodes).
                     other_secret: matches!(reason, DialFailure::OtherSecret),
                     reason: match reason.hint() {
                         Some(hint) => format!("{reason}; {hint}"),

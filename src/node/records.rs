@@ -1,9 +1,14 @@
 //! Direct access to a node's stored answers and payloads, without evaluating anything.
 //!
-//! A record describes the reply to a question (a request, named by its id). It refers to payloads,
-//! the bytes of the outputs, by digest and length ([`BlobRef`]). Both are stored in the ledger, an
-//! append-only log on disk. The recorder thread writes the ledger, and the cassette reads it.
-//! Payloads are streamed in pieces, so they may be larger than memory.
+//! A *question* is a request to run a program, named by its id. A *reply* is the status and outputs
+//! of a run; once recorded, it is an *answer* to the question. A *record* is the stored form: the
+//! reply plus metadata (an `Observation`). It refers to *payloads* or *blobs*, the bytes of the
+//! outputs, by digest and length ([`BlobRef`]). Records and payloads are stored in the ledger, an
+//! append-only log on disk. The recorder thread writes the ledger, and the *cassette*, an index and
+//! cache, reads it. Payloads are streamed in pieces, so they may be larger than memory.
+//!
+//! A request's `Class` says how reproducible its reply is, and so whether it is recorded and
+//! reused.
 
 use std::io::Write;
 use std::time::Duration;
@@ -39,12 +44,13 @@ impl Node {
         self.record_evaluated(request, reply.into()).await
     }
 
-    /// As [`Self::record`]. The caller also says what the answer depended on.
+    /// As [`Self::record`]. `evaluated` has the reply together with what it depended on.
     pub(crate) async fn record_evaluated(
         &self,
         request: Request,
         mut evaluated: Evaluated,
     ) -> Result<ContentId, EvalError> {
+        // Fill in the inputs that are outputs of other requests, starting at recursion depth 0.
         let resolved = inputs::resolve(self, request, 0).await?;
         if resolved.request.class == Class::Volatile {
             return Err(EvalError::Ledger("volatile answers are never recorded".to_owned()));
@@ -81,8 +87,8 @@ impl Node {
         self.run_blocking(look_up).await
     }
 
-    /// Retracts one answer to a question, given by its digest: this node never serves it again. The
-    /// retraction is durable when this returns.
+    /// Retracts one answer to the question `id`, the one whose `Reply::answer` digest is `answer`:
+    /// this node never serves it again. The retraction is durable when this returns.
     pub async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), EvalError> {
         let (done, retracted) = oneshot::channel();
         let done = move |result| drop(done.send(result));
@@ -109,12 +115,12 @@ impl Node {
             writer = self.run_blocking(write).await?;
         }
         let blob = self.run_blocking(move || writer.finish().map_err(ledger_error)).await?;
-        let name = blob.blob_ref();
+        let blob_ref = blob.blob_ref();
         // The ledger keeps only payloads that a record refers to. So add a dummy record with the
         // payload as its standard output. Its class is `Effectful` because such records are never
         // reused as answers.
         let metadata = Observation {
-            request: ContentId::of(name.digest.as_bytes()),
+            request: ContentId::of(blob_ref.digest.as_bytes()),
             kind: PAYLOAD_RECORD_KIND.parse()?,
             class: Class::Effectful,
             observed_at: self.unix_micros(),
@@ -122,15 +128,16 @@ impl Node {
             upstream: Vec::new(),
         };
         let reply = Reply::ok(Bytes::new());
-        let record = Record::observe_with_blobs(metadata, &reply, [name].into_iter(), self.id());
+        let record =
+            Record::observe_with_blobs(metadata, &reply, [blob_ref].into_iter(), self.id());
         self.append(record, vec![blob]).await?;
-        Ok(name)
+        Ok(blob_ref)
     }
 
     /// Reads a payload that this node holds.
     #[must_use]
-    pub fn read_payload(&self, name: BlobRef) -> PayloadStream {
-        PayloadStream { node: self.clone(), name, offset: 0 }
+    pub fn read_payload(&self, blob_ref: BlobRef) -> PayloadStream {
+        PayloadStream { node: self.clone(), blob_ref, offset: 0 }
     }
 
     /// Records an answer that cannot be recomputed. If the ledger is busy, this waits and tries
@@ -139,7 +146,8 @@ impl Node {
         loop {
             let (done, recorded) = oneshot::channel();
             let (node, mut metadata, reply) = (self.clone(), metadata.clone(), reply.clone());
-            let observe = move || {
+            let write_record = move || {
+                // As in `record_evaluated`: if the latest answer wins, make this one the latest.
                 metadata.observed_at = node.cassette().observed_at(
                     metadata.request,
                     &metadata.class,
@@ -150,7 +158,7 @@ impl Node {
                 Ok(())
             };
             // If this fails, `done` was dropped, and `recorded` ends with an error.
-            drop(self.run_blocking(observe).await);
+            drop(self.run_blocking(write_record).await);
             match recorded.await {
                 Ok(Err(LedgerError::Busy { .. })) => tokio::time::sleep(BUSY_RETRY_DELAY).await,
                 outcome => {
@@ -178,21 +186,22 @@ pub(super) fn ledger_error(error: impl std::fmt::Display) -> EvalError {
 
 /// A payload as the ledger takes it. One that is given by reference must be on this node.
 fn to_ledger_blob(cassette: &Cassette, payload: &Payload) -> Result<Blob, EvalError> {
-    let name = match payload {
+    let blob_ref = match payload {
         Payload::Inline(bytes) => return Ok(Blob::new(bytes.clone())),
-        Payload::Stored(name) => *name,
+        Payload::Stored(blob_ref) => *blob_ref,
     };
-    if let Some(blob) = cassette.ledger().stored_blob(name).map_err(ledger_error)? {
+    // A payload that has a file of its own can be referred to without reading it.
+    if let Some(blob) = cassette.ledger().stored_blob(blob_ref).map_err(ledger_error)? {
         return Ok(blob);
     }
-    let bytes = cassette.blob(name.digest).map_err(ledger_error)?;
-    bytes.map(Blob::new).ok_or(EvalError::InputMissing(name))
+    let bytes = cassette.blob(blob_ref.digest).map_err(ledger_error)?;
+    bytes.map(Blob::new).ok_or(EvalError::InputMissing(blob_ref))
 }
 
 /// Reads a payload piece by piece; see [`Node::read_payload`].
 pub struct PayloadStream {
     node: Node,
-    name: BlobRef,
+    blob_ref: BlobRef,
     offset: u64,
 }
 
@@ -200,13 +209,15 @@ impl PayloadStream {
     /// The next piece, verified; at most 1 MiB. `None` at the end. [`EvalError::InputMissing`] if
     /// the node does not hold the payload.
     pub async fn next(&mut self) -> Result<Option<Bytes>, EvalError> {
-        let (cassette, name, offset) = (self.node.cassette().clone(), self.name, self.offset);
-        if offset == name.len && name.len > 0 {
+        let (cassette, blob_ref, offset) =
+            (self.node.cassette().clone(), self.blob_ref, self.offset);
+        // An empty payload is still looked up, to find out whether the node holds it.
+        if offset == blob_ref.len && blob_ref.len > 0 {
             return Ok(None);
         }
         let read = move || {
-            let piece = cassette.blob_range(name, offset, PIECE_BYTES);
-            piece.map_err(ledger_error)?.ok_or(EvalError::InputMissing(name))
+            let piece = cassette.blob_range(blob_ref, offset, PIECE_BYTES);
+            piece.map_err(ledger_error)?.ok_or(EvalError::InputMissing(blob_ref))
         };
         let piece = self.node.run_blocking(read).await?;
         self.offset += piece.len() as u64;

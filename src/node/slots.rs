@@ -1,8 +1,12 @@
 //! The slots of a node. A slot is a wasm program that is registered under a name. Calls of it are
 //! answered like any other request. Slots survive a restart of the node.
 //!
+//! `Slots` holds the programs in memory; this file adds persistence and the methods of `Node`. A
+//! `Registration` is what a user submits: name, code, kind and limits. A `Version` is a registered
+//! program with its number, which grows each time the slot's program is replaced.
+//!
 //! Each slot has a file `slots/HEX.slot` in the data directory, where HEX is the digest of its
-//! name. The file contains a version byte, the postcard form of `SlotFile`, and the BLAKE3 hash of
+//! name. The file contains a format byte, the postcard form of `SlotFile`, and the BLAKE3 hash of
 //! both. A registration whose file cannot be written is rolled back. A damaged file is left alone,
 //! and its slot does not exist.
 
@@ -23,7 +27,7 @@ use crate::node::status::SlotStatus;
 use crate::private_files;
 use crate::request::Name;
 
-/// The first byte of a file.
+/// The first byte of a file: the version of its format.
 const SLOT_V2: u8 = 2;
 /// The file extension. A file that is being written has another one.
 const EXTENSION: &str = "slot";
@@ -49,13 +53,13 @@ impl NodeSlots {
     /// Reads the slots in this directory.
     pub(super) fn open(evaluator: WasmEvaluator, directory: Option<PathBuf>) -> Self {
         let slots = Slots::new(evaluator);
-        for path in directory
+        for entry in directory
             .iter()
             .filter_map(|directory| fs::read_dir(directory).ok())
             .flatten()
             .flatten()
         {
-            let path = path.path();
+            let path = entry.path();
             if path.extension().is_none_or(|extension| extension != EXTENSION) {
                 continue;
             }
@@ -112,7 +116,7 @@ impl NodeSlots {
     fn get(&self, name: &Name, wanted: Option<SlotKind>) -> Result<Arc<Version>, SlotError> {
         match (wanted, self.slots.find(name)) {
             (None, Some(version)) => Ok(version),
-            // With `None` the slot is missing, and `Command` only fills in the error message.
+            // If `wanted` is `None` here, the slot is missing. `Command` only fills in the error.
             (wanted, _) => self.slots.get(name, wanted.unwrap_or(SlotKind::Command)),
         }
     }
@@ -183,9 +187,9 @@ impl Node {
         self.inner.slots.list().iter().map(|version| version.as_ref().into()).collect()
     }
 
-    /// Calls the program in a slot. `args` are for slots that hold a WASI command. With `kind`, it
-    /// must be of that kind. The call is answered like any other request: from memory, by a peer,
-    /// or by running the program.
+    /// Calls the program in a slot. `args` are for slots that hold a WASI command. Fails if `kind`
+    /// is given and the slot is of another kind. The call is answered like any other request: from
+    /// the cache, by a peer, or by running the program.
     pub async fn call_slot(
         &self,
         name: &Name,
@@ -219,8 +223,8 @@ mod tests {
 
     fn call(node: &Node, slot: &str, kind: Option<SlotKind>) -> Result<Answer, SlotError> {
         let name = slot.parse().unwrap();
-        let call_failed = node.call_slot(&name, kind, Vec::new(), Some(b"x".as_slice().into()));
-        block_on(call_failed)
+        let future = node.call_slot(&name, kind, Vec::new(), Some(b"x".as_slice().into()));
+        block_on(future)
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Starts a node: data directory, ledger, evaluators, network, control socket and loop, in this
 //! order. If a step fails, what was started before it is closed again.
 //!
-//! The ledger is the append-only store of answers, and the cassette is its index and cache.
-//! Evaluators run programs. The event loop ([`Driver`]) drives the [`Fabric`], the state machine
-//! that decides whether an answer is fetched from a peer or computed.
+//! The ledger is the append-only store of answers (results of evaluations), and the cassette is its
+//! index and cache. Evaluators run programs. The event loop ([`Driver`]) drives the [`Fabric`], the
+//! state machine that decides whether an answer is fetched from a peer or computed.
 
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
@@ -66,8 +66,9 @@ impl NodeBuilder {
             .build()
             .map_err(system_error("runtime"))?;
         let (events, queue) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+        // Reserve room for the stop event, so that it can be sent even if the queue is full.
         let stop = events.clone().try_reserve_owned().expect("the queue is new");
-        let (inner, parts) = match self.prepare(runtime.handle().clone(), events, queue) {
+        let (inner, state) = match self.prepare(runtime.handle().clone(), events, queue) {
             Ok(prepared) => prepared,
             Err(error) => {
                 // A runtime must not be dropped in async code, from which this may be called.
@@ -77,7 +78,7 @@ impl NodeBuilder {
         };
         let thread = thread::Builder::new().name("evalmesh-node".to_owned());
         let thread =
-            thread.spawn(move || run(runtime, parts)).map_err(system_error("node thread"))?;
+            thread.spawn(move || run(runtime, state)).map_err(system_error("node thread"))?;
         let running = Some(Running { thread, stop });
         *inner.running.lock().unwrap_or_else(PoisonError::into_inner) = running;
         Ok(Node { _guard: Some(Arc::new(StopOnDrop(Arc::clone(&inner)))), inner })
@@ -92,6 +93,7 @@ impl NodeBuilder {
     ) -> Result<(Arc<Inner>, NodeThreadState), StartError> {
         let clock = Clock::start();
         let (storage, identity) = open_directory(self.data_dir.as_deref())?;
+        // The stored membership of the fleet, the group of nodes that share answers.
         let fleet = FleetFile::open(self.data_dir.as_deref())?;
         #[cfg(test)]
         let storage = self.storage.take().unwrap_or(storage);
@@ -138,24 +140,24 @@ impl NodeBuilder {
         Ok((inner, NodeThreadState { driver, control }))
     }
 
-    /// Opens the ledger and starts its writer. The receiver has the number of entries that are on
-    /// disk.
+    /// Opens the ledger and starts its writer. The returned channel reports the number of entries
+    /// that are on disk.
     fn open_ledger(
         &self,
         storage: Arc<dyn Storage>,
         node: NodeId,
     ) -> Result<(RecorderHandle, watch::Receiver<u64>), StartError> {
-        // Each start begins a new epoch of the ledger, with a random id.
+        // The entries written between two starts form an *epoch*, which has a random id.
         let epoch = random().map_err(system_error("randomness"))?;
-        let mut opening = OpenParams::new(node, EpochId::from_bytes(epoch), unix_micros());
+        let mut open_params = OpenParams::new(node, EpochId::from_bytes(epoch), unix_micros());
         let mut options = self.cassette;
         if let Some(directory) = &self.data_dir {
             let budget = disk_budget(directory, &*storage, options.disk_bytes);
             options.disk_bytes = Some(budget);
-            opening.segment_bytes =
+            open_params.segment_bytes =
                 (budget / MIN_SEGMENTS_IN_BUDGET).clamp(MIN_SEGMENT_BYTES, SEGMENT_BYTES);
         }
-        let (writer, recovery) = CassetteWriter::open(storage, &opening, options)?;
+        let (writer, recovery) = CassetteWriter::open(storage, &open_params, options)?;
         log_recovery(&recovery);
         let (durable_sender, durable) = watch::channel(writer.durable());
         let on_durable = move |durable| {
@@ -176,8 +178,10 @@ impl NodeBuilder {
         let ledger = node.cassette().ledger();
         let me = identity.node();
         let members = node.inner.fleet.read().as_ref().map(|fleet| fleet.members(me));
+        // A node that is in no fleet is the only member of its own.
         let members = Arc::new(members.unwrap_or_else(|| Members::new(me)));
-        // When the fleet last lost a member. Older derived answers are not trusted.
+        // When the fleet last lost a member, or 0 if it never did. Older answers that were derived
+        // from other answers are not trusted, since they may rest on that member's.
         let lost_at = node.inner.fleet.read().as_ref().map_or(0, |fleet| fleet.lost_at);
         node.cassette().set_trust(Trust { me, members: Arc::clone(&members), lost_at });
         let config = Config {
@@ -188,6 +192,7 @@ impl NodeBuilder {
         let effects = NodeEffects::new(node, Arc::new(identity));
         #[cfg_attr(not(feature = "net"), expect(unused_mut, reason = "there is no network"))]
         let mut driver = Driver::new(Fabric::new(config), effects, queue, durable);
+        // `None`: there is no inviter to dial, as there would be when joining a fleet.
         #[cfg(feature = "net")]
         super::fleet::start_network(&mut driver, None)?;
         Ok(driver)

@@ -1,9 +1,13 @@
-//! The status reports of a node, as plain data. It crosses the control socket and is printed as
-//! text or JSON. The types are the same in every build, or two builds would misread each other.
+//! The status reports of a node, as plain data. Local processes get them over the node's control
+//! socket and print them as text or JSON. The types must not depend on Cargo features, or two
+//! builds would misread each other.
 //!
-//! Nodes that share answers form a fleet: members, which vouch for each other, and readers, which
-//! may only ask. Each node stores answers in its ledger and publishes a log of them. From these
-//! logs every node builds its holder index, which says which peers hold which answers.
+//! A *question* is a request to evaluate a program, an *evaluator* runs one kind of program, and
+//! the result is the *answer* (or reply). Nodes that share answers form a fleet: members, whose
+//! answers are trusted and which admit (vouch for) other nodes, and readers, which may only ask.
+//! Each node stores answers in its ledger, an append-only store, and publishes a log that lists
+//! them. From these logs every node builds its holder index, which says which peers hold which
+//! answers. An entry of that index is a *fact*.
 
 use std::fmt;
 use std::net::SocketAddr;

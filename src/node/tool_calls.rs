@@ -1,9 +1,9 @@
 //! The evaluator for tools: functions that the caller supplies and whose results the node caches.
 //!
 //! The node cannot run a tool from its request alone. So [`Node::eval_by`] registers the caller's
-//! function as an offer under the id of the request (the question), and then asks as usual. On a
-//! cache hit the offer is dropped unused. On a miss the node starts its evaluator, [`ToolCalls`],
-//! which runs the oldest offer; all concurrent callers share that result.
+//! function as an *offer* under the id of the request (the question), and then submits the request
+//! like any other. On a cache hit the offer is dropped unused. On a miss the node starts its
+//! evaluator, [`ToolCalls`], which runs the oldest offer; all concurrent callers share that result.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -60,8 +60,9 @@ pub(super) struct ToolCalls {
 
 #[derive(Default)]
 struct Offers {
-    /// For each question the functions of its callers, the earliest first.
+    /// For each question the functions of its callers, by offer number, so the oldest is first.
     by_question: BTreeMap<ContentId, BTreeMap<u64, ToolFn>>,
+    /// The number of the newest offer.
     last_number: u64,
 }
 
@@ -108,11 +109,12 @@ impl Evaluator for ToolCalls {
         concat!("tools ", env!("CARGO_PKG_VERSION")).to_owned()
     }
 
+    /// Accepts every request.
     fn admit(&self, _: &Request) -> Result<(), EvalError> {
         Ok(())
     }
 
-    /// Has the question evaluated by the first of its callers that still wait.
+    /// Runs the oldest offer for the question. If all were withdrawn, `done` gets `Cancelled`.
     fn start(&self, job: Job, done: Done) {
         let run = self.offers().by_question.get_mut(&job.id).and_then(BTreeMap::pop_first);
         let done = CancelOnDrop(Some(done));
@@ -150,7 +152,8 @@ impl Node {
         self.inner.evaluators.tools.costly_calls.clone()
     }
 
-    /// As [`Eval::eval`]. If nobody has an answer and nobody is computing it, `run` computes it.
+    /// As [`Eval::eval`]. If no answer is recorded or being computed, `run` is called with the
+    /// request's standard input and a callback for the result.
     pub(crate) async fn eval_by(
         &self,
         request: Request,

@@ -1,5 +1,6 @@
 //! Runs a command as a child process and reports, in order, which paths its process tree accesses
-//! and changes. [`crate::commands`] derives the command's inputs and outputs from these events.
+//! and changes. [`crate::commands`] derives the command's inputs and outputs from these events,
+//! in order to cache its result.
 //!
 //! On Linux, seccomp user notification suspends a process at every system call that names a path or
 //! reaches another process. The call is reported to an [`EventSink`] and then performed unchanged,
@@ -92,6 +93,7 @@ pub(crate) enum Change<'a> {
 }
 
 /// An action whose influence on the command's result cannot be expressed as accesses to paths.
+/// It keeps the result from being cached. In the `Display` texts, "it" is the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Untracked {
     /// A connection to another machine, or to a server here that is not part of the command.
@@ -128,7 +130,7 @@ pub(crate) enum Untracked {
 /// An output stream of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Channel {
-    /// Standard output. Also standard error, if both are the same file in this process.
+    /// Standard output. Also standard error, if both lead to the same file, as after `2>&1`.
     Stdout,
     /// Standard error.
     Stderr,

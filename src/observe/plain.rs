@@ -1,4 +1,5 @@
-//! The fallback for systems without seccomp: runs a command unobserved and reports only its output.
+//! The fallback for systems without seccomp: runs a command without observing which files it
+//! accesses, and reports only its output.
 //!
 //! Two threads read standard output and error, and a third waits for the exit. They send events to
 //! the calling thread, which owns the [`EventSink`].
@@ -26,10 +27,12 @@ enum Event {
     Ended(io::Result<ExitStatus>),
 }
 
+/// Whether commands can be observed, which they never can on these systems.
 pub(super) fn is_allowed() -> bool {
     false
 }
 
+/// Runs `command` to its end, and passes its output to `sink`. `command.args` includes `argv[0]`.
 pub(super) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<Ended> {
     let mut child = std::process::Command::new(&command.program);
     #[cfg(unix)]
@@ -49,32 +52,32 @@ pub(super) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<End
     thread::spawn(move || forward(Channel::Stdout, stdout, &stdout_sender, &wants_stdout));
     thread::spawn(move || forward(Channel::Stderr, stderr, &stderr_sender, &wants_stderr));
     thread::spawn(move || sender.send(Event::Ended(child.wait())));
-    until_end(&events, &wanted, sink)
+    relay_until_end(&events, &wanted, sink)
 }
 
 /// Sends what is read from an output, until it ends or is no longer wanted. Then closes the output:
 /// the command gets an error if it goes on writing.
 fn forward(
     channel: Channel,
-    from: Option<impl Read>,
-    to: &SyncSender<Event>,
+    pipe: Option<impl Read>,
+    events: &SyncSender<Event>,
     is_wanted: &AtomicBool,
 ) {
     let mut buffer = vec![0; 64 * 1024];
-    if let Some(mut from) = from {
-        while let Ok(read @ 1..) = from.read(&mut buffer) {
+    if let Some(mut pipe) = pipe {
+        while let Ok(read @ 1..) = pipe.read(&mut buffer) {
             let event = Event::Written(channel, buffer[..read].to_vec());
-            if !is_wanted.load(Ordering::Relaxed) || to.send(event).is_err() {
+            if !is_wanted.load(Ordering::Relaxed) || events.send(event).is_err() {
                 break;
             }
         }
     }
-    let _ = to.send(Event::Closed);
+    let _ = events.send(Event::Closed);
 }
 
 /// Passes output to `sink` until the command has exited and its pipes are closed or idle. `wanted`
 /// has a flag for stdout and one for stderr, which is cleared when the sink rejects that channel.
-fn until_end(
+fn relay_until_end(
     events: &Receiver<Event>,
     wanted: &[Arc<AtomicBool>; 2],
     sink: &mut dyn EventSink,
@@ -108,7 +111,7 @@ mod tests {
     use super::*;
     use crate::observe::{Access, Change, Untracked};
 
-    /// Reads one line of standard output, and all of standard error.
+    /// Rejects standard output after the first write, and accepts all of standard error.
     #[derive(Default)]
     struct Reader {
         stdout: Vec<u8>,

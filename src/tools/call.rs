@@ -1,7 +1,9 @@
 //! [`Call`], the handle through which a running tool (a memoized function) reads its inputs.
 //!
-//! Every read is tracked as a dependency, with a fingerprint of exactly what the tool got, errors
-//! included. The tool's result is reused only while all these fingerprints match.
+//! Every read is tracked as a dependency, with a fingerprint (a hash) of exactly what the tool got,
+//! errors included. The tool's result, its *reply*, is recorded, and reused only while all these
+//! fingerprints match. A dependency has a name, such as a path, and a `RootKind`, which says what
+//! was read there.
 
 use std::fs;
 use std::io;
@@ -40,9 +42,12 @@ impl Tracked {
 /// the tool's directory. See [`Node::tool`](crate::Node::tool).
 #[derive(Clone)]
 pub struct Call {
+    /// The tool's directory.
     workspace: Arc<Workspace>,
+    /// The node that the tool uses. Here it only runs blocking work.
     host: Host,
     tracked: Arc<Mutex<Tracked>>,
+    /// The tools that are waiting in nested calls.
     callers: CallStack,
 }
 
@@ -56,8 +61,8 @@ impl Call {
         Self { workspace, host, tracked, callers }
     }
 
-    /// Adds a dependency that the caller has fingerprinted. System commands read their files
-    /// directly.
+    /// Adds a dependency that is already fingerprinted. This is for commands under `evalmesh run`,
+    /// which read their files without going through a `Call`.
     #[cfg(all(unix, feature = "cli"))]
     pub(crate) fn add_dependency(&self, dependency: Dependency, fingerprint: Digest) {
         self.tracked().insert(dependency, fingerprint);
@@ -140,8 +145,7 @@ impl Call {
         crate::node::random()
     }
 
-    /// Calls another tool. This tool then depends on the other's answer and on all its
-    /// dependencies.
+    /// Calls another tool. This tool then depends on the other's reply and on all its dependencies.
     pub async fn ask<A, T, E>(
         &self,
         tool: &Tool<A, T, E>,
@@ -155,6 +159,8 @@ impl Call {
         let answer = tool.nested_in(&self.workspace, &self.callers).answer(arguments).await;
         let mut tracked = self.tracked();
         tracked.is_volatile |= answer.is_err();
+        // `origin` says where the reply came from. `question` is the key under which it is
+        // recorded, and includes the other tool's dependencies.
         let (reply, origin, question) = answer?;
         let Some(question) = question else {
             // The other tool's reply is not recorded, so a later lookup could not validate it.
@@ -162,6 +168,7 @@ impl Call {
             return decode(&reply, origin, None);
         };
         let dependency = Dependency { kind: RootKind::Reply, name: question.id.to_string() };
+        // `Reply::answer` is the reply's digest.
         tracked.insert(dependency, reply.answer());
         question
             .fingerprints

@@ -1,10 +1,12 @@
 //! [`Host`], the handle through which tools (memoized functions) reach the node that stores their
-//! answers. A *question* is a request, identified by its hash, and an *answer* is its result.
+//! answers. A *question* is a request, identified by its hash, and an *answer* is its result. A
+//! *record* is the stored metadata of an answer. *Notes* are values that a program stores by hand,
+//! in the same way as answers of tools.
 //!
 //! Only one process can run the node of a data directory. The first to open it runs the node
 //! in-process, and the others connect to its control socket. When the owner exits, they fail over:
-//! one starts a new node and the rest reconnect. Most methods here just dispatch on that
-//! difference.
+//! one starts a new node and the rest reconnect. Most methods here just forward to the node,
+//! directly or through the socket.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -145,7 +147,7 @@ impl Host {
         Self { inner: Arc::new(inner), settings: Settings::default() }
     }
 
-    /// The same node, with another policy for its tools and notes.
+    /// The same node, with another caching policy (such as read-only) for its tools and notes.
     #[must_use]
     pub fn with(&self, policy: Policy) -> Self {
         Self { inner: Arc::clone(&self.inner), settings: self.settings.clone().with(policy) }
@@ -176,12 +178,13 @@ impl Host {
         host
     }
 
+    /// The namespace that was set with `scope`.
     pub(super) fn scope_of_questions(&self) -> Option<Name> {
         self.settings.scope.clone()
     }
 
     /// Shuts the node down if it runs in this process, after which recorded answers are on disk.
-    /// Running observed and effectful tools get ten seconds to finish.
+    /// Running tools that are not reproducible or have side effects get ten seconds to finish.
     pub async fn close(self) {
         let (runtime, costly_calls) = (self.runtime(), self.inner.costly_calls.clone());
         drop(runtime.spawn(async move { costly_calls.drain().await }).await);
@@ -190,7 +193,7 @@ impl Host {
         }
     }
 
-    /// Retracts answers; see [`Node::forget`].
+    /// Retracts answers, so that they are no longer served; see [`Node::forget`].
     pub async fn forget(&self, what: Forget) -> Result<Vec<ContentId>, EvalError> {
         match self.backend() {
             Backend::InProcess(node) => node.forget(what).await,
@@ -198,7 +201,7 @@ impl Host {
         }
     }
 
-    /// How many answers there are of each kind; see [`Node::kinds`].
+    /// How many answers there are of each kind (such as a tool's name); see [`Node::kinds`].
     pub async fn kinds(&self) -> Result<BTreeMap<Name, u64>, EvalError> {
         match self.backend() {
             Backend::InProcess(node) => node.kinds().await,
@@ -206,10 +209,10 @@ impl Host {
         }
     }
 
-    /// Resolves the policy for one call. [`Policy::Once`] needs to know whether any answer is
-    /// recorded.
+    /// Decides from the policy whether a call reads the cache, runs the tool and records the
+    /// result. [`Policy::Once`] needs to know whether any answer is recorded.
     pub(super) async fn plan(&self) -> Plan {
-        let answers = async {
+        let answer_count = async {
             match self.backend() {
                 Backend::InProcess(node) => node.status().await.ledger.answers,
                 // An unreachable node counts as empty.
@@ -218,20 +221,20 @@ impl Host {
                 }
             }
         };
-        self.settings.plan(async { answers.await == 0 }).await
+        self.settings.plan(async { answer_count.await == 0 }).await
     }
 
     /// Whether the answer with this digest to question `id` is within [`Self::max_age`].
     pub(super) async fn is_fresh(&self, id: ContentId, answer: Digest) -> Result<bool, EvalError> {
-        let Some(age) = self.settings.max_age else { return Ok(true) };
+        let Some(max_age) = self.settings.max_age else { return Ok(true) };
         let now = match self.backend() {
             Backend::InProcess(node) => node.unix_micros(),
             Backend::OtherProcess(_) => crate::node::unix_micros(),
         };
         for _ in 0..MAX_POLLS {
             if let Some(record) = self.record_of(id).await? {
-                let since = Duration::from_micros(now.saturating_sub(record.observed_at));
-                return Ok(since <= age && record.answer() == answer);
+                let age = Duration::from_micros(now.saturating_sub(record.observed_at));
+                return Ok(age <= max_age && record.answer() == answer);
             }
             // The answer came from a peer, and its record is not yet written locally.
             self.blocking(|| std::thread::sleep(POLL_INTERVAL)).await?;
@@ -239,7 +242,7 @@ impl Host {
         Ok(false)
     }
 
-    /// The newest records of a selection.
+    /// The newest records that match a filter.
     pub(super) async fn select(&self, selection: Selection) -> Result<Vec<Record>, EvalError> {
         match self.backend() {
             Backend::InProcess(node) => node.select(selection, MAX_SELECTED).await,
@@ -268,6 +271,7 @@ impl Host {
         }
     }
 
+    /// The recorded answer to question `id`. Fails with `EvalError::NotHeld` on a miss.
     pub(super) async fn get(&self, id: ContentId) -> Result<Answer, EvalError> {
         match self.backend() {
             Backend::InProcess(node) => node.get(id).await,
@@ -319,8 +323,9 @@ impl Host {
         }
     }
 
-    /// Sends the request to another process's node. Once `run` has started an observed tool, the
-    /// request continues until its answer is recorded, even if this future is dropped.
+    /// Sends the request to another process's node. Once `run` has started a tool whose result is
+    /// recorded but not reproducible (`Class::Observed`), the request continues until its answer is
+    /// recorded, even if this future is dropped.
     async fn eval_via_client(
         &self,
         client: Arc<Client>,
@@ -373,6 +378,7 @@ impl Host {
         }
     }
 
+    /// Stops the node from serving the answer with this digest to question `id`.
     pub(super) async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), EvalError> {
         match self.backend() {
             Backend::InProcess(node) => node.retract(id, answer).await,
@@ -380,6 +386,7 @@ impl Host {
         }
     }
 
+    /// Stores a result that the caller computed as the answer to `request`.
     pub(super) async fn record(
         &self,
         request: Request,

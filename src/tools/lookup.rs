@@ -3,7 +3,12 @@
 //!
 //! A lookup walks a chain of cache keys, called [`Question`]s. The first holds only the tool and
 //! its arguments. The *answer* recorded for a question is either the tool's reply or a list of
-//! dependencies. For a list, their current fingerprints are added to form the next question.
+//! dependencies. For a list, their current fingerprints (hashes of their state) are added to form
+//! the next question. For example, `lint()` leads to the list `[a.rs]`, and `lint()` plus the hash
+//! of `a.rs` leads to the reply.
+//!
+//! Answers are stored on a node, which `self.host` connects to. Note that `reply.answer()` is a
+//! digest that identifies the reply, not an `Answer`.
 
 use std::sync::Arc;
 
@@ -26,8 +31,8 @@ use crate::request::{Class, Name};
 const MAX_SHARING_ATTEMPTS: usize = 2;
 
 impl<A: Serialize, T, E> Tool<A, T, E> {
-    /// Looks up or computes the reply, as the policy allows. Also returns its origin, and the
-    /// question under which it is recorded, if any.
+    /// Looks up or computes the reply, as the policy allows. Also returns its origin (computed,
+    /// memory, disk or a peer), and the question under which it is recorded, if any.
     pub(super) async fn answer(
         &self,
         arguments: &A,
@@ -35,6 +40,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let span = tracing::debug_span!("tool", name = self.name.as_ref().map_or("", Name::as_str));
         let arguments = encode(arguments)?;
         async {
+            // What the cache policy permits for this call.
             let plan = self.host.plan().await;
             // False for volatile and effectful tools, whose replies are never reused.
             let is_memoised = self.class.is_memoised();
@@ -56,6 +62,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             if !plan.runs {
                 return Err(self.explain_miss(&question, recorded.err()).await?.into());
             }
+            // An effectful tool's reply is still recorded, as history. A volatile tool's is not.
             let run = Run::new(self, plan.records && self.class != Class::Volatile);
             let replaced_digest = recorded.ok().map(|answer| answer.reply.answer());
             let (reply, question) =
@@ -88,7 +95,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     {
                         return Ok((reply, origin, Some(question)));
                     }
-                    // The answer exceeds `max_age`. Retract it, so that the next attempt runs.
+                    // The answer is older than the host's `max_age`. Retract it, so that the next
+                    // attempt runs.
                     self.host.retract(question.id, reply.answer()).await?;
                     expired = Some(question);
                 }
@@ -100,7 +108,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 Err(error) => return Err(error),
             }
         }
-        // Sharing did not work, so run the tool for this caller alone.
+        // Sharing did not work, so run the tool for this caller alone. `None`: there is no answer
+        // left to retract.
         let question = expired.map_or_else(|| Question::first(self, arguments), Ok)?;
         let (reply, question) =
             run.run_unshared(&self.host, question, arguments.clone(), None).await?;
@@ -138,8 +147,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok((question, Err(NotHeld::NeverSeen)))
     }
 
-    /// Fingerprints dependencies in their current state. Those on other tools' answers need the
-    /// node.
+    /// Fingerprints dependencies in their current state. A dependency on another tool's reply is
+    /// named by the id of its question, and its fingerprint is the digest of that reply.
     pub(super) async fn current_fingerprints(
         &self,
         dependencies: Vec<Dependency>,

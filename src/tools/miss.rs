@@ -2,7 +2,9 @@
 //! says what differs.
 //!
 //! A *question* is a call's cache key, and an *answer* its result. The record of an answer lists
-//! its *roots*: the files and variables that the tool read, with their fingerprints at the time.
+//! its *roots*: the files and environment variables that the tool read, with their fingerprints
+//! (hashes) at the time. One extra root, of kind `Question`, has the beginning of the arguments as
+//! its name. The *kind* of a record, unlike that of a root, is the name of the tool.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +17,8 @@ use crate::id::ContentId;
 use crate::node::Selection;
 use crate::record::{Record, Root, RootKind};
 
-/// Why a call of a tool has no recorded answer, or why there is no such note.
+/// Why a call of a tool has no recorded answer, or why there is no note (a result that the caller
+/// stores explicitly) under a key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Miss {
     /// Nothing is recorded for these arguments. Names the most similar recorded question, if any.
@@ -24,7 +27,7 @@ pub enum Miss {
     /// There is an answer, but a file or something else that it was made from is different now.
     #[error("seen, but its roots differ{}", describe(Some(.0)))]
     RootsDiffer(Nearest),
-    /// The answer was retracted.
+    /// The answer was retracted: withdrawn as wrong or outdated.
     #[error("its answer was retracted")]
     Retracted,
 }
@@ -36,10 +39,11 @@ pub struct Nearest {
     pub id: ContentId,
     /// The beginning of its arguments, as JSON.
     pub arguments: String,
-    /// What differs: paths and variables, or `arguments`.
+    /// What differs: for example a path, `variable HOME`, `its age` or `arguments`.
     pub differs: Vec<String>,
 }
 
+/// The end of a miss's error message; empty if there is no similar question.
 fn describe(nearest: Option<&Nearest>) -> impl fmt::Display {
     nearest.map_or_else(String::new, |Nearest { id, arguments, differs }| {
         let differs = differs.join(", ");
@@ -56,7 +60,7 @@ pub enum NoAnswer {
     /// Nothing is recorded.
     #[error(transparent)]
     Missing(#[from] Miss),
-    /// The node failed.
+    /// The node, which stores and looks up answers, failed.
     #[error(transparent)]
     Node(#[from] EvalError),
 }
@@ -68,8 +72,8 @@ impl From<crate::error::RequestError> for NoAnswer {
 }
 
 impl<A, T, E> Tool<A, T, E> {
-    /// Explains a miss. `why` is the node's reason, or `None` if there is an answer that is too
-    /// old.
+    /// Explains a miss. `why` is the reason that the lookup gave, or `None` if there is an answer
+    /// that is too old.
     pub(super) async fn explain_miss(
         &self,
         question: &Question,
@@ -78,7 +82,8 @@ impl<A, T, E> Tool<A, T, E> {
         if why == Some(NotHeld::Retracted) {
             return Ok(Miss::Retracted);
         }
-        // Prefer the call with the same arguments and the fewest changed roots.
+        // Prefer the call with the same arguments and the fewest changed roots. `question.first` is
+        // the id of the tool and arguments alone, without any roots.
         let same_arguments = self.host.select(Selection::Of(question.first)).await?;
         let (workspace, kind) = (Arc::clone(&self.workspace), question.request.kind());
         let find_nearest = move || {
@@ -141,7 +146,7 @@ pub(crate) struct Compared {
     pub(crate) is_same: Option<bool>,
 }
 
-/// Compares the roots of a record with their current state in `dir`.
+/// Compares the roots of a record with their current state. Their paths are relative to `dir`.
 #[cfg(feature = "cli")]
 pub(crate) fn compare(record: &Record, dir: &std::path::Path) -> Vec<Compared> {
     compare_in(record, &Workspace::new(dir.to_owned()))
@@ -152,6 +157,7 @@ fn compare_in(record: &Record, workspace: &Workspace) -> Vec<Compared> {
     let compared = |root: &Root| {
         let dependency = Dependency { kind: root.kind, name: root.name.clone() };
         let is_same = || workspace.fingerprint(&dependency) == root.fingerprint;
+        // These stand for another request's answer, the arguments, and a whole directory tree.
         let is_uncheckable =
             matches!(root.kind, RootKind::Reply | RootKind::Question | RootKind::Tree);
         Compared {

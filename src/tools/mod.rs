@@ -6,6 +6,11 @@
 //! fingerprints. Nothing is ever invalidated: an edit leads to a different key, undoing the edit
 //! leads back, and all directories and machines with equal files share their answers.
 //!
+//! A `Node` is a running instance of evalmesh, which stores the answers. Tools reach it through a
+//! `Host`. To the node, a key is a *question* and a result is a `Reply`. A lookup walks a *chain*
+//! of questions: the first has only the arguments, and each yields either the answer or more
+//! dependencies, whose fingerprints go into the next.
+//!
 //! This file is the typed API. The lookup is in `lookup.rs`, and execution in `run.rs`.
 //!
 //! Invariant: an answer is recorded only under a key that covers everything the tool read.
@@ -64,7 +69,8 @@ use crate::node::Node;
 use crate::reply::{Payload, Reply, Status};
 use crate::request::{Accept, Class, Name};
 
-/// The `entry` of the tool through which `evalmesh run` records system commands.
+/// The `Tool::entry` (normally a function's Rust path) of the tool through which `evalmesh run`
+/// records system commands.
 pub(crate) const COMMAND_ENTRY: &str = "evalmesh run";
 
 /// The kind of the marker record for a command that had different results with identical inputs.
@@ -85,7 +91,9 @@ pub struct Tool<A, T, E> {
     /// Whether to record a run that read nothing through its [`Call`]. Off by default, because such
     /// a tool probably reads its inputs directly.
     records_without_dependencies: bool,
+    /// The directory against which the tool's relative paths are resolved.
     workspace: Arc<Workspace>,
+    /// The user's function, wrapped to take and return JSON.
     function: Function,
     /// The enclosing tools, if this one is called through [`Call::ask`].
     callers: CallStack,
@@ -233,7 +241,8 @@ impl Host {
 }
 
 impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
-    /// Declares that the result depends only on the arguments and on what the `Call` returned.
+    /// Declares that the result depends only on the arguments and on what the `Call` returned. It
+    /// is then recorded even if the tool read nothing.
     #[must_use]
     pub fn pure(self) -> Self {
         Self { class: Class::Portable, records_without_dependencies: true, ..self }
@@ -274,7 +283,8 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         Self { workspace: Arc::new(self.workspace.as_ref().clone().strict(true)), ..self.clone() }
     }
 
-    /// The same tool with another policy.
+    /// The same tool with another policy, which says whether calls reuse answers, run the function
+    /// and record its result.
     #[must_use]
     pub fn with(&self, policy: Policy) -> Self {
         Self { host: self.host.with(policy), ..self.clone() }
@@ -316,6 +326,7 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         let (arguments, mut retracted_any) = (encode(arguments)?, false);
         // Retracting one answer may uncover an older one, locally or on a peer.
         for _ in 0..MAX_CHAIN_LEN {
+            // With `None`, the walk only looks up and never runs the tool.
             let (question, recorded) = self.walk(&arguments, None).await?;
             if recorded.is_err() || self.host.forget(Forget::Answer(question.id)).await?.is_empty()
             {

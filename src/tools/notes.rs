@@ -2,11 +2,14 @@
 //! recorded results that they were derived from. A lookup hits only while these sources are
 //! unchanged.
 //!
-//! A note is stored like the result of a [`Tool`] whose argument is the key and whose function
-//! never runs. It uses the same chain of [`Question`]s: the key alone leads to a list of
-//! dependencies, and the key with their fingerprints leads to the value.
+//! A note is stored like the result of a [`Tool`] (a memoised function) whose argument is the key
+//! and whose function never runs. The store, reached through a `Host`, maps [`Question`]s (cache
+//! keys) to *answers*. A lookup follows a chain of them: the note's key alone leads to a list of
+//! dependencies, and the key with their *fingerprints* (hashes of their current state) leads to the
+//! value or to a further list. To *retract* an answer is to withdraw it, so that lookups miss it.
 //!
-//! Invariant: notes never collide with tools, because only notes have an empty `Tool::entry`.
+//! Invariant: notes never collide with tools, because only notes have an empty `Tool::entry`, the
+//! entry point name that is part of each question.
 
 use std::path::PathBuf;
 
@@ -66,7 +69,8 @@ impl Sources {
 pub struct Notes(Tool<(), (), ()>);
 
 impl Node {
-    /// Notes of one kind, which a program records by hand. The kind is a name like that of a tool.
+    /// Notes of one kind, which a program records by hand. The kind is a namespace for their keys,
+    /// such as `summary`.
     #[must_use]
     pub fn notes(&self, kind: &str) -> Notes {
         Host::from(self.clone()).notes(kind)
@@ -78,6 +82,7 @@ impl Host {
     #[must_use]
     pub fn notes(&self, kind: &str) -> Notes {
         let never_called = |_, ()| std::future::ready(Ok::<(), ()>(()));
+        // `Observed`: a note can be reused but not recomputed. The 0 is the tool's version.
         Notes(Tool { entry: "", class: Class::Observed, ..self.tool(kind, 0, never_called) })
     }
 }
@@ -125,21 +130,22 @@ impl Notes {
         let is_new = |(dependency, _): &(&Dependency, &Digest)| {
             !question.fingerprints.contains_key(dependency)
         };
-        let more = fingerprints
+        let unlisted = fingerprints
             .iter()
             .filter(is_new)
             .map(|(dependency, fingerprint)| (dependency.clone(), *fingerprint))
             .collect();
         // Store the value under the question with all sources, and link the chain's end to it.
-        let (evaluated, full) =
-            record(host, &question, more, fingerprints, Reply::ok(value)).await?;
-        host.record(question.request, evaluated).await?;
-        Ok(full.id)
+        let (end_answer, full_question) =
+            record(host, &question, unlisted, fingerprints, Reply::ok(value)).await?;
+        host.record(question.request, end_answer).await?;
+        Ok(full_question.id)
     }
 
     /// The note with this key, if what it was made from is the same. Otherwise the error says what
     /// differs, that there never was a note, or that it was retracted.
     pub async fn lookup(&self, key: impl AsRef<[u8]>) -> Result<Bytes, NoAnswer> {
+        // Follow the chain. `None`: there is no function to run on a miss.
         let (question, recorded) = self.0.walk(&Bytes::copy_from_slice(key.as_ref()), None).await?;
         match recorded {
             Ok(answer) => Ok(value_of(&answer.reply)),
@@ -197,7 +203,7 @@ impl Notes {
 /// it used (its upstream), and the answer itself.
 fn dependencies_of(record: &Record) -> Fingerprints {
     let roots = record.trace.iter().flat_map(|trace| &trace.roots);
-    // This entry only holds the call's arguments.
+    // Roots are the entries of the trace. The `Question` root only holds the call's arguments.
     let roots = roots.filter(|root| root.kind != RootKind::Question);
     let roots = roots
         .map(|root| (Dependency { kind: root.kind, name: root.name.clone() }, root.fingerprint));

@@ -1,9 +1,14 @@
 //! Runs a tool's function after a cache miss, and records its reply.
 //!
+//! A *tool* is a function whose result, the *reply*, is cached. Its *dependencies* are what it
+//! reads, such as files or the replies of other tools. The cache belongs to a node, which is
+//! reached through a `Host`. `lookup` searches it, and creates the `Run`.
+//!
 //! A [`Question`] is a cache key: the tool, its arguments, and the fingerprints of the dependencies
 //! known so far. The run may read further dependencies. Adding them gives the *full question*,
 //! under which the reply is recorded. The question that missed is then answered with the list of
-//! the new dependencies, which leads later lookups on to the full question.
+//! the new dependencies, which leads later lookups on to the full question. So a recorded *answer*
+//! is either a reply or such a list.
 //!
 //! Invariant: a reply is recorded only under its full question.
 
@@ -50,7 +55,7 @@ struct Task {
     workspace: Arc<Workspace>,
     /// The enclosing tools of a nested call.
     callers: CallStack,
-    /// Whether to record the reply even if the tool read nothing.
+    /// Whether to record the reply even if the tool read nothing through its `Call`.
     records_without_dependencies: bool,
     /// Whether replies are recorded at all.
     records: bool,
@@ -74,6 +79,7 @@ impl Drop for Run {
 }
 
 impl Run {
+    /// Prepares a run without starting it. If `records` is false, the reply is not recorded.
     pub(super) fn new<A, T, E>(tool: &Tool<A, T, E>, records: bool) -> Self {
         let task = Task {
             function: Arc::clone(&tool.function),
@@ -114,14 +120,14 @@ impl Run {
         }
     }
 
-    /// Runs the tool without sharing the run with concurrent callers. `old` is the digest of the
-    /// recorded answer to `question`, which is retracted in favour of the new one.
+    /// Runs the tool without sharing the run with concurrent callers. `old_answer` is the digest of
+    /// the recorded answer to `question`, which is retracted in favour of the new one.
     pub(super) async fn run_unshared(
         &self,
         host: &Host,
         question: Question,
         arguments: Bytes,
-        old: Option<Digest>,
+        old_answer: Option<Digest>,
     ) -> Result<Returned, EvalError> {
         let (task, host) = (Task { is_awaited: false, ..self.task.clone() }, host.clone());
         let (runtime, must_finish) = (host.runtime(), must_finish(&question.request.class));
@@ -133,8 +139,8 @@ impl Run {
                 Err(EvalError::Cancelled) => return Ok(()),
                 evaluated => evaluated?,
             };
-            if let Some(old) = old {
-                host.retract(question.id, old).await?;
+            if let Some(old_answer) = old_answer {
+                host.retract(question.id, old_answer).await?;
             }
             // An effectful tool's reply is recorded only as history. Omit its dependency list,
             // which would lead lookups to that reply.
@@ -155,8 +161,9 @@ impl Run {
     }
 }
 
-/// Whether a tool of this class keeps running when its caller is cancelled. An observation, such as
-/// a model call, may already have cost money, and a side effect must not be left half done.
+/// Whether a tool of this class keeps running when its caller is cancelled. An `Observed`
+/// (non-deterministic) tool, such as a model call, may already have cost money, and a side effect
+/// must not be left half done.
 fn must_finish(class: &Class) -> bool {
     matches!(class, Class::Observed | Class::Effectful)
 }
@@ -177,14 +184,14 @@ impl Task {
     ) -> Result<Evaluated, EvalError> {
         let class = &question.request.class;
         let _shutdown_guard = must_finish(class).then(|| host.delay_shutdown());
-        let began = unix_micros();
+        let began_micros = unix_micros();
         let tracked = Arc::<Mutex<Tracked>>::default();
         let callers = self.callers.push(question);
         let call = Call::new(self.workspace, host.clone(), Arc::clone(&tracked), callers);
         let running = AssertUnwindSafe((self.function)(call, arguments)).catch_unwind();
         let panicked = |_| Err(EvalError::Failed("the tool panicked".to_owned()));
         let mut reply = running.await.unwrap_or_else(panicked)?;
-        let took = Duration::from_micros(unix_micros().saturating_sub(began));
+        let took = Duration::from_micros(unix_micros().saturating_sub(began_micros));
         reply.facts = Facts { duration: took, ..Facts::default() };
         let tracked = std::mem::take(&mut *lock(&tracked));
         // A volatile reply is not determined by its dependencies, for example because the tool read
@@ -192,7 +199,7 @@ impl Task {
         let is_unrepeatable = tracked.is_volatile && *class != Class::Effectful;
         let is_command = question.request.program.entry == super::COMMAND_ENTRY;
         // An observed tool, such as a web request, may succeed on retry. For the system commands of
-        // `evalmesh run`, `flaky` decides below.
+        // `evalmesh run`, `flaky::may_record` decides below.
         let is_failed_observation =
             *class == Class::Observed && !is_command && !reply.status.is_ok();
         let has_known_inputs = self.records_without_dependencies || !tracked.all.is_empty();
@@ -264,9 +271,10 @@ pub(super) async fn record(
 /// Converts dependencies to the provenance stored in a record: answers of other tools become
 /// [`Upstream`] entries, and the rest form the [`Trace`]. Lookups do not rely on it.
 fn provenance(question: &Question, all: Fingerprints) -> (Trace, Vec<Upstream>) {
+    // The first root identifies the call itself; the others are its dependencies.
     let (mut roots, mut upstream) = (vec![question.root()], Vec::new());
     // Leave half of the record for its other fields.
-    let (mut bytes_left, mut fits) = (MAX_RECORD / 2, true);
+    let (mut bytes_left, mut all_fit) = (MAX_RECORD / 2, true);
     for (Dependency { kind, name }, fingerprint) in all {
         if kind == RootKind::Reply
             && let Ok(request) = name.parse()
@@ -279,10 +287,10 @@ fn provenance(question: &Question, all: Fingerprints) -> (Trace, Vec<Upstream>) 
                 bytes_left = rest;
                 roots.push(Root { kind, name, fingerprint });
             }
-            None => fits = false,
+            None => all_fit = false,
         }
     }
-    if !fits {
+    if !all_fit {
         // A root for the whole workspace, with a dummy fingerprint, stands for the omitted ones.
         let (name, fingerprint) = (String::new(), Digest::of(b""));
         roots.push(Root { kind: RootKind::Tree, name, fingerprint });

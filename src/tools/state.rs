@@ -1,8 +1,11 @@
-//! Fingerprints for the inputs of system commands (`evalmesh run`). The *state* of a path is its
-//! file type, mode, and content or symlink target. Timestamps are not included.
+//! Fingerprints for the inputs of system commands (`evalmesh run`). A fingerprint is a hash of what
+//! a command found; its cached result is reused while all of them match. A `Dependency` names one
+//! input, and its `RootKind` says what to hash. The *state* of a path is its file type, mode, and
+//! content or symlink target. Timestamps are not included.
 //!
 //! So that machines can share results, paths are recorded under *portable names*: relative to the
-//! workspace if inside it, starting with `~/` in the home directory, and otherwise absolute.
+//! workspace (the project's directory) if inside it, starting with `~/` in the home directory, and
+//! otherwise absolute.
 
 use std::ffi::OsString;
 use std::fs;
@@ -85,7 +88,8 @@ impl BaseDirs {
 }
 
 /// The dependency name for a directory listing: the directory's portable name, followed by the
-/// entries to exclude.
+/// entries to exclude, as in `app\0target`. Build caches and entries that the command creates or
+/// removes are excluded, so that it does not invalidate its own result.
 #[cfg(feature = "cli")]
 pub(crate) fn encode_listing<'a>(dir: &str, excluded: impl IntoIterator<Item = &'a str>) -> String {
     excluded.into_iter().fold(dir.to_owned(), |mut name, excluded| {
@@ -113,10 +117,12 @@ pub(crate) fn of_path(path: &Path) -> Digest {
         Err(error) => return of_error(&error),
     };
     let (kind, mode) = (metadata.file_type(), metadata.permissions().mode() & 0o7777);
-    let with_mode = |tag: &[u8], rest: &[u8]| tagged(tag, &[&mode.to_le_bytes(), rest].concat());
+    // `tagged` hashes bytes together with a tag, so that different file types never collide.
+    let with_mode =
+        |tag: &[u8], content: &[u8]| tagged(tag, &[&mode.to_le_bytes(), content].concat());
     if kind.is_symlink() {
         match fs::read_link(path) {
-            Ok(text) => tagged(b"link", text.as_os_str().as_bytes()),
+            Ok(target) => tagged(b"link", target.as_os_str().as_bytes()),
             Err(error) => of_error(&error),
         }
     } else if kind.is_dir() {

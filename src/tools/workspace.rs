@@ -1,7 +1,9 @@
 //! [`Workspace`]: the directory in which a tool (a memoized function) reads its files.
 //!
-//! Dependencies name files relative to it, so that copies of the directory share results. A lookup
-//! uses [`Workspace::fingerprint`] to evaluate recorded dependencies against the caller's own copy.
+//! A *dependency* is something that a tool read, such as a file or an environment variable, and its
+//! *fingerprint* is a hash of what the tool saw. Files are named relative to the workspace, so that
+//! copies of the directory share results. A lookup uses [`Workspace::fingerprint`] to compute the
+//! fingerprints of recorded dependencies in the caller's own copy.
 
 use std::fs;
 use std::io;
@@ -22,7 +24,8 @@ use crate::record::RootKind;
 #[derive(Debug, Clone)]
 pub(crate) struct Workspace {
     root: PathBuf,
-    /// Resolves the dependencies of system commands, which may lie outside `root`.
+    /// Resolves the dependencies of traced commands such as `cargo test`, which may lie outside
+    /// `root`.
     #[cfg(unix)]
     dirs: BaseDirs,
     /// Whether files are read each time, even if their size and times have not changed.
@@ -83,6 +86,7 @@ impl Workspace {
         (dependency, fingerprint)
     }
 
+    /// The absolute path for a workspace-relative name.
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
@@ -107,11 +111,14 @@ impl Workspace {
         Ok(names)
     }
 
-    /// Fingerprints the current state of a dependency.
+    /// Fingerprints the current state of a dependency. Its `RootKind` (unrelated to `self.root`)
+    /// says which aspect counts. The `of_*` functions hash what was read, or the failure to read
+    /// it.
     pub(crate) fn fingerprint(&self, dependency: &Dependency) -> Digest {
         let path = self.path(&dependency.name);
         match dependency.kind {
             RootKind::Content if self.is_strict => of_bytes(fs::read(path).as_deref()),
+            // Reuses the last hash if the file's metadata is unchanged.
             RootKind::Content => file_hash(path),
             RootKind::Type => of_type(fs::metadata(&path)),
             RootKind::Directory => of_names(list(&path).as_deref()),
@@ -120,11 +127,13 @@ impl Workspace {
                 of_variable(self.root.to_str())
             }
             RootKind::External => of_variable(std::env::var(&dependency.name).ok().as_deref()),
+            // What a traced command saw: all of a path's state, a listing, or whether it exists.
             #[cfg(unix)]
             RootKind::State | RootKind::Names | RootKind::Absent => {
                 self.dirs.fingerprint(dependency)
             }
-            // Other kinds cannot be evaluated from files. This value matches no real fingerprint.
+            // Other kinds, such as another request's result, are not evaluated here. This value
+            // matches no real fingerprint.
             _ => Digest::of(b"unknown"),
         }
     }

@@ -1,6 +1,10 @@
 //! Errors of evaluations, sorted by what the caller can do about them.
 //!
-//! They are plain data, so that a node can send them to a client in another process.
+//! A caller sends a *node* (a running evalmesh instance) a request to evaluate a program. The node
+//! returns a *recorded* (cached) answer, its own or that of another member of its *fleet*, or has
+//! an *evaluator*, such as the WebAssembly or GPU engine, compute one.
+//!
+//! The errors are plain data, so that a node can send them to a client in another process.
 
 use std::fmt;
 
@@ -23,7 +27,7 @@ impl fmt::Display for Size {
     }
 }
 
-/// Why there is no reply. Errors are never recorded.
+/// Why there is no answer. Errors are never recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum EvalError {

@@ -1,8 +1,8 @@
 //! Ids of questions, bytes, nodes and other things. An id is a fixed number of bytes.
 //!
 //! A [`ContentId`] names a question (a request to run a program on some inputs), and says nothing
-//! about the answer. A [`Digest`] names bytes, which can be verified with it. They are different
-//! types, so that they cannot be confused.
+//! about the result, its answer. A [`Digest`] names bytes, which can be verified with it. They are
+//! different types, so that they cannot be confused.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,8 +11,9 @@ use std::sync::LazyLock;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The BLAKE3 derive-key context of all [`ContentId`]s.
-static CONTENT_ID: LazyLock<blake3::Hasher> =
+/// The initial hasher state for all [`ContentId`]s. Its context string keeps them distinct from
+/// digests of the same bytes. Changing the string changes every id.
+static CONTENT_ID_HASHER: LazyLock<blake3::Hasher> =
     LazyLock::new(|| blake3::Hasher::new_derive_key("evalmesh 2026-11-21 content id v1"));
 
 /// The text is not an id in hexadecimal.
@@ -23,8 +24,8 @@ pub struct ParseIdError {
     expected: usize,
 }
 
-/// Deserializes a byte array, much faster than serde does. This matters because ids are most of
-/// what is read from messages and files.
+/// Deserializes a byte array, much faster than serde's own implementation for arrays. This matters
+/// because ids are most of what is read from messages and files.
 pub(crate) fn plain_bytes<'de, const LEN: usize, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<[u8; LEN], D::Error> {
@@ -128,15 +129,17 @@ id_type! {
 }
 
 id_type! {
-    /// Names an invitation to a fleet: 128 random bits, which only the invited know.
+    /// Names an invitation to a fleet, a group of nodes that share answers: 128 random bits, which
+    /// only the invited know.
     Token, 16
 }
 
 impl ContentId {
-    /// The id of the question with these canonical bytes; see `Request::canonical`.
+    /// The id of the question with these canonical bytes, the encoding of everything in a request
+    /// that can change the answer; see `Request::canonical`.
     #[must_use]
     pub fn of(canonical: &[u8]) -> Self {
-        Self(*CONTENT_ID.clone().update(canonical).finalize().as_bytes())
+        Self(*CONTENT_ID_HASHER.clone().update(canonical).finalize().as_bytes())
     }
 
     /// The first eight bytes as a little-endian number. Indexes and gossip use it to save space;

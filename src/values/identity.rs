@@ -1,7 +1,7 @@
-//! A node's identity: an Ed25519 key pair (RFC 8032).
+//! A node's identity: an Ed25519 key pair (RFC 8032). The public key is its `NodeId`.
 //!
 //! Signing and verifying go through the traits [`Signer`] and [`Verifier`], so that a simulation
-//! can replace them. Key files are read and written by the node.
+//! can replace them. This module does no I/O: `crate::node` reads and writes the key file.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
 
-/// Results that a [`MemoVerifier`] remembers, in about 4 MiB. When it is full, it forgets all of
-/// them.
+/// How many results a [`MemoVerifier`] remembers, in about 4 MiB. When it is full, it forgets all
+/// of them.
 const CACHE_CAPACITY: usize = 16 * 1024;
 
 /// An Ed25519 signature.
@@ -158,7 +158,7 @@ struct CachedResult {
 }
 
 impl<V> MemoVerifier<V> {
-    /// Remembers a signature that this process made itself as valid.
+    /// Marks a signature as valid without checking it. For signatures that this process has made.
     pub fn assume_valid(&self, node: NodeId, message: &[u8], signature: &Signature) {
         self.remember(node, message, signature, true);
     }

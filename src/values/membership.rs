@@ -1,4 +1,5 @@
-//! Computes who is in the fleet from signed grants.
+//! Computes from signed grants who is in the *fleet*, a group of nodes that share answers (cached
+//! results).
 //!
 //! The founder is the first member, and its public key identifies the fleet. A member vouches for
 //! another node by signing a [`Grant`], which makes it a member or a reader (see [`Role`]). A node
@@ -189,13 +190,13 @@ impl Members {
         self.standings.iter().map(|(node, standing)| (*node, *standing))
     }
 
-    /// The members that vouch for a member, except [`Standing::invited_by`].
+    /// The members that vouch for `node` as a member, except [`Standing::invited_by`].
     pub fn other_vouchers(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
-        let first = self.standings.get(&node).map(|standing| standing.invited_by);
+        let inviter = self.standings.get(&node).map(|standing| standing.invited_by);
         self.standings.keys().copied().filter(move |by| {
             let grant = self.grants.get(&(*by, node, GrantKind::Replicated));
             self.is_member(*by)
-                && Some(*by) != first
+                && Some(*by) != inviter
                 && grant.is_some_and(|grant| grant.role == Some(Role::Member))
         })
     }
@@ -292,8 +293,8 @@ impl Members {
         let replicated_grant = |by, node| self.grants.get(&(by, node, GrantKind::Replicated));
         let is_banned =
             |node| replicated_grant(founder, node).is_some_and(|grant| grant.role.is_none());
-        let first = Standing { role: Role::Member, invited_by: founder };
-        let mut standings = BTreeMap::from([(founder, first)]);
+        let founder_standing = Standing { role: Role::Member, invited_by: founder };
+        let mut standings = BTreeMap::from([(founder, founder_standing)]);
         let mut members = vec![founder];
         let mut next = 0;
         while let Some(&by) = members.get(next) {
@@ -321,7 +322,8 @@ impl Members {
         digest.update(founder.as_bytes());
         let is_member = |node| standings.get(node).is_some_and(|known| known.role == Role::Member);
         for grant in self.grants.values().filter(|grant| is_member(&grant.by)) {
-            // A signer can make several valid signatures of one grant, so they are left out.
+            // A signer can make several valid signatures of one grant, so signatures are not
+            // hashed.
             if grant.role != Some(Role::Reader) {
                 digest.update(grant.by.as_bytes()).update(grant.node.as_bytes());
                 digest.update(&grant.version.to_le_bytes()).update(&[role_byte(grant.role)]);
@@ -335,7 +337,8 @@ impl Members {
 
     /// Drops grants until there are at most [`MAX_GRANTS`]. The members with the most grants lose
     /// some first, so that nobody can displace the grants of others by signing many. The grants
-    /// that `me` signed, and the one that gives `me` its role, are kept.
+    /// that `me` signed, and the one that gives `me` its role, are kept. `members` is ordered by
+    /// distance from the founder, closest first.
     fn drop_excess(&mut self, me: NodeId, members: &[NodeId]) {
         if self.grants.len() <= MAX_GRANTS {
             return;

@@ -1,15 +1,19 @@
 //! The messages that nodes send to each other. `wire` encodes them, and the state machine in
 //! `fabric` acts on them.
 //!
-//! Most belong to one of three exchanges:
+//! A *question* is a request to evaluate a program, identified by a `ContentId`. Its *answer*, or
+//! reply, is the exit status and outputs. A *record* describes an answer by digests, and is signed
+//! by its *producer*, the node that computed it. The nodes that share answers form a *fleet*.
+//!
+//! Most messages belong to one of three exchanges:
 //!
 //! - **Fetching an answer.** `Ask` requests the recorded answer to a question, and `Held` returns
 //!   it. Large payloads (outputs) are then fetched with `GetChunk`. A chunk consists of 16 KiB
 //!   leaves of the payload's BLAKE3 tree, so each leaf can be verified on arrival.
 //! - **Replicating logs.** Each node has an append-only log of the answers that it has; a new epoch
 //!   of the log begins at each restart. `Announce` pushes new entries, and `Pull` requests missed
-//!   ones. A peer that is far behind gets a `Manifest`, which lists the log's segments, and fetches
-//!   these with `GetSegment`.
+//!   ones. A peer that is far behind gets a `Manifest`, which lists the log's segments (ranges of
+//!   entries), and fetches these with `GetSegment`.
 //! - **Gossip.** In a large fleet, log entries are relayed between a few neighbours, as in
 //!   Plumtree: `Link`, `Have`, `Graft` and `Prune`.
 

@@ -3,9 +3,9 @@
 //! A record describes the result of an evaluation. The node that made it, its producer, appends it
 //! to its ledger, a log on disk. The entries between two restarts form an epoch. The entries of an
 //! epoch are the leaves of a Merkle tree. Its shape is that of RFC 6962 section 2.1, with BLAKE3 in
-//! derive-key mode instead of SHA-256. A [`SignedHead`] signs the root for any number of entries at
-//! once. [`Evidence`] consists of a record, its path to the root, and a signed head, so anybody can
-//! verify it without asking another node.
+//! derive-key mode instead of SHA-256. A *head* is the root of that tree at some length, so the one
+//! signature in a [`SignedHead`] covers all entries up to there. [`Evidence`] consists of a record,
+//! its path to the root, and a signed head, so anybody can verify it without asking another node.
 
 use std::sync::LazyLock;
 
@@ -41,6 +41,7 @@ pub fn leaf_hash(kind: u8, body: &[u8]) -> Hash {
     *LEAF_HASHER.clone().update(&[kind]).update(body).finalize().as_bytes()
 }
 
+/// The hash of an inner node of the tree, from those of its children.
 pub(crate) fn node_hash(left: &Hash, right: &Hash) -> Hash {
     *PARENT_HASHER.clone().update(left).update(right).finalize().as_bytes()
 }
@@ -94,7 +95,8 @@ impl Tree {
         self.levels.first()?.get(usize::try_from(index).ok()?).copied()
     }
 
-    /// The hash over leaves `lo..hi`. `None` if they are not a complete subtree.
+    /// The hash over leaves `lo..hi`. `None` unless they are a complete subtree: their number is a
+    /// power of two, and `lo` is a multiple of it.
     pub(crate) fn subtree(&self, lo: u64, hi: u64) -> Option<Hash> {
         let is_complete = (hi - lo).is_power_of_two() && lo.is_multiple_of(hi - lo);
         if is_complete { self.range(lo, hi) } else { None }
@@ -169,22 +171,23 @@ pub fn root_from(leaf: Hash, index: u64, length: u64, path: &[Hash]) -> Option<H
     if index >= length || path.len() > MAX_PROOF {
         return None;
     }
-    // `node` and `last` are the indexes of the current and the rightmost tree node on each level.
-    let (mut node, mut last, mut hash) = (index, length - 1, leaf);
+    // `position` and `last` are the indexes of the current and the rightmost tree node on each
+    // level.
+    let (mut position, mut last, mut hash) = (index, length - 1, leaf);
     for sibling in path {
         if last == 0 {
             return None;
         }
-        if node % 2 == 1 || node == last {
+        if position % 2 == 1 || position == last {
             hash = node_hash(sibling, &hash);
             // A node at the right edge without a sibling is its own parent.
-            while node % 2 == 0 {
-                (node, last) = (node >> 1, last >> 1);
+            while position % 2 == 0 {
+                (position, last) = (position >> 1, last >> 1);
             }
         } else {
             hash = node_hash(&hash, sibling);
         }
-        (node, last) = (node >> 1, last >> 1);
+        (position, last) = (position >> 1, last >> 1);
     }
     (last == 0).then_some(hash)
 }
@@ -244,6 +247,7 @@ impl SignedHead {
     }
 }
 
+/// The bytes that are signed for a head. The node's id is not among them: it is the public key.
 fn head_message(epoch: EpochId, length: u64, root: &Hash) -> Vec<u8> {
     [HEAD_CONTEXT, epoch.as_bytes(), &length.to_le_bytes(), root].concat()
 }

@@ -1,8 +1,10 @@
 //! Records: the stored description of one evaluation.
 //!
-//! A [`Record`] says which reply a question (a request, named by its id) got, on which node, and
-//! when. That node is the record's producer, and is said to have "observed" the reply. Payloads
-//! (standard output, standard error and files) appear only by digest.
+//! A [`Record`] says which reply (exit status and output) a question (a request, named by its id)
+//! got, on which node, and when. That node is the record's producer, and is said to have "observed"
+//! the reply. Payloads (standard output, standard error and files) appear only by digest and
+//! length, as a `BlobRef`. The *answer* is the part of the reply that nodes compare: see
+//! `Record::answer`.
 //!
 //! A request is first [`Resolved`], and running it gives an [`Evaluated`]. [`Observation::of`]
 //! collects the metadata of both, and [`Record::observe`] combines it with the reply.
@@ -80,11 +82,11 @@ impl Evaluated {
     /// error, the answer could never be recorded, and would be computed again each time.
     pub(crate) fn check_path_lengths(&self, resolved: &Resolved) -> Result<(), LimitHit> {
         let upstream = resolved.upstream.len() + self.upstream.len();
-        let rest =
+        let other_bytes =
             RECORD_BASE_BYTES + self.reply.files.len() * FILE_BYTES + upstream * UPSTREAM_BYTES;
-        let bound = MAX_RECORD.saturating_sub(rest);
-        let names: usize = self.reply.files.iter().map(|file| file.path.as_str().len()).sum();
-        if names > bound { Err(LimitHit::Names { bound: bound as u64 }) } else { Ok(()) }
+        let bound = MAX_RECORD.saturating_sub(other_bytes);
+        let path_bytes: usize = self.reply.files.iter().map(|file| file.path.as_str().len()).sum();
+        if path_bytes > bound { Err(LimitHit::Names { bound: bound as u64 }) } else { Ok(()) }
     }
 }
 
@@ -130,7 +132,8 @@ pub struct Record {
     pub upstream: Vec<Upstream>,
 }
 
-/// The metadata of a new record: everything but its reply and producer.
+/// The metadata of a new record: everything but its reply and producer. Every record is made from
+/// one, not only those of the class `Observed`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Observation {
     /// The question.
@@ -148,7 +151,8 @@ pub struct Observation {
 }
 
 impl Observation {
-    /// For an evaluation of this request that ended at this time.
+    /// The metadata of an evaluation of `resolved`, whose id is `id`. It ended at `observed_at`, in
+    /// microseconds since 1970.
     #[must_use]
     pub fn of(id: ContentId, resolved: &Resolved, evaluated: &Evaluated, observed_at: u64) -> Self {
         let upstream = resolved.upstream.iter().chain(&evaluated.upstream);
@@ -186,8 +190,9 @@ impl Record {
         self.observed_at.saturating_sub(took)
     }
 
-    /// Whether the record passes a caller's `accept` filter on the node `me`. Whether the producer
-    /// is a member of the fleet is checked elsewhere.
+    /// Whether the record passes a caller's `accept` filter on the node `me`. `Accept::Members`
+    /// allows any member of the fleet (the nodes that share answers), and so passes every record:
+    /// membership is checked elsewhere.
     #[must_use]
     pub fn is_accepted(&self, me: NodeId, accept: &Accept) -> bool {
         let is_listed = self.producer == me || accept.lists(self.producer);
@@ -219,15 +224,15 @@ impl Record {
         mut blobs: impl Iterator<Item = BlobRef>,
         producer: NodeId,
     ) -> Self {
-        let mut next = || blobs.next().expect("there is a name for each payload");
-        let stdout = reply.stdout.as_ref().map(|_| next());
-        let stderr = reply.stderr.as_ref().map(|_| next());
+        let mut next_blob = || blobs.next().expect("there is a name for each payload");
+        let stdout = reply.stdout.as_ref().map(|_| next_blob());
+        let stderr = reply.stderr.as_ref().map(|_| next_blob());
         let mut files: Vec<_> = reply.files.iter().collect();
         files.sort_by(|a, b| a.path.cmp(&b.path));
         let file_ref = |file: &OutputFile| FileRef {
             path: file.path.clone(),
             executable: file.executable,
-            data: next(),
+            data: next_blob(),
         };
         let files = files.into_iter().map(file_ref).collect();
         let Observation { request, kind, class, observed_at, trace, upstream } = metadata;
@@ -268,18 +273,18 @@ impl Record {
     #[must_use]
     pub fn reply_with(&self, payloads: impl IntoIterator<Item = Payload>) -> Reply {
         let mut payloads = payloads.into_iter();
-        let mut next = |blob: BlobRef| payloads.next().unwrap_or(Payload::Stored(blob));
+        let mut next_payload = |blob: BlobRef| payloads.next().unwrap_or(Payload::Stored(blob));
         Reply {
             status: self.status,
-            stdout: self.stdout.map(&mut next),
-            stderr: self.stderr.map(&mut next),
+            stdout: self.stdout.map(&mut next_payload),
+            stderr: self.stderr.map(&mut next_payload),
             files: self
                 .files
                 .iter()
                 .map(|file| OutputFile {
                     path: file.path.clone(),
                     executable: file.executable,
-                    data: next(file.data),
+                    data: next_payload(file.data),
                 })
                 .collect(),
             facts: Facts {

@@ -1,9 +1,10 @@
-//! Replies: the results of evaluations.
+//! Replies: the results of evaluations, that is, of running a program on some inputs. Each output
+//! is a `Payload`: either the bytes themselves or a `BlobRef`, their digest and length.
 //!
-//! The answer digest of a reply covers the status and the outputs, because honest nodes must agree
-//! on these. Standard error and metadata such as the duration ([`Facts`]) may differ. An output
-//! that is `None` is not the same as an empty one: a program that wrote nothing has an empty
-//! standard output, a shader has none.
+//! Nodes compare replies by their *answer digest*, a hash of the status, standard output and files.
+//! Honest nodes that run the same deterministic program must agree on these. Standard error and
+//! metadata such as the duration ([`Facts`]) may differ. An output that is `None` is not the same
+//! as an empty one: a program that wrote nothing has an empty standard output, a shader has none.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -17,12 +18,13 @@ use crate::id::Digest;
 pub use crate::payload::{BlobRef, Payload};
 use crate::request::{OutputName, RelPath};
 
-/// The derive-key context of every answer digest.
+/// The initial hasher state for answer digests. Changing the context string changes every digest.
 static ANSWER_HASHER: LazyLock<blake3::Hasher> =
     LazyLock::new(|| blake3::Hasher::new_derive_key("evalmesh 2026-11-21 answer v1"));
 
-/// Why a program trapped. These traps are deterministic, so they are recorded like any other
-/// result. They are part of the answer digest, so new ones must be added at the end.
+/// Why a wasm program trapped. These traps are deterministic, so they are recorded like any other
+/// result. A variant's index is hashed into the answer digest, so new ones must be added at the
+/// end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum TrapCode {
     /// `unreachable` was executed.
@@ -195,8 +197,8 @@ impl Reply {
     }
 }
 
-/// Computes an answer digest; see [`Reply::answer`]. Each file has a path, whether it is
-/// executable, and its bytes.
+/// Computes an answer digest; see [`Reply::answer`]. Each file is given as
+/// `(path, is_executable, contents)`.
 pub(crate) fn answer_digest<'a>(
     status: Status,
     stdout: Option<BlobRef>,

@@ -1,8 +1,12 @@
 //! Requests: the questions that nodes answer, and their ids.
 //!
+//! A request is a program with its inputs. An *evaluator* runs it, and the node *records* the
+//! result (the *reply*, or answer) under the request's id, for reuse by itself and its peers. A
+//! `Payload` is a byte string, given by value or as a `BlobRef`: its digest and length.
+//!
 //! The id of a request is the hash of its canonical bytes. These contain everything that can change
 //! the answer: engine, ABI, program, entry point, arguments, environment, capabilities, class and
-//! scope. They contain inputs by digest, so an input that is given by value leads to the same id.
+//! scope. They contain inputs by digest, so it makes no difference how a payload is given.
 //! They do not contain the [`Options`]. `tests/it/request_id.rs` checks this for every field.
 
 mod options;
@@ -415,7 +419,7 @@ impl Request {
             .map_err(|error| RequestError::Encoding(error.to_string()))
     }
 
-    /// Checks texts and sizes.
+    /// Rejects NULs, invalid variable names, too much text and too many inputs.
     fn check(&self) -> Result<(), RequestError> {
         let variable_is_bad = |name: &String| name.is_empty() || name.contains(['=', '\0']);
         let texts = self.args.iter().chain(self.env.values()).chain([&self.program.entry]);
@@ -425,9 +429,9 @@ impl Request {
         if let Some(bad) = self.env.keys().find(|name| variable_is_bad(name)) {
             return Err(RequestError::Text(bad.clone()));
         }
-        let text: usize = texts.chain(self.env.keys()).map(String::len).sum();
+        let text_bytes: usize = texts.chain(self.env.keys()).map(String::len).sum();
         let bounds = [
-            ("argument and environment text", text, MAX_REQUEST_TEXT),
+            ("argument and environment text", text_bytes, MAX_REQUEST_TEXT),
             ("number of inputs", self.inputs.len(), MAX_INPUTS),
         ];
         match bounds.into_iter().find(|(_, found, bound)| found > bound) {

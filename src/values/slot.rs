@@ -1,10 +1,10 @@
 //! The data types for slots: named wasm programs that can be hot-swapped. The kind of
 //! a slot says what its program takes and returns.
 //!
-//! The [`Slot`](crate::request::Slot) of a request is something else: it names one input.
-//!
-//! They work like plug-ins: an application calls the slot `spam` by name, and an operator can
+//! Slots work like plug-ins: an application calls the slot `spam` by name, and an operator can
 //! register another wasm module under that name at any time.
+//!
+//! The [`Slot`](crate::request::Slot) of a request is unrelated: it names one input.
 
 use std::fmt;
 use std::str::FromStr;
@@ -53,7 +53,7 @@ impl fmt::Display for SlotKind {
     }
 }
 
-/// What one call may use. `None` means the evaluator's default.
+/// The resource limits of one call of a slot. `None` means the wasm evaluator's default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotLimits {
     /// Bytes of memory.

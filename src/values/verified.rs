@@ -1,9 +1,11 @@
 //! Verifies an answer from another node before it is used.
 //!
 //! An answer arrives as [`Evidence`] and payloads. The evidence holds a record, which names the
-//! question (a request id) and the digests of the outputs, and proves that the record's producer
-//! signed it. The payloads are the bytes of these outputs. Whether the producer is trusted is
-//! checked elsewhere.
+//! question (a request id) and the digests of the outputs, and proves that the record's producer,
+//! the node that computed the answer, signed it. The payloads are the bytes of these outputs:
+//! standard output, standard error and files. The record refers to each by a `BlobRef`, its digest
+//! and length. Record and payloads together yield the `Reply` that the asker gets. Whether the
+//! producer is trusted is checked elsewhere.
 
 use bytes::Bytes;
 
@@ -96,9 +98,9 @@ impl VerifiedReply {
         Ok(Self::complete(record, payloads, evidence))
     }
 
-    /// Verifies an answer to the question `id` whose payloads were fetched in chunks. Each chunk
-    /// was verified, so the payloads are not hashed again. They are in the order of
-    /// [`Record::blobs`].
+    /// Verifies an answer to the question `id` whose payloads were fetched in chunks. `proven` has
+    /// the bytes received of each payload, which must be all of them. Each chunk was verified on
+    /// arrival, so the payloads are not hashed again. They are in the order of [`Record::blobs`].
     pub fn assemble(
         id: ContentId,
         evidence: Evidence,
@@ -135,7 +137,7 @@ impl VerifiedReply {
         &self.record
     }
 
-    /// The reply. All payloads are inline.
+    /// The reply. It contains the bytes of all payloads, rather than references to storage.
     #[must_use]
     pub fn reply(&self) -> &Reply {
         &self.reply

@@ -1,8 +1,10 @@
-//! Tracks the changes that an observed command makes to the file system.
+//! Tracks the changes that a command makes to the file system, as reported by the tracer of its
+//! system calls.
 //!
 //! A change has two consequences. Whatever it reveals about the old state (its [`Exposure`])
-//! becomes an *input*, which must match for the command's result to be replayed. And the path is
-//! marked as changed: it is an output now, and later reads of it are not inputs.
+//! becomes an *input*, which must match for the command's result to be reused from the cache. And
+//! the path is marked as changed: it is an output now, and later reads of it are not inputs.
+//! `track_access` makes a path an input, and `track_listing` the names in a directory.
 //!
 //! Changes are reported before the kernel performs them, and their results are never seen. Failures
 //! must therefore be predicted: marking an untouched path as changed would hide later reads.
@@ -25,8 +27,9 @@ impl Watcher<'_> {
         if !matches!(how, Change::Truncate | Change::SetAttributes) {
             self.handled_accesses.clear();
         }
-        let follows_last = matches!(how, Change::Truncate | Change::Write | Change::SetAttributes);
-        let Some(resolved) = self.resolve(path, follows_last) else { return };
+        let follows_last_symlink =
+            matches!(how, Change::Truncate | Change::Write | Change::SetAttributes);
+        let Some(resolved) = self.resolve(path, follows_last_symlink) else { return };
         if self.predict_failure(&resolved, how) {
             return;
         }
@@ -40,22 +43,25 @@ impl Watcher<'_> {
             Change::Write | Change::SetAttributes => {
                 self.track_access(&resolved, Exposure::Content);
             }
-            // Often a scratch file with a random name. If it is removed again, `finish` drops an
-            // `Existence` input, which would otherwise differ in every run.
+            // Often a scratch file with a random name. If it is removed again, its `Existence`
+            // input is dropped when the command ends. Otherwise the inputs would differ in every
+            // run.
             Change::CreateNew => self.track_if_ordinary(&resolved, Exposure::Existence),
             // A directory or hard link often serves as a lock. `Metadata` keeps it an input even if
             // it is removed again.
             Change::CreateDir => self.track_if_ordinary(&resolved, Exposure::Metadata),
             Change::Link { from } => {
                 self.track_if_ordinary(&resolved, Exposure::Metadata);
+                // `link` does not follow a symlink in the last component.
                 let Some(from) = self.resolve(from, false) else { return };
                 self.track_access(&from, Exposure::Content);
-                // `ENOENT` or `EPERM`.
+                // The link will fail with `ENOENT` or `EPERM`.
                 if !exists(&from) || is_real_dir(&from) {
                     return;
                 }
             }
             Change::Rename { to } => {
+                // `rename` replaces a symlink at `to` instead of following it.
                 let Some(to) = self.resolve(to, false) else { return };
                 if !self.track_rename(&resolved, &to) {
                     return;
@@ -152,7 +158,7 @@ impl Watcher<'_> {
         true
     }
 
-    /// Marks a path as changed, and saves its original fingerprint.
+    /// Marks a path as changed, and saves the fingerprint (hash) of its original state.
     fn mark_changed(&mut self, path: &Path) {
         let kind = self.kind(path);
         if self.is_changed(path) || kind == PathKind::Ignored {
@@ -160,7 +166,8 @@ impl Watcher<'_> {
         }
         let changed = match self.accessed_index.get(path).map(|&index| &self.accessed[index]) {
             Some(known) => ChangedPath { before: known.fingerprint, exposure: known.exposure },
-            // For a cache file, any value other than `absent()` will do. Avoid hashing it.
+            // In a tool's cache, such as `target/`, it matters only that the file existed, so a
+            // placeholder saves hashing it.
             None if kind == PathKind::Cache && path.is_file() => {
                 ChangedPath { before: Digest::of(b"a file"), exposure: Exposure::Nothing }
             }
@@ -177,7 +184,8 @@ impl Watcher<'_> {
         }
     }
 
-    /// Invalidates `non_symlinks` before `path` changes. Paths below it may be affected too.
+    /// Invalidates the set of paths known not to be symlinks before `path` changes. It is cleared
+    /// entirely, because paths below `path` may be affected too.
     fn invalidate_non_symlinks(&mut self, path: &Path) {
         if self.non_symlinks.contains(path) {
             self.non_symlinks.clear();

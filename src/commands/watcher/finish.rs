@@ -1,7 +1,8 @@
 //! Turns what a [`Watcher`] has collected into the inputs and outputs of the exited command.
 //!
 //! The command's *answer* (output, exit status and changed files) is replayed while its *inputs*
-//! keep their fingerprints. Inputs have three sources:
+//! keep their fingerprints (hashes of their state; `absent()` is that of a missing path). Inputs
+//! have three sources:
 //!
 //! - the paths that the command accessed, to the degree ([`Exposure`]) that it saw their original
 //!   state;
@@ -126,8 +127,9 @@ impl Watcher<'_> {
             };
             let dependency = Dependency { kind, name: self.portable_name(path)? };
             let is_replaced = change.is_some() && exposure < Exposure::Content;
-            // Users of our output files need not inherit this input if cargo rechecks it in every
-            // run, or if it was overwritten without being read.
+            // The history stores inputs for later commands to inherit. They do not need one that
+            // only cargo accessed, since it does so in every run, nor one that was overwritten
+            // without being read.
             let skip_history = *is_cargo_only || is_replaced;
             inputs.push(Input {
                 dependency,
@@ -166,11 +168,11 @@ impl Watcher<'_> {
     /// removed are excluded, so that the listing is the same before and after the run.
     fn add_listings(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
         for (dir, Listing { accessed_at, names, is_cargo_only }) in &self.listed {
-            let own = self.changed.iter().filter(|(path, changed)| {
+            let created_or_removed = self.changed.iter().filter(|(path, changed)| {
                 path.parent() == Some(dir) && (changed.before == absent() || !exists(path))
             });
-            let own = own.filter_map(|(path, _)| path.file_name()?.to_str());
-            let mut excluded: BTreeSet<&str> = own.collect();
+            let own_names = created_or_removed.filter_map(|(path, _)| path.file_name()?.to_str());
+            let mut excluded: BTreeSet<&str> = own_names.collect();
             for name in self.rules.cache_names(&self.programs) {
                 excluded.insert(name);
             }
@@ -187,6 +189,7 @@ impl Watcher<'_> {
                 dependency,
                 fingerprint,
                 accessed_at: *accessed_at,
+                // A listing has no modification time.
                 modified: 0,
                 skip_history: *is_cargo_only,
             });
@@ -197,7 +200,7 @@ impl Watcher<'_> {
     /// Adds the inputs inherited from producers. Fails if one has changed since its producer ran
     /// and the command may have used a stale generated file.
     fn add_inherited_inputs(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
-        let own: HashMap<&Dependency, &Input> =
+        let direct_inputs: HashMap<&Dependency, &Input> =
             inputs.iter().map(|input| (&input.dependency, input)).collect();
         // Each distinct input, with the modification time of the newest file generated from it.
         let mut inherited: HashMap<(&Dependency, Digest), (&Input, i64)> = HashMap::new();
@@ -212,12 +215,13 @@ impl Watcher<'_> {
         let mut additional = Vec::new();
         for (input, newest_output_mtime) in inherited.into_values() {
             let path = self.dirs.path(state::display_path(&input.dependency.name));
-            if let Some(own) = own.get(&input.dependency) {
-                // The command accessed the source too, so it has rebuilt if the source's timestamp
-                // revealed the change. A generated source is assumed to have a correct timestamp.
-                let may_be_missed =
-                    own.fingerprint != input.fingerprint && !self.generated_files.contains(&path);
-                if may_be_missed && !is_change_noticed(input, own, newest_output_mtime) {
+            if let Some(direct) = direct_inputs.get(&input.dependency) {
+                // The command accessed the source too. If the source has changed, the command is
+                // assumed to have regenerated the files, provided that the timestamp revealed the
+                // change. That is taken for granted if the source is itself generated.
+                let may_be_missed = direct.fingerprint != input.fingerprint
+                    && !self.generated_files.contains(&path);
+                if may_be_missed && !is_change_noticed(input, direct, newest_output_mtime) {
                     return Err(Unrecordable::MtimeNotNewer(path));
                 }
                 continue;

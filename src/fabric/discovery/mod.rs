@@ -2,17 +2,18 @@
 //!
 //! Every node tells each new peer where it listens. It also asks its bootstrap peers, which the
 //! user configured, for their peer lists, and dials those nodes. The request subscribes it to later
-//! arrivals for [`SUBSCRIPTION_TIME`]. Only bootstrap peers are asked, so a new node costs the
-//! fleet one list rather than one per connection. All of this uses the message [`Addresses`].
+//! arrivals for [`SUBSCRIPTION_TIME`]. Only bootstrap peers are asked, so a new node is not sent a
+//! list by every node that it connects to. All of this uses the message [`Addresses`].
 //!
-//! When the fabric needs a particular node that is not connected, it starts a *search*: it dials
-//! the node's last known addresses and asks a few peers (`WhereIs`), with exponential backoff.
+//! When the *fabric*, the state machine that calls this module, needs a particular node that is not
+//! connected, it starts a *search*: it dials the node's last known addresses and asks a few peers
+//! (`WhereIs`), with exponential backoff.
 //!
 //! This module does no I/O. The driver (the node or the simulator) carries out each
 //! [`Output::Dial`], and redials lost connections by itself.
 //!
-//! Invariants: all collections are bounded. Only first-hand addresses are passed on. Loopback
-//! addresses are exchanged only with peers on the same machine.
+//! Invariants: all collections are bounded. A node's addresses are passed on only if that node
+//! itself reported them. Loopback addresses are exchanged only with peers on the same machine.
 
 #[cfg(test)]
 mod tests;
@@ -85,6 +86,7 @@ impl PeerDiscovery {
     /// Adds the resolved address of a bootstrap peer. If that peer is already connected, asks it
     /// for its peer list.
     pub(super) fn on_bootstrap(&mut self, address: SocketAddr, out: &mut Vec<Output>) {
+        // The bootstrap set has no limit of its own, and borrows that of `remembered`.
         if self.bootstrap.len() >= MAX_FORMER_PEERS || !self.bootstrap.insert(address) {
             return;
         }
@@ -114,10 +116,11 @@ impl PeerDiscovery {
     }
 
     /// Sends a new peer this node's listen addresses, and asks a bootstrap peer for its peer list.
+    /// `remote` is the peer's end of the new connection.
     pub(super) fn on_up(&mut self, peer: NodeId, remote: SocketAddr, out: &mut Vec<Output>) {
         self.searches.remove(&peer);
-        let before = self.remembered.remove(&peer);
-        if before.is_some() {
+        let previous_addresses = self.remembered.remove(&peer);
+        if previous_addresses.is_some() {
             self.disconnected.retain(|gone| *gone != peer);
         }
         let mine = usable(&self.listening, remote.ip());
@@ -125,7 +128,7 @@ impl PeerDiscovery {
         let state = PeerAddresses {
             remote: remote.ip(),
             listening: Vec::new(),
-            previous_addresses: before.unwrap_or_default(),
+            previous_addresses: previous_addresses.unwrap_or_default(),
             is_asked_for_peers: wants_peers,
             subscribed_until: None,
             where_is_count: 0,
@@ -145,9 +148,9 @@ impl PeerDiscovery {
             return;
         }
         if self.remembered.len() >= MAX_FORMER_PEERS
-            && let Some(first) = self.disconnected.pop_front()
+            && let Some(oldest) = self.disconnected.pop_front()
         {
-            self.remembered.remove(&first);
+            self.remembered.remove(&oldest);
         }
         self.disconnected.push_back(peer);
         self.remembered.insert(peer, state.listening);
@@ -166,8 +169,8 @@ impl PeerDiscovery {
                 return;
             }
         }
-        let first = Search { next_attempt: now, backoff: MIN_SEARCH_BACKOFF, last_asked: None };
-        let search = self.searches.entry(node).or_insert(first);
+        let fresh = Search { next_attempt: now, backoff: MIN_SEARCH_BACKOFF, last_asked: None };
+        let search = self.searches.entry(node).or_insert(fresh);
         if now < search.next_attempt {
             return;
         }
@@ -192,15 +195,15 @@ impl PeerDiscovery {
     }
 
     /// Responds with a node's addresses, if they are known. Requests beyond the rate of an honest
-    /// peer (one per search and minimum backoff) are ignored.
+    /// peer (`MAX_ADDRESS_SEARCHES` per `MIN_SEARCH_BACKOFF`) are ignored.
     pub(super) fn on_where_is(
         &mut self,
-        from: NodeId,
+        sender: NodeId,
         node: NodeId,
         now: Time,
         out: &mut Vec<Output>,
     ) {
-        let Some(asker) = self.peers.get_mut(&from) else { return };
+        let Some(asker) = self.peers.get_mut(&sender) else { return };
         let (since, count) = (&mut asker.counted_since, &mut asker.where_is_count);
         if now - *since >= MIN_SEARCH_BACKOFF {
             (*since, *count) = (now, 0);
@@ -214,7 +217,7 @@ impl PeerDiscovery {
         let remembered = || self.remembered.get(&node);
         let addresses = connected.or_else(remembered).map(|all| usable(all, remote));
         if let Some(addresses) = addresses.filter(|addresses| !addresses.is_empty()) {
-            out.push(send_addresses(from, vec![(node, addresses)]));
+            out.push(send_addresses(sender, vec![(node, addresses)]));
         }
     }
 
@@ -222,26 +225,26 @@ impl PeerDiscovery {
     /// other nodes (`others`). A message can have any combination of the three.
     pub(super) fn on_addresses(
         &mut self,
-        from: NodeId,
+        sender: NodeId,
         report: Addresses,
         now: Time,
         out: &mut Vec<Output>,
     ) {
-        let Some(state) = self.peers.get_mut(&from) else { return };
+        let Some(state) = self.peers.get_mut(&sender) else { return };
         let remote = state.remote;
         let is_first_report = state.listening.is_empty() && !report.mine.is_empty();
         if is_first_report {
             state.listening = usable(&report.mine, remote);
-            // The peer is connected. The driver keeps these addresses for when the connection is
-            // lost.
-            out.extend(state.listening.iter().map(|address| Output::Dial(from, *address)));
-            // Detect a key that was copied to a second machine: send the peer the other addresses
-            // at which its id was seen. It dials them, and notices if it reaches a node with its
-            // own id.
+            // The peer is already connected, so `Dial` only tells the driver where to redial it if
+            // the connection is lost.
+            out.extend(state.listening.iter().map(|address| Output::Dial(sender, *address)));
+            // Detect a private key, and thus a node id, that was copied to a second machine: send
+            // the peer the other addresses at which its id was seen. It dials them, and notices if
+            // it reaches a node with its own id.
             let mut elsewhere = usable(&state.previous_addresses, remote);
             elsewhere.retain(|address| !state.listening.contains(address));
             if !elsewhere.is_empty() {
-                out.push(send_addresses(from, vec![(from, elsewhere)]));
+                out.push(send_addresses(sender, vec![(sender, elsewhere)]));
             }
         }
         // An inbound connection comes from an ephemeral port, so a bootstrap peer may only be
@@ -250,21 +253,21 @@ impl PeerDiscovery {
             && report.mine.iter().any(|address| self.bootstrap.contains(address))
         {
             state.is_asked_for_peers = true;
-            out.push(ask_for_others(from));
+            out.push(ask_for_others(sender));
         }
         if report.wants_peers {
             state.subscribed_until = Some(now + SUBSCRIPTION_TIME);
-            let others = self.others(from, remote);
+            let others = self.others(sender, remote);
             if !others.is_empty() {
-                out.push(send_addresses(from, others));
+                out.push(send_addresses(sender, others));
             }
         }
         if is_first_report {
             // Notify the subscribers of the new peer.
-            for (peer, state) in self.peers.iter().filter(|(peer, _)| **peer != from) {
-                let news = usable(&self.peers[&from].listening, state.remote);
+            for (peer, state) in self.peers.iter().filter(|(peer, _)| **peer != sender) {
+                let news = usable(&self.peers[&sender].listening, state.remote);
                 if state.subscribed_until.is_some_and(|until| now < until) && !news.is_empty() {
-                    out.push(send_addresses(*peer, vec![(from, news)]));
+                    out.push(send_addresses(*peer, vec![(sender, news)]));
                 }
             }
         }

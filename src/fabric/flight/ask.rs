@@ -1,10 +1,14 @@
 //! Fetches a recorded answer from peers, with hedged requests.
 //!
-//! A *flight* gets the answer to one question for all local callers that want it. It looks up the
-//! *holders*, the peers that have announced the answer, and sends the best one a request, called an
-//! *ask*. If that holder is slow or fails, the next candidate is asked. A response is verified
-//! outside the state machine ([`Output::CheckAnswer`]), then recorded and delivered. A large reply
-//! arrives without its payloads, which `transfer` downloads in chunks.
+//! A *flight* gets the answer to one *question* (a request to evaluate something) for all local
+//! callers that want it. It looks up the *holders*, the peers that have announced the answer, and
+//! sends the best one a request, called an *ask*. If that holder is slow or fails, the next
+//! candidate is asked. A response is verified outside the state machine ([`Output::CheckAnswer`]),
+//! then recorded and delivered.
+//!
+//! An answer consists of a *record*, which describes it, and *payloads*, the bytes of its outputs.
+//! Callers get it as a *reply*. A large answer arrives without its payloads, which `transfer`
+//! downloads in chunks.
 //!
 //! An ask ends with an answer, a refusal, a lost connection or a timeout. Invariant:
 //! `Fabric::flight_of_ask` has every open ask. Responses to any other ask are ignored.
@@ -55,7 +59,7 @@ pub(super) enum AskKind {
 /// Why an ask brought no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::fabric) enum AskFailure {
-    /// The peer does not hold an answer.
+    /// The peer does not hold an answer, or sent one that failed verification.
     NotHeld,
     /// The peer has too much to do.
     Busy,
@@ -63,7 +67,7 @@ pub(in crate::fabric) enum AskFailure {
     Unanswered,
     /// The answer is larger than this node accepts.
     TooLarge,
-    /// The callers do not accept answers of this answer's producer.
+    /// The callers do not trust the node that computed this answer.
     NotAccepted,
 }
 
@@ -99,18 +103,19 @@ impl Fabric {
                 self.discovery.search(peer, step.now, step.out);
             }
         }
-        // A peer may hold the answer although the index does not say so. If no caller accepts a
-        // computed answer, this is the only chance, so some peers are asked anyway.
+        // A peer may hold the answer although the holder index does not say so. If no caller
+        // accepts a computed answer, this is the only chance, so some peers are asked anyway.
         let ask_anybody = holders.is_empty() && recorded_only;
         if ask_anybody {
             holders = self.live_peers().collect();
             holders.sort_by_key(|peer| (!accept.lists(*peer), self.holder_rank(step.now, *peer)));
             holders.truncate(MAX_ASKED_CACHED_ONLY);
         }
+        // Give the best holder time to respond before the answer is also computed locally.
         let fetch = holders.first().map_or(Fetch::FallbackAllowed, |first| {
-            let after = self.peer_timeout(*first, flight_id);
+            let head_start = self.peer_timeout(*first, flight_id);
             let timer = Timer::LocalFallback(flight_id);
-            Fetch::HoldersFirst(self.timers.set(step.now + after, timer))
+            Fetch::HoldersFirst(self.timers.set(step.now + head_start, timer))
         });
         let flight = self.flights.get_mut(&flight_id).expect("looked up above");
         flight.fetch = fetch;
@@ -133,6 +138,7 @@ impl Fabric {
         if !self.scores.may_be_asked(peer, step.now) {
             return;
         }
+        // Downloads that are under way may use the peer too.
         self.add_new_source(step, peer);
         let needs_holder = |flight: &Flight| {
             matches!(flight.fetch, Fetch::FallbackAllowed)
@@ -204,11 +210,11 @@ impl Fabric {
         if open_ask.kind == AskKind::Lookup {
             return;
         }
-        let old = open_ask.timeout;
-        let new = self.timers.set(now + ASK_TIMEOUT, Timer::AskTimeout(ask));
-        self.timers.clear(old);
+        let old_timer = open_ask.timeout;
+        let new_timer = self.timers.set(now + ASK_TIMEOUT, Timer::AskTimeout(ask));
+        self.timers.clear(old_timer);
         if let Some((_, open_ask)) = self.open_ask_mut(from, ask) {
-            (open_ask.timeout, open_ask.sent_at) = (new, now);
+            (open_ask.timeout, open_ask.sent_at) = (new_timer, now);
         }
     }
 
@@ -217,11 +223,11 @@ impl Fabric {
     pub(in crate::fabric) fn on_ask_timeout(&mut self, step: &mut Step<'_>, ask: AskId) {
         let flight = self.flight_of_ask.get(&ask).and_then(|flight_id| self.flights.get(flight_id));
         let Some(open_ask) = flight.and_then(|flight| flight.asks.get(&ask)) else { return };
-        let (peer, latest) = (open_ask.peer, open_ask.sent_at + BUSY_PEER_TIMEOUT);
+        let (peer, hard_deadline) = (open_ask.peer, open_ask.sent_at + BUSY_PEER_TIMEOUT);
         let until = if open_ask.kind == AskKind::Follow && !self.is_suspect(step.now, peer) {
-            latest
+            hard_deadline
         } else {
-            self.response_deadline(peer, open_ask.sent_at, ASK_TIMEOUT).min(latest)
+            self.response_deadline(peer, open_ask.sent_at, ASK_TIMEOUT).min(hard_deadline)
         };
         if until <= step.now {
             return self.fail_ask(step, ask, AskFailure::Unanswered);
@@ -314,14 +320,17 @@ impl Fabric {
     ) {
         self.counters.fetched += 1;
         self.scores.note_hit(from);
+        // `observations` handles questions to which nodes have recorded different answers.
         self.on_fetched(step, flight_id, from, &verified);
         let fingerprint = verified.record().request.fingerprint();
         let reply = verified.reply().clone();
         let delivery = Delivery { reply, origin: Origin::Peer(from), recorded: true };
-        // Even with a permit, do not announce if this node already knows enough holders.
+        // Even with the sender's permission, do not announce if this node already knows enough
+        // holders.
         let may_announce = may_announce && self.connected_holders(fingerprint).len() < MAX_HOLDERS;
         // Recorded first, so that a caller that asks again after the delivery finds it in memory.
         step.out.push(Output::RecordFetched(verified, may_announce));
+        // Other nodes may be waiting for this node's answer (see `lease`).
         self.note_recorded(step, flight_id);
         self.cancel_asks(step, flight_id);
         self.drop_transfer(flight_id);
@@ -332,7 +341,7 @@ impl Fabric {
     }
 
     /// Handles `NotHeld` and `Busy`. The same two messages refuse requests for an answer, for a
-    /// chunk, and for a segment of a peer's log (see `log_sync`).
+    /// chunk, and for a segment of a peer's log, its list of the answers it holds (see `log_sync`).
     pub(in crate::fabric) fn on_refused(
         &mut self,
         step: &mut Step<'_>,
@@ -342,6 +351,8 @@ impl Fabric {
     ) {
         if let Some((_, open_ask)) = self.open_ask_mut(from, ask) {
             let is_following = open_ask.kind == AskKind::Follow;
+            // No send time: a refusal may bypass the peer's queue, so it does not show how far the
+            // peer has got.
             self.note_response(step.now, from, None);
             if is_following && why == AskFailure::Busy {
                 // Not a failure: a `Follow` request is repeated every second anyway.

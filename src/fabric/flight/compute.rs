@@ -1,9 +1,14 @@
 //! Local evaluation: starts it, has its reply recorded, and delivers the reply.
 //!
 //! A *flight* gets the answer to one request for all callers (its waiters) that want it. Here its
-//! `compute` state goes from `Running` through `Recording` back to `Idle`. The node does the actual
-//! work: [`Output::Compute`] comes back as `on_computed`, and [`Output::Record`], which appends to
-//! the ledger on disk, as `on_recorded`.
+//! `compute` state goes from `Running` through `Recording` back to `Idle`. The `Fabric` state
+//! machine does no I/O, so it pushes the work to `step.out` for the node to do: [`Output::Compute`]
+//! comes back as `on_computed`, and [`Output::Record`], which appends to the ledger on disk, as
+//! `on_recorded`.
+//!
+//! One evaluation is a *run*. It takes a `Resolved` request, one whose inputs are all known, and
+//! produces a *reply*: exit status and outputs. The request's `Class` says how reproducible that
+//! is. `flight.id` identifies the request, whereas `flight_id` identifies the flight.
 //!
 //! The flight may have a *lease*, which makes other nodes wait for this node's answer instead of
 //! computing it too. The lease is released when the answer is recorded or the evaluation fails.
@@ -75,12 +80,13 @@ impl Fabric {
                 self.resolve_waiters(step, flight_id, |_| Some(Ok(delivery.clone())));
             }
             Ok(evaluated) => {
+                // An observation is reused although it is not reproducible, like a web page.
                 let is_observation = request.request.class == Class::Observed;
                 let reply = Box::new(evaluated.reply.clone());
                 flight.compute = Compute::Recording { reply, is_observation };
-                let id = flight.id;
+                let request_id = flight.id;
                 self.note_run_time(&request.request.program, took);
-                step.out.push(Output::Record(flight_id, id, request, evaluated));
+                step.out.push(Output::Record(flight_id, request_id, request, evaluated));
             }
             Err(error) => {
                 // If only a GPU was missing, try to offload the evaluation to a peer.
@@ -93,8 +99,9 @@ impl Fabric {
 
     /// Ends computing without a reply. Callers get `error`, unless a peer still sends an answer.
     ///
-    /// `ran_with` has the resource limits of a local evaluation; it is repeated for callers with
-    /// higher limits. It is `None` if the evaluation was to be offloaded to a peer.
+    /// `ran_with` has the resource limits of a local evaluation, or is `None` if the evaluation was
+    /// to be offloaded to a peer. If a limit was exceeded, callers that allow more do not fail: the
+    /// evaluation is repeated for them.
     pub(super) fn fail_compute(
         &mut self,
         step: &mut Step<'_>,
@@ -126,21 +133,21 @@ impl Fabric {
     ) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let Compute::Recording { reply, is_observation } = &flight.compute else { return };
-        let (id, reply, is_observation) = (flight.id, (**reply).clone(), *is_observation);
+        let (request_id, reply, is_observation) = (flight.id, (**reply).clone(), *is_observation);
         let delivery = Delivery { reply, origin: Origin::Computed, recorded };
         flight.compute = Compute::Idle;
         if recorded {
             self.note_recorded(step, flight_id);
         }
         if is_observation {
-            // The answer is non-deterministic: reconcile it with those of other nodes.
-            self.on_observed(step, id, delivery.reply.answer());
+            // The answer is non-deterministic: compare its digest with those of other nodes.
+            self.on_observed(step, request_id, delivery.reply.answer());
         }
         self.resolve_waiters(step, flight_id, |_| Some(Ok(delivery.clone())));
     }
 
-    /// Releases the lease and prepares to serve waiting peers, once the answer has been handed to
-    /// the ledger.
+    /// Releases the lease and prepares to serve the peers that wait for the answer (`followers`),
+    /// once the answer has been handed to the ledger.
     pub(super) fn note_recorded(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         if let Some(flight) = self.flights.get(&flight_id) {
             self.followers.note_recorded(step.now, flight.id);

@@ -1,5 +1,6 @@
 //! Serves *followers*: peers that wait for an answer that this node is computing, instead of
-//! computing it too (see `lease`).
+//! computing it too. The `lease` module decides which node computes. A `ContentId` identifies the
+//! *question* (what is evaluated), and an `AskId` one *ask*, a peer's request for the answer.
 //!
 //! A follower is added as a waiter to the *flight*, the local in-progress request, so the
 //! evaluation continues even if all local callers leave. When the flight has its answer, the
@@ -22,7 +23,7 @@ use crate::request::Accept;
 /// This node's followers, and the look-ups to retry for peers.
 #[derive(Debug, Default)]
 pub(in crate::fabric) struct Followers {
-    /// Each follower's key in `Flight::waiters`, by peer and the id of the peer's request.
+    /// Each follower's key in `Flight::waiters`, by peer and ask.
     caller_ids: BTreeMap<(NodeId, AskId), CallerId>,
     /// Questions whose answers may not be synced yet, and until when to retry look-ups. The key is
     /// the 64-bit fingerprint of the question's id.
@@ -36,8 +37,8 @@ impl Followers {
         self.caller_ids.len()
     }
 
-    /// Notes that an answer will be durable soon. If the map is full (it shares the bound of the
-    /// lease table), an early look-up of this answer is reported as a miss.
+    /// Notes that an answer will be synced to disk soon. If the map is full (it borrows the limit
+    /// `MAX_LEASES`), an early look-up of this answer is reported as a miss.
     pub(super) fn note_recorded(&mut self, now: Time, id: ContentId) {
         if self.recently_recorded.len() < MAX_LEASES {
             self.recently_recorded.insert(id.fingerprint(), (id, now + DURABILITY_TIMEOUT));
@@ -57,7 +58,7 @@ impl Fabric {
         step: &mut Step<'_>,
         from: NodeId,
         ask: AskId,
-        id: ContentId,
+        question: ContentId,
     ) {
         // `serving` has the peer's asks whose answers are being looked up.
         let is_served = self.peers.get(&from).is_some_and(|peer| peer.serving.contains_key(&ask));
@@ -65,14 +66,14 @@ impl Fabric {
             return step.out.push(Output::Send(from, Message::Lease(Lease::Coming(ask))));
         }
         let caller = self.fresh_internal_caller_id();
-        // Only flights with the default trust setting (any member's answer) use leases.
-        let flight_id = self.joinable_flights.get(&(id, Accept::Members)).copied();
+        // Only flights that accept the answer of any member of the fleet can have followers.
+        let flight_id = self.joinable_flights.get(&(question, Accept::Members)).copied();
         let flight = flight_id.and_then(|flight_id| self.flights.get_mut(&flight_id));
         let Some((flight_id, flight)) =
             flight_id.zip(flight).filter(|(_, flight)| flight.may_be_followed())
         else {
             // This node is not computing the answer, but may have recorded it already.
-            return self.on_ask(step, from, ask, id);
+            return self.on_ask(step, from, ask, question);
         };
         if self.followers.count() >= MAX_FOLLOWERS {
             return step.out.push(Output::Send(from, Message::Busy { ask }));
@@ -83,17 +84,18 @@ impl Fabric {
         step.out.push(Output::Send(from, Message::Lease(Lease::Coming(ask))));
     }
 
-    /// Responds to a follower that has just been removed from its flight.
+    /// Responds to a follower that has just been removed from its flight. Without an answer, it
+    /// gets `NotHeld`, the response to a miss.
     pub(super) fn serve_follower(
         &mut self,
         step: &mut Step<'_>,
         (peer, ask): (NodeId, AskId),
-        id: ContentId,
+        question: ContentId,
         has_answer: bool,
     ) {
         self.followers.caller_ids.remove(&(peer, ask));
         if has_answer {
-            self.on_ask(step, peer, ask, id);
+            self.on_ask(step, peer, ask, question);
         } else {
             step.out.push(Output::Send(peer, Message::NotHeld { ask }));
         }
@@ -116,30 +118,30 @@ impl Fabric {
         }
     }
 
-    /// Schedules a retry of a look-up that missed, if the answer was recorded recently. Returns
-    /// whether it did.
+    /// Schedules a retry of a look-up for `peer` that missed, if the answer was recorded recently.
+    /// `fingerprint` is that of the question's id. Returns whether it did.
     pub(in crate::fabric) fn schedule_lookup_retry(
         &mut self,
         now: Time,
-        to: NodeId,
+        peer: NodeId,
         ask: AskId,
         fingerprint: u64,
     ) -> bool {
         let recently_recorded =
             self.followers.recently_recorded.get(&fingerprint).filter(|(_, until)| *until > now);
-        let Some((id, _)) = recently_recorded else { return false };
+        let Some((question, _)) = recently_recorded else { return false };
         if self.followers.lookups_to_retry.is_empty() {
             self.timers.set(now + DURABILITY_POLL_INTERVAL, Timer::RetryLookups);
         }
-        self.followers.lookups_to_retry.insert((to, ask), *id);
+        self.followers.lookups_to_retry.insert((peer, ask), *question);
         true
     }
 
     /// Repeats the look-ups that came too early.
     pub(in crate::fabric) fn retry_lookups(&mut self, step: &mut Step<'_>) {
-        for ((peer, ask), id) in std::mem::take(&mut self.followers.lookups_to_retry) {
+        for ((peer, ask), question) in std::mem::take(&mut self.followers.lookups_to_retry) {
             if self.peers.get(&peer).is_some_and(|peer| peer.serving.contains_key(&ask)) {
-                step.out.push(Output::LookUp(peer, ask, id));
+                step.out.push(Output::LookUp(peer, ask, question));
             }
         }
     }

@@ -5,7 +5,7 @@
 //! succeed answers the callers:
 //!
 //! - [`Fetch`]: get the answer from a *holder*, a peer that has recorded it. A request to one peer
-//!   is an *ask* (see `ask`). Large replies are downloaded in chunks (`transfer`).
+//!   is an *ask* (see `ask`). Large answers are downloaded in chunks (`transfer`).
 //! - [`Compute`]: evaluate the request locally (`compute`), or on a peer that has the required GPU
 //!   (`placement`). The flight usually claims a fleet-wide *lease* first. If another node has the
 //!   lease, the flight *follows* that node, that is, waits for its answer (`lease`, `followers`).
@@ -60,7 +60,8 @@ enum Fetch {
     HoldersFirst(TimerKey),
     /// The head start is over. Asks may still be open.
     FallbackAllowed,
-    /// A holder's record was verified, and its payloads are being fetched in chunks.
+    /// A holder's description of the answer was verified, and the answer's bytes are being fetched
+    /// in chunks.
     Transferring(Box<Transfer>),
 }
 
@@ -69,13 +70,15 @@ enum Fetch {
 enum Compute {
     /// No evaluation has been needed yet, or the last one has ended.
     Idle,
-    /// Waiting for the response to a claim of the lease.
+    /// Waiting for the response to a claim of the lease. Holds the request to evaluate; `Resolved`
+    /// means that inputs which are outputs of other requests have been filled in.
     Claiming(Arc<Resolved>),
     /// Another node is computing the answer. `ask`, one of `Flight::asks`, waits for it.
     Following { leaseholder: NodeId, ask: AskId },
     /// An evaluation runs on this node.
     Running(Run),
-    /// The reply is being written to disk. `is_observation` is set for the class `Observed`.
+    /// The computed answer, `reply`, is being written to disk. `is_observation` is set for the
+    /// class `Observed`.
     Recording { reply: Box<Reply>, is_observation: bool },
     /// The evaluation failed with this error, because this node has no GPU for it. Its program and
     /// inputs are being loaded, to be sent to a peer that has one.
@@ -100,6 +103,7 @@ struct Run {
 /// A question that callers wait for; see the module's documentation.
 #[derive(Debug)]
 pub(super) struct Flight {
+    /// The id of the question, not of the flight.
     pub(super) id: ContentId,
     /// Whose answers its callers accept.
     accept: Accept,
@@ -192,6 +196,7 @@ impl Flight {
         }
     }
 
+    /// Whether the invariants of the transfer, if any, hold. For debug assertions.
     pub(super) fn is_consistent(&self) -> bool {
         self.transfer().is_none_or(Transfer::is_consistent)
     }
@@ -257,13 +262,14 @@ impl Fabric {
     /// Starts computing if that is due, and fails the callers that can no longer get an answer.
     /// Must be called after every change to a flight's callers, asks or evaluation.
     fn advance_flight(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
+        // Stop claiming the lease or following another node if that has become pointless.
         self.review_lease_wait(step, flight_id);
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        if let Fetch::HoldersFirst(fallback) = flight.fetch
+        if let Fetch::HoldersFirst(fallback_timer) = flight.fetch
             && flight.asks.is_empty()
         {
             // No ask is open, so there is nothing to wait for.
-            self.timers.clear(fallback);
+            self.timers.clear(fallback_timer);
             flight.fetch = Fetch::FallbackAllowed;
         }
         if let Some(request) = flight.request_to_compute() {
@@ -299,7 +305,7 @@ impl Fabric {
                 self.timers.clear(timer);
             }
             match waiter.follower {
-                Some(peer) => followers.push((peer, outcome.is_ok())),
+                Some(follower) => followers.push((follower, outcome.is_ok())),
                 // A background fetch has nobody to deliver to.
                 None if waiter.is_placeholder => {}
                 None => step.out.push(Output::Deliver(*caller, outcome)),
@@ -309,8 +315,8 @@ impl Fabric {
         if flight.waiters.is_empty() && !flight.outlives_callers() {
             self.end_flight(step, flight_id);
         }
-        for (peer, has_answer) in followers {
-            self.serve_follower(step, peer, id, has_answer);
+        for (follower, has_answer) in followers {
+            self.serve_follower(step, follower, id, has_answer);
         }
     }
 
@@ -371,8 +377,8 @@ impl Fabric {
         if self.joinable_flights.get(&key) == Some(&flight_id) {
             self.joinable_flights.remove(&key);
         }
-        if let Fetch::HoldersFirst(fallback) = flight.fetch {
-            self.timers.clear(fallback);
+        if let Fetch::HoldersFirst(fallback_timer) = flight.fetch {
+            self.timers.clear(fallback_timer);
         }
         if let Some(hedge_timer) = flight.hedge_timer {
             self.timers.clear(hedge_timer);

@@ -1,5 +1,8 @@
 //! Makes the members of the fleet converge on one answer to a non-deterministic question.
 //!
+//! A *question* is a request to evaluate something, identified by a `ContentId`. *Members* are the
+//! nodes that trust each other's answers.
+//!
 //! An *observation* is an answer that differs each time it is computed, such as that of a language
 //! model. A question gets several if both sides of a network partition evaluated it, or if a user
 //! forced a fresh run. Each node uses the newest observation that it has recorded, so nodes agree
@@ -28,10 +31,10 @@ use crate::message::{Batch, LogItem};
 use crate::request::{Accept, Class};
 use crate::verified::VerifiedReply;
 
-/// The length of `Observations::recent`. It only has to span the few milliseconds in which an
-/// announcement is verified.
+/// The maximum length of `Observations::recent`. It only has to span the few milliseconds in which
+/// an announcement is verified.
 const MAX_RECENT: usize = 64;
-/// How many fetches are repeated with one heartbeat.
+/// How many fetches are repeated per heartbeat, that is, per second.
 const RETRIES_PER_HEARTBEAT: usize = 64;
 
 /// What is known of the answers of other members.
@@ -59,23 +62,24 @@ impl Fabric {
     pub(in crate::fabric) fn fetch_answers(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
-        ids: Vec<ContentId>,
+        member: NodeId,
+        questions: Vec<ContentId>,
     ) {
-        for id in ids {
+        for id in questions {
             if self.observations.to_fetch.len() >= MAX_OBSERVATION_FETCHES {
                 // Evict an arbitrary entry.
                 self.observations.to_fetch.pop_first();
             }
             // This also resets the attempts of a pending fetch.
-            self.observations.to_fetch.insert((id, from), 0);
-            self.try_fetch(step, id, from);
+            self.observations.to_fetch.insert((id, member), 0);
+            self.try_fetch(step, id, member);
         }
     }
 
-    /// Fetches the competing answers after this node has computed an observation.
+    /// Fetches the competing answers after this node has computed an observation for the question
+    /// `id`. `answer` is its digest.
     pub(super) fn on_observed(&mut self, step: &mut Step<'_>, id: ContentId, answer: Digest) {
-        // The holder index says who has an answer, but not which one, so ask them all.
+        // `holders` says which peers have an answer, but not which one, so ask them all.
         for holder in self.holders.holders(id.fingerprint()) {
             self.fetch_answers(step, holder, vec![id]);
         }
@@ -91,9 +95,9 @@ impl Fabric {
             if let LogItem::Fact { question, answer } = item {
                 let [question, answer] = [question, answer].map(|it| u64::from_le_bytes(*it));
                 announced.push_back(AnnouncedAnswer { question, answer, member: batch.head.node });
-                let is_other =
+                let differs =
                     |(id, own): &&(ContentId, u64)| id.fingerprint() == question && *own != answer;
-                differing.extend(recent.iter().rfind(is_other).map(|(id, _)| *id));
+                differing.extend(recent.iter().rfind(differs).map(|(id, _)| *id));
             }
         }
         announced.drain(..announced.len().saturating_sub(MAX_RECENT_FACTS));
@@ -105,11 +109,11 @@ impl Fabric {
         &mut self,
         step: &mut Step<'_>,
         flight_id: FlightId,
-        from: NodeId,
+        member: NodeId,
         reply: &VerifiedReply,
     ) {
         let id = reply.record().request;
-        self.observations.to_fetch.remove(&(id, from));
+        self.observations.to_fetch.remove(&(id, member));
         // A background fetch needs no comparison: this node already had an answer, and has compared
         // the announcements with that.
         let has_caller = self
@@ -117,24 +121,24 @@ impl Fabric {
             .get(&flight_id)
             .is_some_and(|flight| flight.waiters.values().any(|waiter| !waiter.is_placeholder));
         if has_caller && reply.record().class == Class::Observed {
-            self.fetch_announced(step, id, reply.answer(), from);
+            self.fetch_announced(step, id, reply.answer(), member);
         }
     }
 
     /// Fetches the recently announced answers that differ from `answer`, a new local observation.
-    /// `from` is where it came from: this node or a peer.
+    /// `source` is where it came from: this node or a peer.
     fn fetch_announced(
         &mut self,
         step: &mut Step<'_>,
         id: ContentId,
         answer: Digest,
-        from: NodeId,
+        source: NodeId,
     ) {
         let Observations { announced, recent, .. } = &mut self.observations;
         recent.push_back((id, answer.fingerprint()));
         recent.drain(..recent.len().saturating_sub(MAX_RECENT));
         let differs = |other: &&AnnouncedAnswer| {
-            let is_third_party = other.member != from && other.member != self.config.me;
+            let is_third_party = other.member != source && other.member != self.config.me;
             other.question == id.fingerprint()
                 && other.answer != answer.fingerprint()
                 && is_third_party
@@ -157,22 +161,24 @@ impl Fabric {
     }
 
     /// Asks a member for its answer, unless it is not connected or is being asked already.
-    fn try_fetch(&mut self, step: &mut Step<'_>, id: ContentId, from: NodeId) {
+    fn try_fetch(&mut self, step: &mut Step<'_>, id: ContentId, member: NodeId) {
+        // A flight either awaits the member's response, or is downloading a large one from it.
         let is_asked = |flight: &Flight| {
             flight.id == id
-                && (flight.asks.values().any(|open_ask| open_ask.peer == from)
-                    || flight.transfer().is_some_and(|transfer| transfer.primary == from))
+                && (flight.asks.values().any(|open_ask| open_ask.peer == member)
+                    || flight.transfer().is_some_and(|transfer| transfer.primary == member))
         };
-        if !self.is_connected_member(from) || self.flights.values().any(|flight| is_asked(flight)) {
+        if !self.is_connected_member(member) || self.flights.values().any(|flight| is_asked(flight))
+        {
             return;
         }
-        *self.observations.to_fetch.entry((id, from)).or_default() += 1;
+        *self.observations.to_fetch.entry((id, member)).or_default() += 1;
         let (flight_id, caller) = (FlightId(self.fresh_id()), self.fresh_internal_caller_id());
         let mut flight = Flight::new(id, Accept::Members);
         flight.waiters.insert(caller, Waiter::placeholder());
-        // Skip the look-up of holders, so that only `from` is asked. A placeholder has no request,
+        // Skip the holder look-up, so that only `member` is asked. A placeholder has no request,
         // so the fallback to computing never happens.
-        (flight.fetch, flight.candidates) = (Fetch::FallbackAllowed, [from].into());
+        (flight.fetch, flight.candidates) = (Fetch::FallbackAllowed, [member].into());
         self.flights.insert(flight_id, Box::new(flight));
         self.flight_of_caller.insert(caller, flight_id);
         self.ask_next_candidate(step, flight_id);

@@ -11,8 +11,11 @@
 //! Messages can be lost, so the peer is polled with `Wanted`. If it responds `Unknown`, the work is
 //! placed again. An [`AskId`] identifies one attempt in all these messages.
 //!
-//! This file has both sides. Invariants: an evaluation is placed on one peer at a time. The peer
-//! never forwards it to a third node, and stops when the requester cancels or disconnects.
+//! This file has both the requester's and the peer's side, as event handlers of `Fabric`, the
+//! node's sans-IO state machine. They request I/O by pushing to `step.out`.
+//!
+//! Invariants: an evaluation is placed on one peer at a time. The peer never forwards it to a
+//! third node, and stops when the requester cancels or disconnects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +30,7 @@ use crate::record::Resolved;
 use crate::reply::Payload;
 use crate::request::{Accept, Class, Engine, Name, Request};
 
-/// Offers, and what is evaluated for peers.
+/// The known offers, and the evaluations that this node runs for peers.
 #[derive(Debug, Default)]
 pub(in crate::fabric) struct Placements {
     /// The device classes of this node.
@@ -39,7 +42,8 @@ pub(in crate::fabric) struct Placements {
 }
 
 impl Placements {
-    /// Peers that offer a device for this class. A portable program runs on any device.
+    /// Peers that offer a device for this class. A program that names no device class runs on any
+    /// device.
     fn offering(&self, class: &Class) -> impl Iterator<Item = NodeId> {
         let fits = move |classes: &BTreeSet<Name>| match class {
             Class::Device(name) => classes.contains(name),
@@ -99,7 +103,7 @@ impl Fabric {
         self.placements.offers.values().flatten().cloned().collect()
     }
 
-    /// The device classes of this node are known, or have changed.
+    /// Stores this node's new device classes, and offers them to its peers.
     pub(in crate::fabric) fn on_device_classes(&mut self, step: &mut Step<'_>, classes: Vec<Name>) {
         self.placements.own_offer = classes;
         for peer in self.live_peers() {
@@ -117,8 +121,10 @@ impl Fabric {
     }
 
     /// Starts to place an evaluation that failed locally with `error`, and returns whether it did.
-    /// The callers must trust the answers of all members. Those that insist on a local evaluation
-    /// get the error.
+    /// `resolved` is the request with all its inputs known.
+    ///
+    /// The flight must accept answers from any member of the fleet, and one of its waiters must be
+    /// a local caller that allows placement. Waiters that do not allow it get the error.
     pub(super) fn start_placing(
         &mut self,
         step: &mut Step<'_>,
@@ -144,7 +150,8 @@ impl Fabric {
         true
     }
 
-    /// The work was loaded; `None` if this node does not have the whole program and all inputs.
+    /// Places the work once it has been loaded. `work` is `None` if this node does not have the
+    /// whole program and all inputs.
     pub(in crate::fabric) fn on_loaded_for_placement(
         &mut self,
         step: &mut Step<'_>,
@@ -156,6 +163,7 @@ impl Fabric {
         let error = error.clone();
         match work {
             Some(work) => self.place(step, flight_id, work, BTreeSet::new(), error),
+            // The last argument, the resource limits of a local run, is `None` for placed work.
             None => self.fail_compute(step, flight_id, &error, None),
         }
     }
@@ -213,7 +221,7 @@ impl Fabric {
                 let Some(&flight_id) = self.flight_of_ask.get(&ask) else { return };
                 let selects = |placed: &Placed| placed.ask == ask && placed.peer == from;
                 if let Some(mut placed) = self.take_placed(flight_id, selects) {
-                    // The peer never got the work, or has forgotten it. It may get it again.
+                    // The peer never got the work, or has forgotten it, so it stays eligible.
                     placed.tried.remove(&from);
                     self.place(step, flight_id, placed.work, placed.tried, placed.error);
                 }
@@ -326,7 +334,7 @@ impl Fabric {
         }
     }
 
-    /// A peer places an evaluation here.
+    /// Starts an evaluation that a peer places here, unless it is a duplicate or too many run.
     fn on_work(&mut self, step: &mut Step<'_>, from: NodeId, ask: AskId, work: Work) {
         if self.placements.for_peers.values().any(|known| *known == (from, ask)) {
             return;
@@ -342,7 +350,7 @@ impl Fabric {
         step.out.push(Output::ComputeForPeer(id, work));
     }
 
-    /// An evaluation for a peer ended: the peer can get the answer now, or there is none.
+    /// Tells the requester that its evaluation has ended. After `Ok` it can fetch the answer.
     pub(in crate::fabric) fn on_computed_for_peer(
         &mut self,
         step: &mut Step<'_>,
@@ -358,7 +366,7 @@ impl Fabric {
     /// Handles a peer's `Cancel`. It refers either to work that the peer placed here, or to its
     /// wait for one of this node's own evaluations (see `followers`).
     pub(in crate::fabric) fn on_cancel(&mut self, step: &mut Step<'_>, from: NodeId, ask: AskId) {
-        self.cancel_for_peers(step, |asker, number| (asker, number) == (from, ask));
+        self.cancel_for_peers(step, |asker, its_ask| (asker, its_ask) == (from, ask));
         self.remove_follower(step, from, ask);
     }
 

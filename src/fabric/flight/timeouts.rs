@@ -3,9 +3,11 @@
 //!
 //! For a silent peer the timeout is about one round trip, so a failed look-up adds little latency.
 //! It grows under load, when duplicate evaluations would only add more load: if this node has many
-//! open requests (*asks*), or while the peer keeps responding to earlier ones.
+//! unanswered messages to peers (*asks*), or while the peer keeps responding to earlier ones.
 //!
-//! A *flight* is one request in progress, with the callers (waiters) that want its answer.
+//! A *flight* is one request to run a program, with the callers (waiters) that want its answer. The
+//! request's *class* says whether that answer is reproducible; a downloaded web page, for example,
+//! is not.
 
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ impl Fabric {
     /// How long a flight waits for `peer` before it also computes the answer locally.
     pub(super) fn peer_timeout(&self, peer: NodeId, flight: FlightId) -> Duration {
         let waiters = || self.flights.get(&flight).into_iter().flat_map(|it| it.waiters.values());
+        // `None` if the callers know only the request's id, and so cannot compute the answer.
         let request = waiters().find_map(|waiter| waiter.request.as_ref()).map(|it| &it.request);
         let is_reproducible = request.is_none_or(|request| request.class.is_reproducible());
         let base = self.fallback_delay(peer, is_reproducible);
@@ -34,9 +37,9 @@ impl Fabric {
             return base;
         }
         // Responses queue behind each other: on average, half of the open asks come first.
-        let asks = self.flight_of_ask.len();
-        let factor = if asks > ASK_BACKLOG_THRESHOLD {
-            u32::try_from(asks / 2).unwrap_or(u32::MAX)
+        let open_asks = self.flight_of_ask.len();
+        let factor = if open_asks > ASK_BACKLOG_THRESHOLD {
+            u32::try_from(open_asks / 2).unwrap_or(u32::MAX)
         } else {
             1
         };
@@ -53,8 +56,9 @@ impl Fabric {
         shortest.unwrap_or(OWNER_TIMEOUT).min(OWNER_TIMEOUT)
     }
 
-    /// Records that a peer responded. `sent_at` is when the ask was sent, and is given only for
-    /// successful look-ups, since other responses may bypass the peer's queue.
+    /// Records that a peer responded. `sent_at` is when the ask was sent, which shows how far the
+    /// peer has got in its queue. It is given only for successful look-ups, since other responses
+    /// may bypass that queue.
     pub(super) fn note_response(&mut self, now: Time, peer: NodeId, sent_at: Option<Time>) {
         if let Some(peer) = self.peers.get_mut(&peer) {
             peer.last_response_at = now;
@@ -94,7 +98,8 @@ impl Fabric {
     }
 
     /// The timeout without load: the configured value, or else one round trip plus a grace period.
-    /// A request that is not reproducible waits at least for the hedge delay.
+    /// A request that is not reproducible waits at least for `hedge_delay`, unless a value is
+    /// configured.
     pub(in crate::fabric) fn fallback_delay(
         &self,
         peer: NodeId,
@@ -105,8 +110,8 @@ impl Fabric {
         self.config.fallback_delay.unwrap_or_else(|| usual().max(at_least()))
     }
 
-    /// How long to wait for a peer before sending a hedged request to another: two round trips, or
-    /// the peer's usual response time plus four deviations (as in TCP) if that is longer.
+    /// How long to wait for a peer before *hedging*, that is, asking another one as well: two round
+    /// trips, or the peer's usual response time plus four deviations (as in TCP) if that is longer.
     pub(super) fn hedge_delay(&self, peer: NodeId) -> Duration {
         let round_trips = self.round_trip(peer).unwrap_or(INITIAL_RTT / 2) * 2;
         self.scores

@@ -19,9 +19,10 @@ use crate::request::{AnswerFrom, Options};
 /// One caller that waits.
 #[derive(Debug)]
 pub(in crate::fabric) struct Waiter {
-    /// The question with this caller's limits; `None` if the caller only knows the id.
+    /// The request, with all inputs filled in and with this caller's limits. `None` for a look-up
+    /// by id, a follower or a placeholder.
     pub(super) request: Option<Arc<Resolved>>,
-    /// Where the answer may come from.
+    /// Whether the answer must be a recorded one (`HeldOnly`), a new one, or may be either.
     answer_from: AnswerFrom,
     /// The timer that ends the wait, and how long the caller wanted to wait in all.
     pub(super) deadline: Option<(TimerKey, Duration)>,
@@ -106,9 +107,10 @@ impl Waiter {
     pub(super) fn has_higher_limit(&self, used: &Options, error: &EvalError) -> bool {
         let (EvalError::Limit(hit), Some(own)) = (error, &self.request) else { return false };
         let own = &own.request.options;
-        // `bound` is the value that was exceeded; `None` stands for the node's default. An explicit
-        // limit helps if it is above `bound`, unless the same value was already requested and the
-        // node capped it. The default may help if `bound` came from another caller.
+        // `bound` is the limit that was exceeded. `own` and `used` are the requested limits, where
+        // `None` stands for the node's default. An explicit limit helps if it is above `bound`,
+        // unless the same value was already requested and the node capped it. The default may help
+        // if `bound` came from another caller.
         let is_higher = |own: Option<u64>, used: Option<u64>, bound: u64| match own {
             Some(own) => own > bound && used != Some(own),
             None => used == Some(bound),

@@ -1,10 +1,12 @@
-//! What the holder index knows about one node's log.
+//! What the holder index, the map from requests to the nodes that hold their answers, knows about
+//! one node's log.
 //!
 //! A log lists the answers that its node holds; each such entry is a *fact*. The node publishes new
 //! entries in signed batches, the *announcements*. Those of one *epoch*, a period between restarts,
 //! form a hash chain, which exposes a node that signs two different histories.
 //!
-//! The facts themselves are in the index's table, under a *key*, the truncated id of the question.
+//! The facts themselves are in the index's table, under a *key*, the truncated id of the request.
+//! Applying an announcement to the index is called *merging* it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,11 +47,12 @@ pub(super) enum Presence {
 }
 
 impl Log {
-    /// Ranks this node among the holders of `key`. If there are too many, the lowest ranks are
-    /// kept. `unless_connected` is the presence to assume if the node is not connected.
-    pub(super) fn rank(&self, key: u64, unless_connected: Presence) -> (Presence, u64) {
+    /// Ranks this node among the holders of `key`. Lower is better: if a key has too many holders,
+    /// the index drops the one with the highest rank. `if_not_connected` is the presence to assume
+    /// if the node is not connected.
+    pub(super) fn rank(&self, key: u64, if_not_connected: Presence) -> (Presence, u64) {
         let is_connected = self.round_trip < Duration::MAX;
-        let presence = if is_connected { Presence::Connected } else { unless_connected };
+        let presence = if is_connected { Presence::Connected } else { if_not_connected };
         (presence, tie_breaker(key, self.node))
     }
 
@@ -65,17 +68,18 @@ impl Log {
     /// it.
     pub(super) fn contradicts(&self, announcement: &Announcement) -> bool {
         let batch = &announcement.batch;
-        let is_current = self.lineage.last().is_some_and(|epoch| epoch.epoch == batch.head.epoch);
+        let is_current_epoch =
+            self.lineage.last().is_some_and(|epoch| epoch.epoch == batch.head.epoch);
         let differs = |(first, chain)| first == batch.first && chain != announcement.chain;
-        is_current && self.last_batch.is_some_and(differs)
+        is_current_epoch && self.last_batch.is_some_and(differs)
     }
 }
 
 /// A pseudo-random order of the holders of a key, which is the same on every node.
 fn tie_breaker(key: u64, node: NodeId) -> u64 {
-    let tag = u64::from_le_bytes(*node.as_bytes().first_chunk().expect("32 bytes"));
+    let node_prefix = u64::from_le_bytes(*node.as_bytes().first_chunk().expect("32 bytes"));
     // Mix as in splitmix64's finaliser, so that each key orders the nodes independently.
-    let mut mixed = (key ^ tag).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mut mixed = (key ^ node_prefix).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)
 }

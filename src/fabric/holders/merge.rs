@@ -1,16 +1,18 @@
-//! Merges other nodes' logs into the holder index, the map from a question to the nodes that hold
-//! its answer.
+//! Merges other nodes' logs into the holder index, the map from a question (a request to evaluate
+//! something) to the nodes that hold its answer (the result).
 //!
-//! A log is append-only, and a *fact* in it says that its author has the answer to a question. Each
-//! start of the author begins a new *epoch*; the *lineage* lists the epochs with their first
-//! positions. Facts arrive in two forms, whose signatures and digests the caller verifies:
+//! A log is append-only, and its entries are numbered by *position*. A *fact* is an entry that says
+//! that the author of the log has the answer to a question. Each start of the author begins a new
+//! *epoch*; the *lineage* lists the epochs with their first positions. Facts arrive in two forms,
+//! whose signatures and digests are verified before `log_sync` passes them here:
 //!
 //! - An *announcement* is a batch of new entries, with a *head* that states the author, the epoch
 //!   and the epoch's length. The announcements of an epoch form a hash chain, and are merged in
 //!   order.
 //! - A *segment* has the facts of [`SEGMENT`] positions as *keys* (truncated question ids), without
 //!   their exact positions. A *manifest* lists all segments of a log. They are merged in any order,
-//!   and then `finish_manifest` advances the log's known length.
+//!   and then `finish_manifest` advances the log's *known length*, the position up to which it has
+//!   been merged without gaps.
 //!
 //! The facts of one log in one segment form a *run*, which can only be truncated by removing it
 //! whole.
@@ -56,12 +58,13 @@ impl HolderIndex {
         }
         // Known entries stay valid up to the start of the first new epoch, if there is one. If the
         // lineages diverge, none do: a backup may differ even within the epochs that both share.
-        let next = first_new_epoch(&log.lineage, &lineage);
+        let first_new = first_new_epoch(&log.lineage, &lineage);
         let valid_length =
-            next.map_or(0, |next| lineage.get(next).map_or(u64::MAX, |next| next.start));
+            first_new.map_or(0, |index| lineage.get(index).map_or(u64::MAX, |epoch| epoch.start));
         self.lineage_bytes =
             self.lineage_bytes - size_of_val(&log.lineage[..]) + size_of_val(&lineage[..]);
         log.lineage = lineage;
+        // Each epoch has its own hash chain, so forget the latest hash of the old one.
         (log.chain, log.last_batch) = (None, None);
         log.known_length = log.known_length.min(valid_length);
         let invalid_runs: Vec<_> =
@@ -86,8 +89,9 @@ impl HolderIndex {
         else {
             return Merge::Gap;
         };
-        let start = log.lineage[epoch_index].start;
-        if batch.first < start || batch.end() > start.saturating_add(batch.head.length) {
+        let epoch_start = log.lineage[epoch_index].start;
+        if batch.first < epoch_start || batch.end() > epoch_start.saturating_add(batch.head.length)
+        {
             return Merge::OutOfRange;
         }
         if log.contradicts(announcement) {
@@ -115,10 +119,13 @@ impl HolderIndex {
         if log.contradicts(announcement) || !follows {
             return Merge::Equivocation;
         }
+        // Each message may try again to make room in a full index by evicting other facts.
         self.no_room_for = None;
         let mut position = batch.first;
         for item in &batch.items {
             if let LogItem::Fact { question, .. } = item {
+                // If a question has too many holders, the most reachable are kept. An author that
+                // is not connected counts as `Relayed`: it has just announced, so it probably runs.
                 let (segment, end) = (position / SEGMENT, position + 1);
                 self.insert_fact(
                     log_index,
@@ -132,6 +139,7 @@ impl HolderIndex {
         }
         let log = &mut self.logs[log_index];
         (log.known_length, log.chain) = (position, Some(announcement.chain));
+        // Kept to detect a different announcement for the same position.
         log.last_batch = Some((batch.first, announcement.chain));
         Merge::Merged
     }
@@ -155,6 +163,7 @@ impl HolderIndex {
     pub fn merge_segment(&mut self, node: NodeId, name: &SegmentName, keys: &[u64]) {
         self.no_room_for = None;
         if let Some(log_index) = self.index_of(node) {
+            // A segment may be old, so it is no sign that an unconnected author is running.
             for key in keys {
                 self.insert_fact(log_index, name.number, name.end, *key, Presence::Disconnected);
             }
@@ -181,7 +190,7 @@ pub(in crate::fabric) fn first_new_epoch(
     new: &[EpochStart],
 ) -> Option<usize> {
     let Some(last) = known.last() else { return Some(0) };
-    let next = new.iter().position(|epoch| epoch == last)? + 1;
-    let mut both = known.iter().rev().zip(new[..next].iter().rev());
-    both.all(|(known, new)| known == new).then_some(next)
+    let first_new = new.iter().position(|epoch| epoch == last)? + 1;
+    let mut shared = known.iter().rev().zip(new[..first_new].iter().rev());
+    shared.all(|(known, new)| known == new).then_some(first_new)
 }

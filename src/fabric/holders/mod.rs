@@ -1,15 +1,15 @@
 //! The holder index: an in-memory map from a question (a content-addressed request) to the nodes
-//! that hold its answer.
+//! that hold its answer. A node consults it to decide which peers to ask.
 //!
 //! Each node publishes an append-only log. A *fact* is a log entry that says that the node has the
 //! answer to a question. Each start of the node begins a new *epoch* of its log, and the *lineage*
-//! lists the epochs. `merge` and `insert` add facts to the index; this file has queries and
-//! removal.
+//! lists the epochs. The submodules `merge` and `insert` add facts to the index; this file has
+//! queries and removal.
 //!
 //! A fact is stored in `table` as a pair (key, run). The *key* is a truncation of the question's
 //! 64-bit fingerprint. A *run* is the group of facts that one log has in one *segment*, a range of
-//! [`SEGMENT`] positions, so it also identifies the node. Removing a run hides all its facts at
-//! once; an incremental *sweep* deletes them from the table later.
+//! [`SEGMENT`] log positions. The run's number therefore also identifies the node. Removing a run
+//! hides all its facts at once; an incremental *sweep* deletes them from the table later.
 //!
 //! The index only gives hints: keys can collide, and a node may have deleted an answer.
 //!
@@ -39,7 +39,8 @@ use crate::id::NodeId;
 use crate::limits::{MAX_LOGS, SEGMENT};
 use crate::message::EpochStart;
 
-/// Memory for an entry of `by_node`, in a hash table that is at most seven eighths full.
+/// Memory for an entry of `by_node`, in a hash table that is at most seven eighths full. Includes
+/// one control byte, and is rounded up.
 const BY_NODE_ENTRY_BYTES: usize = (size_of::<(NodeId, u32)>() + 1) * 8 / 7 + 1;
 
 /// Maps questions to the nodes that have announced an answer, within a memory budget.
@@ -54,7 +55,7 @@ pub struct HolderIndex {
     budget: usize,
     /// Memory of all lineages.
     lineage_bytes: usize,
-    /// Insertions since the last page was swept.
+    /// Insertions since a page of `table` was last swept.
     inserts_since_sweep: u32,
     /// The index of the log being merged, once a search for facts to evict in its favour has
     /// failed. Avoids repeating the search for each fact of the same message.
@@ -62,7 +63,7 @@ pub struct HolderIndex {
 }
 
 impl HolderIndex {
-    /// An empty index with a memory limit.
+    /// An empty index with a memory limit of `budget` bytes.
     #[must_use]
     pub fn new(budget: u64) -> Self {
         Self {
@@ -80,9 +81,10 @@ impl HolderIndex {
     /// Removes the segments that lie entirely below `floor`, the first position of its log that the
     /// node still stores.
     pub fn raise_floor(&mut self, node: NodeId, floor: u64) {
-        let first = floor / SEGMENT;
+        let floor_segment = floor / SEGMENT;
         let Some(log_index) = self.index_of(node) else { return };
-        let below: Vec<_> = self.logs[log_index].runs.extract_if(..first, |_, _| true).collect();
+        let below: Vec<_> =
+            self.logs[log_index].runs.extract_if(..floor_segment, |_, _| true).collect();
         for (segment, run) in below {
             self.remove_run(log_index, segment, run);
         }
@@ -107,13 +109,14 @@ impl HolderIndex {
         Some((*log.lineage.last()?, log.known_length))
     }
 
-    /// Whether the index has or has counted any fact of a node's log, including dropped ones.
+    /// Whether any fact of a node's log is in the index, or was counted as dropped (no memory),
+    /// redundant (enough other holders) or corrected (see `remove_fact`).
     #[must_use]
     pub fn has_facts(&self, node: NodeId) -> bool {
         self.stats_of(node) != LogStats::default()
     }
 
-    /// The epochs of a node's log.
+    /// The epochs of a node's log, oldest first.
     #[must_use]
     pub fn lineage(&self, node: NodeId) -> &[EpochStart] {
         self.log(node).map_or(&[], |log| &log.lineage)
@@ -160,9 +163,9 @@ impl HolderIndex {
         self.no_room_for = None;
         // The last log has moved to the place of the removed one.
         if let Some(moved) = self.logs.get(log_index) {
-            let number = u32::try_from(log_index).expect("fewer logs than MAX_LOGS");
-            self.by_node.insert(moved.node, number);
-            moved.runs.values().for_each(|run| self.runs.set_log(*run, number));
+            let new_index = u32::try_from(log_index).expect("fewer logs than MAX_LOGS");
+            self.by_node.insert(moved.node, new_index);
+            moved.runs.values().for_each(|run| self.runs.set_log(*run, new_index));
         }
     }
 
@@ -183,7 +186,7 @@ impl HolderIndex {
         }
     }
 
-    /// The number of facts in the table.
+    /// The number of facts in the table, including hidden ones that await the sweep.
     #[must_use]
     pub fn len(&self) -> usize {
         self.table.len()
@@ -222,7 +225,7 @@ impl HolderIndex {
         self.log(node).map_or_else(LogStats::default, |log| log.stats)
     }
 
-    /// Every known log: its node, current epoch, and first unknown position.
+    /// Every known log: its node, current epoch, and `known_length`.
     pub fn logs(&self) -> impl Iterator<Item = (NodeId, EpochStart, u64)> {
         self.logs.iter().filter_map(|log| Some((log.node, *log.lineage.last()?, log.known_length)))
     }

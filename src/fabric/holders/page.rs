@@ -1,8 +1,11 @@
-//! One bit-packed page (bucket) of the holder index's hash table.
+//! One bit-packed page (bucket) of the holder index's hash table. The index tells which nodes hold
+//! the answer to a request.
 //!
-//! The table maps uniformly distributed keys to *runs*, small integers that are opaque here. The
-//! low bits of a key select the page, so an entry stores only the other bits, the remainder
-//! (`rem`), followed by the run. All entries of a page take `rem_bits + run_bits` bits. The table
+//! The table maps uniformly distributed keys to *runs*: small integers that stand for a group of
+//! one node's answers, and are opaque here. A key can have several entries.
+//!
+//! The low bits of a key select the page, so an entry stores only the other bits, the remainder
+//! (`rem`), followed by the run. Each entry of a page takes `rem_bits + run_bits` bits. The table
 //! passes `rem_bits` to each call, so that pages need not store it.
 //!
 //! Entries are sorted by remainder, except for a short tail of recent appends. Invariant: every run
@@ -72,14 +75,15 @@ impl Page {
     /// The runs of all entries with this remainder.
     pub(super) fn find(&self, rem: u64, rem_bits: u32) -> impl Iterator<Item = u32> {
         let sorted = self.sorted as usize;
-        let from = self.lower_bound(rem, rem_bits);
+        let first = self.lower_bound(rem, rem_bits);
         let has_rem = move |index: &usize| self.remainder(*index, rem_bits) == rem;
-        let ordered = (from..sorted).take_while(has_rem);
+        let ordered = (first..sorted).take_while(has_rem);
         let tail = (sorted..self.len()).filter(has_rem);
         ordered.chain(tail).map(move |index| self.read(index, rem_bits).1)
     }
 
-    /// Appends an entry; `false` if the page must be rebuilt for it.
+    /// Appends an entry; `false` if the page must be rebuilt for it, because the run is too wide,
+    /// the tail is full, or nothing is allocated yet.
     pub(super) fn append(&mut self, entry: Entry, rem_bits: u32) -> bool {
         let fits = entry.1.checked_shr(self.run_bits).unwrap_or(0) == 0
             && self.len() < self.sorted as usize + MAX_UNSORTED

@@ -1,8 +1,9 @@
 //! Runs: the groups in which entries are removed from the holder index.
 //!
-//! The index's table has one entry, a *fact*, for each answer that a node has listed in its log.
-//! Each fact is tagged with the number of its *run*, which stands for one fixed-size range of
-//! positions in one node's log.
+//! Every node publishes a *log*, the list of the answers (cached results) that it holds. The
+//! *holder index*, the parent module, merges these logs to tell which nodes hold an answer. Its
+//! hash table has one entry, a *fact*, for each answer in each log. Each fact is tagged with the
+//! number of its *run*, which stands for one fixed-size range of positions in one node's log.
 //!
 //! Removing a run hides all its facts at once. An incremental *sweep* later deletes them from the
 //! table, page by page, and only then can the run's number be reused. Invariant: no entry of the
@@ -20,8 +21,8 @@ struct Run {
     end: u64,
 }
 
-/// The approximate size of a run's entry in the `BTreeMap` of its log.
-const LOG_ENTRY_BYTES: usize = 18;
+/// The approximate size of an entry in the `BTreeMap` in which the index lists a log's runs.
+const MAP_ENTRY_BYTES: usize = 18;
 
 /// The value of `Run::log` that marks a removed run.
 const REMOVED: u32 = u32::MAX;
@@ -30,14 +31,14 @@ const REMOVED: u32 = u32::MAX;
 pub(super) struct Runs {
     /// All runs, by number.
     all: Vec<Run>,
-    /// Free numbers.
+    /// Numbers of swept runs, ready for reuse.
     free: Vec<u32>,
     /// Removed runs that the next sweep deletes.
     awaiting_sweep: Vec<u32>,
     /// Removed runs that the current sweep deletes.
     being_swept: Vec<u32>,
-    /// The next page of the current sweep.
-    cursor: usize,
+    /// The page of the table that the current sweep visits next.
+    next_page: usize,
 }
 
 impl Runs {
@@ -59,6 +60,7 @@ impl Runs {
         (log != REMOVED).then_some(log as usize)
     }
 
+    /// Updates a run after its log has moved to the index `log` of `HolderIndex::logs`.
     pub(super) fn set_log(&mut self, run: u32, log: u32) {
         self.all[run as usize].log = log;
     }
@@ -85,26 +87,27 @@ impl Runs {
         self.all[run as usize].facts -= 1;
     }
 
+    /// How many run numbers exist, including those of removed runs and the free ones.
     pub(super) fn len(&self) -> usize {
         self.all.len()
     }
 
-    /// The memory used for runs, including their entries in their logs.
+    /// The memory used for runs, including their entries in the per-log maps.
     pub(super) fn bytes(&self) -> usize {
         let numbers =
             self.free.capacity() + self.awaiting_sweep.capacity() + self.being_swept.capacity();
         self.all.capacity() * size_of::<Run>()
             + numbers * size_of::<u32>()
-            + self.len() * LOG_ENTRY_BYTES
+            + self.len() * MAP_ENTRY_BYTES
     }
 
     /// An upper bound on how much one more run adds to [`Self::bytes`]. A full `Vec` doubles, and
     /// an empty one grows to four elements.
     pub(super) fn max_growth(&self) -> usize {
         if self.all.len() == self.all.capacity() {
-            (self.all.len() + 4) * size_of::<Run>() + LOG_ENTRY_BYTES
+            (self.all.len() + 4) * size_of::<Run>() + MAP_ENTRY_BYTES
         } else {
-            LOG_ENTRY_BYTES
+            MAP_ENTRY_BYTES
         }
     }
 
@@ -122,16 +125,16 @@ impl Runs {
     pub(super) fn sweep(&mut self, table: &mut Table) -> bool {
         if self.being_swept.is_empty() {
             std::mem::swap(&mut self.being_swept, &mut self.awaiting_sweep);
-            self.cursor = 0;
+            self.next_page = 0;
         }
         if self.being_swept.is_empty() {
             return false;
         }
-        table.purge(self.cursor, |run| self.all[run as usize].log == REMOVED);
-        self.cursor += 1;
+        table.purge(self.next_page, |run| self.all[run as usize].log == REMOVED);
+        self.next_page += 1;
         // If a page is split during the sweep, its second half becomes the last page, and is still
         // swept.
-        if self.cursor >= table.pages() {
+        if self.next_page >= table.pages() {
             self.free.append(&mut self.being_swept);
         }
         true

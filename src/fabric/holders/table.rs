@@ -1,13 +1,14 @@
-//! The hash table of the holder index: a compact multimap from keys to runs, with about 4.5 bytes
-//! per entry.
+//! The hash table of the holder index, which says which nodes hold the answer to a request. It is a
+//! compact multimap from keys to runs, with about 4.5 bytes per entry.
 //!
-//! A *key* is a question's id, truncated to [`KEY_BITS`] uniformly distributed bits. A *run* is a
-//! small integer from which the parent module finds a node that holds the answer.
+//! A *key* is a request's id, truncated to [`KEY_BITS`] uniformly distributed bits. A *run* is a
+//! group of answers that one node has announced. The table stores only the run's number, from which
+//! the parent module finds the node.
 //!
-//! The table uses linear hashing: the low bits of a key select its page, and the page stores only
-//! the other bits, the remainder (`rem`). The table grows by splitting one page at a time, so no
-//! insertion has to rebuild all of it. Invariant: `entries` and `bytes` are the sums over all
-//! pages.
+//! The table uses linear hashing: the low bits of a key select its page (a bit-packed bucket), and
+//! the page stores only the other bits, the remainder (`rem`). The table grows by splitting one
+//! page at a time, so no insertion has to rebuild all of it. Invariant: `entries` and `bytes` are
+//! the sums over all pages.
 
 use super::page::{Entry, Page};
 use crate::fabric::segment::KEY_BITS;
@@ -47,9 +48,9 @@ impl Table {
     /// The maximum growth in bytes for one insertion.
     pub(super) fn max_growth(&self) -> usize {
         let is_full = self.pages.len() == self.pages.capacity();
-        let list = if is_full { self.capacity_step() * size_of::<Page>() } else { 0 };
+        let pages_growth = if is_full { self.capacity_step() * size_of::<Page>() } else { 0 };
         // One page is rebuilt and one is split in two.
-        list + 3 * Page::max_growth(KEY_BITS)
+        pages_growth + 3 * Page::max_growth(KEY_BITS)
     }
 
     pub(super) fn pages(&self) -> usize {
@@ -68,6 +69,7 @@ impl Table {
         if self.pages[page].append((rem, run), rem_bits) {
             self.entries += 1;
         } else {
+            // The page has no spare room, or too few bits per run for this one.
             let mut entries: Vec<_> = self.pages[page].entries(rem_bits).collect();
             entries.push((rem, run));
             self.replace(page, entries, rem_bits);
@@ -91,10 +93,10 @@ impl Table {
 
     /// All keys with their runs, page by page.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, u32)> {
-        self.pages.iter().enumerate().flat_map(|(at, page)| {
-            let rem_bits = self.rem_bits(at);
+        self.pages.iter().enumerate().flat_map(|(index, page)| {
+            let rem_bits = self.rem_bits(index);
             page.entries(rem_bits)
-                .map(move |(rem, run)| ((rem << (KEY_BITS - rem_bits)) | at as u64, run))
+                .map(move |(rem, run)| ((rem << (KEY_BITS - rem_bits)) | index as u64, run))
         })
     }
 
@@ -144,9 +146,9 @@ impl Table {
             self.level += 1;
             self.split = 0;
         }
-        let other = self.pages.len() - 1;
+        let new_page = self.pages.len() - 1;
         self.replace(page, low, rem_bits - 1);
-        self.replace(other, high, rem_bits - 1);
+        self.replace(new_page, high, rem_bits - 1);
     }
 
     /// How many slots to add to a full `pages`. Doubling would take a large part of the index's

@@ -1,13 +1,16 @@
 //! Receives announcements: signed batches of consecutive entries of another node's log.
 //!
-//! A log lists the answers that its *author* has. An announcement covers the positions `first..end`
-//! of one *epoch* (a period between restarts of the author), and may be relayed by another peer. It
-//! takes two steps:
+//! A log lists the answers (results of evaluations) that its *author* has. An announcement covers
+//! the positions `first..end` of one *epoch* (a period between restarts of the author), and may be
+//! relayed by another peer. It takes two steps:
 //!
 //! 1. `on_announcement` drops duplicates, and has the signature checked asynchronously. If earlier
 //!    entries are missing, it *pulls* (requests) them instead.
 //! 2. `on_announcement_checked` merges the entries into the index `holders` and passes them on.
 //!    Checks finish in any order, but a log is merged in order, so some announcements are queued.
+//! `holders` tells which nodes have which answer. An announcement is *pending* while it is being
+//! checked or is queued, and occupies one of its sender's limited slots (`reserve_check`). A log's
+//! *reported length* is the greatest that this node has heard of; it pulls until it has caught up.
 //!
 //! A bad signature gets the sender banned. A valid signature on entries that contradict the known
 //! log gets the author banned.
@@ -24,33 +27,35 @@ impl Fabric {
     pub(in crate::fabric) fn on_announcement(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        sender: NodeId,
         announcement: Arc<Announcement>,
     ) {
         let (author, first) = (announcement.author(), announcement.batch.first);
+        // Only the logs of other members of the fleet (the group of nodes that share answers) are
+        // indexed.
         if author == self.config.me || !self.fleet.members.is_member(author) {
             return;
         }
         let (epoch, end) = (announcement.batch.head.epoch, announcement.batch.end());
         // Remember not to gossip these entries back to the sender.
-        self.note_peer_has(from, &Row { node: author, epoch, length: end });
+        self.note_peer_has(sender, &Row { node: author, epoch, length: end });
         // The result of merging it, if its signature is valid.
-        let expected = self.holders.predict_merge(&announcement);
-        if expected == Merge::Known || self.log_sync.is_pending(author, first) {
+        let predicted = self.holders.predict_merge(&announcement);
+        if predicted == Merge::Known || self.log_sync.is_pending(author, first) {
             self.counters.duplicates += 1;
             // Prune the redundant gossip link.
-            return self.on_duplicate(step, from);
+            return self.on_duplicate(step, sender);
         }
-        if expected == Merge::Gap && !self.log_sync.is_predecessor_pending(author, first) {
+        if predicted == Merge::Gap && !self.log_sync.is_predecessor_pending(author, first) {
             // `end` is unverified, so note only the least length that implies the gap.
             self.note_reported_length(author, first.saturating_add(1));
-            return self.pull(step, author, from);
+            return self.pull(step, author, sender);
         }
         // An announcement that contradicts the known log is checked too: the signature shows
         // whether the author or the sender is at fault.
-        if self.reserve_check(from) {
-            self.log_sync.checking.insert((author, first), PendingCheck { sender: from, end });
-            step.out.push(Output::CheckAnnouncement(from, announcement));
+        if self.reserve_check(sender) {
+            self.log_sync.checking.insert((author, first), PendingCheck { sender, end });
+            step.out.push(Output::CheckAnnouncement(sender, announcement));
         }
     }
 
@@ -58,40 +63,41 @@ impl Fabric {
     pub(in crate::fabric) fn on_announcement_checked(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        sender: NodeId,
         announcement: Arc<Announcement>,
         verdict: SignatureCheck,
     ) {
         let (author, first) = (announcement.author(), announcement.batch.first);
-        // If `from` has disconnected, the entry may now belong to another peer's copy.
-        if self.log_sync.checking.get(&(author, first)).is_some_and(|check| check.sender == from) {
+        // If `sender` has disconnected, this key of `checking` may now belong to another peer's
+        // copy.
+        if self.log_sync.checking.get(&(author, first)).is_some_and(|it| it.sender == sender) {
             self.log_sync.checking.remove(&(author, first));
         }
         if let SignatureCheck::Valid(digest) = verdict
             && first > self.holders.known_length(author)
             && self.log_sync.is_predecessor_pending(author, first)
         {
-            let waiting = VerifiedAnnouncement { sender: from, announcement, digest };
+            let waiting = VerifiedAnnouncement { sender, announcement, digest };
             // Two copies can be checked at once if the first sender disconnected meanwhile.
             if let Some(replaced) = self.log_sync.out_of_order.insert((author, first), waiting) {
                 self.release_check(replaced.sender);
             }
             return;
         }
-        self.release_check(from);
+        self.release_check(sender);
         match verdict {
             SignatureCheck::Valid(digest) => {
-                self.merge_announcement(step, from, announcement, digest)
+                self.merge_announcement(step, sender, announcement, digest)
             }
             SignatureCheck::Forged => {
-                self.ban(step, from, "an announcement without a valid signature".to_owned())
+                self.ban(step, sender, "an announcement without a valid signature".to_owned())
             }
             SignatureCheck::Overloaded => {}
         }
         self.merge_successors(step, author);
-        self.pull_if_behind(step, author, from);
+        self.pull_if_behind(step, author, sender);
         // A slot for checks is free again, which a pull may have been waiting for.
-        self.pull_postponed(step, from);
+        self.pull_postponed(step, sender);
     }
 
     /// Merges the queued announcements that now continue the log. Drops those whose predecessor
@@ -119,7 +125,7 @@ impl Fabric {
     fn merge_announcement(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        sender: NodeId,
         announcement: Arc<Announcement>,
         digest: BatchDigest,
     ) {
@@ -129,10 +135,10 @@ impl Fabric {
                 self.note_reported_length(author, end);
                 self.log_sync.pulls.remove(&author);
                 let row = Row { node: author, epoch: announcement.batch.head.epoch, length: end };
-                self.broadcast(step, Some(from), row, announcement);
+                self.broadcast(step, Some(sender), row, announcement);
             }
             Merge::Known => {}
-            Merge::Gap => self.pull(step, author, from),
+            Merge::Gap => self.pull(step, author, sender),
             Merge::OutOfRange | Merge::Equivocation => {
                 // The signature is valid, so the author is at fault. An honest restart does not get
                 // here: an announcement of an unknown epoch is a `Gap`.

@@ -1,4 +1,6 @@
-//! Replicates the logs of the other members of the fleet, to learn which answers they have.
+//! Replicates the logs of the other members of the fleet (the nodes that share results), to learn
+//! which answers they have. An *answer* is the result of a *question*, a request to evaluate
+//! something.
 //!
 //! Each node is the *author* of one append-only log, which lists the questions that it has answers
 //! to. Entries are numbered by *position*. Each start of the author begins a new *epoch*, which
@@ -8,7 +10,7 @@
 //! - `announcements`: authors push new entries in signed batches, called announcements.
 //! - `pulls`: a node that is behind requests the entries from a position on.
 //! - `segments`: if it is far behind, the response is a signed *manifest* of the log's compressed
-//!   segments, which it then fetches.
+//!   *segments* (fixed ranges of positions), which it then fetches.
 //!
 //! In a large fleet, peers relay the logs of others, so the sender of a message need not be its
 //! author. This file has the state that the three parts share.
@@ -37,8 +39,8 @@ pub(super) struct LogSync {
     reported_lengths: HashMap<NodeId, u64, foldhash::fast::RandomState>,
     /// Pulls that await a response, by author. They are retried or dropped every second.
     pulls: BTreeMap<NodeId, Pull>,
-    /// Pulls that wait until the source has capacity for more signature checks, as (source,
-    /// author).
+    /// Pulls that wait because too many messages of the peer to be asked are still being verified
+    /// here, as (peer, author).
     postponed: BTreeSet<(NodeId, NodeId)>,
     /// Logs whose segments are being fetched, by author.
     fetches: BTreeMap<NodeId, SegmentFetch>,
@@ -87,7 +89,7 @@ struct SegmentFetch {
     /// Segments that are still to be requested.
     wanted: VecDeque<SegmentName>,
     /// Segments that were requested or are being verified. Invariant: `LogSync::asks` has exactly
-    /// these.
+    /// these ids, over all fetches.
     in_flight: BTreeMap<AskId, SegmentName>,
     /// Whether a segment arrived, or `from` was chosen, since the last once-a-second check for
     /// stalls.
@@ -108,11 +110,11 @@ impl LogSync {
 
     /// Whether `asks` has exactly the segments that the fetches wait for.
     pub(super) fn is_consistent(&self) -> bool {
-        let waited: usize = self.fetches.values().map(|fetch| fetch.in_flight.len()).sum();
-        let known = |(ask, author): (&AskId, &NodeId)| {
+        let in_flight: usize = self.fetches.values().map(|fetch| fetch.in_flight.len()).sum();
+        let is_in_flight = |(ask, author): (&AskId, &NodeId)| {
             self.fetches.get(author).is_some_and(|fetch| fetch.in_flight.contains_key(ask))
         };
-        waited == self.asks.len() && self.asks.iter().all(known)
+        in_flight == self.asks.len() && self.asks.iter().all(is_in_flight)
     }
 
     /// Whether no announcement is pending.
@@ -128,18 +130,18 @@ impl LogSync {
 
     /// Whether the announcement that begins at this position is pending: it arrived, and is being
     /// verified or waits for earlier ones.
-    fn is_pending(&self, author: NodeId, first: u64) -> bool {
-        let key = (author, first);
+    fn is_pending(&self, author: NodeId, position: u64) -> bool {
+        let key = (author, position);
         self.checking.contains_key(&key) || self.out_of_order.contains_key(&key)
     }
 
-    /// Whether an announcement that ends at position `first` is pending.
-    fn is_predecessor_pending(&self, author: NodeId, first: u64) -> bool {
-        let earlier = (author, 0)..(author, first);
+    /// Whether an announcement that ends at `position` is pending.
+    fn is_predecessor_pending(&self, author: NodeId, position: u64) -> bool {
+        let earlier = (author, 0)..(author, position);
         let mut checking = self.checking.range(earlier.clone());
         let mut out_of_order = self.out_of_order.range(earlier);
-        checking.any(|(_, check)| check.end == first)
-            || out_of_order.any(|(_, queued)| queued.announcement.batch.end() == first)
+        checking.any(|(_, check)| check.end == position)
+            || out_of_order.any(|(_, queued)| queued.announcement.batch.end() == position)
     }
 }
 
@@ -148,21 +150,23 @@ impl Fabric {
     pub(super) fn on_log_in_hello(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        peer: NodeId,
         lineage: Vec<EpochStart>,
         length: u64,
     ) {
-        self.holders.set_lineage(from, lineage);
-        self.holders.set_round_trip(from, self.round_trip(from).unwrap_or(INITIAL_RTT));
+        self.holders.set_lineage(peer, lineage);
+        self.holders.set_round_trip(peer, self.round_trip(peer).unwrap_or(INITIAL_RTT));
         // Discard earlier reports: a node that was restored from a backup has a shorter log.
-        self.log_sync.reported_lengths.remove(&from);
-        self.note_reported_length(from, length);
-        self.pull_if_behind(step, from, from);
+        self.log_sync.reported_lengths.remove(&peer);
+        self.note_reported_length(peer, length);
+        // The peer is both the author of the log and the node to pull it from.
+        self.pull_if_behind(step, peer, peer);
     }
 
     /// Raises the reported length of a log.
     pub(super) fn note_reported_length(&mut self, author: NodeId, length: u64) {
         let lengths = &mut self.log_sync.reported_lengths;
+        // Bound the map by dropping the reports about nodes that are not members.
         if lengths.len() >= MAX_LOGS {
             lengths.retain(|node, _| self.fleet.members.is_member(*node));
         }
@@ -176,7 +180,9 @@ impl Fabric {
         row.node != self.config.me
             && self.fleet.members.is_member(row.node)
             && match self.holders.epoch_and_length(row.node) {
-                Some((epoch, known)) if epoch.epoch == row.epoch => row.length > known,
+                Some((epoch, known_length)) if epoch.epoch == row.epoch => {
+                    row.length > known_length
+                }
                 // The row does not tell which epoch is newer, so the log is pulled to find out.
                 _ => row.length > 0,
             }
@@ -192,8 +198,8 @@ impl Fabric {
 
     /// Reserves one of a peer's slots for signature checks. If this returns `false`, the message
     /// must be dropped. Its entries are pulled once a heartbeat shows that they are missing.
-    fn reserve_check(&mut self, from: NodeId) -> bool {
-        let Some(peer) = self.peers.get_mut(&from) else { return false };
+    fn reserve_check(&mut self, sender: NodeId) -> bool {
+        let Some(peer) = self.peers.get_mut(&sender) else { return false };
         let has_room = peer.pending_checks < MAX_VERIFICATIONS_PER_PEER;
         peer.pending_checks += usize::from(has_room);
         self.counters.rate_limited += u64::from(!has_room);
@@ -201,8 +207,8 @@ impl Fabric {
     }
 
     /// Frees a slot that [`Self::reserve_check`] reserved.
-    fn release_check(&mut self, from: NodeId) {
-        if let Some(peer) = self.peers.get_mut(&from) {
+    fn release_check(&mut self, sender: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&sender) {
             peer.pending_checks = peer.pending_checks.saturating_sub(1);
         }
     }

@@ -1,13 +1,18 @@
 //! Pulls: requests for the entries of another node's log that this node has missed.
 //!
-//! A log lists the answers that its *author* has. This node is behind if peers report a greater
-//! length than it has merged into its index, `holders`. It then pulls from a *source*: the author
-//! or, in a large fleet, a gossip *neighbour* that caches the log. The source responds with up to
-//! [`PULL_WINDOW`] *announcements* (signed batches of entries). If much is missing, it sends a list
-//! of segments instead, which starts a *fetch* (see `segments`).
+//! A log lists the evaluation results that one node, its *author*, has stored. Only logs of
+//! *members*, the trusted nodes of the fleet, are pulled. This node is behind if peers report a
+//! greater length than it has merged into its index, `holders`. It then pulls from a *source*: the
+//! author or, in a large fleet, a gossip *neighbour* that caches the log. The source responds with
+//! up to [`PULL_WINDOW`] *announcements* (signed batches of entries). If much is missing, it sends
+//! a list of *segments* (fixed-size ranges of the log) instead. Downloading those is a *fetch* (see
+//! `segments`).
 //!
 //! Only a limited number of signatures are checked at a time for each peer, and further messages
 //! are dropped. So a pull is *postponed* while its response could exceed that limit.
+//!
+//! These methods belong to `Fabric`, the node's I/O-free state machine. A `Step` has the current
+//! time and collects the messages to send.
 //!
 //! Invariant: at most one pull per log is outstanding.
 
@@ -40,7 +45,7 @@ impl Fabric {
 
     /// Sends or postpones a pull. Drops it if it is redundant or there are too many.
     fn send_pull(&mut self, step: &mut Step<'_>, author: NodeId, pull: Pull) {
-        // The author may have been expelled while one of its announcements was being checked.
+        // The author may have lost its membership while one of its announcements was being checked.
         if !self.fleet.members.is_member(author) {
             return;
         }
@@ -53,8 +58,8 @@ impl Fabric {
             return;
         }
         if !self.has_room_for_pull(pull.source) {
-            // Postponed pulls count only here, so that the backlog of one peer cannot block pulls
-            // from the others.
+            // Postponed pulls count towards `MAX_PULLS` here but not above, so that the backlog of
+            // one peer cannot block pulls from the others.
             if self.log_sync.pulls.len() + self.log_sync.postponed.len() < MAX_PULLS {
                 self.log_sync.postponed.insert((pull.source, author));
             }
@@ -70,8 +75,9 @@ impl Fabric {
     /// acknowledged, and the peer repeats the rows.
     pub(in crate::fabric) fn can_pull_all(&self, rows: &[Row]) -> bool {
         let pulls = self.log_sync.pulls.len() + self.log_sync.postponed.len();
-        let news = rows.iter().filter(|row| self.has_unknown_entries(row)).count();
-        pulls + news <= MAX_PULLS && rows.iter().all(|row| self.fleet.members.is_member(row.node))
+        let new_pulls = rows.iter().filter(|row| self.has_unknown_entries(row)).count();
+        pulls + new_pulls <= MAX_PULLS
+            && rows.iter().all(|row| self.fleet.members.is_member(row.node))
     }
 
     /// Whether full responses to the outstanding pulls from `source`, and to one more, would stay
@@ -85,7 +91,7 @@ impl Fabric {
     /// Sends as many of the postponed pulls from `source` as there is now room for.
     pub(super) fn pull_postponed(&mut self, step: &mut Step<'_>, source: NodeId) {
         while self.has_room_for_pull(source)
-            && let Some(&(_, author)) = self.log_sync.postponed.range(of_peer(source)).next()
+            && let Some(&(_, author)) = self.log_sync.postponed.range(with_source(source)).next()
         {
             self.log_sync.postponed.remove(&(source, author));
             self.pull_if_behind(step, author, source);
@@ -127,7 +133,8 @@ impl Fabric {
             // No neighbour has responded, so try to connect to the author.
             self.discovery.search(author, step.now, step.out);
         }
-        // Give up after a few rounds. The next report about the log starts a new pull.
+        // Give up after `PULL_ROUNDS` attempts per neighbour. The next report about the log starts
+        // a new pull.
         if attempts < PULL_ROUNDS * neighbours
             && let Some(source) = self.next_neighbour(pull.source, &BTreeSet::new())
         {
@@ -142,7 +149,7 @@ impl Fabric {
         self.log_sync.checking.retain(|_, check| check.sender != peer);
         let pulls = self.log_sync.pulls.extract_if(.., |_, pull| pull.source == peer);
         let mut authors: BTreeSet<_> = pulls.map(|(author, _)| author).collect();
-        let postponed = self.log_sync.postponed.extract_if(of_peer(peer), |_| true);
+        let postponed = self.log_sync.postponed.extract_if(with_source(peer), |_| true);
         authors.extend(postponed.map(|(_, author)| author));
         if let Some(source) = self.next_neighbour(peer, &BTreeSet::from([peer])) {
             for author in authors {
@@ -155,23 +162,24 @@ impl Fabric {
         }
     }
 
-    /// Serves a peer's pull, from this node's own log or from the cache of relayed logs.
+    /// Serves a peer's pull of `author`'s entries starting at `position`, from this node's own log
+    /// or from its cache of other nodes' logs.
     pub(in crate::fabric) fn on_pull(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        requester: NodeId,
         author: NodeId,
         position: u64,
     ) {
         if author == self.config.me {
-            return self.serve_own_log(step, from, position);
+            return self.serve_own_log(step, requester, position);
         }
         let cached = self.relay_cache.log_from(author, position);
-        step.out.extend(cached.into_iter().map(|message| Output::Send(from, message)));
+        step.out.extend(cached.into_iter().map(|message| Output::Send(requester, message)));
     }
 }
 
-/// The range of all pairs that begin with this peer.
-fn of_peer(peer: NodeId) -> RangeInclusive<(NodeId, NodeId)> {
+/// The range of all `(source, author)` pairs in `postponed` whose source is `peer`.
+fn with_source(peer: NodeId) -> RangeInclusive<(NodeId, NodeId)> {
     (peer, NodeId::from_bytes([0; 32]))..=(peer, NodeId::from_bytes([0xff; 32]))
 }

@@ -1,14 +1,18 @@
 //! Catches up with another node's log in bulk, by fetching its segments.
 //!
-//! A log lists the questions that its *author* has answers to; each such entry is a *fact*. A
+//! A log lists the questions (requests to evaluate something) that a node, its *author*, has
+//! answers to; each such entry is a *fact*. Only the logs of *members*, the trusted nodes, count. A
 //! *segment* is the compressed set of the facts in a range of positions. A *manifest* is the
 //! author's signed list of all segments (a [`SegmentName`] has the range and digest of one) and of
 //! the log's *lineage*: its epochs, one for each start of the author.
 //!
 //! A peer sends a manifest when this node *pulls* (requests) entries from far back. Once its
 //! signature is checked, the missing segments are requested a few at a time, verified, and merged
-//! into the index `holders`. In a large fleet, which uses a gossip overlay, manifests and segments
-//! are also cached to serve this node's *neighbours*.
+//! into the index `holders`, which maps questions to nodes. In a large fleet of nodes, each gossips
+//! with only a few *neighbours* (the *overlay*), and caches manifests and segments to serve them.
+//!
+//! Throughout, `from` is the peer that sends the data, which need not be the author, and `ask` is
+//! the id of a request for one segment.
 //!
 //! Invariant: at most one fetch per log is in progress.
 
@@ -50,6 +54,7 @@ impl Fabric {
         if !manifest.is_consistent() {
             return self.ban(step, from, "an inconsistent manifest".to_owned());
         }
+        // Pending signature checks are limited per peer. Beyond that, the manifest is dropped.
         if self.reserve_check(from) {
             step.out.push(Output::CheckManifest(from, manifest));
         }
@@ -84,17 +89,18 @@ impl Fabric {
         let mut wanted: VecDeque<_> = self.holders.missing_segments(author, &manifest).into();
         if self.uses_overlay() {
             // Also fetch segments whose facts are already indexed, to cache them for neighbours.
-            let more = self
+            let for_cache = self
                 .relay_cache
                 .uncached_segments(&manifest)
                 .into_iter()
                 .filter(|name| !wanted.contains(name));
-            wanted.extend(more.collect::<Vec<_>>());
+            wanted.extend(for_cache.collect::<Vec<_>>());
         }
         let (tried, in_flight) = (BTreeSet::new(), BTreeMap::new());
         let fetch = SegmentFetch { from, tried, manifest, wanted, in_flight, has_progress: true };
         self.log_sync.fetches.insert(author, fetch);
         self.continue_fetch(step, author);
+        // Pulls from one peer are limited too, and this one has just made room for another.
         self.pull_postponed(step, from);
     }
 
@@ -130,8 +136,8 @@ impl Fabric {
         {
             self.holders.finish_manifest(author, &manifest);
             let epoch = manifest.lineage.last().map(|epoch| epoch.epoch);
-            let row = epoch.map(|epoch| Row { node: author, epoch, length: manifest.end });
-            self.relay_manifest(step, from, row, manifest);
+            let log_end = epoch.map(|epoch| Row { node: author, epoch, length: manifest.end });
+            self.relay_manifest(step, from, log_end, manifest);
             self.pull_if_behind(step, author, from);
         }
     }

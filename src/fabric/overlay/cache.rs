@@ -1,5 +1,5 @@
-//! A cache of other nodes' logs, from which this node serves its gossip neighbours in a large
-//! fleet.
+//! A cache of other nodes' logs, from which this node serves its gossip neighbours in a large fleet
+//! (the group of nodes that share answers to requests).
 //!
 //! Each node is the *author* of an append-only log whose *facts* say which answers it has. Only
 //! what the author signed can be relayed, so the cache keeps the original messages:
@@ -9,7 +9,8 @@
 //! - *manifests*: the digests of a log's segments, and its *lineage*, the list of its epochs. An
 //!   *epoch* begins whenever the author starts.
 //!
-//! All three are bounded. On a miss, the neighbour turns to another node or to the author.
+//! A *position* is an entry's index in its log. The cache limits the number of each kind. On a
+//! miss, the neighbour turns to another node or to the author.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -43,35 +44,36 @@ impl RelayCache {
         self.segments.get(digest).cloned()
     }
 
-    /// The response to a request for `node`'s log from position `from`: consecutive announcements
-    /// if one starts exactly there, else the manifest. Empty on a miss.
-    pub(in crate::fabric) fn log_from(&self, node: NodeId, from: u64) -> Vec<Message> {
-        let manifest = self.manifests.get(&node).filter(|manifest| manifest.end >= from);
+    /// The response to a request for `node`'s log from `position` on: up to `PULL_WINDOW`
+    /// consecutive announcements if one starts exactly there, else the manifest. Empty on a miss.
+    pub(in crate::fabric) fn log_from(&self, node: NodeId, position: u64) -> Vec<Message> {
+        let manifest = self.manifests.get(&node).filter(|manifest| manifest.end >= position);
         let epoch_start = self
             .manifests
             .get(&node)
             .and_then(|manifest| manifest.lineage.last())
             .map_or(0, |epoch| epoch.start);
         let announcements = self.announcements.get(&node);
-        let first = announcements
-            .and_then(|all| all.binary_search_by_key(&from, |cached| cached.batch.first).ok());
-        // Each epoch has its own hash chain. So announcements of an earlier epoch do not lead to
-        // the current one, and the manifest is sent instead.
-        let first = first.filter(|_| from >= epoch_start);
+        let first_index = announcements
+            .and_then(|all| all.binary_search_by_key(&position, |cached| cached.batch.first).ok());
+        // Announcements are hash-chained only within an epoch. Those of an earlier epoch would not
+        // lead the requester to the current one, so the manifest is sent instead.
+        let first_index = first_index.filter(|_| position >= epoch_start);
         // At the start of an epoch, send both: the requester accepts the announcements only after
         // it has learned of the epoch from the manifest.
-        let manifest = manifest.filter(|_| first.is_none() || from == epoch_start);
-        let mut found: Vec<_> = manifest.cloned().map(Message::Manifest).into_iter().collect();
-        let mut at = from;
-        let rest = announcements.into_iter().zip(first).flat_map(|(all, first)| all.range(first..));
+        let manifest = manifest.filter(|_| first_index.is_none() || position == epoch_start);
+        let mut response: Vec<_> = manifest.cloned().map(Message::Manifest).into_iter().collect();
+        let mut next_position = position;
+        let rest =
+            announcements.into_iter().zip(first_index).flat_map(|(all, index)| all.range(index..));
         for cached in rest.take(PULL_WINDOW) {
-            if cached.batch.first != at {
+            if cached.batch.first != next_position {
                 break;
             }
-            found.push(Message::Announce(Arc::clone(cached)));
-            at = cached.batch.end();
+            response.push(Message::Announce(Arc::clone(cached)));
+            next_position = cached.batch.end();
         }
-        found
+        response
     }
 
     /// The non-empty segments among a manifest's newest [`RELAYED_PER_LOG`] that are not cached.
@@ -98,7 +100,7 @@ impl RelayCache {
     pub(super) fn insert_manifest(&mut self, manifest: Arc<Manifest>) {
         let is_better = match self.manifests.get(&manifest.node) {
             None => self.manifests.len() < RELAYED_MANIFESTS,
-            // A newer manifest with fewer cached segments is less useful to neighbours, unless it
+            // A newer manifest with more uncached segments is less useful to neighbours, unless it
             // names another epoch.
             Some(known) => {
                 known.lineage != manifest.lineage

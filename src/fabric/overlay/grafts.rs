@@ -1,9 +1,10 @@
 //! The graft timeouts of the Plumtree gossip protocol.
 //!
-//! Nodes gossip the entries of each other's logs along a tree. Neighbours outside the tree (lazy
-//! links) send only a [`Row`], which says how long the log of some node, its author, now is. This
-//! node then waits for the entries to arrive through the tree. If they do not, the parent module
-//! requests them from that neighbour, which is called a graft.
+//! Each node has a log that lists the results that it holds. Nodes gossip new entries along a
+//! spanning tree. Neighbours outside the tree (lazy links) send only a [`Row`], which says how long
+//! the log of some node, its author (`row.node`), now is. This node then waits for the entries to
+//! arrive through the tree. If they do not, the parent module requests them from that neighbour,
+//! which is called a graft.
 //!
 //! This file tracks the waits, at most one per log, and adapts the timeout to the observed delays.
 
@@ -24,7 +25,8 @@ pub(super) struct Missing {
     pub(super) via: NodeId,
     /// The reported length of the log.
     length: u64,
-    since: Time,
+    reported_at: Time,
+    /// The timer that triggers the graft.
     timer: TimerKey,
 }
 
@@ -38,7 +40,8 @@ pub(in crate::fabric) struct GraftWaits {
 }
 
 impl GraftWaits {
-    /// Whether no wait can be added for this log, because it has one or the map is full.
+    /// Whether no wait can be added for this log, because it has one or the map is full. Each wait
+    /// may end in a pull (a request for entries), hence the limit `MAX_PULLS`.
     pub(super) fn is_waiting_or_full(&self, author: NodeId) -> bool {
         self.missing.contains_key(&author) || self.missing.len() >= MAX_PULLS
     }
@@ -52,8 +55,8 @@ impl GraftWaits {
     }
 
     /// Starts to wait for the entries that `via` has reported. The caller has set `timer`.
-    pub(super) fn wait_for(&mut self, row: &Row, via: NodeId, since: Time, timer: TimerKey) {
-        self.missing.insert(row.node, Missing { via, length: row.length, since, timer });
+    pub(super) fn wait_for(&mut self, row: &Row, via: NodeId, reported_at: Time, timer: TimerKey) {
+        self.missing.insert(row.node, Missing { via, length: row.length, reported_at, timer });
     }
 
     /// Notes that a log has arrived up to `row.length`. If that ends a wait, returns its timer for
@@ -62,7 +65,7 @@ impl GraftWaits {
         let missing =
             self.missing.get(&row.node).filter(|missing| missing.length <= row.length).copied()?;
         self.missing.remove(&row.node);
-        self.delay = Some(smooth(self.delay, now - missing.since));
+        self.delay = Some(smooth(self.delay, now - missing.reported_at));
         Some(missing.timer)
     }
 
@@ -73,7 +76,7 @@ impl GraftWaits {
 
     /// Backs off after a timeout, by counting twice the time waited as a sample of the delay.
     pub(super) fn note_timeout(&mut self, missing: &Missing, now: Time) {
-        self.delay = Some(smooth(self.delay, (now - missing.since) * 2));
+        self.delay = Some(smooth(self.delay, (now - missing.reported_at) * 2));
     }
 }
 

@@ -1,16 +1,16 @@
 //! Broadcasts new log entries: directly to all peers in a small fleet, by gossip in a large one.
 //!
-//! Each node is the *author* of a log whose *facts* say which answers it has. New entries travel in
-//! signed *announcements*. A node that is behind *pulls* (requests) entries, and may get a
-//! *manifest*, the signed list of the log's epochs and compressed *segments*. An *epoch* is a
-//! period between restarts of the author. A [`Row`] is a short summary of a log: author, epoch and
-//! length.
+//! Each node is the *author* of a log whose *facts* say which evaluation results it has. New
+//! entries travel in signed *announcements*. A node that is behind *pulls* (requests) entries, and
+//! may get a *manifest*, the signed list of the log's epochs and compressed *segments*. An *epoch*
+//! is a period between restarts of the author. A [`Row`] is a short summary of a log: author
+//! (`node`), epoch and length.
 //!
-//! The gossip protocol is Plumtree. Each node chooses a few *neighbours*, and is chosen by about as
-//! many. An eager link carries announcements, and a lazy link only rows (`Have`). A link that
-//! delivers a duplicate becomes lazy (`Prune`), so the eager links form a tree. If entries that a
-//! row promised do not arrive in time, the receiver requests them and makes the link eager
-//! (`Graft`).
+//! The gossip protocol is Plumtree. Each node chooses a few *neighbours* among the *members* (the
+//! peers that are not read-only), and is chosen by about as many. These links form the *overlay*.
+//! An eager link carries announcements, and a lazy link only rows (`Have`). A link that delivers a
+//! duplicate becomes lazy (`Prune`), so the eager links form a tree. If entries that a row promised
+//! do not arrive in time, the receiver requests them and makes the link eager (`Graft`).
 //!
 //! To repair message loss, heartbeats repeat each changed row until the neighbour acknowledges it.
 //! `progress` numbers the changes with *versions* and tracks which neighbour has what. `grafts` has
@@ -40,17 +40,19 @@ impl Fabric {
         self.peers.len() > self.config.mesh_peers
     }
 
-    /// Sends new entries to others: those of this node (`from` is `None`), or those of another node
-    /// that the peer `from` has sent. `row` says to which log they belong and where they end.
+    /// Sends new entries to others: those of this node (`sender` is `None`), or those of another
+    /// node, received from the peer `sender`. `row` says to which log they belong and where they
+    /// end.
     pub(super) fn broadcast(
         &mut self,
         step: &mut Step<'_>,
-        from: Option<NodeId>,
+        sender: Option<NodeId>,
         row: Row,
         announcement: Arc<Announcement>,
     ) {
         if !self.uses_overlay() {
-            if from.is_none() {
+            // Each author reaches all its peers directly, so nothing is relayed.
+            if sender.is_none() {
                 // Every admitted peer gets them, including read-only ones.
                 let admitted = self.peers.iter().filter(|(_, peer)| peer.role().is_some());
                 let admitted: Vec<_> = admitted.map(|(node, _)| *node).collect();
@@ -62,15 +64,15 @@ impl Fabric {
             }
             return;
         }
-        if let Some(from) = from {
-            self.note_peer_has(from, &row);
-            if let Some(due) = self.graft_waits.note_arrival(&row, step.now) {
-                self.timers.clear(due);
+        if let Some(sender) = sender {
+            self.note_peer_has(sender, &row);
+            if let Some(graft_timer) = self.graft_waits.note_arrival(&row, step.now) {
+                self.timers.clear(graft_timer);
             }
         }
         if self.log_has_facts(&announcement) {
             self.log_progress.note_change(&row);
-            for (peer, link) in self.neighbours_lacking(from, &row) {
+            for (peer, link) in self.neighbours_lacking(sender, &row) {
                 let message = if link.lazy {
                     Message::Have { rows: vec![row] }
                 } else {
@@ -80,7 +82,7 @@ impl Fabric {
                 self.counters.batches += u64::from(!link.lazy);
             }
         }
-        if from.is_some() {
+        if sender.is_some() {
             // Cache it for pulls. This node's own announcements are kept by `own_log`.
             self.relay_cache.insert_announcement(announcement);
         }
@@ -90,12 +92,13 @@ impl Fabric {
     /// is safe: a node that receives the first fact sees the gap and pulls the earlier entries.
     fn log_has_facts(&self, announcement: &Announcement) -> bool {
         let author = announcement.author();
-        let before = if author == self.config.me {
+        let had_facts = if author == self.config.me {
             self.own_log.has_facts
         } else {
             self.holders.has_facts(author)
         };
-        before || announcement.batch.items.iter().any(|item| matches!(item, LogItem::Fact { .. }))
+        had_facts
+            || announcement.batch.items.iter().any(|item| matches!(item, LogItem::Fact { .. }))
     }
 
     /// Forwards and caches another node's manifest. `row` summarizes it, and is `None` if it lists
@@ -124,9 +127,9 @@ impl Fabric {
     }
 
     /// Keeps a segment of another node's log for neighbours that ask for it.
-    pub(super) fn relay_segment(&mut self, name: Digest, bytes: Bytes) {
+    pub(super) fn relay_segment(&mut self, digest: Digest, bytes: Bytes) {
         if self.uses_overlay() {
-            self.relay_cache.insert_segment(name, bytes);
+            self.relay_cache.insert_segment(digest, bytes);
         }
     }
 
@@ -136,11 +139,14 @@ impl Fabric {
         after: NodeId,
         except: &BTreeSet<NodeId>,
     ) -> Option<NodeId> {
-        let on = |(node, peer): (&NodeId, &Peer)| {
+        let neighbour = |(node, peer): (&NodeId, &Peer)| {
             (peer.is_member() && peer.link.is_neighbour()).then_some(*node)
         };
-        let later = self.peers.range((Bound::Excluded(after), Bound::Unbounded)).filter_map(on);
-        later.chain(self.peers.range(..=after).filter_map(on)).find(|node| !except.contains(node))
+        let later =
+            self.peers.range((Bound::Excluded(after), Bound::Unbounded)).filter_map(neighbour);
+        later
+            .chain(self.peers.range(..=after).filter_map(neighbour))
+            .find(|node| !except.contains(node))
     }
 
     /// The number of neighbours.
@@ -150,11 +156,13 @@ impl Fabric {
 
     /// The links to all neighbours that may not know this row yet. `from` is the peer that sent it.
     fn neighbours_lacking(&self, from: Option<NodeId>, row: &Row) -> Vec<(NodeId, Link)> {
-        let on = self.peers.iter().filter(|(_, peer)| peer.is_member() && peer.link.is_neighbour());
-        let needs = |node: NodeId, bit: u64| {
+        let neighbours =
+            self.peers.iter().filter(|(_, peer)| peer.is_member() && peer.link.is_neighbour());
+        let lacks_row = |node: NodeId, bit: u64| {
             node != row.node && Some(node) != from && !self.log_progress.neighbour_has(bit, row)
         };
-        on.filter(|(node, peer)| needs(**node, peer.link.bit))
+        neighbours
+            .filter(|(node, peer)| lacks_row(**node, peer.link.bit))
             .map(|(node, peer)| (*node, peer.link))
             .collect()
     }
@@ -162,6 +170,7 @@ impl Fabric {
     /// Notes that a peer has a log up to `row.length`. Returns `true` if the peer is a neighbour
     /// and this node has already gossiped that much, so the row needs no further action.
     pub(super) fn note_peer_has(&mut self, peer: NodeId, row: &Row) -> bool {
+        // The mask that stands for the peer in the bit sets of `progress`; 0 if it has none.
         let bit = self.peers.get(&peer).map_or(0, |peer| peer.link.bit);
         self.log_progress.evict_non_members(&self.fleet.members);
         self.log_progress.note_neighbour_has(bit, row)
@@ -196,11 +205,11 @@ impl Fabric {
         chosen.truncate(LINKS_CHOSEN);
         let mut changed = Vec::new();
         for (node, peer) in &mut self.peers {
-            let on = chosen.contains(node);
-            if peer.is_member() && peer.link.chosen_by_us != on {
-                peer.link.chosen_by_us = on;
+            let is_chosen = chosen.contains(node);
+            if peer.is_member() && peer.link.chosen_by_us != is_chosen {
+                peer.link.chosen_by_us = is_chosen;
                 peer.link.lazy = false;
-                step.out.push(Output::Send(*node, Message::Link { on }));
+                step.out.push(Output::Send(*node, Message::Link { on: is_chosen }));
                 changed.push(*node);
             }
         }
@@ -217,11 +226,11 @@ impl Fabric {
         from: NodeId,
         epoch: EpochId,
     ) {
-        let overlay = self.uses_overlay();
+        let uses_overlay = self.uses_overlay();
         let Some(peer) = self
             .peers
             .get_mut(&from)
-            .filter(|peer| overlay && peer.link.cached_epoch != Some(epoch))
+            .filter(|peer| uses_overlay && peer.link.cached_epoch != Some(epoch))
         else {
             return;
         };
@@ -233,23 +242,23 @@ impl Fabric {
     }
 
     /// A peer chose this node as a neighbour, or does so no longer.
-    pub(super) fn on_link(&mut self, step: &mut Step<'_>, from: NodeId, on: bool) {
+    pub(super) fn on_link(&mut self, step: &mut Step<'_>, from: NodeId, is_chosen: bool) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        peer.link.chosen_by_peer = on;
+        peer.link.chosen_by_peer = is_chosen;
         peer.link.lazy = false;
         self.update_neighbour_bit(from);
-        if on {
+        if is_chosen {
             self.send_manifest(step, from);
         }
     }
 
     /// Makes a link lazy because it delivered something twice.
     pub(super) fn on_duplicate(&mut self, step: &mut Step<'_>, from: NodeId) {
-        let overlay = self.uses_overlay();
+        let uses_overlay = self.uses_overlay();
         if let Some(peer) = self
             .peers
             .get_mut(&from)
-            .filter(|peer| overlay && peer.link.is_neighbour() && !peer.link.lazy)
+            .filter(|peer| uses_overlay && peer.link.is_neighbour() && !peer.link.lazy)
         {
             peer.link.lazy = true;
             step.out.push(Output::Send(from, Message::Prune));
@@ -263,18 +272,18 @@ impl Fabric {
         }
     }
 
-    /// Makes a link eager at the neighbour's request, and sends `node`'s log from `position` on.
+    /// Makes a link eager at the neighbour's request, and sends `author`'s log from `position` on.
     pub(super) fn on_graft(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
-        node: NodeId,
+        author: NodeId,
         position: u64,
     ) {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.link.lazy = false;
         }
-        self.on_pull(step, from, node, position);
+        self.on_pull(step, from, author, position);
     }
 
     /// Starts a graft timer for each row that reports unknown entries.
@@ -286,8 +295,8 @@ impl Fabric {
             {
                 self.note_reported_length(row.node, row.length);
                 let wait = self.graft_waits.timeout(self.round_trip(from).unwrap_or(INITIAL_RTT));
-                let due = self.timers.set(step.now + wait, Timer::Graft(row.node));
-                self.graft_waits.wait_for(row, from, step.now, due);
+                let timer = self.timers.set(step.now + wait, Timer::Graft(row.node));
+                self.graft_waits.wait_for(row, from, step.now, timer);
             }
         }
     }
@@ -306,8 +315,8 @@ impl Fabric {
         }
     }
 
-    /// Returns the rows for the next heartbeat to a peer, and the version that its pong will
-    /// acknowledge. Omits rows that the peer has acknowledged or is known to have.
+    /// Returns the rows for the next heartbeat to a peer, and the version that the peer's response
+    /// (`Pong`) will acknowledge. Omits rows that the peer has acknowledged or is known to have.
     pub(super) fn rows_for(&mut self, to: NodeId) -> (Vec<Row>, u64) {
         let link = self.peers.get(&to).map(|peer| peer.link).unwrap_or_default();
         if !self.uses_overlay() || !link.is_neighbour() {
@@ -326,20 +335,22 @@ impl Fabric {
             );
         }
         if rows.is_empty() {
+            // The peer needs none of these changes, so there is no acknowledgement to wait for.
             self.note_rows_acked(to, version);
         }
         (rows, version)
     }
 
     /// A neighbour has got all rows up to this version.
-    pub(super) fn note_rows_acked(&mut self, by: NodeId, version: u64) {
-        if let Some(peer) = self.peers.get_mut(&by) {
+    pub(super) fn note_rows_acked(&mut self, neighbour: NodeId, version: u64) {
+        if let Some(peer) = self.peers.get_mut(&neighbour) {
             peer.link.acked_version = peer.link.acked_version.max(version);
         }
     }
 
     /// Handles the rows in a heartbeat. Unlike after `Have`, missing entries are pulled at once.
     pub(super) fn on_rows(&mut self, step: &mut Step<'_>, from: NodeId, rows: &[Row]) {
+        // The heartbeat reports the sender's own log separately.
         for row in rows.iter().filter(|row| row.node != from) {
             if !self.note_peer_has(from, row) && self.has_unknown_entries(row) {
                 self.note_reported_length(row.node, row.length);

@@ -1,5 +1,6 @@
 //! Tracks how much of each log this node and its gossip neighbours have, so that a neighbour is not
-//! sent what it already knows.
+//! sent what it already knows. The *neighbours* are the peers with which this node exchanges log
+//! updates directly.
 //!
 //! Every node publishes an append-only log, which the others replicate. A [`Row`] summarizes a log
 //! by its node, its length and its *epoch*, a random id that changes when that node restarts.
@@ -9,7 +10,7 @@
 //! to acknowledge are those after some version.
 //!
 //! Invariant: a neighbour's bit is set for a log only if, on its current connection, it has sent
-//! entries or a row that reach `Progress::length`.
+//! entries or a row that reach `Progress::max_length`.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap};
@@ -28,10 +29,10 @@ struct Progress {
     /// The length of this node's copy, as of the last `note_change`.
     own_length: u64,
     /// The greatest length that this node or a neighbour knows.
-    length: u64,
+    max_length: u64,
     /// The version of the last change; 0 if there was none.
     version: u64,
-    /// The bits of the neighbours that know the log up to `length`.
+    /// The bits of the neighbours that know the log up to `max_length`.
     known_by: u64,
 }
 
@@ -44,7 +45,7 @@ pub(in crate::fabric) struct LogProgress {
     logs: HashMap<NodeId, Progress, RandomState>,
     /// The version of the last change of any log.
     version: u64,
-    /// The bits in use.
+    /// The bits that are assigned to neighbours.
     used_bits: u64,
 }
 
@@ -64,7 +65,7 @@ impl LogProgress {
         self.logs.values_mut().for_each(|log| log.known_by &= !bit);
     }
 
-    /// If the map is full, evicts the logs of nodes that are not members of the fleet.
+    /// If `logs` is full, evicts the logs of nodes that are not among the trusted `members`.
     pub(super) fn evict_non_members(&mut self, members: &Members) {
         if self.logs.len() >= MAX_LOGS {
             self.logs.retain(|node, _| members.is_member(*node));
@@ -82,7 +83,7 @@ impl LogProgress {
             let log = Progress {
                 epoch: row.epoch,
                 own_length: 0,
-                length: row.length,
+                max_length: row.length,
                 version: 0,
                 known_by: bit,
             };
@@ -93,20 +94,21 @@ impl LogProgress {
         if log.epoch != row.epoch {
             return false;
         }
-        match row.length.cmp(&log.length) {
+        match row.length.cmp(&log.max_length) {
             Ordering::Equal => log.known_by |= bit,
-            Ordering::Greater => (log.length, log.known_by) = (row.length, bit),
+            Ordering::Greater => (log.max_length, log.known_by) = (row.length, bit),
             Ordering::Less => {}
         }
         row.length <= log.own_length
     }
 
-    /// Whether a neighbour has shown that it has the log up to this length.
+    /// Whether the neighbour with `bit` is known to have the log up to `row.length`. Only
+    /// neighbours at `max_length` are remembered, so `false` may mean "unknown".
     pub(super) fn neighbour_has(&self, bit: u64, row: &Row) -> bool {
-        let up_to_there = |log: &Progress| {
-            log.known_by & bit != 0 && log.epoch == row.epoch && log.length >= row.length
+        let covers_row = |log: &Progress| {
+            log.known_by & bit != 0 && log.epoch == row.epoch && log.max_length >= row.length
         };
-        self.logs.get(&row.node).is_some_and(up_to_there)
+        self.logs.get(&row.node).is_some_and(covers_row)
     }
 
     /// Notes that this node's copy of a log has advanced to `row`, and assigns the next version.
@@ -115,20 +117,21 @@ impl LogProgress {
         let fresh = Progress {
             epoch: row.epoch,
             own_length: 0,
-            length: row.length,
+            max_length: row.length,
             version: 0,
             known_by: 0,
         };
         let log = self.logs.entry(row.node).or_insert(fresh);
-        if log.epoch != row.epoch || log.length < row.length {
-            (log.epoch, log.length, log.known_by) = (row.epoch, row.length, 0);
+        if log.epoch != row.epoch || log.max_length < row.length {
+            (log.epoch, log.max_length, log.known_by) = (row.epoch, row.length, 0);
         }
         self.changes.remove(&log.version);
         (log.own_length, log.version) = (row.length, self.version);
         self.changes.insert(self.version, row.node);
     }
 
-    /// The logs that changed after a version, in order.
+    /// The logs that changed after `version`, each with the version of its last change, oldest
+    /// first.
     pub(super) fn changes_after(&self, version: u64) -> impl Iterator<Item = (u64, NodeId)> {
         self.changes.range(version + 1..).map(|(version, node)| (*version, *node))
     }

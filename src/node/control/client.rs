@@ -4,6 +4,9 @@
 //! name. A node answers requests, and keeps a record of each answer under the request's hash, its
 //! [`ContentId`]. Payloads are the byte strings in requests and answers: programs, inputs and
 //! outputs. Each is given inline, or as a [`BlobRef`] to bytes that the node stores.
+//!
+//! A `Reply` is the result of an evaluation, and an `Answer` is a reply together with where it came
+//! from. A *fleet* is a group of nodes that share their answers.
 
 mod connection;
 mod error;
@@ -67,7 +70,8 @@ impl ClientPayloadStream {
     }
 }
 
-/// Opens the control socket of a data directory. Returns the secret to send, if one is needed.
+/// Opens the control socket of a data directory. Returns the secret to send, if one is needed: that
+/// is, if the socket is loopback TCP rather than a Unix socket.
 async fn connect(data_dir: &Path) -> Result<(Box<dyn Stream>, Option<[u8; 32]>), ClientError> {
     endpoint::connect(data_dir).await.map_err(|source| match source.kind() {
         io::ErrorKind::NotFound
@@ -148,7 +152,7 @@ impl Client {
         self.answer(Call::Get(id)).await
     }
 
-    /// The other nodes that have an answer, by what the node knows.
+    /// The other nodes that have an answer, as far as the node knows.
     pub async fn holders(&self, id: ContentId) -> Result<Holders, ClientError> {
         match self.call(Call::Holders(id)).await? {
             Response::Holders(holders) => Ok(holders),
@@ -224,7 +228,8 @@ impl Client {
         }
     }
 
-    /// Retracts one answer; as [`Node::retract`](crate::node::Node::retract).
+    /// Withdraws the answer with this digest, so that the node never serves it again; as
+    /// [`Node::retract`](crate::node::Node::retract).
     pub async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), ClientError> {
         self.call(Call::Retract(id, answer)).await.map(drop)
     }
@@ -247,7 +252,7 @@ impl Client {
         }
     }
 
-    /// The newest records of a selection.
+    /// The newest records that match `selection`, at most `max`.
     pub(crate) async fn select(
         &self,
         selection: Selection,
@@ -268,8 +273,8 @@ impl Client {
         }
     }
 
-    /// Makes an invitation to the node's fleet: a line for [`Client::join`]. As
-    /// [`Node::invite`](crate::node::Node::invite).
+    /// Makes an invitation to the node's fleet: a line of text for [`Client::join`], with which up
+    /// to `uses` nodes can join. As [`Node::invite`](crate::node::Node::invite).
     pub async fn invite(
         &self,
         role: Role,
@@ -296,18 +301,18 @@ impl Client {
         }
     }
 
-    /// Expels the node whose id has the prefix `node`; as
+    /// Expels the node whose id starts with `id_prefix`; as
     /// [`Node::expel`](crate::node::Node::expel).
-    pub async fn expel(&self, node: String) -> Result<Expelled, ClientError> {
-        match self.call(Call::Expel(node)).await? {
+    pub async fn expel(&self, id_prefix: String) -> Result<Expelled, ClientError> {
+        match self.call(Call::Expel(id_prefix)).await? {
             Response::Expelled(expelled) => Ok(expelled),
             other => Err(self.unexpected(&other)),
         }
     }
 
     /// Reads a payload that the node holds.
-    pub async fn read_payload(&self, name: BlobRef) -> Result<ClientPayloadStream, ClientError> {
-        self.connection.start(&ToNode::ReadPayload(name)).await.map(ClientPayloadStream)
+    pub async fn read_payload(&self, blob: BlobRef) -> Result<ClientPayloadStream, ClientError> {
+        self.connection.start(&ToNode::ReadPayload(blob)).await.map(ClientPayloadStream)
     }
 
     /// Stores a payload of any length, and returns a reference to it; as
@@ -330,7 +335,7 @@ impl Client {
             while unacknowledged == DATA_WINDOW || is_last {
                 match running.next().await? {
                     ToClient::End(result) => match result? {
-                        Response::Payload(name) => return Ok(name),
+                        Response::Payload(blob) => return Ok(blob),
                         other => return Err(self.unexpected(&other)),
                     },
                     _ => unacknowledged -= 1,
@@ -387,7 +392,7 @@ async fn with_large_payloads_by_ref(request: &Request) -> Result<Option<Request>
 }
 
 impl Eval for Client {
-    /// Checks the request itself. The node checks the rest when it is asked.
+    /// Checks only that the request is well-formed. The node checks the rest when it is asked.
     fn admit(&self, request: &Request) -> Result<(), EvalError> {
         request.canonical().map(drop).map_err(Into::into)
     }

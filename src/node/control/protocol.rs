@@ -9,6 +9,10 @@
 //! most [`DATA_WINDOW`] messages ahead of the receiver, which confirms each with `Ack`. So a slow
 //! receiver delays its own call and no other one on the connection.
 //!
+//! A *request* describes something to evaluate, and a `ContentId` identifies it. The node stores
+//! the result, its *answer*, and shares it with its *fleet*, the group of nodes that it belongs to.
+//! A *response*, in contrast, is the result of a call on this socket.
+//!
 //! Invariant: the messages are the same in every build. What a build cannot do it answers with
 //! [`CallError::NotInThisBuild`].
 
@@ -38,9 +42,9 @@ use crate::slot::{Registration, SlotError, SlotKind};
 
 /// The version of the protocol. Raise it with every change to the bytes of a message.
 pub(super) const VERSION: u8 = 11;
-/// Calls in flight on one connection.
+/// The maximum number of calls in flight on one connection.
 pub(super) const MAX_CALLS: usize = 64;
-/// `Data` messages of one call that were sent and not yet confirmed with `Ack`.
+/// How many `Data` messages of one call may be sent and not yet confirmed with `Ack`.
 pub(super) const DATA_WINDOW: usize = 4;
 /// The largest frame: all payloads of one request or reply, and room for the rest.
 const MAX_FRAME: u64 = MAX_PAYLOAD + 16 * 1024 * 1024;
@@ -166,7 +170,7 @@ pub(super) enum ToClient {
     End(Result<Response, CallError>),
 }
 
-/// The frames of both directions.
+/// The codec that delimits frames, in both directions.
 pub(super) fn codec() -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder()
         .little_endian()
@@ -269,7 +273,8 @@ pub(super) enum Accepted {
 }
 
 /// Reads a client's greeting and answers it. Before the secret is checked, these 41 bytes are all
-/// that is read. Only a node in the background may be stopped.
+/// that is read. With `secret` set to `None`, the client's secret is not checked. The node may be
+/// stopped only if it runs as a daemon (`in_background`).
 pub(super) async fn accept(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     secret: Option<[u8; 32]>,
@@ -286,12 +291,12 @@ pub(super) async fn accept(
     // Comparing hashes takes the same time wherever the first difference is.
     let is_authenticated =
         secret.is_none_or(|secret| blake3::hash(&secret) == blake3::hash(&client_secret));
-    let stops = version == STOP && in_background;
-    let accepted = is_authenticated && (version == VERSION || stops);
-    let response_version = if stops { STOP } else { VERSION };
+    let should_stop = version == STOP && in_background;
+    let accepted = is_authenticated && (version == VERSION || should_stop);
+    let response_version = if should_stop { STOP } else { VERSION };
     stream.write_all(&[&MAGIC[..], &[response_version, accepted.into()]].concat()).await?;
     match accepted {
-        true if stops => Ok(Accepted::Stop),
+        true if should_stop => Ok(Accepted::Stop),
         true => Ok(Accepted::Calls),
         false if is_authenticated => {
             Err(io::Error::other(format!("the client speaks version {version}")))

@@ -1,11 +1,11 @@
 //! The node's side of the control socket, on threads of its own.
 //!
-//! Each client has a task, and so has each call, so a slow client or call delays no other.
-//! Invariant: when a client closes its connection, its calls are cancelled.
-//!
 //! The control socket is the RPC interface for local processes. A connection multiplexes numbered
 //! calls. Large byte strings (payloads) are streamed as `Data` messages, of which at most
 //! [`DATA_WINDOW`] per call may be unacknowledged.
+//!
+//! Each client has a task, and so has each call, so a slow client or call delays no other.
+//! Invariant: when a client closes its connection, its calls are cancelled.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,7 +36,7 @@ use crate::node::Node;
 use crate::reply::BlobRef;
 use crate::request::Request;
 
-/// Clients at a time. Further ones wait to be accepted.
+/// The maximum number of connected clients. Further ones wait to be accepted.
 const MAX_CLIENTS: usize = 256;
 /// Threads for all clients: encoding a large answer takes a while.
 const THREADS: usize = 2;
@@ -44,7 +44,7 @@ const THREADS: usize = 2;
 const OUTGOING_CAPACITY: usize = 16;
 /// How long the server waits for blocking work when it stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a client may take to send its greeting.
+/// How long a client may take to send its greeting: the protocol version and a secret.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The listening control socket. Dropping it closes the socket and disconnects all clients.
@@ -61,7 +61,7 @@ impl ControlServer {
             .enable_all()
             .build()?;
         let listener = {
-            let _inside = runtime.enter();
+            let _runtime_guard = runtime.enter();
             Listener::bind(data_dir)?
         };
         let (stop, stopped) = oneshot::channel();
@@ -107,12 +107,15 @@ async fn listen(node: Node, listener: Listener, mut stopped: oneshot::Receiver<(
     }
 }
 
+/// Serves one connection. The client must present `secret`, which is `None` if file permissions
+/// protect the socket.
 async fn serve_client(
     node: &Node,
     mut stream: Box<dyn Stream>,
     secret: Option<[u8; 32]>,
 ) -> io::Result<()> {
     let clients = &node.inner.clients;
+    // If the node is a daemon (`in_background`), the greeting may ask it to stop.
     let greeting = protocol::accept(&mut stream, secret, clients.in_background);
     if timeout(GREETING_TIMEOUT, greeting).await?? == Accepted::Stop {
         clients.state.send_modify(|state| state.stop_requested = true);
@@ -130,8 +133,10 @@ async fn serve_client(
 /// The calls of one client.
 struct Calls {
     node: Node,
+    /// Encoded frames on their way to the client.
     outgoing: mpsc::Sender<Bytes>,
     tasks: JoinSet<()>,
+    /// By call number, which the client chooses.
     running: BTreeMap<u32, RunningCall>,
 }
 
@@ -180,13 +185,13 @@ impl Calls {
                     return Err(io::Error::other("the client is too far ahead"));
                 }
             }
-            first => self.begin(number, first).await?,
+            opening => self.begin(number, opening).await?,
         }
         Ok(())
     }
 
     /// Starts the task of a call, or refuses the call.
-    async fn begin(&mut self, number: u32, first: ToNode) -> io::Result<()> {
+    async fn begin(&mut self, number: u32, opening: ToNode) -> io::Result<()> {
         // Forgets calls that have ended.
         while self.tasks.try_join_next().is_some() {}
         self.running.retain(|_, call| !call.task.is_finished());
@@ -204,10 +209,10 @@ impl Calls {
         let (input, data) = mpsc::channel(DATA_WINDOW + 1);
         let node = self.node.clone();
         let task = self.tasks.spawn(async move {
-            let result = match first {
+            let result = match opening {
                 ToNode::Call(call) => handle_call(&node, call).await,
                 ToNode::EvalBy(request) => eval_by(&node, *request, data, &responder).await,
-                ToNode::ReadPayload(name) => read_payload(&node, name, &responder).await,
+                ToNode::ReadPayload(blob) => read_payload(&node, blob, &responder).await,
                 // `WritePayload`: no other message begins a call.
                 _ => write_payload(&node, data, &responder).await,
             };
@@ -259,18 +264,18 @@ async fn eval_by(
         answer = &mut answering => return Ok(Response::Answer(Box::new(answer?))),
         outcome = data.recv() => outcome,
     };
-    let read = |bytes: Bytes| postcard::from_bytes(&bytes).ok();
-    done(outcome.and_then(read).unwrap_or(Err(EvalError::Cancelled)));
+    let decode = |bytes: Bytes| postcard::from_bytes(&bytes).ok();
+    done(outcome.and_then(decode).unwrap_or(Err(EvalError::Cancelled)));
     Ok(Response::Answer(Box::new(answering.await?)))
 }
 
 /// Streams a stored payload to the client.
 async fn read_payload(
     node: &Node,
-    name: BlobRef,
+    blob: BlobRef,
     responder: &Responder,
 ) -> Result<Response, CallError> {
-    let mut payload = node.read_payload(name);
+    let mut payload = node.read_payload(blob);
     while let Some(piece) = payload.next().await? {
         // `Ack` adds the permit again.
         if let Ok(permit) = responder.send_window.acquire().await {

@@ -10,7 +10,9 @@
 //!   then on the [`Cassette`], the ledger's index and cache, finds it.
 //! - `deliver` gives the answer to each caller.
 //!
-//! Work that involves peers is delegated to the child modules, which explain it.
+//! Work that involves peers is delegated to the child modules. An `AskId` pairs a message to or
+//! from a peer with its response. A node's *log* is the list of its answers that peers replicate,
+//! and the *fleet* is the group of nodes that share answers.
 //!
 //! Invariant: no method of [`Effects`] blocks or fails. Blocking work runs on [`BlockingThreads`],
 //! after reserving a slot in the loop's queue for its result. If the queue is full, or the slot is
@@ -134,12 +136,12 @@ impl NodeEffects {
         Some(Arc::new(NodeAsker { node: self.node.clone(), id, accept }))
     }
 
-    /// Calls `write`, which stores a reply of `len` bytes. If the disk is too far behind, drops
-    /// `write` without calling it.
+    /// Calls `write`, which stores a reply (an answer's status and outputs) of `len` bytes. If the
+    /// disk is too far behind, drops `write` without calling it.
     fn write_or_drop(&self, len: u64, write: impl FnOnce() + Send + 'static) {
         if len <= MAX_INLINE_HASH_BYTES {
-            // This does not block: `write` creates files only for longer payloads. It hashes this
-            // reply, and the recorder's thread writes it.
+            // This does not block: `write` creates files only for longer outputs. It merely hashes
+            // this reply, and the recorder's thread writes it.
             return write();
         }
         let pending_write_bytes = Arc::clone(&self.pending_write_bytes);
@@ -184,12 +186,13 @@ impl Effects for NodeEffects {
 
     /// Ends the connection to a peer.
     fn disconnect(&mut self, peer: NodeId, reason: Disconnect) {
+        // A peer's role is its level of access to the fleet. Without one, it is a stranger.
         if reason == Disconnect::RoleMissingOrChanged {
             self.network.on_stranger(peer);
         }
         if matches!(reason, Disconnect::RoleMissingOrChanged | Disconnect::TooManyPeers) {
-            // Not misbehaviour, and the peer may keep reconnecting, so a warning would flood the
-            // log.
+            // Not misbehaviour, and the peer may keep reconnecting, so a warning would repeat
+            // endlessly.
             debug!(peer = %peer.short(), %reason, "ending the connection");
         } else {
             warn!(peer = %peer.short(), %reason, "ending the connection");
@@ -202,7 +205,8 @@ impl Effects for NodeEffects {
         self.peers.add_address(node, address);
     }
 
-    /// Loads the program and its inputs, and starts the evaluator.
+    /// Loads the program and its inputs, and starts the evaluator. In a `Resolved` request, inputs
+    /// that are outputs of other requests have been filled in.
     fn compute(&mut self, flight: FlightId, id: ContentId, resolved: Arc<Resolved>) {
         let on_failure = move |error| Input::Computed(flight, Err(error));
         let Some(slot) = self.threads.reserve(on_failure) else { return };
@@ -246,7 +250,8 @@ impl Effects for NodeEffects {
         }
     }
 
-    /// Verifies a peer's answer.
+    /// Verifies a peer's answer: `payloads` are its outputs, and `evidence` is their description,
+    /// signed by the node that computed them.
     fn check_answer(
         &mut self,
         from: NodeId,
@@ -275,7 +280,7 @@ impl Effects for NodeEffects {
         verify::announcement(self, from, announcement);
     }
 
-    /// Verifies the signed list of the segments of a peer's log.
+    /// Verifies the signed list of the segments (ranges of entries) of a peer's log.
     fn check_manifest(&mut self, from: NodeId, manifest: Arc<Manifest>) {
         verify::manifest(self, from, manifest);
     }
@@ -285,7 +290,8 @@ impl Effects for NodeEffects {
         verify::log_segment(self, from, ask, name, bytes);
     }
 
-    /// Appends an answer that was computed here to the ledger.
+    /// Appends an answer that was computed here to the ledger. `Input::Recorded` tells the fabric
+    /// whether that succeeded.
     fn record(
         &mut self,
         flight: FlightId,
@@ -349,14 +355,16 @@ impl Effects for NodeEffects {
         serve::chunk(self, peer, ask, id, blob, offset, len);
     }
 
-    /// Reads one segment of this node's log for a peer.
+    /// Reads segment `number` of this node's log, up to position `end`, for a peer that expects it
+    /// to have this `digest`.
     fn read_segment(&mut self, peer: NodeId, ask: AskId, number: u64, end: u64, digest: Digest) {
         serve::log_segment(self, peer, ask, number, end, digest);
     }
 
-    /// Reads and signs new entries of this node's log, to announce them to peers.
-    fn build_announcement(&mut self, from: u64, chain: Hash) {
-        serve::announcement(self, from, chain);
+    /// Reads and signs new entries of this node's log, to announce them to peers. Announcements
+    /// form a hash chain, whose current value is `chain`.
+    fn build_announcement(&mut self, first_position: u64, chain: Hash) {
+        serve::announcement(self, first_position, chain);
     }
 
     /// Lists and signs the segments of this node's log, for peers that are far behind.
@@ -398,8 +406,8 @@ impl Effects for NodeEffects {
     }
 
     /// Notes that a peer does not accept this node as part of its fleet.
-    fn admission_refused(&mut self, by: NodeId, why: NotAdmitted) {
-        self.network.on_not_admitted(by, why);
+    fn admission_refused(&mut self, peer: NodeId, why: NotAdmitted) {
+        self.network.on_not_admitted(peer, why);
     }
 
     /// Stops serving answers that the peer produced and has now retracted.
@@ -408,8 +416,8 @@ impl Effects for NodeEffects {
     }
 
     /// Gives a caller its answer, or an error.
-    fn deliver(&mut self, job: CallerId, outcome: Outcome) {
-        if let Some(caller) = self.callers.remove(&job) {
+    fn deliver(&mut self, caller_id: CallerId, outcome: Outcome) {
+        if let Some(caller) = self.callers.remove(&caller_id) {
             // A caller that has gone away needs no answer.
             drop(caller.send(outcome));
         }

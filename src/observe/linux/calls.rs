@@ -1,15 +1,18 @@
 //! The table of system calls that are intercepted while a command is observed.
+//! Observation finds out what a command's result depends on, so that it can be cached. The table
+//! lists the calls that name a path, have an effect outside the process, or reach another process.
+//! [`super::filter`] compiles each row's [`When`] into the seccomp filter, and [`super::observer`]
+//! uses its [`Syscall`] to decode the arguments. Unlisted calls run at full speed.
 //!
-//! It lists the calls that name a path, have an effect outside the process, or reach another
-//! process. [`super::filter`] compiles each row's [`When`] into the seccomp filter, and
-//! [`super::observer`] uses its [`Syscall`] to decode the arguments. Unlisted calls run at full
-//! speed.
+//! Numbers in the rows are argument positions. For `openat(dirfd, path, flags)`, `flags: 2` names
+//! the third argument, and `at(0)` the first two.
 
 use libc::c_long;
 
 use crate::observe::{Access, Change, Untracked};
 
-/// The highest system call number reviewed for the table. Higher ones are reported as untracked.
+/// The highest system call number reviewed for the table. Higher ones keep the command's result
+/// from being cached.
 pub(super) const LAST_KNOWN_SYSCALL: u32 = 469;
 
 /// Recent calls that the `libc` crate lacks on some targets. All architectures share these numbers.
@@ -57,7 +60,8 @@ pub(super) enum Syscall {
     Socket(Socket),
     /// Signals, traces or inspects another process.
     Process { pid: ArgIndex },
-    /// Starts a thread or process. The first argument is the address of the flags.
+    /// Starts a thread or process. The first argument points to the flags, so only the observer,
+    /// not the filter, can tell whether they make a namespace.
     Clone3,
     /// Changes how a terminal behaves.
     SetTerminal { terminal: ArgIndex },
@@ -191,6 +195,7 @@ const LEGACY: &[Row] = &[
 #[cfg(not(target_arch = "x86_64"))]
 const LEGACY: &[Row] = &[];
 
+/// Calls that open, examine, list or execute a path.
 const ACCESSES: &[Row] = &[
     always(libc::SYS_newfstatat, Syscall::StatAt { flags: 3, path: at(0) }),
     always(libc::SYS_statx, Syscall::StatAt { flags: 2, path: at(0) }),
@@ -215,6 +220,7 @@ const ACCESSES: &[Row] = &[
     always(libc::SYS_inotify_add_watch, Syscall::Access(Access::Stat, path(1))),
 ];
 
+/// Calls that create, remove, move or modify a file or directory.
 const CHANGES: &[Row] = &[
     always(libc::SYS_mkdirat, Syscall::Change(Change::CreateDir, at(0))),
     always(libc::SYS_mknodat, Syscall::Change(Change::CreateNew, at(0))),
@@ -257,6 +263,7 @@ const EXTERNAL: &[Row] = &[
     always(libc::SYS_fsopen, Syscall::Untracked(Untracked::Namespaces)),
     always(libc::SYS_fspick, Syscall::Untracked(Untracked::Namespaces)),
     always(libc::SYS_mount_setattr, Syscall::Untracked(Untracked::Namespaces)),
+    // `Unreadable` also stands for calls that the observer does not support.
     always(libc::SYS_open_by_handle_at, Syscall::Untracked(Untracked::Unreadable)),
     always(libc::SYS_fanotify_mark, Syscall::Untracked(Untracked::Unreadable)),
     always(libc::SYS_socket, Syscall::Socket(Socket::Create)),
@@ -270,6 +277,7 @@ const EXTERNAL: &[Row] = &[
     (libc::SYS_shmget, When::NonZero(0), Syscall::Untracked(Untracked::SharedMemory)),
     (libc::SYS_semget, When::NonZero(0), Syscall::Untracked(Untracked::SharedMemory)),
     (libc::SYS_msgget, When::NonZero(0), Syscall::Untracked(Untracked::SharedMemory)),
+    // Message queues and keyrings count as shared memory: other processes can reach them too.
     always(libc::SYS_mq_open, Syscall::Untracked(Untracked::SharedMemory)),
     always(libc::SYS_mq_unlink, Syscall::Untracked(Untracked::SharedMemory)),
     always(libc::SYS_add_key, Syscall::Untracked(Untracked::SharedMemory)),

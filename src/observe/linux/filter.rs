@@ -1,5 +1,12 @@
 //! Compiles the table in [`super::calls`] into a seccomp filter: a classic BPF program that decides
-//! for each system call whether to allow it, or to suspend the thread and notify us.
+//! for each system call whether to allow it, or to suspend the thread and notify the *observer*.
+//!
+//! The observer is the evalmesh process, which watches what a command reads and writes in order to
+//! cache its result. The command inherits the filter. Each row of the table has the number of a
+//! system call and the condition (`When`) under which it is intercepted.
+//!
+//! The last two arguments of `jump` are the numbers of instructions to skip if the comparison is
+//! true and if it is false.
 
 use std::mem::offset_of;
 
@@ -34,14 +41,16 @@ pub(super) fn program(intercept_stdin: bool) -> Vec<sock_filter> {
         load(offset_of!(seccomp_data, arch)),
         // Native calls skip the six instructions for 32-bit programs.
         jump(BPF_JEQ, NATIVE_ARCH, 6, 0),
-        // A 32-bit program only has to be detected, for which three common calls are enough.
+        // The observer cannot track a 32-bit program, so it only has to detect one. Three common
+        // calls are enough for that.
         load(offset_of!(seccomp_data, nr)),
         jump(BPF_JEQ, COMPAT_SYSCALLS[0], 2, 0),
         jump(BPF_JEQ, COMPAT_SYSCALLS[1], 1, 0),
         jump(BPF_JEQ, COMPAT_SYSCALLS[2], 0, 1),
         NOTIFY,
         ALLOW,
-        // Unknown calls, and those of x32 programs, which have very high numbers.
+        // Intercept calls that are newer than the table, and those of x32 programs, which have very
+        // high numbers.
         load(offset_of!(seccomp_data, nr)),
         jump(BPF_JGT, LAST_KNOWN_SYSCALL, 0, 1),
         NOTIFY,
@@ -59,11 +68,13 @@ pub(super) fn program(intercept_stdin: bool) -> Vec<sock_filter> {
     program
 }
 
-/// The block that returns [`NOTIFY`] if the call's arguments meet the condition, else [`ALLOW`].
+/// The block that returns [`NOTIFY`] if the call's arguments meet the condition, else [`ALLOW`]. In
+/// each condition, `index` selects the argument to test.
 fn compile_condition(when: When) -> Vec<sock_filter> {
     match when {
         When::Always => vec![NOTIFY],
         When::Stdin(index) => {
+            // Notify if the argument is descriptor 0.
             vec![load_argument(index, LOW_HALF), jump(BPF_JEQ, 0, 0, 1), NOTIFY, ALLOW]
         }
         When::NonZero(index) => vec![
@@ -94,7 +105,7 @@ fn compile_condition(when: When) -> Vec<sock_filter> {
     }
 }
 
-/// Suspends the thread and notifies the listener.
+/// Suspends the thread and notifies the observer.
 const NOTIFY: sock_filter = ret(SECCOMP_RET_USER_NOTIF);
 /// Lets the call pass.
 const ALLOW: sock_filter = ret(SECCOMP_RET_ALLOW);

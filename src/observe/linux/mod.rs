@@ -1,4 +1,5 @@
-//! Observes a command with seccomp user notification.
+//! The Linux backend of `observe`: runs a command and reports its file accesses and output to an
+//! `EventSink`, using seccomp user notification.
 //!
 //! A seccomp filter suspends the command's processes at selected system calls and announces each
 //! call on a descriptor, the *listener*. A short-lived thread installs the filter on itself and
@@ -7,7 +8,8 @@
 //!
 //! Between this process and the command sits a forked [`Supervisor`] process, which adopts orphans,
 //! forwards signals and reports the exit status. The calling thread runs an [`EventLoop`] that
-//! polls the listener, the command's output and the supervisor's status pipe.
+//! polls the listener, the command's output and the supervisor's status pipe. It leaves each
+//! suspended call to the `Observer`, which inspects and resumes it.
 
 mod calls;
 mod filter;
@@ -50,7 +52,7 @@ const GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// command exited. That exceeds a pipe's buffer, so any more must come from background processes.
 const MAX_BYTES_AFTER_EXIT: usize = 1024 * 1024;
 
-/// See [`super::run`].
+/// Runs the command on our standard streams until it ends; see [`super::run`].
 pub(super) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<Ended> {
     let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
     run_with(command, [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()], sink)
@@ -64,6 +66,9 @@ fn run_with(
 ) -> io::Result<Ended> {
     // The command must not inherit stray descriptors. `spawn` exempts those that it needs.
     crate::sys::close_on_exec();
+    // The command writes to `child_fds`. We read pipes and terminals from `captured` while it runs,
+    // and regular `files` afterwards. With `relays`, the supervisor takes over the copying if
+    // background processes outlive us.
     let Outputs { captured, relays, child_fds, files } = Outputs::open(streams)?;
     // The control pipe carries signals to the supervisor. The status pipe returns the wait status.
     let (control_reader, control_writer) = pipe_with(PipeFlags::CLOEXEC)?;
@@ -72,15 +77,15 @@ fn run_with(
     let inherited = InheritedFiles::new(command, streams, &child_fds);
     let intercept_stdin = inherited.has_stdin();
     thread::scope(|scope| {
-        let (send_listener, listeners) = sync_channel(1);
+        let (listener_sender, listener_receiver) = sync_channel(1);
         let spawner =
             thread::Builder::new().name("start".into()).spawn_scoped(scope, move || {
-                let listener = install_listener(intercept_stdin, &send_listener);
+                let listener = install_listener(intercept_stdin, &listener_sender);
                 let supervisor =
                     Supervisor { control_reader, status_writer, listener, outputs: relays };
                 spawn(command, streams[0], child_fds, supervisor)
             })?;
-        let listener = listeners.recv().ok().flatten();
+        let listener = listener_receiver.recv().ok().flatten();
         let observer = listener.map(|listener| Observer::new(command, listener, inherited));
 
         let event_loop = EventLoop {
@@ -117,7 +122,8 @@ pub(super) fn is_allowed() -> bool {
 }
 
 /// Installs the filter on the current thread. Sends the listener to the event loop's thread, and
-/// returns its descriptor for the supervisor. Both get `None` if the installation fails.
+/// returns its descriptor for the supervisor. Both get `None` if the installation fails. With
+/// `intercept_stdin`, the filter also suspends reads of standard input.
 fn install_listener(
     intercept_stdin: bool,
     sender: &SyncSender<Option<Listener>>,
@@ -178,7 +184,7 @@ struct EventLoop<'a> {
     status_reader: OwnedFd,
     /// `None` if the command cannot be observed.
     observer: Option<Observer>,
-    /// How the command ended, once it has.
+    /// The command's `waitpid` status as little-endian bytes, once it has exited.
     wait_status: Option<WaitStatus>,
     /// Whether any process of the command still runs.
     has_processes: bool,
@@ -240,6 +246,7 @@ impl EventLoop<'_> {
         // EOF, or the sink failed. The command sees a broken pipe only once the supervisor has
         // closed its copy of the read end too.
         self.outputs[index] = None;
+        // On the control pipe, this byte is an order to close that copy, not a signal number.
         let close = [CLOSE_OUTPUT + u8::try_from(index).expect("one of two")];
         let _ = rustix::io::write(self.control_writer, &close);
         0
@@ -285,6 +292,7 @@ impl EventLoop<'_> {
         }
     }
 
+    /// Finishes observing and sums up the run. Returns `None` if there is no wait status.
     fn ended(mut self) -> Option<Ended> {
         if self.wait_status.is_none() {
             self.read_wait_status(); // it may have arrived since the last poll

@@ -4,6 +4,10 @@
 //! arguments from the suspended process's memory, makes them absolute, reports an access or a
 //! change, and resumes the call. Whatever cannot be described that way is reported as
 //! [`Untracked`], which keeps the command's result from being cached.
+//!
+//! The parent module spawns the command, and calls `handle_next_syscall` whenever the seccomp
+//! listener is readable. The numbers in a `Syscall` or `PathArg` are indices into the call's
+//! arguments, not their values: hence `args[flags]`.
 
 mod network;
 
@@ -32,6 +36,7 @@ pub(super) struct Observer {
     program: PathBuf,
     /// The command's first process. `None` until it calls `exec`.
     root_pid: Option<u32>,
+    /// Calls intercepted since the first `exec`, including the current one.
     syscalls_since_exec: u64,
     /// Whether we intercepted the `chdir` that our own spawning code makes before `exec`. It serves
     /// as a self-test: without it, accesses to paths are evidently not reaching us.
@@ -42,6 +47,7 @@ pub(super) struct Observer {
     /// The processes of the command.
     tree: ProcessTree,
     memory: MemoryReader,
+    /// The command's own sockets, to tell its internal connections from network use.
     sockets: Sockets,
 }
 
@@ -91,6 +97,7 @@ impl Observer {
     /// Reports what can only be judged after the command has exited. Returns whether interception
     /// worked.
     pub(super) fn finish(&self, status: ExitStatus, sink: &mut dyn EventSink) -> bool {
+        // A local port was closed. With a server listening there, the result could differ.
         if self.sockets.has_refused_connections() {
             sink.on_untracked(Untracked::Network);
         }
@@ -154,6 +161,8 @@ impl Observer {
                 self.report_open(notification, arg, args[flags], sink)
             }
             Syscall::Openat2 { how, path: arg } => {
+                // The flags are the first field of `struct open_how`. `Ok(None)` means an invalid
+                // pointer, so the call will fail.
                 match self.memory.read_u64(notification.pid, args[how]) {
                     Ok(Some(flags)) => self.report_open(notification, arg, flags, sink),
                     Ok(None) => {}
@@ -219,6 +228,7 @@ impl Observer {
                     sink.on_untracked(Untracked::Processes);
                 }
             }
+            // The flags are the first field of `struct clone_args`.
             Syscall::Clone3 => match self.memory.read_u64(notification.pid, args[0]) {
                 Ok(flags) if !flags.is_some_and(calls::makes_namespace) => {}
                 Ok(_) => sink.on_untracked(Untracked::Namespaces),
@@ -275,6 +285,7 @@ impl Observer {
             Target::Device(_) => sink.on_untracked(Untracked::Device),
             // A mere `stat` of the terminal reads nothing from it.
             Target::Untracked(Untracked::Terminal) if !is_opened => {}
+            // `/proc` itself reveals other processes only when it is listed.
             Target::ProcRoot if how != Access::List => {}
             Target::ProcRoot => sink.on_untracked(Untracked::Processes),
             Target::Untracked(what) => sink.on_untracked(what),
@@ -314,11 +325,12 @@ impl Observer {
     fn report_rename(
         &mut self,
         notification: &Notification,
-        arg: [PathArg; 2],
+        paths: [PathArg; 2],
         flags: u64,
         sink: &mut dyn EventSink,
     ) {
-        let [Some(from), Some(to)] = arg.map(|arg| self.file_path(notification, arg, sink)) else {
+        let [Some(from), Some(to)] = paths.map(|arg| self.file_path(notification, arg, sink))
+        else {
             return;
         };
         // A swap changes both paths and depends on both old contents, like two writes.
@@ -360,7 +372,8 @@ impl Observer {
         }
     }
 
-    /// Reads and resolves a path argument. Returns `None` unless it leads to an ordinary path.
+    /// Reads and resolves a path argument. Returns `None` if it is unreadable or leads to something
+    /// special, such as a device. What cannot be tracked is reported.
     fn file_path(
         &mut self,
         notification: &Notification,
@@ -399,8 +412,8 @@ impl Observer {
         Some(RawPath { dirfd, bytes })
     }
 
-    /// Makes a path absolute and classifies it. Also reports the components that a `..` cancels,
-    /// since the sink cannot see them in the result.
+    /// Makes a path absolute and classifies it. Also reports the components that a `..` cancels
+    /// (`a` in `a/../b`), since the sink cannot see them in the result.
     fn resolve(
         &mut self,
         notification: &Notification,
@@ -433,6 +446,7 @@ impl Observer {
         for component in &cancelled {
             sink.on_access(component, Access::Stat);
         }
+        // A `..` follows `path`, which is not a directory, so the call will fail.
         if is_dead_end {
             sink.on_access(&path, Access::Stat);
             return Target::Harmless;

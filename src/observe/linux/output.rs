@@ -1,4 +1,5 @@
-//! Captures the standard output and error of an observed command.
+//! Captures the standard output and error of a command whose file accesses the parent module
+//! observes. "We" are the observing process.
 //!
 //! In place of each of our own ("real") streams, the command gets a pipe or pseudoterminal from
 //! which we read. A regular file is passed to it directly and read back after it exits, because
@@ -22,17 +23,18 @@ pub(super) type Streams<'a> = [BorrowedFd<'a>; 3];
 /// A pipe or terminal from which we read what the command writes.
 pub(super) struct Captured {
     channel: Channel,
-    from: OwnedFd,
+    read_end: OwnedFd,
 }
 
 impl Captured {
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
-        self.from.as_fd()
+        self.read_end.as_fd()
     }
 
-    /// Reads once. Returns `None` at EOF.
+    /// Reads once. Returns the bytes and whether they are stdout or stderr, or `None` at EOF or on
+    /// an error.
     pub(super) fn read<'a>(&self, buffer: &'a mut [u8]) -> Option<(Channel, &'a [u8])> {
-        match rustix::io::read(&self.from, &mut *buffer) {
+        match rustix::io::read(&self.read_end, &mut *buffer) {
             // A pseudoterminal signals EOF with `EIO`.
             Ok(0) | Err(_) => None,
             Ok(read) => Some((self.channel, &buffer[..read])),
@@ -76,7 +78,8 @@ impl OutputFile {
     }
 
     /// Reads back what the exited command wrote and passes it to `sink`. Reports
-    /// [`Untracked::SharedOutput`] if its output cannot be told from the rest of the file.
+    /// [`Untracked::SharedOutput`] if its output cannot be told from the rest of the file, which
+    /// keeps the command's result from being cached.
     pub(super) fn read_back(&self, sink: &mut dyn EventSink) {
         let Some(mut offset) = self.start else {
             return sink.on_untracked(Untracked::SharedOutput);
@@ -142,7 +145,7 @@ impl Stream {
             return Ok(Self { captured: None, relay: None, child_fd, file: Some(file) });
         }
         let (relay, child_fd) = open_capture(real)?;
-        let captured = Captured { channel, from: relay.from.try_clone()? };
+        let captured = Captured { channel, read_end: relay.from.try_clone()? };
         Ok(Self { captured: Some(captured), relay: Some(relay), child_fd, file: None })
     }
 }
@@ -152,8 +155,8 @@ fn is_same_file(one: BorrowedFd<'_>, other: BorrowedFd<'_>) -> bool {
     matches!((file(one), file(other)), (Ok(one), Ok(other)) if one == other)
 }
 
-/// Opens a pseudoterminal if `real` is a terminal, otherwise a pipe. Returns our end and the
-/// command's end.
+/// Opens a pseudoterminal if `real` is a terminal, otherwise a pipe. Returns our end, paired with
+/// `real` in a `Relay`, and the command's end.
 fn open_capture(real: BorrowedFd<'_>) -> io::Result<(Relay, OwnedFd)> {
     let is_terminal = real.is_terminal();
     let (from, child_fd) =

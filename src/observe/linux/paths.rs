@@ -1,4 +1,5 @@
-//! Resolves the path arguments of an observed command's system calls.
+//! Resolves the path arguments of system calls for `observer`, which traces a command to learn what
+//! its cached result depends on.
 //!
 //! [`join`] makes a path absolute. [`classify`] then separates ordinary paths, which are reported
 //! as the command's inputs and outputs, from the special files in `/dev`, `/proc` and `/sys`. Links
@@ -69,7 +70,7 @@ pub(super) enum Target {
     Device(PathBuf),
     /// `/proc` itself, which lists all processes.
     ProcRoot,
-    /// Nothing on which the outcome depends, such as `/dev/null`.
+    /// Something that is assumed not to affect the result, such as `/dev/null` or `/proc/cpuinfo`.
     Harmless,
     /// Something whose use keeps the command's result from being cached.
     Untracked(Untracked),
@@ -99,7 +100,8 @@ enum Step {
 /// How many links below `/dev` and `/proc` are followed, such as `/dev/stdin`.
 const MAX_LINKS: usize = 8;
 
-/// Determines what an absolute path refers to for the process `pid`.
+/// Determines what an absolute path refers to for the process `pid`. `tree` has the processes of
+/// the command, and `inherited` the open files that it was started with.
 pub(super) fn classify(
     mut path: PathBuf,
     pid: u32,
@@ -117,7 +119,7 @@ pub(super) fn classify(
                 (b"stdout", b"") => classify_fd(pid, b"1", inherited),
                 (b"stderr", b"") => classify_fd(pid, b"2", inherited),
                 (b"fd", fd) => classify_fd(pid, fd, inherited),
-                // Opening it will fail.
+                // Without a controlling terminal, opening `/dev/tty` fails.
                 (b"tty", _) if !inherited.has_controlling_terminal() => return Target::Harmless,
                 // `/dev` itself and `/dev/shm` are ordinary directories.
                 (b"" | b"shm", _) => return Target::File(path),
@@ -132,6 +134,7 @@ pub(super) fn classify(
             Step::Done(target) => return target,
         }
     }
+    // Too many links, so the target is unknown.
     Target::Untracked(Untracked::Unreadable)
 }
 
@@ -158,11 +161,11 @@ fn classify_device(name: &[u8]) -> Option<Target> {
 /// Classifies a path relative to `/proc`.
 fn classify_proc(path: &[u8], pid: u32, tree: &ProcessTree, inherited: &InheritedFiles) -> Step {
     let (name, mut rest) = split_first(path);
-    let number = || std::str::from_utf8(name).ok()?.parse().ok();
+    let name_as_pid = || std::str::from_utf8(name).ok()?.parse().ok();
     let owner = match name {
         b"" => return Step::Done(Target::ProcRoot),
         b"self" | b"thread-self" => pid,
-        _ => match number() {
+        _ => match name_as_pid() {
             Some(other) if other == pid || tree.contains(other) => other,
             Some(_) => return Step::Done(Target::Untracked(Untracked::Processes)),
             None => return Step::Done(Target::Harmless), // system information
@@ -191,9 +194,11 @@ fn classify_fd(pid: u32, path: &[u8], inherited: &InheritedFiles) -> Step {
     let number = std::str::from_utf8(fd).ok().and_then(|fd| fd.parse::<c_int>().ok());
     let target = number.and_then(|fd| read_proc_link(pid, &format!("fd/{fd}")).ok());
     match target {
+        // The command's standard input, which may still deliver data.
         Some(target) if inherited.is_live_stdin(&target) => {
             Step::Done(Target::Untracked(Untracked::StandardInput))
         }
+        // A descriptor that the command line names, such as `/dev/fd/63` for `<(...)`.
         Some(target) if inherited.is_named_in_arguments(&target) => {
             Step::Done(Target::Untracked(Untracked::Descriptor))
         }
@@ -209,6 +214,7 @@ pub(super) fn has_path(target: &[u8]) -> bool {
     target.starts_with(b"/") && (!target.ends_with(b" (deleted)") || path.exists())
 }
 
+/// Like `Path::join`, but adds no trailing slash if `path` is empty.
 fn append(base: Vec<u8>, path: &[u8]) -> PathBuf {
     let base = PathBuf::from(OsString::from_vec(base));
     if path.is_empty() { base } else { base.join(OsStr::from_bytes(path)) }

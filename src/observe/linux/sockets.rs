@@ -1,5 +1,8 @@
 //! Tracks the sockets of an observed command, to tell connections among its own processes from
 //! connections to others. Only the latter keep its result from being cached.
+//!
+//! The observer, which intercepts the command's system calls, calls this module for those that use
+//! a socket.
 
 use std::collections::BTreeSet;
 use std::ffi::c_int;
@@ -39,17 +42,17 @@ impl Address {
                 path => Self::Path(path.split(|byte| *byte == 0).next().unwrap_or(path).to_vec()),
             },
             libc::AF_INET => match rest {
-                [high, low, address @ ..] if address.len() >= 4 => {
+                [port_high, port_low, address @ ..] if address.len() >= 4 => {
                     let address = Ipv4Addr::new(address[0], address[1], address[2], address[3]);
-                    Self::Internet(address.into(), u16::from_be_bytes([*high, *low]))
+                    Self::Internet(address.into(), u16::from_be_bytes([*port_high, *port_low]))
                 }
                 _ => Self::Other,
             },
             // Two bytes of port, four of flow information, sixteen of address.
             libc::AF_INET6 => match (rest, rest.get(6..22).map(<[u8; 16]>::try_from)) {
-                ([high, low, ..], Some(Ok(address))) => {
+                ([port_high, port_low, ..], Some(Ok(address))) => {
                     let address = IpAddr::V6(Ipv6Addr::from(address)).to_canonical();
-                    Self::Internet(address, u16::from_be_bytes([*high, *low]))
+                    Self::Internet(address, u16::from_be_bytes([*port_high, *port_low]))
                 }
                 _ => Self::Other,
             },
@@ -61,7 +64,7 @@ impl Address {
 /// Sockets of the command.
 #[derive(Default)]
 pub(super) struct Sockets {
-    /// The inode numbers of sockets that the command uses. The tables in `/proc/net` have them too.
+    /// The inode numbers of sockets that the command uses, to recognise them in `/proc/net`.
     own_inodes: BTreeSet<u64>,
     /// The paths and abstract names of the Unix sockets that the command has bound.
     bound: BTreeSet<Vec<u8>>,
@@ -136,10 +139,10 @@ fn inode_of(pid: u32, fd: c_int) -> Option<u64> {
 }
 
 fn is_udp(pid: u32, fd: c_int) -> bool {
-    let mut name = [0_u8; 16];
+    let mut protocol = [0_u8; 16];
     let socket = format!("/proc/{pid}/fd/{fd}");
-    rustix::fs::getxattr(socket, c"system.sockprotoname", &mut name).is_ok()
-        && name.starts_with(b"UDP")
+    rustix::fs::getxattr(socket, c"system.sockprotoname", &mut protocol).is_ok()
+        && protocol.starts_with(b"UDP")
 }
 
 /// The inodes of all local sockets that listen on a TCP port or are bound to a UDP port.
@@ -153,8 +156,8 @@ fn listeners_on(port: u16, is_udp: bool) -> Vec<u64> {
         let table = fs::read_to_string(format!("/proc/net/{table}")).unwrap_or_default();
         for line in table.lines().skip(1) {
             let fields: Vec<_> = line.split_ascii_whitespace().collect();
-            if let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..]
-                && local.ends_with(&port)
+            if let [_, local_address, _, state, _, _, _, _, _, inode, ..] = fields[..]
+                && local_address.ends_with(&port)
                 && (is_udp || state == LISTEN)
             {
                 found.extend(inode.parse::<u64>());

@@ -1,10 +1,11 @@
 //! The supervisor: a small process between the observer (the evalmesh process, which handles
-//! seccomp notifications) and the observed command.
+//! seccomp notifications) and the command whose system calls it observes.
 //!
 //! As a child subreaper it adopts the command's orphans. They thereby remain descendants of the
-//! observer, which Yama requires for reading their memory, and the supervisor knows when the last
-//! one has exited. If the observer leaves first, the supervisor takes over: it resumes the
-//! intercepted system calls of background processes and relays their output.
+//! observer, which the Yama security module requires for reading their memory, and the supervisor
+//! knows when the last one has exited. If the observer *leaves* (exits or stops observing) first,
+//! the supervisor takes over: it resumes the intercepted system calls of background processes and
+//! relays their output.
 //!
 //! The supervisor is forked from a multithreaded process and never calls `exec`, so it must not
 //! allocate or lock. It also inherits the seccomp filter, so it must avoid intercepted calls.
@@ -19,7 +20,8 @@ use rustix::io::Errno;
 use super::sys::{self, Reaped};
 
 /// Each message on the control pipe is one byte. `CLOSE_OUTPUT` closes the relay of stdout, and
-/// `CLOSE_OUTPUT + 1` that of stderr. A lower byte is a signal to forward.
+/// `CLOSE_OUTPUT + 1` that of stderr. A lower byte is the number of a signal to forward to the
+/// command.
 pub(super) const CLOSE_OUTPUT: u8 = 128;
 
 /// The descriptors that the supervisor keeps open.
@@ -28,9 +30,9 @@ pub(super) struct Supervisor {
     pub(super) control_reader: OwnedFd,
     /// Carries the command's [`WaitStatus`] to the observer. Closed when the last process exits.
     pub(super) status_writer: OwnedFd,
-    /// The seccomp listener. `None` if the command runs unobserved.
+    /// The descriptor on which seccomp notifications arrive. `None` if the command runs unobserved.
     pub(super) listener: Option<Arc<OwnedFd>>,
-    /// Standard output and error of the command.
+    /// Standard output and error of the command. `None` if a stream is not relayed or was closed.
     pub(super) outputs: [Option<Relay>; 2],
 }
 
@@ -38,7 +40,7 @@ pub(super) struct Supervisor {
 pub(super) struct Relay {
     /// Our side of the pipe or terminal to which the command writes.
     pub(super) from: OwnedFd,
-    /// The real output.
+    /// The output's destination: the observer's own stdout or stderr.
     pub(super) to: OwnedFd,
     /// Whether `to` is a terminal, and `from` therefore a pseudoterminal master.
     pub(super) is_terminal: bool,
@@ -72,11 +74,11 @@ impl Supervisor {
             let mut ready =
                 [signalfd, &self.control_reader].map(|fd| PollFd::new(fd, PollFlags::IN));
             let _ = poll(&mut ready, None);
-            let [signal, control] = ready.map(|fd| !fd.revents().is_empty());
-            if signal {
+            let [has_signal, has_message] = ready.map(|fd| !fd.revents().is_empty());
+            if has_signal {
                 self.handle_signals(signalfd, command_pid);
             }
-            if control && !self.handle_control_message(command_pid) {
+            if has_message && !self.handle_control_message(command_pid) {
                 self.take_over(signalfd);
             }
         }
@@ -99,9 +101,9 @@ impl Supervisor {
         }
         kept.sort_unstable();
         sys::close_all_but(&kept);
-        for standard in 0..=libc::STDERR_FILENO {
+        for standard_fd in 0..=libc::STDERR_FILENO {
             // Release the standard streams, but keep descriptors 0 to 2 occupied.
-            sys::dup_onto(standard, signalfd.as_fd());
+            sys::dup_onto(standard_fd, signalfd.as_fd());
         }
     }
 
@@ -124,9 +126,10 @@ impl Supervisor {
     /// Drains the signalfd. On `SIGWINCH`, resizes the command's pseudoterminal and repeats the
     /// signal: when the command got the original one, it still saw the old size.
     fn handle_signals(&self, signalfd: &OwnedFd, command_pid: Option<i32>) {
-        let mut signal = [0; sys::SIGNAL_SIZE];
-        while rustix::io::read(signalfd, &mut signal).is_ok() {
-            if i32::from(signal[0]) != libc::SIGWINCH {
+        let mut siginfo = [0; sys::SIGNAL_SIZE];
+        while rustix::io::read(signalfd, &mut siginfo).is_ok() {
+            // A `signalfd_siginfo` begins with the signal number, in little-endian order.
+            if i32::from(siginfo[0]) != libc::SIGWINCH {
                 continue;
             }
             for output in self.outputs.iter().flatten().filter(|output| output.is_terminal) {
@@ -152,6 +155,7 @@ impl Supervisor {
     /// Replaces the observer until the last process exits: resumes system calls and relays output.
     fn take_over(&mut self, signalfd: &OwnedFd) -> ! {
         loop {
+            // The command's pid is not tracked any more: nobody is left to read its status.
             let has_processes = self.reap(&mut None);
             let [stdout, stderr] = &self.outputs;
             let mut ready = [
@@ -164,13 +168,14 @@ impl Supervisor {
                 Some(fd) => PollFd::new(fd, PollFlags::IN),
                 None => PollFd::new(signalfd, PollFlags::empty()), // waits for nothing
             });
+            // After the last process has exited, only drain the output that is already buffered.
             let timeout = if has_processes { None } else { Some(&NO_WAIT) };
             let _ = poll(&mut ready, timeout);
-            let [signal, call, outputs @ ..] = ready.map(|fd| !fd.revents().is_empty());
-            if signal {
+            let [has_signal, has_syscall, outputs @ ..] = ready.map(|fd| !fd.revents().is_empty());
+            if has_signal {
                 self.handle_signals(signalfd, None);
             }
-            if call && let Some(listener) = &self.listener {
+            if has_syscall && let Some(listener) = &self.listener {
                 resume_next_syscall(listener);
             }
             for (output, _) in self.outputs.iter_mut().zip(outputs).filter(|(_, ready)| *ready) {
@@ -200,6 +205,7 @@ fn forward_signal(signal: i32, command_pid: Option<i32>) {
 /// Resumes the next suspended system call without inspecting it.
 fn resume_next_syscall(listener: &OwnedFd) {
     if let Ok(notification) = sys::receive(listener.as_fd()) {
+        // `None`: run the call instead of failing it with an errno.
         sys::respond(listener.as_fd(), notification.id, None);
     }
 }

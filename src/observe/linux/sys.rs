@@ -1,10 +1,10 @@
 //! Wrappers for the system calls that observing a command needs and that have no safe interface:
 //! seccomp notifications, other processes' memory, `fork`, signals and pseudoterminals.
 //!
-//! The *observer* is this process. It receives the system calls that the seccomp filter intercepts
-//! from a descriptor, the *listener*, and responds there. The *supervisor* is a forked helper
-//! process that is the command's direct parent. It must not allocate, and nor do the wrappers that
-//! it uses.
+//! The *observer* is this process. It learns which files the command uses from a seccomp filter
+//! that intercepts the command's system calls. It receives each call on a descriptor, the
+//! *listener*, and responds there. The *supervisor* is a forked helper process that is the
+//! command's direct parent. It must not allocate, and nor do the wrappers that it uses.
 
 #![expect(unsafe_code, reason = "these system calls have no safe interface")]
 
@@ -117,14 +117,15 @@ pub(super) fn respond(listener: BorrowedFd<'_>, id: u64, error: Option<c_int>) {
     };
 }
 
-/// Asks the kernel to wake the observer on the caller's CPU, which shortens each round trip.
+/// Asks the kernel to wake the observer on the suspended thread's CPU, which shortens each round
+/// trip.
 pub(super) fn enable_sync_wakeup(listener: BorrowedFd<'_>) {
     const SYNC_WAKE_UP: c_ulong = 1;
     // SAFETY: the flags are passed by value. Older kernels refuse this, which does no harm.
     unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SET_FLAGS, SYNC_WAKE_UP) };
 }
 
-/// Reads memory of another process.
+/// Reads memory of another process. Returns the number of bytes read.
 pub(super) fn read_memory(pid: u32, address: u64, into: &mut [u8]) -> io::Result<usize> {
     let pid = pid.cast_signed();
     let address = usize::try_from(address).map_err(|_| io::ErrorKind::InvalidInput)?;
@@ -181,10 +182,10 @@ pub(super) fn close_all_but(kept: &[RawFd]) {
     }
 }
 
-/// Makes `fd` a copy of another descriptor.
-pub(super) fn dup_onto(fd: RawFd, with: BorrowedFd<'_>) {
+/// Makes `fd` a copy of `source`.
+pub(super) fn dup_onto(fd: RawFd, source: BorrowedFd<'_>) {
     // SAFETY: the caller does not use what was at `fd`.
-    unsafe { libc::dup2(with.as_raw_fd(), fd) };
+    unsafe { libc::dup2(source.as_raw_fd(), fd) };
 }
 
 /// Clears the close-on-exec flag of a descriptor.
@@ -210,8 +211,8 @@ pub(super) fn set_signal_mask(signals: &sigset_t) {
     unsafe { libc::sigprocmask(libc::SIG_SETMASK, &raw const *signals, null_mut()) };
 }
 
-/// Restores the default for `SIGCHLD`. If this process inherited that it is ignored, the system
-/// would not keep the exit status of children.
+/// Restores the default for `SIGCHLD`. It may have been inherited as ignored, and then the kernel
+/// discards the exit status of children.
 pub(super) fn reset_sigchld() {
     // SAFETY: no handler is set.
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
@@ -244,15 +245,15 @@ pub(super) const SIGNAL_SIZE: usize = size_of::<libc::signalfd_siginfo>();
 /// Consumes a blocked signal if it is pending. Returns whether it was.
 pub(super) fn take_pending(signal: c_int) -> bool {
     let set = signal_set(&[signal]);
-    let now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    let no_wait = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: set and time live until the call returns.
-    unsafe { libc::sigtimedwait(&raw const set, null_mut(), &raw const now) == signal }
+    unsafe { libc::sigtimedwait(&raw const set, null_mut(), &raw const no_wait) == signal }
 }
 
 /// Sends a signal from the supervisor to a child that has not been reaped.
 ///
-/// Uses `sigqueue` because the filter intercepts `kill`. If the observer has left, the supervisor
-/// would wait for its own response.
+/// Uses `sigqueue` because the filter intercepts `kill`. Once the observer has exited, the
+/// supervisor responds to intercepted calls itself, so its own `kill` would deadlock.
 pub(super) fn send_signal(child: c_int, signal: c_int) {
     // SAFETY: all fields are numbers, and the kernel reads one such value.
     unsafe {
@@ -337,8 +338,8 @@ extern "C" fn forward_signal(signal: c_int) {
     }
 }
 
-/// Opens a pseudoterminal with the size and settings of `real`. Output processing is off, because
-/// the real terminal applies it later. Returns master and slave.
+/// Opens a pseudoterminal with the size and settings of the terminal `real`. Output processing is
+/// off, because the real terminal applies it later. Returns master and slave.
 pub(super) fn open_pty_like(real: BorrowedFd<'_>) -> io::Result<(OwnedFd, OwnedFd)> {
     // SAFETY: all fields of both values are numbers; the kernel writes one of each.
     let (mut settings, size) = unsafe {

@@ -1,8 +1,11 @@
-//! Makes and verifies Merkle proofs that a chunk is part of a payload, so that a download can be
-//! verified piece by piece against the payload's BLAKE3 digest.
+//! Makes and verifies Merkle proofs that a chunk is part of a payload (a byte string, such as an
+//! output file), so that a download can be verified piece by piece against the payload's BLAKE3
+//! digest.
 //!
 //! The payload is cut into leaves of 16 KiB. A chunk is a range of whole leaves (not BLAKE3's own 1
-//! KiB chunk). A proof consists of chaining values, BLAKE3's term for the hashes of subtrees.
+//! KiB chunk). A proof consists of chaining values, BLAKE3's term for the hashes of subtrees. For
+//! leaf 1 of the leaves 0 to 3, the *siblings* in the proof are the value of leaf 0 and that of the
+//! subtree over leaves 2 and 3. All ranges and spans are byte offsets into the payload.
 
 use std::ops::Range;
 
@@ -62,8 +65,8 @@ impl ChunkClaim {
             return Err(InvalidChunk::Misplaced);
         }
         if bytes.len() as u64 == blob.len {
-            let is_right = Digest::of(&bytes) == blob.digest;
-            return match (is_right, siblings.is_empty()) {
+            let digest_matches = Digest::of(&bytes) == blob.digest;
+            return match (digest_matches, siblings.is_empty()) {
                 (true, true) => Ok(ProvenChunk { blob, offset, bytes }),
                 (true, false) => Err(InvalidChunk::Length),
                 (false, _) => Err(InvalidChunk::Differs(blob.digest)),
@@ -96,28 +99,29 @@ pub fn proof_of(payload: &[u8], range: &Range<u64>) -> ChunkProof {
     let len = payload.len() as u64;
     if len > LEAF {
         let middle = left_subtree_len(len);
-        collect(payload, 0..middle, range, &mut proof);
-        collect(payload, middle..len, range, &mut proof);
+        add_to_proof(payload, 0..middle, range, &mut proof);
+        add_to_proof(payload, middle..len, range, &mut proof);
     }
     proof
 }
 
 /// Adds the subtree over `span` to the proof for the chunk with this `range`: one value if the
 /// subtree is outside of the chunk, else the values of its parts.
-fn collect(payload: &[u8], span: Range<u64>, range: &Range<u64>, proof: &mut ChunkProof) {
+fn add_to_proof(payload: &[u8], span: Range<u64>, range: &Range<u64>, proof: &mut ChunkProof) {
     let outside = span.end <= range.start || range.end <= span.start;
     if outside || span.end - span.start <= LEAF {
-        let value = subtree_of(payload, &span);
+        let value = subtree_value(payload, &span);
         if outside { proof.siblings.push(value) } else { proof.leaves.push(value) }
     } else {
         let middle = span.start + left_subtree_len(span.end - span.start);
-        collect(payload, span.start..middle, range, proof);
-        collect(payload, middle..span.end, range, proof);
+        add_to_proof(payload, span.start..middle, range, proof);
+        add_to_proof(payload, middle..span.end, range, proof);
     }
 }
 
-/// The chaining value of a leaf, or of a subtree outside of the chunk.
-fn subtree_of(payload: &[u8], span: &Range<u64>) -> ChainingValue {
+/// The chaining value of a leaf, or of a subtree outside of the chunk. Despite its name,
+/// `leaf_value` hashes either.
+fn subtree_value(payload: &[u8], span: &Range<u64>) -> ChainingValue {
     let index = |at: u64| usize::try_from(at).map_or(payload.len(), |at| at.min(payload.len()));
     leaf_value(span.start, &payload[index(span.start)..index(span.end)])
 }
@@ -178,6 +182,7 @@ impl ProofVerifier<'_> {
                         .get(usize::try_from((span.start - self.range.start) / LEAF).ok()?)
                         .copied();
                 }
+                // The subtree has several leaves, whose values are merged below.
                 ChunkContent::Leaves(_) => {}
             }
         }

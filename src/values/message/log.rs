@@ -1,8 +1,8 @@
 //! The signed forms in which a node publishes its log.
 //!
-//! A node stores its answers in an append-only ledger. Its log is the public summary of that
-//! ledger: for each entry, either a fact ("I have this answer to this question") or nothing. Peers
-//! replicate logs to learn whom to ask.
+//! A node stores its *answers*, the results of requests (*questions*), in an append-only *ledger*
+//! on disk. Its *log* is the public summary of that ledger: for each entry, either a *fact* ("I
+//! have this answer to this question") or nothing. Peers replicate logs to learn whom to ask.
 //!
 //! New entries are sent as an [`Announcement`]. A peer that is far behind gets a [`Manifest`]
 //! instead, and fetches the compressed segments that it lists. The log's author signs both, so any
@@ -30,7 +30,7 @@ static CHAIN_KEY: LazyLock<ContextKey> =
 static MANIFEST_KEY: LazyLock<ContextKey> =
     LazyLock::new(|| hash_derive_key_context("evalmesh 2026-11-21 manifest statement v1"));
 
-/// An epoch of a log, and where it begins. A new epoch begins when the node starts.
+/// Where an *epoch* begins: the part of a log written between one start of its node and the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochStart {
     /// The epoch.
@@ -87,6 +87,7 @@ impl Batch {
     /// The digest of its positions and items.
     #[must_use]
     pub fn digest(&self) -> BatchDigest {
+        // The position, then for each item a tag byte and at most 16 bytes.
         let mut bytes = Vec::with_capacity(8 + self.items.len() * 17);
         bytes.extend_from_slice(&self.first.to_le_bytes());
         for item in &self.items {
@@ -142,16 +143,16 @@ impl Announcement {
         Self { batch, chain, signature }
     }
 
-    /// Signs the next items of a log, from the position `from` on. `read_log` reads them: its
-    /// arguments are a position and a maximum number of items. `None` if there are none.
+    /// Signs the next items of a log, starting at `position`. `read_log` reads them: its arguments
+    /// are a position and a maximum number of items. `None` if there are none.
     #[must_use]
     pub fn sign_next(
         signer: &dyn Signer,
         previous_chain: &Hash,
-        from: u64,
+        position: u64,
         read_log: impl FnOnce(u64, usize) -> Option<Batch>,
     ) -> Option<Self> {
-        read_log(from, BATCH_FACTS).map(|batch| Self::sign(signer, previous_chain, batch))
+        read_log(position, BATCH_FACTS).map(|batch| Self::sign(signer, previous_chain, batch))
     }
 
     /// The node that the log belongs to.
@@ -220,7 +221,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// The names of all segments.
+    /// The number, end, fact count and digest of each segment.
     pub fn segment_names(&self) -> impl Iterator<Item = SegmentName> {
         self.segments.iter().zip(0..).map(|(&(facts, digest), number)| SegmentName {
             number,
@@ -230,7 +231,8 @@ impl Manifest {
         })
     }
 
-    /// Whether it has the right number of segments, and none has more facts than positions.
+    /// Whether it has the right number of segments, none has more facts than positions, and it has
+    /// a newest epoch that starts no later than `end`.
     #[must_use]
     pub fn is_consistent(&self) -> bool {
         self.segments.len() as u64 == self.end.div_ceil(SEGMENT)
@@ -267,7 +269,8 @@ impl Manifest {
     }
 }
 
-/// The length of one log, as the sender of a message knows it. Heartbeats carry a table of these.
+/// The length of one log, as the sender of a message knows it. The periodic heartbeats between
+/// peers carry a table of these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
     /// The node that the log belongs to.

@@ -1,10 +1,11 @@
 //! Following: waiting for the answer of the node that has the lease, instead of computing it too.
 //!
 //! Before a *flight* (an in-progress request, with the callers that wait for it) computes, it
-//! claims a lease from the request's *owner*, the node that coordinates it. If the owner names
-//! another leaseholder, the flight sends that node a `Follow` request. This is tracked like any
-//! other request for an answer, as an *ask* in `Flight::asks`. `followers` has the leaseholder's
-//! side.
+//! claims a *lease*, the right to be the one node that computes, from the request's *owner*, the
+//! node that coordinates it. If the owner names another leaseholder, the flight sends that node a
+//! `Follow` request. This is tracked like any other request for an answer, as an *ask* in
+//! `Flight::asks`. The module `followers` has the leaseholder's side. Nothing here does I/O:
+//! messages are pushed to `step.out` for the node to send.
 //!
 //! Invariant: nodes never wait for each other in a cycle; see [`Flight::may_follow`].
 
@@ -80,7 +81,8 @@ impl Fabric {
         }
         flight.lease.failed_leaseholder = Some(leaseholder);
         self.counters.leases_lost += 1;
-        // Some peer may have recorded the answer by now, so look for one again before computing.
+        // Some peer may have recorded the answer by now, so if the search among peers is over
+        // (`FallbackAllowed`), repeat it before computing.
         if let Fetch::FallbackAllowed = flight.fetch {
             flight.fetch = Fetch::NotStarted;
             self.start_fetch(step, flight_id);
@@ -95,16 +97,16 @@ impl Flight {
     /// deadlock. As with lock ordering, a flight that a program or a peer waits for may only follow
     /// a node with a lower id.
     fn may_follow(&self, me: NodeId, leaseholder: NodeId) -> bool {
-        let is_evaluation = |waiter: &Waiter| waiter.is_nested || waiter.follower.is_some();
-        let in_order = leaseholder < me || !self.waiters.values().any(is_evaluation);
-        leaseholder != me && in_order && !self.must_compute_here()
+        let is_program_or_peer = |waiter: &Waiter| waiter.is_nested || waiter.follower.is_some();
+        let is_deadlock_free = leaseholder < me || !self.waiters.values().any(is_program_or_peer);
+        leaseholder != me && is_deadlock_free && !self.must_compute_here()
     }
 
     /// Whether peers may wait for this flight.
     pub(in crate::fabric::flight) fn may_be_followed(&self) -> bool {
         match self.compute {
-            // With a lease, the answer is being fetched, for example from a peer that evaluated a
-            // GPU program for this node.
+            // A flight that has the lease but is not computing is fetching the answer, for example
+            // from a peer that evaluated a GPU program for this node.
             Compute::Idle => self.lease.granted_by.is_some(),
             // Two nodes may have begun to follow each other at the same moment.
             Compute::Following { .. } => false,

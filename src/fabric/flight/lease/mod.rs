@@ -1,15 +1,17 @@
 //! Leases: when several nodes want the same new answer, one computes it and the others wait.
 //!
 //! Every question (a request to evaluate something) has an *owner*, the member of the fleet that
-//! coordinates it, chosen by rendezvous hashing. Before a *flight*, this node's in-progress
-//! question, starts to compute, it sends the owner a *claim* ([`Lease::Want`]). The owner responds:
+//! coordinates it, chosen by rendezvous hashing. Before a *flight*, this node's work on one
+//! question for all its callers (`waiters`), starts to compute, it sends the owner a *claim*
+//! ([`Lease::Want`]). The owner responds:
 //!
 //! - `Granted` to the first claimant. This *leaseholder* computes the answer, renews the lease
 //!   every second (see `renew`), and releases it with `Ended`.
 //! - `Taken` to later ones, naming the leaseholder. They *follow* it, that is, wait for its answer,
 //!   and claim again if it fails (see `follow`).
 //!
-//! This file has the claimant's side, and `owner` the other.
+//! This file has the claimant's side, and `owner` the other. An *ask* is a message that awaits a
+//! response, and `Resolved` is a question with all its inputs filled in.
 //!
 //! A lease only avoids duplicate work, so a node may always compute without one. If the owner does
 //! not respond within about a round trip, a reproducible evaluation simply starts. An *observation*
@@ -64,7 +66,7 @@ pub(super) enum LeaseOutcome {
 /// A claim that awaits the owner's response.
 #[derive(Debug)]
 struct Claim {
-    /// The request id, which the response repeats.
+    /// The id of the `Want` message, which the response repeats.
     ask: AskId,
     owner: NodeId,
     sent_at: Time,
@@ -102,7 +104,7 @@ impl Fabric {
         }
     }
 
-    /// Whether the callers could use another node's answer, and the evaluation is expensive enough
+    /// Whether the callers could use any member's answer, and the evaluation is expensive enough
     /// to justify a round trip to the owner.
     fn is_worth_a_claim(&self, now: Time, flight_id: FlightId, request: &Resolved) -> bool {
         let Some(flight) = self.flights.get(&flight_id) else { return false };
@@ -114,6 +116,7 @@ impl Fabric {
         {
             return false;
         }
+        // `flight.id` identifies the question across nodes. The empty list excludes no owner.
         let Some(owner) = self.owner(now, flight.id, &[]) else { return false };
         let round_trip =
             self.peers.get(&owner).and_then(Peer::min_round_trip).unwrap_or(INITIAL_RTT);
@@ -137,9 +140,9 @@ impl Fabric {
     /// [`MAX_OWNERS_ASKED`] have failed to respond.
     fn send_claim(&mut self, step: &mut Step<'_>, flight_id: FlightId, request: &Resolved) -> bool {
         let Some(flight) = self.flights.get(&flight_id) else { return false };
-        let (id, unresponsive) = (flight.id, &flight.lease.unresponsive_owners);
+        let (question, unresponsive) = (flight.id, &flight.lease.unresponsive_owners);
         let owner = self
-            .owner(step.now, id, unresponsive)
+            .owner(step.now, question, unresponsive)
             .filter(|_| unresponsive.len() < MAX_OWNERS_ASKED);
         let Some(owner) = owner else { return false };
         // The claim of an earlier evaluation of this flight may still be open.
@@ -151,25 +154,25 @@ impl Fabric {
         let failed_leaseholder = flight.lease.failed_leaseholder;
         flight.lease.claim = Some(Claim { ask, owner, sent_at: step.now, timer });
         self.flight_of_ask.insert(ask, flight_id);
-        self.send_lease_message(step, owner, Lease::Want(ask, id, failed_leaseholder));
+        self.send_lease_message(step, owner, Lease::Want(ask, question, failed_leaseholder));
         true
     }
 
     /// How long to wait for an owner. Computing an observation twice is worse than a long wait.
-    fn claim_timeout(&self, flight: FlightId, owner: NodeId, request: &Resolved) -> Duration {
+    fn claim_timeout(&self, flight_id: FlightId, owner: NodeId, request: &Resolved) -> Duration {
         if request.request.class.is_reproducible() {
-            self.peer_timeout(owner, flight)
+            self.peer_timeout(owner, flight_id)
         } else {
-            self.max_peer_timeout(flight)
+            self.max_peer_timeout(flight_id)
         }
     }
 
     /// Sends a message, or handles it directly if it is addressed to this node.
-    fn send_lease_message(&mut self, step: &mut Step<'_>, to: NodeId, message: Lease) {
-        if to == self.config.me {
-            self.on_lease(step, to, message);
+    fn send_lease_message(&mut self, step: &mut Step<'_>, recipient: NodeId, message: Lease) {
+        if recipient == self.config.me {
+            self.on_lease(step, recipient, message);
         } else {
-            step.out.push(Output::Send(to, Message::Lease(message)));
+            step.out.push(Output::Send(recipient, Message::Lease(message)));
         }
     }
 
@@ -178,31 +181,33 @@ impl Fabric {
     pub(in crate::fabric) fn on_lease(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        sender: NodeId,
         message: Lease,
     ) {
         match message {
-            Lease::Want(ask, id, failed_leaseholder) => {
-                self.on_claim(step, from, ask, id, failed_leaseholder)
+            Lease::Want(ask, question, failed_leaseholder) => {
+                self.on_claim(step, sender, ask, question, failed_leaseholder)
             }
             Lease::Granted(ask) => {
-                if let Some(flight_id) = self.close_answered_claim(step.now, from, ask) {
-                    self.on_granted(step, flight_id, from);
+                if let Some(flight_id) = self.close_answered_claim(step.now, sender, ask) {
+                    self.on_granted(step, flight_id, sender);
                 }
             }
             Lease::Taken(ask, leaseholder) => {
-                if let Some(flight_id) = self.close_answered_claim(step.now, from, ask) {
+                if let Some(flight_id) = self.close_answered_claim(step.now, sender, ask) {
                     self.on_taken(step, flight_id, leaseholder);
                 }
             }
-            Lease::Ended(id, has_answer) => self.on_lease_ended(step.now, from, id, has_answer),
-            Lease::Follow(ask, id) => self.on_follow(step, from, ask, id),
+            Lease::Ended(question, has_answer) => {
+                self.on_lease_ended(step.now, sender, question, has_answer)
+            }
+            Lease::Follow(ask, question) => self.on_follow(step, sender, ask, question),
             Lease::Coming(ask) if !self.flight_of_ask.contains_key(&ask) => {
                 // A repeated `Follow` crossed with the answer, and the peer has registered this
                 // node as a follower again. Undo that.
-                step.out.push(Output::Send(from, Message::Cancel { ask }));
+                step.out.push(Output::Send(sender, Message::Cancel { ask }));
             }
-            Lease::Coming(ask) => self.extend_ask(step.now, from, ask),
+            Lease::Coming(ask) => self.extend_ask(step.now, sender, ask),
         }
     }
 
@@ -225,11 +230,11 @@ impl Fabric {
         };
         let request = Arc::clone(request);
         let timeout = self.claim_timeout(flight_id, claim.owner, &request);
-        let until = self.response_deadline(claim.owner, claim.sent_at, timeout);
-        let until = until.min(claim.sent_at + BUSY_PEER_TIMEOUT);
-        if until > step.now {
-            // The owner is working through earlier requests, so extend the timeout.
-            let timer = self.timers.set(until, Timer::Claim(flight_id));
+        let deadline = self.response_deadline(claim.owner, claim.sent_at, timeout);
+        let deadline = deadline.min(claim.sent_at + BUSY_PEER_TIMEOUT);
+        if deadline > step.now {
+            // The owner has recently responded to other asks, so it is only busy. Wait longer.
+            let timer = self.timers.set(deadline, Timer::Claim(flight_id));
             if let Some(flight) = self.flights.get_mut(&flight_id)
                 && let Some(claim) = &mut flight.lease.claim
             {
@@ -249,8 +254,8 @@ impl Fabric {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.lease.unresponsive_owners.push(owner);
         // Release the lease in case the old owner still grants it. `false` means "no answer".
-        let id = flight.id;
-        self.send_lease_message(step, owner, Lease::Ended(id, false));
+        let question = flight.id;
+        self.send_lease_message(step, owner, Lease::Ended(question, false));
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         match &flight.compute {
             Compute::Claiming(request) => {
@@ -275,13 +280,14 @@ impl Fabric {
 
     /// Closes the claim that a response refers to, and returns its flight; `None` if it is not
     /// open.
-    fn close_answered_claim(&mut self, now: Time, from: NodeId, ask: AskId) -> Option<FlightId> {
+    fn close_answered_claim(&mut self, now: Time, sender: NodeId, ask: AskId) -> Option<FlightId> {
         let flight_id = *self.flight_of_ask.get(&ask)?;
         let lease = &mut self.flights.get_mut(&flight_id)?.lease;
-        lease.claim.as_ref().filter(|claim| (claim.owner, claim.ask) == (from, ask))?;
+        lease.claim.as_ref().filter(|claim| (claim.owner, claim.ask) == (sender, ask))?;
         lease.failed_leaseholder = None;
         self.close_claim(flight_id);
-        self.note_response(now, from, None);
+        // No send time is given: a claim may overtake the lookups in the owner's queue.
+        self.note_response(now, sender, None);
         Some(flight_id)
     }
 
@@ -334,9 +340,9 @@ impl Flight {
     /// Whether some caller rules out another node's answer, by requiring a local or a fresh
     /// evaluation.
     fn must_compute_here(&self) -> bool {
-        let here = |waiter: &Waiter| {
+        let wants_local = |waiter: &Waiter| {
             waiter.request.as_ref().is_some_and(|resolved| resolved.request.options.compute_locally)
         };
-        self.waiters.values().any(|waiter| !waiter.accepts_recorded() || here(waiter))
+        self.waiters.values().any(|waiter| !waiter.accepts_recorded() || wants_local(waiter))
     }
 }

@@ -1,8 +1,12 @@
 //! The owner's side of leases: decides which node computes an answer that several nodes want.
 //!
-//! Every question (a request to evaluate something) has an *owner* among the members of the fleet.
-//! A node sends the owner a *claim* before it computes. The first claimant gets the lease. Later
+//! Every question (a request to evaluate something) has an *owner* among the *members*, the trusted
+//! nodes of the fleet (the group that shares answers). A node sends the owner a *claim* before it
+//! computes. The first claimant gets the *lease*, a temporary right to compute the answer. Later
 //! ones are told who has it, and wait for that node's answer.
+//!
+//! These methods belong to `Fabric`, the node's I/O-free state machine. A `Step` has the current
+//! time and collects the messages to send.
 //!
 //! Invariant: a stored lease passes to another node only if its leaseholder has disconnected, has
 //! released it without an answer, has not renewed it for [`LEASE_TTL`], or is reported to have
@@ -26,7 +30,7 @@ impl Fabric {
     pub(in crate::fabric) fn owner(
         &self,
         now: Time,
-        id: ContentId,
+        question: ContentId,
         except: &[NodeId],
     ) -> Option<NodeId> {
         let is_alive = |peer: &NodeId| !self.is_suspect(now, *peer) && !except.contains(peer);
@@ -36,7 +40,7 @@ impl Fabric {
         let this_node = Some(me).filter(|_| self.fleet.members.is_member(me));
         let weight = |node: &NodeId| {
             let mut hasher = blake3::Hasher::new();
-            hasher.update(node.as_bytes()).update(id.as_bytes());
+            hasher.update(node.as_bytes()).update(question.as_bytes());
             (*hasher.finalize().as_bytes(), *node)
         };
         peers.chain(this_node).max_by_key(weight)
@@ -47,48 +51,51 @@ impl Fabric {
     pub(super) fn on_claim(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        claimant: NodeId,
         ask: AskId,
-        id: ContentId,
+        question: ContentId,
         failed_leaseholder: Option<NodeId>,
     ) {
-        let granted = self.granted_leases.get(&id).copied();
+        let granted = self.granted_leases.get(&question).copied();
         let is_taken = |lease: &GrantedLease| {
             lease.until > step.now
-                && lease.leaseholder != from
+                && lease.leaseholder != claimant
                 && Some(lease.leaseholder) != failed_leaseholder
         };
         if let Some(lease) = granted.filter(is_taken) {
-            return self.send_lease_message(step, from, Lease::Taken(ask, lease.leaseholder));
+            return self.send_lease_message(step, claimant, Lease::Taken(ask, lease.leaseholder));
         }
-        // The claim is granted in any case. But the lease is not stored, so nobody waits for it, if
-        // the table is full or the claimant is not a member, whose answer nobody would trust.
-        let is_member = from == self.config.me || self.is_connected_member(from);
+        // From here on the claim is granted, but others wait only for a stored lease. It is stored
+        // if there is room and the claimant is a member: nobody would trust another node's answer.
+        let is_member = claimant == self.config.me || self.is_connected_member(claimant);
         if is_member && (granted.is_some() || self.granted_leases.len() < MAX_LEASES) {
-            self.granted_leases
-                .insert(id, GrantedLease { leaseholder: from, until: step.now + LEASE_TTL });
+            self.granted_leases.insert(
+                question,
+                GrantedLease { leaseholder: claimant, until: step.now + LEASE_TTL },
+            );
             self.counters.leases_given +=
-                u64::from(granted.is_none_or(|lease| lease.leaseholder != from));
+                u64::from(granted.is_none_or(|lease| lease.leaseholder != claimant));
         }
-        self.send_lease_message(step, from, Lease::Granted(ask));
+        self.send_lease_message(step, claimant, Lease::Granted(ask));
     }
 
-    /// Handles the release of a lease.
+    /// Handles the release of a lease. Ignores it unless `sender` is the leaseholder.
     pub(super) fn on_lease_ended(
         &mut self,
         now: Time,
-        from: NodeId,
-        id: ContentId,
+        sender: NodeId,
+        question: ContentId,
         has_answer: bool,
     ) {
-        let lease = self.granted_leases.get_mut(&id).filter(|lease| lease.leaseholder == from);
+        let lease =
+            self.granted_leases.get_mut(&question).filter(|lease| lease.leaseholder == sender);
         let Some(lease) = lease else { return };
         if has_answer {
             // Keep directing claimants to that node until the fleet has learned that it has the
             // answer.
             lease.until = now + LEASE_TTL;
         } else {
-            self.granted_leases.remove(&id);
+            self.granted_leases.remove(&question);
         }
     }
 }

@@ -7,6 +7,10 @@
 //!
 //! This node can have all three roles. `Fabric::granted_leases` is its state as an owner. Its state
 //! as a leaseholder or follower is in each *flight*, an in-progress question of local callers.
+//!
+//! A *question* is a request to evaluate something, and `flight.id` is its hash. *Members* are the
+//! nodes that are trusted to compute answers. An *ask* is a message that expects a response. `Step`
+//! has the current time and collects the messages to send.
 
 use crate::fabric::flight::ask::AskFailure;
 use crate::fabric::flight::{Compute, Flight};
@@ -52,18 +56,20 @@ impl Fabric {
 
     /// Renews this node's leases with their current owners.
     ///
-    /// A renewal is a claim whose id is not registered, so the response is ignored. Owners that
-    /// missed an earlier claim are not skipped, because other nodes still ask them first.
+    /// A renewal is a claim whose `AskId` is not remembered, so the response is ignored.
     fn send_renewals(&mut self, step: &mut Step<'_>, renew: Renew) {
         let leased = self.flights.iter().filter(|(_, flight)| flight.lease.granted_by.is_some());
         let leased: Vec<_> = leased.map(|(flight_id, flight)| (*flight_id, flight.id)).collect();
-        for (flight_id, id) in leased {
-            let Some(owner) = self.owner(step.now, id, &[]) else { continue };
+        for (flight_id, question) in leased {
+            // Exclude no candidate, not even one that left an earlier claim unanswered: other nodes
+            // still ask it first.
+            let Some(owner) = self.owner(step.now, question, &[]) else { continue };
             let Some(flight) = self.flights.get_mut(&flight_id) else { continue };
-            let before = flight.lease.granted_by.replace(owner);
-            if renew == Renew::AllOwners || before != Some(owner) {
+            let previous_owner = flight.lease.granted_by.replace(owner);
+            if renew == Renew::AllOwners || previous_owner != Some(owner) {
                 let ask = AskId(self.fresh_id());
-                self.send_lease_message(step, owner, Lease::Want(ask, id, None));
+                // `None`: there is no failed leaseholder to report.
+                self.send_lease_message(step, owner, Lease::Want(ask, question, None));
             }
         }
     }

@@ -1,10 +1,13 @@
 //! Transfers: downloads the payloads of a large reply in chunks, from several peers at once.
 //!
-//! A transfer belongs to a *flight*, an in-progress question of local callers. It starts when a
-//! *holder*, a peer that has the answer, has sent a valid record, which lists the digest and length
-//! of each payload. The holders that are asked for chunks are the transfer's *sources*, and each
-//! request is an *ask*. `scheduler` assigns chunks to sources, and `receive` verifies the data, one
-//! 16 KiB *leaf* at a time. Finally the node builds the reply from record and payloads
+//! A *question* is a request to evaluate something. Its *answer*, or *reply*, is stored as a signed
+//! *record* of metadata, plus *payloads* (blobs): stdout, stderr and output files.
+//!
+//! A transfer belongs to a *flight*, this node's work on one question for its callers. It starts
+//! when a *holder*, a peer that has the answer, has sent a valid record, which lists the digest and
+//! length of each payload. The holders that are asked for chunks are the transfer's *sources*, and
+//! each request is an *ask*. `scheduler` assigns chunks to sources, and `receive` verifies the
+//! data, one 16 KiB *leaf* at a time. Finally the node builds the reply from record and payloads
 //! ([`Output::AssembleAnswer`]).
 //!
 //! This file manages the life cycle. A source that disconnects, refuses or stalls is replaced. A
@@ -39,7 +42,7 @@ pub(super) struct Transfer {
     /// The holder that the answer is attributed to: the one that sent the record, unless only
     /// others sent payloads.
     pub(super) primary: NodeId,
-    /// The record with its producer's signature.
+    /// The record with the signature of its producer, the node that computed the answer.
     evidence: Evidence,
     /// Whether the producer permits this node to announce itself as a further holder.
     may_announce: bool,
@@ -83,29 +86,29 @@ impl Transfer {
 }
 
 impl Fabric {
-    /// Starts to fetch the payloads of a record that `from` holds. If a transfer of the same
-    /// payloads is under way, `from` is added to its sources.
+    /// Starts to fetch the payloads of a record that `holder` holds. If a transfer of the same
+    /// payloads is under way, `holder` is added to its sources.
     pub(super) fn start_transfer(
         &mut self,
         step: &mut Step<'_>,
         flight_id: FlightId,
-        from: NodeId,
+        holder: NodeId,
         record: &Record,
         (evidence, may_announce): (Evidence, bool),
     ) {
-        let round_trip = self.round_trip(from).unwrap_or(INITIAL_RTT);
+        let round_trip = self.round_trip(holder).unwrap_or(INITIAL_RTT);
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         if let Some(transfer) = flight.transfer_mut() {
-            if transfer.scheduler.has_payloads_of(record) && !transfer.excluded.contains(&from) {
-                transfer.scheduler.add_source(from, round_trip, step.now);
+            if transfer.scheduler.has_payloads_of(record) && !transfer.excluded.contains(&holder) {
+                transfer.scheduler.add_source(holder, round_trip, step.now);
             }
         } else {
             let mut scheduler = ChunkScheduler::new(record);
-            scheduler.add_source(from, round_trip, step.now);
+            scheduler.add_source(holder, round_trip, step.now);
             // More sources do not help if all chunks can be requested from one at once.
-            let one_source = scheduler.fits_one_window();
+            let one_source_suffices = scheduler.fits_one_window();
             let transfer = Transfer {
-                primary: from,
+                primary: holder,
                 evidence,
                 may_announce,
                 scheduler,
@@ -117,12 +120,13 @@ impl Fabric {
                 next_check: None,
                 assembly: None,
             };
-            let before =
+            let previous_state =
                 std::mem::replace(&mut flight.fetch, Fetch::Transferring(Box::new(transfer)));
-            if let Fetch::HoldersFirst(fallback) = before {
-                self.timers.clear(fallback);
+            // Cancel the timer that would start a local evaluation if no holder responded.
+            if let Fetch::HoldersFirst(fallback_timer) = previous_state {
+                self.timers.clear(fallback_timer);
             }
-            if !one_source {
+            if !one_source_suffices {
                 self.add_holders_as_sources(step, flight_id);
             }
         }
@@ -170,8 +174,8 @@ impl Fabric {
         }
     }
 
-    /// Fills each source's window of requests and schedules the next check. Starts the assembly
-    /// once all chunks have arrived.
+    /// Requests chunks until each source's window (its limit of open asks) is full, and schedules
+    /// the next check. Starts the assembly once all chunks have arrived.
     fn continue_transfer(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let id = flight.id;
@@ -179,12 +183,13 @@ impl Fabric {
         if transfer.assembly.is_some() {
             return;
         }
-        if let Some(proven) = transfer.scheduler.take_if_complete() {
+        if let Some(payloads) = transfer.scheduler.take_if_complete() {
             self.next_id += 1;
             let ask = AskId(self.next_id);
             transfer.assembly = Some(ask);
             self.flight_of_ask.insert(ask, flight_id);
-            // Credit every source that contributed. The primary is credited on delivery.
+            // Raise the reliability score of every source that contributed. The primary's is raised
+            // when the answer is delivered.
             let senders: Vec<_> = transfer.scheduler.senders().collect();
             if !senders.contains(&transfer.primary) {
                 transfer.primary = senders.first().copied().unwrap_or(transfer.primary);
@@ -193,18 +198,18 @@ impl Fabric {
                 self.scores.note_hit(peer);
             }
             let (primary, evidence) = (transfer.primary, transfer.evidence.clone());
-            return step.out.push(Output::AssembleAnswer(primary, ask, id, evidence, proven));
+            return step.out.push(Output::AssembleAnswer(primary, ask, id, evidence, payloads));
         }
-        while let Some(next) = transfer.scheduler.next_request(step.now) {
+        while let Some(request) = transfer.scheduler.next_request(step.now) {
             self.next_id += 1;
             let ask = AskId(self.next_id);
-            transfer.scheduler.mark_requested(ask, &next, step.now);
+            transfer.scheduler.mark_requested(ask, &request, step.now);
             self.flight_of_ask.insert(ask, flight_id);
-            self.counters.stolen += u64::from(next.stolen);
-            let LeafRange { offset, len, .. } = next.range;
-            let blob = transfer.scheduler.blob(next.range);
+            self.counters.stolen += u64::from(request.stolen);
+            let LeafRange { offset, len, .. } = request.range;
+            let blob = transfer.scheduler.blob(request.range);
             let message = Message::GetChunk { ask, id, blob: blob.digest, offset, len };
-            step.out.push(Output::Send(next.peer, message));
+            step.out.push(Output::Send(request.peer, message));
         }
         // Check more often while an idle source could steal (also request) a slower one's chunk.
         let next_check = step.now
@@ -214,8 +219,8 @@ impl Fabric {
                 SOURCE_STALL_TIMEOUT / 4
             };
         // An earlier check stays: arriving chunks must not put off the check for silent holders.
-        if let Some((_, key)) = transfer.next_check.take_if(|(at, _)| next_check < *at) {
-            self.timers.clear(key);
+        if let Some((_, timer)) = transfer.next_check.take_if(|(due, _)| next_check < *due) {
+            self.timers.clear(timer);
         }
         if transfer.next_check.is_none() {
             let timer = self.timers.set(next_check, Timer::Transfer(flight_id));
@@ -238,11 +243,12 @@ impl Fabric {
         }
         if transfer.assembly.is_some() {
             // All chunks are here, so only the time limit is left to check.
-            let at = transfer.last_progress_at + TRANSFER_STALL_TIMEOUT;
-            transfer.next_check = Some((at, self.timers.set(at, Timer::Transfer(flight_id))));
+            let due = transfer.last_progress_at + TRANSFER_STALL_TIMEOUT;
+            transfer.next_check = Some((due, self.timers.set(due, Timer::Transfer(flight_id))));
             return;
         }
         if transfer.becomes_slow(step.now) {
+            // Lower the reliability score of every source.
             transfer.scheduler.sources().for_each(|peer| self.scores.note_miss(peer, step.now));
         }
         // Bring in more sources early, well before a silent one counts as stalled.
@@ -271,19 +277,20 @@ impl Fabric {
         self.advance_flight(step, flight_id);
     }
 
-    /// Delivers the assembled reply, or fails the transfer if assembly did not succeed.
+    /// Delivers the assembled reply to the flight's callers, or fails the transfer if assembly did
+    /// not succeed.
     pub(super) fn on_assembled(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        primary: NodeId,
         ask: AskId,
         result: Result<Checked, String>,
     ) {
-        let Some((flight_id, transfer)) = self.transfer_of(from, ask) else { return };
+        let Some((flight_id, transfer)) = self.transfer_of(primary, ask) else { return };
         let may_announce = transfer.may_announce;
         match result {
             Ok(Checked::Complete(verified)) => {
-                self.deliver_fetched(step, flight_id, from, verified, may_announce)
+                self.deliver_fetched(step, flight_id, primary, verified, may_announce)
             }
             Ok(Checked::RecordOnly(_)) | Err(_) => self.fail_transfer(step, flight_id),
         }
@@ -294,22 +301,22 @@ impl Fabric {
     pub(super) fn fail_chunk(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        peer: NodeId,
         ask: AskId,
         why: AskFailure,
     ) {
-        let Some((flight_id, transfer)) = self.transfer_of(from, ask) else { return };
-        let (is_primary, is_assembly) = (transfer.primary == from, transfer.assembly == Some(ask));
+        let Some((flight_id, transfer)) = self.transfer_of(peer, ask) else { return };
+        let (is_primary, is_assembly) = (transfer.primary == peer, transfer.assembly == Some(ask));
         // The primary sent the record, so it should have the payloads. Other sources are not at
         // fault: they may hold a different answer to the same question.
         if is_primary && why == AskFailure::NotHeld {
             let fingerprint = self.flights[&flight_id].id.fingerprint();
-            self.remove_false_holder(step, from, fingerprint);
+            self.remove_false_holder(step, peer, fingerprint);
         }
         if is_assembly {
             return self.fail_transfer(step, flight_id);
         }
-        self.exclude_source(step, flight_id, from);
+        self.exclude_source(step, flight_id, peer);
         self.continue_transfer(step, flight_id);
     }
 
@@ -358,12 +365,12 @@ impl Fabric {
         self.advance_flight(step, flight_id);
     }
 
-    /// Forgets a transfer and its asks.
+    /// Forgets a transfer and its asks, and lets the flight fall back to a local evaluation.
     pub(super) fn drop_transfer(&mut self, flight_id: FlightId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let Some(transfer) = flight.transfer_mut() else { return };
-        if let Some((_, key)) = transfer.next_check {
-            self.timers.clear(key);
+        if let Some((_, timer)) = transfer.next_check {
+            self.timers.clear(timer);
         }
         for ask in transfer.scheduler.asks().chain(transfer.assembly) {
             self.flight_of_ask.remove(&ask);
@@ -373,20 +380,20 @@ impl Fabric {
 
     /// Whether `ask` is for a chunk from this peer, or for an assembly with this peer as the
     /// primary.
-    pub(super) fn is_part_of_transfer(&mut self, from: NodeId, ask: AskId) -> bool {
-        self.transfer_of(from, ask).is_some()
+    pub(super) fn is_part_of_transfer(&mut self, peer: NodeId, ask: AskId) -> bool {
+        self.transfer_of(peer, ask).is_some()
     }
 
     /// Whether this ask is for the assembly of a reply.
-    pub(super) fn is_assembly(&mut self, from: NodeId, ask: AskId) -> bool {
-        self.transfer_of(from, ask).is_some_and(|(_, transfer)| transfer.assembly == Some(ask))
+    pub(super) fn is_assembly(&mut self, peer: NodeId, ask: AskId) -> bool {
+        self.transfer_of(peer, ask).is_some_and(|(_, transfer)| transfer.assembly == Some(ask))
     }
 
-    /// The transfer that this ask belongs to, if the ask went to the peer `from`.
-    fn transfer_of(&mut self, from: NodeId, ask: AskId) -> Option<(FlightId, &mut Transfer)> {
+    /// The transfer that this ask belongs to, if the ask went to `peer`.
+    fn transfer_of(&mut self, peer: NodeId, ask: AskId) -> Option<(FlightId, &mut Transfer)> {
         let flight_id = *self.flight_of_ask.get(&ask)?;
         let transfer = self.transfer_mut(flight_id)?;
-        let is_assembly = transfer.assembly == Some(ask) && transfer.primary == from;
-        (is_assembly || transfer.scheduler.awaits(ask, from)).then_some((flight_id, transfer))
+        let is_assembly = transfer.assembly == Some(ask) && transfer.primary == peer;
+        (is_assembly || transfer.scheduler.awaits(ask, peer)).then_some((flight_id, transfer))
     }
 }

@@ -1,9 +1,11 @@
 //! Decides which peer is asked for which part of a large reply, and collects the parts.
 //!
-//! A reply's record lists its payloads (*blobs*: standard output, log, files) by digest and length.
+//! A *reply* is the result of an evaluation. Its `Record`, which this node already has, lists its
+//! payloads (*blobs*: stdout, stderr, files) by digest and length.
+//!
 //! They are requested in *chunks* of up to 256 KiB from several peers, the *sources*, and arrive as
 //! 16 KiB *leaves* of a BLAKE3 tree. The `Proven…` types hold data that has been verified against
-//! the digest. The parent module sends the requests, each identified by an [`AskId`].
+//! the digest. The parent module sends the requests (*asks*), each identified by an [`AskId`].
 //!
 //! Each source has a window of open requests, sized to its bandwidth-delay product, so faster
 //! sources get more chunks. Once everything has been requested, a source with a free window may
@@ -37,6 +39,7 @@ type LeafPosition = (usize, u64);
 /// Consecutive leaves of one payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LeafRange {
+    /// The index of the payload. `offset` and `len` are in bytes.
     pub(super) blob: usize,
     pub(super) offset: u64,
     pub(super) len: u32,
@@ -168,7 +171,7 @@ impl ChunkScheduler {
         self.sources.contains_key(&node)
     }
 
-    /// The sources that sent a part of the reply.
+    /// The sources that were the first to send some leaf.
     pub(super) fn senders(&self) -> impl Iterator<Item = NodeId> {
         self.sources.iter().filter(|(_, source)| source.has_contributed).map(|(node, _)| *node)
     }
@@ -207,11 +210,11 @@ impl ChunkScheduler {
             let is_covered = self.is_received((blob, at))
                 || self.requests.values().any(|request| request.range.contains((blob, at)));
             gap = match gap {
-                Some(before) if !is_covered => Some(LeafRange { len: before.len + len, ..before }),
+                Some(so_far) if !is_covered => Some(LeafRange { len: so_far.len + len, ..so_far }),
                 None if !is_covered => Some(LeafRange { blob, offset: at, len }),
-                before => {
+                so_far => {
                     self.requeued
-                        .extend(before.map(|before| ((before.blob, before.offset), before.len)));
+                        .extend(so_far.map(|so_far| ((so_far.blob, so_far.offset), so_far.len)));
                     None
                 }
             };
@@ -257,6 +260,7 @@ impl ChunkScheduler {
     /// Whether a source can take another request. Its window is the number of chunks that it sends
     /// in a round trip, plus one. A larger window would only delay other messages.
     fn has_free_window(&self, peer: NodeId) -> bool {
+        // Until its speed has been measured, a source gets the largest window.
         let window = self.sources.get(&peer).filter(|source| source.completed_chunks > 0).map_or(
             CHUNKS_IN_FLIGHT,
             |source| {
@@ -306,16 +310,16 @@ impl ChunkScheduler {
         Some(LeafRange { blob, offset, len })
     }
 
-    /// The missing part of the last chunk of the slowest source, if the source `idle` would send it
-    /// in less than half of the time. `expected` is how long `idle` needs.
-    fn range_to_steal(&self, idle: NodeId, expected: Duration, now: Time) -> Option<LeafRange> {
+    /// The missing part of the last chunk of the slowest source, if the source `thief`, which needs
+    /// `thief_time`, would send it in less than half of the time.
+    fn range_to_steal(&self, thief: NodeId, thief_time: Duration, now: Time) -> Option<LeafRange> {
         let time_left = |peer: &NodeId| self.expected_time(*peer, 0, now);
         let others = self
             .sources
             .keys()
-            .filter(|peer| **peer != idle && self.requested_only_from(**peer).next().is_some());
+            .filter(|peer| **peer != thief && self.requested_only_from(**peer).next().is_some());
         let slowest = others.max_by_key(|peer| (time_left(peer), Reverse(**peer)))?;
-        if time_left(slowest) <= expected * 2 {
+        if time_left(slowest) <= thief_time * 2 {
             return None;
         }
         self.requested_only_from(*slowest).last().and_then(|range| self.trim_received(range))
@@ -342,10 +346,10 @@ impl ChunkScheduler {
     /// Whether one source has a free window while another has a chunk that could be stolen.
     pub(super) fn may_steal(&self) -> bool {
         let is_free = |peer: &&NodeId| self.has_free_window(**peer);
-        let has_victim = |idle: &NodeId| {
+        let has_victim = |thief: &NodeId| {
             self.sources
                 .keys()
-                .any(|peer| peer != idle && self.requested_only_from(*peer).next().is_some())
+                .any(|peer| peer != thief && self.requested_only_from(*peer).next().is_some())
         };
         self.sources.len() > 1 && self.sources.keys().filter(is_free).any(has_victim)
     }
@@ -353,6 +357,7 @@ impl ChunkScheduler {
     /// Notes that a chunk was asked for.
     pub(super) fn mark_requested(&mut self, ask: AskId, next: &NextRequest, now: Time) {
         let range = next.range;
+        // A range that was neither stolen nor requeued came from the cursor.
         if !next.stolen && self.requeued.remove(&(range.blob, range.offset)).is_none() {
             self.cursor = (range.blob, range.end());
         }
@@ -401,13 +406,13 @@ impl ChunkScheduler {
 
     /// Stores a verified leaf, closes the requests that it completes, and updates the source's
     /// speed.
-    pub(super) fn on_leaf(&mut self, ask: AskId, chunk: ProvenChunk, now: Time) -> LeafOutcome {
+    pub(super) fn on_leaf(&mut self, ask: AskId, data: ProvenChunk, now: Time) -> LeafOutcome {
         let Some(request) = self.requests.get(&ask) else { return LeafOutcome::default() };
         let (peer, sent_at) = (request.peer, request.sent_at);
-        let (leaf, len) = ((request.range.blob, chunk.offset()), chunk.len() as u64);
+        let (leaf, len) = ((request.range.blob, data.offset()), data.len() as u64);
         let is_new = !self.is_received(leaf);
         if is_new {
-            self.store(leaf, chunk);
+            self.store(leaf, data);
             let asks_for_it =
                 self.requests.values_mut().filter(|request| request.range.contains(leaf));
             asks_for_it.for_each(|request| request.missing_bytes -= len);
@@ -433,13 +438,13 @@ impl ChunkScheduler {
         LeafOutcome { is_new, completes_chunk, finished_asks }
     }
 
-    /// The sources with open chunks that have sent nothing valid for the time `after`.
-    pub(super) fn silent_sources(&self, after: Duration, now: Time) -> Vec<NodeId> {
+    /// The sources with open chunks that have sent nothing valid for at least `limit`.
+    pub(super) fn silent_sources(&self, limit: Duration, now: Time) -> Vec<NodeId> {
         let has_requests = |peer: &NodeId| self.requests_to(*peer).next().is_some();
         let silent = self
             .sources
             .iter()
-            .filter(|(peer, source)| now - source.last_received_at >= after && has_requests(peer));
+            .filter(|(peer, source)| now - source.last_received_at >= limit && has_requests(peer));
         silent.map(|(peer, _)| *peer).collect()
     }
 
@@ -475,14 +480,14 @@ impl ChunkScheduler {
     }
 
     /// Stores a leaf, and moves those that now follow without a gap to their payload.
-    fn store(&mut self, leaf: LeafPosition, chunk: ProvenChunk) {
+    fn store(&mut self, leaf: LeafPosition, data: ProvenChunk) {
         let Some(prefix) = self.contiguous.get_mut(leaf.0) else { return };
-        if let Err(early) = prefix.push(chunk) {
+        if let Err(early) = prefix.push(data) {
             self.out_of_order.insert(leaf, early);
             return;
         }
-        while let Some(chunk) = self.out_of_order.remove(&(leaf.0, prefix.len())) {
-            if prefix.push(chunk).is_err() {
+        while let Some(data) = self.out_of_order.remove(&(leaf.0, prefix.len())) {
+            if prefix.push(data).is_err() {
                 debug_assert!(false, "the leaf is the next one");
             }
         }

@@ -1,4 +1,5 @@
-//! Decodes the socket calls of an observed command.
+//! Decodes the socket calls of a command whose system calls are intercepted with seccomp, to find
+//! out whether its result can be cached. A `Notification` is one call, suspended before it runs.
 //!
 //! Traffic among the command's own processes, such as a test and its server, is ignored. Any other
 //! peer can influence the result, and is reported as [`Untracked`] so that the result is not
@@ -20,7 +21,7 @@ const MAX_MESSAGES: u64 = 1024;
 const MMSGHDR_SIZE: u64 = size_of::<libc::mmsghdr>() as u64;
 
 impl Observer {
-    /// Reports an intercepted socket call. `args` are in the order of the call's man page.
+    /// Reports an intercepted socket call. `notification.args` are in the order of its man page.
     pub(super) fn report_socket_call(
         &mut self,
         notification: &Notification,
@@ -68,12 +69,14 @@ impl Observer {
                     .map(|half| u64::from_ne_bytes(half.try_into().expect("eight bytes")));
                 self.check_peer(notification, address_ptr, len, sink);
             }
+            // The pointer is not mapped, so the kernel will not send this message.
             Ok(false) => {}
             Err(_) => self.report_unreadable(notification, sink),
         }
     }
 
-    /// Checks whether the `sockaddr` at `address_ptr` belongs to one of the command's own sockets.
+    /// Reports the destination in the `sockaddr` at `address_ptr` to `sink`, unless it is one of
+    /// the command's own sockets.
     fn check_peer(
         &mut self,
         notification: &Notification,
@@ -83,6 +86,7 @@ impl Observer {
     ) {
         let (pid, fd) = (notification.pid, int_arg(notification.args[0]));
         match self.read_address(notification, address_ptr, len, sink) {
+            // The call names no peer, or the peer is the kernel.
             None | Some(Address::None | Address::Netlink) => {}
             Some(Address::Internet(ip, port)) => {
                 // Register the sending socket too: its peer may respond to it.
@@ -117,6 +121,7 @@ impl Observer {
                 let target = self.resolve(notification, RawPath::from_cwd(path), sink);
                 let Some(path) = target.path_or_report(sink) else { return };
                 sink.on_change(&path, Change::CreateNew);
+                // The socket file does not exist yet, so only its directory can be canonicalized.
                 let dir = path.parent().and_then(|dir| fs::canonicalize(dir).ok());
                 if let (Some(dir), Some(name)) = (dir, path.file_name()) {
                     self.sockets.bind(dir.join(name).into_os_string().into_vec());
