@@ -119,7 +119,7 @@ pub(super) fn build_reply(
                     let data = Payload::Inline(data.into());
                     let path = format!("{FILES_PREFIX}{name}")
                         .parse()
-                        .map_err(|_| Unrecordable::TooLarge)?;
+                        .map_err(|_| Unrecordable::UnrestorableChange(path.clone()))?;
                     files.push(OutputFile { path, executable: mode & OWNER_EXECUTE != 0, data });
                     Entry::File { mode }
                 } else {
@@ -195,7 +195,7 @@ pub(super) fn restore(
     // Set directory modes last, because they may forbid writing.
     for (path, change) in present.iter().rev() {
         if let Entry::Directory { mode } = change.entry {
-            fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+            fs::set_permissions(path, permissions(mode))?;
         }
     }
     Ok(true)
@@ -236,14 +236,19 @@ fn create_entry(path: &Path, change: &Change, reply: &Reply) -> io::Result<()> {
             let bytes = file.and_then(|file| file.data.bytes());
             let bytes = bytes.ok_or_else(|| io::Error::other("a file of the answer is missing"))?;
             let mut new = tempfile::Builder::new()
-                .permissions(fs::Permissions::from_mode(*mode))
+                .permissions(permissions(*mode))
                 .tempfile_in(path.parent().unwrap_or(Path::new("/")))?;
             io::Write::write_all(&mut new, bytes)?;
-            new.as_file().set_permissions(fs::Permissions::from_mode(*mode))?;
+            new.as_file().set_permissions(permissions(*mode))?;
             new.persist(path)?;
         }
     }
     Ok(())
+}
+
+/// The permissions for a recorded mode. A forged manifest must not create a setuid file.
+fn permissions(mode: u32) -> fs::Permissions {
+    fs::Permissions::from_mode(mode & PERMISSION_BITS)
 }
 
 fn remove(path: &Path) -> io::Result<()> {
@@ -283,6 +288,19 @@ pub(super) fn print(reply: &Reply, manifest: &Manifest, dirs: &BaseDirs) -> io::
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_forged_manifest_cannot_create_a_setuid_file() {
+        let workspace = tempfile::tempdir().unwrap();
+        let data = Payload::Inline(Bytes::new());
+        let files = vec![OutputFile { path: "files/x".parse().unwrap(), executable: true, data }];
+        let (before, after) = (state::absent(), Digest::of(b""));
+        let change =
+            Change { name: "x".into(), before, after, entry: Entry::File { mode: 0o4755 } };
+        let path = workspace.path().join("x");
+        create_entry(&path, &change, &Reply { files, ..Reply::ok("") }).unwrap();
+        assert_eq!(fs::metadata(path).unwrap().mode() & 0o7777, 0o755);
+    }
 
     #[test]
     fn a_forged_manifest_cannot_write_outside_the_workspace() {
