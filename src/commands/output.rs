@@ -163,14 +163,14 @@ fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
     memchr::memmem::find(bytes, wanted)
 }
 
-/// Replaces `pattern` with `replacement`, except where the file name continues: `/home/a` does not
-/// match in `/home/ab`.
+/// Replaces `pattern` with `replacement`, except within another path: `/app` matches neither in
+/// `/apple` nor in `src/app`.
 fn replace(bytes: &[u8], pattern: &[u8], replacement: &[u8]) -> Vec<u8> {
     let (mut copied_until, mut replaced) = (0, Vec::with_capacity(bytes.len()));
     for start in memchr::memmem::find_iter(bytes, pattern) {
         let end = start + pattern.len();
-        let continues_name = |next: &u8| next.is_ascii_alphanumeric() || b"-_.".contains(next);
-        if bytes.get(end).is_some_and(continues_name) {
+        let is_within_path = pattern.starts_with(b"/") && ends_with_file_name(&bytes[..start]);
+        if is_within_path || bytes.get(end).copied().is_some_and(is_name_byte) {
             continue;
         }
         replaced.extend_from_slice(&bytes[copied_until..start]);
@@ -179,6 +179,21 @@ fn replace(bytes: &[u8], pattern: &[u8], replacement: &[u8]) -> Vec<u8> {
     }
     replaced.extend_from_slice(&bytes[copied_until..]);
     replaced
+}
+
+/// Whether the last word is a file name, and not an option (`-I`), an escape (`\n`), or the end of
+/// a terminal's colour code (`ESC[1;31m`). An absolute path may directly follow each of those.
+fn ends_with_file_name(text: &[u8]) -> bool {
+    let start = text.iter().rposition(|byte| !is_name_byte(*byte)).map_or(0, |index| index + 1);
+    match text.split_at(start) {
+        (_, [] | [b'-', ..]) | ([.., b'\\'], [_]) => false,
+        ([.., b'[' | b';'], [code @ .., b'm' | b'K']) => !code.iter().all(u8::is_ascii_digit),
+        _ => true,
+    }
+}
+
+fn is_name_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)
 }
 
 #[cfg(test)]
@@ -200,6 +215,13 @@ mod tests {
         let shown = expand_placeholders(&chunks[0].bytes, &there);
         let wanted = "at /srv/b/project/src, /srv/b/x, /srv/b: but /home/ab and /srv/b/project-2\n";
         assert_eq!(String::from_utf8(shown).unwrap(), wanted);
+    }
+
+    #[test]
+    fn a_directory_is_not_replaced_within_another_path() {
+        let text = b"/app src/app/x ./app /srv/app -I/app \x1b[1;31m/app \\n/app file:///app";
+        let wanted = b"/w src/app/x ./app /srv/app -I/w \x1b[1;31m/w \\n/w file:///w";
+        assert_eq!(replace(text, b"/app", b"/w"), wanted);
     }
 
     #[test]
