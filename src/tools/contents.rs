@@ -115,9 +115,13 @@ pub fn file_hash(path: impl AsRef<Path>) -> Digest {
 /// Loads the cache that an earlier process saved. A missing or corrupt file is ignored.
 #[cfg(feature = "cli")]
 pub(crate) fn load(path: &Path) {
-    let saved = fs::read(path).ok().and_then(|bytes| postcard::from_bytes(&bytes).ok());
-    let saved: Vec<(Stamp, Digest)> = saved.unwrap_or_default();
-    cache().files.extend(saved);
+    let file = fs::read(path).unwrap_or_default();
+    if let Some((bytes, checksum)) = file.split_last_chunk()
+        && Digest::of(bytes).as_bytes() == checksum
+        && let Ok(saved) = postcard::from_bytes::<Vec<(Stamp, Digest)>>(bytes)
+    {
+        cache().files.extend(saved);
+    }
 }
 
 /// Saves the fingerprints for later processes. Replaces what another process has saved.
@@ -132,5 +136,6 @@ pub(crate) fn save(path: &Path) -> std::io::Result<()> {
         all.take(MAX_SAVED).collect()
     };
     let bytes = postcard::to_stdvec(&saved).map_err(std::io::Error::other)?;
-    crate::private_files::replace(path, &bytes)
+    // The file is not synced, so it needs a checksum.
+    crate::private_files::replace(path, &[&bytes[..], Digest::of(&bytes).as_bytes()].concat())
 }
