@@ -58,6 +58,10 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         let seeds = args.seeds.or(baseline.get(&name).map(|old| old.seeds)).unwrap_or(10);
         let runs: Vec<Scenario> = (0..seeds).map(|seed| scenario.with_seed(seed)).collect();
         let scenario_reports = run_all(&runs, args.jobs, None)?;
+        if scenario_reports.len() < runs.len() {
+            // Ctrl-C. A part of the seeds must not be compared, or saved as a baseline.
+            return Ok(exit::INTERRUPTED);
+        }
         current.insert(name, Quality::of(&scenario_reports));
         reports.extend(scenario_reports);
     }
