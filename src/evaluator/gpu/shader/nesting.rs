@@ -5,6 +5,8 @@
 //! first filter: text that passes may be invalid, and is parsed in a worker process that may crash
 //! safely. The GPU evaluator runs the scan before it hands a shader to that worker.
 
+use std::collections::BTreeMap;
+
 use crate::error::Refusal;
 use crate::evaluator::gpu::limits;
 
@@ -47,19 +49,20 @@ struct Counts {
     /// The number of `<` in this statement. Each may open a nested type, as in `a<1, a<1, ...`, so
     /// a comma does not reset this count.
     angles: usize,
-    /// The number of `else if` since the last plain `if`.
-    else_ifs: usize,
+    /// The number of `else if` since the last plain `if`, for each depth of brackets.
+    else_ifs: BTreeMap<usize, usize>,
     /// Whether the last word was `else`.
     after_else: bool,
 }
 
 impl Counts {
     fn count_word(&mut self, word: &[u8]) -> Result<(), Refusal> {
+        let else_ifs = self.else_ifs.entry(self.open_brackets.len()).or_default();
         if self.after_else && word == b"if" {
-            self.else_ifs += 1;
-            check_limit("`else if` in one chain", self.else_ifs, limits::MAX_ELSE_IFS)?;
+            *else_ifs += 1;
+            check_limit("`else if` in one chain", *else_ifs, limits::MAX_ELSE_IFS)?;
         } else if word == b"if" {
-            self.else_ifs = 0;
+            *else_ifs = 0;
         }
         self.after_else = word == b"else";
         Ok(())
@@ -195,7 +198,7 @@ mod tests {
             "operators in one statement"
         );
         assert_eq!(
-            refused(format!("if a {{}} {}", "else if b {} ".repeat(100))),
+            refused(format!("if a {{}} {}", "else if b { if c {} } ".repeat(100))),
             "`else if` in one chain"
         );
         assert_eq!(refused("/*".repeat(100)), "comments within comments");
