@@ -195,32 +195,31 @@ impl Host {
 
     /// Retracts answers, so that they are no longer served; see [`Node::forget`].
     pub async fn forget(&self, what: Forget) -> Result<Vec<ContentId>, EvalError> {
-        match self.backend() {
-            Backend::InProcess(node) => node.forget(what).await,
-            Backend::OtherProcess(client) => Ok(client.forget(what).await?),
-        }
+        self.with_failover(async |backend| match backend {
+            Backend::InProcess(node) => node.forget(what.clone()).await,
+            Backend::OtherProcess(client) => Ok(client.forget(what.clone()).await?),
+        })
+        .await
     }
 
     /// How many answers there are of each kind (such as a tool's name); see [`Node::kinds`].
     pub async fn kinds(&self) -> Result<BTreeMap<Name, u64>, EvalError> {
-        match self.backend() {
+        self.with_failover(async |backend| match backend {
             Backend::InProcess(node) => node.kinds().await,
             Backend::OtherProcess(client) => Ok(client.kinds().await?),
-        }
+        })
+        .await
     }
 
     /// Decides from the policy whether a call reads the cache, runs the tool and records the
     /// result. [`Policy::Once`] needs to know whether any answer is recorded.
     pub(super) async fn plan(&self) -> Plan {
-        let answer_count = async {
-            match self.backend() {
-                Backend::InProcess(node) => node.status().await.ledger.answers,
-                // An unreachable node counts as empty.
-                Backend::OtherProcess(client) => {
-                    client.status().await.map_or(0, |it| it.ledger.answers)
-                }
-            }
-        };
+        let status = self.with_failover(async |backend| match backend {
+            Backend::InProcess(node) => Ok(node.status().await),
+            Backend::OtherProcess(client) => Ok(client.status().await?),
+        });
+        // An unreachable node counts as empty.
+        let answer_count = async { status.await.map_or(0, |status| status.ledger.answers) };
         self.settings.plan(async { answer_count.await == 0 }).await
     }
 
@@ -244,10 +243,13 @@ impl Host {
 
     /// The newest records that match a filter.
     pub(super) async fn select(&self, selection: Selection) -> Result<Vec<Record>, EvalError> {
-        match self.backend() {
-            Backend::InProcess(node) => node.select(selection, MAX_SELECTED).await,
-            Backend::OtherProcess(client) => Ok(client.select(selection, MAX_SELECTED).await?),
-        }
+        self.with_failover(async |backend| match backend {
+            Backend::InProcess(node) => node.select(selection.clone(), MAX_SELECTED).await,
+            Backend::OtherProcess(client) => {
+                Ok(client.select(selection.clone(), MAX_SELECTED).await?)
+            }
+        })
+        .await
     }
 
     /// The newest record for `id`. If `id` names just a tool and its arguments, this is the call's
@@ -261,10 +263,12 @@ impl Host {
 
     /// The record that answers exactly this question, if there is one.
     async fn record_of(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
-        let record = match self.backend() {
-            Backend::InProcess(node) => node.explain(id).await,
-            Backend::OtherProcess(client) => client.explain(id).await.map_err(EvalError::from),
-        };
+        let record = self
+            .with_failover(async |backend| match backend {
+                Backend::InProcess(node) => node.explain(id).await,
+                Backend::OtherProcess(client) => client.explain(id).await.map_err(EvalError::from),
+            })
+            .await;
         match record {
             Err(EvalError::NotHeld { .. }) => Ok(None),
             record => record.map(Some),
@@ -273,10 +277,11 @@ impl Host {
 
     /// The recorded answer to question `id`. Fails with `EvalError::NotHeld` on a miss.
     pub(super) async fn get(&self, id: ContentId) -> Result<Answer, EvalError> {
-        match self.backend() {
+        self.with_failover(async |backend| match backend {
             Backend::InProcess(node) => node.get(id).await,
             Backend::OtherProcess(client) => Ok(client.get(id).await?),
-        }
+        })
+        .await
     }
 
     /// Returns a guard that delays the node's shutdown, up to a timeout, while a tool finishes.
@@ -288,6 +293,22 @@ impl Host {
         self.inner.backend.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Runs an operation on the node, and again on its successor if the node's process has exited.
+    async fn with_failover<T, F>(&self, operation: impl Fn(Backend) -> F) -> Result<T, EvalError>
+    where
+        F: Future<Output = Result<T, EvalError>>,
+    {
+        let generation = *self.inner.generation.lock().await;
+        let backend = self.backend();
+        let is_other_process = matches!(backend, Backend::OtherProcess(_));
+        match operation(backend).await {
+            Err(EvalError::Closed) if is_other_process && self.fail_over(generation).await => {
+                operation(self.backend()).await
+            }
+            result => result,
+        }
+    }
+
     /// Replaces the closed node of generation `failed_generation`. Returns whether a node is
     /// available.
     async fn fail_over(&self, failed_generation: u64) -> bool {
@@ -297,7 +318,7 @@ impl Host {
             // Another caller has already failed over.
             return true;
         }
-        let Ok(next) = connect_or_start(directory).await else { return false };
+        let Ok(next) = Box::pin(connect_or_start(directory)).await else { return false };
         *self.inner.backend.lock().unwrap_or_else(PoisonError::into_inner) = next;
         *generation += 1;
         true
@@ -363,10 +384,11 @@ impl Host {
     /// The recorded answer of this node or another one. Nothing is computed.
     pub(super) async fn lookup(&self, request: Request) -> Result<Answer, EvalError> {
         let request = self.apply_accept(request).answer_from(AnswerFrom::HeldOnly);
-        match self.backend() {
-            Backend::InProcess(node) => node.eval(request).await,
-            Backend::OtherProcess(client) => client.eval(request).await,
-        }
+        self.with_failover(async |backend| match backend {
+            Backend::InProcess(node) => node.eval(request.clone()).await,
+            Backend::OtherProcess(client) => client.eval(request.clone()).await,
+        })
+        .await
     }
 
     /// The digest of the answer to a question, if it is recorded and not retracted.
@@ -380,10 +402,11 @@ impl Host {
 
     /// Stops the node from serving the answer with this digest to question `id`.
     pub(super) async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), EvalError> {
-        match self.backend() {
+        self.with_failover(async |backend| match backend {
             Backend::InProcess(node) => node.retract(id, answer).await,
             Backend::OtherProcess(client) => Ok(client.retract(id, answer).await?),
-        }
+        })
+        .await
     }
 
     /// Stores a result that the caller computed as the answer to `request`.
@@ -392,12 +415,15 @@ impl Host {
         request: Request,
         evaluated: Evaluated,
     ) -> Result<ContentId, EvalError> {
-        match self.backend() {
-            Backend::InProcess(node) => node.record_evaluated(request, evaluated).await,
-            Backend::OtherProcess(client) => {
-                Ok(client.record_evaluated(request, evaluated).await?)
+        self.with_failover(async |backend| match backend {
+            Backend::InProcess(node) => {
+                node.record_evaluated(request.clone(), evaluated.clone()).await
             }
-        }
+            Backend::OtherProcess(client) => {
+                Ok(client.record_evaluated(request.clone(), evaluated.clone()).await?)
+            }
+        })
+        .await
     }
 
     /// Runs work that may wait for the disk.

@@ -146,3 +146,15 @@ async fn processes_share_notes() {
     other.close().await;
     owner.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn notes_are_found_after_the_owner_of_the_node_has_left() {
+    let data = tempfile::tempdir().expect("a directory");
+    let owner = Node::open(data.path()).await.expect("starts the node");
+    let client = Node::open(data.path()).await.expect("connects");
+    let notes = client.notes("summary");
+    notes.record("key", "text", Sources::none()).await.expect("recorded");
+    owner.close().await;
+    assert_eq!(notes.lookup("key").await.expect("the client takes over"), "text");
+    client.close().await;
+}
