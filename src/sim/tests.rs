@@ -267,7 +267,14 @@ fn proving_ground(mutation: Mutation) -> Scenario {
         return Scenario { nodes: 4, ..scenario("herd") };
     }
     if mutation == Mutation::KeepObservations {
-        return scenario("halves");
+        // The fabric compares its latest observations by itself, so each node needs many.
+        let mut halves = Scenario { nodes: 3, ..scenario("halves") };
+        (halves.questions.count, halves.questions.observed, halves.questions.large) =
+            (600, 1000, 0);
+        (halves.workload.asks, halves.workload.together) = (5, 100);
+        let takes = Duration::from_millis(100);
+        halves.compute.takes = Span { from: takes, to: takes };
+        return halves;
     }
     let storm = scenario("storm");
     let faulty = std::time::Duration::from_secs(5);
@@ -331,6 +338,7 @@ fn every_planted_bug_is_found_within_200_seeds() {
 fn without_a_planted_bug_the_proving_grounds_are_sound() {
     assert_sound(&proving_ground(Mutation::SkipSync), 0..3);
     assert_sound(&proving_ground(Mutation::TrustEverybody), 0..2);
+    assert_sound(&proving_ground(Mutation::KeepObservations), 0..2);
 }
 
 #[test]
