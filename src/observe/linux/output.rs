@@ -34,7 +34,7 @@ impl Captured {
     /// Reads once. Returns the bytes and whether they are stdout or stderr, or `None` at EOF or on
     /// an error.
     pub(super) fn read<'a>(&self, buffer: &'a mut [u8]) -> Option<(Channel, &'a [u8])> {
-        match rustix::io::read(&self.read_end, &mut *buffer) {
+        match rustix::io::retry_on_intr(|| rustix::io::read(&self.read_end, &mut *buffer)) {
             // A pseudoterminal signals EOF with `EIO`.
             Ok(0) | Err(_) => None,
             Ok(read) => Some((self.channel, &buffer[..read])),

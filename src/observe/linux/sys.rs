@@ -62,7 +62,12 @@ pub(super) fn install_filter(filter: &[libc::sock_filter]) -> io::Result<Listene
     // SAFETY: these calls only read and set a flag of this thread.
     let had_no_new_privs = unsafe { libc::prctl(libc::PR_GET_NO_NEW_PRIVS, 0, 0, 0, 0) } == 1;
     let mut blocks_setuid = false;
-    let mut result = install(killable);
+    let install_best = || match install(killable) {
+        // A kernel before 5.19.
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => install(0),
+        result => result,
+    };
+    let mut result = install_best();
     // Without `CAP_SYS_ADMIN`, the kernel accepts a filter only if `no_new_privs` is set.
     if !had_no_new_privs
         && matches!(&result, Err(error) if error.raw_os_error() == Some(libc::EACCES))
@@ -70,10 +75,7 @@ pub(super) fn install_filter(filter: &[libc::sock_filter]) -> io::Result<Listene
         // SAFETY: as above.
         unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) };
         blocks_setuid = true;
-        result = install(killable);
-    }
-    if matches!(&result, Err(error) if error.raw_os_error() == Some(libc::EINVAL)) {
-        result = install(0); // a kernel before 5.19
+        result = install_best();
     }
     Ok(Listener { fd: Arc::new(result?), blocks_setuid })
 }
