@@ -209,8 +209,12 @@ fn stamp(path: &Path) -> Option<Stamp> {
     Stamp::of(&metadata).map(Stamp::without_ctime)
 }
 
-/// When a file was last modified, in microseconds since 1970.
+/// The modification time of what has none: a missing file, or a directory listing.
+pub(super) const NO_MTIME: i64 = 0;
+
+/// When a file was last modified, in microseconds since 1970. Never [`NO_MTIME`].
 pub(super) fn modified(metadata: &fs::Metadata) -> i64 {
     use std::os::unix::fs::MetadataExt;
-    metadata.mtime().saturating_mul(1_000_000).saturating_add(metadata.mtime_nsec() / 1000)
+    let micros = metadata.mtime().saturating_mul(1_000_000);
+    micros.saturating_add(metadata.mtime_nsec() / 1000).max(NO_MTIME + 1)
 }

@@ -290,7 +290,7 @@ impl<'a> Watcher<'a> {
             path: path.to_owned(),
             fingerprint: state::of_path(path),
             accessed_at: history::now(),
-            modified: metadata.as_ref().map_or(0, history::modified),
+            modified: metadata.as_ref().map_or(history::NO_MTIME, history::modified),
             exposure,
             is_cargo_only: self.is_cargo(),
         };
@@ -304,7 +304,8 @@ impl<'a> Watcher<'a> {
     /// Registers the producer of a file. Returns `false` if the history knows none.
     fn track_producer(&mut self, file: &Path) -> bool {
         let Some(origin) = self.history.origin(file) else { return false };
-        let modified = fs::symlink_metadata(file).as_ref().map_or(0, history::modified);
+        let modified =
+            fs::symlink_metadata(file).as_ref().map_or(history::NO_MTIME, history::modified);
         let producer = self.producers.entry(origin.command).or_default();
         producer.input_count = producer.input_count.max(origin.input_count);
         producer.newest_output_mtime = producer.newest_output_mtime.max(modified);

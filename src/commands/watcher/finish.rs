@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use walkdir::WalkDir;
 
 use super::{AccessedPath, ChangedPath, Exposure, Listing, Observed, Watcher, exists};
-use crate::commands::history::Input;
+use crate::commands::history::{Input, NO_MTIME};
 use crate::commands::rules::{PathKind, Rules};
 use crate::commands::unrecordable::Unrecordable;
 use crate::id::Digest;
@@ -41,9 +41,10 @@ impl Watcher<'_> {
         if let Some(reason) = self.unrecordable.take() {
             return Err(reason);
         }
-        let Written { files: written, changes } = self.written_or_removed();
+        let Written { files: written, changes } = self.written_or_removed()?;
         let mut inputs = self.accessed_inputs()?;
         self.add_listings(&mut inputs)?;
+        self.add_listed_changes(&mut inputs)?;
         self.add_inherited_inputs(&mut inputs)?;
         inputs.sort_by_key(|input| input.accessed_at);
         // A replay does not restore files in tool caches such as `target/`, so the caller may
@@ -67,14 +68,20 @@ impl Watcher<'_> {
     }
 
     /// Compares the changed paths with their current state.
-    fn written_or_removed(&self) -> Written {
+    fn written_or_removed(&self) -> Result<Written, Unrecordable> {
         let (mut files, mut changes) = (Vec::new(), Vec::new());
         for (path, changed) in &self.changed {
             // A directory that the command created or moved here has only new contents.
             let is_all_new = changed.before == absent() || self.moved_dirs.contains(path);
             let depth = if is_all_new { usize::MAX } else { 0 };
             let entries = WalkDir::new(path).follow_root_links(false).max_depth(depth);
-            for entry in entries.into_iter().flatten() {
+            for entry in entries {
+                let entry = match entry {
+                    Ok(entry) => entry,
+                    Err(_) if !exists(path) || !self.is_restored_on_replay(path) => continue,
+                    // A replay would lack the contents of an unreadable directory.
+                    Err(_) => return Err(Unrecordable::UnrestorableChange(path.clone())),
+                };
                 let is_inside = entry.path() != path;
                 // The outer loop visits this path separately.
                 if is_inside && self.changed.contains_key(entry.path()) {
@@ -97,7 +104,7 @@ impl Watcher<'_> {
                 }
             }
         }
-        Written { files, changes }
+        Ok(Written { files, changes })
     }
 
     /// The inputs for the paths that the command accessed.
@@ -189,10 +196,38 @@ impl Watcher<'_> {
                 dependency,
                 fingerprint,
                 accessed_at: *accessed_at,
-                // A listing has no modification time.
-                modified: 0,
+                modified: NO_MTIME,
                 skip_history: *is_cargo_only,
             });
+        }
+        Ok(())
+    }
+
+    /// Adds whether the paths existed that the command created in, or removed from, a directory that
+    /// it listed: `ls; echo > new` prints something else the second time. Tests, linters and build
+    /// tools are trusted to ignore their own outputs in a listing.
+    fn add_listed_changes(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
+        if self.rules.is_check || self.rules.is_build_tool {
+            return Ok(());
+        }
+        for (path, changed) in &self.changed {
+            let Some(listing) = path.parent().and_then(|dir| self.listed.get(dir)) else {
+                continue;
+            };
+            let existed = changed.before != absent();
+            if existed != exists(path) && !listing.is_cargo_only && self.is_restored_on_replay(path)
+            {
+                inputs.push(Input {
+                    dependency: Dependency {
+                        kind: RootKind::Absent,
+                        name: self.portable_name(path)?,
+                    },
+                    fingerprint: state::existence(changed.before),
+                    accessed_at: listing.accessed_at,
+                    modified: NO_MTIME,
+                    skip_history: true,
+                });
+            }
         }
         Ok(())
     }
@@ -249,7 +284,7 @@ impl Watcher<'_> {
 /// stores whole seconds, so the new time must also fall into a later second than the old one.
 fn is_change_noticed(old: &Input, new: &Input, newest_output_mtime: i64) -> bool {
     let second = |source: &Input| source.modified.div_euclid(1_000_000);
-    let is_later_second = old.modified == 0 || second(new) > second(old);
-    // Time 0 means a deleted file or a directory listing. Such changes need no timestamp.
-    new.modified == 0 || new.modified > newest_output_mtime && is_later_second
+    let is_later_second = old.modified == NO_MTIME || second(new) > second(old);
+    // Tools notice a deleted file or a changed listing without a timestamp.
+    new.modified == NO_MTIME || new.modified > newest_output_mtime && is_later_second
 }

@@ -98,6 +98,11 @@ fn what_a_script_finds_of_its_last_run_counts() {
     // Without a look at what was there.
     step("echo b > out", Runs);
     step("echo b > out", Remembered);
+    // A listing shows the file of the last run.
+    let script = "ls | grep listed; echo a > listed";
+    assert_eq!(step(script, Runs), "");
+    assert_eq!(step(script, Runs), "listed\n");
+    assert_eq!(step(script, Remembered), "listed\n");
     // A mode is set on what is there.
     project.write("file", "one");
     step("chmod 600 file", Runs);
