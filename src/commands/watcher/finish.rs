@@ -10,6 +10,9 @@
 //! - the inputs of *producers*: earlier commands that generated files which this one used. A test
 //!   binary, for example, brings along the sources that it was compiled from.
 //!
+//! The workspace's *history* remembers each producer's inputs. A *tool cache* is a directory such
+//! as `target/`, which its tool keeps up to date; a replay does not restore it.
+//!
 //! Inputs are fingerprinted again here. If another process changed one during the run, the answer
 //! is [`Unrecordable`].
 
@@ -46,12 +49,14 @@ impl Watcher<'_> {
         self.add_listings(&mut inputs)?;
         self.add_listed_changes(&mut inputs)?;
         self.add_inherited_inputs(&mut inputs)?;
+        // The history needs this order: a file depends only on what was accessed before its write.
         inputs.sort_by_key(|input| input.accessed_at);
-        // A replay does not restore files in tool caches such as `target/`, so the caller may
-        // require them to be still there. "Unattributed" ones have no known producer.
+        // A build is replayed only while all files that it used or left in tool caches are intact.
         let is_leftover = |path: &&PathBuf| !self.is_restored_on_replay(path) && path.exists();
         let leftovers = written.iter().filter(is_leftover).cloned();
         let cache_files = self.cache_files.iter().cloned().chain(leftovers).collect();
+        // A test needs only those of them whose sources are missing from `inputs`: files that have
+        // no known producer, and that the test did not rebuild.
         let unattributed_cache_files = self
             .unattributed_cache_files
             .iter()
@@ -128,16 +133,18 @@ impl Watcher<'_> {
             let exposure = change.map_or(accessed.exposure, |it| self.effective_exposure(path, it));
             let (kind, fingerprint) = match exposure {
                 Exposure::Nothing => continue,
-                // Despite its name, `Absent` tracks existence either way.
+                // The kind says what a replay compares: only whether the path is absent, or its
+                // whole state (type, mode and contents).
                 Exposure::Existence => (RootKind::Absent, state::existence(*fingerprint)),
                 Exposure::Metadata | Exposure::Content => (RootKind::State, *fingerprint),
             };
             let dependency = Dependency { kind, name: self.portable_name(path)? };
-            let is_replaced = change.is_some() && exposure < Exposure::Content;
-            // The history stores inputs for later commands to inherit. They do not need one that
-            // only cargo accessed, since it does so in every run, nor one that was overwritten
-            // without being read.
-            let skip_history = *is_cargo_only || is_replaced;
+            let is_overwritten = change.is_some() && exposure < Exposure::Content;
+            // The history stores inputs for later commands to inherit. Two kinds are left out:
+            // files that only cargo itself read, such as manifests, which a later cargo command
+            // reads directly; and files that were overwritten unread, from which nothing was
+            // generated.
+            let skip_history = *is_cargo_only || is_overwritten;
             inputs.push(Input {
                 dependency,
                 fingerprint,
@@ -203,9 +210,9 @@ impl Watcher<'_> {
         Ok(())
     }
 
-    /// Adds whether the paths existed that the command created in, or removed from, a directory that
-    /// it listed: `ls; echo > new` prints something else the second time. Tests, linters and build
-    /// tools are trusted to ignore their own outputs in a listing.
+    /// Adds whether the paths existed that the command created in, or removed from, a directory
+    /// that it listed: `ls; echo > new` prints something else the second time. Tests, linters and
+    /// build tools are trusted to ignore their own outputs in a listing.
     fn add_listed_changes(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
         if self.rules.is_check || self.rules.is_build_tool {
             return Ok(());
@@ -240,6 +247,7 @@ impl Watcher<'_> {
         // Each distinct input, with the modification time of the newest file generated from it.
         let mut inherited: HashMap<(&Dependency, Digest), (&Input, i64)> = HashMap::new();
         for (command, producer) in &self.producers {
+            // `input_count` is how many inputs the producer had accessed when it wrote the files.
             for input in self.history.inputs(*command, producer.input_count) {
                 let key = (&input.dependency, input.fingerprint);
                 let (_, newest_output_mtime) =
@@ -253,7 +261,8 @@ impl Watcher<'_> {
             if let Some(direct) = direct_inputs.get(&input.dependency) {
                 // The command accessed the source too. If the source has changed, the command is
                 // assumed to have regenerated the files, provided that the timestamp revealed the
-                // change. That is taken for granted if the source is itself generated.
+                // change. A generated source needs no such check, since its producer gave it a
+                // fresh timestamp.
                 let may_be_missed = direct.fingerprint != input.fingerprint
                     && !self.generated_files.contains(&path);
                 if may_be_missed && !is_change_noticed(input, direct, newest_output_mtime) {
