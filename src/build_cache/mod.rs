@@ -1,5 +1,5 @@
-//! A remote cache for build tools. It stores bytes by key in a node, which shares them with its
-//! fleet (the group of nodes that it belongs to).
+//! A remote cache for build tools. It stores bytes by key in a node (a running evalmesh instance),
+//! which shares them with its fleet (the group of nodes that it belongs to).
 //!
 //! Bazel, ccache, sccache, Gradle, moon, Nx and Turborepo use it like their own cache servers.
 //! [`serve`] accepts HTTP (module `http`) and Bazel's gRPC protocol (`grpc`) on one port. Both
@@ -48,7 +48,8 @@ const MAX_STREAMS: u32 = 128;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Serves build tools until the future is dropped. Accepts the tokens that [`Rights::token`] makes
-/// from `secret`.
+/// from `secret`. A token names the scopes (namespaces such as `main` or `pr-17`) that its owner
+/// may read or write.
 pub async fn serve(node: Node, listener: TcpListener, secret: Secret) {
     let store = Store::new(node);
     #[cfg(feature = "remote-api")]

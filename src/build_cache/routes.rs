@@ -1,14 +1,16 @@
-//! Maps the path of an HTTP request to a key of the build cache.
+//! Maps the path of an HTTP request to a key of the build cache, the server in which build tools
+//! store their outputs.
 //!
 //! | path | tool | meaning |
 //! |---|---|---|
 //! | `{prefix}/cas/SHA256` | Bazel | bytes by their hash |
-//! | `{prefix}/ac/SHA256` | Bazel, ccache | the result of an action |
+//! | `{prefix}/ac/SHA256` | Bazel, ccache | the result of an action (one command of a build) |
 //! | `v8/artifacts/HASH`, `v1/cache/HASH`, any other | all others | bytes by key |
 //! | `status`, `v8/artifacts/status` | moon, Turborepo | whether there is a cache |
 //!
-//! Invariant: a path is only used as a key, never as a path in the file system. Apart from repeated
-//! slashes, two paths give the same key only if they name the same content hash.
+//! Invariant: a path is only used as a key, never as a path in the file system. Extra slashes are
+//! ignored, and so is the prefix of a `cas` path: `/a/cas/H` and `/b/cas/H` give the same key.
+//! Otherwise, different paths give different keys.
 
 use super::key::{HASH_DIGITS, Key, KeyKind, is_hex};
 
@@ -16,12 +18,13 @@ use super::key::{HASH_DIGITS, Key, KeyKind, is_hex};
 const MAX_PATH: usize = 1024;
 /// Hexadecimal digits of a Gradle key.
 const GRADLE_KEY_DIGITS: usize = 32;
+
 /// What a request is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Route {
     /// A health check.
     Status,
-    /// Turborepo's usage statistics.
+    /// An upload of Turborepo's usage statistics, which the server discards.
     Events,
     /// The value of this key is read or written.
     Value(Key),

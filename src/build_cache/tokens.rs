@@ -1,9 +1,10 @@
-//! Access tokens of the build cache.
+//! Access tokens of the build cache, which a node serves to tools such as Bazel and ccache.
 //!
 //! Every cached value belongs to a scope: a namespace such as `main` or `pr-17`. A token names one
-//! scope that its owner may write and read, and others that are read-only. It has the form
-//! `MAC.pr-17~main`, where `MAC` is a keyed BLAKE3 hash of the scope list. The node therefore
-//! stores only its secret, and the owner of a token cannot forge one for other scopes.
+//! scope that its owner may write and read, and others that are read-only. For example,
+//! `MAC.pr-17~main` writes `pr-17` and also reads `main`. `MAC` is a BLAKE3 hash of the scope list,
+//! keyed with the node's secret. The node therefore stores no tokens, and the owner of a token
+//! cannot forge one for other scopes.
 
 use crate::request::Name;
 

@@ -1,8 +1,8 @@
-//! A value of the build cache, and its encoding as a [`Reply`].
+//! A value in the remote cache for build tools such as Bazel, and its encoding as a [`Reply`].
 //!
 //! Nodes store and share only replies, which have the shape of a program's result: stdout and
 //! output files. A small value is encoded as stdout. A large value is split into chunks that
-//! `store` keeps separately, and its reply has a file that lists them.
+//! the module `store` keeps separately, and its reply has a file that lists them.
 
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ const MAX_REFERENCES: usize = 100;
 /// What a build tool stores under a key.
 #[derive(Debug, Clone)]
 pub(super) struct Value {
+    /// The length in bytes, of all chunks together if there are several.
     pub(super) len: u64,
     pub(super) body: Body,
     /// Turborepo's signature of the value, which is returned to it unchanged.
@@ -60,6 +61,7 @@ impl Value {
 
     /// Encodes the value.
     pub(super) fn to_reply(&self) -> Result<Reply, EvalError> {
+        // `from_reply` recognizes a chunked value by its absent stdout.
         let mut reply = Reply { stdout: None, ..Reply::ok(Bytes::new()) };
         reply.facts.duration = self.duration;
         let file = |path: &str, data: Vec<u8>| {
@@ -84,7 +86,7 @@ impl Value {
         Ok(reply)
     }
 
-    /// Decodes a value. Returns `None` if the reply is malformed.
+    /// Decodes a value. Returns `None` if the reply is malformed, or its bytes are not inline.
     pub(super) fn from_reply(reply: &Reply) -> Option<Self> {
         let file = |name: &str| {
             let file = reply.files.iter().find(|file| file.path.as_str() == name);
@@ -117,8 +119,8 @@ impl Value {
     /// action. Tools encode results differently, so this scans for anything that looks like a hash.
     pub(super) fn referenced_hashes(&self) -> Vec<&str> {
         let Body::Inline(bytes) = &self.body else { return Vec::new() };
-        let texts = bytes.split(|byte| !byte.is_ascii_hexdigit());
-        let texts = texts.filter_map(|text| std::str::from_utf8(text).ok());
-        texts.filter(|text| is_hex(text, HASH_DIGITS)).take(MAX_REFERENCES).collect()
+        let hex_runs = bytes.split(|byte| !byte.is_ascii_hexdigit());
+        let hex_runs = hex_runs.filter_map(|text| std::str::from_utf8(text).ok());
+        hex_runs.filter(|text| is_hex(text, HASH_DIGITS)).take(MAX_REFERENCES).collect()
     }
 }

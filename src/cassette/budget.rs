@@ -2,7 +2,7 @@
 //!
 //! The recorder thread, which is the ledger's only writer, owns a [`BudgetThread`] and tells it how
 //! much was written. This file decides when and how much to evict. The [`Evictor`] chooses what:
-//! mainly payloads, the outputs of old replies. Writers never wait for an eviction.
+//! mainly payloads, the outputs of old evaluations. Writers never wait for an eviction.
 
 use std::io;
 use std::sync::Arc;
@@ -34,8 +34,9 @@ pub(super) struct BudgetThread {
 }
 
 impl BudgetThread {
-    /// Starts the thread. It checks the budget after [`BUDGET_CHECK_DELAY`], or when enough was
-    /// recorded.
+    /// Starts a thread that keeps `cassette`, the store of results built on the ledger, within
+    /// `budget` bytes. The first check is after [`BUDGET_CHECK_DELAY`] at the latest. Later ones
+    /// are triggered by `add_recorded_bytes`.
     pub(super) fn start(cassette: Cassette, budget: u64, append: SendEntries) -> io::Result<Self> {
         let evictor = Evictor::new(cassette);
         let stopped = evictor.stopped.clone();
@@ -125,7 +126,7 @@ fn evict_if_needed(
     }
     let low_watermark = high_watermark - budget / BUDGET_MARGIN_DIVISOR;
     let freed = evictor.evict(low_watermark, unix_micros(), append)?;
-    // Answers that the user has pinned are never evicted.
+    // Results that the user has pinned are never evicted.
     if evictor.disk_bytes()? > budget && !evictor.is_stopped() {
         tracing::warn!("pinned answers alone take more disk space than the budget");
     }

@@ -1,6 +1,9 @@
 //! [`Memo`]: memoizes any [`Eval`] (anything that answers requests) in a cassette, the local store
 //! of replies on disk. For programs that want persistent caching without running a node.
 //!
+//! A *reply* is the exit status and outputs of a request. An `Answer` is a reply plus where it came
+//! from. A request's id is its hash, and its `Class` says how reproducible the reply is.
+//!
 //! Invariant: the wrapped evaluator's admission check ([`Eval::admit`]) runs before every lookup,
 //! so a request that it would refuse is not answered from the cassette either.
 
@@ -19,11 +22,13 @@ use super::lookup::{Lookup, Tier};
 use super::recorder::RecorderHandle;
 use super::writer::Recorded;
 
-/// Answers requests from a cassette if possible, and records the other answers.
+/// Answers requests from a cassette if possible, and otherwise evaluates them and records the
+/// reply.
 pub struct Memo<I> {
     inner: I,
     /// Writes to the cassette, and gives access to its read handle.
     recorder: RecorderHandle,
+    /// The node that is recorded as having computed the replies.
     producer: NodeId,
     clock: Box<dyn Fn() -> u64 + Send + Sync>,
 }
@@ -61,7 +66,8 @@ impl<I: Eval> Memo<I> {
                 Ok(Ok(Answer { id, reply: found.into_reply(), origin, recorded: true }))
             }
             // The disk has failed, so it is not known whether there is an answer. Only an answer
-            // that is the same every time may be computed again.
+            // that is the same every time may be computed again. It is treated as if its stored
+            // outputs had been lost.
             Err(error) if class.is_reproducible() => {
                 tracing::warn!(
                     id = %id.short(), %error, "computing because the cassette cannot be read"
@@ -79,10 +85,13 @@ impl<I: Eval> Memo<I> {
         request: &Request,
         answer: &Answer,
     ) -> Result<Recorded, LedgerError> {
+        // `Observation` is the metadata of any recorded reply, whatever its class.
         let metadata = Observation {
             request: id,
             kind: request.kind(),
             class: request.class.clone(),
+            // The current time, moved forward if the reply must supersede one with a later
+            // timestamp.
             observed_at: self.recorder.cassette().observed_at(id, &request.class, (self.clock)()),
             // `Memo` does not track which files or other answers an evaluation has read.
             trace: None,

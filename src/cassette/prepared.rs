@@ -1,9 +1,10 @@
 //! Prepares a reply for being appended to the ledger, the node's log on disk.
 //!
-//! A reply is stored as a [`Record`], which says who produced it for which request, plus its
-//! *payloads*: stdout, stderr and output files. The record refers to each payload by digest and
-//! length, and a [`Blob`] is a payload together with that reference. Hashing, encoding and writing
-//! large payloads happen here, on the caller's thread, so that they do not delay the single writer.
+//! A *reply* is the result of running a program. It is stored as a [`Record`], which says who
+//! produced it for which request, plus its *payloads*: stdout, stderr and output files. The record
+//! refers to each payload by digest and length, and a [`Blob`] is a payload together with that
+//! reference. Hashing, encoding and writing large payloads happen here, on the caller's thread, so
+//! that they do not delay the ledger's single writer.
 
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ use super::reply_cache::CachedReply;
 pub(super) struct PreparedRecord {
     pub(super) entry: EncodedEntry,
     pub(super) blobs: Vec<Blob>,
-    /// Whether to sync before acknowledging, even if the reply could be computed again.
+    /// Whether to sync the disk before the append is acknowledged, even if the reply could be
+    /// computed again.
     pub(super) force_durable: bool,
 }
 
@@ -43,7 +45,9 @@ impl PreparedRecord {
         self.entry_len() + payloads + RECORD_OVERHEAD
     }
 
-    /// A reply of this node. Fails if the bytes of a payload are not in the reply.
+    /// Prepares a reply that this node produced, which the ledger calls *observed*. `metadata`
+    /// describes the evaluation behind it. Fails if any payload is a reference without bytes; the
+    /// error always reports position 0.
     pub(super) fn from_reply(
         metadata: Observation,
         reply: &Reply,
@@ -56,7 +60,8 @@ impl PreparedRecord {
         Ok(Self { entry: EncodedEntry::new(Entry::Observed(record))?, blobs, force_durable: false })
     }
 
-    /// A record of this node with its payloads in the order of `Record::blobs`.
+    /// Prepares a record that this node produced. Fails unless `blobs` are exactly its payloads, in
+    /// the order of `Record::blobs`.
     pub(super) fn new(record: Record, blobs: Vec<Blob>) -> Result<Self, LedgerError> {
         let mut given = blobs.iter().map(Blob::blob_ref);
         let mismatch = record.blobs().position(|blob| given.next() != Some(blob));
@@ -77,12 +82,14 @@ impl PreparedRecord {
         Ok(Self { blobs: ledger.store_payloads(&self.blobs)?, ..self })
     }
 
-    /// A verified reply of another node. Its small payloads are not hashed again.
+    /// Prepares a reply that was fetched from a peer and verified, which the ledger calls
+    /// *adopted*. It is stored with its *evidence*, the proof of who produced the record. Small
+    /// payloads are not hashed again.
     pub(super) fn adopted(reply: VerifiedReply) -> Result<Self, LedgerError> {
         let answer = reply.answer();
         let (record, payloads, evidence) = reply.into_parts();
         let blobs =
-            record.blobs().zip(payloads).map(|(name, bytes)| Blob::verified(name, bytes)).collect();
+            record.blobs().zip(payloads).map(|(blob, bytes)| Blob::verified(blob, bytes)).collect();
         Ok(Self {
             entry: EncodedEntry::adopted(evidence, record, answer)?,
             blobs,
@@ -108,8 +115,8 @@ impl PreparedRecord {
     }
 }
 
-/// The payloads of a reply in the order of `Record::blobs`. `None` if one is a reference without
-/// bytes.
+/// The payloads of a reply in the order of `Record::blobs`: stdout, stderr, then the files sorted
+/// by path. `None` if one is a reference without bytes.
 #[must_use]
 pub fn payloads(reply: &Reply) -> Option<Vec<Bytes>> {
     let mut files: Vec<_> = reply.files.iter().collect();

@@ -1,8 +1,11 @@
 //! A reverse index from the inputs of answers to their records, for queries such as "which answers
 //! were computed from `src/main.rs`?". The module `selection` runs these queries.
 //!
-//! Records are entries of the ledger, the node's log on disk, numbered by `seq`. A record of a tool
-//! or command has a *trace*, which lists everything that the evaluation depended on, its *roots*.
+//! An *answer* is the cached result of an evaluation, and its *record* says who computed it, when
+//! and from what. Records are entries of the ledger, the node's log on disk, numbered by `seq`.
+//! The record of a tool (a cached function) or of a command has a *trace*: a list of *roots*, which
+//! are the files and other things that the evaluation depended on.
+//!
 //! The index is in memory only, and is built by a scan of the ledger at the first query.
 //!
 //! Keys are 64-bit hashes (fingerprints) and can collide, so callers must check the records found.
@@ -45,7 +48,7 @@ pub(super) fn provenance_keys(record: &Record) -> Vec<u64> {
     kind.chain(roots).chain(upstream).collect()
 }
 
-/// The index, shared by the writer and all readers.
+/// The index, shared by the ledger's writer and all its readers.
 pub(super) struct ProvenanceIndex {
     /// Held by the reader that builds the table.
     building: Mutex<()>,
@@ -93,7 +96,9 @@ impl ProvenanceIndex {
         }
     }
 
-    /// The entries with one of `keys`, or all indexed entries if `keys` is `None`; newest first.
+    /// The sequence numbers of the entries with one of `keys`, newest first. If `keys` is `None`,
+    /// those of all indexed entries.
+    ///
     /// Returns `None` if the index is [`State::TooLarge`]; the caller must then scan the ledger.
     pub(super) fn find(
         &self,
@@ -119,7 +124,7 @@ impl ProvenanceIndex {
         if self.table().state != State::NotBuilt {
             return Ok(());
         }
-        // In this state, `add` also adds new entries, so none is left out.
+        // From here on `add` takes effect, so entries written during the scan are not missed.
         self.table().state = State::Building;
         let mut result = Ok(());
         for seq in (ledger.log_start()..ledger.length()).rev() {
@@ -135,6 +140,7 @@ impl ProvenanceIndex {
         let mut table = self.table();
         match &result {
             Ok(()) if table.state == State::Building => table.state = State::Complete,
+            // The table became `TooLarge` during the scan.
             Ok(()) => {}
             Err(_) => *table = Table { state: State::NotBuilt, entries: BTreeSet::new() },
         }

@@ -21,13 +21,14 @@ use crate::request::Class;
 pub(super) struct AnswerEntry {
     /// The sequence number of the entry.
     pub(super) seq: u64,
-    /// The time of an observation, at least 1. `None` for all other entries.
+    /// The Unix time of an observation in microseconds, at least 1. `None` for all other entries.
     pub(super) observed_at: Option<u64>,
     /// The fingerprint of the answer. `None` if the entry is lost, and its answer unknown.
     answer: Option<u64>,
 }
 
 impl AnswerEntry {
+    /// Summarizes the entry `seq`. `record` is the metadata of its answer.
     pub(super) fn new(seq: u64, record: &Record, answer: Digest) -> Self {
         let observed_at = (record.class == Class::Observed).then_some(record.observed_at.max(1));
         Self { seq, observed_at, answer: Some(answer.fingerprint()) }
@@ -81,8 +82,8 @@ impl QuestionState {
         }
     }
 
-    /// Adds an unreadable entry. `fact` is what the ledger's index files still know of it: its
-    /// effect and its fingerprints. No later entry may have been added yet.
+    /// Adds an unreadable entry. `fact` is what the ledger's index files still know of it: whether
+    /// it records or retracts, and which answer. Must be called before any later entry is added.
     pub(super) fn add_lost(&mut self, seq: u64, fact: Option<(EntryEffect, Fact)>) {
         match fact {
             Some((EntryEffect::Retraction, fact)) => self.retract(seq, fact.answer),
@@ -111,7 +112,8 @@ impl QuestionState {
         if let Some(entry) = self.valid.iter().copied().find(has_answer) {
             return AnswerState::Recorded(entry.seq);
         }
-        // A retraction removes earlier lost entries, so one that remains recorded the answer again.
+        // A retraction removes earlier lost entries. So a lost entry with this answer came after
+        // the retraction, and recorded the answer again.
         if self.retracted.iter().any(has_answer) && !self.lost.iter().any(has_answer) {
             return AnswerState::Retracted;
         }

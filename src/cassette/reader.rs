@@ -4,9 +4,10 @@
 //! The data is in the ledger, the node's append-only log. Each *record* there says which node gave
 //! which *answer* (the digest of a reply) to which *question* (the [`ContentId`] of a request).
 //! This file has the three reasons for which a recorded answer is not served:
-//! - It is *untrusted*: its producer is not a member of the fleet, or an expelled member may have
-//!   influenced it; see [`Trust`]. The record is kept, because a node can be readmitted.
-//! - It is *retracted*: a later entry declares it invalid.
+//! - It is *untrusted*: the node that produced it is not a member of the fleet (the group of nodes
+//!   that share replies), or an expelled member may have influenced it; see [`Trust`]. The record
+//!   is kept, because a node can be readmitted.
+//! - It is *retracted*: a later ledger entry declares it invalid.
 //! - It is *lost*: its entry or one of its payloads (the reply's outputs) is damaged or evicted.
 
 use std::fmt;
@@ -91,7 +92,8 @@ impl Cassette {
         trust.as_ref().is_none_or(|trust| trust.is_trusted(record))
     }
 
-    /// Whether this answer was retracted and not recorded again since. Also `true` on a disk error.
+    /// Whether this answer to the question `id` was retracted and not recorded again since. Also
+    /// `true` on a disk error.
     #[must_use]
     pub fn is_retracted(&self, id: ContentId, answer: Digest) -> bool {
         match self.inner.index.answer_state(&id, &answer) {
@@ -104,7 +106,8 @@ impl Cassette {
         }
     }
 
-    /// The timestamp for a new record, normally `now` (microseconds since 1970).
+    /// The timestamp for a new record of the question `id`, normally `now` (microseconds since
+    /// 1970). `class` says how reproducible the answer is.
     ///
     /// Of the answers to a [`Class::Observed`] question, such as a fetched web page, all nodes
     /// prefer the latest. For that class the result is therefore later than every known record of
@@ -113,11 +116,12 @@ impl Cassette {
     pub fn observed_at(&self, id: ContentId, class: &Class, now: u64) -> u64 {
         let latest =
             if *class == Class::Observed { self.inner.index.latest_timestamp(&id) } else { Ok(0) };
-        // If the disk fails, the observation cannot be recorded anyway.
+        // If the disk fails, the new record cannot be written anyway.
         latest.map_or(now, |latest| now.max(latest.saturating_add(1)))
     }
 
-    /// Marks the answer in the ledger entry `seq` as lost, so that lookups skip it.
+    /// Marks the answer to `id` in ledger entry number `seq` as lost, so that lookups skip it.
+    /// `error` is why it could not be read.
     pub(super) fn mark_lost(
         &self,
         id: ContentId,

@@ -1,10 +1,13 @@
-//! Queries over the records in the cassette, a node's local store of replies. They serve commands
+//! Queries over the records in the cassette, a node's local store of answers. They serve commands
 //! that explain an answer, or retract (invalidate) all answers computed from some input.
 //!
 //! A *record* says which node gave which answer to a question (a request). It lists the *upstream*
 //! questions whose answers it used. A record of a tool or command also has a *trace*: the files and
 //! other things that it depended on, called *roots*. Only records with a trace are found by path or
 //! by kind.
+//!
+//! A question is identified by a `ContentId`, and an answer by the `Digest` of its exit status and
+//! outputs. Records are entries of the *ledger*, the node's log on disk, numbered by `seq`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -36,7 +39,8 @@ pub enum Selection {
 }
 
 impl Selection {
-    /// The keys under which the provenance index lists the candidates.
+    /// The hashes to look up in the provenance index, which maps inputs to records. Hashes can
+    /// collide, so the index yields only candidates, to be checked with `matches`.
     fn keys(&self) -> Vec<u64> {
         match self {
             Self::Read(path) => {
@@ -58,6 +62,7 @@ impl Selection {
                 (is_path(root.kind) && root.name == *path)
                     || (root.kind == RootKind::Tree && contains_path())
             }),
+            // A `Question` root is not a dependency, but a label with the id of the tool call.
             Self::Of(id) => roots.any(|root| {
                 root.kind == RootKind::Question && root.fingerprint.as_bytes() == id.as_bytes()
             }),
@@ -69,7 +74,7 @@ impl Selection {
 
 impl Cassette {
     /// The newest records of a selection, at most `max`. Includes retracted answers, but not
-    /// replies that are never reused, such as those with side effects.
+    /// results that are never reused, such as those with side effects.
     pub fn select(&self, selection: &Selection, max: usize) -> Result<Vec<Record>, CassetteError> {
         let mut found = Vec::new();
         self.visit(Some(&selection.keys()), &mut |_, record| {
@@ -109,7 +114,8 @@ impl Cassette {
         Ok(answers)
     }
 
-    /// Whether there is a valid record of this answer by `producer`. `false` on a disk error.
+    /// Whether `producer` is recorded as giving this answer to the question `id`, and the answer is
+    /// neither retracted nor lost. `false` on a disk error.
     #[must_use]
     pub fn has_answer_from(&self, id: ContentId, answer: Digest, producer: NodeId) -> bool {
         let entries = self.inner.index.valid_entries(&id).unwrap_or_default();

@@ -5,6 +5,10 @@
 //! with a Merkle proof that it is in its producer's signed log, the *ledger*. *Payloads* are the
 //! outputs in a reply. An *observation* is an answer that can change over time
 //! ([`Class::Observed`]); all nodes should converge on the latest one.
+//!
+//! Only *trusted* records are used: their producer must be this node or an admitted member of its
+//! group of nodes. Below, `id` is the hash of a question, `seq` the number of a ledger entry, and
+//! `signer` this node's key. `Record::answer` is a hash of the exit status and outputs.
 
 use std::collections::BTreeMap;
 
@@ -57,12 +61,13 @@ impl Cassette {
         max_bytes: u64,
         signer: &dyn Signer,
     ) -> Result<Option<ProvenReply>, CassetteError> {
-        let Lookup::Hit(held) = self.lookup_with(id, max_bytes, |_| true)? else {
+        let Lookup::Hit(held) = self.lookup_with(id, max_bytes, |_record| true)? else {
             return Ok(None);
         };
         match self.inner.ledger.evidence(held.seq(), signer) {
             Ok(evidence) => Ok(evidence.map(|evidence| ProvenReply { held, evidence })),
             Err(ReadError::Unprovable { .. }) => Ok(None),
+            // The entry is damaged or deleted. The mark makes later lookups skip it.
             Err(error) if error.is_loss() => {
                 self.mark_lost(id, held.seq(), &error)?;
                 Ok(None)
@@ -111,14 +116,14 @@ impl Cassette {
     /// Questions that cannot be read are skipped.
     #[must_use]
     pub fn conflicting_observations(&self, announced: &Batch) -> Vec<ContentId> {
-        let facts = announced.items.iter().filter_map(|item| {
+        let announcements = announced.items.iter().filter_map(|item| {
             let LogItem::Fact { question, answer } = item else { return None };
             // Both are fingerprints: the first eight bytes of an id or digest.
             Some((u64::from_le_bytes(*question), u64::from_le_bytes(*answer)))
         });
-        let last_answers: BTreeMap<_, _> = facts.collect();
+        let last_answers: BTreeMap<_, _> = announcements.collect();
         let conflict =
             |(question, answer)| self.inner.index.conflicting_observation(question, answer);
-        last_answers.into_iter().filter_map(|fact| conflict(fact).ok().flatten()).collect()
+        last_answers.into_iter().filter_map(|pair| conflict(pair).ok().flatten()).collect()
     }
 }

@@ -1,7 +1,8 @@
 //! `evalmesh get`, and the printing of answers that it shares with `run` and `call`.
 //!
-//! An answer is the result of a program (exit status, stdout, stderr and files), together with its
-//! origin: computed now, cached on this node, or fetched from a peer.
+//! An answer is the result of a program (its *reply*: exit status, stdout, stderr and files),
+//! together with its origin: computed now, cached on this node, or fetched from a peer. Its id is
+//! the hash of the request that it answers.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -46,6 +47,7 @@ pub(super) struct GetArgs {
 #[expect(clippy::disallowed_methods, reason = "prints how long it took")]
 pub(super) fn get(args: &GetArgs) -> Result<u8, Failure> {
     let (answer, took) = runtime()?.block_on(async {
+        // The empty set grants no capabilities to programs, since none will run.
         let node = CommandNode::find(&args.node, &BTreeSet::new()).await?;
         let start = std::time::Instant::now();
         let answer = node.get(args.id).await;
@@ -62,7 +64,8 @@ impl PrintArgs {
         self.verbose || io::stderr().is_terminal()
     }
 
-    /// The first given option that only wasm and GPU programs support, and native commands do not.
+    /// Returns `--output-dir` or `--json` if one was given. They apply to wasm and GPU programs,
+    /// but not to native commands.
     #[cfg(unix)]
     pub(super) fn program_only_option(&self) -> Option<&'static str> {
         let dir = self.output_dir.as_ref().map(|_| "--output-dir");
@@ -82,9 +85,9 @@ impl PrintArgs {
             return print_bytes(format!("{}\n", answer_json(answer, took)).as_bytes());
         }
         let reply = &answer.reply;
-        if let Some(log) = reply.stderr.as_ref().and_then(Payload::bytes) {
+        if let Some(stderr) = reply.stderr.as_ref().and_then(Payload::bytes) {
             // There is nowhere to report a failure to write to stderr.
-            let _ = io::Write::write_all(&mut io::stderr().lock(), log);
+            let _ = io::Write::write_all(&mut io::stderr().lock(), stderr);
         }
         // GPU programs have no stdout. If there is only one output buffer, it is printed instead.
         let sole_file = match &reply.files[..] {
@@ -95,6 +98,7 @@ impl PrintArgs {
             print_bytes(bytes)?;
         }
         if self.is_verbose() {
+            // A file that was printed does not count as skipped.
             let unwritten = if sole_file.is_some() { 0 } else { unwritten };
             eprintln!("{}", printable(&summary(answer, took, unwritten)));
         }

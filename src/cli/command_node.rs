@@ -2,6 +2,9 @@
 //!
 //! If a node runs on the data directory, the subcommand connects to its control socket. Otherwise
 //! it starts one in the background, or with `--no-daemon` inside its own process.
+//! Platforms that do not support background nodes behave as with `--no-daemon`.
+//!
+//! A *request* is a program with its inputs, and its *answer* is the result of running it.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -46,12 +49,12 @@ pub(super) enum CommandNode {
     InProcess(Node),
 }
 
-/// How often an evaluation is retried because the node exited.
+/// How many times an evaluation is retried because the node exited.
 const MAX_RETRIES: u32 = 100;
 /// The delay before each retry.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Whether a node has ended before it answered.
+/// Whether `error` means that the node exited before it responded.
 fn node_exited(error: &ClientError) -> bool {
     let closed = CallError::Eval(EvalError::Closed);
     matches!(error, ClientError::Broken { .. })
@@ -59,7 +62,8 @@ fn node_exited(error: &ClientError) -> bool {
 }
 
 impl CommandNode {
-    /// Finds the node, or starts one. A node in this process grants these capabilities to programs.
+    /// Finds the node, or starts one. `capabilities` are permissions for programs, such as making
+    /// nested requests. They are granted only if the node is started in this process.
     pub(super) async fn find(
         args: &NodeArgs,
         capabilities: &BTreeSet<Name>,
@@ -98,7 +102,7 @@ impl CommandNode {
         }
     }
 
-    /// Returns a stored answer. Never runs a program.
+    /// Returns the stored answer to the request with this id. Never runs a program.
     pub(super) async fn get(&self, id: ContentId) -> Result<Answer, Failure> {
         match self {
             Self::Running(client) | Self::Background(client, _) => Ok(client.get(id).await?),
@@ -114,6 +118,7 @@ impl CommandNode {
         }
     }
 
+    /// Lists the node's GPUs.
     #[cfg(feature = "gpu")]
     pub(super) async fn devices(&self) -> Result<Devices, Failure> {
         match self {
@@ -122,7 +127,7 @@ impl CommandNode {
         }
     }
 
-    /// Sends any request of the control protocol.
+    /// Makes any call of the control socket's protocol. An in-process node handles it directly.
     pub(super) async fn call(&self, call: Call) -> Result<Response, Failure> {
         match self {
             Self::Running(client) | Self::Background(client, _) => Ok(client.call(call).await?),

@@ -36,10 +36,13 @@ pub(super) struct Args {
     node: NodeArgs,
 }
 
+/// Runs the command and returns its exit code.
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let (record, dependants) = runtime()?.block_on(async {
+        // Connects to a node or starts one. No program will run, so it grants no capabilities.
         let node = CommandNode::find(&args.node, &std::collections::BTreeSet::new()).await?;
         let record = node.explain(args.id).await;
+        // `From` selects the records that used an answer to this question as an input.
         let dependants = node.call(Call::Select(Selection::From(args.id), MAX_DEPENDANTS)).await;
         node.close();
         Ok::<_, Failure>((record?, dependants?))
@@ -82,6 +85,7 @@ fn record_text(record: &Record, inputs: &[tools::Compared], dependants: &[String
             // The arguments cannot change, so there is nothing to compare.
             None if input.kind == RootKind::Question => "",
             Some(false) => "  (differs now)",
+            // This kind of input cannot be checked against local files.
             None => "  (not looked at)",
         };
         line(label(input.kind), &format_args!("{}{remark}", input.name));
@@ -115,7 +119,7 @@ fn record_json(record: &Record, inputs: &[tools::Compared], dependants: &[String
         "producer": record.producer.to_string(),
         "observed_at_us": record.observed_at,
         "took_ms": record.duration.as_secs_f64() * 1e3,
-        "upstream": record.upstream.iter().map(|one| one.request.to_string()).collect::<Vec<_>>(),
+        "upstream": record.upstream.iter().map(|used| used.request.to_string()).collect::<Vec<_>>(),
         "saw": inputs.iter().map(|input| json!({
             "what": label(input.kind),
             "name": input.name,

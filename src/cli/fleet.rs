@@ -51,9 +51,10 @@ pub(super) fn invite(args: &InviteArgs) -> Result<u8, Failure> {
     let role = if args.reader { Role::Reader } else { Role::Member };
     let invitation = runtime()?.block_on(async {
         let client = if args.node.may_start_daemon() {
+            // Starts a daemon if no node is running.
             background::connect(&directory).await?
         } else {
-            connect(&directory).await?
+            connect_with_retry(&directory).await?
         };
         Ok::<_, Failure>(client.invite(role, args.uses, args.expires).await?)
     })?;
@@ -100,23 +101,25 @@ pub(super) fn join(args: &JoinArgs) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// Lets the node on this directory join the fleet. If no node runs, one is started: in the
-/// background, or in this process. Returns the node's status, and whether it keeps running.
+/// Makes the node with this data directory join the fleet. If no node runs, one is started: as a
+/// daemon if `may_start_daemon`, or else temporarily in this process. Returns the node's status,
+/// and whether it keeps running.
 async fn join_fleet(
     invitation: String,
     directory: &Path,
-    in_background: bool,
+    may_start_daemon: bool,
 ) -> Result<(Status, bool), Failure> {
     let (client, temporary_node) = match Client::connect(directory).await {
-        Err(_) if in_background => (background::connect(directory).await?, None),
+        Err(_) if may_start_daemon => (background::connect(directory).await?, None),
         Err(ClientError::NotRunning(_)) => {
             // A temporary node that only dials out. The membership is saved in the data directory.
+            // `control` opens the local socket to which `Client` connects.
             let network = Network { listen: Vec::new(), mdns: false, ..Network::default() };
             match Node::builder().data_dir(directory).control().network(network).start() {
                 Ok(node) => (Client::connect(directory).await?, Some(node)),
                 // Another process is starting a node.
                 Err(StartError::Open(OpenError::Locked { .. })) => {
-                    (connect(directory).await?, None)
+                    (connect_with_retry(directory).await?, None)
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -128,6 +131,7 @@ async fn join_fleet(
     let mut status = client.status().await?;
     for _ in 0..CONNECT_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         let members = status.fleet.as_ref().map_or(0, |fleet| fleet.members);
+        // `members` includes this node, unless it joined as a reader.
         if live_peers(&status).count() as u64 + 1 >= members {
             break;
         }
@@ -147,7 +151,7 @@ fn live_peers(status: &Status) -> impl Iterator<Item = &crate::node::status::Pee
 }
 
 /// Connects to the running node. Waits a moment if there is none, because it may be starting.
-async fn connect(directory: &Path) -> Result<Client, ClientError> {
+async fn connect_with_retry(directory: &Path) -> Result<Client, ClientError> {
     for _ in 0..CONNECT_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         match Client::connect(directory).await {
             Err(ClientError::NotRunning(_)) => tokio::time::sleep(POLL_INTERVAL).await,

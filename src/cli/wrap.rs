@@ -32,6 +32,7 @@ pub(super) struct Args {
     data: DataDir,
 }
 
+/// Creates, lists or removes shims in `bin` under the data directory. Returns the exit code.
 pub(super) fn wrap(args: &Args) -> Result<u8, Failure> {
     let dir = args.data.resolve()?.join("bin");
     let failed = |error: io::Error| {
@@ -63,9 +64,9 @@ pub(super) fn wrap(args: &Args) -> Result<u8, Failure> {
         return Ok(exit::OK);
     }
     create_shims(&dir, &args.tools).map_err(failed)?;
-    let is_first = std::env::var_os("PATH")
+    let is_first_on_path = std::env::var_os("PATH")
         .is_some_and(|path| std::env::split_paths(&path).next().is_some_and(|first| first == dir));
-    if !is_first {
+    if !is_first_on_path {
         eprintln!("Put this line into your shell's profile, after others that change the PATH:");
         print_text(&format!("export PATH=\"{}:$PATH\"\n", dir.display()))?;
     }
@@ -100,7 +101,8 @@ fn list(dir: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Runs the tool through whose shim this process was started. `None` if no shim was used.
+/// Runs the tool through whose shim this process was started, and returns the exit code. `None` if
+/// no shim was used, or the real tool is not on the `PATH`.
 pub(super) fn run_as_shim() -> Option<Result<u8, Failure>> {
     let mut command_line: Vec<OsString> = std::env::args_os().collect();
     let name = PathBuf::from(command_line.first()?).file_name()?.to_owned();
@@ -108,21 +110,23 @@ pub(super) fn run_as_shim() -> Option<Result<u8, Failure>> {
         return None;
     }
     command_line[0] = name;
-    let real = find_program(Path::new(&command_line[0]))?;
+    let tool = find_program(Path::new(&command_line[0]))?;
     // If the real tool is this very program, somebody has only renamed it.
-    if fs::canonicalize(&real).ok() == std::env::current_exe().and_then(fs::canonicalize).ok() {
+    if fs::canonicalize(&tool).ok() == std::env::current_exe().and_then(fs::canonicalize).ok() {
         return None;
     }
-    let text: Option<Vec<String>> =
+    let words: Option<Vec<String>> =
         command_line.iter().map(|arg| arg.to_str().map(str::to_owned)).collect();
     // An outer `evalmesh run` sets this variable, and caches this command as part of its own.
     let use_cache =
-        text.is_some_and(|text| is_check(&text)) && std::env::var_os(NESTED_RUN_VAR).is_none();
+        words.is_some_and(|words| is_check(&words)) && std::env::var_os(NESTED_RUN_VAR).is_none();
     if !use_cache {
-        return Some(command::exec(&real, &command_line));
+        return Some(command::exec(&tool, &command_line));
     }
     // The parser skips the first word, which is the name of a program.
     let args = RunArgs::try_parse_from(std::iter::once(OsString::from("run")).chain(command_line));
+    // Failures of evalmesh itself exit with 125 (`NO_ANSWER`) to 127, as with `env`, to set them
+    // apart from the tool's own exit codes.
     Some(match args {
         Ok(RunArgs { args }) => run::run(&args).map_err(Failure::with_reserved_code),
         Err(error) => Err(Failure::new(exit::NO_ANSWER, error.to_string(), None)),

@@ -1,14 +1,16 @@
 //! Caches the results of system commands: `evalmesh run cargo test`.
 //!
 //! A [`Question`] is a command line with its environment. Its *answer* is the command's output,
-//! exit status and changed files. The command runs under [`crate::observe`], and its answer is
-//! recorded on a node (an evalmesh instance, reached through a `Host`) together with its *inputs*:
-//! fingerprints of all paths that it accessed. Wherever these match again, in any *workspace* (copy
-//! of the project) and on any machine, the answer is *replayed*: the output is printed and the
-//! files are restored. The CLI calls `run`, which leaves lookup and recording to [`crate::tools`].
+//! exit status and changed files. The command is *observed*: [`crate::observe`] traces its system
+//! calls. Its answer is recorded on a node (an evalmesh instance, reached through a `Host`)
+//! together with its *inputs*: fingerprints (hashes) of all paths that it accessed. Wherever these
+//! match again, in any *workspace* (copy of the project) and on any machine, the answer is
+//! *replayed*: the output is printed and the files are restored. The CLI calls `run`, which leaves
+//! lookup and recording to [`crate::tools`].
 //!
 //! A *check* is a command that is run only for its output and status, such as a test or linter. A
-//! *verdict* is a second, small record of the exit status, which `evalmesh ran` queries.
+//! *verdict* is a second, small record of the exit status, which `evalmesh ran` queries. A *tool
+//! cache* is a build tool's own directory, such as cargo's `target/`. A replay does not restore it.
 //!
 //! Invariant: an answer is replayed only for inputs with which the command was observed to produce
 //! it. In case of doubt the command runs, as it would without evalmesh.
@@ -71,7 +73,7 @@ const STATE_DIR: &str = "workspaces";
 /// Why a command was neither run nor replayed. In the messages, "it" is the command.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
-    /// The node has no answer.
+    /// The node failed, or it has no answer and the policy forbids running.
     #[error(transparent)]
     Node(#[from] NoAnswer),
     /// An earlier run needed setuid or `io_uring`, which observation disables.
@@ -83,10 +85,10 @@ pub(crate) enum RunError {
     /// The command cannot be started.
     #[error("cannot start it: {0}")]
     Start(io::Error),
-    /// The files that it made cannot be written.
+    /// A replay cannot write the recorded files.
     #[error("cannot write its files: {0}")]
     Restore(io::Error),
-    /// Its output cannot be written.
+    /// A replay cannot print the recorded output.
     #[error("cannot write its output: {0}")]
     Print(io::Error),
 }
@@ -95,6 +97,7 @@ pub(crate) enum RunError {
 pub(crate) struct Outcome {
     /// Its exit status, as a shell reports it.
     pub(crate) status: u8,
+    /// How long the run took. For a replay, how long the lookup and the replay took.
     pub(crate) took: Duration,
     pub(crate) provenance: Provenance,
     /// The id under which the answer is recorded, if it is.
@@ -133,7 +136,7 @@ impl StateFiles {
 /// One invocation of a command. It runs at most once, even if the lookup is retried.
 struct Job {
     question: Question,
-    files: StateFiles,
+    state_files: StateFiles,
     /// Whether the command was started.
     is_started: AtomicBool,
     execution: OnceCell<io::Result<Execution>>,
@@ -152,6 +155,7 @@ struct Execution {
 
 /// An answer that is ready to be recorded.
 struct Answer {
+    /// Each path or directory listing that the answer depends on, with its fingerprint.
     inputs: Vec<(Dependency, Digest)>,
     /// Dependencies on the location of the workspace or home directory, if an output file contains
     /// that absolute path.
@@ -162,9 +166,10 @@ struct Answer {
     required_cache_files: Vec<PathBuf>,
 }
 
-/// Replays a command's recorded answer or runs the command, as the policy allows. An error means
-/// that the command has not run. `on_wait` is called if the lookup is slow, typically because
-/// another process is running the same command.
+/// Replays a command's recorded answer or runs the command, as the policy allows: `Normal` runs it
+/// only on a cache miss, `Replay` never, and `WriteOnly` always. `data_dir` is where evalmesh keeps
+/// its files on this machine. An error means that the command has not run. `on_wait` is called if
+/// the lookup is slow, typically because another process is running the same command.
 pub(crate) async fn run(
     host: &Host,
     data_dir: &Path,
@@ -172,24 +177,25 @@ pub(crate) async fn run(
     policy: Policy,
     on_wait: fn(),
 ) -> Result<Outcome, RunError> {
-    let files = StateFiles::new(data_dir, &question);
+    let state_files = StateFiles::new(data_dir, &question);
     // The state files are optional: without them, answering is only slower.
     let _ = private_files::create_dir_all(&data_dir.join(STATE_DIR));
-    contents::load(&files.file_hashes);
+    contents::load(&state_files.file_hashes);
     let (key, workspace) = (question.key(), question.dirs.workspace.clone());
-    if History::read(&files.history).is_unobservable(key.digest()) {
+    if History::read(&state_files.history).is_unobservable(key.digest()) {
         return Err(RunError::Unobservable);
     }
     // Only a check waits for an identical run elsewhere. Other commands may be servers that never
     // exit.
     let may_wait_for_others = question.is_check();
-    let job = Arc::new(Job::new(question, files));
-    // To the node, the command is a memoized function (a "tool") of `key`.
-    let running = Arc::clone(&job);
+    let job = Arc::new(Job::new(question, state_files));
+    // To the node, the command is a memoized function (a "tool") of `key`. `COMMAND_ENTRY` tells it
+    // apart from other such functions.
+    let tool_job = Arc::clone(&job);
     let tool =
-        host.command(COMMAND_ENTRY, workspace, move |call| Arc::clone(&running).evaluate(call));
+        host.command(COMMAND_ENTRY, workspace, move |call| Arc::clone(&tool_job).evaluate(call));
     let started = now();
-    let ask = async {
+    let look_up_or_run = async {
         // `Normal` joins a run in progress. To avoid that, split it into a lookup (`Replay`) and an
         // unconditional run (`WriteOnly`).
         if may_wait_for_others || policy != Policy::Normal {
@@ -200,14 +206,14 @@ pub(crate) async fn run(
             answered => answered,
         }
     };
-    let mut answered = job.until_recorded(ask, on_wait).await;
+    let mut answered = job.until_recorded(look_up_or_run, on_wait).await;
     // `WriteOnly` runs the command even if an answer is recorded.
     let mut may_have_old_answer = policy == Policy::WriteOnly;
     // If the command did not run, the lookup found an answer or failed.
     if job.execution.get().is_none() {
         if let Some(outcome) = job.replay(answered?, started)? {
-            // The next comparison need not read the same files again.
-            let _ = contents::save(&job.files.file_hashes);
+            // The next lookup need not hash the same files again.
+            let _ = contents::save(&job.state_files.file_hashes);
             if let Provenance::Replayed { original_duration } = outcome.provenance {
                 // Update the statistics of the time that replays have saved.
                 let line = job.question.argv.join(" ");
@@ -224,7 +230,7 @@ pub(crate) async fn run(
     }
     let outcome = job.outcome(answered)?;
     job.record_verdict(host, &outcome).await;
-    let _ = contents::save(&job.files.file_hashes);
+    let _ = contents::save(&job.state_files.file_hashes);
     if matches!(
         outcome.provenance,
         Provenance::Ran(Err(Unrecordable::FirstFailure | Unrecordable::Flaky))
@@ -240,8 +246,8 @@ pub(crate) async fn run(
     Ok(outcome)
 }
 
-/// Retracts the answers recorded for a command with the current state of its inputs. Returns
-/// whether there were any.
+/// Retracts the answers recorded for a command with the current state of its inputs, so that they
+/// are no longer replayed. Returns whether there were any.
 pub(crate) async fn forget(
     host: &Host,
     data_dir: &Path,
@@ -264,9 +270,9 @@ pub(crate) async fn forget(
 }
 
 impl Job {
-    fn new(question: Question, files: StateFiles) -> Self {
+    fn new(question: Question, state_files: StateFiles) -> Self {
         let is_started = AtomicBool::new(false);
-        Self { question, files, is_started, execution: OnceCell::new(), ended: Notify::new() }
+        Self { question, state_files, is_started, execution: OnceCell::new(), ended: Notify::new() }
     }
 
     /// The callback for a cache miss: runs the command and registers its inputs with `call`.
@@ -298,15 +304,21 @@ impl Job {
     /// Runs the command under observation, forwarding its output. Blocks until it exits.
     fn run(&self) -> io::Result<Execution> {
         let Question { dirs, argv, project, .. } = &self.question;
-        let declared = declared::inputs(&self.question);
+        // `Some` only if observation is unavailable and `evalmesh.toml` lists the inputs instead.
+        // They are fingerprinted before the run, so that a change during it is detected.
+        let declared_inputs = declared::inputs(&self.question);
+        // The watcher derives inputs and outputs from the traced accesses. The rules tell it which
+        // paths are tool caches, temporary or ignored.
         let rules = Rules::new(dirs, argv, project, |name| self.question.env_path(name));
-        let history = History::read(&self.files.history);
+        let history = History::read(&self.state_files.history);
         let mut output = Output::default();
         let mut watcher = Watcher::new(dirs, &rules, &history, &mut output);
-        // We searched the `PATH` on the command's behalf, so report those accesses too.
+        // We searched the `PATH` on the command's behalf, so report those accesses too: the
+        // candidates that were passed over, and the program that was found.
         self.question.path_misses.iter().for_each(|path| watcher.on_access(path, Access::Stat));
         watcher.on_access(&self.question.program, Access::Execute);
         let started = now();
+        // The timer sends `SIGTERM` at the time limit. `Timer::stop` returns whether it did.
         let timer = self.question.timeout.map(Timer::start);
         let ended = observe::run(&self.question.command(), &mut watcher)?;
         let timed_out = timer.is_some_and(Timer::stop);
@@ -315,19 +327,20 @@ impl Job {
         if let Some(Unrecordable::Untracked(Untracked::Setuid | Untracked::IoUring)) =
             watcher.unrecordable()
         {
-            let mut history = History::read(&self.files.history);
+            let mut history = History::read(&self.state_files.history);
             history.mark_unobservable(self.question.key().digest());
             // If this cannot be saved, the next run finds out the same.
-            let _ = history.save(&self.files.history);
+            let _ = history.save(&self.state_files.history);
         }
         let answer = match ended.status.code() {
             _ if timed_out => Err(Unrecordable::TimedOut),
-            _ if !ended.is_observed && declared.is_none() => Err(Unrecordable::NotObserved),
+            _ if !ended.is_observed && declared_inputs.is_none() => Err(Unrecordable::NotObserved),
+            // A background process of the command may still read or write files.
             _ if ended.left_running => Err(Unrecordable::LeftRunning),
             None => Err(Unrecordable::Signal),
             Some(code) => {
                 // Without observation, fall back on the inputs declared in `evalmesh.toml`.
-                let observed = match declared {
+                let observed = match declared_inputs {
                     Some(inputs) if !ended.is_observed => {
                         declared::verify_unchanged(&self.question, inputs)
                     }
@@ -351,18 +364,20 @@ impl Job {
         let Observed { inputs, changes, written, cache_files, unattributed_cache_files } = observed;
         let fingerprints =
             inputs.iter().map(|input| (input.dependency.clone(), input.fingerprint)).collect();
-        let mut history = History::read(&self.files.history);
+        let mut history = History::read(&self.state_files.history);
         history.add(inputs, written.into_iter());
         // If saving fails, later commands treat the written files as being of unknown origin.
-        let _ = history.save(&self.files.history);
+        let _ = history.save(&self.state_files.history);
         // A build is run for what it leaves in tool caches, so all of that must still be there. A
         // check needs only the cache files whose sources are unknown, and so missing from `inputs`.
         let required_cache_files =
             if self.question.is_check() { unattributed_cache_files } else { cache_files };
         let needs_local_cache = !required_cache_files.is_empty();
-        let chunks = output.take(dirs)?;
+        let printed = output.take(dirs)?;
         let (reply, embedded_dirs) =
-            replay::build_reply(needs_local_cache, exit_code, &chunks, &changes, dirs, took)?;
+            replay::build_reply(needs_local_cache, exit_code, &printed, &changes, dirs, took)?;
+        // Answers are shared with other machines, so they must not contain the value of a variable
+        // such as `API_TOKEN`. The payloads are the printed output and the files.
         let secrets = self.question.secrets();
         output::reject_secrets(argv.join(" ").as_bytes(), &secrets)?;
         for bytes in reply.payloads().filter_map(Payload::bytes) {
@@ -372,8 +387,9 @@ impl Job {
         Ok(Answer { inputs: fingerprints, embedded_dirs, reply, required_cache_files })
     }
 
-    /// Awaits `answer`, but for at most [`RECORD_TIMEOUT`] after the command has exited. Calls
-    /// `on_wait` if the command has not started after [`WAIT_NOTICE_DELAY`].
+    /// Awaits `answer` (the lookup, and any run and recording), but for at most [`RECORD_TIMEOUT`]
+    /// after the command has exited. Calls `on_wait` if the command has not started after
+    /// [`WAIT_NOTICE_DELAY`].
     async fn until_recorded(
         &self,
         answer: impl Future<Output = Result<Answered, NoAnswer>>,
@@ -386,13 +402,13 @@ impl Job {
             }
             std::future::pending().await
         };
-        let ended = async {
+        let deadline = async {
             self.ended.notified().await;
             tokio::time::sleep(RECORD_TIMEOUT).await;
         };
         let answered = tokio::select! {
             answer = answer => answer,
-            () = ended => Err(EvalError::Failed("the node does not respond".to_owned()).into()),
+            () = deadline => Err(EvalError::Failed("the node does not respond".to_owned()).into()),
             answer = notice => answer,
         };
         // If the node died, the command may still be running. Wait, or the caller would start it
@@ -409,7 +425,7 @@ impl Job {
     fn replay(&self, (reply, id): Answered, started: Instant) -> Result<Option<Outcome>, RunError> {
         let Some(manifest) = replay::manifest(&reply) else { return Ok(None) };
         let dirs = &self.question.dirs;
-        let history = History::read(&self.files.history);
+        let history = History::read(&self.state_files.history);
         let answer_id = id.map(|id| id.to_string()).unwrap_or_default();
         if manifest.needs_local_cache && !history.has_required_cache_files(&answer_id) {
             return Ok(None);
@@ -425,6 +441,7 @@ impl Job {
         let provenance = Provenance::Replayed { original_duration: reply.facts.duration };
         let status = match reply.status {
             Status::Exit(code) => u8::try_from(code).unwrap_or(u8::MAX),
+            // Only WebAssembly programs trap. A command is always recorded with an exit code.
             Status::Trap(_) => u8::MAX,
         };
         Ok(Some(Outcome { status, took: started.elapsed(), provenance, id }))
@@ -437,13 +454,15 @@ impl Job {
         else {
             return;
         };
+        // There is always a code: a command that was killed by a signal has no answer.
         let (inputs, status) = (answer.inputs.clone(), status.code().unwrap_or(1));
         let recorded = verdict::record(host, &self.question, inputs, status, id);
         // If this fails, `evalmesh ran` does not know the answer.
         let _ = tokio::time::timeout(RECORD_TIMEOUT, recorded).await;
     }
 
-    /// The outcome of the command after it ran in this process.
+    /// The outcome of the command after this process ran it. `answered` has the reply and, if the
+    /// node recorded it, its id.
     fn outcome(&self, answered: Result<Answered, NoAnswer>) -> Result<Outcome, RunError> {
         let execution = match self.execution.get() {
             Some(Ok(execution)) => execution,
@@ -456,18 +475,20 @@ impl Job {
         let recorded = match (&execution.answer, id, answered) {
             (Err(reason), ..) => Err(reason.clone()),
             (Ok(answer), Some(id), _) => {
+                // Save the state of these files, for `replay` to compare.
                 if !answer.required_cache_files.is_empty() {
-                    let mut history = History::read(&self.files.history);
+                    let mut history = History::read(&self.state_files.history);
                     history.require_cache_files(
                         id.to_string(),
                         answer.required_cache_files.iter().cloned(),
                     );
-                    let _ = history.save(&self.files.history);
+                    let _ = history.save(&self.state_files.history);
                 }
                 Ok(())
             }
             (Ok(_), None, Err(error)) => Err(Unrecordable::Node(error.to_string())),
-            // No id and no error: the flakiness check in `tools` declined to record the answer.
+            // No id and no error is taken to mean that `tools` declined to record the answer. It
+            // records a failure only once it has repeated, and nothing once results have differed.
             (Ok(_), None, Ok(_)) if !execution.status.success() => Err(Unrecordable::FirstFailure),
             (Ok(_), None, Ok(_)) => Err(Unrecordable::Flaky),
         };
@@ -482,7 +503,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// The exit status as a shell reports it.
+/// The exit status as a shell reports it: the exit code, or 128 plus the number of the signal.
 fn shell_status(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)

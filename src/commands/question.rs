@@ -1,11 +1,11 @@
 //! A [`Question`] is one invocation of a command: its arguments, environment, working directory,
 //! umask and kind of standard streams. Its [`Key`] is the cache key under which `evalmesh run`
-//! looks up an *answer*, the recorded result of an earlier run. The files that the command reads
-//! are not in the key: they are discovered by *observing* it, that is, by intercepting its system
-//! calls.
+//! looks up an *answer*, the recorded result of an earlier run. The files that the command reads,
+//! its *inputs*, are not in the key: they are discovered by *observing* it, that is, by
+//! intercepting its system calls.
 //!
 //! Reads of environment variables cannot be observed. Every variable is therefore either part of
-//! the key or withheld from the command.
+//! the key or *withheld*: removed from the environment of the command.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -60,7 +60,8 @@ pub(crate) const WITHHELD_VARS: [&str; 26] = [
 /// the outer one already observes.
 pub(crate) const NESTED_RUN_VAR: &str = "EVALMESH_INSIDE";
 
-/// Variables with one of these in their name are secret. Their values must not be recorded.
+/// Variables with one of these in their name are secret. Their values must not appear in an answer,
+/// since answers are shared with other machines.
 const SECRET_NAME_PARTS: [&str; 7] =
     ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "API_KEY", "PRIVATE", "CREDENTIAL"];
 
@@ -71,6 +72,7 @@ pub(crate) struct Question {
     pub(crate) program: PathBuf,
     /// The program name as typed, and its arguments.
     pub(crate) argv: Vec<String>,
+    /// The variables that the command gets, sorted so that their order does not affect the key.
     pub(crate) env: Vec<(OsString, OsString)>,
     pub(crate) cwd: PathBuf,
     /// The locations of the workspace (the project's root) and the home directory.
@@ -121,11 +123,12 @@ impl Question {
         let mut env: Vec<_> =
             std::env::vars_os().filter(|(name, _)| is_passed_on(name, &project)).collect();
         env.push((NESTED_RUN_VAR.into(), "1".into()));
+        // Remove evalmesh's wrapper directories from the `PATH`; see `WRAPPER_DIR_MARKER`.
         if let Some((_, value)) = env.iter_mut().find(|(name, _)| name == "PATH") {
             *value = std::env::join_paths(search_path()).unwrap_or_default();
         }
         env.sort();
-        let located = argv.first().and_then(|program| find(Path::new(program), &cwd));
+        let located = argv.first().and_then(|program| locate(Path::new(program), &cwd));
         let Some((program, path_misses)) = located else { return Ok(None) };
         Ok(Some(Self {
             program,
@@ -157,8 +160,8 @@ impl Question {
     }
 
     /// The glob patterns that `evalmesh.toml` declares as the command's inputs. They apply only to
-    /// checks, and only where observation is unavailable. Their use is part of the key, so a
-    /// machine that can observe never gets an answer that relies on them.
+    /// checks, and only where observation is unavailable. Whether they apply is part of the key, so
+    /// a machine that can observe never gets an answer that relies on them.
     pub(crate) fn declared_inputs(&self) -> Option<&[String]> {
         let inputs = self.project.inputs(&self.argv).filter(|_| self.is_check())?;
         (!observe::is_allowed()).then_some(inputs)
@@ -167,7 +170,7 @@ impl Question {
     /// The value of one of the command's variables, as a path resolved against its working
     /// directory.
     pub(crate) fn env_path(&self, name: &str) -> Option<PathBuf> {
-        let (_, value) = self.env.iter().find(|(known, _)| known == name)?;
+        let (_, value) = self.env.iter().find(|(var_name, _)| var_name == name)?;
         Some(self.cwd.join(value))
     }
 
@@ -181,8 +184,9 @@ impl Question {
         self.env.iter().filter_map(secret).collect()
     }
 
-    /// The key of the command's *verdict*, from which `evalmesh ran` reports whether it has
-    /// succeeded. It has only the command line and the working directory.
+    /// The key of the command's *verdict*: a separate record of its exit status, which `evalmesh
+    /// ran` reports. The key has only the command line and the working directory, so that the
+    /// verdict is also found from another environment or terminal.
     pub(crate) fn verdict_key(&self) -> (Vec<String>, String) {
         let Key { line: argv, folder: cwd, .. } = self.key();
         (argv, cwd)
@@ -190,7 +194,10 @@ impl Question {
 
     /// Computes the cache key.
     pub(crate) fn key(&self) -> Key {
+        // The string only separates this hash from other uses of BLAKE3. Editing it changes all
+        // keys.
         let mut hasher = blake3::Hasher::new_derive_key("evalmesh 2026-12-22 a command v1");
+        // The length prefix keeps `ab`, `c` apart from `a`, `bc`.
         let mut add = |bytes: &[u8]| {
             hasher.update(&(bytes.len() as u64).to_le_bytes()).update(bytes);
         };
@@ -219,10 +226,11 @@ impl Question {
     }
 }
 
-/// What a command can find out about its standard streams.
+/// What a command can find out about its standard streams. It is part of the key because programs
+/// adapt to it, for example with colours and line wrapping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Streams {
-    /// The file type of standard input.
+    /// The file type bits of standard input (pipe, file, device), or 0 if they are unknown.
     stdin_type: u32,
     /// Whether stdout and stderr are the same file, as after `2>&1`.
     is_merged: bool,
@@ -275,15 +283,15 @@ fn is_passed_on(name: &OsString, project: &Project) -> bool {
     let Some(name) = name.to_str() else { return true };
     // Coding agents and terminals export session ids, which would make every key unique.
     !name.contains("SESSION")
-        && !project.without_variables.iter().any(|without| without == name)
+        && !project.without_variables.iter().any(|withheld| withheld == name)
         && !WITHHELD_VARS.iter().any(|pattern| match pattern.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),
             None => name == *pattern,
         })
 }
 
-/// Marks a directory in which `evalmesh wrap` has put symlinks to evalmesh under the names of
-/// tools.
+/// The name of the file that marks a *wrapper directory*, in which `evalmesh wrap` has put symlinks
+/// to evalmesh under the names of programs, so that a plain `cargo test` goes through evalmesh.
 pub(crate) const WRAPPER_DIR_MARKER: &str = ".evalmesh-wrap";
 
 /// The directories on the `PATH`, except wrapper directories, which would lead back to evalmesh.
@@ -294,11 +302,11 @@ fn search_path() -> Vec<PathBuf> {
 
 /// Looks a program up on the `PATH`, skipping wrappers.
 pub(crate) fn find_program(program: &Path) -> Option<PathBuf> {
-    find(program, Path::new(".")).map(|(path, _)| path)
+    locate(program, Path::new(".")).map(|(path, _)| path)
 }
 
 /// Looks a program up as a shell does. Returns the executable and the candidates tried before it.
-fn find(program: &Path, cwd: &Path) -> Option<(PathBuf, Vec<PathBuf>)> {
+fn locate(program: &Path, cwd: &Path) -> Option<(PathBuf, Vec<PathBuf>)> {
     let is_program = |path: &Path| {
         path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
     };

@@ -4,10 +4,11 @@
 //! `evalmesh run` records a command's *answer* (output, exit status and changed files), and replays
 //! it instead of running the command as long as its inputs are unchanged. If every accessed path
 //! were an input, few commands would ever be replayed, because tools update their caches, locks and
-//! logs in each run.
+//! logs in each run. So the `Watcher`, which receives the file accesses of a running command, asks
+//! `Rules` about each path. The *workspace* is the root directory of the project.
 //!
 //! Invariant: a path that is not an input either cannot affect the answer, or is in a cache that
-//! its own tool validates.
+//! its own tool validates, as cargo checks `target/` against the sources.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -32,7 +33,7 @@ pub(super) enum PathKind {
 
 /// Names of cache directories, each with the name prefixes of the programs that own it.
 const CACHE_DIR_NAMES: [(&str, &[&str]); 9] = [
-    // The cache is `Testing/Temporary`, but projects have other directories named `Testing`.
+    // The cache is `Testing/Temporary`. Matching `Testing` would also catch source directories.
     ("Temporary", &["ctest"]),
     ("target", &["cargo"]),
     ("__pycache__", &["python", "pytest", "pypy"]),
@@ -58,6 +59,7 @@ const BUILD_TOOLS: [&str; 14] = [
 ];
 
 /// Name prefixes of temporary directories with an entry per run, such as `pytest-of-me/pytest-7`.
+/// They are ignored, since their contents differ in every run.
 const PER_RUN_DIR_PREFIXES: [&str; 2] = ["pytest-of-", "hsperfdata_"];
 
 /// Options with which the outcome of pytest depends on its cache.
@@ -89,12 +91,14 @@ const HOME_BOOKKEEPING: [&str; 7] = [
     ".rustup/settings.toml.lock",
 ];
 
-/// Devices, system information and the dynamic loader's index. They differ between machines. The
-/// libraries that the loader opens are still inputs.
+/// Devices, system information and the dynamic loader's index. They are ignored, because they
+/// differ between machines and would keep those from sharing answers. The libraries that the loader
+/// opens are still inputs.
 const SYSTEM_PATHS: [&str; 4] = ["/dev", "/proc", "/sys", "/etc/ld.so.cache"];
 
 /// Directories that a replay never writes to: version control data, and settings of editors and
-/// coding agents.
+/// coding agents. An answer may come from another machine, and files there, such as git hooks, can
+/// run code.
 const PROTECTED_DIRS: [&str; 7] = [".git", ".hg", ".jj", ".vscode", ".idea", ".claude", ".cursor"];
 
 /// Classifies paths for one command.
@@ -108,12 +112,12 @@ pub(super) struct Rules {
     env_caches: Vec<(PathBuf, &'static str)>,
     /// Cache directories that the project lists as `scratch` in its `evalmesh.toml`.
     declared_caches: Vec<PathBuf>,
-    /// The `ignore` patterns of `evalmesh.toml`.
+    /// The `ignore` patterns of `evalmesh.toml`, relative to the workspace.
     ignored: GlobSet,
     /// Whether the cache of pytest is an input.
     reads_pytest_cache: bool,
     /// Whether files in `.git` are inputs if cargo accesses them.
-    reads_git: bool,
+    cargo_needs_git: bool,
     /// Whether the command is a test or linter, by [`is_check`] or by `evalmesh.toml`.
     pub(super) is_check: bool,
     /// Whether the command is one of [`BUILD_TOOLS`].
@@ -149,14 +153,15 @@ impl Rules {
             // The patterns were checked when the settings were read.
             ignored: project.ignored().unwrap_or_default(),
             reads_pytest_cache: argv.iter().any(|arg| READS_PYTEST_CACHE.contains(&&**arg)),
-            reads_git: argv.iter().any(|arg| GIT_DEPENDENT_ARGS.contains(&&**arg)),
+            cargo_needs_git: argv.iter().any(|arg| GIT_DEPENDENT_ARGS.contains(&&**arg)),
             is_check: is_check(argv) || project.is_check(argv),
             is_build_tool: program.is_some_and(|program| BUILD_TOOLS.contains(&program)),
         }
     }
 
     /// Classifies a path that is free of symlinks. `programs` has the file names of the programs
-    /// that the command has executed so far.
+    /// that the command has executed so far. A cache counts as one only once its owner has run:
+    /// `target/` is a cache for `cargo test`, but ordinary for `ls target`.
     pub(super) fn kind(&self, path: &Path, programs: &BTreeSet<String>) -> PathKind {
         // `/dev/shm` is below `/dev`, but is a temporary directory.
         if SYSTEM_PATHS.iter().any(|prefix| path.starts_with(prefix)) && !self.is_temporary(path) {
@@ -207,7 +212,8 @@ impl Rules {
 
     /// Whether an access in `.git` is only part of a search for source files, and so not an input.
     /// Node's test runners walk through it, and cargo reads it to list a package's files. The files
-    /// that they find become inputs anyway. `is_cargo` says whether cargo makes the access.
+    /// that they find become inputs anyway. `reads_content` is false for a mere `stat` or directory
+    /// listing. `is_cargo` says whether the cargo process itself makes the access.
     pub(super) fn is_incidental_git_access(
         &self,
         path: &Path,
@@ -215,9 +221,10 @@ impl Rules {
         programs: &BTreeSet<String>,
         is_cargo: impl Fn() -> bool,
     ) -> bool {
-        let below = path.strip_prefix(&self.workspace);
-        below.is_ok_and(|below| below.starts_with(".git"))
-            && (!reads_content && has_run(programs, &TREE_WALKERS) || !self.reads_git && is_cargo())
+        let relative = path.strip_prefix(&self.workspace);
+        relative.is_ok_and(|relative| relative.starts_with(".git"))
+            && (!reads_content && has_run(programs, &TREE_WALKERS)
+                || !self.cargo_needs_git && is_cargo())
     }
 
     /// Whether `path` is a `Cargo.lock` and the command runs cargo, which generates it if missing.
@@ -225,13 +232,16 @@ impl Rules {
         is_cargo_lock(path) && has_run(programs, &["cargo"])
     }
 
+    /// Whether `path` is below a temporary directory. The workspace never counts as temporary, even
+    /// if it is in `/tmp`.
     fn is_temporary(&self, path: &Path) -> bool {
         !path.starts_with(&self.workspace)
             && self.temp_dirs.iter().any(|dir| path.starts_with(dir) && path != dir)
     }
 
     /// Whether `path` is in a download cache. Unlike with [`PathKind::Cache`], files read there are
-    /// inputs. Writes there are tolerated, although outside the workspace, and are not replayed.
+    /// inputs. Writes there are not replayed. Unlike ordinary writes outside the workspace, they do
+    /// not keep the answer from being recorded.
     pub(super) fn is_home_cache(&self, path: &Path) -> bool {
         let home = self.home.as_ref();
         HOME_CACHES.iter().any(|cache| home.is_some_and(|home| path.starts_with(home.join(cache))))
@@ -239,8 +249,10 @@ impl Rules {
 }
 
 /// Whether a replay may write to this workspace-relative path.
-pub(super) fn may_be_written(name: &str) -> bool {
-    !name.split('/').any(|part| PROTECTED_DIRS.iter().any(|dir| part.eq_ignore_ascii_case(dir)))
+pub(super) fn may_be_written(relative_path: &str) -> bool {
+    !relative_path
+        .split('/')
+        .any(|part| PROTECTED_DIRS.iter().any(|dir| part.eq_ignore_ascii_case(dir)))
 }
 
 pub(super) fn is_cargo_lock(path: &Path) -> bool {
@@ -257,7 +269,8 @@ fn has_run(programs: &BTreeSet<String>, tools: &[&str]) -> bool {
     tools.iter().any(|tool| programs.iter().any(|name| name.starts_with(tool)))
 }
 
-/// Programs with the subcommands that make them a check. An empty list matches every invocation.
+/// Programs with the subcommands that make them a check (a test or linter). An empty list matches
+/// every invocation.
 const CHECKS: [(&str, &[&str]); 16] = [
     ("cargo", &["test", "t", "clippy", "check", "c", "fmt", "nextest", "tree"]),
     ("pytest", &[]),
@@ -280,16 +293,17 @@ const CHECKS: [(&str, &[&str]); 16] = [
 /// Whether a command is a known *check*: a test or linter, which is run for its output and exit
 /// status. Other commands are also run for what they leave in tool caches.
 pub(crate) fn is_check(argv: &[String]) -> bool {
-    let Some((program, rest)) = argv.split_first() else { return false };
+    let Some((program, args)) = argv.split_first() else { return false };
     let program = program.rsplit('/').next().unwrap_or(program);
     // Treat `python -m pytest` like `pytest`.
-    let is_module = program.starts_with("python") && rest.first().is_some_and(|arg| arg == "-m");
-    let (program, rest) = match rest.get(1) {
-        Some(module) if is_module => (&**module, &rest[2..]),
-        _ => (program, rest),
+    let is_module = program.starts_with("python") && args.first().is_some_and(|arg| arg == "-m");
+    let (program, args) = match args.get(1) {
+        Some(module) if is_module => (&**module, &args[2..]),
+        _ => (program, args),
     };
+    // Skip options, and the toolchain in `cargo +nightly test`.
     let subcommand =
-        rest.iter().find(|arg| !arg.starts_with(['-', '+'])).map_or("", String::as_str);
+        args.iter().find(|arg| !arg.starts_with(['-', '+'])).map_or("", String::as_str);
     CHECKS.iter().any(|(name, subcommands)| {
         *name == program && (subcommands.is_empty() || subcommands.contains(&subcommand))
     })
@@ -305,7 +319,7 @@ mod tests {
         let dirs = BaseDirs { workspace: "/tmp/p".into(), home: Some("/home/me".into()) };
         let rules = Rules::new(&dirs, &argv, &Project::default(), |_| None);
         let kind =
-            |path: &str, programs: &str| rules.kind(Path::new(path), &[programs.to_owned()].into());
+            |path: &str, program: &str| rules.kind(Path::new(path), &[program.to_owned()].into());
         assert_eq!(kind("/tmp/p/target/debug/a", "cargo"), PathKind::Cache);
         assert_eq!(kind("/tmp/p/target/debug/a", "bash"), PathKind::Ordinary);
         assert_eq!(kind("/tmp/p/a/__pycache__/a.pyc", "python3.11"), PathKind::Cache);

@@ -4,7 +4,7 @@
 //! Writing never blocks or fails, so a slow reader cannot affect the program. The buffer is
 //! bounded: the first write that does not fit is truncated, and all later ones are discarded. The
 //! reader therefore always gets a prefix of the output, without gaps. The complete output is in the
-//! evaluation's reply.
+//! result that the evaluation (the run of the program) returns.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -23,13 +23,14 @@
 //! Each node publishes a signed, append-only *log* of the questions that it has answers to
 //! (`own_log`, [`segment`]), and starts a new *epoch* of it on every restart. It replicates the
 //! logs of the others (`log_sync`) into an index (`holders`). New entries are *announced* to every
-//! peer, or gossiped in a large fleet (`overlay`). `retract` spreads the withdrawal of an answer.
+//! peer, or gossiped in a large fleet (`overlay`). Older ones are fetched in compressed *segments*,
+//! which a signed *manifest* lists. `retract` spreads the withdrawal of an answer.
 //!
 //! # Peers
 //!
-//! A peer is a *member* of the fleet, whose answers are trusted, or a *reader*, which may only ask.
-//! Roles are assigned by signed *grants* (`members`). `connections`, `heartbeat` and `discovery`
-//! handle the handshake, failure detection and addresses.
+//! The *fleet* is the group of nodes that share answers. Each is a *member*, whose answers are
+//! trusted, or a *reader*, which may only ask. Signed *grants* assign these roles (`members`).
+//! `connections`, `heartbeat` and `discovery` handle handshakes, failure detection and addresses.
 
 mod connections;
 mod discovery;
@@ -99,7 +100,7 @@ pub struct Config {
     pub members: Arc<Members>,
     /// The newest epochs of this node's log, the current one last: at most [`MAX_LINEAGE`].
     pub lineage: Vec<EpochStart>,
-    /// The positions of the durable entries in this node's log. Earlier ones were dropped.
+    /// The positions of this node's log entries that are synced to disk. Earlier ones were deleted.
     pub log: Range<u64>,
     /// The peer addresses that the user configured. These peers are asked for the addresses of
     /// others. Host names are added once resolved, by [`Input::BootstrapResolved`].
@@ -153,7 +154,7 @@ enum Timer {
     Claim(FlightId),
     /// A request for an answer has timed out.
     AskTimeout(AskId),
-    /// Check the download of a large reply for stalled holders.
+    /// Check the download of a large answer for stalled holders.
     Transfer(FlightId),
     /// A peer reported new entries in the given node's log, but gossip has not delivered them:
     /// request them (a graft, in Plumtree's terms).
@@ -168,12 +169,13 @@ pub struct Fabric {
     config: Config,
     /// Connected peers.
     peers: BTreeMap<NodeId, Peer>,
-    /// Who is in the fleet, the group of nodes that share answers.
+    /// Who is in the fleet now; `config.members` is the initial value.
     fleet: Fleet,
-    /// How often [`Timer::Tick`] has fired.
+    /// How many times [`Timer::Tick`] has fired.
     ticks: u64,
     /// Peers that have yet to be sent a heartbeat in the current tick.
     heartbeats_due: VecDeque<NodeId>,
+    /// How many of them each `Timer::HeartbeatBatch` serves.
     heartbeat_batch_size: usize,
     /// Peers that sent something invalid, and until when their connections are refused.
     banned_until: BTreeMap<NodeId, Time>,
@@ -190,7 +192,8 @@ pub struct Fabric {
     discovery: PeerDiscovery,
     /// GPU evaluations that are offloaded between nodes.
     placements: Placements,
-    /// The leases that this node has granted, for the questions that it coordinates.
+    /// The leases that this node has granted, by question. Hashing a question's id determines
+    /// which member grants its lease.
     granted_leases: BTreeMap<ContentId, GrantedLease>,
     /// The estimated run time of each program, keyed by a hash of the program.
     run_times: BTreeMap<u64, Duration>,
@@ -201,7 +204,8 @@ pub struct Fabric {
     announce_permits: AnnouncePermits,
     /// The most recently withdrawn answers.
     retractions: Retractions,
-    /// Reconciles non-deterministic answers on which members disagree.
+    /// Makes members agree on one answer where each evaluation gives a different one (an
+    /// *observation*, such as a call of a language model).
     observations: Observations,
     flights: BTreeMap<FlightId, Box<Flight>>,
     /// The flights that further callers may join, by question and by whose answers the callers
@@ -211,11 +215,13 @@ pub struct Fabric {
     flight_of_caller: BTreeMap<CallerId, FlightId>,
     /// Invariant: has exactly the open asks of all flights.
     flight_of_ask: BTreeMap<AskId, FlightId>,
-    /// Local evaluations whose id differs from that of their flight; see [`RunId`].
+    /// A local evaluation normally has the id of its flight. These have their own, because their
+    /// flight cancelled an earlier one, whose result may still arrive.
     flight_of_run: BTreeMap<RunId, FlightId>,
     timers: Timers<Timer>,
     /// The time in the last [`Output::WakeAt`], until the driver delivers that wake-up.
     requested_wake: Option<Time>,
+    /// The counter behind `fresh_id`.
     next_id: u64,
     counters: Counters,
 }
@@ -274,14 +280,16 @@ impl Fabric {
         self.on_input(step, input);
         self.fire_due(step);
         // Request the next wake-up, unless a request for that time is still pending.
-        let next = self.timers.next_at();
-        if next != self.requested_wake || step.now >= self.requested_wake.unwrap_or_default() {
-            self.requested_wake = next;
-            step.out.extend(next.map(Output::WakeAt));
+        let next_wake = self.timers.next_at();
+        if next_wake != self.requested_wake || step.now >= self.requested_wake.unwrap_or_default() {
+            self.requested_wake = next_wake;
+            step.out.extend(next_wake.map(Output::WakeAt));
         }
         self.assert_invariants();
     }
 
+    /// Dispatches an input. Those named `…Checked`, `Found…` and `…Built` are the results of work
+    /// that the driver did for the fabric: verifying, reading from disk and signing.
     fn on_input(&mut self, step: &mut Step<'_>, input: Input) {
         match input {
             Input::Eval(question) => self.on_eval(step, &question),
@@ -291,56 +299,57 @@ impl Fabric {
             Input::BootstrapResolved(address) => self.discovery.on_bootstrap(address, step.out),
             Input::Listening(address) => self.discovery.on_listening(address),
             Input::NotListening(address) => self.discovery.on_not_listening(address),
-            Input::Message(from, message) => self.on_message(step, from, message),
-            Input::MalformedMessage(from, error) => {
-                self.end_connection(step, from, Disconnect::MalformedMessage(error))
+            Input::Message(peer, message) => self.on_message(step, peer, message),
+            Input::MalformedMessage(peer, error) => {
+                self.end_connection(step, peer, Disconnect::MalformedMessage(error))
             }
             Input::Computed(run, result) => self.on_computed(step, run, result),
             Input::Recorded(flight, recorded) => self.on_recorded(step, flight, recorded),
-            Input::AnswerChecked(from, ask, result) => {
-                self.on_answer_checked(step, from, ask, result)
+            Input::AnswerChecked(peer, ask, result) => {
+                self.on_answer_checked(step, peer, ask, result)
             }
-            Input::AnnouncementChecked(from, announcement, verdict, differing) => {
+            Input::AnnouncementChecked(peer, announcement, signature, differing) => {
                 // `differing` lists the non-deterministic questions to which this node has recorded
-                // another answer than the author.
+                // a different answer than the log's author. Fetch the author's, to settle on one.
                 self.fetch_answers(step, announcement.author(), differing);
-                if let SignatureCheck::Valid(_) = verdict {
+                if let SignatureCheck::Valid(_) = signature {
                     self.note_announced(step, &announcement.batch);
                 }
-                self.on_announcement_checked(step, from, announcement, verdict);
+                self.on_announcement_checked(step, peer, announcement, signature);
             }
-            Input::ManifestChecked(from, manifest, is_valid) => {
-                self.on_manifest_checked(step, from, manifest, is_valid);
+            Input::ManifestChecked(peer, manifest, is_valid) => {
+                self.on_manifest_checked(step, peer, manifest, is_valid);
             }
-            Input::SegmentChecked(from, ask, checked) => {
-                self.on_segment_checked(step, from, ask, checked);
+            Input::SegmentChecked(peer, ask, checked) => {
+                self.on_segment_checked(step, peer, ask, checked);
             }
-            Input::FoundAnswer(to, ask, found) => self.on_found_answer(step, to, ask, found),
-            Input::FoundChunk(to, ask, bytes) => self.on_found_chunk(step, to, ask, bytes),
-            Input::FoundSegment(to, ask, bytes) => self.on_found_segment(step, to, ask, bytes),
+            Input::FoundAnswer(peer, ask, found) => self.on_found_answer(step, peer, ask, found),
+            Input::FoundChunk(peer, ask, bytes) => self.on_found_chunk(step, peer, ask, bytes),
+            Input::FoundSegment(peer, ask, bytes) => self.on_found_segment(step, peer, ask, bytes),
             Input::JoinedFleet(members) => self.on_joined_fleet(step, members),
             Input::InvitationRedeemed(peer, redeemed) => {
                 self.on_invitation_redeemed(step, peer, redeemed)
             }
             Input::GrantIssued(grant) => self.merge_grants(step, vec![grant]),
-            Input::GrantsChecked(from, checked) => self.on_grants_checked(step, from, checked),
-            Input::TooBusyToServe(to, ask) => {
-                self.finish_serving(step, to, ask, Message::Busy { ask });
+            Input::GrantsChecked(peer, checked) => self.on_grants_checked(step, peer, checked),
+            Input::TooBusyToServe(peer, ask) => {
+                self.finish_serving(step, peer, ask, Message::Busy { ask });
             }
             Input::AnnouncementBuilt(announcement) => {
                 self.on_announcement_built(step, announcement)
             }
             Input::ManifestBuilt(manifest) => self.on_manifest_built(step, manifest),
-            Input::Durable(entries) => {
-                self.on_dropped(entries.start);
-                self.on_durable(step, entries.end);
+            Input::Durable(positions) => {
+                self.on_dropped(positions.start);
+                self.on_durable(step, positions.end);
             }
             Input::Retracted(answers) => self.on_retracted(step, answers),
+            // GPU offloading (placement). A device class is a model of GPU.
             Input::DeviceClasses(classes) => self.on_device_classes(step, classes),
             Input::LoadedForPlacement(flight, work) => {
                 self.on_loaded_for_placement(step, flight, work)
             }
-            Input::ComputedForPeer(work, result) => self.on_computed_for_peer(step, work, result),
+            Input::ComputedForPeer(eval, result) => self.on_computed_for_peer(step, eval, result),
             // An early wake-up does no harm: `handle` asks for another one.
             Input::Wake => self.requested_wake = None,
         }
@@ -364,77 +373,88 @@ impl Fabric {
         }
     }
 
-    fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
-        if !self.accept_message(step, from, &message) {
+    /// Dispatches a message, unless the role of the peer that sent it does not allow it.
+    fn on_message(&mut self, step: &mut Step<'_>, peer: NodeId, message: Message) {
+        if !self.accept_message(step, peer, &message) {
             return;
         }
         match message {
-            Message::Hello { newest, oldest, lineage, length } => {
-                self.on_hello(step, from, (oldest, newest), lineage, length);
+            Message::Hello { newest, oldest, lineage, length: log_length } => {
+                // The peer speaks the protocol versions from `oldest` to `newest`.
+                self.on_hello(step, peer, (oldest, newest), lineage, log_length);
             }
             Message::Heartbeat { epoch, length, floor, rows, nonce, pace, members } => {
-                let sender_log = Row { node: from, epoch, length };
-                self.acknowledge_heartbeat(step, from, nonce, pace, &rows);
-                if !self.is_connected_member(from) {
+                // A `Row` says how long a log is; `rows` are about other nodes' logs. The peer has
+                // deleted its entries before `floor`, and sends a heartbeat every `pace` seconds.
+                // `members` is a hash of the grants that it knows.
+                let sender_log = Row { node: peer, epoch, length };
+                self.acknowledge_heartbeat(step, peer, nonce, pace, &rows);
+                if !self.is_connected_member(peer) {
                     return;
                 }
-                self.on_grants_digest(step, from, members);
-                self.on_log_lengths(step, from, sender_log, floor, &rows);
+                self.on_grants_digest(step, peer, members);
+                self.on_log_lengths(step, peer, sender_log, floor, &rows);
             }
-            Message::Pong { nonce } => self.on_pong(step, from, nonce),
-            Message::Pull { node, from: position } => self.on_pull(step, from, node, position),
-            Message::GetManifest => self.send_manifest(step, from),
-            Message::Announce(announcement) => self.on_announcement(step, from, announcement),
-            Message::Manifest(manifest) => self.on_manifest(step, from, manifest),
+            Message::Pong { nonce } => self.on_pong(step, peer, nonce),
+            // Log replication. `node` is the log's author.
+            Message::Pull { node, from: position } => self.on_pull(step, peer, node, position),
+            Message::GetManifest => self.send_manifest(step, peer),
+            Message::Announce(announcement) => self.on_announcement(step, peer, announcement),
+            Message::Manifest(manifest) => self.on_manifest(step, peer, manifest),
             Message::GetSegment { ask, node, number, end, digest } => {
-                self.on_get_segment(step, from, ask, (node, number, end), digest);
+                self.on_get_segment(step, peer, ask, (node, number, end), digest);
             }
-            Message::Segment { ask, bytes } => self.on_segment(step, from, ask, bytes),
-            Message::Have { rows } => self.on_have(step, from, &rows),
-            Message::Graft { node, from: position } => self.on_graft(step, from, node, position),
-            Message::Prune => self.on_prune(from),
-            Message::Link { on } => self.on_link(step, from, on),
-            Message::Ask { ask, id } => self.on_ask(step, from, ask, id),
+            Message::Segment { ask, bytes } => self.on_segment(step, peer, ask, bytes),
+            // Gossip.
+            Message::Have { rows } => self.on_have(step, peer, &rows),
+            Message::Graft { node, from: position } => self.on_graft(step, peer, node, position),
+            Message::Prune => self.on_prune(peer),
+            Message::Link { on } => self.on_link(step, peer, on),
+            // Fetching the answer to the question `id`. `Held` delivers its `payloads` (outputs)
+            // with signed `evidence`; for `announce`, see `announce_permits`. A large payload
+            // (`blob`) is fetched in chunks, which consist of the leaves of its Merkle tree.
+            Message::Ask { ask, id } => self.on_ask(step, peer, ask, id),
             Message::GetChunk { ask, id, blob, offset, len } => {
-                self.on_get_chunk(step, from, ask, (id, blob), (offset, len));
+                self.on_get_chunk(step, peer, ask, (id, blob), (offset, len));
             }
             Message::Held { ask, evidence, payloads, announce } => {
-                self.on_held(step, from, ask, (evidence, announce), payloads);
+                self.on_held(step, peer, ask, (evidence, announce), payloads);
             }
-            Message::NotHeld { ask } => self.on_refused(step, from, ask, AskFailure::NotHeld),
-            Message::Busy { ask } => self.on_refused(step, from, ask, AskFailure::Busy),
-            Message::Chunk { ask, bytes } => self.on_chunk(step, from, ask, bytes, Vec::new()),
+            Message::NotHeld { ask } => self.on_refused(step, peer, ask, AskFailure::NotHeld),
+            Message::Busy { ask } => self.on_refused(step, peer, ask, AskFailure::Busy),
+            // A payload with only one leaf needs no sibling hashes as proof.
+            Message::Chunk { ask, bytes } => self.on_chunk(step, peer, ask, bytes, Vec::new()),
             Message::ProvenChunk { ask, bytes, siblings } => {
-                self.on_chunk(step, from, ask, bytes, siblings);
+                self.on_chunk(step, peer, ask, bytes, siblings);
             }
-            Message::Leaves { ask, proof } => self.on_leaves(step, from, ask, proof),
-            Message::Leaf { ask, number, bytes } => self.on_leaf(step, from, ask, number, bytes),
-            Message::Cancel { ask } => self.on_cancel(step, from, ask),
-            Message::Addresses(addresses) => self.on_addresses(step, from, addresses),
+            Message::Leaves { ask, proof } => self.on_leaves(step, peer, ask, proof),
+            Message::Leaf { ask, number, bytes } => self.on_leaf(step, peer, ask, number, bytes),
+            Message::Cancel { ask } => self.on_cancel(step, peer, ask),
+            Message::Addresses(addresses) => self.on_addresses(step, peer, addresses),
             Message::WhereIs { node } => {
-                self.discovery.on_where_is(from, node, step.now, step.out);
+                self.discovery.on_where_is(peer, node, step.now, step.out);
             }
-            Message::Placement(message) => self.on_placement(step, from, message),
-            Message::Membership(message) => self.on_membership(step, from, message),
-            Message::Lease(message) => self.on_lease(step, from, message),
-            Message::Retracted(answers) => step.out.push(Output::ApplyRetractions(from, answers)),
+            Message::Placement(message) => self.on_placement(step, peer, message),
+            Message::Membership(message) => self.on_membership(step, peer, message),
+            Message::Lease(message) => self.on_lease(step, peer, message),
+            Message::Retracted(answers) => step.out.push(Output::ApplyRetractions(peer, answers)),
         }
     }
 
     /// Filters the addresses that a peer sent, and passes them on to peer discovery.
-    fn on_addresses(&mut self, step: &mut Step<'_>, from: NodeId, mut addresses: Addresses) {
-        if !self.is_connected_member(from) {
+    fn on_addresses(&mut self, step: &mut Step<'_>, peer: NodeId, mut addresses: Addresses) {
+        if !self.is_connected_member(peer) {
             // Readers are not trusted and never dialed, so ignore the addresses they send.
             addresses = Addresses { wants_peers: addresses.wants_peers, ..Addresses::default() };
         }
         if !self.wants_peers() {
-            // With enough peers, dial only nodes that are being searched for. Addresses listed
-            // under this node's own id are dialed too, to detect a second machine that uses the
-            // same key.
+            // With enough peers, dial only the nodes whose addresses this node is searching for.
+            // Addresses listed under its own id are dialed too, to detect a second machine that
+            // uses the same key.
             let me = self.config.me;
-            addresses.others.retain(|(it, _)| *it == me || self.discovery.is_searching_for(*it));
+            addresses.others.retain(|(id, _)| *id == me || self.discovery.is_searching_for(*id));
         }
-        self.discovery.on_addresses(from, addresses, step.now, step.out);
+        self.discovery.on_addresses(peer, addresses, step.now, step.out);
     }
 
     /// Returns a number that has not been used as an id before.
@@ -472,8 +492,9 @@ impl Fabric {
         );
     }
 
-    /// Returns an id for a waiter that the fabric creates itself. These count down from `u64::MAX`,
-    /// so they cannot collide with the driver's ids, which count up from zero.
+    /// Returns an id for a caller that the fabric adds to a flight itself, for example on behalf of
+    /// a peer. These count down from `u64::MAX`, so they cannot collide with the driver's ids,
+    /// which count up from zero.
     pub(super) fn fresh_internal_caller_id(&mut self) -> CallerId {
         CallerId(u64::MAX - self.fresh_id())
     }

@@ -1,8 +1,9 @@
 //! The segment that the ledger's writer is appending to.
 //!
 //! The ledger, a node's log on disk, is a series of *segment* files, each named after the sequence
-//! number of its first entry. A segment has a header and then one *frame* per entry. To make syncs
-//! fast, the active segment is preallocated with zeros, and writeback is started early.
+//! number of its first entry. A segment has a header and then one *frame* (the encoded entry) per
+//! entry. To make syncs fast, the active segment is preallocated with zeros, and the OS is asked to
+//! start writing dirty pages to disk (writeback) before the sync.
 
 use std::io;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use super::write_buffer::AppendPosition;
 pub(super) struct ActiveSegment {
     /// The handle that readers use.
     pub(super) segment: Arc<Segment>,
-    /// Writes the segment's index file.
+    /// Writes the segment's index file, by which its entries are found.
     pub(super) index: IndexWriter,
     /// The writer's own handle. Unlike that of the readers, it is never closed to save descriptors.
     file: Arc<dyn StorageFile>,
@@ -34,7 +35,7 @@ pub(super) struct ActiveSegment {
 }
 
 impl ActiveSegment {
-    /// Continues a segment that was recovered, whose last frame ends at `end`.
+    /// Continues an existing segment, whose last frame ends at the byte offset `end`.
     pub(super) fn open(
         storage: &dyn Storage,
         segment: Arc<Segment>,
@@ -46,8 +47,8 @@ impl ActiveSegment {
         Ok(Self { segment, index, file, preallocation, end, writeback_end: end })
     }
 
-    /// Creates the segment that begins with the entry `first`. Its name and header are durable when
-    /// this returns. If this fails, it leaves no file.
+    /// Creates the segment that begins with entry number `first` of the ledger of `node`. Its name
+    /// and header are durable when this returns. If this fails, it leaves no file.
     pub(super) fn create(storage: &dyn Storage, node: NodeId, first: u64) -> io::Result<Self> {
         let path = segment_path(first);
         let file = storage.create_new(&path)?;
@@ -73,6 +74,7 @@ impl ActiveSegment {
     }
 
     /// Writes frames at `offset` of the file. `limit` is the length at which a segment is full.
+    /// It bounds only the preallocation, not the write.
     pub(super) fn write(&mut self, bytes: &[u8], offset: u64, limit: u64) -> io::Result<()> {
         self.file.write_at(bytes, offset)?;
         self.end = offset + bytes.len() as u64;

@@ -3,12 +3,14 @@
 //! It is not stored, but derived from the index of the ledger (the node's log on disk), with one
 //! position per ledger entry. An announced entry becomes a [`LogItem::Fact`]: short hashes of its
 //! question (the request) and its answer. All other entries are covered by [`LogItem::Skip`]s.
-//! Peers fetch the log in [`Batch`]es.
+//! For example, `Fact, Skip(3), Fact` covers five entries. Peers fetch the log in [`Batch`]es.
 //!
 //! A batch carries the *head* (Merkle root and length) of one *epoch*, the entries between two
-//! openings of the ledger. Only *provable* entries are announced: those that are durable and
-//! precede any damaged entry of their epoch. The index is read by *run*, a group of consecutive
-//! entries.
+//! openings of the ledger. Only *provable* entries are announced: those that are synced to disk and
+//! precede any damaged entry of their epoch.
+//!
+//! Entries are numbered by `seq`. The index has one *row* per entry, and is read one *run* (a group
+//! of consecutive entries) at a time.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -34,7 +36,7 @@ impl LedgerReader {
     }
 
     fn try_batch(&self, from: u64, max: usize) -> Result<Option<Batch>, ReadError> {
-        let durable = self.durable();
+        let durable_len = self.durable();
         // The first epoch with provable entries at or after `from`.
         let found = {
             let state = self.shared.read();
@@ -42,32 +44,33 @@ impl LedgerReader {
                 .map(|epoch_index| {
                     (
                         epoch_index,
-                        state.provable_end(epoch_index, durable),
+                        state.provable_end(epoch_index, durable_len),
                         state.epochs[epoch_index].start,
                     )
                 })
-                .find(|(_, provable_end, start)| *provable_end > from.max(*start))
+                .find(|(_, provable_end, epoch_start)| *provable_end > from.max(*epoch_start))
         };
-        let Some((epoch_index, provable_end, start)) = found else { return Ok(None) };
+        let Some((epoch_index, provable_end, epoch_start)) = found else { return Ok(None) };
         let mut items = Vec::new();
         let mut next_seq = from;
         // Skips the unprovable rest of earlier epochs.
-        while next_seq < start {
-            let skip = LogItem::Skip(u32::try_from(start - next_seq).unwrap_or(u32::MAX));
+        while next_seq < epoch_start {
+            let skip = LogItem::Skip(u32::try_from(epoch_start - next_seq).unwrap_or(u32::MAX));
             if !push_item(&mut items, skip, max) {
                 break;
             }
             next_seq += skip.positions();
         }
-        if next_seq >= start {
+        if next_seq >= epoch_start {
             self.shared.log_items(next_seq..provable_end, max, &mut items)?;
         }
         if items.is_empty() {
             return Ok(None);
         }
-        // If the batch ends before the epoch begins, any head of that epoch will do.
-        let end = from + items.iter().map(LogItem::positions).sum::<u64>();
-        let head = self.durable_head(epoch_index, end.saturating_sub(start))?;
+        // The head must cover the batch's entries in this epoch. If the batch ends before the epoch
+        // begins, there are none, and any head of that epoch will do.
+        let batch_end = from + items.iter().map(LogItem::positions).sum::<u64>();
+        let head = self.durable_head(epoch_index, batch_end.saturating_sub(epoch_start))?;
         Ok(head.map(|head| Batch { first: from, items, head }))
     }
 }
@@ -97,10 +100,10 @@ impl Shared {
                     continue;
                 }
                 let Some(run) = state.run_of(next_seq) else {
-                    // The newest entries have no index yet.
+                    // The newest entries are in no run yet. Their rows are in memory.
                     let rows = (next_seq..entries.end).map_while(|seq| state.unindexed_row(seq));
-                    let new = rows.map(|row| log_item(row.announced, row.fact));
-                    for item in new {
+                    let newest_items = rows.map(|row| log_item(row.announced, row.fact));
+                    for item in newest_items {
                         if !push_item(items, item, max) {
                             break;
                         }
@@ -113,7 +116,7 @@ impl Shared {
             let run_items = self.items_of_run(&run)?;
             let end = entries.end.min(run.range().end);
             let position = |seq: u64| usize::try_from(seq - run.first).expect("inside the run");
-            // A run of lost entries has no items.
+            // A run of entries that were lost to damage has no items.
             let item = |seq| run_items.get(position(seq)).copied().unwrap_or(LogItem::Skip(1));
             if !(next_seq..end).all(|seq| push_item(items, item(seq), max)) {
                 break;

@@ -9,12 +9,16 @@
 //! The parts of a block, in order:
 //! 1. The [`BlockHeader`].
 //! 2. The [`MerkleSummary`].
-//! 3. A directory for each [`Table`]: per bucket, its end row and its checksum (4 + 4 bytes).
+//! 3. A directory for each [`Table`]: per bucket, the row at which it ends and its checksum (4 + 4
+//!    bytes). A *bucket* is a range of the table's rows that share their top bits.
 //! 4. The two tables: sorted rows of 8 bytes, each a fingerprint whose low 16 bits are replaced by
-//!    a position. The top bits of a row select its bucket.
-//! 5. Offsets: 4 bytes per entry; see [`pack_offset`].
+//!    a position.
+//! 5. Offsets: per entry, where its frame is in the segment (4 bytes); see [`pack_offset`].
 //! 6. Facts: per entry, the fingerprints of its question and answer (8 + 8 bytes).
-//! 7. Leaves: per entry, its hash in the Merkle tree (32 bytes).
+//! 7. Leaves: per entry, its hash in the Merkle tree that proves it to peers (32 bytes).
+//!
+//! This file does no I/O: a method such as `facts` gives a part's byte range, the caller (`run`)
+//! fetches those bytes, and `read_facts` decodes them.
 //!
 //! Parts are read separately, so each has a checksum. The `read_*` methods return `None` on a
 //! mismatch, and the caller then rebuilds the part from the frames. Checksums are seeded with the
@@ -31,8 +35,8 @@ use super::row::{EntryEffect, EntryKind, Fact, IndexRow};
 pub(super) const BLOCK_HEADER_LEN: usize = 128;
 /// The maximum number of entries in a block, because positions have 16 bits.
 pub(super) const MAX_BLOCK_ENTRIES: usize = u16::MAX as usize;
-/// The length of a block's *tail*: its last leaves. They have a checksum of their own, because
-/// opening a ledger needs only them.
+/// The maximum number of leaves in a block's *tail*: its last leaves. They have a checksum of their
+/// own, because opening a ledger needs only them.
 pub(super) const TAIL_LEAVES: usize = 256;
 
 const MAGIC: [u8; 8] = *b"EVMINDEX";
@@ -43,7 +47,8 @@ pub(super) const SHARD_BITS: u32 = 8;
 /// The bits of a table row that hold the position.
 const POSITION_MASK: u64 = 0xffff;
 
-// The three parts of the result of `pack_offset`: one bit, two bits, and 29 bits.
+// The result of `pack_offset`: bit 31 is `announced`, bits 29 and 30 the effect, the rest the
+// offset divided by 8.
 const ANNOUNCED_BIT: u32 = 1 << 31;
 const EFFECT_SHIFT: u32 = 29;
 const OFFSET_MASK: u32 = (1 << EFFECT_SHIFT) - 1;
@@ -51,10 +56,11 @@ const OFFSET_MASK: u32 = (1 << EFFECT_SHIFT) - 1;
 /// The header of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct BlockHeader {
-    /// The length of the whole block.
+    /// The length of the whole block, in bytes.
     pub(super) len: u32,
-    /// The sequence number of the first entry, and the number of entries.
+    /// The number of the run's first entry within the whole ledger.
     pub(super) first: u64,
+    /// The number of entries.
     pub(super) count: u32,
     /// Where the first frame begins in the segment, and where the last one ends.
     pub(super) start: u32,
@@ -73,7 +79,8 @@ pub(super) struct BlockHeader {
     pub(super) checksums: Checksums,
 }
 
-/// The last frame of the run. It shows whether the block matches the segment.
+/// The last frame of the run. Recovery looks for it in the segment, to check that the block
+/// describes what is really there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LastFrame {
     pub(super) offset: u32,
@@ -94,7 +101,8 @@ pub(super) struct RunTotals {
     pub(super) answers: u32,
     /// The total length of the records' outputs (stdout, stderr and files).
     pub(super) payload_bytes: u64,
-    /// One plus the position of the last entry that documents a deletion of old segments, or 0.
+    /// One plus the position of the last *checkpoint*, an entry that documents a deletion of old
+    /// segments. 0 if the run has none.
     pub(super) checkpoint: u32,
 }
 
@@ -117,8 +125,8 @@ pub enum Table {
     Payloads,
 }
 
-/// What recovery needs to rebuild the Merkle trees without reading all leaves. There is one tree
-/// per *epoch*, the time from one opening of the ledger to the next.
+/// What is needed at startup to rebuild the Merkle trees without reading all leaves. There is one
+/// tree per *epoch*, the time from one opening of the ledger to the next.
 pub(super) struct MerkleSummary {
     /// The positions of the entries that start an epoch.
     pub(super) epoch_starts: Vec<u32>,
@@ -139,14 +147,14 @@ impl RunTotals {
     /// Sums up a run. An `IndexRow` is the summary of one entry, not a row of a `Table`.
     pub(super) fn of(rows: &[IndexRow]) -> Self {
         let mut totals = Self::default();
-        for (row, position) in rows.iter().zip(1..) {
+        for (row, position_plus_one) in rows.iter().zip(1..) {
             totals.records += u32::from(row.kind == EntryKind::Record);
             totals.retractions += u32::from(row.effect == EntryEffect::Retraction);
             totals.answers += u32::from(row.effect == EntryEffect::Answer);
             totals.unknown += u32::from(row.kind == EntryKind::Unknown);
             totals.payload_bytes += row.payload_bytes;
             if row.kind == EntryKind::Checkpoint {
-                totals.checkpoint = position;
+                totals.checkpoint = position_plus_one;
             }
         }
         totals
@@ -178,7 +186,8 @@ pub(super) fn unpack_offset(bits: u32) -> OffsetAndFlags {
 }
 
 impl BlockHeader {
-    /// Writes the header. The numbers are offsets in it.
+    /// Writes the header to `out`, which must be `BLOCK_HEADER_LEN` bytes long. The numbers are
+    /// byte offsets. The last four bytes, from 124, are the checksum of the others.
     pub(super) fn encode_into(&self, out: &mut [u8], salt: Salt) {
         let Self { last, totals, checksums, .. } = self;
         out[..8].copy_from_slice(&MAGIC);
@@ -208,8 +217,8 @@ impl BlockHeader {
             (104, checksums.tail),
             (108, totals.checkpoint),
         ];
-        for (at, value) in fields {
-            out[at..at + 4].copy_from_slice(&value.to_le_bytes());
+        for (offset, value) in fields {
+            out[offset..offset + 4].copy_from_slice(&value.to_le_bytes());
         }
         let checksum = salt.checksum(&out[..124]);
         out[124..].copy_from_slice(&checksum.to_le_bytes());
@@ -219,7 +228,7 @@ impl BlockHeader {
     /// other.
     pub(super) fn decode(bytes: &[u8], salt: Salt) -> Option<Self> {
         let bytes = bytes.get(..BLOCK_HEADER_LEN)?;
-        let field = |at| u32_at(bytes, at);
+        let field = |offset| u32_at(bytes, offset);
         if bytes[..8] != MAGIC
             || field(8)? != VERSION
             || field(124)? != salt.checksum(&bytes[..124])
@@ -282,6 +291,7 @@ impl BlockHeader {
         start..start + self.page_count as usize * 32
     }
 
+    /// Where a table's directory is in the block: 8 bytes for each of its `1 << bits` buckets.
     fn directory(&self, table: Table) -> Range<usize> {
         let questions = self.pages().end..self.pages().end + (8 << self.question_bucket_bits);
         match table {
@@ -290,6 +300,7 @@ impl BlockHeader {
         }
     }
 
+    /// Where a table's rows are in the block.
     fn table(&self, table: Table) -> Range<usize> {
         let start = self.directory(Table::Payloads).end;
         let questions = start..start + self.question_rows as usize * 8;
@@ -365,8 +376,8 @@ impl BlockHeader {
         (salt.checksum(bytes) == self.checksums.tail).then(|| hashes(bytes))
     }
 
-    /// The bytes of the directory that locate a shard's bucket: the bucket's own entry, preceded by
-    /// that of the previous bucket (if any), whose end is this bucket's start.
+    /// The bytes of the directory that locate a shard's bucket: the bucket's own 8-byte slot,
+    /// preceded by that of the previous bucket (if any), whose end is this bucket's start.
     pub(super) fn directory_entries(&self, table: Table, shard: u8) -> Range<usize> {
         let directory = self.directory(table);
         let bits = match table {
@@ -374,24 +385,19 @@ impl BlockHeader {
             Table::Payloads => self.payload_bucket_bits,
         };
         let bucket = usize::from(shard) >> (SHARD_BITS - u32::from(bits));
-        let at = directory.start + bucket * 8;
-        if bucket == 0 { at..at + 8 } else { at - 8..at + 8 }
+        let slot = directory.start + bucket * 8;
+        if bucket == 0 { slot..slot + 8 } else { slot - 8..slot + 8 }
     }
 
     /// Reads the bytes at [`Self::directory_entries`]: where the bucket is, and its checksum.
-    pub(super) fn locate_bucket(
-        &self,
-        table: Table,
-        entries: &[u8],
-    ) -> Option<(Range<usize>, u32)> {
-        let rows = self.table(table);
+    pub(super) fn locate_bucket(&self, table: Table, slots: &[u8]) -> Option<(Range<usize>, u32)> {
+        let table_bytes = self.table(table);
         // The first bucket has no predecessor in the directory, and starts at row 0.
-        let start = if entries.len() > 8 { u32_at(entries, 0)? as usize } else { 0 };
-        let last_entry = entries.len() - 8;
-        let (end, checksum) =
-            (u32_at(entries, last_entry)? as usize, u32_at(entries, last_entry + 4)?);
-        let range = rows.start + start * 8..rows.start + end * 8;
-        (start <= end && range.end <= rows.end).then_some((range, checksum))
+        let start_row = if slots.len() > 8 { u32_at(slots, 0)? as usize } else { 0 };
+        let own_slot = slots.len() - 8;
+        let (end_row, checksum) = (u32_at(slots, own_slot)? as usize, u32_at(slots, own_slot + 4)?);
+        let range = table_bytes.start + start_row * 8..table_bytes.start + end_row * 8;
+        (start_row <= end_row && range.end <= table_bytes.end).then_some((range, checksum))
     }
 
     /// The rows of a bucket that belong to `shard`, as truncated fingerprint and position.
@@ -422,7 +428,7 @@ pub(super) fn shard_of(fingerprint: u64) -> u8 {
     u8::try_from(fingerprint >> (64 - SHARD_BITS)).expect("eight bits")
 }
 
-/// The upper bits of a fingerprint, which are stored in a table.
+/// A fingerprint as a table stores it: with its low 16 bits cleared.
 pub(super) fn stored_bits(fingerprint: u64) -> u64 {
     fingerprint & !POSITION_MASK
 }

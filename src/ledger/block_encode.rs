@@ -1,4 +1,4 @@
-//! Encodes an index block. The module `block` defines the layout and reads it.
+//! Encodes an index block for the module `run`. The module `block` defines the layout and reads it.
 //!
 //! A block indexes a *run* of consecutive entries of the ledger (a node's log on disk), which are
 //! stored as frames in one segment file. It has two sorted tables that map *fingerprints* (the
@@ -6,6 +6,9 @@
 //! entries answer, one for the payloads (short outputs) stored inline. It also has one array each
 //! for the entries' offsets, their *facts* (the fingerprints of question and answer) and their
 //! Merkle leaves.
+//!
+//! A table is split into *buckets* by the top bits of its rows. A *directory* holds the end and the
+//! checksum of each bucket, so that one can be read without the others.
 
 use crate::proof::Hash;
 
@@ -23,12 +26,13 @@ const ROWS_PER_BUCKET_LOG2: u32 = 5;
 pub(super) struct BlockContent<'a> {
     /// The sequence number of the first entry.
     pub(super) first: u64,
-    /// The summary of each entry.
+    /// The summary of each entry, in ledger order. These are not the rows of the two tables.
     pub(super) rows: &'a [IndexRow],
-    /// The fingerprints of inline payloads, each with the number of its entry in the run.
+    /// The fingerprints of inline payloads, each with the position of its entry in the run.
     pub(super) inline_payloads: &'a [(u64, u16)],
-    /// Where the last frame ends in the segment, and the checksum of its entry.
+    /// Where the last frame ends in the segment, as a byte offset.
     pub(super) end: u32,
+    /// The checksum of the last entry.
     pub(super) checksum: u32,
     /// The hashes of the Merkle subtrees of 256 leaves (pages) whose last leaf is in the run.
     pub(super) pages: &'a [Hash],
@@ -48,8 +52,9 @@ pub(super) fn encode_block(content: &BlockContent<'_>, salt: Salt) -> Vec<u8> {
     // This capacity is enough for most blocks.
     let mut out = Vec::with_capacity(BLOCK_HEADER_LEN + rows.len() * 80 + pages.len() * 32);
     out.resize(BLOCK_HEADER_LEN, 0);
-    let epochs = content.epoch_starts();
-    for position in &epochs {
+    // The Merkle summary: the positions at which a new tree starts, then the page hashes.
+    let epoch_starts = content.epoch_starts();
+    for position in &epoch_starts {
         out.extend_from_slice(&position.to_le_bytes());
     }
     out.resize(out.len().next_multiple_of(8), 0);
@@ -71,7 +76,7 @@ pub(super) fn encode_block(content: &BlockContent<'_>, salt: Salt) -> Vec<u8> {
     out.extend_from_slice(&facts);
     let leaves_start = out.len();
     rows.iter().for_each(|row| out.extend_from_slice(&row.leaf));
-    // The last leaves get a second checksum, because recovery reads only those.
+    // The last leaves get a second checksum, because opening the ledger reads only those.
     let tail_start = leaves_start + rows.len().saturating_sub(TAIL_LEAVES) * 32;
     let header = BlockHeader {
         len: to_u32(out.len()),
@@ -81,7 +86,7 @@ pub(super) fn encode_block(content: &BlockContent<'_>, salt: Salt) -> Vec<u8> {
         end: *end,
         last: LastFrame { offset: rows.last().map_or(0, |row| row.offset), checksum: *checksum },
         totals: RunTotals::of(rows),
-        epoch_count: to_u32(epochs.len()),
+        epoch_count: to_u32(epoch_starts.len()),
         page_count: to_u32(pages.len()),
         question_rows: to_u32(questions.len()),
         payload_rows: to_u32(payloads.len()),
@@ -104,20 +109,21 @@ pub(super) fn encode_block(content: &BlockContent<'_>, salt: Salt) -> Vec<u8> {
 fn append_table(directory: &mut Vec<u8>, out: &mut Vec<u8>, rows: &[u64], bits: u8, salt: Salt) {
     let mut first_row = 0;
     for next_bucket in 1..=1u64 << bits {
-        let end = if next_bucket == 1 << bits {
+        let end_row = if next_bucket == 1 << bits {
             rows.len()
         } else {
             rows.partition_point(|row| row >> (64 - u32::from(bits)) < next_bucket)
         };
-        let start = out.len();
-        rows[first_row..end].iter().for_each(|row| out.extend_from_slice(&row.to_le_bytes()));
-        directory.extend_from_slice(&to_u32(end).to_le_bytes());
-        directory.extend_from_slice(&salt.checksum(&out[start..]).to_le_bytes());
-        first_row = end;
+        let start_byte = out.len();
+        rows[first_row..end_row].iter().for_each(|row| out.extend_from_slice(&row.to_le_bytes()));
+        directory.extend_from_slice(&to_u32(end_row).to_le_bytes());
+        directory.extend_from_slice(&salt.checksum(&out[start_byte..]).to_le_bytes());
+        first_row = end_row;
     }
 }
 
-/// The base-2 logarithm of the number of buckets for a table with this many rows.
+/// The base-2 logarithm of the number of buckets for a table with this many rows. It is at most
+/// `SHARD_BITS`, the number of top bits by which readers select the part of a table to load.
 fn bucket_bits(rows: usize) -> u8 {
     let bits = rows.max(1).ilog2().saturating_sub(ROWS_PER_BUCKET_LOG2).min(SHARD_BITS);
     u8::try_from(bits).expect("at most eight")
@@ -133,7 +139,7 @@ fn table_row(fingerprint: u64, position: u16) -> u64 {
 }
 
 impl BlockContent<'_> {
-    /// The sorted rows for the entries that record or retract an answer.
+    /// The sorted rows for the entries that record or retract (invalidate) an answer.
     fn question_table(&self) -> Vec<u64> {
         let rows =
             self.rows.iter().zip(0..=u16::MAX).filter(|(row, _)| row.effect != EntryEffect::None);

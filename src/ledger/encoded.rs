@@ -1,9 +1,9 @@
 //! An entry of the ledger (a node's log on disk), encoded and hashed, ready to be appended. Callers
 //! do this work on their own threads, so that the single writer only copies bytes.
 //!
-//! Two kinds of entries contain a [`Record`], the description of a reply: `Observed` if this node
-//! produced the reply, and `Adopted` if it was fetched from a peer. The reply's outputs, its
-//! *payloads*, are passed to the writer separately.
+//! Two kinds of entries contain a [`Record`], the description of a *reply* (a program's result):
+//! `Observed` if this node produced the reply, and `Adopted` if it was fetched from a peer. The
+//! reply's outputs, its *payloads*, are passed to the writer separately.
 
 use bytes::Bytes;
 
@@ -17,7 +17,8 @@ use super::error::LedgerError;
 use super::limits::MAX_BODY;
 use super::row::IndexRow;
 
-/// An entry that is encoded and hashed. It cannot be changed any more.
+/// An entry that is encoded and hashed. The hash is its leaf in the ledger's Merkle tree. The entry
+/// cannot be changed any more.
 #[derive(Debug)]
 pub struct EncodedEntry {
     entry: Entry,
@@ -48,8 +49,9 @@ impl EncodedEntry {
         Ok(Self { entry, adopted_record: None, body, row, answer })
     }
 
-    /// Encodes and hashes an entry with the record of another node. `evidence` proves the record
-    /// and contains it. `record` is the same record, decoded. `answer` is its answer digest.
+    /// Encodes and hashes an entry with the record of another node. `evidence` holds the encoded
+    /// record and the proof of who produced it. `record` must be that record, decoded, and `answer`
+    /// must be `record.answer()`.
     pub fn adopted(
         evidence: Evidence,
         record: Record,
@@ -84,7 +86,7 @@ impl EncodedEntry {
         }
     }
 
-    /// Like [`Self::record`], without a copy.
+    /// Like [`Self::record`], but takes ownership.
     #[must_use]
     pub fn into_record(self) -> Option<Record> {
         match self.entry {
@@ -93,7 +95,7 @@ impl EncodedEntry {
         }
     }
 
-    /// The digest of the record's answer.
+    /// The digest of the reply's result. `None` if the entry has no record.
     #[must_use]
     pub fn answer(&self) -> Option<Digest> {
         self.answer
@@ -110,8 +112,8 @@ impl EncodedEntry {
     }
 }
 
-/// Encodes an entry and checks its length. An own record has a lower limit, because a peer that
-/// adopts it must fit both the record and its proof into [`MAX_BODY`].
+/// Encodes an entry and checks its length. A record that this node produced has a lower limit,
+/// because a peer that adopts it must fit both the record and its proof into [`MAX_BODY`].
 fn checked_body(entry: &Entry) -> Result<Bytes, LedgerError> {
     let body = entry.body();
     let bound = if matches!(entry, Entry::Observed(_)) { MAX_RECORD } else { MAX_BODY };

@@ -1,14 +1,14 @@
-//! Proves to peers that a record (the description of a reply) is in this node's ledger, its
-//! append-only log. The scheme is that of Certificate Transparency.
+//! Proves to peers that a record (who computed a result, when and from what) is in this node's
+//! ledger, its append-only log. The scheme is that of Certificate Transparency.
 //!
 //! Each *epoch*, the entries between two openings of the ledger, has its own Merkle tree. A *head*
 //! is the root and length of that tree. [`Evidence`] is a record, its audit path and a signed head.
 //! `seq` numbers the entries of the whole ledger; `epoch_index` is a position in the list of
 //! epochs.
 //!
-//! Invariant: a head covers only durable entries, so a crash never undoes what was signed. A tree
-//! also ends at the first entry that was lost to damage; later entries of that epoch are
-//! unprovable.
+//! Invariant: a head covers only *durable* entries, those synced to disk, so a crash never undoes
+//! what was signed. `durable()` is their number. A tree also ends at the first entry that was lost
+//! to damage. An entry is *provable* if it is durable and in its epoch's tree.
 
 use crate::identity::Signer;
 use crate::proof::{Evidence, Head, SignedHead};
@@ -31,13 +31,13 @@ impl LedgerReader {
             .ok_or(ReadError::Unprovable { seq: start })
     }
 
-    /// A signed head that covers at least the first `length` entries of the epoch with this index.
+    /// A signed head that covers at least the first `min_length` entries of an epoch.
     /// Reuses the last one if possible, because signing is expensive. `None` if fewer entries are
     /// provable.
     fn signed_head_covering(
         &self,
         epoch_index: usize,
-        length: u64,
+        min_length: u64,
         signer: &dyn Signer,
     ) -> Result<Option<SignedHead>, ReadError> {
         debug_assert_eq!(
@@ -47,12 +47,13 @@ impl LedgerReader {
         );
         let start = self.shared.read().epochs.get(epoch_index).map(|epoch| epoch.start);
         let Some(start) = start else { return Ok(None) };
+        // `heads` caches the newest signed head of each epoch, by the `seq` of its first entry.
         let lock_heads =
             || self.shared.heads.lock().expect("no code panics while it holds the heads");
-        if let Some(head) = lock_heads().get(&start).filter(|head| head.length >= length) {
+        if let Some(head) = lock_heads().get(&start).filter(|head| head.length >= min_length) {
             return Ok(Some(head.clone()));
         }
-        let Some(head) = self.durable_head(epoch_index, length)? else { return Ok(None) };
+        let Some(head) = self.durable_head(epoch_index, min_length)? else { return Ok(None) };
         let Head { epoch, length, root, .. } = head;
         let head = SignedHead::sign_root(signer, epoch, length, root);
         // Another thread may have signed a longer head meanwhile.
@@ -65,23 +66,23 @@ impl LedgerReader {
     }
 
     /// The unsigned head over all provable entries of an epoch. `None` if these are fewer than
-    /// `length`.
+    /// `min_length`.
     pub(super) fn durable_head(
         &self,
         epoch_index: usize,
-        length: u64,
+        min_length: u64,
     ) -> Result<Option<Head>, ReadError> {
-        let (epoch, provable) = {
+        let (epoch, provable_len) = {
             let state = self.shared.read();
             let Some(epoch) = state.epochs.get(epoch_index) else { return Ok(None) };
             let end = state.provable_end(epoch_index, self.durable());
             (epoch.id, end.saturating_sub(epoch.start))
         };
-        if provable < length {
+        if provable_len < min_length {
             return Ok(None);
         }
-        let head = |root| Head { node: self.shared.node, epoch, length: provable, root };
-        Ok(self.shared.root(epoch_index, provable)?.map(head))
+        let head = |root| Head { node: self.shared.node, epoch, length: provable_len, root };
+        Ok(self.shared.root(epoch_index, provable_len)?.map(head))
     }
 
     /// The evidence that lets peers verify the record in the entry `seq`. `None` if there is no
@@ -111,6 +112,7 @@ impl LedgerReader {
             _ => return Ok(None),
         }
         let unprovable = ReadError::Unprovable { seq };
+        // `index` is the entry's position among the leaves of its epoch's tree.
         let (epoch_index, index) = {
             let state = self.shared.read();
             let epoch_index = state.epoch_of(seq).ok_or_else(|| unprovable.clone())?;

@@ -1,8 +1,9 @@
 //! The problems that an inspection of a ledger (a node's log on disk) can find, as `evalmesh ledger
 //! verify` prints them.
 //!
-//! A ledger has numbered entries in *segment* files. Most entries are *records* of replies, and
-//! refer by digest to *payloads* (blobs), the replies' outputs. Long payloads have their own files.
+//! A ledger has numbered entries in *segment* files. Most entries are *records*, each of which
+//! describes one run of a program. A record refers by digest to *payloads* (blobs), the outputs of
+//! that run. Long payloads have their own files.
 
 use crate::id::Digest;
 use crate::proof::EvidenceError;
@@ -55,7 +56,8 @@ pub enum Finding {
 }
 
 impl Finding {
-    /// Whether data is lost or wrong. The other findings are harmless.
+    /// Whether data is corrupt or invalid. The other findings are harmless or occur in normal
+    /// operation, like a payload that was deleted to free space.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         !matches!(

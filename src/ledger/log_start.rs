@@ -1,9 +1,10 @@
 //! Where a ledger (a node's append-only log) starts after its oldest segment files were deleted to
-//! free disk space. Without this information, recovery would report the deleted entries as lost.
+//! free disk space. Without this information, the next open would count deleted entries as lost.
 //!
 //! Entries are proven to peers with a Merkle tree per *epoch*, the entries between two openings of
 //! the ledger. If the deletion cuts through an epoch, proofs for its remaining entries still need
 //! the hashes of the deleted ones. These are saved too, mostly as one hash per *page* of leaves.
+//! A leaf is the hash of one entry, and a page is a subtree of 256 leaves.
 
 use std::io;
 
@@ -33,7 +34,7 @@ pub(super) struct LogStart {
     pub(super) node: NodeId,
     /// The sequence number of the first entry that was not deleted.
     pub(super) first: u64,
-    /// The epoch of that entry, unless the epoch begins with it.
+    /// The deleted part of that entry's epoch. `None` if the epoch begins with that entry.
     pub(super) epoch: Option<EpochPrefix>,
 }
 
@@ -85,7 +86,7 @@ impl LogStart {
 }
 
 impl EpochPrefix {
-    /// The epoch's tree before the entry `first`.
+    /// Rebuilds the epoch's tree up to entry number `first`, the first that was not deleted.
     pub(super) fn tree(&self, first: u64) -> PagedTree {
         let mut tree = PagedTree::default();
         tree.extend(&self.pages, self.tail.clone());
@@ -104,24 +105,27 @@ pub(super) fn delete_segment(storage: &dyn Storage, first: u64) -> io::Result<()
     remove_if_exists(storage, &segment_path(first))
 }
 
+// `Shared` is what the ledger's writer and readers share, including the locked `State`.
 impl Shared {
     /// The part of an epoch's tree before the entry `first`. `None` if an epoch begins there.
     pub(super) fn epoch_prefix(&self, first: u64) -> io::Result<Option<EpochPrefix>> {
-        let (id, start, pages, sources) = {
+        // Locate the leaves of the last, partial page under the lock; read them after releasing it.
+        let (id, start, pages, tail_sources) = {
             let state = self.read();
             let epoch = state.epoch_of(first).map(|index| &state.epochs[index]);
             let Some(epoch) = epoch.filter(|epoch| epoch.start < first) else { return Ok(None) };
             let leaf_count = epoch.tree.len().min(first - epoch.start);
-            let tail =
+            let tail_entries =
                 epoch.start + leaf_count / PAGE_LEAVES * PAGE_LEAVES..epoch.start + leaf_count;
             let pages = epoch.tree.pages_between(0, leaf_count).collect();
-            (epoch.id, epoch.start, pages, state.leaf_sources(tail))
+            (epoch.id, epoch.start, pages, state.leaf_sources(tail_entries))
         };
-        let tail = read_leaves(&sources, LeafCheck::Checksum).map_err(|error| error.source)?;
+        let tail = read_leaves(&tail_sources, LeafCheck::Checksum).map_err(|error| error.source)?;
         Ok(Some(EpochPrefix { id, start, pages, tail }))
     }
 }
 
+// `State` is the in-memory index of where each entry is.
 impl State {
     /// Forgets all entries before `start`. The index consists of runs (ranges of entries) that must
     /// have no gaps from 0, so a placeholder run without a file replaces the deleted ones.

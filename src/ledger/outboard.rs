@@ -1,4 +1,5 @@
-//! Reads range proofs for a payload (an output of a reply, stored in a file) from its outboard.
+//! Reads range proofs for a payload (the output of a program, in a file) from its outboard. With
+//! such a proof, a peer verifies part of a download against the digest of the whole payload.
 //!
 //! As in Bao, the *outboard* is a separate file with the parent nodes of the payload's BLAKE3 tree;
 //! see [`bao`](crate::bao). A leaf is 16 KiB of the payload, and a parent is the hashes of its two
@@ -20,8 +21,8 @@ use crate::reply::BlobRef;
 /// Reads from an outboard at an offset, like `StorageFile::read_at`.
 pub(super) type ReadAt<'a> = &'a mut dyn FnMut(&mut [u8], u64) -> io::Result<usize>;
 
-/// The proof for a range of whole leaves of a payload with more than one leaf. `None` if the
-/// outboard is damaged.
+/// The proof for the byte `range` of the payload whose digest and length are in `blob`. `None` if
+/// the outboard is damaged. The range must cover whole leaves, and the payload have more than one.
 pub(super) fn read_proof(
     blob: BlobRef,
     range: &Range<u64>,
@@ -56,8 +57,8 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Reads the hashes of the two halves of the subtree over `span`. The parents of the subtree
-    /// begin at `outboard_offset` in the outboard. `None` if the outboard is too short.
+    /// Reads the hashes of the two halves of the subtree over the payload bytes `span`. The parents
+    /// of the subtree begin at `outboard_offset`. `None` if the outboard is too short.
     fn read_parent(
         &mut self,
         span: &Range<u64>,
@@ -66,6 +67,7 @@ impl Walk<'_> {
         let (mut left, mut right) = ([0; 32], [0; 32]);
         let mut bytes = [0; 64];
         // Parents are stored in post order, so the one over the whole subtree comes last.
+        // `PARENT` is its size in bytes.
         let parent_offset = outboard_offset + outboard_len(span.end - span.start) - PARENT;
         if (self.outboard)(&mut bytes, parent_offset)? < bytes.len() {
             return Ok(None);

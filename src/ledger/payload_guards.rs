@@ -1,11 +1,11 @@
 //! Prevents eviction from deleting a payload file that a new entry of the ledger (a node's log on
-//! disk) is about to refer to. A payload is an output of a reply, and its file is named by its
-//! digest.
+//! disk) is about to refer to. A payload is an output of a program, and its file is named by its
+//! digest. Eviction frees disk space by deleting such files.
 //!
 //! There are two races:
 //! - A file is written before its entry, and looks unreferenced in between. The recording thread
 //!   therefore holds a [`PayloadGuard`] until the entry is written.
-//! - The evictor first scans the log and then deletes. An entry may be written, and its guard
+//! - The evictor first scans the ledger and then deletes. An entry may be written, and its guard
 //!   dropped, between the two. The evictor therefore calls [`PayloadGuards::begin_eviction`] first,
 //!   which extends the protection of all current and future guards until the eviction ends.
 
@@ -69,6 +69,7 @@ impl PayloadGuards {
         state.retained = Some(state.guard_counts.keys().copied().collect());
     }
 
+    /// From now on, only payloads that still have a guard are protected.
     pub(super) fn end_eviction(&self) {
         self.lock().retained = None;
     }

@@ -2,7 +2,7 @@
 //!
 //! A ledger stores its numbered entries as checksummed *frames* in *segment* files. A segment is
 //! identified by the sequence number of its first entry. An entry is *lost* if its frame is damaged
-//! or missing.
+//! or missing. Files that do not belong in the ledger are set aside in `quarantine/`.
 
 use std::fmt;
 use std::ops::Range;
@@ -39,7 +39,7 @@ impl Recovery {
         self.cut.is_none() && self.damaged == 0
     }
 
-    /// Counts a damaged region, and describes it if there are not too many.
+    /// Counts a damaged region, and lists it in `damages` unless that is full.
     pub(super) fn add_damage(&mut self, damage: Damage) {
         self.damaged += 1;
         self.lost += damage.lost.end - damage.lost.start;
@@ -76,7 +76,7 @@ pub struct Damage {
 }
 
 impl Damage {
-    /// Damage to the bytes `range` of a segment, which costs the entries `lost`.
+    /// Damage to the bytes `range` of a segment, which destroyed the entries `lost`.
     pub(super) fn in_range(
         segment: u64,
         range: Range<u64>,
@@ -86,7 +86,7 @@ impl Damage {
         Self { segment, offset: range.start, bytes: range.end - range.start, lost, cause }
     }
 
-    /// Damage that concerns the first `bytes` of a segment and costs no entries.
+    /// Damage that concerns the first `bytes` of a segment and destroyed no entries.
     pub(super) fn without_loss(segment: u64, bytes: u64, cause: Cause) -> Self {
         Self::in_range(segment, 0..bytes, 0..0, cause)
     }

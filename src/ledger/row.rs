@@ -2,7 +2,9 @@
 //! keeps, so that entries can be found, counted and proven without reading them.
 //!
 //! Most entries contain a *record*, which gives the *answer* (the digest of a reply) to a
-//! *question* (the id of a request). Entries are stored as frames in segment files.
+//! *question* (the id of a request). The ledger is split into *segment* files, and a *frame* is one
+//! entry as stored there. The entries between two openings of the ledger form an *epoch*, which has
+//! a Merkle tree to prove them to peers.
 
 use crate::id::Digest;
 use crate::proof::{self, Hash};
@@ -13,7 +15,8 @@ use super::entry::Entry;
 /// What an entry means for lookups of its question.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EntryEffect {
-    /// Nothing: it is bookkeeping, or a reply that is kept only as history.
+    /// Nothing: it is bookkeeping, or a reply that is kept only as history, such as that of a
+    /// program with side effects.
     None,
     /// It answers the question, and may be returned whenever the question is asked.
     Answer,
@@ -46,6 +49,7 @@ pub(super) struct IndexRow {
     pub(super) effect: EntryEffect,
     /// Whether peers are told that this node has the answer.
     pub(super) announced: bool,
+    /// The question and answer that the entry records or retracts.
     pub(super) fact: Fact,
     /// The entry's leaf in the Merkle tree of its epoch.
     pub(super) leaf: Hash,
@@ -81,6 +85,7 @@ impl IndexRow {
         let leaf = proof::leaf_hash(entry.kind(), body);
         let unknown = Self { leaf, kind: EntryKind::Unknown, ..Self::LOST };
         match entry {
+            // A record that this node produced, or one that it fetched from a peer.
             Entry::Observed(_) | Entry::Adopted(_) => match entry.record() {
                 Some(record) => {
                     Self::of_record(leaf, &record, answer.unwrap_or_else(|| record.answer()))
@@ -106,6 +111,7 @@ impl IndexRow {
     pub(super) fn of_record(leaf: Hash, record: &Record, answer: Digest) -> Self {
         Self {
             kind: EntryKind::Record,
+            // A reply is "memoised" if it may be reused instead of running the program again.
             effect: if record.class.is_memoised() {
                 EntryEffect::Answer
             } else {

@@ -1,11 +1,12 @@
 //! A *run*: consecutive entries of the ledger (a node's log on disk) that are indexed together.
 //!
-//! Entries are stored as frames in segment files and numbered by `seq`. The index of a run is
-//! normally one block of the segment's index file, whose parts this file reads on demand:
+//! Entries are stored as frames in segment files and have a ledger-wide sequence number, `seq`.
+//! Most record the *answer* (result) to a *question* (a request to evaluate a program). The index
+//! of a run is normally one block of the segment's index file, whose parts are read on demand:
 //! - the offset of each frame;
-//! - two tables that map *fingerprints* (the first 8 bytes of a hash) of questions (requests) and
-//!   of inline payloads (short outputs) to entries;
-//! - each entry's *fact*: the fingerprints of its question and answer (the result's digest);
+//! - two tables that map *fingerprints* (the first 8 bytes of a hash) of questions and of *inline
+//!   payloads* (short outputs, stored in the frame) to entries;
+//! - each entry's *fact*: the fingerprints of its question and its answer;
 //! - each entry's leaf in the Merkle tree that proves it to peers.
 //!
 //! If a part fails its checksum, it is rebuilt from the frames. An entry is *lost* if its frame is
@@ -50,7 +51,8 @@ enum RunIndex {
     Lost,
 }
 
-/// A block of an index file. Its header gives the byte range of each part, and verifies the part.
+/// A block of an index file. Its header gives the byte range of each part, and the header's
+/// `read_*` methods decode those bytes, returning `None` if the checksum does not match.
 struct DiskBlock {
     file: Arc<dyn StorageFile>,
     /// Where the block begins in the file.
@@ -72,7 +74,7 @@ pub(super) struct MemoryIndex {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FrameSpan {
     pub(super) offset: u32,
-    /// The distance to the next frame.
+    /// The number of bytes up to the next frame that is not lost, or to the end of the run.
     pub(super) len: u32,
 }
 
@@ -95,6 +97,7 @@ pub(super) enum LeafCheck {
 }
 
 impl Run {
+    /// A run without a block. `first` and `end` are as in the fields of `Run`.
     pub(super) fn in_memory(
         segment: Arc<Segment>,
         first: u64,
@@ -116,6 +119,7 @@ impl Run {
         }
     }
 
+    /// A run whose block is already in the index file `file`.
     pub(super) fn on_disk(
         segment: Arc<Segment>,
         file: Arc<dyn StorageFile>,
@@ -155,6 +159,7 @@ impl Run {
         file.write_at(&bytes, block_offset)?;
         let header = BlockHeader::decode(&bytes, salt).ok_or(io::ErrorKind::InvalidData)?;
         let run = Self::on_disk(segment, file, block_offset, header);
+        // Cache the offsets now, to avoid reading them back. The cell is new, so `set` succeeds.
         if let RunIndex::OnDisk(DiskBlock { offsets, .. }) = &run.index {
             let _ = offsets.set(bytes[header.offsets()].into());
         }
@@ -243,8 +248,8 @@ impl Run {
         }
     }
 
-    /// Where an entry is, according to the offsets of the index file. `position` is its number in
-    /// the run. Offset 0, at which no frame can start, marks a lost entry.
+    /// Where an entry is, according to the offsets of the index file. Offset 0, at which no frame
+    /// can start, marks a lost entry.
     fn span_from_offsets(&self, offsets: &[u8], position: usize) -> Option<FrameSpan> {
         let offset_of = |position: usize| {
             let bytes = offsets.get(position * OFFSET_LEN..position * OFFSET_LEN + OFFSET_LEN)?;
@@ -268,7 +273,7 @@ impl Run {
     }
 
     /// Calls `visit` with each fingerprint in `table` whose top byte is `shard`, and the sequence
-    /// number of its entry. The fingerprint's lowest bits are zero, as tables do not store them.
+    /// number of its entry. The fingerprint's low 16 bits are zero, as tables do not store them.
     pub(super) fn visit_shard(
         &self,
         table: Table,
@@ -292,16 +297,17 @@ impl Run {
                 return Ok(());
             }
         }
+        // The directory or the bucket is damaged.
         self.rebuild_damaged_index()?.visit_shard(self.first, table, shard, visit);
         Ok(())
     }
 
-    /// The Merkle leaves of the entries in `range`, up to the first lost one.
-    pub(super) fn leaves(&self, range: Range<u64>, check: LeafCheck) -> io::Result<Vec<Hash>> {
+    /// The Merkle leaves of the entries in `seqs`, up to the first lost one.
+    pub(super) fn leaves(&self, seqs: Range<u64>, check: LeafCheck) -> io::Result<Vec<Hash>> {
         let position = |seq: u64| usize::try_from(seq - self.first).expect("inside the run");
-        let (from, to) = (position(range.start), position(range.end));
-        let from_rows = |rows: &[IndexRow]| {
-            rows.get(from..to)
+        let (start, end) = (position(seqs.start), position(seqs.end));
+        let leaves_of = |rows: &[IndexRow]| {
+            rows.get(start..end)
                 .unwrap_or_default()
                 .iter()
                 .take_while(|row| !row.is_lost())
@@ -309,13 +315,13 @@ impl Run {
                 .collect()
         };
         let RunIndex::OnDisk(block) = &self.index else {
-            return Ok(from_rows(self.rows().unwrap_or_default()));
+            return Ok(leaves_of(self.rows().unwrap_or_default()));
         };
-        // `all_leaves` and `tail` are byte ranges in the block; `from` and `to` count leaves.
+        // `all_leaves` and `tail` are byte ranges in the block; `start` and `end` are positions.
         let all_leaves = block.header.leaves();
         if check == LeafCheck::Unverified {
             let bytes = block
-                .read(&(all_leaves.start + from * LEAF_LEN..all_leaves.start + to * LEAF_LEN))?;
+                .read(&(all_leaves.start + start * LEAF_LEN..all_leaves.start + end * LEAF_LEN))?;
             return Ok(bytes
                 .chunks_exact(LEAF_LEN)
                 .filter_map(|leaf| leaf.try_into().ok())
@@ -323,16 +329,16 @@ impl Run {
         }
         // The last leaves have their own checksum, so they can be verified without the others.
         let tail = block.header.tail();
-        if all_leaves.start + from * LEAF_LEN >= tail.start {
+        if all_leaves.start + start * LEAF_LEN >= tail.start {
             let leaves = block.header.read_tail(&block.read(&tail)?, self.segment.salt);
             if let Some(leaves) = leaves {
-                let skipped = (tail.start - all_leaves.start) / LEAF_LEN;
-                return Ok(leaves[from - skipped..to - skipped].to_vec());
+                let before_tail = (tail.start - all_leaves.start) / LEAF_LEN;
+                return Ok(leaves[start - before_tail..end - before_tail].to_vec());
             }
         }
         match block.header.read_leaves(&block.read(&all_leaves)?, self.segment.salt) {
-            Some(leaves) => Ok(leaves[from..to].to_vec()),
-            None => Ok(from_rows(&self.rebuild_damaged_index()?.rows)),
+            Some(leaves) => Ok(leaves[start..end].to_vec()),
+            None => Ok(leaves_of(&self.rebuild_damaged_index()?.rows)),
         }
     }
 
@@ -362,6 +368,7 @@ impl Run {
             return Ok(from_rows(self.rows().unwrap_or_default()));
         };
         let salt = self.segment.salt;
+        // The flags are packed into the offsets, so both parts are needed.
         let offsets = block.read(&block.header.offsets())?;
         let facts = block.header.read_facts(&block.read(&block.header.facts())?, salt);
         let Some(facts) = facts.filter(|_| block.header.offsets_match_checksum(&offsets, salt))
@@ -380,12 +387,12 @@ impl Run {
 
     /// For merging a short run with the next one: the offset of its block, which will be
     /// overwritten, and its index rebuilt in memory. `None` if it has no block, has a lost entry,
-    /// or its frames take more than `limit` bytes.
-    pub(super) fn index_for_merge(&self, limit: u32) -> io::Result<Option<(u64, MemoryIndex)>> {
+    /// or its frames take more than `max_bytes`.
+    pub(super) fn index_for_merge(&self, max_bytes: u32) -> io::Result<Option<(u64, MemoryIndex)>> {
         let RunIndex::OnDisk(DiskBlock { block_offset, header, .. }) = &self.index else {
             return Ok(None);
         };
-        if header.end - header.start > limit {
+        if header.end - header.start > max_bytes {
             return Ok(None);
         }
         let index = self.scan_frames()?;
@@ -404,6 +411,7 @@ impl Run {
         let bytes =
             self.segment.file()?.read_exact(u64::from(start), (self.end - start) as usize)?;
         let mut index = MemoryIndex { rows: Vec::new(), inline_payloads: Vec::new() };
+        // `owner` is the node whose ledger this is.
         let Segment { salt, owner, .. } = *self.segment;
         let context = ScanContext {
             salt,
@@ -414,6 +422,7 @@ impl Run {
             may_be_torn: false,
         };
         scan::scan(&bytes.into(), context, &mut |event| index.add(event));
+        // If the scan ended early, the remaining entries are lost.
         index.rows.resize(usize::try_from(self.count).expect("a run in memory"), IndexRow::LOST);
         Ok(index)
     }
@@ -435,6 +444,7 @@ impl MemoryIndex {
                 self.rows.push(scanned.row());
             }
             ScanEvent::Lost { seqs, .. } => self.rows.extend(seqs.map(|_| IndexRow::LOST)),
+            // The entry itself is intact, and has its own `Entry` event.
             ScanEvent::DamagedPayloads { .. } => {}
         }
     }
@@ -443,6 +453,7 @@ impl MemoryIndex {
     fn visit_shard(&self, first: u64, table: Table, shard: u8, visit: &mut dyn FnMut(u64, u64)) {
         match table {
             Table::Questions => {
+                // This table lists only the entries that record or retract an answer.
                 let with_effect =
                     (first..).zip(&self.rows).filter(|(_, row)| row.effect != EntryEffect::None);
                 let in_shard =

@@ -2,8 +2,8 @@
 //! Used by recovery, by verification, and to rebuild a damaged index.
 //!
 //! A segment is a series of checksummed *frames* with consecutive sequence numbers. Each has one
-//! entry and its *inline payloads*, the short outputs of the recorded reply. After damage, the scan
-//! resumes at the next valid frame.
+//! entry and its *inline payloads*, the short outputs of the evaluation that the entry records.
+//! After damage, the scan resumes at the next valid frame.
 
 use std::ops::Range;
 
@@ -35,9 +35,9 @@ pub(super) struct ScanContext {
 /// A valid entry.
 pub(super) struct ScannedEntry<'a> {
     pub(super) stored: &'a StoredEntry,
-    /// Where its frame begins.
+    /// Where its frame begins in the segment.
     offset: u32,
-    /// Where its frame ends.
+    /// Where its frame ends in the segment.
     pub(super) end: u64,
     owner: NodeId,
 }
@@ -86,25 +86,27 @@ pub(super) fn scan(
             else {
                 break;
             };
-            let seq = Frame::parse(&bytes[resume_at..], salt, base_offset + resume_at as u64)
-                .map_or(next_seq, |frame| frame.seq);
+            let resume_seq =
+                Frame::parse(&bytes[resume_at..], salt, base_offset + resume_at as u64)
+                    .map_or(next_seq, |frame| frame.seq);
             visit(ScanEvent::Lost {
                 range: offset..base_offset + resume_at as u64,
-                seqs: next_seq..seq,
+                seqs: next_seq..resume_seq,
                 cause: Cause::Frame,
             });
-            (position, next_seq) = (resume_at, seq);
+            (position, next_seq) = (resume_at, resume_seq);
             continue;
         };
-        let end = position + frame.len;
+        let frame_end = position + frame.len;
         if !frame.payloads_intact {
             // Without a later frame, a crash interrupted the writing of this one.
             if may_be_torn
-                && find_next_frame(bytes, salt, base_offset, end, |seq| seq > next_seq).is_none()
+                && find_next_frame(bytes, salt, base_offset, frame_end, |seq| seq > next_seq)
+                    .is_none()
             {
                 break;
             }
-            visit(ScanEvent::DamagedPayloads { range: offset..base_offset + end as u64 });
+            visit(ScanEvent::DamagedPayloads { range: offset..base_offset + frame_end as u64 });
         }
         let frame_bytes = rest.slice(..frame.len.min(rest.len()));
         let stored = StoredEntry::new(frame, &frame_bytes);

@@ -1,5 +1,8 @@
 //! An entry as it was read from the ledger, a node's log on disk.
 //!
+//! A typical entry is a *record*: it says who computed a *reply* (a program's status and outputs),
+//! when and from what.
+//!
 //! On disk an entry is one *frame* of a segment file. The frame has the encoded entry (its *body*)
 //! and its *inline payloads*: those outputs of the recorded reply that are too short to get their
 //! own files. The body's checksum has been verified. The payloads may still be damaged or
@@ -40,6 +43,7 @@ pub struct StoredEntry {
 }
 
 impl StoredEntry {
+    /// Decodes the entry of `frame`, which was parsed from `bytes`.
     pub(super) fn new(frame: Frame, bytes: &Bytes) -> Self {
         let entry = Entry::decode_or_unknown(frame.kind, &frame.body(bytes));
         let Frame { seq, kind, announced, body, payloads, payloads_intact, .. } = frame;
@@ -58,9 +62,10 @@ impl StoredEntry {
         proof::leaf_hash(self.kind, &self.frame[self.body.clone()])
     }
 
-    /// What the index keeps of the entry, whose frame is at `offset`. `owner` is the node that the
-    /// ledger belongs to.
+    /// The entry's row in the ledger's index. `offset` is where its frame starts in the segment
+    /// file, and `owner` is the node that the ledger belongs to.
     pub(super) fn row(&self, offset: u32, owner: NodeId) -> IndexRow {
+        // `None`: no digest of the record's result is at hand, so `new` computes it.
         let row = IndexRow::new(&self.entry, &self.frame[self.body.clone()], None);
         let row = row.with_position(offset, self.announced);
         match self.entry {
@@ -73,7 +78,7 @@ impl StoredEntry {
         }
     }
 
-    /// The record of this node or of another one. `None` if the entry has no record.
+    /// The entry's record, whether this node's own (`Observed`) or a peer's. `None` if it has none.
     #[must_use]
     pub fn into_record(self) -> Option<Record> {
         match self.entry {

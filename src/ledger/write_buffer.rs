@@ -1,10 +1,13 @@
 //! The write buffer of the ledger, a node's log on disk: entries that are appended but not yet
-//! written.
+//! written. The ledger's writer fills and flushes it.
 //!
 //! The log is a series of *segment* files with one *frame* per entry. A frame also has the entry's
-//! short *payloads* (outputs of a reply) inline; long ones are already in their own files. A
+//! short *payloads* (a program's outputs) inline; long ones are already in their own files. A
 //! frame's checksums depend on its offset, so the buffer assigns each frame its final position and
 //! decides when a new segment starts. Flushing is then one write per segment.
+//!
+//! *Eviction* deletes payload files to free space. An *epoch* lasts from one opening of the ledger
+//! to the next. The *index* has a row for each entry, which locates its frame.
 
 use std::collections::BTreeSet;
 
@@ -21,9 +24,10 @@ use super::row::IndexRow;
 
 /// The buffer. It also knows where the next frame goes.
 pub(super) struct WriteBuffer {
+    /// The owner of the ledger. Its id salts the checksums.
     node: NodeId,
     /// A segment takes no further frame once it is this long.
-    segment_bytes: u64,
+    full_segment_len: u64,
     /// The sequence number of the next entry.
     next_seq: u64,
     /// Where the next frame goes. `None` if it must start a new segment.
@@ -32,7 +36,7 @@ pub(super) struct WriteBuffer {
     /// The payloads that have files. Holding them protects the files from eviction.
     guarded_payloads: Vec<Blob>,
     /// The length of all frames.
-    bytes: usize,
+    buffered_len: usize,
 }
 
 /// Where a frame goes.
@@ -70,18 +74,18 @@ pub(super) struct BufferedEntry {
 impl WriteBuffer {
     pub(super) fn new(
         node: NodeId,
-        segment_bytes: u64,
+        full_segment_len: u64,
         next_seq: u64,
         position: Option<AppendPosition>,
     ) -> Self {
         Self {
             node,
-            segment_bytes,
+            full_segment_len,
             next_seq,
             position,
             writes: Vec::new(),
             guarded_payloads: Vec::new(),
-            bytes: 0,
+            buffered_len: 0,
         }
     }
 
@@ -92,13 +96,13 @@ impl WriteBuffer {
 
     /// The length of all frames.
     pub(super) fn len(&self) -> usize {
-        self.bytes
+        self.buffered_len
     }
 
     /// Empties the buffer. The caller must hold the returned payloads until readers see the
-    /// entries, or eviction could take their files for unreferenced.
+    /// entries, or eviction could delete their files as unreferenced.
     pub(super) fn take(&mut self) -> (Vec<SegmentWrite>, Vec<Blob>) {
-        self.bytes = 0;
+        self.buffered_len = 0;
         (std::mem::take(&mut self.writes), std::mem::take(&mut self.guarded_payloads))
     }
 
@@ -122,8 +126,8 @@ impl WriteBuffer {
             .inline_payloads
             .extend(inline.iter().map(|(blob_ref, _)| (blob_ref.digest.fingerprint(), seq)));
         write.entries.push(BufferedEntry { row, end: to_u32(end), starts_epoch });
-        self.bytes += len;
-        // The other payloads have files.
+        self.buffered_len += len;
+        // Payloads that are not inline have files.
         self.guarded_payloads
             .extend(payloads.iter().filter(|blob| blob.inline().is_none()).cloned());
         self.position = Some(AppendPosition { segment, offset: end });
@@ -134,7 +138,7 @@ impl WriteBuffer {
     /// Returns where the next frame goes, and makes sure that the last of `writes` ends there.
     fn prepare_position(&mut self) -> AppendPosition {
         let (position, creates_segment) = match self.position {
-            Some(position) if position.offset < self.segment_bytes => (position, false),
+            Some(position) if position.offset < self.full_segment_len => (position, false),
             _ => {
                 (AppendPosition { segment: self.next_seq, offset: SEGMENT_HEADER_LEN as u64 }, true)
             }

@@ -1,5 +1,5 @@
 //! Decides whether this node may dial a *bulk connection* to a peer: a second connection that
-//! carries only large frames, so that they do not delay small frames on the main connection.
+//! carries only large frames (messages), so that they do not delay those on the main connection.
 //!
 //! Only the node that dialed the main connection dials the bulk connection, to the same address.
 //! After a failure it waits for `Timings::bulk_retry`; meanwhile large frames use the main
@@ -70,6 +70,7 @@ impl BulkDials {
         self.set_state(node, State::Open);
     }
 
+    /// Records that the bulk connection has ended. It may be dialed again without delay.
     pub(super) fn bulk_down(&mut self, node: NodeId) {
         self.set_state(node, State::Closed);
     }
@@ -83,9 +84,9 @@ impl BulkDials {
         }
     }
 
-    fn set_state(&mut self, node: NodeId, to: State) {
+    fn set_state(&mut self, node: NodeId, new_state: State) {
         if let Some((_, state)) = self.peers.get_mut(&node) {
-            *state = to;
+            *state = new_state;
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Buffers [`NetEvent`]s while the bounded event channel is full, so that the network driver never
-//! blocks on it.
+//! blocks on it. `Up` and `Down` report that a peer has connected or disconnected.
 //!
-//! Received frames do not pass through this queue: each [`PeerStream`] sends them to the channel
-//! directly, but only after [`PeerStream::start`]. This queue makes that call, which orders frames
-//! after their peer's `Up` event. A peer has one main stream, and optionally a *bulk* stream for
-//! large frames.
+//! Received frames (messages from peers) do not pass through this queue: each [`PeerStream`] sends
+//! them to the channel directly, but only after [`PeerStream::start`]. This queue makes that call,
+//! which orders frames after their peer's `Up` event. A peer has one main stream, and optionally a
+//! *bulk* stream for large frames.
 //!
 //! Invariants:
 //! 1. For each peer, `Up` and `Down` alternate. A stream that ends before its `Up` was delivered
@@ -28,7 +28,8 @@ enum Entry {
     Down(NetEvent),
     /// A bulk stream to start. It has no event of its own.
     StartBulk(Arc<PeerStream>),
-    /// An event such as `Listening` or `DialFailed`. Only these need a bound.
+    /// An event such as `Listening` or `DialFailed`. Only these need a limit; the number of the
+    /// others is bounded by the number of peers.
     Other(NetEvent),
 }
 
@@ -54,8 +55,8 @@ impl EventQueue {
     pub(super) fn down(&mut self, stream: &Arc<PeerStream>, reason: DownReason) {
         let undelivered =
             |waiting: &Entry| matches!(waiting, Entry::Up(_, up) if Arc::ptr_eq(up, stream));
-        if let Some(at) = self.waiting.iter().position(undelivered) {
-            self.waiting.remove(at);
+        if let Some(position) = self.waiting.iter().position(undelivered) {
+            self.waiting.remove(position);
         } else {
             self.waiting.push_back(Entry::Down(NetEvent::Down { peer: stream.peer(), reason }));
         }
@@ -83,7 +84,8 @@ impl EventQueue {
         self.waiting.push_back(Entry::Other(event));
     }
 
-    /// Processes the oldest entry. Starting a bulk stream releases `permit` unused.
+    /// Processes the oldest entry. `permit` is a reserved slot in the event channel; starting a
+    /// bulk stream releases it unused.
     pub(super) fn deliver(&mut self, permit: Permit<'_, NetEvent>) {
         match self.waiting.pop_front() {
             Some(Entry::Up(event, stream)) => {

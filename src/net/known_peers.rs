@@ -1,8 +1,9 @@
 //! Saves the addresses of peers to a file, so that a restarted node can reconnect to them. Each
 //! line is `NODEID@IP:PORT`, the most recently connected peer first.
 //!
-//! The network driver saves every [`SAVE_PEERS_INTERVAL`] and at shutdown. The file is replaced
-//! atomically, and only if the set of addresses has changed. I/O errors are only logged.
+//! The network's event loop, the *driver*, saves every [`SAVE_PEERS_INTERVAL`] and at shutdown. The
+//! file is replaced atomically, and only if the set of addresses has changed. I/O errors are only
+//! logged.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -36,8 +37,8 @@ pub(super) struct KnownPeers {
 }
 
 impl KnownPeers {
-    /// Reads the file and returns its peers too. A missing file counts as empty, and malformed
-    /// lines are skipped.
+    /// Reads the file, and returns the state for later saves together with the peers in it. A
+    /// missing file counts as empty, and malformed lines are skipped.
     pub(super) fn load(path: PathBuf, now: Instant) -> (Self, Vec<(NodeId, SocketAddr)>) {
         let mut text = String::new();
         let read = fs::File::open(&path)
@@ -52,7 +53,8 @@ impl KnownPeers {
         (Self { path, written, next_save: now + SAVE_PEERS_INTERVAL, writing: None }, known)
     }
 
-    /// Writes the file in the background if the addresses changed.
+    /// Writes the file in the background if the addresses changed. While an earlier write is still
+    /// running, the change is left to the next call.
     pub(super) fn start_saving(&mut self, known: &[(NodeId, SocketAddr)], now: Instant) {
         self.next_save = now + SAVE_PEERS_INTERVAL;
         if let Some(ended) = self.writing.take_if(|writing| writing.is_finished())
@@ -65,7 +67,7 @@ impl KnownPeers {
             && let Some(text) = self.changed_text(known)
         {
             let path = self.path.clone();
-            self.writing = Some(spawn_blocking(move || replace(&path, &text)));
+            self.writing = Some(spawn_blocking(move || replace_file(&path, &text)));
         }
     }
 
@@ -77,7 +79,7 @@ impl KnownPeers {
             self.written.clear();
         }
         if let Some(text) = self.changed_text(known) {
-            replace(&self.path, &text);
+            replace_file(&self.path, &text);
         }
     }
 
@@ -96,10 +98,11 @@ impl KnownPeers {
     }
 }
 
-/// Overwrites the file with a single peer. Used when this node joins a cluster through that peer,
-/// so that it can reconnect even if it is killed before the first periodic save. Blocks.
+/// Overwrites the file with a single peer. Used when this node joins a fleet (a group of nodes)
+/// through that peer, so that it can reconnect even if it is killed before the first periodic save.
+/// Blocks.
 pub(crate) fn remember_only(path: &Path, node: NodeId, addr: SocketAddr) {
-    replace(path, &format!("{node}@{addr}\n"));
+    replace_file(path, &format!("{node}@{addr}\n"));
 }
 
 fn parse(line: &str) -> Option<(NodeId, SocketAddr)> {
@@ -108,7 +111,7 @@ fn parse(line: &str) -> Option<(NodeId, SocketAddr)> {
 }
 
 /// Replaces the file atomically. Returns whether that succeeded.
-fn replace(path: &Path, text: &str) -> bool {
+fn replace_file(path: &Path, text: &str) -> bool {
     let temp_path = path.with_extension("unfinished");
     let mut options = private_files::options();
     let file = options.write(true).create(true).truncate(true).open(&temp_path);

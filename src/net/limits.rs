@@ -3,6 +3,9 @@
 //! Nodes exchange *frames* (length-prefixed messages). Two peers have one main connection, and
 //! optionally a *bulk* connection that keeps large frames from delaying small ones. An address is
 //! *learned* if it was not configured, but comes from discovery, another peer or an earlier run.
+//!
+//! A *peer* is a connected node, and to *dial* is to open an outgoing connection. Each connection
+//! carries its frames on a single multiplexed *stream*.
 
 use std::time::Duration;
 
@@ -93,7 +96,7 @@ pub(super) const QUIC_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// [`Timings::throttled_dial_interval`].
 pub(super) const ENOUGH_PEERS: usize = enough_peers(MAX_PEERS);
 
-/// Every timeout, so that tests can shorten them together.
+/// The timeouts and delays of connections, so that tests can shorten them together.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Timings {
     /// From the start of a connection until it is authenticated.
@@ -114,7 +117,7 @@ pub(super) struct Timings {
     /// Replaces `max_backoff` for the learned addresses of a former peer, during its first hour
     /// offline.
     pub(super) max_offline_backoff: Duration,
-    /// The time between two dials of a node with [`ENOUGH_PEERS`]. It keeps dialing so that a
+    /// The time between two dials once this node has [`ENOUGH_PEERS`]. It keeps dialing so that a
     /// network partition heals even if both sides have enough peers.
     pub(super) throttled_dial_interval: Duration,
     /// After a connection that lasted this long, the next wait is `initial_backoff` again.

@@ -2,11 +2,11 @@
 //! those of other nodes. The network driver polls [`LocalDiscovery::next_announcement`].
 //!
 //! A node announces itself when it gets a listen address, and then at growing intervals. It also
-//! announces itself when it discovers a new node, which may not know it yet. Invariant: it does so
-//! at most four times a second, whatever it receives.
+//! announces itself when it discovers a new node, which may not know it yet. Invariant: it
+//! announces itself at most four times a second, whatever it receives.
 //!
 //! Announcements are authenticated with the fleet secret, which all nodes of a cluster share. Other
-//! messages are dropped silently, so outsiders cannot flood the log.
+//! messages are dropped silently, so outsiders cannot cause a flood of log messages.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,9 +21,10 @@ use super::announcement::{ANNOUNCEMENT_LEN, AnnouncementCodec};
 use super::secret::FleetSecret;
 use crate::id::NodeId;
 
-/// The address of multicast DNS.
+/// The address of multicast DNS. Announcements are mDNS responses, so networks that allow mDNS let
+/// them through.
 const MDNS_GROUP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(224, 0, 0, 251), 5353);
-/// The wait after the first announcement. It doubles with each.
+/// The wait after the first announcement. It doubles after each further one.
 const INITIAL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_mins(1);
 /// The shortest time between two announcements.
@@ -125,15 +126,16 @@ impl LocalDiscovery {
                         }
                         _ => {}
                     },
-                    // The network may be down.
+                    // The network may be down. Pause, so that a lasting error does not spin.
                     Err(_) => sleep(INITIAL_INTERVAL).await,
                 },
             }
         }
     }
 
-    /// Whether an announcement is this node's own, looped back. Its id with a foreign address is
-    /// not: that may be another machine with a copy of its key, which the driver wants to detect.
+    /// Whether an announcement is this node's own, looped back. The address must match too: the
+    /// same id at another address may be a machine with a copy of this node's key, which the
+    /// network driver wants to detect.
     fn is_own(&self, node: NodeId, addr: SocketAddrV4) -> bool {
         node == self.me && self.listening.contains(&addr)
     }

@@ -19,7 +19,7 @@ use crate::id::NodeId;
 #[derive(Debug)]
 struct Route {
     /// The main stream. It may carry any frame.
-    stream: Arc<PeerStream>,
+    main: Arc<PeerStream>,
     /// The bulk stream, if there is one.
     bulk: Option<Arc<PeerStream>>,
     /// Whether this node dialed the main connection. Only then may it dial the bulk connection.
@@ -35,21 +35,20 @@ pub(super) struct Routes(RwLock<BTreeMap<NodeId, Route>>);
 impl Routes {
     /// Queues a frame on the main stream.
     pub(super) fn send(&self, to: NodeId, frame: Bytes) -> Result<(), SendError> {
-        self.with_route(to, |route| route.stream.send(frame))
-            .unwrap_or(Err(SendError::NotConnected))
+        self.with_route(to, |route| route.main.send(frame)).unwrap_or(Err(SendError::NotConnected))
     }
 
     /// Queues a frame on the bulk stream if it is open, else on the main stream.
     pub(super) fn send_bulk(&self, to: NodeId, frame: Bytes) -> Result<(), SendError> {
         let send_over = |route: &Route| match &route.bulk {
             Some(bulk) if !bulk.is_closed() => bulk.send(frame),
-            _ => route.stream.send(frame),
+            _ => route.main.send(frame),
         };
         self.with_route(to, send_over).unwrap_or(Err(SendError::NotConnected))
     }
 
-    /// Counts bytes of large frames to or from a peer. Returns whether to dial a bulk connection
-    /// now. If there is one already, resets its idle timeout instead.
+    /// Counts bytes of large frames that are sent to or requested from a peer. Returns whether to
+    /// dial a bulk connection now. If there is one already, resets its idle timeout instead.
     pub(super) fn expect_bulk(&self, peer: NodeId, bytes: usize) -> bool {
         let count = |route: &Route| {
             if let Some(bulk) = &route.bulk {
@@ -67,21 +66,22 @@ impl Routes {
         self.with_route(peer, |route| route.bulk.is_some()).unwrap_or(false)
     }
 
+    /// Asks the peer's main stream to end. Its route stays until `down` is called.
     pub(super) fn disconnect(&self, peer: NodeId, reason: DownReason) {
-        self.with_route(peer, |route| route.stream.disconnect(reason));
+        self.with_route(peer, |route| route.main.disconnect(reason));
     }
 
-    /// Adds the route for a main stream that has opened.
+    /// Adds the route for a main stream that has opened. `outbound` is whether this node dialed.
     pub(super) fn up(&self, stream: &Arc<PeerStream>, outbound: bool) {
-        let (peer, stream) = (stream.peer(), Arc::clone(stream));
-        let route = Route { stream, bulk: None, outbound, bulk_bytes: AtomicUsize::new(0) };
+        let (peer, main) = (stream.peer(), Arc::clone(stream));
+        let route = Route { main, bulk: None, outbound, bulk_bytes: AtomicUsize::new(0) };
         self.update(|routes| drop(routes.insert(peer, route)));
     }
 
     /// Removes the route of a main stream that has ended, unless the peer has reconnected already.
     pub(super) fn down(&self, stream: &Arc<PeerStream>) {
         self.update(|routes| {
-            let is_this = |route: &Route| Arc::ptr_eq(&route.stream, stream);
+            let is_this = |route: &Route| Arc::ptr_eq(&route.main, stream);
             if routes.get(&stream.peer()).is_some_and(is_this) {
                 routes.remove(&stream.peer());
             }
@@ -111,7 +111,7 @@ impl Routes {
     /// Removes all routes. Returns the main and the bulk stream of each peer.
     pub(super) fn clear(&self) -> Vec<(Arc<PeerStream>, Option<Arc<PeerStream>>)> {
         let routes = self.update(std::mem::take);
-        routes.into_values().map(|route| (route.stream, route.bulk)).collect()
+        routes.into_values().map(|route| (route.main, route.bulk)).collect()
     }
 
     fn with_route<T>(&self, peer: NodeId, read: impl FnOnce(&Route) -> T) -> Option<T> {

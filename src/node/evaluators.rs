@@ -1,5 +1,8 @@
-//! The evaluators of a node. Each runs the programs of one engine: wasm, GPU programs, tools, or
-//! functions of the host process. An engine has at most one evaluator.
+//! Starts the evaluators of a node (a running evalmesh instance) and routes requests to them.
+//!
+//! A request asks to run a program. An *evaluator* runs the programs of one kind, or *engine*:
+//! wasm, GPU programs, tools, or functions of the host process. An engine has at most one
+//! evaluator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,11 +20,12 @@ use crate::evaluator::{Done, Evaluator, Job};
 use crate::identity::Identity;
 use crate::request::{Engine, Request};
 
-/// The directory for compiled wasm programs (ahead of time) in the data directory.
+/// The subdirectory of the data directory that caches wasm programs compiled ahead of time.
 #[cfg(feature = "wasm")]
 const AOT_DIRECTORY: &str = "aot";
 
-/// The evaluators of a node. The built-in ones also have typed fields, for their own methods.
+/// The evaluators of a node. The built-in ones also have fields of their concrete types, for
+/// methods that are not in the `Evaluator` trait.
 pub(super) struct Evaluators {
     by_engine: BTreeMap<Engine, Arc<dyn Evaluator>>,
     /// Runs tools: functions that the caller supplies along with its request.
@@ -34,7 +38,8 @@ pub(super) struct Evaluators {
 }
 
 impl Evaluators {
-    /// Starts the evaluators of this build, and adds those that the settings name.
+    /// Starts the evaluators of this build, and adds those that the settings name. `identity` is
+    /// the node's key pair.
     #[cfg_attr(
         not(feature = "wasm"),
         expect(
@@ -68,17 +73,19 @@ impl Evaluators {
         })
     }
 
+    /// The human-readable name and version of each evaluator.
     pub(super) fn versions(&self) -> Vec<String> {
         self.by_engine.values().map(|evaluator| evaluator.version()).collect()
     }
 
-    /// Whether the request's evaluator accepts it. Without an evaluator for it every request is
-    /// accepted, since another node may hold the answer.
+    /// Whether the request's evaluator accepts it. A request whose engine has no evaluator here is
+    /// accepted, since another node may have its result.
     pub(super) fn admit(&self, request: &Request) -> Result<(), EvalError> {
         self.get(request.program.engine).map_or(Ok(()), |evaluator| evaluator.admit(request))
     }
 
-    /// Starts an evaluation; see [`Evaluator::start`].
+    /// Starts evaluating `job`, a request with the bytes of its program and inputs. `done` is
+    /// called with the result; see [`Evaluator::start`].
     pub(super) fn start_job(&self, job: Job, done: Done) {
         let engine = job.request.program.engine;
         match self.get(engine) {
@@ -99,6 +106,7 @@ fn start_wasm(settings: &NodeBuilder, identity: &Identity) -> Result<WasmEvaluat
         .map_err(|source| StartError::System { what: "compute threads", source })?;
     let mut setup = WasmSetup {
         compilation: settings.compilation.clone().unwrap_or_default(),
+        // Remote caches of compiled code.
         remotes: settings.remotes.clone(),
         ..WasmSetup::default()
     };
@@ -106,6 +114,7 @@ fn start_wasm(settings: &NodeBuilder, identity: &Identity) -> Result<WasmEvaluat
         // The node's secret key authenticates the cached machine code.
         setup.aot = Some(AotConfig::new(directory.join(AOT_DIRECTORY), &identity.seed()));
         if let Compilation::Worker(worker) = &mut setup.compilation {
+            // Compilation runs in child processes, whose PID files go here.
             worker.folder.get_or_insert_with(|| directory.join("workers"));
         }
     }

@@ -5,7 +5,8 @@
 //! member vouches for a node by signing a grant, and a node keeps its role as long as some member
 //! vouches for it. The *founder*, the node that made the first invitation, can expel any other
 //! node. The current [`Members`] live in the fabric, the state machine in the node's event loop
-//! ([`Driver`]), and are saved in the data directory's file `fleet`.
+//! ([`Driver`]), which `inspect` reads and `with_loop_paused` changes. `Fleet` is their saved form,
+//! the file `fleet` in the data directory, which also lists the invitations that this node made.
 //!
 //! A node without a fleet has no network thread and listens nowhere. The first invitation that it
 //! makes or uses starts its network, without a restart.
@@ -29,8 +30,8 @@ use crate::identity::Identity;
 use crate::membership::{Members, Role, Standing};
 
 impl Node {
-    /// Makes an invitation that `uses` nodes can use within `lifetime`. If this node is in no
-    /// fleet, that founds one and starts the network.
+    /// Makes an invitation that gives `role` to at most `uses` nodes within `lifetime`. If this
+    /// node is in no fleet, that founds one and starts the network.
     pub async fn invite(
         &self,
         role: Role,
@@ -58,6 +59,7 @@ impl Node {
         };
         let (founder, secret) = self.change_fleet(add_invitation).await?;
         if !self.inspect(|driver| driver.effects.peers.is_up()).await? {
+            // The network is not running yet. `None`: there is no inviter to dial.
             self.with_loop_paused(|driver| start_network(driver, None)).await?;
         }
         let addresses = self.invitation_addresses().await?;
@@ -68,7 +70,7 @@ impl Node {
     /// changes.
     pub async fn join(&self, invitation: &Invitation) -> Result<(), FleetError> {
         let (invitation, inner) = (invitation.clone(), Arc::clone(&self.inner));
-        // A handle without the guard does not keep the node running.
+        // The node stops when the last handle with a guard is dropped. The task must not delay it.
         let node = Node { inner, _guard: None };
         // Joining stops and restarts the network. It is a task of its own, so that cancelling the
         // caller cannot leave the network stopped.
@@ -83,8 +85,8 @@ impl Node {
             let why = "this node made it; use it on another one".to_owned();
             return Err(FleetError::NoInvitation(why));
         }
-        // Stop this node's network. `redeem` presents the invitation over its own connection, and
-        // the inviter accepts only one connection for each node id.
+        // Stop this node's network by replacing it with an empty one. `redeem` presents the
+        // invitation over its own connection, and the inviter accepts only one per node id.
         self.with_loop_paused(|driver| {
             driver.set_network(PeerStreams::default(), PeerEvents::default());
             Ok(())
@@ -92,9 +94,10 @@ impl Node {
         .await?;
         let runtime = self.inner.runtime.clone();
         let (secret, founder) = (invitation.secret, invitation.founder);
+        // Although it is async, `redeem` blocks while it starts and stops its temporary network.
         let redeem = move || Ok(runtime.block_on(invitation.redeem(&identity)));
         let joined = match self.run_blocking(redeem).await.map_err(FleetError::from).flatten() {
-            Ok((grants, inviter)) => {
+            Ok((grants, inviter_address)) => {
                 let store_fleet = move |stored: &mut Option<Fleet>| {
                     // When rejoining the same fleet, keep what is stored about it.
                     let known = stored.take().filter(|known| known.founder == founder);
@@ -102,7 +105,7 @@ impl Node {
                     fleet.grants.extend(grants);
                     let members = Arc::new(fleet.members(me));
                     *stored = Some(Fleet { secret, ..fleet });
-                    Ok((members, inviter))
+                    Ok((members, inviter_address))
                 };
                 self.change_fleet(store_fleet).await
             }
@@ -114,11 +117,11 @@ impl Node {
             Err(error) => (None, Err(error)),
         };
         self.with_loop_paused(|driver| {
-            let inviter = joined.map(|(members, inviter)| {
+            let inviter_address = joined.map(|(members, inviter_address)| {
                 driver.apply(Input::JoinedFleet(members));
-                inviter
+                inviter_address
             });
-            start_network(driver, inviter)
+            start_network(driver, inviter_address)
         })
         .await?;
         result
@@ -144,7 +147,7 @@ impl Node {
             Some(standing) => {
                 standing.invited_by == me || members.other_vouchers(node).any(|by| by == me)
             }
-            // It may be a disconnected reader, which only the used invitations still list.
+            // `members` forgets a reader that disconnects, but the invitation it used lists it.
             None => self.inner.fleet.read().as_ref().is_some_and(|fleet| fleet.has_invited(node)),
         };
         if me != founder && !is_vouched_by_me {
@@ -156,13 +159,13 @@ impl Node {
         // A grant without a role is a revocation. Apply it to a copy, to report who else drops out
         // and who still vouches for the node.
         let grant = members.sign(&identity, node, None);
-        let mut after = Members::clone(&members);
-        after.merge(me, [grant]);
-        let is_gone = |other: &NodeId| *other != node && after.role(*other).is_none();
-        let with_it = members.standings().map(|(other, _)| other).filter(is_gone).collect();
-        let inviter = after.standings().find(|(other, _)| *other == node);
+        let mut remaining = Members::clone(&members);
+        remaining.merge(me, [grant]);
+        let is_gone = |other: &NodeId| *other != node && remaining.role(*other).is_none();
+        let also_gone = members.standings().map(|(other, _)| other).filter(is_gone).collect();
+        let inviter = remaining.standings().find(|(other, _)| *other == node);
         let inviter = inviter.map(|(_, standing)| standing.invited_by).into_iter();
-        let vouched_by = inviter.chain(after.other_vouchers(node)).collect();
+        let vouched_by = inviter.chain(remaining.other_vouchers(node)).collect();
         let events = &self.inner.events;
         events
             .send(Event::Fabric(Input::GrantIssued(grant)))
@@ -170,30 +173,31 @@ impl Node {
             .map_err(|_| FleetError::Node(EvalError::Closed))?;
         // The loop handles events in order, so it has applied the grant when this returns.
         self.members().await?;
-        // Changes nothing itself, but writes the new grant to the file.
+        // Even an empty change saves the current membership, and with it the revocation.
         self.change_fleet(|_| Ok(())).await?;
-        Ok(Expelled { node, with_it, vouched_by })
+        Ok(Expelled { node, with_it: also_gone, vouched_by })
     }
 
-    /// The nodes of the fleet that are not connected with this one. Of the readers, which only ask,
-    /// only those that this node invited are known.
+    /// The nodes of the fleet that are not connected with this one. Readers' grants are not
+    /// replicated, so the list lacks the readers that other members invited.
     pub async fn absent(&self) -> Result<Vec<AbsentNode>, FleetError> {
         let me = self.id();
-        let known = |driver: &Driver| {
+        let snapshot = |driver: &Driver| {
             let connected = driver.effects.network.peers.keys().copied().collect::<BTreeSet<_>>();
             (connected, Arc::clone(driver.fabric.members()))
         };
-        let (connected, members) = self.inspect(known).await?;
+        let (connected, members) = self.inspect(snapshot).await?;
         let readers = self.inner.fleet.read().as_ref().map(Fleet::readers).unwrap_or_default();
+        // Those that still have a role in `members` are added below.
         let readers = readers.into_iter().filter(|node| members.role(*node).is_none());
         let readers = readers.map(|node| AbsentNode { node, role: Role::Reader, invited_by: me });
-        let members = members.standings().map(|(node, Standing { role, invited_by })| AbsentNode {
+        let listed = members.standings().map(|(node, Standing { role, invited_by })| AbsentNode {
             node,
             role,
             invited_by,
         });
         let is_absent = |it: &AbsentNode| it.node != me && !connected.contains(&it.node);
-        Ok(members.chain(readers).filter(is_absent).collect())
+        Ok(listed.chain(readers).filter(is_absent).collect())
     }
 
     /// The node of the fleet whose id begins with `prefix`. A complete id is accepted even if it is
@@ -220,14 +224,14 @@ impl Node {
     }
 
     /// Changes the file `fleet`. `change` gets its contents, or `None` if the node is in no fleet.
-    /// The membership in them is first updated from the cassette (the answer store), which keeps a
-    /// current copy to decide whose answers to trust.
+    /// Before that, the grants in the file are brought up to date from `trust`, the copy of the
+    /// current membership that the cassette (the answer store) keeps.
     async fn change_fleet<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut Option<Fleet>) -> Result<T, FleetError> + Send + 'static,
     ) -> Result<T, FleetError> {
         let node = self.clone();
-        let change = move || {
+        let write_file = move || {
             let changed = node.inner.fleet.change(|stored| {
                 if let (Some(fleet), Some(trust)) = (&mut *stored, node.cassette().trust()) {
                     fleet.update(&trust);
@@ -236,6 +240,6 @@ impl Node {
             });
             Ok(changed.map_err(|error| FleetError::NotRecorded(error.to_string())).flatten())
         };
-        self.run_blocking(change).await?
+        self.run_blocking(write_file).await?
     }
 }

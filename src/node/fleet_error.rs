@@ -1,8 +1,10 @@
 //! The errors of inviting a node to a fleet, joining a fleet, and expelling a node.
 //!
-//! A fleet is a group of nodes that share answers. Its founder is the first member. Members admit
-//! other nodes with invitations (a line of text), either as members or as readers, which may only
-//! ask. Each node saves the membership in the file `fleet` of its data directory.
+//! A fleet is a group of nodes that share cached results. Its founder is the first member. Members
+//! admit other nodes with invitations (a line of text), either as members or as readers. A reader
+//! may ask for results, but the others do not trust the ones that it computes.
+//!
+//! Each node saves the membership in the file `fleet` of its data directory.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,10 @@
 //! Retracts recorded answers, so that they are never served again, and lists recorded answers.
 //!
-//! Answers are selected by their question (the id of a request), by a file that they read, or by an
-//! answer that they were derived from. The cassette, the node's store of answers, does the search.
+//! A *question* is a request to run a program, and an *answer* is its result. A *record* is the
+//! stored description of an answer; `record.request` is the id of its question.
+//!
+//! `evalmesh forget` selects answers by their question, by a file that they read, or by an answer
+//! that they were derived from. The cassette, the node's store of answers, does the search.
 //!
 //! Tools (cached functions that read files) need care. The record under the id of a tool call only
 //! lists which files the tool reads. Each actual result has its own id, which also covers the
@@ -88,6 +91,7 @@ fn dependants_of(cassette: &Cassette, id: ContentId) -> Result<BTreeSet<AnswerKe
     let mut stack: Vec<_> = sources.iter().copied().collect();
     let (mut visited, mut found) = (sources.clone(), BTreeSet::new());
     while let Some(id) = stack.pop() {
+        // The records that used an answer to `id` as an input.
         for record in cassette.select(&Selection::From(id), usize::MAX)? {
             // An answer may depend on an earlier answer to its own question.
             if !sources.contains(&record.request) {
@@ -115,6 +119,7 @@ impl Node {
             try_join_all(batch.iter().map(|(id, answer)| self.retract(*id, *answer))).await?;
         }
         if !found.is_empty() {
+            // The fabric, the node's protocol state machine, tells the peers.
             let sent = self.inner.events.send(Event::Fabric(Input::Retracted(found))).await;
             sent.map_err(|_| EvalError::Closed)?;
         }
@@ -137,8 +142,8 @@ impl Node {
         .await
     }
 
-    /// Counts the recorded answers by kind, which is for example the name of a tool. Reads all
-    /// records.
+    /// Counts the recorded answers by kind, which is for example the name of a tool. Only answers
+    /// with a trace (a list of what was read) count. Reads all their records.
     pub async fn kinds(&self) -> Result<BTreeMap<Name, u64>, EvalError> {
         let cassette = self.cassette().clone();
         self.run_blocking(move || cassette.kinds().map_err(ledger_error)).await

@@ -2,6 +2,8 @@
 //!
 //! The node's event loop passes each network event through [`NetworkStatus::on_peer_event`], which
 //! also converts it into an [`Input`] for the fabric, the state machine that acts on it.
+//!
+//! A *fleet* is a group of nodes that share results; a node admits only the fleet's members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -24,14 +26,15 @@ pub(super) struct NetworkStatus {
     pub(super) listening: Vec<SocketAddr>,
     /// Connected peers.
     pub(super) peers: BTreeMap<NodeId, SocketAddr>,
-    /// Addresses where no peer could be connected, with the latest reason.
+    /// Addresses that could not be dialed and host names that did not resolve, each with the latest
+    /// reason.
     pub(super) refused: BTreeMap<String, RefusedPeer>,
     /// Why a peer last rejected this node's membership.
     pub(super) not_admitted: Option<NotAdmitted>,
     /// Peers that failed the fleet's membership check, or whose check this node failed. They keep
     /// reconnecting, so their connections are logged only at debug level.
     pub(super) strangers: BTreeSet<NodeId>,
-    /// Messages to peers that were not sent.
+    /// The number of messages to peers that could not be sent.
     pub(super) dropped: u64,
 }
 
@@ -72,6 +75,7 @@ impl NetworkStatus {
                 self.listening.retain(|known| *known != address);
                 Input::NotListening(address)
             }
+            // The host name of a configured (bootstrap) peer was resolved.
             PeerEvent::Resolved(name, address) => {
                 self.refused.remove(&name);
                 Input::BootstrapResolved(address)
@@ -95,7 +99,8 @@ impl NetworkStatus {
         }
     }
 
-    /// This node does not let a peer in, or the peer does not let this node in.
+    /// Records that this node did not admit `peer`, or the reverse. If the set is full, an
+    /// arbitrary stranger is forgotten.
     pub(super) fn on_stranger(&mut self, peer: NodeId) {
         if self.strangers.len() >= MAX_REFUSED {
             self.strangers.pop_first();
@@ -108,12 +113,12 @@ impl NetworkStatus {
         self.strangers.clear();
     }
 
-    /// A peer does not let this node in.
-    pub(super) fn on_not_admitted(&mut self, by: NodeId, why: NotAdmitted) {
-        self.on_stranger(by);
+    /// Records that `peer` did not admit this node. Warns unless the reason is the same as before.
+    pub(super) fn on_not_admitted(&mut self, peer: NodeId, why: NotAdmitted) {
+        self.on_stranger(peer);
         if self.not_admitted.replace(why) != Some(why) {
             warn!(
-                peer = %by.short(),
+                peer = %peer.short(),
                 %why,
                 "this node is not let in; run `evalmesh join` with a new invitation"
             );

@@ -14,7 +14,7 @@ use crate::node::clock;
 use crate::private_files;
 
 /// The name of the key file in the data directory.
-const FILE: &str = "node.key";
+const KEY_FILE: &str = "node.key";
 
 /// Why a node has no identity.
 #[derive(Debug, thiserror::Error)]
@@ -28,14 +28,15 @@ pub enum KeyError {
     Io {
         /// The key file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// Reads the identity of this directory, or creates one.
+/// Reads the node's identity (its signing key) from `data_dir`. If there is none, creates it from
+/// the operating system's random numbers.
 pub(crate) fn load_or_create(data_dir: &Path) -> Result<Identity, KeyError> {
-    let path = data_dir.join(FILE);
+    let path = data_dir.join(KEY_FILE);
     let failed = |source| KeyError::Io { path: path.clone(), source };
     match fs::read_to_string(&path) {
         // A key has the text form of a digest: 64 hexadecimal digits.
@@ -55,13 +56,13 @@ pub(crate) fn load_or_create(data_dir: &Path) -> Result<Identity, KeyError> {
 /// The secret key of the node that uses this directory.
 #[cfg(all(unix, feature = "cli"))]
 pub(crate) fn secret(data_dir: &Path) -> io::Result<[u8; 32]> {
-    let text = fs::read_to_string(data_dir.join(FILE))?;
+    let text = fs::read_to_string(data_dir.join(KEY_FILE))?;
     let seed: Digest = text.trim().parse().map_err(io::Error::other)?;
     Ok(*seed.as_bytes())
 }
 
-/// Writes a new file that only its owner can read. Fails if there is one already. After another
-/// failure there is no file.
+/// Writes a new file that only its owner can read. Fails if there is one already. No failure
+/// leaves a partly written file at `path`.
 pub(crate) fn write_private(path: &Path, text: &str) -> io::Result<()> {
     let temporary = path.with_extension(format!("tmp{}", std::process::id()));
     let mut options = private_files::options();
@@ -92,7 +93,7 @@ mod tests {
         #[cfg(unix)]
         {
             use std::os::unix::fs::PermissionsExt;
-            let mode = fs::metadata(directory.path().join(FILE))
+            let mode = fs::metadata(directory.path().join(KEY_FILE))
                 .expect("it is there")
                 .permissions()
                 .mode();
@@ -108,10 +109,10 @@ mod tests {
     #[test]
     fn a_damaged_key_is_refused_and_left_alone() {
         let directory = tempfile::tempdir().expect("a temporary folder");
-        fs::write(directory.path().join(FILE), "not a key").expect("written");
+        fs::write(directory.path().join(KEY_FILE), "not a key").expect("written");
         assert!(matches!(load_or_create(directory.path()), Err(KeyError::Malformed(_))));
         assert_eq!(
-            fs::read_to_string(directory.path().join(FILE)).expect("still there"),
+            fs::read_to_string(directory.path().join(KEY_FILE)).expect("still there"),
             "not a key"
         );
     }

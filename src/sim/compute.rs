@@ -1,5 +1,8 @@
-//! Simulated evaluations, which take virtual time: the built-in evaluator, whose replies are
-//! derived from the request (the question), and the trait for your own.
+//! Simulated evaluations, which take virtual time.
+//!
+//! An evaluation turns a request (also called a *question*) into a *reply*: an exit status and
+//! outputs. The built-in evaluator makes up replies from the request's `id`, which is its hash.
+//! Implement `Evaluator` to replace it.
 
 use std::fmt;
 use std::time::Duration;
@@ -69,7 +72,9 @@ impl fmt::Debug for dyn Evaluator {
 /// The built-in evaluator. It runs no program, but makes up a reply.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SyntheticEvaluator {
+    /// How many replies are large or end in a trap, and how big the large ones are.
     pub(super) questions: Questions,
+    /// How long evaluations take, and how often they hang or fail.
     pub(super) compute: Compute,
 }
 
@@ -102,7 +107,8 @@ impl Evaluator for SyntheticEvaluator {
         if let Some(bound) = request.options.steps.filter(|steps| *steps < needed_steps) {
             return Evaluation { takes, result: Err(LimitHit::Steps { bound }.into()) };
         }
-        // Only the replies to reproducible questions are always the same.
+        // A reproducible question has the same reply on every node (`Portable`), or on every GPU of
+        // one class (`Device`). Any other gets a new variant of its reply each time.
         let is_reproducible = matches!(request.class, Class::Portable | Class::Device(_));
         let variant = if is_reproducible { 0 } else { earlier + 1 };
         // A question about simulated files has a reply that follows from their contents.
@@ -119,15 +125,15 @@ impl SyntheticEvaluator {
         let per_mille_at = |at: usize| u32::from(u16::from_le_bytes([id[at], id[at + 1]])) % 1000;
         // Separate bytes of the id decide whether the reply is large, its size, and whether it
         // traps.
-        let size = usize::from(id[2]);
+        let size_byte = usize::from(id[2]);
         let len = if per_mille_at(0) < self.questions.large {
             match self.questions.kilobytes as usize * 1000 {
                 // No size is configured: start at the most that fits in one message.
-                0 => INLINE_REPLY + size * 1500,
-                max_len => max_len / 2 + max_len / 2 * size / 255,
+                0 => INLINE_REPLY + size_byte * 1500,
+                max_len => max_len / 2 + max_len / 2 * size_byte / 255,
             }
         } else {
-            size * 4
+            size_byte * 4
         };
         let mut bytes = vec![0; len];
         let mut hasher = blake3::Hasher::new_derive_key("evalmesh simulated reply");
@@ -140,7 +146,7 @@ impl SyntheticEvaluator {
     }
 }
 
-/// The class of all simulated GPUs.
+/// The class of all simulated GPUs. Devices of one class compute the same bytes.
 pub(super) fn device_class() -> Name {
     "gpu:simulated".parse().expect("a name")
 }

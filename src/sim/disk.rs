@@ -23,7 +23,7 @@ const BLOCK_BYTES: usize = 512;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Surviving {
     Nothing,
-    /// The first ones that were appended to each file, up to this number.
+    /// At most this many bytes from the start of what was appended to each file.
     Prefix(usize),
     /// A random subset of the blocks. The number is the seed for that.
     Blocks(u64),
@@ -35,6 +35,8 @@ pub(super) struct Disk {
     memory: MemoryStorage,
     /// The same storage as `memory`, as the ledger uses it: operations on it can fail.
     faulty: FaultyStorage,
+    /// The sizes `segment` (of one ledger file) and `ram` (of the memory cache) are in KiB. `keep`
+    /// is how many entries the ledger retains at least.
     settings: scenario::Disk,
     /// The older copy of the disk, if one was kept.
     snapshot: Option<MemoryStorage>,
@@ -52,16 +54,17 @@ impl Disk {
     }
 
     /// Opens the cassette for writing. `epoch` is the id under which the ledger appends until it is
-    /// opened again.
+    /// opened again. `unix_micros` is the current time. Returns the writer, and a report of what
+    /// was found and repaired.
     pub(super) fn open(
         &self,
-        me: NodeId,
+        node_id: NodeId,
         epoch: EpochId,
         unix_micros: u64,
     ) -> Result<(Recorder, Recovery), OpenError> {
         let params = OpenParams {
             segment_bytes: self.settings.segment * 1024,
-            ..OpenParams::new(me, epoch, unix_micros)
+            ..OpenParams::new(node_id, epoch, unix_micros)
         };
         let storage: Arc<dyn Storage> = match self.mutation {
             Some(Mutation::SkipSync) => Arc::new(NoSyncStorage(Arc::new(self.faulty.clone()))),
@@ -117,18 +120,19 @@ impl Disk {
         true
     }
 
-    /// Flips one random bit of a random file. Returns false if there is none.
+    /// Flips one random bit of a random file. Returns false if there is no file or the chosen one
+    /// is empty.
     pub(super) fn flip_random_bit(&self, seed: u64) -> bool {
         let mut rng = Rng::new(seed);
         let files = self.files();
         let Some((_, file)) = rng.pick(&files) else { return false };
         let len = file.len().unwrap_or_default();
-        let (at, mut byte) = (rng.below(len), [0]);
-        if file.read_at(&mut byte, at).ok() != Some(1) {
+        let (offset, mut byte) = (rng.below(len), [0]);
+        if file.read_at(&mut byte, offset).ok() != Some(1) {
             return false;
         }
         byte[0] ^= 1 << rng.below(8);
-        file.write_at(&byte, at).and_then(|()| file.sync()).is_ok()
+        file.write_at(&byte, offset).and_then(|()| file.sync()).is_ok()
     }
 
     /// Whether this secret key has leaked into any file.
@@ -150,6 +154,7 @@ impl Disk {
                 let path = if dir.is_empty() { name } else { format!("{dir}/{name}") };
                 match self.memory.open(&path) {
                     Ok(file) => files.push((path, file)),
+                    // What cannot be opened as a file is a directory.
                     Err(_) => dirs.push(path),
                 }
             }

@@ -1,7 +1,8 @@
 //! The events of a simulation. `queue` orders them by virtual time, and `world` applies them.
 //!
 //! Many of them end up as an [`Input`] of a node's fabric, the state machine that makes its
-//! decisions. A question is a request to evaluate a program.
+//! decisions. A *question* is a request to evaluate a program, an *answer* is its result, and a
+//! *caller* is a simulated client that asks a node.
 
 use bytes::Bytes;
 
@@ -27,7 +28,7 @@ pub(super) enum Event {
     Ask(usize),
     /// A caller stops waiting.
     Abandon(Incarnation, CallerId),
-    /// A frame arrives on the connection with this id.
+    /// A frame (an encoded message) arrives on the connection with this id.
     Frame { from: NodeIndex, to: NodeIndex, connection: u64, bytes: Bytes },
     /// Two nodes connect.
     Connect(NodeIndex, NodeIndex),
@@ -44,16 +45,17 @@ pub(super) enum Event {
     Computed(Incarnation, FlightId, usize),
     /// A peer asks the node to evaluate a request, because the peer has no GPU.
     PeerRequest(Incarnation, PeerEvalId, Box<Request>),
-    /// The node checks whether its answer to a `PeerRequest` is durable yet. The number says how
-    /// many more times it may check.
+    /// The node checks whether its answer to a `PeerRequest` is durable (synced to disk) yet, since
+    /// only then may it be served. The `ContentId` identifies the question, and the number says how
+    /// many more times the node may check.
     PollDurable(Incarnation, PeerEvalId, ContentId, u32),
-    /// The node writes its buffered records to disk.
+    /// The node writes its buffered records of answers to disk.
     WriteDisk(Incarnation),
     /// The node syncs its disk.
     SyncDisk(Incarnation),
     /// The timer that the fabric set for this time on its local clock fires.
     Wake(Incarnation, Time),
-    /// A node retracts its answer to the question with this index.
+    /// A node retracts its answer to the question with this index, so that it is no longer served.
     Retract(NodeIndex, usize),
     /// The pause of a node ends.
     Resume(NodeIndex),
@@ -114,7 +116,7 @@ impl Event {
             [incarnation.node as u64, incarnation.number, detail]
         };
         match self {
-            Self::Ask(number) => (1, [*number as u64, 0, 0]),
+            Self::Ask(index) => (1, [*index as u64, 0, 0]),
             Self::Abandon(incarnation, caller) => (2, fields_of(incarnation, caller.0)),
             Self::Frame { from, to, connection, .. } => {
                 (3, [*from as u64, *to as u64, *connection])
@@ -137,7 +139,7 @@ impl Event {
             Self::Wake(incarnation, at) => (11, fields_of(incarnation, nanos(*at))),
             Self::Retract(node, question) => (12, [*node as u64, *question as u64, 0]),
             Self::Resume(node) => (13, [*node as u64, 0, 0]),
-            Self::FaultStep(episode, step) => (14, [*episode as u64, *step as u64, 0]),
+            Self::FaultStep(fault, step) => (14, [*fault as u64, *step as u64, 0]),
             Self::Expel => (15, [0; 3]),
             Self::Start(node) => (16, [*node as u64, 0, 0]),
             Self::Heal => (17, [0; 3]),
@@ -147,6 +149,7 @@ impl Event {
     }
 }
 
+/// The time in nanoseconds, saturating at `u64::MAX`.
 pub(super) fn nanos(at: Time) -> u64 {
     u64::try_from(at.0.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -1,12 +1,14 @@
 //! A simulated machine: the key, disk and neighbours of a node, which outlive the node's crashes.
 //!
 //! A *question* is a request to evaluate a program, and an *answer* is its result. A node appends a
-//! record of each answer to the *ledger* on its disk, and reads it through its *cassette*. Its
-//! *log* is what peers see of the ledger: a *fact* for each answer that it announces to them.
+//! record of each answer to the *ledger* on its disk, and reads it through its answer store, the
+//! *cassette*. `seq` is a position in the ledger. The node's *log* is what peers see of the ledger:
+//! a *fact* for each answer that it announces to them.
 //!
 //! The machine tracks which records the ledger should contain, and audits it after every start and
-//! at the end of the run. The findings (`Opened`) go into the [`History`], together with the faults
-//! that might excuse them, and are judged later by the checks.
+//! at the end of the simulation. An audit's report, `Opened`, lists the missing records and the
+//! injected faults that might excuse them. It goes into the [`History`], the trace of the whole
+//! simulation, which is checked afterwards. An audit is *complete* if no read had an I/O error.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,13 +30,13 @@ use crate::request::Class;
 /// The record that a ledger position must contain.
 #[derive(Debug, Clone, Copy)]
 struct ExpectedRecord {
-    /// The id of the question.
-    id: ContentId,
+    question: ContentId,
     answer: Digest,
     /// Whether the record was acknowledged as synced, so that it must survive a crash.
     durable: bool,
 }
 
+/// The host of one node. A `NodeIndex` is its number in the simulation; peers know it by `id`.
 pub(super) struct Machine {
     pub(super) identity: Key,
     pub(super) id: NodeId,
@@ -44,13 +46,14 @@ pub(super) struct Machine {
     /// Node 0, and all that this one has dialled or been connected to. It picks from them
     /// in scenarios that limit the number of connections.
     pub(super) known_peers: BTreeSet<NodeIndex>,
-    /// Nodes whose logs this node must know at the end.
+    /// Nodes whose logs this node must have replicated by the end of the simulation.
     followed: Vec<NodeIndex>,
     /// How many times the node was started.
     pub(super) starts: u64,
     /// The node, while it runs.
     pub(super) node: Option<Node>,
-    /// Whether a crash left a random subset of the unsynced blocks, since the last complete audit.
+    /// Whether a crash kept only a random subset of the unsynced disk blocks, since
+    /// the last complete audit.
     pub(super) torn: bool,
     /// Whether the disk was rolled back to its snapshot since the last complete audit.
     pub(super) restored: bool,
@@ -99,8 +102,8 @@ impl Machine {
         }
     }
 
-    /// A new id for the next epoch. `reuse` plants a bug on purpose: a node that was rolled back
-    /// gets its last id again, unless the snapshot already has that epoch.
+    /// A new id for the next epoch. `reuse` plants a bug, to test that the simulation detects it: a
+    /// node that was rolled back gets its last id again, unless the snapshot has that epoch.
     pub(super) fn next_epoch(&mut self, reuse: bool) -> EpochId {
         let fresh = EpochId::from_bytes(self.epoch_rng.bytes());
         let reused =
@@ -108,6 +111,7 @@ impl Machine {
         *self.epoch.insert(reused.unwrap_or(fresh))
     }
 
+    /// Backs up the disk, so that a later fault can roll it back.
     pub(super) fn take_snapshot(&mut self) {
         self.disk.take_snapshot();
         self.snapshot_epoch = self.epoch;
@@ -120,47 +124,49 @@ impl Machine {
         for entry in history.appended[self.appended_cursor..].iter().filter(own) {
             self.expected.insert(
                 entry.seq,
-                ExpectedRecord { id: entry.id, answer: entry.answer, durable: false },
+                ExpectedRecord { question: entry.id, answer: entry.answer, durable: false },
             );
         }
         for entry in history.acknowledged[self.acknowledged_cursor..]
             .iter()
             .filter(|entry| entry.node == node_index)
         {
-            if let Some(known) =
-                self.expected.get_mut(&entry.seq).filter(|known| known.id == entry.id)
+            if let Some(record) =
+                self.expected.get_mut(&entry.seq).filter(|record| record.question == entry.id)
             {
-                known.durable = true;
+                record.durable = true;
             }
         }
         self.appended_cursor = history.appended.len();
         self.acknowledged_cursor = history.acknowledged.len();
     }
 
-    /// Compares a ledger that was just opened with what was appended to it. `at` is the current
-    /// time. The audit is *complete* unless an I/O error prevents a read.
+    /// Compares a ledger that was just opened with what was appended to it. `recovery` is the
+    /// ledger's own report of what it found on opening.
     pub(super) fn audit_ledger(
         &mut self,
         node: &Node,
         recovery: &Recovery,
         node_index: NodeIndex,
-        at: Time,
+        now: Time,
         history: &History,
     ) -> Opened {
         self.update_expected(node_index, history);
         let cassette = &node.state.cassette;
         let (mut missing, mut read_failed) = (Vec::new(), false);
-        for (&seq, entry) in &self.expected {
-            // The ledger had this many entries before this opening, which adds its own.
+        for (&seq, record) in &self.expected {
+            // Only the first `recovery.entries` entries survived. Any later ones were written by
+            // this start.
             let found = if seq < recovery.entries {
-                find_mismatch(cassette, seq, entry, &mut read_failed)
+                find_mismatch(cassette, seq, record, &mut read_failed)
             } else {
                 Some(Found::Nothing)
             };
             if let Some(found) = found {
-                missing.push(Missing { seq, id: entry.id, durable: entry.durable, found });
+                missing.push(Missing { seq, id: record.question, durable: record.durable, found });
             }
         }
+        // Report each loss only once.
         self.expected.retain(|seq, _| missing.iter().all(|lost| lost.seq != *seq));
         self.damage_reported |= !recovery.is_clean();
         let (restored, torn, damage_reported) = (self.restored, self.torn, self.damage_reported);
@@ -170,11 +176,12 @@ impl Machine {
         }
         // Whether the simulation has corrupted stored bytes on this disk.
         let bit_rot = history.nodes[node_index].bit_rot;
-        Opened { node: node_index, at, restored, torn, bit_rot, damage_reported, missing }
+        Opened { node: node_index, at: now, restored, torn, bit_rot, damage_reported, missing }
     }
 
-    /// Stops the node at the end of the run. Returns its final state and, if it was running, a last
-    /// audit of its ledger. `asked` lists the questions of the workload.
+    /// Stops the node at the end of the simulation. Returns its final state and, if it was running,
+    /// a last audit of its ledger. `node_ids` has the id for each `NodeIndex`, and `asked` lists
+    /// the questions of the workload.
     pub(super) fn finish(
         &mut self,
         node_index: NodeIndex,
@@ -188,7 +195,8 @@ impl Machine {
         let log = announced_questions(cassette);
         let announced: BTreeSet<_> = log.iter().collect();
         let announced_ids = asked.iter().filter(|id| announced.contains(&id.fingerprint()));
-        // An announced answer must be available with its proof, whatever its size.
+        // The node must be able to serve each announced answer with its signed proof (`evidence`).
+        // `u64::MAX` lifts the size limit.
         let unserved = announced_ids
             .filter(|id| !matches!(cassette.evidence(**id, u64::MAX, &self.identity), Ok(Some(_))))
             .copied()
@@ -210,7 +218,8 @@ impl Machine {
             .collect();
         let removed_facts = |peer: &NodeIndex| {
             let stats = node.fabric.holders().stats_of(node_ids[*peer]);
-            // The peer denied having the answer, enough others hold it, or the index was full.
+            // Facts that the index omits on purpose: the peer denied having the answer
+            // (`corrected`), enough others hold it (`redundant`), or the index was full.
             (*peer, stats.corrected + stats.redundant + stats.dropped)
         };
         let removed_facts = self.followed.iter().map(removed_facts).collect();
@@ -218,8 +227,10 @@ impl Machine {
         // The numbers of unfinished questions and of durable ledger entries.
         let (in_flight, durable) = (node.fabric.in_flight(), cassette.ledger().durable());
         // The ledger was not opened again. With this number, all of its entries are compared.
-        let all = Recovery { entries: u64::MAX, ..Recovery::default() };
-        let opened = self.audit_ledger(&node, &all, node_index, history.end, history);
+        let whole_ledger = Recovery { entries: u64::MAX, ..Recovery::default() };
+        let opened = self.audit_ledger(&node, &whole_ledger, node_index, history.end, history);
+        // Without a real recovery there was no report of damage. Count damage that the cassette
+        // came across instead, and excuse bit rot, which the node may not have read yet.
         let opened =
             Opened { damage_reported: cassette.stats().damaged > 0 || opened.bit_rot, ..opened };
         let state = FinalState {
@@ -242,7 +253,7 @@ impl Machine {
 fn find_mismatch(
     cassette: &Cassette,
     seq: u64,
-    entry: &ExpectedRecord,
+    expected: &ExpectedRecord,
     read_failed: &mut bool,
 ) -> Option<Found> {
     match cassette.ledger().read(seq) {
@@ -253,10 +264,9 @@ fn find_mismatch(
             Some(Found::Nothing)
         }
         Ok(Some(stored)) => {
-            let same = stored
-                .entry
-                .record()
-                .is_some_and(|r| r.request == entry.id && r.answer() == entry.answer);
+            let same = stored.entry.record().is_some_and(|record| {
+                record.request == expected.question && record.answer() == expected.answer
+            });
             (!same).then_some(Found::Other)
         }
         Err(ReadError::Deleted { .. }) => None,

@@ -1,5 +1,5 @@
-//! Random numbers that are the same for the same seed. There is a stream of them for each purpose,
-//! and for each node, link or disk that owns one.
+//! The simulator's random numbers, which are the same for the same seed. There is a stream of them
+//! for each purpose, and for each node, network link or disk that owns one.
 //!
 //! Invariant: a stream depends on the seed, its purpose and its owner only. So if one fault is
 //! changed, or left out to minimize a failing run, all others stay as they are. Only whole numbers
@@ -17,6 +17,7 @@ pub(super) enum Purpose {
     Disk,
     Workload,
     Faults,
+    /// For the nodes' secret keys.
     Identity,
     /// For the ids that a node's log gets at each start.
     Epochs,
@@ -24,11 +25,11 @@ pub(super) enum Purpose {
     /// For the messages that dishonest nodes falsify.
     Lies,
     Topology,
-    /// For the options of callers, and for retractions.
+    /// For the options of requests, and for choosing which cached results are invalidated.
     Callers,
-    /// For the files that a question reads.
+    /// For the files that a simulated program reads.
     Workspaces,
-    /// For the number of steps that a caller allows.
+    /// For the fuel (evaluation steps) that a request allows.
     Limits,
 }
 
@@ -44,7 +45,7 @@ impl Rng {
         Self(Self(Self(mixed).bits() ^ owner).bits())
     }
 
-    /// A stream for your own workload.
+    /// A stream that depends only on `seed`, for example for a custom workload.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Self(seed).bits())
@@ -75,7 +76,8 @@ impl Rng {
         per_mille > 0 && self.below(1000) < u64::from(per_mille)
     }
 
-    /// A random duration within a span, in steps of a microsecond.
+    /// A random duration in `span.from..span.to` (`span.from` if that is empty), in steps of a
+    /// microsecond.
     pub fn within(&mut self, span: &Span) -> Duration {
         let width =
             u64::try_from(span.to.saturating_sub(span.from).as_micros()).unwrap_or(u64::MAX);
@@ -94,7 +96,7 @@ impl Rng {
         }
     }
 
-    /// Bytes for an id.
+    /// 16 random bytes, for example for an id.
     pub fn bytes(&mut self) -> [u8; 16] {
         ((u128::from(self.bits()) << 64) | u128::from(self.bits())).to_le_bytes()
     }

@@ -1,7 +1,13 @@
-//! Makes a failing run simpler, so that its bug is easier to find: leaves out faults, lost frames,
-//! questions and more, as long as the same check still fails.
+//! Simplifies a failing run of the simulator for `evalmesh sim shrink`, so that its bug is easier
+//! to find.
 //!
-//! Groups of faults are left out, and the groups get smaller (delta debugging, Zeller 1999).
+//! A run is determined by its *scenario*: the nodes, their network, the *questions* (requests to
+//! evaluate) that they get, and a seed. From it follows a numbered plan of *faults*, such as
+//! crashes. A run fails if it violates a *check*, a named property that must always hold.
+//!
+//! First, ever smaller groups of faults are left out (delta debugging, Zeller 1999). Then features
+//! of the scenario are turned off one by one. A step is kept only if the same check still fails.
+//!
 //! Invariant: the result was run and failed the same check.
 
 use std::collections::BTreeSet;
@@ -17,9 +23,9 @@ use super::topology::topology;
 pub struct Shrunk {
     /// The reduced scenario.
     pub scenario: Scenario,
-    /// The numbers of the faults that are left out.
+    /// The faults that are left out, by their numbers in the plan.
     pub skip: BTreeSet<usize>,
-    /// The number of faults that are left.
+    /// How many faults still happen.
     pub remaining_faults: usize,
     /// The report of the reduced run.
     pub report: Report,
@@ -36,7 +42,7 @@ pub fn shrink(
     on_run: &mut dyn FnMut(usize, usize),
 ) -> Result<Option<Shrunk>, ScenarioError> {
     let mut runs = 0;
-    // Returns the report if this check fails, or any check if none is given.
+    // Runs a simulation, and returns its report if `check` fails. `None` stands for any check.
     let mut failing_report = |scenario: &Scenario,
                               skip: &BTreeSet<usize>,
                               check: Option<&str>,
@@ -50,7 +56,7 @@ pub fn shrink(
         Ok::<_, ScenarioError>(failed.then_some(run.report))
     };
     let all_faults: BTreeSet<usize> =
-        faults::plan(scenario, &topology(scenario)).iter().map(|episode| episode.number).collect();
+        faults::plan(scenario, &topology(scenario)).iter().map(|fault| fault.number).collect();
     let mut skip = BTreeSet::new();
     let Some(mut report) = failing_report(scenario, &skip, None, all_faults.len())? else {
         return Ok(None);
@@ -100,18 +106,18 @@ const SIMPLIFICATIONS: &[fn(&mut Scenario)] = &[
     |scenario| scenario.network.loss = 0,
     |scenario| scenario.network.duplicate = 0,
     |scenario| scenario.network.reorder = 0,
-    |scenario| scenario.network.tail = 0,
-    |scenario| scenario.network.bandwidth = 0,
+    |scenario| scenario.network.tail = 0, // messages with very high latency
+    |scenario| scenario.network.bandwidth = 0, // 0 is unlimited
     |scenario| scenario.clock.drift = 0,
     |scenario| scenario.clock.skew = 0,
     |scenario| scenario.compute.hangs = 0,
     |scenario| scenario.compute.fails = 0,
-    |scenario| scenario.questions.observed = 0,
-    |scenario| scenario.questions.volatile = 0,
+    |scenario| scenario.questions.observed = 0, // results that differ every time
+    |scenario| scenario.questions.volatile = 0, // results that are never cached
     |scenario| scenario.questions.trapping = 0,
     |scenario| scenario.questions.large = 0,
-    |scenario| scenario.workload.special = 0,
-    |scenario| scenario.workload.retractions = 0,
+    |scenario| scenario.workload.special = 0, // callers with options such as a timeout
+    |scenario| scenario.workload.retractions = 0, // results that are withdrawn
     |scenario| scenario.liars.share = 0,
     |scenario| scenario.workload.asks = (scenario.workload.asks / 2).max(1),
     |scenario| scenario.workload.asks = (scenario.workload.asks / 2).max(1),

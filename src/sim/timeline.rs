@@ -1,7 +1,11 @@
 //! Data for inspecting a simulated run: the frames that were sent and statistics over time, which
 //! the HTML report draws, and events as text, which `evalmesh sim replay --trace` prints.
 //!
-//! Invariant: recording these does not change the run.
+//! The *fleet* is all simulated nodes. A *question* is a request to evaluate a program, and a
+//! *flight* is a question that a node is working on. Each node lists its answers in a *log*, which
+//! its neighbours follow. *Liars* are nodes that the simulation makes dishonest.
+//!
+//! Invariant: recording this data does not change the run.
 
 use std::fmt;
 use std::time::Duration;
@@ -43,6 +47,7 @@ impl FrameLog {
             return;
         }
         let kind = crate::wire::decode(bytes).map_or("garbage", |message| message_kind(&message));
+        // "heads" is the name of `Message::Heartbeat`, and "pong" is the response to it.
         let is_heartbeat = matches!(kind, "heads" | "pong");
         if !is_heartbeat {
             self.0.push(SentFrame { between, sent, arrives, kind });

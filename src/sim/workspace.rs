@@ -14,7 +14,8 @@ use crate::request::{Program, Request, Slot, Source};
 use super::rng::Rng;
 use super::scenario;
 
-/// The program of questions about files. [`reply`] does what it would do.
+/// Stands in for the wasm program of questions about files. It never runs: [`reply`] computes its
+/// result.
 const PROGRAM: &[u8] = b"simulated reader of files";
 
 /// The files of one node.
@@ -22,11 +23,11 @@ const PROGRAM: &[u8] = b"simulated reader of files";
 pub(super) struct Workspace {
     /// For each file, its current version; see [`text`].
     versions: Vec<u64>,
-    /// For each file, its version when a question first read it. Only the planted
-    /// bug `TrustOldFiles` uses this.
+    /// For each file, its version when a question first read it. Only `question` with `stale` uses
+    /// this.
     first_read_versions: Vec<Option<u64>>,
     /// How many different texts a file may have.
-    texts: u64,
+    version_count: u64,
 }
 
 impl Workspace {
@@ -34,22 +35,22 @@ impl Workspace {
         Self {
             versions: vec![0; settings.files],
             first_read_versions: vec![None; settings.files],
-            texts: settings.texts.max(1),
+            version_count: settings.texts.max(1),
         }
     }
 
     /// Changes the text of a file. The seed determines the file and the text.
     pub(super) fn edit(&mut self, seed: u64) {
         let mut rng = Rng::new(seed);
-        let (file, text) = (rng.index(self.versions.len()), rng.below(self.texts));
-        if let Some(file) = self.versions.get_mut(file) {
-            *file = text;
+        let (file, version) = (rng.index(self.versions.len()), rng.below(self.version_count));
+        if let Some(current) = self.versions.get_mut(file) {
+            *current = version;
         }
     }
 
-    /// A question about some files, and the digest of the only right answer. With `stale`, the
-    /// question wrongly contains the files as they were when they were first read: a bug that is
-    /// planted to test the checks.
+    /// A question about the files with the indices `reads`, and its only right answer (the digest
+    /// of the reply). With `stale`, the question wrongly contains the files as they were when they
+    /// were first read: a bug that is planted to test that the simulator detects it.
     pub(super) fn question(&mut self, reads: &[usize], stale: bool) -> (Request, Digest) {
         let request = reads.iter().fold(Request::new(Program::wasm(PROGRAM)), |request, &file| {
             let current = self.versions[file];

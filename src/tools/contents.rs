@@ -1,6 +1,9 @@
 //! A process-wide cache of file content hashes, keyed by `stat` data, much like git's index. The
 //! CLI saves it between runs.
 //!
+//! A cached result is valid only while the files that it was computed from are unchanged. That is
+//! checked by comparing their *fingerprints*, the hashes that `file_hash` returns.
+//!
 //! Invariant: a hash is cached only if the next change to the file is sure to change its [`Stamp`].
 
 use std::collections::HashMap;
@@ -86,22 +89,24 @@ fn cache() -> MutexGuard<'static, HashCache> {
 #[must_use]
 pub fn file_hash(path: impl AsRef<Path>) -> Digest {
     let path = path.as_ref();
-    let stamp = || {
+    // `None` if the file's hash must not be cached.
+    let settled_stamp = || {
         let metadata = fs::metadata(path).ok().filter(Metadata::is_file)?;
         Stamp::of(&metadata).filter(|stamp| stamp.is_settled())
     };
-    let before = stamp();
+    let before = settled_stamp();
     if let Some(hash) = before.and_then(|stamp| cache().files.get(&stamp).copied()) {
         return hash;
     }
     let read = File::open(path).and_then(|file| {
+        // The tag keeps a hash of content distinct from other fingerprints, such as an error's.
         let mut hasher = hasher(b"bytes");
         hasher.update_reader(file)?;
         Ok(Digest::from_bytes(*hasher.finalize().as_bytes()))
     });
     let hash = read.as_ref().map_or_else(of_error, |hash| *hash);
     // If the stamp has changed, the file was edited while it was read.
-    if let Some(stamp) = before.filter(|before| read.is_ok() && stamp() == Some(*before)) {
+    if let Some(stamp) = before.filter(|before| read.is_ok() && settled_stamp() == Some(*before)) {
         let mut cache = cache();
         if cache.files.len() >= MAX_CACHED {
             cache.files.clear();

@@ -2,14 +2,17 @@
 //!
 //! Define one with [`Node::tool`] and call it with [`Tool::call`]. The function reads files,
 //! variables and other tools through its [`Call`], which tracks each of them as a dependency with a
-//! fingerprint. The result, called an *answer*, is recorded under the arguments and these
-//! fingerprints. Nothing is ever invalidated: an edit leads to a different key, undoing the edit
-//! leads back, and all directories and machines with equal files share their answers.
+//! *fingerprint*, a hash of what was read. The result, called an *answer*, is recorded under the
+//! arguments and these fingerprints. Nothing is ever invalidated: an edit leads to a different key,
+//! undoing the edit leads back, and all directories and machines with equal files share their
+//! answers.
 //!
 //! A `Node` is a running instance of evalmesh, which stores the answers. Tools reach it through a
-//! `Host`. To the node, a key is a *question* and a result is a `Reply`. A lookup walks a *chain*
-//! of questions: the first has only the arguments, and each yields either the answer or more
-//! dependencies, whose fingerprints go into the next.
+//! `Host`, a handle to a node in this process or another. To the node, a key is a *question* and a
+//! result is a `Reply`. A lookup walks a *chain* of questions: the first has only the arguments,
+//! and each yields either the answer or more dependencies, whose fingerprints go into the next. For
+//! example, `lint()` yields "depends on `a.rs`", and `lint()` plus the hash of `a.rs` yields the
+//! answer.
 //!
 //! This file is the typed API. The lookup is in `lookup.rs`, and execution in `run.rs`.
 //!
@@ -73,7 +76,8 @@ use crate::request::{Accept, Class, Name};
 /// records system commands.
 pub(crate) const COMMAND_ENTRY: &str = "evalmesh run";
 
-/// The kind of the marker record for a command that had different results with identical inputs.
+/// Marks a system command as flaky: it had different results with identical inputs. The marker is
+/// recorded under the key of the result, with this in place of the name of the tool.
 #[cfg(any(all(unix, feature = "cli"), feature = "build-cache"))]
 pub(crate) const FLAKY: &str = "command-flaky";
 
@@ -83,19 +87,22 @@ pub struct Tool<A, T, E> {
     /// An invalid name is reported when the tool is called.
     name: Result<Name, RequestError>,
     version: u32,
-    /// The Rust path of the function. It is part of the key, because other projects may use the
-    /// same name.
+    /// The Rust path of the function. It is part of the key, because other projects may give the
+    /// same `name` to a different function.
     entry: &'static str,
-    /// Whether and how answers may be reused. Set by [`Self::pure`], [`Self::observed`] and so on.
+    /// Whether and how answers may be reused. The default, `Portable`, means that every machine
+    /// computes the same answer. Set by [`Self::pure`], [`Self::observed`] and so on.
     class: Class,
     /// Whether to record a run that read nothing through its [`Call`]. Off by default, because such
-    /// a tool probably reads its inputs directly.
+    /// a tool probably bypasses the `Call`, for example with `std::fs`, and its answer would go
+    /// stale.
     records_without_dependencies: bool,
     /// The directory against which the tool's relative paths are resolved.
     workspace: Arc<Workspace>,
     /// The user's function, wrapped to take and return JSON.
     function: Function,
-    /// The enclosing tools, if this one is called through [`Call::ask`].
+    /// The enclosing tools, if this one is called through [`Call::ask`]. They serve to detect
+    /// cycles.
     callers: CallStack,
     types: PhantomData<fn(A) -> Result<T, E>>,
 }
@@ -122,7 +129,7 @@ impl<A, T, E> Clone for Tool<A, T, E> {
 pub struct Called<T> {
     /// The value.
     pub value: T,
-    /// Whether it was computed or remembered.
+    /// Whether it was computed now, or found in memory, on disk or on another node.
     pub origin: Origin,
     /// The id under which the value is recorded. `None` if it is not recorded.
     pub id: Option<ContentId>,
@@ -171,8 +178,8 @@ impl<E> From<NoAnswer> for ToolFailure<E> {
 impl Node {
     /// Defines a memoized function. Increase `version` whenever its behaviour changes.
     ///
-    /// It gets its arguments and a [`Call`], through which it must read everything that its answer
-    /// depends on. A tool that never uses its `Call` is run each time, unless it is declared
+    /// `function` gets its arguments and a [`Call`], through which it must read everything that its
+    /// answer depends on. A tool that never uses its `Call` is run each time, unless it is declared
     /// [`pure`](Tool::pure) or [`observed`](Tool::observed). It runs on the caller's async runtime,
     /// or on the node's if there is none. Relative paths start at the current directory.
     #[must_use]
@@ -187,8 +194,8 @@ impl Node {
         Host::from(self.clone()).tool(name, version, function)
     }
 
-    /// A tool whose function is not async. It runs on a thread of its own, so it may block. It gets
-    /// the results of its [`Call`] with [`Call::wait`].
+    /// A tool whose function is not async. It runs on a thread of its own, so it may block. It uses
+    /// [`Call::wait`] in place of `.await` on the async methods of its [`Call`].
     #[must_use]
     pub fn blocking_tool<A, T, E, F>(&self, name: &str, version: u32, function: F) -> Tool<A, T, E>
     where
@@ -235,6 +242,7 @@ impl Host {
         E: Serialize + DeserializeOwned + Send + 'static,
         F: Fn(&Call, A) -> Result<T, E> + Send + Sync + 'static,
     {
+        // Use the path of the user's function, not that of the async wrapper.
         let entry = std::any::type_name::<F>();
         Tool { entry, ..self.tool(name, version, function::on_a_thread(function)) }
     }
@@ -263,7 +271,7 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     }
 
     /// Declares that the tool has side effects. It runs to completion once per call, even if the
-    /// caller is cancelled. Its results are recorded as history, but never reused.
+    /// caller is cancelled. Its results are recorded for later inspection, but never reused.
     #[must_use]
     pub fn effectful(self) -> Self {
         Self { class: Class::Effectful, records_without_dependencies: true, ..self }
@@ -315,7 +323,8 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     }
 
     /// Returns the recorded result without running the tool. On a miss, the error says whether the
-    /// arguments are new, a dependency differs, or the answer was retracted.
+    /// arguments are new, a dependency differs, or the answer was retracted, for example by
+    /// `forget`.
     pub async fn lookup(&self, arguments: &A) -> Result<Called<T>, ToolFailure<E>> {
         self.with(Policy::Replay).call(arguments).await
     }
@@ -324,9 +333,12 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     /// the tool. Returns whether there was one.
     pub async fn forget(&self, arguments: &A) -> Result<bool, EvalError> {
         let (arguments, mut retracted_any) = (encode(arguments)?, false);
-        // Retracting one answer may uncover an older one, locally or on a peer.
+        // Retracting one answer may uncover an older one, on this node or another. The limit on the
+        // length of a chain only serves to bound the loop.
         for _ in 0..MAX_CHAIN_LEN {
-            // With `None`, the walk only looks up and never runs the tool.
+            // With `None`, the walk only looks up and never runs the tool. It returns the last
+            // question of the chain. `recorded` is an error if that has no answer, and `forget`
+            // returns a list of what it retracted.
             let (question, recorded) = self.walk(&arguments, None).await?;
             if recorded.is_err() || self.host.forget(Forget::Answer(question.id)).await?.is_empty()
             {
@@ -355,8 +367,10 @@ impl Forget {
         Self::path_in(".", path)
     }
 
-    /// As [`Self::path`], for tools in this directory. The path is relative to it, or absolute.
+    /// As [`Self::path`], for tools whose working directory is `dir`. `path` is relative to `dir`,
+    /// or absolute. Fails if it is outside `dir` or is not UTF-8.
     pub fn path_in(dir: impl Into<PathBuf>, path: impl AsRef<Path>) -> io::Result<Self> {
+        // Dependencies are recorded under their path relative to `dir`, which `name` computes.
         Workspace::new(dir.into()).name(path.as_ref()).map(Self::Read)
     }
 }
@@ -367,7 +381,8 @@ fn encode(value: &impl Serialize) -> Result<Bytes, EvalError> {
     json.map(Into::into).map_err(|error| EvalError::Failed(format!("cannot encode JSON: {error}")))
 }
 
-/// Parses the JSON in a reply's stdout: a `T` if the status is 0, otherwise an `E`.
+/// Converts a reply to the tool's result. A `Reply` is shaped like the result of a process: its
+/// stdout has the JSON of a `T` if the exit status is 0, and otherwise that of an `E`.
 fn decode<T: DeserializeOwned, E: DeserializeOwned>(
     reply: &Reply,
     origin: Origin,

@@ -2,13 +2,14 @@
 //!
 //! What a tool will read is unknown before it runs, so a lookup follows a *chain* of keys, called
 //! questions. The first holds only the tool and its arguments. Its recorded answer is a list of
-//! dependencies. The caller fingerprints them in its own directory and adds them to get the next
-//! question, whose answer is another list or the tool's reply. For example:
+//! dependencies. The caller fingerprints (hashes) them in its own directory and adds them to get
+//! the next question, whose answer is another list or the tool's result. For example:
 //!
 //! - `count("a.txt")` is answered with "depends on the content of `a.txt`";
 //! - `count("a.txt")` plus the hash of that content is answered with `42`.
 //!
 //! Every question is an ordinary [`Request`], so nodes store and share its answer like any other.
+//! They store it with a *record*, whose *trace* lists what the tool read, one `Root` per item.
 
 use std::sync::Arc;
 
@@ -47,6 +48,7 @@ impl Question {
         tool: &Tool<A, T, E>,
         arguments: &Bytes,
     ) -> Result<Self, EvalError> {
+        // An invalid tool name is reported only now, when the tool is called.
         let kind = tool.name.clone()?;
         // The node treats the code as opaque. `key` will accumulate the fingerprints.
         let code = Code::Opaque { key: Bytes::new(), kind, version: tool.version };
@@ -60,7 +62,8 @@ impl Question {
     }
 
     /// The entry of a record's trace that identifies the call: the start of the arguments, and the
-    /// id of the first question. It lets a miss find the records of the same call with other files.
+    /// id of the first question. After a cache miss, it finds the records of the same call that
+    /// were made with other file contents.
     pub(super) fn root(&self) -> Root {
         let arguments = match self.request.inputs.get(&Slot::Stdin) {
             // A character has at most four bytes.
@@ -75,8 +78,8 @@ impl Question {
         Root { kind: RootKind::Question, name, fingerprint }
     }
 
-    /// The same request under another tool name, as the key for a marker record about this
-    /// question.
+    /// The same request with `kind` as the tool name. An answer recorded under it marks this
+    /// question, for example as flaky.
     #[cfg(all(unix, feature = "cli"))]
     pub(super) fn marker_request(&self, kind: &str) -> Request {
         let mut request = self.request.clone();
@@ -88,24 +91,24 @@ impl Question {
         request
     }
 
-    /// The next question of the chain, whose key is the hash of this one's key and `more`.
-    pub(super) fn extended(&self, mut more: Fingerprints) -> Result<Self, EvalError> {
+    /// The next question of the chain, whose key is the hash of this one's key and `added`.
+    pub(super) fn extended(&self, mut added: Fingerprints) -> Result<Self, EvalError> {
         let mut next = self.clone();
-        if more.is_empty() {
+        if added.is_empty() {
             return Ok(next);
         }
         let Code::Opaque { key, .. } = &mut next.request.program.code else { return Ok(next) };
-        let encoded = postcard::to_stdvec(&(&*key, &more))
+        let encoded = postcard::to_stdvec(&(&*key, &added))
             .map_err(|error| EvalError::Failed(format!("cannot encode dependencies: {error}")))?;
         *key = Bytes::copy_from_slice(Digest::of(&encoded).as_bytes());
         next.id = next.request.id()?;
-        // `more` usually has more items than `self.seen`, which are therefore the ones to copy.
-        more.extend(
+        // `self.fingerprints` is usually the smaller map, so it is the one that is copied.
+        added.extend(
             self.fingerprints
                 .iter()
                 .map(|(dependency, fingerprint)| (dependency.clone(), *fingerprint)),
         );
-        next.fingerprints = Arc::new(more);
+        next.fingerprints = Arc::new(added);
         Ok(next)
     }
 }
@@ -114,7 +117,7 @@ impl Question {
 #[derive(Clone, Default)]
 pub(super) struct CallStack {
     /// For each tool, the id of its first question: the one with its arguments only.
-    questions: Vec<ContentId>,
+    first_questions: Vec<ContentId>,
     /// The id of the question that the innermost tool is answering.
     innermost: Option<ContentId>,
 }
@@ -122,14 +125,14 @@ pub(super) struct CallStack {
 impl CallStack {
     /// Adds the tool that runs to answer `question`.
     pub(super) fn push(mut self, question: &Question) -> Self {
-        self.questions.push(question.first);
+        self.first_questions.push(question.first);
         Self { innermost: Some(question.id), ..self }
     }
 
     /// Fails if a call with this first question would be recursive or nested too deeply. Otherwise
     /// returns the question that the innermost tool is answering.
-    pub(super) fn check(&self, question: ContentId) -> Result<Option<ContentId>, EvalError> {
-        if self.questions.len() > MAX_GRAPH_DEPTH || self.questions.contains(&question) {
+    pub(super) fn check(&self, first: ContentId) -> Result<Option<ContentId>, EvalError> {
+        if self.first_questions.len() > MAX_GRAPH_DEPTH || self.first_questions.contains(&first) {
             return Err(LimitHit::Depth { bound: MAX_GRAPH_DEPTH as u64 }.into());
         }
         Ok(self.innermost)

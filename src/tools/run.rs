@@ -1,14 +1,20 @@
 //! Runs a tool's function after a cache miss, and records its reply.
 //!
 //! A *tool* is a function whose result, the *reply*, is cached. Its *dependencies* are what it
-//! reads, such as files or the replies of other tools. The cache belongs to a node, which is
-//! reached through a `Host`. `lookup` searches it, and creates the `Run`.
+//! reads, such as files or the replies of other tools. The cache belongs to a node (an evalmesh
+//! instance), which is reached through a `Host`. `lookup.rs` searches the cache, and creates the
+//! `Run`.
 //!
-//! A [`Question`] is a cache key: the tool, its arguments, and the fingerprints of the dependencies
-//! known so far. The run may read further dependencies. Adding them gives the *full question*,
-//! under which the reply is recorded. The question that missed is then answered with the list of
-//! the new dependencies, which leads later lookups on to the full question. So a recorded *answer*
-//! is either a reply or such a list.
+//! A [`Question`] is a cache key: the tool, its arguments, and the fingerprints (hashes) of the
+//! dependencies known so far. The run may read further dependencies. Adding them gives the *full
+//! question*, under which the reply is recorded. The question that missed is then answered with the
+//! list of the new dependencies, which leads later lookups on to the full question. So a recorded
+//! *answer* is either a reply or such a list. For example, `lint()` is answered with `[a.rs]`, and
+//! `lint()` plus the hash of `a.rs` with the reply. An `Evaluated` is an answer that is ready to be
+//! stored; the node keeps its metadata in a *record*.
+//!
+//! A tool's `Class` says whether its replies may be reused. Two classes matter here: `Observed`
+//! (not deterministic, but reused) and `Effectful` (has side effects; recorded, but never reused).
 //!
 //! Invariant: a reply is recorded only under its full question.
 
@@ -52,14 +58,17 @@ pub(super) struct Run {
 #[derive(Clone)]
 struct Task {
     function: Function,
+    /// The directory against which the tool's relative paths are resolved.
     workspace: Arc<Workspace>,
     /// The enclosing tools of a nested call.
     callers: CallStack,
-    /// Whether to record the reply even if the tool read nothing through its `Call`.
+    /// Whether to record the reply even if the tool read nothing through its `Call`, the handle
+    /// that tracks its dependencies.
     records_without_dependencies: bool,
-    /// Whether replies are recorded at all.
+    /// Whether the caller's cache policy and the tool's class allow recording.
     records: bool,
-    /// Whether the node started this run, and makes other lookups of the question wait for it.
+    /// Whether the node started this run, and makes other lookups of the question wait for it. The
+    /// run must then not look up that question itself, or it would deadlock.
     #[cfg_attr(
         not(all(unix, feature = "cli")),
         expect(dead_code, reason = "it matters only for commands")
@@ -103,9 +112,9 @@ impl Run {
         lock(&self.task.returned).is_some()
     }
 
-    /// The callback that the node invokes if `question` has no answer. It spawns the tool and
-    /// passes the result to `Done`. The node records that and shares it with all concurrent
-    /// callers.
+    /// The callback that the node invokes if `question` has no answer. It gets the JSON arguments,
+    /// spawns the tool and passes the answer to the `Done` callback. The node records that and
+    /// shares it with all concurrent callers.
     pub(super) fn miss_callback(
         &self,
         host: Host,
@@ -121,7 +130,8 @@ impl Run {
     }
 
     /// Runs the tool without sharing the run with concurrent callers. `old_answer` is the digest of
-    /// the recorded answer to `question`, which is retracted in favour of the new one.
+    /// the recorded answer to `question`, if there is one. It is retracted (no longer served) in
+    /// favour of the new one.
     pub(super) async fn run_unshared(
         &self,
         host: &Host,
@@ -142,8 +152,8 @@ impl Run {
             if let Some(old_answer) = old_answer {
                 host.retract(question.id, old_answer).await?;
             }
-            // An effectful tool's reply is recorded only as history. Omit its dependency list,
-            // which would lead lookups to that reply.
+            // `is_memoised` is false for an effectful tool, whose reply must never be reused. Omit
+            // its dependency list, which would lead lookups to that reply.
             let is_dependency_list = Dependency::decode_list(&evaluated.reply).is_some();
             if question.request.class.is_memoised() || !is_dependency_list {
                 host.record(question.request, evaluated).await?;
@@ -153,10 +163,11 @@ impl Run {
         let running = runtime.spawn(run.instrument(Span::current()));
         *lock(&self.abort) = (!must_finish).then(|| running.abort_handle());
         // Joining fails if the task was aborted or panicked.
-        let ended = running.await.unwrap_or(Err(EvalError::Cancelled));
+        let recorded = running.await.unwrap_or(Err(EvalError::Cancelled));
+        // The caller gets the reply even if recording it failed.
         match self.take() {
-            Some((reply, full)) => Ok((reply, full.filter(|_| ended.is_ok()))),
-            None => Err(ended.err().unwrap_or(EvalError::Cancelled)),
+            Some((reply, full_question)) => Ok((reply, full_question.filter(|_| recorded.is_ok()))),
+            None => Err(recorded.err().unwrap_or(EvalError::Cancelled)),
         }
     }
 }
@@ -197,55 +208,58 @@ impl Task {
         // A volatile reply is not determined by its dependencies, for example because the tool read
         // the clock. Effectful tools record it anyway, since their records are never reused.
         let is_unrepeatable = tracked.is_volatile && *class != Class::Effectful;
+        // `evalmesh run` caches system commands, such as `cargo test`, as an `Observed` tool.
         let is_command = question.request.program.entry == super::COMMAND_ENTRY;
-        // An observed tool, such as a web request, may succeed on retry. For the system commands of
-        // `evalmesh run`, `flaky::may_record` decides below.
-        let is_failed_observation =
+        // The failure of an `Observed` tool, such as a web request, is not recorded: a retry may
+        // succeed. For commands, `flaky::may_record` decides below by comparing with earlier runs.
+        let is_retryable_failure =
             *class == Class::Observed && !is_command && !reply.status.is_ok();
+        // A tool that read nothing through its `Call` probably read its inputs untracked.
         let has_known_inputs = self.records_without_dependencies || !tracked.all.is_empty();
         let may_record =
-            self.records && has_known_inputs && !is_failed_observation && !is_unrepeatable;
+            self.records && has_known_inputs && !is_retryable_failure && !is_unrepeatable;
         // From here on, `None` means that the reply is not recorded.
-        let new = new_dependencies(question, &tracked.all).filter(|_| may_record);
+        let new_deps = new_dependencies(question, &tracked.all).filter(|_| may_record);
         #[cfg(all(unix, feature = "cli"))]
-        let new = match new {
-            Some(new) if is_command => {
+        let new_deps = match new_deps {
+            Some(new_deps) if is_command => {
                 let is_allowed =
-                    super::flaky::may_record(host, question, &new, &reply, self.is_awaited).await;
-                is_allowed.then_some(new)
+                    super::flaky::may_record(host, question, &new_deps, &reply, self.is_awaited)
+                        .await;
+                is_allowed.then_some(new_deps)
             }
-            new => new,
+            new_deps => new_deps,
         };
-        let result = match new {
-            Some(new) => record(host, question, new, tracked.all, reply.clone()).await,
+        let result = match new_deps {
+            Some(new_deps) => record(host, question, new_deps, tracked.all, reply.clone()).await,
             // This tells the node that there is no answer to record or to pass on.
             None => Err(EvalError::Cancelled),
         };
-        let (answer, full) = match result {
-            Ok((answer, full)) => (Ok(answer), Some(full)),
+        let (answer, full_question) = match result {
+            Ok((answer, full_question)) => (Ok(answer), Some(full_question)),
             Err(error) => (Err(error), None),
         };
-        *lock(&self.returned) = Some((reply, full));
+        *lock(&self.returned) = Some((reply, full_question));
         answer
     }
 }
 
 /// The dependencies that are not yet in the question. Returns `None` if a dependency of the
 /// question changed between lookup and run, in which case the reply must not be recorded.
-fn new_dependencies(question: &Question, all: &Fingerprints) -> Option<Fingerprints> {
-    let mut new = Fingerprints::new();
-    for (dependency, fingerprint) in all {
+fn new_dependencies(question: &Question, all_deps: &Fingerprints) -> Option<Fingerprints> {
+    let mut new_deps = Fingerprints::new();
+    for (dependency, fingerprint) in all_deps {
         match question.fingerprints.get(dependency) {
             Some(known) if known == fingerprint => {}
             Some(_) => return None,
-            None => drop(new.insert(dependency.clone(), *fingerprint)),
+            None => drop(new_deps.insert(dependency.clone(), *fingerprint)),
         }
     }
-    Some(new)
+    Some(new_deps)
 }
 
-/// Records a reply under the full question, which is `question` plus the `new` dependencies. `all`
-/// has every dependency that the tool read.
+/// Records a reply under the full question, which is `question` plus `new_deps`. `all_deps` has
+/// every dependency that the tool read.
 ///
 /// Returns the answer that the caller still has to record for `question`, and the full question.
 /// That answer is the list of new dependencies. If there are none, it is the reply itself, and
@@ -253,29 +267,31 @@ fn new_dependencies(question: &Question, all: &Fingerprints) -> Option<Fingerpri
 pub(super) async fn record(
     host: &Host,
     question: &Question,
-    new: Fingerprints,
-    all: Fingerprints,
+    new_deps: Fingerprints,
+    all_deps: Fingerprints,
     reply: Reply,
 ) -> Result<(Evaluated, Question), EvalError> {
-    let (trace, upstream) = provenance(question, all);
+    let (trace, upstream) = provenance(question, all_deps);
     let evaluated = Evaluated { reply, trace: Some(trace), upstream };
-    if new.is_empty() {
+    if new_deps.is_empty() {
         return Ok((evaluated, question.clone()));
     }
-    let dependencies: Vec<Dependency> = new.keys().cloned().collect();
-    let full = question.extended(new)?;
-    host.record(full.request.clone(), evaluated).await?;
-    Ok((Dependency::encode_list(&dependencies)?.into(), full))
+    let dependencies: Vec<Dependency> = new_deps.keys().cloned().collect();
+    let full_question = question.extended(new_deps)?;
+    host.record(full_question.request.clone(), evaluated).await?;
+    Ok((Dependency::encode_list(&dependencies)?.into(), full_question))
 }
 
 /// Converts dependencies to the provenance stored in a record: answers of other tools become
-/// [`Upstream`] entries, and the rest form the [`Trace`]. Lookups do not rely on it.
-fn provenance(question: &Question, all: Fingerprints) -> (Trace, Vec<Upstream>) {
+/// [`Upstream`] entries, and the rest form the [`Trace`]. It is not part of the key. It serves, for
+/// example, to explain a miss and to find the answers that depend on a file.
+fn provenance(question: &Question, all_deps: Fingerprints) -> (Trace, Vec<Upstream>) {
     // The first root identifies the call itself; the others are its dependencies.
     let (mut roots, mut upstream) = (vec![question.root()], Vec::new());
-    // Leave half of the record for its other fields.
+    // A record has at most `MAX_RECORD` bytes. Leave half for its other fields.
     let (mut bytes_left, mut all_fit) = (MAX_RECORD / 2, true);
-    for (Dependency { kind, name }, fingerprint) in all {
+    for (Dependency { kind, name }, fingerprint) in all_deps {
+        // A dependency on another tool's reply is named by the id of that tool's question.
         if kind == RootKind::Reply
             && let Ok(request) = name.parse()
         {

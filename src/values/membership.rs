@@ -4,11 +4,12 @@
 //! The founder is the first member, and its public key identifies the fleet. A member vouches for
 //! another node by signing a [`Grant`], which makes it a member or a reader (see [`Role`]). A node
 //! has its role as long as a chain of grants leads to it from the founder. Grants do not expire,
-//! but a member can revoke its own. A revocation by the founder is a ban: it overrides the grants
+//! but their signer can revoke them. A revocation by the founder is a ban: it overrides the grants
 //! of all other members.
 //!
 //! All nodes replicate member grants and revocations. Reader grants are not replicated: each reader
-//! presents its own when it connects.
+//! presents its own when it connects. Grants from a peer go through `Members::check`, and then into
+//! `Members::merge`.
 //!
 //! Invariants: nodes with the same grants agree on the members, in whatever order the grants
 //! arrived. Only the founder can remove a member for whom others vouch.
@@ -29,7 +30,7 @@ const GRANT_CONTEXT: &[u8] = b"evalmesh 2026-12-18 grant v1\0";
 /// The BLAKE3 derive-key context of [`Members::digest`].
 const DIGEST_CONTEXT: &str = "evalmesh 2026-12-18 members digest v1";
 
-/// What a node may do in the fleet. New ones must be added at the end.
+/// What a node may do in the fleet. Variants are serialized by index, so add new ones last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     /// It may ask questions, but no other node trusts its answers.
@@ -92,7 +93,10 @@ fn role_byte(role: Option<Role>) -> u8 {
 #[error("a grant without a valid signature")]
 pub struct ForgedGrant;
 
-/// Why a node is not admitted to a fleet. New ones must be added at the end.
+/// Why a node is not admitted to a fleet. A newcomer gets its grant by presenting an
+/// *invitation*, a token that a member has issued.
+///
+/// Variants are serialized by index, so add new ones last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum NotAdmitted {
     /// No member vouches for it, or the founder banned it.
@@ -121,7 +125,7 @@ pub enum NotAdmitted {
 
 /// Identifies the grants that replace each other. Sorted by signer first.
 type GrantKey = (Issuer, Subject, GrantKind);
-/// The node that signed a grant.
+/// The signer of a grant, `Grant::by`.
 type Issuer = NodeId;
 /// The node that a grant is about.
 type Subject = NodeId;
@@ -207,8 +211,8 @@ impl Members {
         self.digest
     }
 
-    /// The grants that the node `me` sends to peers: the replicated grants of all members, and its
-    /// own reader grants.
+    /// The grants that the node `me` sends to peers: the replicated grants of all members, and the
+    /// grants that make `me` a reader.
     pub fn grants(&self, me: NodeId) -> impl Iterator<Item = &Grant> {
         self.grants.values().filter(move |grant| {
             self.is_member(grant.by) && (grant.role != Some(Role::Reader) || grant.node == me)
@@ -233,7 +237,7 @@ impl Members {
     }
 
     /// Filters grants from a peer down to those that are new and issued by members, and verifies
-    /// their signatures.
+    /// their signatures. One forgery among those rejects them all.
     pub fn check(
         &self,
         mut grants: Vec<Grant>,
@@ -241,8 +245,8 @@ impl Members {
     ) -> Result<Vec<Grant>, ForgedGrant> {
         grants.retain(|grant| self.is_new(grant));
         if !grants.is_empty() {
-            // A signer may have become a member by another one of these grants. This trial merge
-            // protects nobody's grants from eviction, hence the dummy id.
+            // A signer may have become a member by another one of these grants. So merge them into
+            // a copy first. The zero id stands in for `me`, which matters only for eviction.
             let mut merged = self.clone();
             merged.merge(NodeId::from_bytes([0; 32]), grants.iter().copied());
             grants.retain(|grant| merged.is_member(grant.by));
@@ -268,6 +272,7 @@ impl Members {
         changed
     }
 
+    /// Whether the grant is the first with its key, or supersedes the stored one.
     fn is_new(&self, grant: &Grant) -> bool {
         self.grants.get(&grant.key()).is_none_or(|known| grant.precedence() > known.precedence())
     }
@@ -278,11 +283,11 @@ impl Members {
         kinds.into_iter().filter_map(move |kind| self.grants.get(&(by, node, kind)))
     }
 
-    /// The newest grants that a node has signed.
-    fn signed_by(&self, node: NodeId) -> impl Iterator<Item = &Grant> {
-        let [first, last] = [0, 0xff].map(|byte| NodeId::from_bytes([byte; 32]));
+    /// The newest grants that `by` has signed.
+    fn signed_by(&self, by: NodeId) -> impl Iterator<Item = &Grant> {
+        let [min_id, max_id] = [0, 0xff].map(|byte| NodeId::from_bytes([byte; 32]));
         self.grants
-            .range((node, first, GrantKind::Replicated)..=(node, last, GrantKind::Reader))
+            .range((by, min_id, GrantKind::Replicated)..=(by, max_id, GrantKind::Reader))
             .map(|(_, grant)| grant)
     }
 
@@ -295,6 +300,7 @@ impl Members {
             |node| replicated_grant(founder, node).is_some_and(|grant| grant.role.is_none());
         let founder_standing = Standing { role: Role::Member, invited_by: founder };
         let mut standings = BTreeMap::from([(founder, founder_standing)]);
+        // `members[next..]` is the queue of the search.
         let mut members = vec![founder];
         let mut next = 0;
         while let Some(&by) = members.get(next) {
@@ -345,21 +351,21 @@ impl Members {
         }
         let ranks: BTreeMap<_, _> = members.iter().zip(0..).map(|(by, rank)| (*by, rank)).collect();
         let my_inviter = self.standings.get(&me).map(|standing| standing.invited_by);
-        let mut counts = BTreeMap::<NodeId, usize>::new();
-        let mut keys = Vec::with_capacity(self.grants.len());
+        let mut seen_per_signer = BTreeMap::<NodeId, usize>::new();
+        let mut by_priority = Vec::with_capacity(self.grants.len());
         for &key in self.grants.keys() {
             let (by, node, _) = key;
             let is_protected = by == me || (node == me && Some(by) == my_inviter);
             let rank = ranks.get(&by).copied().unwrap_or(usize::MAX);
-            let count = counts.entry(by).or_default();
+            let count = seen_per_signer.entry(by).or_default();
             // Sort order: protected grants, then every signer's first grant, then every signer's
             // second, and so on. Ties go to the signer that is closest to the founder.
-            keys.push((!is_protected, *count, rank, key));
+            by_priority.push((!is_protected, *count, rank, key));
             *count += 1;
         }
-        keys.sort_unstable();
+        by_priority.sort_unstable();
         let dropped: BTreeSet<GrantKey> =
-            keys.split_off(MAX_GRANTS).into_iter().map(|(.., key)| key).collect();
+            by_priority.split_off(MAX_GRANTS).into_iter().map(|(.., key)| key).collect();
         self.grants.retain(|key, _| !dropped.contains(key));
         self.recompute();
     }

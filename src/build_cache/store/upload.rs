@@ -1,4 +1,5 @@
-//! Receives a value of the build cache as a stream.
+//! Receives a value, such as a compiled file, that a build tool streams to the build cache over
+//! HTTP or gRPC. A value longer than `CHUNK_BYTES` is split into *chunks*, each stored separately.
 //!
 //! Full chunks are stored as they arrive, so an upload buffers only about one chunk. The value is
 //! not readable until the caller passes the result of [`Upload::finish`] to [`Store::write`]. The
@@ -22,7 +23,7 @@ pub(in crate::build_cache) struct Upload {
     /// The bytes that are not stored as a chunk yet.
     buffer: BytesMut,
     /// The digests of the chunks stored so far.
-    digests: Vec<Digest>,
+    chunk_digests: Vec<Digest>,
     len: u64,
     /// Only for a value whose key is the hash of its bytes.
     hasher: Option<Hasher>,
@@ -58,7 +59,7 @@ impl Upload {
             store,
             key: key.clone(),
             buffer: BytesMut::new(),
-            digests: Vec::new(),
+            chunk_digests: Vec::new(),
             len: 0,
             hasher,
         }
@@ -83,7 +84,7 @@ impl Upload {
         // inline.
         while self.buffer.len() > CHUNK_BYTES {
             let chunk = self.buffer.split_to(CHUNK_BYTES).freeze();
-            self.digests.push(self.store.write_chunk(chunk).await?);
+            self.chunk_digests.push(self.store.write_chunk(chunk).await?);
         }
         Ok(())
     }
@@ -93,15 +94,17 @@ impl Upload {
         self.hasher.as_ref().map(Hasher::hex).as_deref() == self.key.hash().map(|(_, hash)| hash)
     }
 
-    /// Stores the last chunk, if the value has chunks, and returns the value.
+    /// Stores the last chunk, if the value has chunks, and returns the value. Does not verify its
+    /// hash: see `matches_key`.
     pub(in crate::build_cache) async fn finish(mut self) -> Result<Value, EvalError> {
         let buffer = std::mem::take(&mut self.buffer).freeze();
-        let body = if self.digests.is_empty() {
+        let body = if self.chunk_digests.is_empty() {
             Body::Inline(buffer)
         } else {
-            self.digests.push(self.store.write_chunk(buffer).await?);
-            Body::Chunked(self.digests)
+            self.chunk_digests.push(self.store.write_chunk(buffer).await?);
+            Body::Chunked(self.chunk_digests)
         };
+        // `tag` (Turborepo's signature) and `duration` (the build time) are not in the stream.
         Ok(Value { len: self.len, body, tag: None, duration: Duration::ZERO })
     }
 }

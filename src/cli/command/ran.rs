@@ -47,6 +47,7 @@ pub(in crate::cli) struct Args {
 /// Prints the verdict, or which inputs have changed since the command ran.
 pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
     let data_dir = args.node.data.resolve()?;
+    // A question describes the command to the cache; verdicts are looked up by it.
     let Some(question) = parse_question(&args.argv)? else {
         return Err(Failure::new(exit::USAGE, "the command is not UTF-8", None));
     };
@@ -57,9 +58,11 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
         let host = Host::from(Arc::clone(&client)).max_age(args.max_age.unwrap_or(DEFAULT_MAX_AGE));
         let accept = args.accept.clone();
         let host = if let Some(accept) = accept { host.accept(accept) } else { host };
+        // `run --local` stores verdicts in a namespace (scope) that only this machine can compute.
         let host = if args.local { host.scope(local_scope(&data_dir)?) } else { host };
         Ok::<_, Failure>(match commands::find_verdict(&host, &question).await {
-            Ok((verdict, id)) => Ok((verdict, client.explain(id).await?)),
+            // `explain` fetches the record.
+            Ok((verdict, verdict_id)) => Ok((verdict, client.explain(verdict_id).await?)),
             Err(NoAnswer::Node(error)) => return Err(error.into()),
             Err(missing) => Err(miss_reasons(&missing)),
         })
@@ -75,7 +78,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
                 "observed_at_us": record.observed_at,
                 "same_variables": verdict.has_same_environment(&question),
             }),
-            Err(differs) => json!({ "green": false, "differs": differs }),
+            Err(reasons) => json!({ "green": false, "differs": reasons }),
         };
         print_text(&format!("{object}\n"))?;
     } else {
@@ -94,7 +97,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
                     verdict.output
                 )
             }
-            Err(differs) => format!("never on these files: {}\n", differs.join(", ")),
+            Err(reasons) => format!("never on these files: {}\n", reasons.join(", ")),
         })?;
     }
     Ok(if is_green { exit::OK } else { exit::FAILED })

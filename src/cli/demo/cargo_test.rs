@@ -1,5 +1,8 @@
 //! The first part of `evalmesh demo`: `evalmesh run cargo test` in three clones of a small project,
 //! on two nodes. It shows that the tests really run only when a file has new content.
+//!
+//! `evalmesh run` traces which files a command reads, and caches its result in a *node*: a
+//! background process that shares results with other nodes.
 
 use std::fs;
 use std::io;
@@ -33,6 +36,7 @@ enum Expect {
 /// The outcome of one `evalmesh run cargo test`.
 pub(super) struct Step {
     title: &'static str,
+    /// The label of the `Checkout` in which it ran.
     label: &'static str,
     /// The `--verbose` line of `evalmesh run`. It starts with `ran` unless the cache was hit.
     summary: String,
@@ -43,17 +47,18 @@ pub(super) struct Step {
     pub(super) is_correct: bool,
 }
 
-/// A copy of the project, and the node that is asked in it.
+/// A copy of the project, and the node that caches the commands run in it.
 struct Checkout<'a> {
-    /// The names of the node and of the copy.
+    /// The names of the node and of the copy, such as `A, clone 1`.
     label: &'static str,
     dir: PathBuf,
     node: &'a NodeProcess,
 }
 
 impl<'a> Checkout<'a> {
-    fn new(label: &'static str, dir: &Path, node: &'a NodeProcess) -> io::Result<Self> {
-        let dir = dir.join(label.replace(' ', "-"));
+    /// Writes the project into a new subdirectory of `parent_dir`.
+    fn new(label: &'static str, parent_dir: &Path, node: &'a NodeProcess) -> io::Result<Self> {
+        let dir = parent_dir.join(label.replace(' ', "-"));
         for (name, content) in FILES {
             let path = dir.join(name);
             fs::create_dir_all(path.parent().unwrap_or(&dir))?;
@@ -76,9 +81,10 @@ impl<'a> Checkout<'a> {
             .output()?;
         let took = start.elapsed();
         let stderr = String::from_utf8_lossy(&output.stderr);
-        let stderr = stderr.lines().rev().find_map(|line| line.strip_prefix("evalmesh: "));
-        let summary = stderr.unwrap_or("it did not say what it did").to_owned();
+        let verbose_line = stderr.lines().rev().find_map(|line| line.strip_prefix("evalmesh: "));
+        let summary = verbose_line.unwrap_or("it did not say what it did").to_owned();
         let stdout = String::from_utf8_lossy(&output.stdout);
+        // `tests/total.rs` has two tests.
         let passed = output.status.success() && stdout.contains("2 passed");
         let is_correct = passed == (expect != Expect::RunAndFail)
             && summary.starts_with("ran") == (expect != Expect::CachedPass);
@@ -92,7 +98,7 @@ pub(super) fn is_possible() -> bool {
     crate::observe::IS_POSSIBLE && cargo.is_ok_and(|status| status.success())
 }
 
-/// Runs the tests several times. Node B stands for another machine.
+/// Runs the tests several times, in clones under `dir`. Node B stands for another machine.
 pub(super) fn run_steps(
     dir: &Path,
     a: &NodeProcess,
@@ -113,6 +119,7 @@ pub(super) fn run_steps(
         ];
         let data = second.dir.join(TEST_DATA);
         let original = fs::read(&data)?;
+        // The receipt loses an item, so its total is no longer what the test expects.
         fs::write(&data, "bread 350\n")?;
         steps.push(second.test("a test's data is edited", Expect::RunAndFail)?);
         fs::write(&data, original)?;
@@ -127,8 +134,8 @@ pub(super) fn table(steps: &[Step]) -> String {
         ["evalmesh run cargo test", "machine", "what happened", "time", "tests", ""],
         steps.iter().map(|step| {
             let tests = if step.passed { "green" } else { "red" };
-            let right = if step.is_correct { "" } else { "WRONG" };
-            [step.title, step.label, &*step.summary, &*millis(step.took), tests, right]
+            let warning = if step.is_correct { "" } else { "WRONG" };
+            [step.title, step.label, &*step.summary, &*millis(step.took), tests, warning]
                 .map(str::to_owned)
         }),
     )

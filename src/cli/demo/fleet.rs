@@ -1,4 +1,4 @@
-//! The nodes of the demo: processes of this program on the loopback interface.
+//! The nodes of `evalmesh demo`: processes of this program on the loopback interface.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -27,7 +27,7 @@ impl Drop for NodeProcess {
 }
 
 impl NodeProcess {
-    /// Starts a node whose data directory and log are in this directory.
+    /// Starts a node with the data directory `dir/NAME`. Its stderr goes to `dir/NAME.log`.
     pub(super) fn start(name: &'static str, dir: &Path) -> Result<Self, Failure> {
         let data = dir.join(name);
         let failed = |what: &str, error: &std::io::Error| {
@@ -64,7 +64,7 @@ impl NodeProcess {
         let _ = self.process.wait();
     }
 
-    /// Waits until the node listens, and connects.
+    /// Waits until the node listens on its control socket, and connects to it.
     pub(super) async fn client(&mut self) -> Result<Client, Failure> {
         for _ in 0..STARTUP_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
             if let Ok(client) = Client::connect(&self.data).await {
@@ -83,7 +83,7 @@ impl NodeProcess {
 }
 
 /// Waits until the node has at least `peers` peers and knows at least `facts` facts. A fact is an
-/// announcement that one peer has one answer.
+/// announcement that one peer has one answer (the result of running a program).
 pub(super) async fn wait_until_synced(
     client: &Client,
     peers: usize,

@@ -1,4 +1,5 @@
-//! Parses `--bind`, which describes a buffer of a shader, and `--groups`, its number of workgroups.
+//! Parses two options of `evalmesh gpu`: `--bind`, which describes one buffer of a compute shader,
+//! and `--groups`, the number of workgroups to dispatch.
 
 use std::path::Path;
 
@@ -8,6 +9,9 @@ use crate::evaluator::gpu::{Binding, Kind, Size};
 
 /// Parses `[GROUP.]BINDING[:NAME]=KIND:VALUE`, for example `0=in:data.bin`, `1=out:64KiB` or
 /// `2=u32:1,2,3`. The group defaults to 0, and the name to `GROUP.BINDING`.
+///
+/// `GROUP` and `BINDING` are the shader's `@group` and `@binding`. A `scratch` buffer starts zeroed
+/// like an `out` buffer, but is not returned.
 pub(super) fn parse(text: &str) -> Result<BufferSpec, Failure> {
     let malformed = || usage_error(&format!("`{text}` is not [GROUP.]BINDING[:NAME]=KIND:VALUE"));
     let (target, rest) = text.split_once('=').ok_or_else(malformed)?;
@@ -24,8 +28,8 @@ pub(super) fn parse(text: &str) -> Result<BufferSpec, Failure> {
         if let Ok(len) = parse_size(value) {
             Size::Bytes(len)
         } else {
-            // Not a size, so the name of a buffer of equal size. `resolve_buffers` fills in its
-            // index.
+            // Not a size, so the name of a buffer of equal size. The size is scaled by
+            // `times / over`, and `resolve_buffers` later replaces the 0 with that buffer's index.
             size_from = Some(value.to_owned());
             Size::Of { binding: 0, times: 1, over: 1 }
         }
@@ -50,7 +54,7 @@ pub(super) fn parse(text: &str) -> Result<BufferSpec, Failure> {
     Ok(BufferSpec { binding: Binding { group, binding, name, kind }, bytes, size_from })
 }
 
-/// The bytes of numbers, as a shader sees them.
+/// Encodes numbers in little-endian order. `kind` is `u32`, `i32` or `f32`.
 fn encode_numbers<'a>(kind: &str, texts: impl Iterator<Item = &'a str>) -> Result<Vec<u8>, String> {
     let number = |text: &str| {
         let text = text.trim();
@@ -65,7 +69,7 @@ fn encode_numbers<'a>(kind: &str, texts: impl Iterator<Item = &'a str>) -> Resul
     Ok(numbers.concat())
 }
 
-/// Parses `X[,Y[,Z]]`.
+/// Parses the workgroup counts `X[,Y[,Z]]`. An omitted count is 1.
 pub(super) fn parse_groups(text: &str) -> Result<[u32; 3], Failure> {
     let malformed = || usage_error(&format!("--groups {text} is not X[,Y[,Z]]"));
     let mut groups = [1; 3];
@@ -85,18 +89,18 @@ mod tests {
 
     #[test]
     fn buffers_in_one_word() {
-        let bound = parse("1.2:table=u32:1,2,4294967295").unwrap();
+        let buffer = parse("1.2:table=u32:1,2,4294967295").unwrap();
         assert_eq!(
-            (bound.binding.group, bound.binding.binding, bound.binding.name.as_str()),
+            (buffer.binding.group, buffer.binding.binding, buffer.binding.name.as_str()),
             (1, 2, "table")
         );
         assert_eq!(
-            (bound.binding.kind, bound.bytes),
+            (buffer.binding.kind, buffer.bytes),
             (Kind::Input, Some([1_u32, 2, u32::MAX].map(u32::to_le_bytes).concat()))
         );
-        let bound = parse("3=out:64KiB").unwrap();
+        let buffer = parse("3=out:64KiB").unwrap();
         assert_eq!(
-            (bound.binding.name.as_str(), bound.binding.kind),
+            (buffer.binding.name.as_str(), buffer.binding.kind),
             ("0.3", Kind::Output(Size::Bytes(65_536)))
         );
         assert_eq!(parse("3=scratch:table").unwrap().size_from.as_deref(), Some("table"));

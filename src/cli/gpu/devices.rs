@@ -18,7 +18,8 @@ pub(in crate::cli) struct Args {
     format: Format,
 }
 
-/// Lists the GPUs of the running node. Without one it tests those of this machine.
+/// Lists the GPUs of the running node. If no node is running, tests those of this machine.
+/// Returns the exit code.
 pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
     let response =
@@ -32,7 +33,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
         Err(error) => return Err(error.into()),
     };
     let text = match args.format {
-        Format::Text => text(&devices),
+        Format::Text => format_devices(&devices),
         Format::Json => {
             serde_json::to_string_pretty(&devices).map(|text| text + "\n").map_err(|error| {
                 Failure::new(exit::FAILED, format!("cannot print the devices: {error}"), None)
@@ -43,10 +44,10 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-fn text(devices: &Devices) -> String {
+fn format_devices(devices: &Devices) -> String {
     let mut text = String::new();
     for device in &devices.devices {
-        describe(&mut text, device);
+        write_device(&mut text, device);
     }
     // Writing to a string cannot fail.
     let _ = writeln!(text, "{}", devices.summary());
@@ -59,7 +60,7 @@ fn text(devices: &Devices) -> String {
     text
 }
 
-fn describe(text: &mut String, device: &DeviceReport) {
+fn write_device(text: &mut String, device: &DeviceReport) {
     let mut line = |name: &str, value: String| {
         let _ = writeln!(text, "{name:<10}{value}");
     };

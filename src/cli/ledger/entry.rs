@@ -1,13 +1,18 @@
-//! Formats an entry of the ledger, the node's append-only log on disk, as a line or as JSON.
+//! Formats an entry of the ledger, the node's append-only log on disk, as a line or as JSON, for
+//! `evalmesh ledger tail`, `show` and `export`.
+//!
+//! A *record* describes the result of a request to run a program. It refers to the outputs (blobs)
+//! by digest. Its *answer* is the digest of the result's status and outputs. An *epoch* consists of
+//! the entries between two openings of the ledger; a *head* gives its length and Merkle root.
 //!
 //! | entry | meaning |
 //! |---|---|
-//! | epoch | the ledger was opened for writing |
+//! | epoch | the ledger was opened for writing; `parent` is the previous epoch |
 //! | observed | the record of a result that this node produced |
 //! | adopted | another node's record, with a Merkle proof against the signed head of its log |
 //! | retracted | an answer to a request must not be served again |
-//! | checkpoint | the entries before `floor` were deleted |
-//! | unknown | written by a newer version |
+//! | checkpoint | the entries before the sequence number `floor` were deleted |
+//! | unknown | written by a newer version, or malformed |
 
 use std::fmt::Write;
 use std::time::{Duration, SystemTime};
@@ -73,7 +78,8 @@ pub(super) fn line(stored: &StoredEntry) -> String {
     format!("{:>8}  {when}  {:<10} {details}\n", stored.seq, kind(entry))
 }
 
-/// The question of a record, its program, its status, the length of its outputs, and its duration.
+/// A record's request id, kind (an engine such as `wasm`, or the name of a function or tool),
+/// status, total output length and duration.
 fn record_summary(record: &Record) -> String {
     let bytes: u64 = record.blobs().map(|blob| blob.len).sum();
     let took = record.duration.as_secs_f64() * 1e3;
@@ -85,7 +91,7 @@ fn record_summary(record: &Record) -> String {
     )
 }
 
-/// An entry as JSON. `announced` says whether peers are told of it.
+/// An entry as JSON. The field `announced` says whether peers are told of it.
 pub(super) fn json(stored: &StoredEntry) -> Value {
     let entry = &stored.entry;
     let mut value =
@@ -133,6 +139,8 @@ pub(super) fn json(stored: &StoredEntry) -> Value {
     value
 }
 
+/// A record as JSON. `class` says how reproducible the result is, `producer` is the node that made
+/// it, and `upstream` lists the requests that it depended on.
 fn record_json(record: &Record) -> Value {
     let blob = |blob: &BlobRef| json!({ "digest": blob.digest.to_string(), "bytes": blob.len });
     json!({

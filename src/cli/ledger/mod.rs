@@ -1,5 +1,8 @@
 //! `evalmesh ledger`: inspects a node's ledger, which is its log on disk. Only `compact` changes
 //! the ledger. The other commands also work while the node runs.
+//!
+//! Most entries of the ledger record the result of an evaluation. Entries are stored in a series of
+//! files, called *segments*.
 
 mod compact;
 mod entry;
@@ -34,6 +37,7 @@ pub(super) enum Command {
     Compact(compact::Args),
 }
 
+/// Runs a subcommand. Returns the exit code of the process.
 pub(super) fn run(command: &Command) -> Result<u8, Failure> {
     match command {
         Command::Stats(args) => stats::run(args),
@@ -89,7 +93,7 @@ fn byte_progress(bytes: u64) -> ProgressBar {
     ProgressBar::with_draw_target(Some(bytes), target).with_style(style)
 }
 
-/// A progress bar for segments. Hidden if stderr is not a terminal.
+/// A progress bar for segments, whose total is set later. Hidden if stderr is not a terminal.
 fn segment_progress() -> ProgressBar {
     let target = if std::io::stderr().is_terminal() {
         ProgressDrawTarget::stderr()

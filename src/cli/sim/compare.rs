@@ -1,5 +1,9 @@
 //! `evalmesh sim compare`: compares the results of this version with a baseline, which holds the
 //! metrics (hit ratio, traffic, latency) of simulated runs of an earlier version.
+//!
+//! A *scenario* describes the simulated nodes, their workload and their faults. It runs once per
+//! random seed. Each run yields a `Report`, a `Quality` holds the metrics over all seeds, and a
+//! `Baseline` maps scenario names to their `Quality`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -39,6 +43,7 @@ pub(crate) struct Args {
     format: Format,
 }
 
+/// Runs the command and returns its exit code.
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let baseline = match &args.baseline {
         None => library::baseline(library::BASELINE)?,
@@ -57,9 +62,10 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         let scenario = load_scenario(&name)?;
         let seeds = args.seeds.or(baseline.get(&name).map(|old| old.seeds)).unwrap_or(10);
         let runs: Vec<Scenario> = (0..seeds).map(|seed| scenario.with_seed(seed)).collect();
+        // `None`: no deliberate bug is planted in the nodes.
         let scenario_reports = run_all(&runs, args.jobs, None)?;
         if scenario_reports.len() < runs.len() {
-            // Ctrl-C. A part of the seeds must not be compared, or saved as a baseline.
+            // Ctrl-C. Incomplete results must not be compared or saved as a baseline.
             return Ok(exit::INTERRUPTED);
         }
         current.insert(name, Quality::of(&scenario_reports));
@@ -74,13 +80,15 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     if let Some(path) = &args.write {
         write_file(path, &to_json(&current)?)?;
     }
+    // A failed correctness check in any run takes precedence over worse metrics.
     Ok(match exit_code(&reports) {
         exit::OK if is_worse => exit::SIM_WORSE,
         exit_code => exit_code,
     })
 }
 
-/// A table of all metrics, and whether any of them is worse than in the baseline.
+/// A table of all metrics, and whether any of them is worse than in the baseline by more than
+/// `tolerance` per cent.
 fn compare(baseline: &Baseline, current: &Baseline, tolerance: u64) -> (Table, bool) {
     let mut table = Table::new();
     table.set_header(["scenario", "metric", "before", "now", ""]);

@@ -1,5 +1,9 @@
-//! `evalmesh sim`: simulates fleets with failures. The same scenario and seed give the same run on
-//! every machine.
+//! `evalmesh sim`: simulates fleets (groups of nodes) with failures. The same scenario and seed
+//! give the same run on every machine.
+//!
+//! A *scenario* describes the nodes, their workload and the faults to inject. *Checks* judge each
+//! run, and its `Report` lists their violations. This file dispatches the subcommands and holds the
+//! helpers that they share.
 
 mod compare;
 mod list;
@@ -50,7 +54,7 @@ impl From<ScenarioError> for Failure {
     }
 }
 
-/// Finds a scenario by name, or reads it from a file.
+/// Returns the built-in scenario called `name`, or else reads `name` as the path of a TOML file.
 fn load_scenario(name: &str) -> Result<Scenario, Failure> {
     if let Some(scenario) = library::scenario(name) {
         return Ok(scenario?);
@@ -71,9 +75,9 @@ fn parse_mutation(name: &str) -> Result<Mutation, String> {
 }
 
 /// A simulation, with a planted bug if one is wanted.
-fn new_simulation<'a>(scenario: Scenario, plant: Option<Mutation>) -> Simulation<'a> {
+fn new_simulation<'a>(scenario: Scenario, planted_bug: Option<Mutation>) -> Simulation<'a> {
     let simulation = Simulation::new(scenario);
-    match plant {
+    match planted_bug {
         Some(mutation) => simulation.mutate(mutation),
         None => simulation,
     }
@@ -102,20 +106,20 @@ fn interrupted_flag() -> Result<Arc<AtomicBool>, Failure> {
 /// Runs all scenarios on `jobs` threads, by default one per core. The reports have the order of the
 /// scenarios. After Ctrl-C there are only reports of runs that had begun.
 fn run_all(
-    all: &[Scenario],
+    scenarios: &[Scenario],
     jobs: Option<usize>,
-    plant: Option<Mutation>,
+    planted_bug: Option<Mutation>,
 ) -> Result<Vec<Report>, Failure> {
     let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let threads = jobs.unwrap_or(cores).clamp(1, all.len().max(1));
-    let bar = progress_bar(all.len() as u64);
-    let (next, reports) = (AtomicUsize::new(0), Mutex::new(vec![None; all.len()]));
+    let threads = jobs.unwrap_or(cores).clamp(1, scenarios.len().max(1));
+    let bar = progress_bar(scenarios.len() as u64);
+    let (next, reports) = (AtomicUsize::new(0), Mutex::new(vec![None; scenarios.len()]));
     let is_interrupted = interrupted_flag()?;
     let work = || {
         while !is_interrupted.load(Ordering::Relaxed) {
             let position = next.fetch_add(1, Ordering::Relaxed);
-            let Some(scenario) = all.get(position) else { break };
-            let report = new_simulation(scenario.clone(), plant).run().map(|run| run.report);
+            let Some(scenario) = scenarios.get(position) else { break };
+            let report = new_simulation(scenario.clone(), planted_bug).run().map(|run| run.report);
             reports.lock().expect("no code panics while it holds the reports")[position] =
                 Some(report);
             bar.set_message(scenario.name.clone());
@@ -126,8 +130,8 @@ fn run_all(
     bar.finish_and_clear();
     let reports = reports.into_inner().expect("no code panics while it holds the reports");
     let reports: Vec<_> = reports.into_iter().flatten().collect::<Result<_, _>>()?;
-    if reports.len() < all.len() {
-        eprintln!("evalmesh: ended after {} of {} runs", reports.len(), all.len());
+    if reports.len() < scenarios.len() {
+        eprintln!("evalmesh: ended after {} of {} runs", reports.len(), scenarios.len());
     }
     Ok(reports)
 }

@@ -1,4 +1,8 @@
-//! `evalmesh sim run`: runs scenarios with many seeds.
+//! `evalmesh sim run`: runs scenarios in the deterministic simulator, each with many seeds.
+//!
+//! A *scenario* describes simulated nodes, their workload and the faults to inject. A *run* is one
+//! scenario with one seed. It fails if its report lists violations of the simulator's checks. A
+//! `Mutation` is a bug that is planted on purpose, to show that the checks find it.
 
 use std::path::PathBuf;
 
@@ -39,6 +43,7 @@ pub(crate) struct Args {
     format: Format,
 }
 
+/// Performs all runs, prints their reports, and returns the exit code.
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let runs = scenarios(args)?;
     let reports = run_all(&runs, args.jobs, args.plant)?;
@@ -52,6 +57,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let index_to_draw =
         reports.iter().position(|report| !report.violations.is_empty()).unwrap_or(0);
     if let (Some(path), Some(scenario)) = (&args.html, runs.get(index_to_draw)) {
+        // Repeat the run with `draw`, which records its messages for the page's diagram.
         let run = new_simulation(scenario.clone(), args.plant).draw().run()?;
         write_file(path, &html::page(scenario, &run))?;
         eprintln!(

@@ -1,5 +1,8 @@
 //! Formats the results of `evalmesh sim` as text.
 //!
+//! A *run* simulates a scenario (nodes, workload and faults) with one seed, and then checks
+//! invariants. `planted_bug` is a deliberate bug (`--plant`) that the checks should detect.
+//!
 //! A hit is an answer that needed no evaluation. `p50` and `p99` are how long callers waited.
 //! `settled` is how long after the last fault all nodes had caught up with their neighbours' logs.
 
@@ -14,9 +17,9 @@ use crate::sim::{Mutation, Report, Run, check};
 const MAX_LISTED: usize = 10;
 
 /// The first failed check of a run, with the command that repeats the run.
-fn describe_failure(report: &Report, plant: Option<Mutation>) -> String {
+fn describe_failure(report: &Report, planted_bug: Option<Mutation>) -> String {
     let first = &report.violations[0];
-    let plant = plant.map(|mutation| format!(" --plant {mutation}")).unwrap_or_default();
+    let plant = planted_bug.map(|mutation| format!(" --plant {mutation}")).unwrap_or_default();
     format!(
         "{}, seed {}: {}: {} ({} in all)\n    evalmesh sim replay {} --scenario {}{plant}",
         report.scenario,
@@ -30,7 +33,7 @@ fn describe_failure(report: &Report, plant: Option<Mutation>) -> String {
 }
 
 /// A table with a row for each scenario, then the failed runs.
-pub(super) fn summary(reports: &[Report], plant: Option<Mutation>) -> String {
+pub(super) fn summary(reports: &[Report], planted_bug: Option<Mutation>) -> String {
     let mut table = Table::new();
     table.set_header([
         "scenario",
@@ -81,7 +84,7 @@ pub(super) fn summary(reports: &[Report], plant: Option<Mutation>) -> String {
     let verdict =
         if failed == 0 { "everything holds".to_owned() } else { format!("{failed} failed") };
     let listed = reports.iter().filter(|report| !report.violations.is_empty()).take(MAX_LISTED);
-    let lines: String = listed.map(|report| describe_failure(report, plant) + "\n").collect();
+    let lines: String = listed.map(|report| describe_failure(report, planted_bug) + "\n").collect();
     format!("{table}\n{lines}{} runs, {} checks each: {verdict}\n", reports.len(), check::ALL.len())
 }
 
@@ -136,6 +139,7 @@ pub(super) fn details(run: &Run) -> String {
         "settled",
         report.settled.map_or("never".to_owned(), |after| format!("{after} ms after the faults")),
     );
+    // An episode is a planned fault. A run may be told to skip some.
     for episode in run.episodes.iter().filter(|episode| episode.was_injected()) {
         line("fault", episode.describe());
     }

@@ -1,13 +1,17 @@
 //! Tracks the changes that a command makes to the file system, as reported by the tracer of its
-//! system calls.
+//! system calls. This is the part of `Watcher` that handles writes; the parent module handles
+//! reads.
 //!
-//! A change has two consequences. Whatever it reveals about the old state (its [`Exposure`])
-//! becomes an *input*, which must match for the command's result to be reused from the cache. And
-//! the path is marked as changed: it is an output now, and later reads of it are not inputs.
-//! `track_access` makes a path an input, and `track_listing` the names in a directory.
+//! A change has two consequences. Whatever it reveals about the old state (its [`Exposure`]:
+//! nothing, existence, metadata or content) becomes an *input*, which must match for the command's
+//! result to be reused from the cache. And the path is marked as changed: it is an output now, and
+//! later reads of it are not inputs. `track_access` makes a path an input, and `track_listing` the
+//! names in a directory. `resolve` resolves the symlinks in a path, and returns `None` if the
+//! kernel will fail to.
 //!
-//! Changes are reported before the kernel performs them, and their results are never seen. Failures
-//! must therefore be predicted: marking an untouched path as changed would hide later reads.
+//! Changes are reported before the kernel performs them, and the tracer never learns whether they
+//! succeeded. Failures must therefore be predicted: marking an untouched path as changed would hide
+//! later reads.
 
 use std::fs;
 use std::path::Path;
@@ -21,38 +25,41 @@ use crate::tools::state;
 
 impl Watcher<'_> {
     /// Handles a change that the command is about to attempt.
-    pub(super) fn track_change(&mut self, path: &Path, how: Change<'_>) {
-        // Most changes can alter what a path resolves to, so repeated accesses must be handled
-        // again.
-        if !matches!(how, Change::Truncate | Change::SetAttributes) {
+    pub(super) fn track_change(&mut self, path: &Path, change: Change<'_>) {
+        // The watcher skips accesses that it has handled before. Most changes can alter what a path
+        // resolves to, so it has to forget those.
+        if !matches!(change, Change::Truncate | Change::SetAttributes) {
             self.handled_accesses.clear();
         }
         let follows_last_symlink =
-            matches!(how, Change::Truncate | Change::Write | Change::SetAttributes);
+            matches!(change, Change::Truncate | Change::Write | Change::SetAttributes);
         let Some(resolved) = self.resolve(path, follows_last_symlink) else { return };
-        if self.predict_failure(&resolved, how) {
+        if self.predict_failure(&resolved, change) {
             return;
         }
         self.invalidate_non_symlinks(&resolved);
-        match how {
+        match change {
             // The old content cannot matter.
             Change::Truncate => {}
+            // `unlink` reveals only that there was something to remove.
             Change::Remove => self.track_access(&resolved, Exposure::Existence),
             // It succeeds only because the directory is empty.
             Change::RemoveDir => self.track_listing(&resolved),
+            // After an append or a `chmod`, for example, the old content is part of the result.
             Change::Write | Change::SetAttributes => {
                 self.track_access(&resolved, Exposure::Content);
             }
-            // Often a scratch file with a random name. If it is removed again, its `Existence`
-            // input is dropped when the command ends. Otherwise the inputs would differ in every
-            // run.
+            // An exclusive create (`O_EXCL`), often of a scratch file with a random name. If it is
+            // removed again, its `Existence` input is dropped when the command ends. Otherwise the
+            // inputs would differ in every run.
             Change::CreateNew => self.track_if_ordinary(&resolved, Exposure::Existence),
             // A directory or hard link often serves as a lock. `Metadata` keeps it an input even if
             // it is removed again.
             Change::CreateDir => self.track_if_ordinary(&resolved, Exposure::Metadata),
+            // `resolved` is the new hard link, and `from` the existing file.
             Change::Link { from } => {
                 self.track_if_ordinary(&resolved, Exposure::Metadata);
-                // `link` does not follow a symlink in the last component.
+                // `false`: `link` does not follow a symlink in the last component.
                 let Some(from) = self.resolve(from, false) else { return };
                 self.track_access(&from, Exposure::Content);
                 // The link will fail with `ENOENT` or `EPERM`.
@@ -61,7 +68,7 @@ impl Watcher<'_> {
                 }
             }
             Change::Rename { to } => {
-                // `rename` replaces a symlink at `to` instead of following it.
+                // `false`: `rename` replaces a symlink at `to` instead of following it.
                 let Some(to) = self.resolve(to, false) else { return };
                 if !self.track_rename(&resolved, &to) {
                     return;
@@ -71,10 +78,12 @@ impl Watcher<'_> {
         self.mark_changed(&resolved);
     }
 
-    /// Predicts whether the kernel will reject a change. If so, the cause becomes an input.
-    fn predict_failure(&mut self, path: &Path, how: Change<'_>) -> bool {
+    /// Returns `true` if the kernel will reject a change. The cause then becomes an input, because
+    /// the command may behave differently once it is gone.
+    fn predict_failure(&mut self, path: &Path, change: Change<'_>) -> bool {
         let exists = exists(path);
-        match how {
+        match change {
+            // `EISDIR` or `EACCES`.
             Change::Write | Change::Truncate if exists => {
                 let fails = path.is_dir() || !may_write(path);
                 if fails {
@@ -87,8 +96,8 @@ impl Watcher<'_> {
                 self.track_access(path, Exposure::Existence);
                 true
             }
-            // Not an input: build tools delete their old output first, and produce the same new one
-            // whether or not it existed.
+            // `ENOENT`, but not an input: build tools such as `make` delete their old output first,
+            // and produce the same new one whether or not it existed.
             Change::Remove | Change::RemoveDir if !exists && self.rules.is_build_tool => true,
             Change::Remove | Change::RemoveDir | Change::Rename { .. } | Change::SetAttributes
                 if !exists =>
@@ -98,7 +107,7 @@ impl Watcher<'_> {
             }
             // `unlink` of a directory, or `rmdir` of anything else.
             Change::Remove | Change::RemoveDir
-                if is_real_dir(path) != (how == Change::RemoveDir) =>
+                if is_real_dir(path) != (change == Change::RemoveDir) =>
             {
                 self.track_access(path, Exposure::Metadata);
                 true
@@ -107,7 +116,9 @@ impl Watcher<'_> {
                 self.track_listing(path);
                 true
             }
+            // Assumed to succeed: it needs no write permission on the parent directory.
             Change::SetAttributes => false,
+            // All remaining cases add or remove an entry of the parent directory.
             _ => self.is_parent_unwritable(path),
         }
     }
@@ -128,24 +139,25 @@ impl Watcher<'_> {
         if self.is_parent_unwritable(to) {
             return false;
         }
-        let is_dir = is_real_dir(from);
+        let moves_dir = is_real_dir(from);
         // `EISDIR` or `ENOTEMPTY`.
-        if is_real_dir(to) && (!is_dir || is_nonempty_dir(to)) {
+        if is_real_dir(to) && (!moves_dir || is_nonempty_dir(to)) {
             self.track_listing(to);
             return false;
         }
         // `ENOTDIR`.
-        if is_dir && exists(to) && !is_real_dir(to) {
+        if moves_dir && exists(to) && !is_real_dir(to) {
             self.track_access(to, Exposure::Metadata);
             return false;
         }
         self.track_access(from, Exposure::Content);
-        // The contents of a pre-existing directory would become outputs without being inputs.
-        if is_dir && !self.is_changed(from) && self.kind(from) != PathKind::Ignored {
+        // The contents of a pre-existing directory would become outputs without being inputs, so
+        // the result of the command must not be cached.
+        if moves_dir && !self.is_changed(from) && self.kind(from) != PathKind::Ignored {
             self.mark_unrecordable(Unrecordable::MovedDirectory(from.to_owned()));
         }
         self.invalidate_non_symlinks(to);
-        if is_dir {
+        if moves_dir {
             // The rename succeeds only because `to` is empty or absent.
             if exists(to) {
                 self.track_listing(to);
@@ -165,7 +177,8 @@ impl Watcher<'_> {
             return;
         }
         let changed = match self.accessed_index.get(path).map(|&index| &self.accessed[index]) {
-            Some(known) => ChangedPath { before: known.fingerprint, exposure: known.exposure },
+            // The command accessed the path earlier, and it was fingerprinted then.
+            Some(input) => ChangedPath { before: input.fingerprint, exposure: input.exposure },
             // In a tool's cache, such as `target/`, it matters only that the file existed, so a
             // placeholder saves hashing it.
             None if kind == PathKind::Cache && path.is_file() => {

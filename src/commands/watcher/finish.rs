@@ -1,8 +1,8 @@
 //! Turns what a [`Watcher`] has collected into the inputs and outputs of the exited command.
 //!
-//! The command's *answer* (output, exit status and changed files) is replayed while its *inputs*
-//! keep their fingerprints (hashes of their state; `absent()` is that of a missing path). Inputs
-//! have three sources:
+//! The command's *answer* (output, exit status and changed files) is *replayed*, in place of a new
+//! run, while its *inputs* keep their fingerprints (hashes of their state; `absent()` is that of a
+//! missing path). Inputs come from three places:
 //!
 //! - the paths that the command accessed, to the degree ([`Exposure`]) that it saw their original
 //!   state;
@@ -10,8 +10,9 @@
 //! - the inputs of *producers*: earlier commands that generated files which this one used. A test
 //!   binary, for example, brings along the sources that it was compiled from.
 //!
-//! The workspace's *history* remembers each producer's inputs. A *tool cache* is a directory such
-//! as `target/`, which its tool keeps up to date; a replay does not restore it.
+//! The *history*, a local file for each project directory, remembers each producer's inputs. A
+//! *tool cache* is a directory such as `target/`, which its tool keeps up to date; a replay does
+//! not restore it.
 //!
 //! Inputs are fingerprinted again here. If another process changed one during the run, the answer
 //! is [`Unrecordable`].
@@ -32,7 +33,7 @@ use crate::tools::state::{self, absent, encode_listing};
 
 /// What a command changed.
 struct Written {
-    /// The files that it wrote, and everything that it removed.
+    /// The files that it wrote, and everything that it removed. They update the history.
     files: Vec<PathBuf>,
     /// The paths that a replay must restore, each with its fingerprint before the command.
     changes: Vec<(PathBuf, Digest)>,
@@ -49,14 +50,16 @@ impl Watcher<'_> {
         self.add_listings(&mut inputs)?;
         self.add_listed_changes(&mut inputs)?;
         self.add_inherited_inputs(&mut inputs)?;
-        // The history needs this order: a file depends only on what was accessed before its write.
+        // The history needs this order: a generated file depends only on the inputs that were
+        // accessed before it was written.
         inputs.sort_by_key(|input| input.accessed_at);
-        // A build is replayed only while all files that it used or left in tool caches are intact.
+        // The caller picks one of two sets of files that must be intact for a replay. A build needs
+        // all that it used in tool caches, and all that it wrote and a replay does not restore.
         let is_leftover = |path: &&PathBuf| !self.is_restored_on_replay(path) && path.exists();
         let leftovers = written.iter().filter(is_leftover).cloned();
         let cache_files = self.cache_files.iter().cloned().chain(leftovers).collect();
-        // A test needs only those of them whose sources are missing from `inputs`: files that have
-        // no known producer, and that the test did not rebuild.
+        // A test or linter needs only the cache files whose sources are missing from `inputs`:
+        // files that have no known producer, and that the test did not rebuild.
         let unattributed_cache_files = self
             .unattributed_cache_files
             .iter()
@@ -66,33 +69,37 @@ impl Watcher<'_> {
         Ok(Observed { inputs, changes, written, cache_files, unattributed_cache_files })
     }
 
-    /// Whether a replay restores this path. It does not restore tool caches or temporary files.
+    /// Whether a replay restores this path. It does not restore tool caches, temporary files, or
+    /// download caches in the home directory, such as `~/.cargo/registry`.
     fn is_restored_on_replay(&self, path: &Path) -> bool {
         self.rules.kind(path, &self.programs) == PathKind::Ordinary
             && !self.rules.is_home_cache(path)
     }
 
-    /// Compares the changed paths with their current state.
+    /// Finds what the command wrote or removed, by comparing each path that it changed with the
+    /// fingerprint from `before` the change.
     fn written_or_removed(&self) -> Result<Written, Unrecordable> {
         let (mut files, mut changes) = (Vec::new(), Vec::new());
         for (path, changed) in &self.changed {
-            // A directory that the command created or moved here has only new contents.
+            // A directory that the command created or moved here has only new contents, so walk all
+            // of it. Otherwise, depth 0 visits just `path` itself.
             let is_all_new = changed.before == absent() || self.moved_dirs.contains(path);
             let depth = if is_all_new { usize::MAX } else { 0 };
             let entries = WalkDir::new(path).follow_root_links(false).max_depth(depth);
             for entry in entries {
                 let entry = match entry {
                     Ok(entry) => entry,
+                    // A removed path is handled after this loop.
                     Err(_) if !exists(path) || !self.is_restored_on_replay(path) => continue,
                     // A replay would lack the contents of an unreadable directory.
                     Err(_) => return Err(Unrecordable::UnrestorableChange(path.clone())),
                 };
-                let is_inside = entry.path() != path;
+                let is_descendant = entry.path() != path;
                 // The outer loop visits this path separately.
-                if is_inside && self.changed.contains_key(entry.path()) {
+                if is_descendant && self.changed.contains_key(entry.path()) {
                     continue;
                 }
-                let before = if is_inside { absent() } else { changed.before };
+                let before = if is_descendant { absent() } else { changed.before };
                 if entry.file_type().is_file() {
                     files.push(entry.path().to_owned());
                 }
@@ -125,16 +132,18 @@ impl Watcher<'_> {
                 let is_moved = path.ancestors().any(|ancestor| self.moved_dirs.contains(ancestor));
                 is_moved || self.is_new(path)
             };
-            let entry = self.changed.get(path);
-            let change = entry.or_else(|| is_in_new_dir().then_some(&implied_change));
+            let own_change = self.changed.get(path);
+            let change = own_change.or_else(|| is_in_new_dir().then_some(&implied_change));
+            // `state::of_path` is the current fingerprint. If it differs although the command did
+            // not change the path, another process did.
             if change.is_none() && state::of_path(path) != *fingerprint {
                 return Err(Unrecordable::ChangedDuringRun(path.clone()));
             }
             let exposure = change.map_or(accessed.exposure, |it| self.effective_exposure(path, it));
             let (kind, fingerprint) = match exposure {
                 Exposure::Nothing => continue,
-                // The kind says what a replay compares: only whether the path is absent, or its
-                // whole state (type, mode and contents).
+                // The kind says what must match for a replay. `Absent`: only whether the path
+                // exists, either way. `State`: its whole state (type, mode and contents).
                 Exposure::Existence => (RootKind::Absent, state::existence(*fingerprint)),
                 Exposure::Metadata | Exposure::Content => (RootKind::State, *fingerprint),
             };
@@ -156,7 +165,8 @@ impl Watcher<'_> {
         Ok(inputs)
     }
 
-    /// How much of a changed path's original state the answer depends on.
+    /// How much of a changed path's original state the answer depends on. This can be less than the
+    /// command saw, so that its own outputs do not invalidate its answer.
     fn effective_exposure(
         &self,
         path: &Path,
@@ -164,14 +174,15 @@ impl Watcher<'_> {
     ) -> Exposure {
         let (existed, exists) = (before != absent(), exists(path));
         // Created and removed again, probably under a random name.
-        let is_temporary = exposure == Exposure::Existence && !existed && !exists;
+        let is_scratch_file = exposure == Exposure::Existence && !existed && !exists;
         // Build tools `stat` their old output, but produce the same new one regardless.
         let is_rebuilt = exposure < Exposure::Content && exists && self.rules.is_build_tool;
-        // Cargo generated `Cargo.lock`. The answer stays valid for the next run, which finds it.
+        // Cargo generated `Cargo.lock`. The answer stays valid for the next run, although the file
+        // exists by then.
         let is_new_cargo_lock =
             !existed && exists && Rules::is_cargo_managed_lock(path, &self.programs);
         match exposure {
-            _ if is_temporary || is_rebuilt || is_new_cargo_lock => Exposure::Nothing,
+            _ if is_scratch_file || is_rebuilt || is_new_cargo_lock => Exposure::Nothing,
             // A test or linter overwrote its last report without reading it.
             Exposure::Metadata if exists && self.rules.is_check => Exposure::Existence,
             _ => exposure,
@@ -185,15 +196,19 @@ impl Watcher<'_> {
             let created_or_removed = self.changed.iter().filter(|(path, changed)| {
                 path.parent() == Some(dir) && (changed.before == absent() || !exists(path))
             });
-            let own_names = created_or_removed.filter_map(|(path, _)| path.file_name()?.to_str());
-            let mut excluded: BTreeSet<&str> = own_names.collect();
+            let changed_names =
+                created_or_removed.filter_map(|(path, _)| path.file_name()?.to_str());
+            let mut excluded: BTreeSet<&str> = changed_names.collect();
             for name in self.rules.cache_names(&self.programs) {
                 excluded.insert(name);
             }
             let fingerprint = state::of_names(names.clone(), |name| excluded.contains(name));
+            // The name of the input includes the exclusions, so that later comparisons apply them
+            // too.
             let listing_name = encode_listing(&self.portable_name(dir)?, excluded.iter().copied());
             let dependency = Dependency { kind: RootKind::Names, name: listing_name };
             // The command may have removed the directory, or moved another one to this path.
+            // Otherwise, listing it again must give the same fingerprint.
             let is_gone = self.is_changed(dir) && !dir.is_dir();
             let is_replaced = is_gone || self.moved_dirs.contains(dir);
             if !is_replaced && self.dirs.fingerprint(&dependency) != fingerprint {
@@ -210,9 +225,10 @@ impl Watcher<'_> {
         Ok(())
     }
 
-    /// Adds whether the paths existed that the command created in, or removed from, a directory
-    /// that it listed: `ls; echo > new` prints something else the second time. Tests, linters and
-    /// build tools are trusted to ignore their own outputs in a listing.
+    /// Covers the created and removed entries that `add_listings` excludes. Whether each existed
+    /// before the run becomes an input, because `ls; echo > new` prints something else the second
+    /// time. Tests and linters (`is_check`), build tools and cargo are assumed to ignore their own
+    /// outputs in a listing.
     fn add_listed_changes(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
         if self.rules.is_check || self.rules.is_build_tool {
             return Ok(());
@@ -239,16 +255,16 @@ impl Watcher<'_> {
         Ok(())
     }
 
-    /// Adds the inputs inherited from producers. Fails if one has changed since its producer ran
-    /// and the command may have used a stale generated file.
+    /// Adds the inputs inherited from producers, called *sources* below. Fails if one has changed
+    /// since its producer ran and the command may have used a stale generated file.
     fn add_inherited_inputs(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
         let direct_inputs: HashMap<&Dependency, &Input> =
             inputs.iter().map(|input| (&input.dependency, input)).collect();
         // Each distinct input, with the modification time of the newest file generated from it.
         let mut inherited: HashMap<(&Dependency, Digest), (&Input, i64)> = HashMap::new();
-        for (command, producer) in &self.producers {
+        for (command_number, producer) in &self.producers {
             // `input_count` is how many inputs the producer had accessed when it wrote the files.
-            for input in self.history.inputs(*command, producer.input_count) {
+            for input in self.history.inputs(*command_number, producer.input_count) {
                 let key = (&input.dependency, input.fingerprint);
                 let (_, newest_output_mtime) =
                     inherited.entry(key).or_insert((input, producer.newest_output_mtime));
@@ -256,31 +272,33 @@ impl Watcher<'_> {
             }
         }
         let mut additional = Vec::new();
-        for (input, newest_output_mtime) in inherited.into_values() {
-            let path = self.dirs.path(state::display_path(&input.dependency.name));
-            if let Some(direct) = direct_inputs.get(&input.dependency) {
+        for (source, newest_output_mtime) in inherited.into_values() {
+            // The local path of the source. For a listing, `display_path` strips the exclusions.
+            let path = self.dirs.path(state::display_path(&source.dependency.name));
+            if let Some(direct) = direct_inputs.get(&source.dependency) {
                 // The command accessed the source too. If the source has changed, the command is
                 // assumed to have regenerated the files, provided that the timestamp revealed the
                 // change. A generated source needs no such check, since its producer gave it a
                 // fresh timestamp.
-                let may_be_missed = direct.fingerprint != input.fingerprint
+                let may_be_missed = direct.fingerprint != source.fingerprint
                     && !self.generated_files.contains(&path);
-                if may_be_missed && !is_change_noticed(input, direct, newest_output_mtime) {
+                if may_be_missed && !is_change_noticed(source, direct, newest_output_mtime) {
                     return Err(Unrecordable::MtimeNotNewer(path));
                 }
                 continue;
             }
             // The command never accessed the source, so it cannot have noticed a change.
-            if self.dirs.fingerprint(&input.dependency) != input.fingerprint {
+            if self.dirs.fingerprint(&source.dependency) != source.fingerprint {
                 return Err(Unrecordable::UncheckedSource(path));
             }
-            additional.push(input.clone());
+            additional.push(source.clone());
         }
         inputs.extend(additional);
         Ok(())
     }
 
-    /// The machine-independent name under which a path is recorded.
+    /// The machine-independent name under which a path is recorded, such as `src/lib.rs` or
+    /// `~/.cargo/config.toml`.
     fn portable_name(&self, path: &Path) -> Result<String, Unrecordable> {
         self.dirs.portable_name(path).ok_or_else(|| Unrecordable::NonUtf8Path(path.to_owned()))
     }

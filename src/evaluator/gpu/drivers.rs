@@ -1,9 +1,10 @@
-//! Finds the installed Vulkan drivers by their ICD manifests, the JSON files that point to driver
-//! libraries.
+//! Finds the installed Vulkan drivers by their ICD (installable client driver) manifests, the JSON
+//! files that point to driver libraries.
 //!
-//! The GPU evaluator needs the list for two things: to load each driver alone when one of them
-//! crashes or hangs, and to keep drivers readable inside a worker's sandbox. The search mirrors the
-//! Vulkan loader: environment variables first, or else the XDG and system directories.
+//! The GPU evaluator runs shaders in child processes called *workers*. It needs the list for two
+//! things: to load each driver alone when one of them crashes or hangs, and to keep drivers
+//! readable inside a worker's sandbox. The search mirrors the Vulkan loader: environment variables
+//! first, or else the XDG and system directories.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -37,11 +38,11 @@ pub(super) fn manifests(env_var: impl Fn(&str) -> Option<OsString>) -> Vec<PathB
         search_paths.extend(xdg_dir("XDG_CONFIG_HOME", ".config"));
         search_paths.extend(["/etc/xdg", "/usr/local/etc", "/etc"].map(PathBuf::from));
         search_paths.extend(xdg_dir("XDG_DATA_HOME", ".local/share"));
-        let data = paths("XDG_DATA_DIRS");
-        search_paths.extend(if data.is_empty() {
+        let data_dirs = paths("XDG_DATA_DIRS");
+        search_paths.extend(if data_dirs.is_empty() {
             ["/usr/local/share", "/usr/share"].map(PathBuf::from).to_vec()
         } else {
-            data
+            data_dirs
         });
         for path in &mut search_paths {
             path.push(MANIFEST_SUBDIR);

@@ -6,6 +6,7 @@
 //!
 //! Requests and replies are shaped like those of a process, with stdin, stdout and files. Buffers
 //! map to them by name: `stdin` and `stdout` are those streams, and any other name is a file.
+//! A `Binding` is the program's declaration of one buffer.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::reply::{Facts, OutputFile, Payload, Reply, Status};
 use crate::request::{Class, Slot};
 
 /// The platform that is recorded in a reply's metadata, for example `x86_64-linux`.
-static HOST: LazyLock<SmolStr> = LazyLock::new(|| {
+static PLATFORM: LazyLock<SmolStr> = LazyLock::new(|| {
     smol_str::format_smolstr!("{}-{}", std::env::consts::ARCH, std::env::consts::OS)
 });
 
@@ -56,6 +57,7 @@ impl Evaluation {
             let why = "the program has no such input".to_owned();
             return Err(Refusal::Binding { name: name.to_owned(), why }.into());
         }
+        // The size of every buffer, in binding order. It may depend on the lengths of the inputs.
         let sizes = program.sizes(|wanted| input(job, wanted).map(|bytes| bytes.len() as u64))?;
         let options = &job.request.options;
         let memory = sizes.iter().copied().fold(0, u64::saturating_add);
@@ -68,7 +70,7 @@ impl Evaluation {
         let payloads = [job.code.clone()].into_iter().chain(inputs).collect();
         let outputs = program.bindings.into_iter().zip(sizes);
         let outputs = outputs.filter(|(binding, _)| binding.is_output()).collect();
-        // The budget of loop iterations for each invocation.
+        // The budget of loop iterations for each invocation of the shader.
         let steps = options.steps.and_then(|steps| u32::try_from(steps).ok()).unwrap_or(MAX_STEPS);
         // A portable request must give identical results on every device, which the worker
         // enforces.
@@ -88,7 +90,7 @@ impl Evaluation {
     }
 
     /// Builds the reply from the worker's outputs, which are in binding order. `duration` and
-    /// `evaluator` (its version and device class) are only metadata.
+    /// `evaluator` (its version and the kind of GPU) only go into `Facts`, the reply's metadata.
     pub(super) fn reply(
         &self,
         outputs: Vec<Bytes>,
@@ -102,7 +104,7 @@ impl Evaluation {
             ));
         }
         let facts =
-            Facts { duration, fuel: None, host: HOST.clone(), evaluator: evaluator.clone() };
+            Facts { duration, fuel: None, host: PLATFORM.clone(), evaluator: evaluator.clone() };
         let mut reply =
             Reply { status: Status::Exit(0), stdout: None, stderr: None, files: Vec::new(), facts };
         for ((binding, _), output) in self.outputs.iter().zip(outputs) {
@@ -118,7 +120,7 @@ impl Evaluation {
     }
 }
 
-/// The input of this name.
+/// The bytes of the input for the binding named `wanted`.
 fn input<'a>(job: &'a Job, wanted: &str) -> Option<&'a Bytes> {
     job.inputs.iter().find(|(slot, _)| binding_name(slot) == Some(wanted)).map(|(_, bytes)| bytes)
 }

@@ -3,6 +3,8 @@
 //!
 //! As in wgpu, an *adapter* is a GPU as its driver lists it, and a *device* is an opened adapter. A
 //! device is *sound* if it passed its self-tests. Only sound devices run programs ("may answer").
+//! An *invocation* is one thread of a shader. A *workgroup* of them shares memory, and a *subgroup*
+//! (a warp or wave) is the part of a workgroup that the hardware executes together.
 
 use std::fmt;
 use std::time::Duration;
@@ -37,7 +39,7 @@ pub struct AdapterFacts {
 
 impl AdapterFacts {
     /// A placeholder for a Vulkan driver that fails to list its adapters, made from the path of its
-    /// ICD manifest.
+    /// ICD manifest, the JSON file that registers it with the Vulkan loader.
     #[cfg(feature = "gpu")]
     pub(super) fn for_failed_driver(manifest: &std::path::Path) -> Self {
         let name = manifest.file_name().unwrap_or_default().to_string_lossy().into_owned();

@@ -1,12 +1,13 @@
 //! Starts and kills worker processes.
 //!
-//! Compilers and GPU drivers can hang or crash and cannot be interrupted, so evaluators run them in
-//! a *worker*: a child process, usually of this same executable, that talks to its parent over
-//! standard input and output. A worker inherits no environment, and sandboxes itself (`confine`)
-//! before it reads an untrusted program. `wasm::worker` and `gpu::worker` define the two kinds.
+//! Compilers and GPU drivers can hang or crash and cannot be interrupted, so the evaluators (the
+//! engines for users' wasm and GPU programs) run them in a *worker*: a child process, usually of
+//! this same executable, that talks to its parent over standard input and output. A worker inherits
+//! no environment, and sandboxes itself (`confine`) before it reads an untrusted program.
+//! `wasm::worker` and `gpu::worker` define the two kinds.
 //!
 //! Invariant: a worker is killed when its [`Subprocess`] is dropped. If the parent is killed first,
-//! its successor finds the orphans by their PID files and kills them ([`kill_orphans`]).
+//! it finds the orphans by their PID files at its next start and kills them ([`kill_orphans`]).
 
 #[cfg(target_os = "linux")]
 pub(super) mod confine;
@@ -62,6 +63,7 @@ pub(super) struct Subprocess {
 
 impl WorkerCommand<'_> {
     pub(super) fn spawn(self) -> Result<Subprocess, EvalError> {
+        // Warns once if the kernel lacks Landlock or seccomp, which the sandbox uses.
         #[cfg(target_os = "linux")]
         confine::report_missing();
         let spawned = Command::new(self.exe)

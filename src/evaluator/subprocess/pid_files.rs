@@ -22,8 +22,8 @@ impl Drop for PidFile {
     }
 }
 
-/// Writes a PID file. Returns `None` if that fails or the system has no `/proc`. The worker is
-/// still usable then, but cannot be found after a crash.
+/// Writes a PID file that only this user can access. Returns `None` if that fails or the system has
+/// no `/proc`. The worker is still usable then, but cannot be found after a crash.
 pub(super) fn create(dir: &Path, pid: u32) -> Option<PidFile> {
     let path = dir.join(pid.to_string());
     let time = start_time(pid)?;
@@ -64,6 +64,7 @@ fn start_time(pid: u32) -> Option<String> {
     fields.split_whitespace().nth(19).map(str::to_owned)
 }
 
+/// Sends `SIGKILL`. Returns whether it was sent.
 #[cfg(unix)]
 fn kill(pid: u32) -> bool {
     use rustix::process::{Pid, Signal, kill_process};
@@ -100,9 +101,9 @@ mod tests {
             fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left, ["notes.txt"]);
         let mut gone = Command::new("true").spawn().unwrap();
-        let note = create(dir.path(), gone.id());
+        let pid_file = create(dir.path(), gone.id());
         gone.wait().unwrap();
-        drop(note);
+        drop(pid_file);
         assert_eq!(kill_orphans(dir.path()).unwrap(), 0);
     }
 }

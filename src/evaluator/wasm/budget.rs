@@ -1,10 +1,11 @@
-//! Accounts for the host memory that one wasm evaluation uses outside its linear memory.
+//! Accounts for the host memory that one evaluation (a run of a wasm program) uses outside its
+//! linear memory.
 //!
 //! Host functions charge the [`Budget`] for what they store on the program's behalf, and refund it
 //! when the program frees something. There are two separate limits. *Contents* are standard output
-//! and error, file data, and the requests that the program makes with their replies. *Names* are
-//! paths and the entries of directory listings; their limit stops a program from exhausting memory
-//! with empty files.
+//! and error, file data, and the program's requests for other evaluations, including the replies.
+//! *Names* are paths and the entries of directory listings; their limit stops a program from
+//! exhausting memory with empty files.
 //!
 //! Exceeding a limit ends the evaluation with an error, so output is never truncated. Invariant:
 //! bytes are charged before they are copied from the program.
@@ -97,6 +98,7 @@ impl Usage {
         Self { contents: 0, names: NAME_OVERHEAD }
     }
 
+    /// The cost of holding a reply: its outputs, and the paths of its output files.
     pub(super) fn reply(reply: &Reply) -> Self {
         let names = reply.files.iter().map(|file| Self::name(file.path.as_str()));
         names.fold(Self::contents(reply.len()), Add::add)

@@ -31,14 +31,13 @@ pub(super) type Outcome = Result<Arc<Program>, EvalError>;
 pub(super) struct Key {
     /// The digest of the wasm bytes.
     pub(super) digest: Digest,
-    /// The compiler settings: with canonical NaNs for portability, or without for speed.
+    /// The compiler settings: whether NaNs are made bit-identical on all CPUs, which costs speed.
     pub(super) flavour: Flavour,
 }
 
 /// The cached programs, and the evaluations that wait for one.
 pub(super) struct ProgramCache {
     entries: Mutex<Entries>,
-    /// Evaluations that wait for their program and have no thread.
     parked: Mutex<Vec<Parked>>,
     /// The maximum number of bytes of native code.
     max_bytes: u64,
@@ -47,12 +46,13 @@ pub(super) struct ProgramCache {
 #[derive(Default)]
 struct Entries {
     by_key: BTreeMap<Key, Entry>,
-    /// Counts uses. The entry with the smallest `last_use` is the least recently used one.
+    /// A logical clock that advances with every lookup.
     use_counter: u64,
 }
 
 struct Entry {
     cell: Arc<OutcomeCell>,
+    /// The value of `use_counter` at the latest lookup of this entry.
     last_use: u64,
 }
 
@@ -61,6 +61,7 @@ struct Parked {
     handle: ProgramHandle,
     /// Whether the evaluation is cancelled or has timed out.
     should_stop: Box<dyn Fn() -> bool + Send>,
+    /// Continues the evaluation. Runs on whichever thread calls `resume_due`.
     resume: Box<dyn FnOnce(ProgramHandle) + Send>,
 }
 
@@ -107,6 +108,8 @@ impl ProgramCache {
         if cell.outcome.get().is_some() {
             counters.count_ram_hit();
         } else if is_new {
+            // This cache is the `Ram` layer. The compiler may still find the program in another
+            // layer, such as the disk.
             counters.count_miss(Layer::Ram, Miss::Absent);
             start_compilation(PendingProgram {
                 cache: Arc::clone(self),
@@ -136,6 +139,7 @@ impl ProgramCache {
     pub(super) fn resume_due(&self) {
         let is_due =
             |parked: &mut Parked| parked.handle.outcome().is_some() || (parked.should_stop)();
+        // Collect first, so that the callbacks run without the lock.
         let due: Vec<_> = self.parked().extract_if(.., is_due).collect();
         for Parked { handle, resume, .. } in due {
             resume(handle);
@@ -169,7 +173,7 @@ impl PendingProgram {
     }
 
     /// Delivers the outcome to all current waiters, and keeps it for later callers if it is
-    /// cacheable.
+    /// cacheable. Does nothing if the cell is already filled.
     fn fill(&self, outcome: Outcome) {
         let keep = is_cacheable(&outcome);
         {
@@ -188,7 +192,7 @@ impl PendingProgram {
         self.cache.resume_due();
     }
 
-    /// How many callers wait for the program.
+    /// How many callers wait for the program. The compiler prefers programs with many waiters.
     pub(super) fn waiters(&self) -> usize {
         self.cache.with_entries(|entries| self.count_waiters(entries))
     }
@@ -207,7 +211,7 @@ impl PendingProgram {
 
     /// Counts the [`ProgramHandle`]s: all references to the cell except those of `self` and of the
     /// cache entry. Creating a handle needs the lock on `entries`, so the count cannot rise while
-    /// the caller holds it.
+    /// that lock is held.
     fn count_waiters(&self, entries: &Entries) -> usize {
         Arc::strong_count(&self.cell) - 1 - usize::from(self.is_in_cache(entries))
     }
@@ -235,8 +239,8 @@ impl ProgramHandle {
         self.0.outcome.get()
     }
 
-    /// Blocks this thread until the program is compiled, or until `check_deadline` returns an
-    /// error. That is polled every `TICK`.
+    /// Blocks this thread until the program is compiled, or until `check_deadline`, which is called
+    /// every `TICK`, returns an error.
     pub(super) fn wait(&self, check_deadline: impl Fn() -> Result<(), EvalError>) -> Outcome {
         let OutcomeCell { outcome, fill_lock, filled } = &*self.0;
         let mut fill_lock = fill_lock.lock().unwrap_or_else(PoisonError::into_inner);
@@ -265,8 +269,8 @@ impl Entries {
     }
 
     /// Removes the least recently used entries until the cache is within its limits. Evaluations
-    /// that still use a removed program keep it alive. If it is still being compiled, the callers
-    /// that wait for it get it, and the next caller compiles it again.
+    /// that still use a removed program keep it alive. A removed compilation that is in progress
+    /// still delivers to its waiters, but the next caller starts a new one.
     fn evict(&mut self, max_bytes: u64) {
         let size = |entry: &Entry| match entry.cell.outcome.get() {
             Some(Ok(program)) => program.compiled_bytes(),
@@ -291,7 +295,7 @@ impl Entries {
 fn is_cacheable(outcome: &Outcome) -> bool {
     match outcome {
         Ok(_) => true,
-        // An invalid program stays invalid, but a failure to start the compiler process may pass.
+        // An invalid program stays invalid, but the compiler process may start next time.
         Err(EvalError::Refused(refusal)) => !matches!(refusal, Refusal::WorkerUnavailable(_)),
         Err(EvalError::Limit(limit)) => {
             matches!(limit, LimitHit::CompileTime { .. } | LimitHit::CompileMemory { .. })

@@ -5,8 +5,9 @@
 //! CPU time is read from the clock of the current thread, so a [`Deadline`] must only be used on
 //! the thread that runs the program.
 //!
-//! A program can make *nested* requests, which run on other threads while it waits. Their duration
-//! is charged to its CPU time, so that nesting does not evade the limit.
+//! An *evaluation* is one run of a program. The program can request others, which run on other
+//! threads while it waits. The duration of these *nested* evaluations is charged to its CPU time,
+//! so that nesting does not evade the limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +23,7 @@ use crate::evaluator::stopwatch::Stopwatch;
 #[derive(Debug, Clone)]
 pub(super) struct Deadline {
     started: Stopwatch,
+    /// The limit on wall time since `started`.
     timeout: Duration,
     cpu: Option<CpuLimit>,
     cancel: Cancel,
@@ -48,12 +50,12 @@ impl Deadline {
     /// Starts to measure CPU time. The timeout counts from `started`, which may lie in the past
     /// because it includes the wait for compilation.
     pub(super) fn start(limits: &RunLimits, cancel: &Cancel, started: Stopwatch) -> Self {
-        let start = |limit| CpuLimit {
+        let start_measuring = |limit| CpuLimit {
             thread_time: CpuStopwatch::start(),
             nested_nanos: Arc::default(),
             limit,
         };
-        let cpu = limits.cpu.map(start);
+        let cpu = limits.cpu.map(start_measuring);
         Self { started, timeout: limits.timeout, cpu, cancel: cancel.clone() }
     }
 
@@ -93,6 +95,7 @@ impl Deadline {
 }
 
 /// Measures the CPU time of the current thread. Systems other than Unix give wall time.
+/// The field is the clock's reading at the start.
 #[derive(Debug, Clone, Copy)]
 struct CpuStopwatch(Duration);
 

@@ -1,5 +1,6 @@
-//! Calls the exported functions of core modules that are not WASI commands. There are two calling
-//! conventions, and with both the result becomes the standard output of the evaluation.
+//! Calls the exported functions of core wasm modules that are not WASI commands. The `run` module
+//! uses this to evaluate a *request*: a program with its arguments and standard input. There are
+//! two calling conventions, and with both the result becomes the program's standard output.
 //!
 //! A *bytes function* receives the request's standard input. The host calls the module's
 //! `alloc(len)`, copies the input to the returned address, and calls one of these:
@@ -36,7 +37,7 @@ pub(super) fn call_with_bytes(
     input: &[u8],
     max_output: u64,
 ) -> Result<Bytes> {
-    // Not expected: the exports were checked when `call` was resolved.
+    // Not expected: `call` holds exports that were already found in this module.
     let missing = || contract_violation("an export is missing");
     let export = |store: &mut Store<StoreData>, export| {
         instance.get_module_export(store, export).ok_or_else(missing)
@@ -51,7 +52,7 @@ pub(super) fn call_with_bytes(
     let input_range = checked_range(ptr, len, memory.data_size(&*store))
         .ok_or_else(|| contract_violation("alloc: outside its memory"))?;
     memory.data_mut(&mut *store)[input_range].copy_from_slice(input);
-    let result = match call.kind {
+    let output_location = match call.kind {
         BytesFunction::Run => {
             function.typed::<(u32, u32), u64>(&*store)?.call(&mut *store, (ptr, len))?
         }
@@ -69,7 +70,7 @@ pub(super) fn call_with_bytes(
         }
     };
     #[expect(clippy::cast_possible_truncation, reason = "the two halves of the result")]
-    let (ptr, len) = ((result >> 32) as u32, result as u32);
+    let (ptr, len) = ((output_location >> 32) as u32, output_location as u32);
     let data = memory.data(&*store);
     let output_range = checked_range(ptr, len, data.len())
         .ok_or_else(|| contract_violation("run: a result outside its memory"))?;
@@ -126,7 +127,7 @@ fn parse_number(ty: &ValType, text: &str) -> Result<Val, Refusal> {
 /// The optional initializer of a WASI reactor module. It is called before a numeric function.
 const INITIALIZE: &str = "_initialize";
 
-/// Calls a function with numbers and prints its results.
+/// Calls the numeric function `name` and returns its results as text, one per line.
 pub(super) fn call_with_numbers(
     store: &mut Store<StoreData>,
     instance: Instance,

@@ -1,4 +1,4 @@
-//! Enforces the memory and table limits of one wasm evaluation.
+//! Enforces the memory and table limits of one evaluation, that is, one run of a wasm program.
 //!
 //! Invariant: a program never observes a limit of this node, because its result is shared with
 //! nodes that have other limits. Growing beyond the maximum that the module itself declares returns
@@ -11,6 +11,7 @@ use super::limits::{MAX_CORE_INSTANCES, MAX_TABLES, RunLimits};
 use super::termination::Stop;
 use crate::error::LimitHit;
 
+/// A table element counts as one pointer.
 const TABLE_ELEMENT_BYTES: u64 = size_of::<usize>() as u64;
 
 /// Checks each growth of a memory or table.
@@ -38,6 +39,7 @@ impl Limiter {
         self.memory_limit.saturating_sub(self.memory_used)
     }
 
+    /// The error that ends the evaluation. The `Stop` in it tells wasmtime's caller why.
     fn memory_limit_error(&self) -> Error {
         Error::new(Stop::from(LimitHit::Memory { bound: self.memory_limit }))
     }
@@ -108,6 +110,7 @@ impl ResourceLimiter for Limiter {
     }
 
     fn memories(&self) -> usize {
+        // The multi-memory proposal is disabled.
         1
     }
 }

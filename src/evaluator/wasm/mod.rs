@@ -5,6 +5,7 @@
 //!
 //! An evaluation looks its program up in `cache`. On a miss, `compile` has it validated
 //! (`validate`) and compiled (`worker`) on other threads. Then `run` calls it in a fresh instance.
+//! During the compilation the job is *parked*: it gives up its thread, and is retried later.
 //! A program is a WASI command (`wasi`), a module whose functions are called directly
 //! (`functions`), or a component (`component`).
 //!
@@ -97,9 +98,9 @@ pub struct WasmEvaluator {
 /// The state that clones of the evaluator and its running jobs share.
 struct Shared {
     pool: ThreadPool,
-    /// For the class `Portable`.
+    /// The toolchain for the class `Portable`.
     portable: Arc<Toolchain>,
-    /// For [`WasmEvaluator::native_class`]. Created at its first use.
+    /// The toolchain for [`WasmEvaluator::native_class`]. Created at its first use.
     native: OnceLock<Result<Arc<Toolchain>, EvalError>>,
     /// The compiled programs in memory, and the jobs that wait for a compilation.
     programs: Arc<ProgramCache>,
@@ -117,7 +118,7 @@ impl WasmEvaluator {
         Self::with(pool, WasmSetup { limits, ..WasmSetup::default() })
     }
 
-    /// An evaluator with this setup.
+    /// An evaluator with the limits, caches and way of compiling that `setup` specifies.
     pub fn with(pool: ThreadPool, setup: WasmSetup) -> Result<Self, EvalError> {
         let limits = setup.limits.clone();
         let programs = ProgramCache::new(limits.compiled_bytes);
@@ -141,7 +142,7 @@ impl WasmEvaluator {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Hit and miss statistics for the caches of compiled programs.
+    /// Hit and miss statistics for the caches of compiled programs (*artifacts*).
     #[must_use]
     pub fn artifacts(&self) -> ArtifactReport {
         self.shared.compiler.counters.report()
@@ -194,14 +195,14 @@ impl WasmEvaluator {
     }
 
     /// The class that skips NaN canonicalization. It is faster than `Portable`, but its replies are
-    /// only shared between nodes with the same CPU architecture and wasmtime version. `None` if
-    /// these do not form a valid class name.
+    /// only shared between nodes with the same "device": here, the CPU architecture and wasmtime
+    /// version. `None` if these do not form a valid class name.
     #[must_use]
     pub fn native_class() -> Option<Class> {
         engine::native_class().parse().ok().map(Class::Device)
     }
 
-    /// How full the pool of instances is.
+    /// How full wasmtime's pool of instances is (not the thread pool).
     #[must_use]
     pub fn gauges(&self) -> PoolGauges {
         PoolGauges::read(&self.shared.permits, &self.shared.portable.engine)
@@ -219,10 +220,12 @@ impl Evaluator for WasmEvaluator {
         Engine::Wasm
     }
 
+    /// The version of the runtime, as opposed to `ABI_VERSION`.
     fn version(&self) -> String {
         VERSION.to_owned()
     }
 
+    /// Refuses requests that this evaluator cannot run, without looking at the program's bytes.
     fn admit(&self, request: &Request) -> Result<(), EvalError> {
         let program = &request.program;
         if program.engine != Engine::Wasm {
@@ -257,6 +260,7 @@ impl Evaluator for WasmEvaluator {
         }
     }
 
+    /// Queues a job without blocking. The callback `done` gets the result.
     fn start(&self, job: Job, done: Done) {
         if let Err(error) = Evaluator::admit(self, &job.request) {
             return done(Err(error));
@@ -268,6 +272,7 @@ impl Evaluator for WasmEvaluator {
 /// The result of an attempt to run a program.
 #[expect(clippy::large_enum_variant, reason = "a box would cost each evaluation an allocation")]
 enum Attempt {
+    /// The reply, and what it depends on, such as the requests that the program made itself.
     Finished(Evaluated),
     /// The program is not compiled yet.
     NotCompiled(Waiting),
@@ -284,12 +289,14 @@ struct Waiting {
 impl Shared {
     /// Queues an attempt to run a job. If the program is not compiled yet, the job is parked
     /// without a thread, and is queued again when the compilation ends or the job should stop.
+    /// `resumed` is `None` for the first attempt.
     fn schedule(self: Arc<Self>, job: Arc<Job>, resumed: Option<Waiting>, done: Done) {
         let attempt = {
             let (shared, job) = (Arc::clone(&self), Arc::clone(&job));
             move || shared.attempt(&job, resumed)
         };
-        // Deeply nested jobs run first, because the programs that started them are waiting.
+        // The priority is the depth of nesting: a job that another program started runs first,
+        // because that program is waiting for it.
         run_on(&self.pool.clone(), job.depth(), attempt, move |result| match result {
             Ok(Attempt::Finished(evaluated)) => done(Ok(evaluated)),
             Ok(Attempt::NotCompiled(waiting)) => self.park(job, waiting, done),
@@ -304,7 +311,8 @@ impl Shared {
             let (shared, job) = (Arc::clone(self), Arc::clone(&job));
             move || shared.should_stop(&job, started)
         };
-        // The ticker thread of the portable engine polls `should_stop` for all parked jobs.
+        // The portable toolchain's timer thread polls `should_stop` for all parked jobs, through
+        // `on_tick` in `WasmEvaluator::with`. This guard keeps it ticking.
         let awake = self.portable.ticker.keep_awake();
         let shared = Arc::clone(self);
         let resume = move |handle| {
@@ -338,7 +346,7 @@ impl Shared {
             Some(resumed) => resumed.handle,
             None => self.get_or_compile(toolchain, Key { digest, flavour }, &job.code),
         };
-        let Some(program) = handle.outcome() else {
+        let Some(compiled) = handle.outcome() else {
             // Parked jobs have left the thread pool's queue, but are held to the same bound.
             if self.programs.parked_count() >= MAX_QUEUED_TASKS {
                 let what = "evaluations that wait for a compiler".to_owned();
@@ -346,8 +354,9 @@ impl Shared {
             }
             return Ok(Attempt::NotCompiled(Waiting { handle, started }));
         };
-        let program = program.clone()?;
+        let program = compiled.clone()?;
         let entry = program.entry(&job.request.program.entry)?;
+        // Blocks while the maximum number of instances is in use.
         let _permit = self.permits.acquire(check_deadline)?;
         self.run(job, toolchain, &program, &entry, &limits, &deadline).map(Attempt::Finished)
     }
@@ -356,6 +365,7 @@ impl Shared {
     fn get_or_compile(&self, toolchain: &Arc<Toolchain>, key: Key, code: &Bytes) -> ProgramHandle {
         let enqueue =
             |pending| self.compiler.enqueue(Arc::clone(toolchain), code.clone(), key, pending);
+        // The bound is only quoted in the error for a full compile queue.
         self.programs.get_or_compile(key, MAX_QUEUED_TASKS as u64, &self.compiler.counters, enqueue)
     }
 

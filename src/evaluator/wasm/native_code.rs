@@ -46,7 +46,7 @@ pub(super) fn precompile(engine: &Engine, program: &[u8]) -> wasmtime::Result<Ve
     engine.precompile_module(program)
 }
 
-/// Loads native code from memory. The code must come from a trusted source.
+/// Loads native code from memory. The code must come from a source listed in the module docs.
 pub(super) fn load_bytes(
     engine: &Engine,
     code: &[u8],
@@ -80,7 +80,7 @@ pub(super) fn load_file(
 ) -> Result<Compiled, Miss> {
     #[cfg(feature = "component")]
     if is_component {
-        // Wasmtime cannot map components from an open file.
+        // Wasmtime cannot memory-map components from an open file.
         let mut file = file;
         let mut code = Vec::new();
         let read = file.rewind().and_then(|()| file.take(len).read_to_end(&mut code));

@@ -1,8 +1,9 @@
 //! A blocking semaphore for wasmtime's instance pool.
 //!
-//! The pool has a fixed size and fails when it is exhausted, so an evaluation acquires a permit
-//! before it instantiates a program. If none is free, up to [`MAX_PERMIT_WAITERS`] evaluations
-//! wait, each until its deadline. Further ones fail with [`EvalError::Busy`].
+//! The pool has a fixed size and fails when it is exhausted, so an evaluation (a run of a wasm
+//! program) acquires a permit before it instantiates the program. If none is free, up to
+//! [`MAX_PERMIT_WAITERS`] evaluations wait, each until its deadline. Further ones fail with
+//! [`EvalError::Busy`].
 
 use std::sync::{Condvar, Mutex, PoisonError};
 
@@ -15,6 +16,7 @@ use crate::error::EvalError;
 #[derive(Debug)]
 pub(super) struct InstancePermits {
     state: Mutex<State>,
+    /// Notified when a permit is released.
     freed: Condvar,
     /// How many permits there are.
     capacity: u32,
@@ -23,6 +25,7 @@ pub(super) struct InstancePermits {
 #[derive(Debug, Default)]
 struct State {
     in_use: u32,
+    /// How many threads are blocked in `acquire`.
     waiting: usize,
 }
 

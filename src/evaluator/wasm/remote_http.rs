@@ -16,7 +16,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time to connect. If the server is down the program is compiled instead.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A server with signed native code.
+/// A client for a server that holds wasm programs compiled to native code, as signed files.
 #[derive(Debug, Clone)]
 pub struct Https {
     /// The base URL, without a trailing slash.
@@ -24,7 +24,7 @@ pub struct Https {
     client: ureq::Agent,
 }
 
-/// An address that is not allowed.
+/// A base URL that is neither HTTPS nor HTTP to an explicit port on the loopback interface.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not an https:// address (plain http:// is allowed on this machine only)")]
 pub struct AddressError(String);
@@ -56,6 +56,7 @@ impl Fetch for Https {
         let response = self.client.get(format!("{}/{}", self.base, file_name(name))).call();
         let mut response = response.map_err(|_| Miss::Transport)?;
         match response.status().as_u16() {
+            // `read_bounded` gives `Ok(None)` if the body exceeds the size limit of a cache file.
             200 => read_bounded(response.body_mut().as_reader())
                 .map_err(|_| Miss::Transport)?
                 .ok_or(Miss::TooLarge),

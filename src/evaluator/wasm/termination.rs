@@ -2,8 +2,8 @@
 //!
 //! Wasmtime reports everything but a normal return as an error, and this module sorts those errors
 //! into two groups. An exit or a trap would happen on every node, so it is a [`Termination`] and
-//! becomes a reply that can be cached and shared. An exceeded limit or a cancellation depends on
-//! this node, so it is an [`EvalError`], which is never recorded.
+//! becomes a *reply*: the program's status and output, which nodes cache and share. An exceeded
+//! limit or a cancellation depends on this node, so it is an [`EvalError`], which is never cached.
 
 use bytes::Bytes;
 use wasmtime::{Error, GcHeapOutOfMemory, ThrownException, Trap};
@@ -25,7 +25,7 @@ pub(super) enum Stop {
     Limit(#[from] LimitHit),
     #[error("cancelled")]
     Cancelled,
-    /// A nested request, which the program made while running, failed.
+    /// The program asked the node to run another program, and that request failed.
     #[error(transparent)]
     Error(Box<EvalError>),
 }
@@ -62,7 +62,7 @@ pub(super) struct Termination {
     pub(super) status: Status,
     /// The return value of the entry point, which is appended to standard output.
     pub(super) stdout: Bytes,
-    /// The files that a component returned.
+    /// The files that the program returned, if it is a wasm component.
     pub(super) files: Vec<OutputFile>,
     /// The description of a trap, which is appended to standard error.
     pub(super) trap_message: Option<String>,

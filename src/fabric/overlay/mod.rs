@@ -1,4 +1,7 @@
-//! Broadcasts new log entries: directly to all peers in a small fleet, by gossip in a large one.
+//! Broadcasts new log entries: directly to all peers if they are few, otherwise by gossip.
+//!
+//! This is part of `Fabric`, a node's sans-IO state machine. A `Step` has the current time and
+//! collects the messages to send.
 //!
 //! Each node is the *author* of a log whose *facts* say which evaluation results it has. New
 //! entries travel in signed *announcements*. A node that is behind *pulls* (requests) entries, and
@@ -16,7 +19,7 @@
 //! `progress` numbers the changes with *versions* and tracks which neighbour has what. `grafts` has
 //! the graft timeouts, and `cache` the data from which pulls are served.
 //!
-//! Logs without any fact are not gossiped, since in a large fleet most nodes may have none.
+//! Logs without any fact are not gossiped, since in a large network most nodes may have none.
 
 pub(super) mod cache;
 pub(super) mod grafts;
@@ -53,9 +56,10 @@ impl Fabric {
         if !self.uses_overlay() {
             // Each author reaches all its peers directly, so nothing is relayed.
             if sender.is_none() {
-                // Every admitted peer gets them, including read-only ones.
+                // A peer has a role once it is admitted. Read-only peers get the entries too.
                 let admitted = self.peers.iter().filter(|(_, peer)| peer.role().is_some());
                 let admitted: Vec<_> = admitted.map(|(node, _)| *node).collect();
+                // `batches` counts announcements, once per recipient.
                 self.counters.batches += admitted.len() as u64;
                 for peer in admitted {
                     self.note_announced_to(step.now, peer);
@@ -88,13 +92,14 @@ impl Fabric {
         }
     }
 
-    /// Whether the log has any fact up to the end of this announcement. Not gossiping it until then
-    /// is safe: a node that receives the first fact sees the gap and pulls the earlier entries.
+    /// Whether the log has any fact up to the end of this announcement. Entries before the first
+    /// fact need no gossip: a node that receives that fact sees the gap and pulls them.
     fn log_has_facts(&self, announcement: &Announcement) -> bool {
         let author = announcement.author();
         let had_facts = if author == self.config.me {
             self.own_log.has_facts
         } else {
+            // `holders` is this node's index of the logs of all others.
             self.holders.has_facts(author)
         };
         had_facts
@@ -106,15 +111,15 @@ impl Fabric {
     pub(super) fn relay_manifest(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        sender: NodeId,
         row: Option<Row>,
         manifest: Arc<Manifest>,
     ) {
         let Some(row) = row.filter(|_| self.uses_overlay()) else { return };
         // Only logs with facts are forwarded.
-        if manifest.segment_names().any(|name| name.facts > 0) {
+        if manifest.segment_names().any(|segment| segment.facts > 0) {
             self.log_progress.note_change(&row);
-            for (peer, link) in self.neighbours_lacking(Some(from), &row) {
+            for (peer, link) in self.neighbours_lacking(Some(sender), &row) {
                 let message = if link.lazy || manifest.segments.len() > PUSHED_SEGMENTS {
                     Message::Have { rows: vec![row] }
                 } else {
@@ -133,7 +138,8 @@ impl Fabric {
         }
     }
 
-    /// The next neighbour after `after` in a fixed circular order, leaving out `except`.
+    /// The next neighbour after `after` in a fixed circular order, leaving out `except`. Used to
+    /// retry a failed request with another peer.
     pub(super) fn next_neighbour(
         &self,
         after: NodeId,
@@ -154,12 +160,13 @@ impl Fabric {
         self.peers.values().filter(|peer| peer.is_member() && peer.link.is_neighbour()).count()
     }
 
-    /// The links to all neighbours that may not know this row yet. `from` is the peer that sent it.
-    fn neighbours_lacking(&self, from: Option<NodeId>, row: &Row) -> Vec<(NodeId, Link)> {
+    /// The links to all neighbours that may not know this row yet. That excludes the log's author
+    /// and the row's `sender`. For `link.bit`, see `update_neighbour_bit`.
+    fn neighbours_lacking(&self, sender: Option<NodeId>, row: &Row) -> Vec<(NodeId, Link)> {
         let neighbours =
             self.peers.iter().filter(|(_, peer)| peer.is_member() && peer.link.is_neighbour());
         let lacks_row = |node: NodeId, bit: u64| {
-            node != row.node && Some(node) != from && !self.log_progress.neighbour_has(bit, row)
+            node != row.node && Some(node) != sender && !self.log_progress.neighbour_has(bit, row)
         };
         neighbours
             .filter(|(node, peer)| lacks_row(**node, peer.link.bit))
@@ -170,14 +177,15 @@ impl Fabric {
     /// Notes that a peer has a log up to `row.length`. Returns `true` if the peer is a neighbour
     /// and this node has already gossiped that much, so the row needs no further action.
     pub(super) fn note_peer_has(&mut self, peer: NodeId, row: &Row) -> bool {
-        // The mask that stands for the peer in the bit sets of `progress`; 0 if it has none.
         let bit = self.peers.get(&peer).map_or(0, |peer| peer.link.bit);
+        // Make room, in case the row is about a log that is not tracked yet.
         self.log_progress.evict_non_members(&self.fleet.members);
         self.log_progress.note_neighbour_has(bit, row)
     }
 
-    /// Allocates or frees the bit that stands for a peer in the bit sets of `progress`, after it
-    /// has become or ceased to be a neighbour.
+    /// Allocates or frees a peer's `link.bit`, after it has become or ceased to be a neighbour.
+    /// `log_progress` stores sets of neighbours as `u64` masks, and `link.bit` is the mask of this
+    /// peer alone. It is 0 if the peer is not a neighbour, or if all 64 bits were taken.
     fn update_neighbour_bit(&mut self, peer: NodeId) {
         let Some(Peer { link, .. }) = self.peers.get_mut(&peer) else { return };
         if link.is_neighbour() && link.bit == 0 {
@@ -199,6 +207,7 @@ impl Fabric {
     pub(super) fn choose_neighbours(&mut self, step: &mut Step<'_>) {
         let me = self.config.me;
         let uses_overlay = self.uses_overlay();
+        // `live_peers` are the connected members; a suspect one has been silent lately.
         let is_eligible = |peer: &NodeId| uses_overlay && !self.is_suspect(step.now, *peer);
         let mut chosen: Vec<_> = self.live_peers().filter(is_eligible).collect();
         chosen.sort_by_cached_key(|peer| link_rank(me, *peer));
@@ -223,51 +232,53 @@ impl Fabric {
     pub(super) fn request_manifest_if_missing(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        sender: NodeId,
         epoch: EpochId,
     ) {
         let uses_overlay = self.uses_overlay();
         let Some(peer) = self
             .peers
-            .get_mut(&from)
+            .get_mut(&sender)
             .filter(|peer| uses_overlay && peer.link.cached_epoch != Some(epoch))
         else {
             return;
         };
-        if self.relay_cache.lacks_epoch(from, epoch) {
-            step.out.push(Output::Send(from, Message::GetManifest));
+        // `cached_epoch` only saves repeating this lookup.
+        if self.relay_cache.lacks_epoch(sender, epoch) {
+            step.out.push(Output::Send(sender, Message::GetManifest));
         } else {
             peer.link.cached_epoch = Some(epoch);
         }
     }
 
     /// A peer chose this node as a neighbour, or does so no longer.
-    pub(super) fn on_link(&mut self, step: &mut Step<'_>, from: NodeId, is_chosen: bool) {
-        let Some(peer) = self.peers.get_mut(&from) else { return };
+    pub(super) fn on_link(&mut self, step: &mut Step<'_>, sender: NodeId, is_chosen: bool) {
+        let Some(peer) = self.peers.get_mut(&sender) else { return };
         peer.link.chosen_by_peer = is_chosen;
         peer.link.lazy = false;
-        self.update_neighbour_bit(from);
+        self.update_neighbour_bit(sender);
         if is_chosen {
-            self.send_manifest(step, from);
+            // The new neighbour needs it to relay this node's log.
+            self.send_manifest(step, sender);
         }
     }
 
     /// Makes a link lazy because it delivered something twice.
-    pub(super) fn on_duplicate(&mut self, step: &mut Step<'_>, from: NodeId) {
+    pub(super) fn on_duplicate(&mut self, step: &mut Step<'_>, sender: NodeId) {
         let uses_overlay = self.uses_overlay();
         if let Some(peer) = self
             .peers
-            .get_mut(&from)
+            .get_mut(&sender)
             .filter(|peer| uses_overlay && peer.link.is_neighbour() && !peer.link.lazy)
         {
             peer.link.lazy = true;
-            step.out.push(Output::Send(from, Message::Prune));
+            step.out.push(Output::Send(sender, Message::Prune));
         }
     }
 
     /// Makes a link lazy at the neighbour's request.
-    pub(super) fn on_prune(&mut self, from: NodeId) {
-        if let Some(peer) = self.peers.get_mut(&from) {
+    pub(super) fn on_prune(&mut self, sender: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&sender) {
             peer.link.lazy = true;
         }
     }
@@ -276,67 +287,74 @@ impl Fabric {
     pub(super) fn on_graft(
         &mut self,
         step: &mut Step<'_>,
-        from: NodeId,
+        sender: NodeId,
         author: NodeId,
         position: u64,
     ) {
-        if let Some(peer) = self.peers.get_mut(&from) {
+        if let Some(peer) = self.peers.get_mut(&sender) {
             peer.link.lazy = false;
         }
-        self.on_pull(step, from, author, position);
+        self.on_pull(step, sender, author, position);
     }
 
-    /// Starts a graft timer for each row that reports unknown entries.
-    pub(super) fn on_have(&mut self, step: &mut Step<'_>, from: NodeId, rows: &[Row]) {
+    /// Starts a graft timer for each row that reports entries which this node lacks. They are not
+    /// requested yet, because they may be on their way over an eager link.
+    pub(super) fn on_have(&mut self, step: &mut Step<'_>, sender: NodeId, rows: &[Row]) {
         for row in rows {
-            if !self.note_peer_has(from, row)
+            if !self.note_peer_has(sender, row)
                 && self.has_unknown_entries(row)
                 && !self.graft_waits.is_waiting_or_full(row.node)
             {
                 self.note_reported_length(row.node, row.length);
-                let wait = self.graft_waits.timeout(self.round_trip(from).unwrap_or(INITIAL_RTT));
+                let wait = self.graft_waits.timeout(self.round_trip(sender).unwrap_or(INITIAL_RTT));
                 let timer = self.timers.set(step.now + wait, Timer::Graft(row.node));
-                self.graft_waits.wait_for(row, from, step.now, timer);
+                self.graft_waits.wait_for(row, sender, step.now, timer);
             }
         }
     }
 
-    /// Sends a graft to the neighbour that first reported the entries, if they are still missing.
+    /// Sends a graft to the neighbour that first reported new entries in `author`'s log
+    /// (`missing.via`), if they have still not arrived.
     pub(super) fn on_graft_due(&mut self, step: &mut Step<'_>, author: NodeId) {
         let Some(missing) = self.graft_waits.stop_waiting(author) else { return };
-        let known = self.holders.known_length(author);
-        if self.log_sync.reported_length(author) > known && self.is_connected_member(missing.via) {
+        let known_length = self.holders.known_length(author);
+        if self.log_sync.reported_length(author) > known_length
+            && self.is_connected_member(missing.via)
+        {
             if let Some(peer) = self.peers.get_mut(&missing.via) {
                 peer.link.lazy = false;
             }
             self.graft_waits.note_timeout(&missing, step.now);
             self.counters.grafts += 1;
-            step.out.push(Output::Send(missing.via, Message::Graft { node: author, from: known }));
+            step.out.push(Output::Send(
+                missing.via,
+                Message::Graft { node: author, from: known_length },
+            ));
         }
     }
 
     /// Returns the rows for the next heartbeat to a peer, and the version that the peer's response
     /// (`Pong`) will acknowledge. Omits rows that the peer has acknowledged or is known to have.
-    pub(super) fn rows_for(&mut self, to: NodeId) -> (Vec<Row>, u64) {
-        let link = self.peers.get(&to).map(|peer| peer.link).unwrap_or_default();
+    pub(super) fn rows_for(&mut self, recipient: NodeId) -> (Vec<Row>, u64) {
+        let link = self.peers.get(&recipient).map(|peer| peer.link).unwrap_or_default();
         if !self.uses_overlay() || !link.is_neighbour() {
             return (Vec::new(), link.acked_version);
         }
         let (mut rows, mut version) = (Vec::new(), link.acked_version);
-        for (changed, node) in self.log_progress.changes_after(link.acked_version).take(MAX_ROWS) {
-            version = changed;
-            let row = self.holders.epoch_and_length(node).map(|(epoch, length)| Row {
+        for (change, node) in self.log_progress.changes_after(link.acked_version).take(MAX_ROWS) {
+            version = change;
+            let row = self.holders.epoch_and_length(node).map(|(start, length)| Row {
                 node,
-                epoch: epoch.epoch,
+                epoch: start.epoch,
                 length,
             });
-            rows.extend(
-                row.filter(|row| node != to && !self.log_progress.neighbour_has(link.bit, row)),
-            );
+            rows.extend(row.filter(|row| {
+                node != recipient && !self.log_progress.neighbour_has(link.bit, row)
+            }));
         }
         if rows.is_empty() {
             // The peer needs none of these changes, so there is no acknowledgement to wait for.
-            self.note_rows_acked(to, version);
+            self.note_rows_acked(recipient, version);
         }
         (rows, version)
     }
@@ -349,12 +367,12 @@ impl Fabric {
     }
 
     /// Handles the rows in a heartbeat. Unlike after `Have`, missing entries are pulled at once.
-    pub(super) fn on_rows(&mut self, step: &mut Step<'_>, from: NodeId, rows: &[Row]) {
+    pub(super) fn on_rows(&mut self, step: &mut Step<'_>, sender: NodeId, rows: &[Row]) {
         // The heartbeat reports the sender's own log separately.
-        for row in rows.iter().filter(|row| row.node != from) {
-            if !self.note_peer_has(from, row) && self.has_unknown_entries(row) {
+        for row in rows.iter().filter(|row| row.node != sender) {
+            if !self.note_peer_has(sender, row) && self.has_unknown_entries(row) {
                 self.note_reported_length(row.node, row.length);
-                self.pull(step, row.node, from);
+                self.pull(step, row.node, sender);
             }
         }
     }

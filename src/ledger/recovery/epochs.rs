@@ -5,6 +5,9 @@
 //! root proves them to peers. The first entry of an epoch records the length and root of the
 //! previous one, its [`Parent`], so altered history is detected. A tree is *broken* from the first
 //! entry that is lost to damage: later entries of that epoch stay readable, but cannot be proven.
+//!
+//! Entries have *sequence numbers* (`seqs`) that continue across epochs, and an epoch's `start` is
+//! that of its first entry. They are stored in files called *segments*.
 
 use std::io;
 use std::ops::Range;
@@ -37,7 +40,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Extends the last epoch's tree by the entries `seqs` of `run`, an indexed range of entries.
+    /// Extends the last epoch's tree by the entries `seqs` of `run`, a range of consecutive entries
+    /// in one segment that has an index.
     ///
     /// A tree keeps one hash for each full *page* of [`PAGE_LEAVES`] leaves, and the leaves after
     /// the last full page, its *tail*. `pages` yields the page hashes from the index, so only the
@@ -52,12 +56,13 @@ impl Replay<'_> {
         else {
             return Ok(());
         };
-        let (from, to) = (seqs.start - epoch.start, seqs.end - epoch.start);
+        // The number of leaves that the tree should have before and after this call.
+        let (old_len, new_len) = (seqs.start - epoch.start, seqs.end - epoch.start);
         let page_count =
-            usize::try_from(to / PAGE_LEAVES - from / PAGE_LEAVES).expect("a run is small");
-        let completed: Vec<_> = pages.take(page_count).collect();
+            usize::try_from(new_len / PAGE_LEAVES - old_len / PAGE_LEAVES).expect("a run is small");
+        let new_pages: Vec<_> = pages.take(page_count).collect();
         // How many leaves follow the last full page. Some may come from earlier runs.
-        let tail_len = to % PAGE_LEAVES;
+        let tail_len = new_len % PAGE_LEAVES;
         let tail = if tail_len <= seqs.end - seqs.start {
             run.leaves(seqs.end - tail_len..seqs.end, LeafCheck::Checksum)?
         } else {
@@ -66,18 +71,19 @@ impl Replay<'_> {
             tail
         };
         // If any hash is missing, the tree cannot be continued.
-        if completed.len() == page_count
+        if new_pages.len() == page_count
             && tail.len() as u64 == tail_len
-            && epoch.tree.len() == from
+            && epoch.tree.len() == old_len
         {
-            epoch.tree.extend(&completed, tail);
+            epoch.tree.extend(&new_pages, tail);
         } else {
             epoch.tree.mark_broken();
         }
         Ok(())
     }
 
-    /// Compares the last epoch with what the first entry of the next one says about it.
+    /// Compares the last epoch with what the first entry of the next one says about it. A mismatch
+    /// is reported as damage of 0 bytes, since all entries stay readable.
     fn check_parent(&mut self, parent: &Parent) {
         let segment = self.current_segment();
         let last_epoch = self.state.epochs.last().map(|epoch| (epoch.id, epoch.start));
@@ -111,11 +117,11 @@ impl Replay<'_> {
     fn last_epoch_root(&self, length: u64) -> Option<proof::Hash> {
         let epoch = self.state.epochs.last()?;
         let start = epoch.start;
-        let mut fetch = |page: u64| {
+        let mut read_page = |page: u64| {
             let entries = start + page * PAGE_LEAVES..start + (page + 1) * PAGE_LEAVES;
             let leaves = read_leaves(&self.state.leaf_sources(entries), LeafCheck::Checksum)?;
             Ok::<_, IndexReadError>(Arc::new(leaves.into_iter().collect()))
         };
-        epoch.tree.root(length, &mut fetch).ok().flatten()
+        epoch.tree.root(length, &mut read_page).ok().flatten()
     }
 }

@@ -8,6 +8,10 @@
 //!
 //! Blocks also have the hashes to rebuild the Merkle tree of each *epoch* (the entries between two
 //! openings of the ledger): one hash per *page* of 256 entries.
+//!
+//! Recovery runs when the ledger is opened, and `Replay` holds what it has rebuilt so far. `seq` is
+//! an entry's sequence number, and a field named `first` is the `seq` of a first entry. A segment's
+//! `salt` seeds its checksums, so that bytes copied from another segment are rejected.
 
 use std::io;
 use std::sync::Arc;
@@ -33,12 +37,12 @@ impl Replay<'_> {
         segment: &Arc<Segment>,
         segment_len: u64,
     ) -> io::Result<u64> {
-        let start = (SEGMENT_HEADER_LEN as u64).min(segment_len);
+        let frames_start = (SEGMENT_HEADER_LEN as u64).min(segment_len);
         let file = match self.storage.open_pooled(&index_path(segment.first)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(start),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(frames_start),
             other => other?,
         };
-        let (mut index_end, mut frames_end) = (0, start);
+        let (mut index_end, mut frames_end) = (0, frames_start);
         let mut blocks = self.valid_blocks(segment, &file, segment_len)?;
         // If the segment was restored from a backup, the index may describe entries that are gone.
         // So the last frame of the last block must be in the segment. A frame that is present but
@@ -78,6 +82,7 @@ impl Replay<'_> {
         while block_offset + BLOCK_HEADER_LEN as u64 <= index_len {
             let bytes = file.read_exact(block_offset, BLOCK_HEADER_LEN)?;
             let Some(header) = BlockHeader::decode(&bytes, segment.salt) else { break };
+            // `start..end` are the run's bytes in the segment; `len` is the block's own length.
             let continues = header.first == next_seq
                 && u64::from(header.start) == frames_start
                 && u64::from(header.end) <= segment_len;
@@ -111,16 +116,16 @@ impl Replay<'_> {
         let mut pages = pages.into_iter();
         let run = Arc::new(run);
         self.state.runs.push(run.clone());
-        let mut from = range.start;
+        let mut next_seq = range.start;
         for (seq, epoch, parent) in new_epochs {
-            self.add_leaves(&run, from..seq, &mut pages)?;
-            from = seq;
-            // Advances the length of the state to `seq`, which `start_epoch` checks `parent`
-            // against.
+            self.add_leaves(&run, next_seq..seq, &mut pages)?;
+            next_seq = seq;
+            // `parent` is what this epoch says about the previous one. `start_epoch` checks it
+            // against the state's length, which moving `unindexed.first` advances to `seq`.
             self.state.unindexed.first = seq;
             self.start_epoch(epoch, seq, parent.as_ref());
         }
-        self.add_leaves(&run, from..range.end, &mut pages)?;
+        self.add_leaves(&run, next_seq..range.end, &mut pages)?;
         self.state.unindexed.first = range.end;
         Ok(true)
     }

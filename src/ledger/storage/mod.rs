@@ -23,7 +23,7 @@ pub use memory::MemoryStorage;
 pub trait Storage: Send + Sync + fmt::Debug {
     /// The names in a directory, sorted.
     fn list(&self, dir: &str) -> io::Result<Vec<String>>;
-    /// The total length of the files in a directory.
+    /// The total length in bytes of the files in a directory.
     fn dir_bytes(&self, dir: &str) -> io::Result<u64> {
         let len = |name: &String| match open_if_exists(self, &format!("{dir}/{name}"))? {
             Some(file) => file.len(),
@@ -53,7 +53,7 @@ pub trait Storage: Send + Sync + fmt::Debug {
     fn benefits_from_preallocation(&self) -> bool {
         false
     }
-    /// The full path, for messages.
+    /// The full path, for error and log messages.
     fn locate(&self, path: &str) -> PathBuf {
         PathBuf::from(path)
     }

@@ -1,7 +1,7 @@
-//! Binds the listeners of the libp2p swarm when the network starts.
+//! Binds the listeners of the libp2p swarm when `Driver`, the network thread, starts.
 //!
-//! A node always listens on TCP. If it prefers QUIC, it also listens on the UDP port with the same
-//! number, so that one address serves both transports.
+//! A node always listens on TCP. If `Driver::transport` is QUIC, it also listens on the UDP port
+//! with the same number, so that one address serves both transports.
 
 use std::net::{SocketAddr, TcpListener};
 
@@ -19,7 +19,7 @@ use crate::net::limits::LISTEN_TIMEOUT;
 use crate::net::transport::{HandshakeError, handshake_error};
 
 impl Driver {
-    /// Listens on these addresses. Returns them with their actual ports.
+    /// Listens on these addresses. Returns them with any port 0 replaced by the assigned one.
     pub(super) async fn listen(
         &mut self,
         wanted: &[SocketAddr],

@@ -1,7 +1,8 @@
-//! Binds and connects to the control socket, through which local processes talk to a node.
+//! Binds and connects to the control socket, through which local processes talk to a node (a
+//! running evalmesh instance).
 //!
-//! The socket is a Unix socket in the data directory, which only its owner can open. Where that is
-//! impossible (Windows, a path of more than about 100 bytes, some network file systems) the node
+//! It is a Unix socket that only its owner can open, in the data directory of the node. Where that
+//! is impossible (Windows, a path of more than about 100 bytes, some network file systems) the node
 //! listens on a loopback port. A private file in the data directory then holds the port and a
 //! secret, which clients must send.
 
@@ -32,6 +33,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 /// A listening control socket. Its file is removed on drop.
 pub(super) struct Listener {
     kind: Kind,
+    /// The Unix socket, or the file with the port and the secret.
     file: PathBuf,
     /// What clients must send first, if file permissions do not protect the socket.
     pub(super) secret: Option<[u8; 32]>,
@@ -44,8 +46,8 @@ enum Kind {
 }
 
 impl Listener {
-    /// Listens in this data directory. The caller holds the directory's lock, so no other node uses
-    /// a socket that is there. It is replaced.
+    /// Listens in this data directory. The caller holds the directory's lock, so an existing socket
+    /// or port file is stale and is removed.
     pub(super) fn bind(data_dir: &Path) -> io::Result<Self> {
         for old in [SOCKET, PORT_FILE] {
             remove_if_exists(&data_dir.join(old))?;
@@ -75,6 +77,7 @@ impl Listener {
         let listener = std::net::TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
+        // The bytes come from the operating system's generator, not from the time.
         let secret: [u8; 32] = clock::random()?;
         let file = data_dir.join(PORT_FILE);
         // `Digest` is used only for its hexadecimal format.

@@ -1,9 +1,11 @@
 //! The control socket: how other processes of the same user talk to a running node.
 //!
-//! The socket lies in the data directory, and only its owner can open it (`endpoint`). `protocol`
-//! describes the bytes. [`Client`] is the other side, and can do what a [`Node`] can.
+//! The socket lies in the data directory, and only its owner can open it (module `endpoint`).
+//! `protocol` defines the wire format. Other processes use a [`Client`], whose methods mirror those
+//! of [`Node`].
 //!
-//! [`Client`] sends a `Call`; `server` receives it and passes it to `handle_call`.
+//! [`Client`] sends a `Call`; `server` receives it and passes it to `handle_call`. A CLI command
+//! that runs a node in its own process calls `handle_call` directly.
 
 mod client;
 mod endpoint;
@@ -29,7 +31,7 @@ use super::Node;
 use crate::error::EvalError;
 use crate::eval::Eval;
 
-/// The clients of a node.
+/// Tracks the connections to a node's control socket.
 pub(super) struct Clients {
     pub(super) state: watch::Sender<ClientState>,
     /// Whether the node runs as a daemon, which its clients may stop.
@@ -76,6 +78,9 @@ async fn write_frames(
 }
 
 /// Dispatches a call to the method of [`Node`] that implements it. [`Call`] documents each one.
+///
+/// An *answer* is the result of a request to run a program, and `id` is the hash of that request. A
+/// *slot* is a wasm program that is registered under a name.
 pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, CallError> {
     Ok(match call {
         Call::Status => Response::Status(Box::new(node.status().await)),
@@ -90,10 +95,10 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         Call::SetSlot(registration) => {
             // Compiling blocks its thread.
             let node = node.clone();
-            let set = tokio::task::spawn_blocking(move || {
+            let task = tokio::task::spawn_blocking(move || {
                 node.register_slot(&registration).map(|version| (&*version).into())
             });
-            let slot = set.await.map_err(|error| EvalError::Failed(error.to_string()))??;
+            let slot = task.await.map_err(|error| EvalError::Failed(error.to_string()))??;
             Response::Slot(Box::new(slot))
         }
         #[cfg(feature = "wasm")]
@@ -114,10 +119,10 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         }
         Call::Explain(id) => Response::Explained(Box::new(node.explain(id).await?)),
         Call::Forget(what) => Response::Forgotten(node.forget(what).await?),
-        Call::Select(selection, max) => Response::Records(node.select(selection, max).await?),
+        Call::Select(selection, limit) => Response::Records(node.select(selection, limit).await?),
         Call::Kinds => Response::Kinds(node.kinds().await?),
-        Call::Retract(id, answer) => {
-            node.retract(id, answer).await?;
+        Call::Retract(id, answer_digest) => {
+            node.retract(id, answer_digest).await?;
             Response::Done
         }
         #[cfg(feature = "net")]
@@ -130,7 +135,7 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
             Response::Done
         }
         #[cfg(feature = "net")]
-        Call::Expel(peer) => Response::Expelled(node.expel(&peer).await?),
+        Call::Expel(id_prefix) => Response::Expelled(node.expel(&id_prefix).await?),
         #[cfg(feature = "net")]
         Call::Absent => Response::Absent(node.absent().await?),
         #[cfg(not(feature = "net"))]

@@ -6,7 +6,8 @@
 //! which turns an error into its result if there is no free slot or the task panics.
 //!
 //! Tasks on behalf of peers start only while more than half of the queue is free, and use at most
-//! half of the threads, so they cannot starve this node's own callers.
+//! half of the threads, so they cannot starve this node's own *callers*, the local users of its
+//! API. A typical task for a peer reads stored data that the peer has asked for.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -29,7 +30,8 @@ pub(super) struct BlockingThreads {
     events: mpsc::Sender<Event>,
     /// One permit for each thread that tasks for peers may still take.
     peer_thread_permits: Arc<Semaphore>,
-    /// Results of tasks that did not start. The loop handles them before the next event.
+    /// The `on_failure` results of tasks that got no slot. The loop handles them before the next
+    /// event.
     pub(super) not_started: VecDeque<Input>,
 }
 
@@ -67,6 +69,7 @@ impl BlockingThreads {
         };
         match Arc::clone(&permits).try_acquire_owned() {
             Ok(permit) => start(permit),
+            // Wait for a permit in a detached task, so that the loop does not block.
             Err(_) => drop(self.runtime.spawn(async move {
                 let permit = permits.acquire_owned().await.expect("it is never closed");
                 start(permit);
@@ -104,7 +107,8 @@ impl BlockingThreads {
     }
 }
 
-/// A reserved slot in the loop's queue for the result of a task. `None` once the result is sent.
+/// A reserved slot in the loop's queue for the result of a task, with the task's `on_failure`. The
+/// field is `None` once the result is sent.
 ///
 /// If the task panics or is cancelled, dropping this sends the result of `on_failure`.
 pub(super) struct ResultSlot<F: FnOnce(EvalError) -> Input>(Option<(mpsc::OwnedPermit<Event>, F)>);

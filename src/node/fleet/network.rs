@@ -1,8 +1,10 @@
 //! Starts and replaces the network of a node, and finds the addresses for its invitations.
 //!
-//! A node has a network only while it is in a fleet, because the handshake needs the fleet's
-//! secret. So the network can change while the node runs. The node's event loop ([`Driver`]) runs
-//! on the network's thread, and must be paused for that.
+//! A *fleet* is a group of nodes that share results, and an *invitation* is a line of text with
+//! which another node joins it. A node has a network (its listeners and connections) only while it
+//! is in a fleet, because the handshake needs the fleet's secret. So the network can change while
+//! the node runs. The node's event loop ([`Driver`]) runs on the network's thread, and must be
+//! paused while the network is replaced.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -20,7 +22,8 @@ use crate::node::{FleetError, Node};
 
 /// The file in the data directory with the addresses of nodes that were connected.
 const KNOWN_PEERS_FILE: &str = "known-peers";
-/// Addresses in an invitation. A user copies it as one line, which should stay short.
+/// The maximum number of addresses in an invitation. A user copies it as one line, which should
+/// stay short.
 const MAX_INVITATION_ADDRESSES: usize = 4;
 /// How long to wait for the addresses of a new listener.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,9 +36,9 @@ impl Node {
         &self,
         work: impl FnOnce(&mut Driver) -> Result<(), NetError> + Send + 'static,
     ) -> Result<(), FleetError> {
-        let (caller, answer) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         // Whoever asked may have gone away.
-        let work: Interruption = Box::new(move |driver| drop(caller.send(work(driver))));
+        let work: Interruption = Box::new(move |driver| drop(sender.send(work(driver))));
         let closed = FleetError::Node(EvalError::Closed);
         // Wait for room in the queue instead of failing: `work` may be what restarts the network.
         if self.inner.events.send(Event::Interrupt(work)).await.is_err() {
@@ -43,7 +46,7 @@ impl Node {
         }
         tokio::select! {
             biased;
-            done = answer => {
+            done = receiver => {
                 done.map_err(|_| closed)?.map_err(|error| FleetError::Network(error.to_string()))
             }
             () = self.inner.events.closed() => Err(closed),
@@ -54,20 +57,21 @@ impl Node {
     pub(super) async fn invitation_addresses(&self) -> Result<Vec<HostAddr>, FleetError> {
         let node = self.clone();
         let poll = async move {
-            let mut last = Vec::new();
+            let mut previous = Vec::new();
             for _ in 0..LISTEN_TIMEOUT.as_millis() / LISTEN_POLL_INTERVAL.as_millis() {
+                // `inspect` runs the closure on the event loop, which owns this state.
                 let listening = node.inspect(|driver| driver.effects.network.listening.clone());
                 let found = reachable(&listening.await?);
                 // The addresses of a new listener are reported one by one, so wait until the list
                 // is stable.
-                if !found.is_empty() && found == last {
+                if !found.is_empty() && found == previous {
                     return Ok(found
                         .into_iter()
                         .take(MAX_INVITATION_ADDRESSES)
                         .map(HostAddr::Ip)
                         .collect());
                 }
-                last = found;
+                previous = found;
                 tokio::time::sleep(LISTEN_POLL_INTERVAL).await;
             }
             Err(FleetError::Network("this node has no address to connect to".to_owned()))
@@ -91,11 +95,12 @@ fn reachable(listening: &[SocketAddr]) -> Vec<SocketAddr> {
 }
 
 /// Ends the network of the node, if it has one, and starts a new one if the node is in a fleet. It
-/// also dials the inviter, if one is given. Blocks.
+/// also dials `inviter`, the node whose invitation was just used. Blocks.
 pub(in crate::node) fn start_network(
     driver: &mut Driver,
     inviter: Option<PeerAddr>,
 ) -> Result<(), NetError> {
+    // The default values stand for no network, so this shuts down the old one.
     driver.set_network(PeerStreams::default(), PeerEvents::default());
     let inner = Arc::clone(&driver.effects.node.inner);
     let secret = inner.fleet.read().as_ref().map(|fleet| fleet.secret);
@@ -118,6 +123,7 @@ pub(in crate::node) fn start_network(
     };
     let bootstrap: Vec<_> = config.peers.iter().map(|peer| peer.addr.clone()).collect();
     let (peers, peer_events) = match PeerStreams::start(config.clone()) {
+        // `any_port` allows falling back to port 0, for which the OS picks a free port.
         Err(error @ NetError::AddressInUse { .. }) if network.any_port => {
             tracing::warn!(%error, "listening on another port");
             config.listen.iter_mut().for_each(|address| address.set_port(0));
@@ -127,8 +133,8 @@ pub(in crate::node) fn start_network(
     };
     driver.set_network(peers, peer_events);
     for address in bootstrap {
-        // These peers are asked for the addresses of others. A host name is reported later, when
-        // the transport has resolved it.
+        // Report the configured peers and the inviter to the event loop, which asks them for the
+        // addresses of others. A host name is reported later, when the transport has resolved it.
         if let HostAddr::Ip(address) = address {
             driver.apply(Input::BootstrapResolved(address));
         }

@@ -1,8 +1,10 @@
 //! The open files that an observed command inherits: standard streams, terminals and extra
 //! descriptors.
 //!
-//! Data that arrives through them cannot be fingerprinted like a file. The observer uses
-//! [`InheritedFiles`] to recognize their use, which keeps the command's result from being cached.
+//! This process, the *observer*, records which files a command reads, so that its result can be
+//! reused while they are unchanged. Data that arrives through an inherited descriptor cannot be
+//! checked for changes in that way. The observer uses [`InheritedFiles`] to recognize such reads,
+//! which keep the command's result from being cached.
 
 use std::fs::File;
 use std::io::IsTerminal;
@@ -32,6 +34,8 @@ pub(super) struct InheritedFiles {
 }
 
 impl InheritedFiles {
+    /// `streams` are our own standard input, output and error. The command shares the first, and
+    /// gets `outputs` in place of the other two.
     pub(super) fn new(command: &Command, streams: Streams<'_>, outputs: &[OwnedFd]) -> Self {
         let name = |fd: RawFd| read_proc_link(std::process::id(), &format!("fd/{fd}")).ok();
         let terminals = streams.iter().filter(|stream| stream.is_terminal());
@@ -58,7 +62,7 @@ impl InheritedFiles {
         stdin == name && !is_at_eof(fd)
     }
 
-    /// Whether this is a file that an argument names by its descriptor.
+    /// Whether `name` is a file that an argument names by its descriptor.
     pub(super) fn is_named_in_arguments(&self, name: &[u8]) -> bool {
         self.in_arguments.iter().any(|other| other == name)
     }
@@ -67,12 +71,12 @@ impl InheritedFiles {
         self.has_controlling_terminal
     }
 
-    /// Whether this is what the command got as standard output or error.
+    /// Whether `name` is what the command got as standard output or error.
     pub(super) fn is_output(&self, name: &[u8]) -> bool {
         self.outputs.iter().any(|output| output == name)
     }
 
-    /// Whether this is a terminal that is one of our own standard streams.
+    /// Whether `name` is a terminal that is one of our own standard streams.
     pub(super) fn is_terminal(&self, name: &[u8]) -> bool {
         self.terminals.iter().any(|terminal| terminal == name)
     }
@@ -81,8 +85,8 @@ impl InheritedFiles {
 /// Whether a pipe or socket is empty and nobody can write to it any more.
 fn is_at_eof(fd: &OwnedFd) -> bool {
     let mut ready = [PollFd::new(fd, PollFlags::IN)];
-    let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-    poll(&mut ready, Some(&now)).is_ok()
+    let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+    poll(&mut ready, Some(&no_wait)).is_ok()
         && ready[0].revents().contains(PollFlags::HUP)
         && rustix::io::ioctl_fionread(fd).is_ok_and(|waiting| waiting == 0)
 }
@@ -94,6 +98,7 @@ pub(super) fn extra_fds(command: &Command) -> Vec<RawFd> {
     let variables =
         command.env.iter().filter(|(name, _)| name == "MAKEFLAGS" || name == "CARGO_MAKEFLAGS");
     let flags = variables.filter_map(|(_, value)| value.to_str());
+    // The jobserver is a pipe, given by its two ends: `--jobserver-auth=3,4`.
     let pairs = flags.flat_map(|flags| flags.split(' ')).filter_map(|flag| {
         flag.strip_prefix("--jobserver-auth=").or_else(|| flag.strip_prefix("--jobserver-fds="))
     });

@@ -1,5 +1,9 @@
 //! Inspects the processes of an observed command: reads system call arguments from their memory and
 //! links from `/proc`, and tracks which processes belong to the command.
+//!
+//! A command is *observed* to learn which files it uses: a seccomp filter suspends its threads at
+//! selected system calls, so that this process can inspect them. A `pid` here may be the id of any
+//! thread.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -29,15 +33,15 @@ impl MemoryReader {
         let mut text = Vec::new();
         while text.len() < PATH_MAX {
             let mut chunk = [0; CHUNK_SIZE];
-            let from = address.wrapping_add(text.len() as u64);
+            let next = address.wrapping_add(text.len() as u64);
             // Stop at a multiple of `CHUNK_SIZE`, because the next page may be unmapped.
             let chunk =
-                &mut chunk[usize::try_from(from % CHUNK_SIZE as u64).expect("less than a chunk")..];
-            if !self.read(pid, from, chunk)? {
+                &mut chunk[usize::try_from(next % CHUNK_SIZE as u64).expect("less than a chunk")..];
+            if !self.read(pid, next, chunk)? {
                 return Ok(None);
             }
-            if let Some(end) = chunk.iter().position(|byte| *byte == 0) {
-                text.extend_from_slice(&chunk[..end]);
+            if let Some(nul_index) = chunk.iter().position(|byte| *byte == 0) {
+                text.extend_from_slice(&chunk[..nul_index]);
                 return Ok(Some(text));
             }
             text.extend_from_slice(chunk);
@@ -45,21 +49,22 @@ impl MemoryReader {
         Ok(None)
     }
 
-    /// Fills `into`. Returns false if the process has no memory at this address.
-    pub(super) fn read(&mut self, pid: u32, address: u64, into: &mut [u8]) -> io::Result<bool> {
+    /// Fills `buf`. Returns false if the process has no memory at this address.
+    pub(super) fn read(&mut self, pid: u32, address: u64, buf: &mut [u8]) -> io::Result<bool> {
         if !self.use_proc_mem {
-            match sys::read_memory(pid, address, into) {
-                Ok(read) if read == into.len() => return Ok(true),
+            match sys::read_memory(pid, address, buf) {
+                Ok(read) if read == buf.len() => return Ok(true),
                 // The rest is on the next page.
-                Ok(read @ 1..) => return self.read(pid, address + read as u64, &mut into[read..]),
+                Ok(read @ 1..) => return self.read(pid, address + read as u64, &mut buf[read..]),
                 Ok(_) => return Ok(false),
                 Err(error) if error.raw_os_error() == Some(libc::EFAULT) => return Ok(false),
+                // Fall back to `/proc/PID/mem`.
                 Err(_) => {}
             }
         }
         let memory = File::open(format!("/proc/{pid}/mem"))?;
         self.use_proc_mem = true;
-        match memory.read_exact_at(into, address) {
+        match memory.read_exact_at(buf, address) {
             Ok(()) => Ok(true),
             Err(error) if error.raw_os_error() == Some(libc::EIO) => Ok(false),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
@@ -105,6 +110,7 @@ impl ProcessTree {
     pub(super) fn contains(&self, pid: u32) -> bool {
         let own_pid = std::process::id();
         let mut next = Some(pid);
+        // Stop at init or at this process, which started the command.
         while let Some(pid) = next.filter(|pid| *pid > 1 && *pid != own_pid) {
             if self.threads.contains(&pid) {
                 return true;

@@ -1,5 +1,8 @@
 //! Finds the files that the kernel opens during `exec`: the interpreter of a script and the dynamic
-//! loader of an ELF binary. They are inputs of an observed command, but appear in no system call.
+//! loader of an ELF binary.
+//!
+//! To cache a command's result, the `observe` module learns its input files from its system calls.
+//! These files are inputs too, but appear in no call.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -19,9 +22,11 @@ const HEAD_LEN: usize = 256;
 pub(super) struct Program {
     /// The other files that the kernel opens.
     pub(super) interpreters: Vec<PathBuf>,
-    /// Whether it is a 32-bit binary or one for another architecture, whose calls we cannot decode.
+    /// Whether the binary is 32-bit or for another architecture. Its system calls then have other
+    /// numbers and cannot be decoded.
     pub(super) is_foreign: bool,
-    /// Whether it is setuid or setgid, or has file capabilities.
+    /// Whether it is setuid or setgid, or has file capabilities. Observing a command can keep
+    /// these from taking effect.
     pub(super) gains_privileges: bool,
 }
 
@@ -37,8 +42,8 @@ pub(super) fn inspect(file: &Path, cwd: impl Fn() -> PathBuf) -> Program {
             break;
         };
         let mut head = [0; HEAD_LEN];
-        let Ok(read) = opened.read_at(&mut head, 0) else { break };
-        let head = &head[..read];
+        let Ok(head_len) = opened.read_at(&mut head, 0) else { break };
+        let head = &head[..head_len];
         let is_script = head.starts_with(b"#!");
         if !is_script {
             program.gains_privileges = gains_privileges; // the kernel ignores setuid of scripts
@@ -70,7 +75,8 @@ fn interpreter_of_script(head: &[u8]) -> Option<PathBuf> {
 /// Whether an ELF header describes a 64-bit binary for this architecture.
 fn is_native(head: &[u8]) -> bool {
     const ELFCLASS64: u8 = 2;
-    // Compare `EI_CLASS` and `e_machine`. The latter is the low 16 bits of an `AUDIT_ARCH_*` value.
+    // Compare `EI_CLASS` and `e_machine`. The latter is the low 16 bits of an `AUDIT_ARCH_*` value
+    // such as `NATIVE_ARCH`.
     let machine = NATIVE_ARCH.to_le_bytes();
     head.get(4) == Some(&ELFCLASS64) && head.get(18..20) == Some(&machine[..2])
 }
@@ -79,16 +85,16 @@ fn is_native(head: &[u8]) -> bool {
 fn loader(file: &File, head: &[u8]) -> Option<PathBuf> {
     /// How many program headers are read. Longer tables do not occur.
     const MAX_HEADERS: u16 = 512;
-    let u64_at = |from: &[u8], at: usize| {
-        from.get(at..at + 8).and_then(|bytes| bytes.try_into().ok()).map(u64::from_le_bytes)
+    let u64_at = |data: &[u8], at: usize| {
+        data.get(at..at + 8).and_then(|bytes| bytes.try_into().ok()).map(u64::from_le_bytes)
     };
     let u16_at = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
     // `e_phoff`, `e_phentsize` and `e_phnum`.
-    let (table, size, count) = (u64_at(head, 32)?, u16_at(54)?, u16_at(56)?);
-    let mut headers = vec![0; usize::from(size) * usize::from(count.min(MAX_HEADERS))];
-    file.read_exact_at(&mut headers, table).ok()?;
+    let (table_offset, header_len, count) = (u64_at(head, 32)?, u16_at(54)?, u16_at(56)?);
+    let mut headers = vec![0; usize::from(header_len) * usize::from(count.min(MAX_HEADERS))];
+    file.read_exact_at(&mut headers, table_offset).ok()?;
     let header = headers
-        .chunks_exact(usize::from(size).max(1))
+        .chunks_exact(usize::from(header_len).max(1))
         .find(|header| header.starts_with(&libc::PT_INTERP.to_le_bytes()))?;
     // `p_offset` and `p_filesz`.
     let (offset, len) = (u64_at(header, 8)?, u64_at(header, 32)?);

@@ -1,9 +1,10 @@
-//! The invariants of a fleet, with one small check for each. After a simulated run, a check sees
-//! the recorded [`History`] and nothing else. Tests with real processes use some of the same
-//! checks.
+//! The invariants of a fleet (a group of nodes that share results), with one small check for each.
+//! After a simulated run, a check sees the recorded [`History`] and nothing else. Tests with real
+//! processes use some of the same checks.
 //!
-//! A check must never fail because of an injected fault alone. Most checks are themselves tested
-//! with a planted bug ([`Mutation`](super::Mutation)) that they must find.
+//! The simulator injects *faults*, such as crashes and disk errors. Correct nodes tolerate them, so
+//! a check must never fail because of a fault alone. Most checks are themselves tested with a
+//! planted bug ([`Mutation`](super::Mutation)) that they must find.
 //!
 //! To add a check, add a file with a [`Check`] and list it in [`ALL`].
 

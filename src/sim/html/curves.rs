@@ -1,6 +1,8 @@
 //! Draws two SVG line charts for the report of a simulated run: how many entries of each other's
-//! logs the nodes do not know yet, and the share of answers that needed no evaluation.
+//! logs the nodes do not know yet, and the cache hit ratio.
 //!
+//! Each node keeps a log of its results, which its neighbours follow. The charts plot `Sample`s:
+//! statistics over all nodes, taken periodically. Their `answered` and `hits` are running totals.
 //! Colours are CSS variables from `style.css`.
 
 use std::fmt::Write;
@@ -8,7 +10,7 @@ use std::fmt::Write;
 use crate::sim::simulation::Run;
 use crate::sim::timeline::{Sample, millis};
 
-// All lengths are in units of the picture. The curves are between the margins.
+// All lengths are in units of the SVG `viewBox`. The curves are between the margins.
 const WIDTH: f64 = 1100.0;
 const HEIGHT: f64 = 180.0;
 const LEFT_MARGIN: f64 = 46.0;
@@ -30,7 +32,7 @@ fn float(count: u64) -> f64 {
     count as f64
 }
 
-/// How much of their neighbours' logs nodes do not know yet.
+/// The chart of how far nodes lag behind their neighbours' logs.
 pub(super) fn convergence(run: &Run) -> String {
     let points = |value: fn(&Sample) -> u64| {
         run.samples.iter().map(|sample| (sample.at, float(value(sample)))).collect()
@@ -50,7 +52,8 @@ pub(super) fn convergence(run: &Run) -> String {
     draw(run, &curves, "")
 }
 
-/// The share of answers that needed no evaluation: between two samples, and since the start.
+/// The chart of the share of answers that came from memory or from a peer: between two samples, and
+/// since the start.
 pub(super) fn hit_ratio(run: &Run) -> String {
     let between = |pair: &[Sample]| {
         let answered = pair[1].answered - pair[0].answered;
@@ -78,13 +81,13 @@ pub(super) fn hit_ratio(run: &Run) -> String {
 
 /// Draws curves in one picture. `unit` follows the labels of the vertical axis.
 fn draw(run: &Run, curves: &[Curve], unit: &str) -> String {
-    let end = float(millis(run.history.end).max(1));
+    let end_ms = float(millis(run.history.end).max(1));
     let max_value = curves
         .iter()
         .flat_map(|curve| &curve.points)
         .map(|(_, value)| *value)
         .fold(1.0_f64, f64::max);
-    let x = |at: u64| LEFT_MARGIN + float(at) / end * (WIDTH - LEFT_MARGIN - RIGHT_MARGIN);
+    let x = |ms: u64| LEFT_MARGIN + float(ms) / end_ms * (WIDTH - LEFT_MARGIN - RIGHT_MARGIN);
     let y =
         |value: f64| TOP_MARGIN + (1.0 - value / max_value) * (HEIGHT - BOTTOM_MARGIN - TOP_MARGIN);
     let mut svg = String::new();
@@ -93,6 +96,7 @@ fn draw(run: &Run, curves: &[Curve], unit: &str) -> String {
         svg,
         "<svg width='100%' viewBox='0 0 {WIDTH} {HEIGHT}' role=img aria-label='curves over time'>"
     );
+    // Three horizontal grid lines with their labels.
     for share in [0.0, 0.5, 1.0] {
         let at = y(max_value * share);
         let _ = write!(
@@ -102,6 +106,7 @@ fn draw(run: &Run, curves: &[Curve], unit: &str) -> String {
         let _ =
             write!(svg, "<text x='0' y='{:.1}'>{:.0}{unit}</text>", at + 4.0, max_value * share);
     }
+    // The labels of the time axis.
     let seconds = millis(run.history.end) / 1000;
     for second in (0..=seconds).step_by(usize::try_from((seconds / 10).max(1)).unwrap_or(1)) {
         let _ = write!(svg, "<text x='{:.1}' y='{HEIGHT}'>{second} s</text>", x(second * 1000));
@@ -120,7 +125,7 @@ fn draw(run: &Run, curves: &[Curve], unit: &str) -> String {
         let points: Vec<_> = curve
             .points
             .iter()
-            .map(|(at, value)| format!("{:.1},{:.1}", x(*at), y(*value)))
+            .map(|(ms, value)| format!("{:.1},{:.1}", x(*ms), y(*value)))
             .collect();
         let _ = write!(
             svg,

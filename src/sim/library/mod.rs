@@ -1,6 +1,9 @@
 //! The built-in scenarios, all seeds that ever failed, and the baseline: metrics of earlier runs
 //! with which new runs are compared.
 //!
+//! A *scenario* describes what the simulator runs: nodes, workload and faults. Together with a
+//! random seed it determines a run completely, so a failure can be repeated.
+//!
 //! All of this is in `simulations/`, and is compiled into the program, so `evalmesh sim` works
 //! wherever it is installed. Invariant (tested): every scenario in that directory is listed here.
 
@@ -37,7 +40,7 @@ scenarios!(
     "workspaces"
 );
 
-/// Every seed that ever failed.
+/// Every seed that ever failed, in the format that `regressions` parses.
 pub const REGRESSIONS: &str = include_str!("../../../simulations/regressions.txt");
 
 /// The baseline, as JSON. See [`Baseline`].
@@ -66,7 +69,7 @@ pub struct Regression {
 /// Parses lines of `SCENARIO SEED what was wrong`. Empty lines and lines that begin with `#` are
 /// skipped.
 pub fn regressions(text: &str) -> Result<Vec<Regression>, ScenarioError> {
-    let parse = |(number, line): (usize, &str)| {
+    let parse = |(line_index, line): (usize, &str)| {
         let mut words = line.split_whitespace();
         let (scenario, seed) = (words.next()?, words.next().and_then(|seed| seed.parse().ok()));
         let why = words.collect::<Vec<_>>().join(" ");
@@ -76,7 +79,7 @@ pub fn regressions(text: &str) -> Result<Vec<Regression>, ScenarioError> {
             }
             _ => Err(ScenarioError::Text(format!(
                 "line {}: expected SCENARIO SEED REASON, found `{line}`",
-                number + 1
+                line_index + 1
             ))),
         })
     };

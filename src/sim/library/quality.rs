@@ -1,5 +1,10 @@
 //! Performance metrics of simulated runs, and their comparison with a saved baseline, for `evalmesh
 //! sim compare`. The fewer evaluations, frames and waiting per answer, the better.
+//!
+//! A *scenario* describes the simulated nodes, their workload and the injected faults; it is run
+//! once per random seed. A *question* asks a node for the result of a program. The *answer* comes
+//! from the node's own cache, from a peer, or from an *evaluation*, which executes the program.
+//! Frames and bytes count the messages sent between nodes.
 
 use std::collections::BTreeMap;
 
@@ -54,14 +59,14 @@ impl Quality {
             all.get(all.len() / 2).copied().unwrap_or_default()
         };
         let evaluations = sum(|report| report.evaluations);
-        let (hits, fetched) =
+        let (local_hits, fetched) =
             (sum(|report| report.outcomes.hits), sum(|report| report.outcomes.fetched));
-        let answered = (hits + fetched + sum(|report| report.outcomes.computed)).max(1);
+        let answered = (local_hits + fetched + sum(|report| report.outcomes.computed)).max(1);
         Self {
             seeds: reports.len() as u64,
             evaluations_per_mille: evaluations * 1000 / answered,
             duplicates_per_mille: sum(|report| report.duplicates) * 1000 / evaluations.max(1),
-            hits_per_mille: (hits + fetched) * 1000 / answered,
+            hits_per_mille: (local_hits + fetched) * 1000 / answered,
             frames_per_answer: sum(|report| report.frames) / answered,
             bytes_per_answer: sum(|report| report.bytes) / answered,
             p50_us: median(|report| report.latency.p50),
@@ -108,7 +113,7 @@ impl Quality {
 /// A baseline: the quality of each scenario, by name.
 pub type Baseline = BTreeMap<String, Quality>;
 
-/// Parses a baseline.
+/// Parses a baseline from JSON.
 pub fn baseline(text: &str) -> Result<Baseline, ScenarioError> {
     serde_json::from_str(text)
         .map_err(|error| ScenarioError::Text(format!("the baseline: {error}")))

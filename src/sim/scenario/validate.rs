@@ -1,4 +1,8 @@
 //! Rejects scenarios that the simulator cannot run, naming the offending key of the scenario file.
+//!
+//! A scenario describes a simulated group of nodes, their workload and their faults. In its keys,
+//! *questions* are requests to evaluate a program, *askers* are the nodes that make them, and
+//! *liars* are dishonest nodes.
 
 use super::Scenario;
 use crate::sim::span;
@@ -14,13 +18,13 @@ const MAX_FULL_MESH_NODES: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ScenarioError {
-    /// The text is not a scenario.
+    /// The text cannot be parsed as a scenario.
     #[error("not a scenario: {0}")]
     Text(String),
     /// A value is out of range.
     #[error("`{what}` is {found}, it must be {bound}")]
     Bound {
-        /// The name of the value.
+        /// Its key in the scenario file, such as `clock.drift`.
         what: &'static str,
         /// The value.
         found: String,
@@ -54,6 +58,7 @@ impl Scenario {
             "at most 256 without a `degree`",
             self.degree.is_some() || *nodes <= MAX_FULL_MESH_NODES,
         )?;
+        // Here and below, `unwrap_or` supplies a valid stand-in for an absent key, not its default.
         require("degree", &self.degree.unwrap_or(1), "1 or more", self.degree != Some(0))?;
         let askers = self.workload.askers.unwrap_or(1);
         require(
@@ -65,7 +70,8 @@ impl Scenario {
         require("questions.count", &questions.count, "1 or more", questions.count > 0)?;
         let threads = compute.threads.unwrap_or(1);
         require("compute.threads", &threads, "1 or more, or absent", threads > 0)?;
-        // The size of large replies. Even half of it must exceed what fits in one message.
+        // Large replies have between half of this size and all of it, and must not fit in one
+        // message. 0 selects the default sizes.
         let is_met = questions.kilobytes == 0 || (600..=64 * 1024).contains(&questions.kilobytes);
         require("questions.kilobytes", &questions.kilobytes, "0, or 600 to 65536", is_met)?;
         // With `bootstrap`, nodes discover their neighbours themselves.
@@ -88,7 +94,9 @@ impl Scenario {
             "1 to 1000",
             (1..=1000).contains(&self.workspaces.files),
         )?;
+        // In parts per million, so at most 10%.
         require("clock.drift", &self.clock.drift, "at most 100000", self.clock.drift <= 100_000)?;
+        // The size of each file of a node's log, in kilobytes.
         require(
             "disk.segment",
             &self.disk.segment,

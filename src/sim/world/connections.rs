@@ -4,6 +4,8 @@
 //! Usually the scenario fixes which nodes are neighbours, and [`World::redial`] reconnects them. If
 //! the scenario limits the number of connections, each node instead dials random peers on a timer
 //! ([`World::on_dial`]).
+//!
+//! A `Machine` outlives crashes. Its `node` is `None` while the node is down.
 
 use std::time::Duration;
 
@@ -22,19 +24,20 @@ const REDIAL_DELAY: Duration = Duration::from_millis(300);
 const IDLE_DIAL_INTERVAL: Duration = Duration::from_secs(20);
 
 impl World {
-    /// Connects two nodes if both run and can reach each other. Waits until neither is paused.
+    /// Connects two nodes if both run, have room for a connection and can reach each other. If one
+    /// is paused (by an injected fault, or because it is busy), schedules a retry instead.
     pub(super) fn connect(&mut self, a: NodeIndex, b: NodeIndex) {
         // Test this first: for two busy nodes, the retry below could repeat forever.
         if self.shared.network.connection_id(a, b).is_some() {
             return;
         }
-        let both_resumed = [a, b]
+        let both_resume_at = [a, b]
             .map(|node_index| self.shared.environments[node_index].paused_until)
             .into_iter()
             .max()
             .unwrap_or_default();
-        if both_resumed > self.shared.queue.now() {
-            return self.shared.queue.schedule_at(both_resumed, Event::Connect(a, b));
+        if both_resume_at > self.shared.queue.now() {
+            return self.shared.queue.schedule_at(both_resume_at, Event::Connect(a, b));
         }
         self.machines[a].known_peers.insert(b);
         let has_room = |node_index: &NodeIndex| {
@@ -60,7 +63,7 @@ impl World {
 
     /// Connects two nodes soon, unless they choose their connections themselves.
     pub(super) fn redial(&mut self, a: NodeIndex, b: NodeIndex) {
-        // A bug that is planted on purpose, to test the checks.
+        // A bug that is planted on purpose, to test that the simulator's checks catch it.
         let stays_apart = self.shared.mutation == Some(Mutation::StayApart);
         if self.shared.max_connections.is_none() && !stays_apart {
             self.shared.queue.schedule_after(REDIAL_DELAY, Event::Connect(a, b));

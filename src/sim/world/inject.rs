@@ -1,7 +1,12 @@
 //! Injects the planned faults into a running simulation, expels dishonest nodes (liars), and
 //! finally heals all faults.
 //!
-//! Faults are noted in the history, so that the checks can tell their consequences from bugs.
+//! Faults are noted in the *history*, the record of the run, so that the correctness checks can
+//! tell their consequences from bugs.
+//!
+//! `World` is everything that is simulated. Each node has a *machine* (its key, its disk and, while
+//! it runs, the node itself) and an *environment* (other state that outlives restarts, such as its
+//! clock and input files). Its *neighbours* are the nodes to which it has a network link.
 
 use super::{RETRY_DELAY, World};
 use crate::fabric::Input;
@@ -10,7 +15,8 @@ use crate::sim::NodeIndex;
 use crate::sim::event::Event;
 use crate::sim::faults::{Action, Stop};
 
-/// The node that founded the fleet and admitted all others. It is always honest.
+/// The node that founded the fleet (the group of all nodes) and admitted all others. It is always
+/// honest.
 const FOUNDER: NodeIndex = 0;
 
 impl World {
@@ -23,7 +29,7 @@ impl World {
         }
         let now = self.shared.queue.now();
         self.shared.history.fault_times.push(now);
-        let (_, action) = self.episodes[episode].steps[step].clone();
+        let (_time, action) = self.episodes[episode].steps[step].clone();
         match action {
             Action::Stop(node_index, how) => self.stop_node(node_index, &how),
             Action::Start(node_index) => self.start_node(node_index),
@@ -37,6 +43,7 @@ impl World {
                 self.disconnect(a, b);
                 self.redial(a, b);
             }
+            // A cut drops all messages in one direction.
             Action::Cut(from, to) => self.shared.network.cut(from, to),
             Action::Uncut(from, to) => {
                 self.shared.network.uncut(from, to);
@@ -112,8 +119,8 @@ impl World {
             let disk = &mut self.machines[node_index].disk;
             disk.heal();
             if disk.had_fault {
-                // A write may have failed. After that a ledger refuses all writes until it is
-                // opened again.
+                // A write may have failed. After that the node's log on disk refuses all writes
+                // until it is opened again.
                 self.stop_node(node_index, &Stop::Clean);
             }
             self.start_node(node_index);

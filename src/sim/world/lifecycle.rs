@@ -1,8 +1,10 @@
 //! Starts and stops simulated nodes.
 //!
 //! A stopped node loses its memory, while its machine keeps the disk. Each start opens the ledger
-//! (the node's log of answers) under a new epoch id, and notes in the history which records were
-//! lost. Checks decide after the run whether the faults justify those losses.
+//! (the node's log of results) under a new *epoch* id, which identifies that opening. The ledger is
+//! then *audited*: compared with what had been appended to it. Lost records are noted in the
+//! *history*, the simulator's account of the run, from which checks later decide whether the
+//! injected faults justify those losses.
 
 use super::{RETRY_DELAY, World};
 use crate::ledger::OpenError;
@@ -15,7 +17,7 @@ use crate::sim::mutate::Mutation;
 use crate::sim::node::Node;
 
 impl World {
-    /// Starts a node, unless it runs. Records what its ledger still contains.
+    /// Starts a node, unless it is already running. Records what its ledger still contains.
     pub(super) fn start_node(&mut self, node_index: NodeIndex) {
         let now = self.shared.queue.now();
         let machine = &mut self.machines[node_index];
@@ -55,13 +57,14 @@ impl World {
         let machine = &mut self.machines[node_index];
         if let Some(mut node) = machine.node.take() {
             if *stop == Stop::Clean {
-                // A clean stop syncs the disk. If that fails, the records are simply not
-                // acknowledged.
+                // A clean stop syncs the disk. If that fails, the unsynced records are never
+                // acknowledged as durable, so the error can be ignored.
                 let _ = node.sync_disk(&mut self.shared);
             }
             for caller in &node.state.waiting_callers {
                 self.shared.history.record_outcome(*caller, now, Outcome::Crashed);
             }
+            // Queued and running evaluations end with the node; `to` is their end time.
             for (_, evaluation) in node.state.evaluations.keys() {
                 self.shared.history.evaluations[*evaluation].to = Some(now);
             }
@@ -87,8 +90,8 @@ impl World {
         }
     }
 
-    /// After a disk fault, the start is tried again later. Without one, the error is recorded as a
-    /// bug.
+    /// Retries the start later if an injected disk fault can explain the error. Otherwise, the
+    /// error is recorded as a bug.
     fn on_failed_start(&mut self, node_index: NodeIndex, error: &OpenError) {
         let now = self.shared.queue.now();
         if !self.shared.history.disk_may_have_failed(node_index, now) {

@@ -1,8 +1,9 @@
-//! Computes the BLAKE3 digest of a payload incrementally, together with its Bao outboard.
+//! Computes the BLAKE3 digest of a payload (any bytes) incrementally, with its Bao outboard.
 //!
-//! The payload is cut into leaves of 16 KiB. The outboard is the hash tree above them: its parent
-//! nodes in post-order, each as the hashes of its two children. It is stored beside the payload, so
-//! that any part can be proven later without hashing everything again.
+//! The payload is cut into leaves of `LEAF` bytes (16 KiB). The outboard is the hash tree above
+//! them: its parent nodes in post-order, each as the hashes of its two children. It is stored
+//! beside the payload, so that any part can be proven to match the digest without hashing
+//! everything again.
 
 use blake3::hazmat::{
     ChainingValue, HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root,
@@ -43,7 +44,8 @@ impl TreeHasher {
     pub fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             if self.filled == LEAF {
-                // This is not the last leaf, so it completes all subtrees that end with it.
+                // The root is hashed differently, so a full leaf is merged only now that more bytes
+                // follow: no subtree that ends with it can be the root.
                 let leaf = self.leaf.finalize_non_root();
                 self.push_leaf(leaf);
             }
@@ -58,15 +60,16 @@ impl TreeHasher {
     /// Adds a full leaf, merges subtrees of equal size, and begins the next leaf.
     fn push_leaf(&mut self, leaf: ChainingValue) {
         self.leaves += 1;
-        let (mut subtree, mut size) = (leaf, self.leaves);
-        while size.is_multiple_of(2) {
+        // As with carries in a binary counter, each trailing zero of the leaf count is one merge.
+        let (mut subtree, mut count_at_level) = (leaf, self.leaves);
+        while count_at_level.is_multiple_of(2) {
             let left = self
                 .stack
                 .pop()
                 .expect("the stack has a subtree for each bit of the number of leaves");
             self.add_parent(&left, &subtree);
             subtree = merge_subtrees_non_root(&left, &subtree, Mode::Hash);
-            size /= 2;
+            count_at_level /= 2;
         }
         self.stack.push(subtree);
         self.leaf = blake3::Hasher::new();
@@ -94,6 +97,7 @@ impl TreeHasher {
     #[must_use]
     pub fn finish(mut self) -> (Digest, Vec<u8>) {
         let Some(mut left) = self.stack.pop() else {
+            // A single leaf is itself the root, and has no outboard.
             return (Digest::from_bytes(*self.leaf.finalize().as_bytes()), self.parents);
         };
         let mut right = self.leaf.finalize_non_root();

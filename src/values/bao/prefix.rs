@@ -1,5 +1,5 @@
-//! Assembles a payload that is downloaded from peers. Its chunks were already verified against the
-//! payload's digest, and are appended in order.
+//! Assembles a payload (such as a program's output) that is downloaded from peers. Its chunks are
+//! already *proven*, that is, verified against the payload's digest, and are appended in order.
 //!
 //! Each chunk is copied into the buffer immediately. Copying all of them at the end would take a
 //! large part of the time of a fast transfer, mostly for allocating memory.
@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use super::chunk::ProvenChunk;
 use crate::payload::BlobRef;
 
-/// Memory for the whole payload is reserved once this much has arrived, so that a peer cannot make
-/// this node reserve memory with a small message.
+/// Memory for the whole payload is reserved only after this many bytes have arrived, so that a peer
+/// cannot make this node reserve memory with a small message.
 const RESERVE_AFTER: usize = 1024 * 1024;
 
 /// The verified beginning of a payload, up to all of it.

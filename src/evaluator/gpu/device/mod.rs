@@ -1,7 +1,7 @@
 //! All use of wgpu: listing, opening and testing GPUs, and running compute programs on them.
 //!
 //! This code runs only in a *worker*, a child process that the node kills if it hangs. An error
-//! that wgpu raises outside of an error scope makes the device unusable, so every call that can
+//! that wgpu raises outside of an error scope is treated as a lost device, so every call that can
 //! fail is made within [`Gpu::with_error_scopes`].
 
 pub(super) mod adapters;

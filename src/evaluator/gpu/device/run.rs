@@ -3,7 +3,7 @@
 //!
 //! Shaders are instrumented to report two errors. Each invocation has a budget of *steps* (loop
 //! iterations). A *portable* program, which must give identical results on every device, also
-//! detects its own data races by recording accesses in shadow memory.
+//! detects its own data races by recording accesses in extra GPU memory, the *shadow memory*.
 //!
 //! Invariant: a run that exceeds its step budget or detects a race returns an error and no outputs.
 
@@ -25,7 +25,7 @@ use crate::id::Digest;
 pub(in crate::evaluator::gpu) struct Task<'a> {
     /// An encoded [`GpuProgram`].
     pub(in crate::evaluator::gpu) program: &'a [u8],
-    /// The lengths of the inputs, in the order of the program's bindings.
+    /// The byte lengths of the inputs, in the order of the program's bindings.
     pub(in crate::evaluator::gpu) lengths: &'a [u64],
     /// Yields the inputs back to back.
     pub(in crate::evaluator::gpu) inputs: &'a mut dyn Read,
@@ -38,13 +38,14 @@ pub(in crate::evaluator::gpu) struct Task<'a> {
 /// The hash of an encoded program, and whether it was compiled as portable.
 type ProgramKey = (Digest, bool);
 
-/// An open device.
+/// An open GPU with its caches.
 pub(in crate::evaluator::gpu) struct Device {
     /// The driver's description of the GPU.
     pub(super) facts: AdapterFacts,
-    /// Compiler versions, features and limits as text. `adapters` hashes it into the *device
-    /// class*, the name shared by GPUs that give identical results.
+    /// Compiler versions, features and limits as text. The module `adapters` hashes it into the
+    /// *device class*, the name shared by GPUs that give identical results.
     pub(super) class_input: String,
+    /// The wgpu device and queue, and the limits that apply to them.
     pub(super) gpu: Gpu,
     /// The compiled programs. The cache is emptied when it is full.
     programs: BTreeMap<ProgramKey, CompiledProgram>,
@@ -124,13 +125,13 @@ fn execute(
         // passes.
         let dispatches_per_pass =
             if program.race_detector.is_some() { 1 } else { dispatches.len() };
-        for dispatches in dispatches.chunks(dispatches_per_pass.max(1)) {
+        for pass_dispatches in dispatches.chunks(dispatches_per_pass.max(1)) {
             buffers.encode_clear_shadow(&mut encoder);
             let mut pass = encoder.begin_compute_pass(&wgpu::ComputePassDescriptor::default());
             for (group, bind_group) in &buffers.groups {
                 pass.set_bind_group(*group, bind_group, &[]);
             }
-            for ResolvedDispatch { pipeline, workgroups: [x, y, z], .. } in dispatches {
+            for ResolvedDispatch { pipeline, workgroups: [x, y, z], .. } in pass_dispatches {
                 pass.set_pipeline(pipeline);
                 pass.dispatch_workgroups(*x, *y, *z);
             }

@@ -3,7 +3,8 @@
 //!
 //! Drivers inline calls, so code size can be exponential: a chain of 30 short functions, each of
 //! which calls the next twice, exhausts a driver's time and memory. Such shaders are rejected
-//! before a driver sees them.
+//! before a driver sees them. The parent module calls `check` once naga, the shader compiler, has
+//! parsed and validated the shader.
 
 use std::collections::BTreeMap;
 
@@ -23,17 +24,18 @@ struct Cost {
     local_bytes: u64,
 }
 
-/// Refuses a shader that is too large. Returns its entry points with their workgroup sizes.
+/// Refuses a shader that is too large, or has an empty workgroup or a stage other than compute.
+/// Returns the names of its entry points with their workgroup sizes.
 pub(super) fn check(
     module: &Module,
     info: &ModuleInfo,
 ) -> Result<Vec<(String, [u32; 3])>, Refusal> {
     let type_size =
         |handle: Handle<naga::Type>| u64::from(module.types[handle].inner.size(module.to_ctx()));
-    let mut functions = BTreeMap::new();
+    let mut costs = BTreeMap::new();
     // naga orders callees before their callers, and rejects recursion.
     for (handle, function) in module.functions.iter() {
-        functions.insert(handle.index(), cost(function, &functions, type_size));
+        costs.insert(handle.index(), cost(function, &costs, type_size));
     }
     // Bytes of the global variables in one address space that an entry point uses.
     let global_bytes =
@@ -50,8 +52,9 @@ pub(super) fn check(
             return Err(Refusal::Shader(format!("`{}` is no compute entry point", entry.name)));
         }
         let entry_info = info.get_entry_point(index);
+        // Indexing yields the set of ways (read, write, ...) in which the variable is used.
         let used = |handle: Handle<naga::GlobalVariable>| !entry_info[handle].is_empty();
-        let total = cost(&entry.function, &functions, type_size);
+        let total = cost(&entry.function, &costs, type_size);
         check_limit(
             "size of an entry point with its calls inlined",
             total.size,

@@ -1,8 +1,8 @@
 //! Traversal helpers for naga's shader IR, used by the passes that check and rewrite shaders.
 //!
-//! The two operand visitors double as an allowlist: they fail on any kind of expression or
-//! statement that is not listed, such as texture operations. So a new version of naga cannot add
-//! one that the passes overlook.
+//! `map_in_expression` and `map_in_statement` double as an allowlist: for any kind of expression or
+//! statement that is not listed, such as texture operations, they return a `Refusal` to run the
+//! shader. So a new version of naga cannot add one that the passes overlook.
 
 use naga::{AtomicFunction, Expression, GatherMode, Handle, Statement};
 

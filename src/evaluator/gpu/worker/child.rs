@@ -1,9 +1,11 @@
 //! The main loop of a GPU worker: a child process that loads GPU drivers and runs untrusted
-//! shaders, so that a crash or hang does not take the node down.
+//! shaders, so that a crash or hang does not take down its parent, the *node*.
 //!
 //! The worker reads [`Command`]s from standard input and writes one [`Response`] for each, until
 //! the node closes the pipe. Before it loads a driver it limits its own memory and, on Linux and if
 //! the node asks for it, enters a sandbox without network access or the user's files.
+//!
+//! A message may be followed by *payloads*: raw byte strings whose lengths are in its header.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -23,7 +25,8 @@ const EXIT_USAGE: i32 = 64;
 const EXIT_FAILURE: i32 = 70;
 
 /// Runs the worker and exits. `args` follow the argument that selects worker mode: the memory limit
-/// in bytes and, only for a sandboxed worker, its shader cache directory (which may be empty).
+/// in bytes and, only for a sandboxed worker, its shader cache directory (an empty string for
+/// none).
 pub(in crate::evaluator) fn run(mut args: impl Iterator<Item = OsString>) -> ! {
     let memory = args.next().and_then(|memory| memory.to_str()?.parse().ok());
     let Some(memory) = memory else { exit(EXIT_USAGE) };
@@ -37,6 +40,7 @@ pub(in crate::evaluator) fn run(mut args: impl Iterator<Item = OsString>) -> ! {
     // The shader parser recurses, and needs a larger stack than the main thread has.
     let worker = thread::Builder::new().stack_size(PARSER_STACK_BYTES).spawn(move || serve(memory));
     exit(match worker.map(thread::JoinHandle::join) {
+        // The thread started, did not panic, and had no I/O error.
         Ok(Ok(Ok(()))) => EXIT_OK,
         _ => EXIT_FAILURE,
     })
@@ -54,7 +58,7 @@ fn serve(memory: u64) -> io::Result<()> {
     let mut device: Option<Device> = None;
     loop {
         let (command, lengths) = match receive_header(&mut from_node) {
-            Ok(command) => command,
+            Ok(header) => header,
             // The node has closed the pipe.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
             Err(error) => return Err(error),
@@ -64,8 +68,8 @@ fn serve(memory: u64) -> io::Result<()> {
             let device = device.as_mut().ok_or_else(no_device)?;
             // The first payload is the program. The rest are its inputs, which the device reads
             // straight from the pipe.
-            let (program, lengths) = lengths.split_first().ok_or(io::ErrorKind::InvalidData)?;
-            let program = &read_exactly(&mut payloads, *program)?;
+            let (program_len, lengths) = lengths.split_first().ok_or(io::ErrorKind::InvalidData)?;
+            let program = &read_exactly(&mut payloads, *program_len)?;
             let inputs = &mut payloads;
             match device.run(&mut Task { program, lengths, inputs, portable, max_steps }) {
                 Ok((duration, outputs)) => {
@@ -95,10 +99,13 @@ fn execute(command: &Command, device: &mut Option<Device>) -> io::Result<Respons
         Command::List => {
             Response::Adapters(adapters::list().into_iter().map(|(facts, _)| facts).collect())
         }
+        // `facts` describes a GPU, `index` picks one of several identical ones, and `memory` is the
+        // budget in bytes for its buffers.
         Command::Open { facts, index, memory } => {
             let opened = Device::open(facts, *index as usize, *memory);
             Response::Opened(opened.map(|opened| *device = Some(opened)))
         }
+        // Runs the self-tests on the open GPU.
         Command::Test => Response::Tested(Box::new(device.as_mut().ok_or_else(no_device)?.test())),
         Command::Run { .. } => return Err(io::ErrorKind::InvalidInput.into()),
     })

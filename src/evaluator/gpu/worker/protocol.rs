@@ -1,6 +1,7 @@
 //! The protocol between a node and its GPU worker, a child process that runs shaders. It uses the
 //! worker's standard input and output. The worker sends [`Response::Hello`], and then one
-//! [`Response`] for each [`Command`].
+//! [`Response`] for each [`Command`]. As in wgpu, an *adapter* is a GPU as its driver offers it,
+//! and a *device* is an opened adapter.
 //!
 //! A message consists of:
 //! 1. the length of the header, as a little-endian `u32`;
@@ -56,56 +57,58 @@ pub(super) enum Response {
     Ran(Result<Duration, DeviceError>),
 }
 
-/// No payloads.
+/// The `payloads` argument of `send` for a message without any. A bare `&[]` would leave the
+/// element type unknown.
 pub(super) const NO_PAYLOADS: &[&[u8]] = &[];
 
 /// Sends one message.
 pub(super) fn send(
-    to: &mut impl Write,
+    writer: &mut impl Write,
     header: &impl Serialize,
     payloads: &[impl AsRef<[u8]>],
 ) -> io::Result<()> {
     let lengths: Vec<u64> = payloads.iter().map(|payload| payload.as_ref().len() as u64).collect();
     let header = postcard::to_allocvec(&(header, lengths)).map_err(io::Error::other)?;
     let len = u32::try_from(header.len()).map_err(io::Error::other)?;
-    to.write_all(&len.to_le_bytes())?;
-    to.write_all(&header)?;
-    payloads.iter().try_for_each(|payload| to.write_all(payload.as_ref()))?;
-    to.flush()
+    writer.write_all(&len.to_le_bytes())?;
+    writer.write_all(&header)?;
+    payloads.iter().try_for_each(|payload| writer.write_all(payload.as_ref()))?;
+    writer.flush()
 }
 
 /// Receives one message whose payloads have at most `bound` bytes together.
 pub(super) fn receive<T: DeserializeOwned>(
-    from: &mut impl Read,
+    reader: &mut impl Read,
     bound: u64,
 ) -> io::Result<(T, Vec<Bytes>)> {
-    let (header, lengths) = receive_header(from)?;
+    let (header, lengths) = receive_header(reader)?;
     let total = lengths.iter().copied().fold(0, u64::saturating_add);
     if total > bound {
         return Err(invalid(&format!("{total} bytes of payloads, the bound is {bound}")));
     }
-    let payloads = lengths.into_iter().map(|len| read_exactly(from, len).map(Bytes::from));
+    let payloads = lengths.into_iter().map(|len| read_exactly(reader, len).map(Bytes::from));
     Ok((header, payloads.collect::<io::Result<_>>()?))
 }
 
 /// Receives a header, and the lengths of the payloads that follow.
 pub(super) fn receive_header<T: DeserializeOwned>(
-    from: &mut impl Read,
+    reader: &mut impl Read,
 ) -> io::Result<(T, Vec<u64>)> {
     let mut len = [0; 4];
-    from.read_exact(&mut len)?;
+    reader.read_exact(&mut len)?;
     let len = u64::from(u32::from_le_bytes(len));
     if len > MAX_HEADER_BYTES {
         return Err(invalid(&format!("a header of {len} bytes")));
     }
-    postcard::from_bytes(&read_exactly(from, len)?)
+    postcard::from_bytes(&read_exactly(reader, len)?)
         .map_err(|error| invalid(&format!("a malformed header: {error}")))
 }
 
-/// Reads a payload of this length.
-pub(super) fn read_exactly(from: &mut impl Read, len: u64) -> io::Result<Vec<u8>> {
+/// Reads exactly `len` bytes. They are allocated up front, so the caller must bound an untrusted
+/// `len`.
+pub(super) fn read_exactly(reader: &mut impl Read, len: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(usize::try_from(len).map_err(io::Error::other)?);
-    from.take(len).read_to_end(&mut bytes)?;
+    reader.take(len).read_to_end(&mut bytes)?;
     if bytes.len() as u64 == len { Ok(bytes) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 

@@ -3,7 +3,8 @@
 //! This file builds the allowlist of paths, and `confine` enforces it with Landlock and seccomp.
 //! The worker keeps access to GPU device nodes, driver libraries, the system information that
 //! drivers read, and its own shader cache. Drivers outside of the system directories are found
-//! through their Vulkan ICD *manifests*, JSON files that point to a driver's library.
+//! through their *manifests*: JSON files that tell the Vulkan loader where the library of an
+//! installable client driver (ICD) is.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -46,15 +47,17 @@ const SYSTEM_PATHS: &[&str] = &[
     "/proc/version",
 ];
 
-/// Irreversibly cuts this process off from all other files, the network and other processes.
-/// `cache_dir` is the only writable directory; if it is empty or cannot be created, there is none.
+/// Irreversibly cuts this process off from files outside the allowlist, the network and other
+/// processes. Best effort: on a kernel without Landlock, paths are not restricted.
+///
+/// `cache_dir` is the only writable directory; there is none if it is `""` or cannot be created.
 pub(super) fn enter(cache_dir: OsString) {
     let read_write = Some(PathBuf::from(cache_dir)).filter(|cache_dir| {
         !cache_dir.as_os_str().is_empty() && private_files::create_dir_all(cache_dir).is_ok()
     });
     let mut read: Vec<PathBuf> = SYSTEM_PATHS.iter().map(PathBuf::from).collect();
-    let libraries = std::env::var_os("LD_LIBRARY_PATH").unwrap_or_default();
-    read.extend(std::env::split_paths(&libraries).flat_map(|dir| libraries_in(&dir)));
+    let search_path = std::env::var_os("LD_LIBRARY_PATH").unwrap_or_default();
+    read.extend(std::env::split_paths(&search_path).flat_map(|dir| libraries_in(&dir)));
     for manifest in drivers::manifests(|name| std::env::var_os(name)) {
         // A driver may depend on the libraries next to it.
         read.extend(

@@ -1,7 +1,8 @@
 //! The Rust counterparts of the types in `wit/evalmesh.wit`.
 //!
-//! A component exports `evaluate(question) -> answer`. While it runs, it may call the host's
-//! `ask(request) -> reply` to have another program evaluated, which is called a nested request.
+//! A WebAssembly component exports `evaluate(question) -> answer`, where the question holds its
+//! inputs and the answer its outputs. While it runs, it may call the host's `ask(request) -> reply`
+//! to have another program evaluated, which is called a nested request.
 //!
 //! Types whose names start with `Guest` come from the component. Their strings and lists still
 //! point into its memory, so that the host can check sizes before it copies anything. All other
@@ -112,6 +113,7 @@ pub(super) struct ReplyFile {
 }
 
 impl NestedReply {
+    /// Converts the nested program's result for the component. Its stderr is dropped.
     pub(super) fn new(reply: Reply) -> Self {
         let content =
             |payload: Payload| payload.bytes().map(|bytes| bytes.to_vec()).unwrap_or_default();
@@ -131,7 +133,8 @@ impl NestedReply {
 }
 
 impl<'a> Question<'a> {
-    /// Borrows the inputs of a job. Components get no empty directories and no program name.
+    /// Borrows the inputs of a job, which is one evaluation of a program. Components get no empty
+    /// directories and no program name (`argv[0]`).
     pub(super) fn new(job: &'a Job) -> Self {
         let request = &job.request;
         let files = job.inputs.iter().filter_map(|(slot, bytes)| match slot {

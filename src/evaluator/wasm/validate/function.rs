@@ -1,10 +1,10 @@
 //! Validates one wasm function and estimates the cost of compiling it.
 //!
 //! The compiler's time and memory grow with the number of basic blocks times the values that are
-//! live in them, and with the square of the number of loops. A function's *weight* approximates the
-//! former: each instruction that starts a basic block adds the number of locals and stack operands,
-//! and each call adds its parameters and results. A function is refused if its weight, its number
-//! of loops or its nesting depth exceeds a limit.
+//! live in them, and with the square of the number of loops. A function's *weight* estimates that
+//! product: each instruction that starts a basic block adds the number of locals and stack
+//! operands, and each call adds its parameters and results. A function is refused if its size, its
+//! weight, its number of loops or its nesting depth exceeds a limit.
 
 use wasmparser::{
     BlockType, FuncValidator, FuncValidatorAllocations, FunctionBody, Operator, OperatorsReader,
@@ -90,7 +90,8 @@ impl Complexity {
             }
             Operator::Else | Operator::BrIf { .. } => live_values,
             Operator::BrTable { targets } => {
-                // Each target is an edge that passes as many values as the default target.
+                // Each target costs 1 for its edge, plus the values that it passes. All targets
+                // pass as many as the default one.
                 live_values
                     + u64::from(targets.len()) * (1 + branch_arity(validator, targets.default()))
             }

@@ -3,9 +3,9 @@
 //! Time is virtual. Every evaluation starts at the same instant, and each reading of a clock or
 //! `sched_yield` advances all clocks by a fixed step, so that a program that busy-waits makes
 //! progress. Random bytes are a BLAKE3 output stream seeded with the request's id (its hash), so
-//! equal requests get equal bytes.
+//! equal requests (the same program with the same inputs) get equal bytes.
 //!
-//! Each function is a method of [`Wasi`], the state of one running program, and has the parameters
+//! Each WASI call is a method of [`Wasi`], the state of one running program, and has the parameters
 //! of the specification. Those that end in `_ptr` are addresses in the program's memory.
 
 use super::super::host_call::{Errno, GuestMemory, HostResult};
@@ -48,10 +48,10 @@ impl Wasi {
     pub(super) fn clock_res_get(
         &mut self,
         memory: &mut GuestMemory<'_>,
-        clock: u32,
+        clock_id: u32,
         result_ptr: u32,
     ) -> HostResult {
-        if clock > MAX_CLOCK_ID {
+        if clock_id > MAX_CLOCK_ID {
             return Err(Errno::Inval.into());
         }
         memory.write_u64(result_ptr, STEP_NANOS)
@@ -60,15 +60,15 @@ impl Wasi {
     pub(super) fn clock_time_get(
         &mut self,
         memory: &mut GuestMemory<'_>,
-        clock: u32,
+        clock_id: u32,
         _precision: u64,
         result_ptr: u32,
     ) -> HostResult {
-        if clock > MAX_CLOCK_ID {
+        if clock_id > MAX_CLOCK_ID {
             return Err(Errno::Inval.into());
         }
         self.elapsed_nanos = self.elapsed_nanos.saturating_add(STEP_NANOS);
-        let time = if clock == REALTIME {
+        let time = if clock_id == REALTIME {
             START_TIME.saturating_add(self.elapsed_nanos)
         } else {
             self.elapsed_nanos
@@ -82,6 +82,7 @@ impl Wasi {
         buffer_ptr: u32,
         len: u32,
     ) -> HostResult {
+        // The call cannot be interrupted, so its work must be bounded.
         if len > MAX_RANDOM_BYTES {
             return Err(Errno::Inval.into());
         }

@@ -1,7 +1,8 @@
 //! The functions of WASI preview 1 for file metadata and directory listings.
 //!
 //! The file system is in memory, and everything that a program sees of it is deterministic: all
-//! timestamps are the fixed time at which every evaluation starts, and listings are sorted by name.
+//! timestamps are the fixed time at which every program's clock starts, and listings are sorted by
+//! name.
 //!
 //! Each function is a method of [`Wasi`], the state of one running program, and has the parameters
 //! of the specification. Those that end in `_ptr` are addresses in the program's memory.
@@ -71,17 +72,18 @@ impl Wasi {
         Ok(())
     }
 
-    /// Fills a buffer with directory entries, starting at the index `cookie`.
+    /// Fills a buffer with directory entries, starting at the index `cookie`. Writes the number of
+    /// bytes filled to `used_ptr`.
     ///
     /// Cookie 0 stores a snapshot of the listing in the descriptor, and charges it to the
-    /// evaluation's budget of host memory. Other cookies continue in that snapshot, so removing
+    /// program's budget of host memory. Other cookies continue in that snapshot, so removing
     /// files during the iteration skips no entry.
     pub(super) fn fd_readdir(
         &mut self,
         memory: &mut GuestMemory<'_>,
         fd: u32,
         buffer_ptr: u32,
-        len: u32,
+        buffer_len: u32,
         cookie: u64,
         used_ptr: u32,
     ) -> HostResult {
@@ -90,17 +92,17 @@ impl Wasi {
             let itself = self.fs.get(&path).ok_or(Errno::Noent)?;
             let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
             let parent = self.fs.get(parent).ok_or(Errno::Noent)?;
-            let mut fresh = vec![(".".to_owned(), itself), ("..".to_owned(), parent)];
-            fresh.extend(self.fs.list(&path));
-            let fresh = FdKind::Directory { path, listing: fresh };
-            self.budget.charge(fresh.usage())?;
-            let old = std::mem::replace(&mut self.fd_mut(fd)?.kind, fresh);
+            let mut listing = vec![(".".to_owned(), itself), ("..".to_owned(), parent)];
+            listing.extend(self.fs.list(&path));
+            let snapshot = FdKind::Directory { path, listing };
+            self.budget.charge(snapshot.usage())?;
+            let old = std::mem::replace(&mut self.fd_mut(fd)?.kind, snapshot);
             self.budget.refund(old.usage());
         }
         let FdKind::Directory { listing, .. } = &self.fd(fd)?.kind else {
             return Err(Errno::Notdir.into());
         };
-        let buffer = memory.bytes_mut(buffer_ptr, len)?;
+        let buffer = memory.bytes_mut(buffer_ptr, buffer_len)?;
         let mut filled = 0;
         let first = usize::try_from(cookie).unwrap_or(usize::MAX);
         for (index, (name, entry)) in listing.iter().enumerate().skip(first) {
@@ -114,9 +116,9 @@ impl Wasi {
             // The last entry may be truncated. A full buffer tells the program to read that entry
             // again.
             for part in [&dirent[..], name.as_bytes()] {
-                let fits = part.len().min(buffer.len() - filled);
-                buffer[filled..filled + fits].copy_from_slice(&part[..fits]);
-                filled += fits;
+                let copied = part.len().min(buffer.len() - filled);
+                buffer[filled..filled + copied].copy_from_slice(&part[..copied]);
+                filled += copied;
             }
             if filled == buffer.len() {
                 break;

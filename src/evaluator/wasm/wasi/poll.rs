@@ -25,7 +25,7 @@ struct Subscription {
 
 /// What a subscription waits for.
 enum Wait {
-    /// For a clock, until this many nanoseconds after the start.
+    /// For a clock, until this many nanoseconds after the start of the program.
     Until(u64),
     /// For a file descriptor. It is ready, and has this many bytes to read.
     Ready(u64),
@@ -92,6 +92,8 @@ impl Wasi {
                 let absolute = memory.read_u16(ptr + 40)? & subclockflags::ABSTIME != 0;
                 match (clock, absolute) {
                     (clock, _) if clock > MAX_CLOCK_ID => Wait::Invalid(Errno::Inval),
+                    // The real-time clock starts at `START_TIME`, a fixed date. The others start at
+                    // zero.
                     (REALTIME, true) => Wait::Until(timeout.saturating_sub(START_TIME)),
                     (_, true) => Wait::Until(timeout),
                     (_, false) => Wait::Until(self.elapsed_nanos.saturating_add(timeout)),

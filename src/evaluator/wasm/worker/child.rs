@@ -18,7 +18,8 @@ use super::protocol::{RequestHeader, Response};
 use crate::evaluator::subprocess::confine;
 use crate::limits::MAX_PAYLOAD;
 
-/// The command-line argument that selects these compiler settings.
+/// The command-line argument that selects a *flavour*, a set of compiler settings. `Portable` code
+/// canonicalizes NaNs to get the same results on every machine; `Native` code does not.
 pub(super) fn flavour_name(flavour: Flavour) -> &'static str {
     match flavour {
         Flavour::Portable => "portable",
@@ -55,15 +56,16 @@ pub(in crate::evaluator) fn run(args: impl Iterator<Item = OsString>) -> ! {
 fn compile_one(flavour: Flavour, cpu_seconds: u64, max_memory: u64) -> io::Result<()> {
     let engine =
         engine::for_compiling(flavour).map_err(|error| io::Error::other(format!("{error:#}")))?;
-    let own_engine = engine::compatibility_digest(&engine);
+    let own_engine_digest = engine::compatibility_digest(&engine);
     #[cfg(target_os = "linux")]
-    confine::apply_landlock(&confine::AllowedPaths::default());
+    confine::apply_landlock(&confine::AllowedPaths::default()); // allows no path
     set_limits(cpu_seconds, max_memory)?;
     #[cfg(target_os = "linux")]
     confine::allow_only_compute_syscalls();
     let mut stdin = io::stdin();
-    let RequestHeader { engine: node_engine, wasm_len } = RequestHeader::read(&mut stdin)?;
-    if node_engine != own_engine {
+    let RequestHeader { engine: parent_engine_digest, wasm_len } = RequestHeader::read(&mut stdin)?;
+    // The parent could not load code from an engine with another version or other settings.
+    if parent_engine_digest != own_engine_digest {
         return Response::EngineMismatch.write(&mut io::stdout().lock());
     }
     if wasm_len > MAX_PAYLOAD {

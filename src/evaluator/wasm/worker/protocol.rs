@@ -6,8 +6,8 @@
 //! - Response: a tag (1 byte), a length, the body.
 //!
 //! Lengths are little-endian `u64`. The digest covers wasmtime's version and settings. It lets a
-//! worker detect that the node could not load its code, for example after an upgrade has replaced
-//! the executable.
+//! worker detect that the node would be unable to load the compiled code, for example after an
+//! upgrade has replaced the executable.
 
 use std::io::{self, Read, Write};
 
@@ -29,6 +29,7 @@ pub(super) fn write_request(
 
 /// The part of a request that precedes the program.
 pub(super) struct RequestHeader {
+    /// The compatibility digest of the node's wasmtime engine.
     pub(super) engine: Digest,
     pub(super) wasm_len: u64,
 }

@@ -1,17 +1,18 @@
 //! Leases: when several nodes want the same new answer, one computes it and the others wait.
 //!
-//! Every question (a request to evaluate something) has an *owner*, the member of the fleet that
-//! coordinates it, chosen by rendezvous hashing. Before a *flight*, this node's work on one
-//! question for all its callers (`waiters`), starts to compute, it sends the owner a *claim*
-//! ([`Lease::Want`]). The owner responds:
+//! Every question (a request to evaluate something) has an *owner*, which grants its lease. It is
+//! chosen by rendezvous hashing among the *members*, the nodes that trust each other's answers. A
+//! *flight* is this node's work on one question for all its callers (`waiters`). Before a flight
+//! computes, it sends the owner a *claim* ([`Lease::Want`]). The owner responds:
 //!
 //! - `Granted` to the first claimant. This *leaseholder* computes the answer, renews the lease
 //!   every second (see `renew`), and releases it with `Ended`.
 //! - `Taken` to later ones, naming the leaseholder. They *follow* it, that is, wait for its answer,
 //!   and claim again if it fails (see `follow`).
 //!
-//! This file has the claimant's side, and `owner` the other. An *ask* is a message that awaits a
-//! response, and `Resolved` is a question with all its inputs filled in.
+//! This file has the claimant's side, and `owner` the other. Both are part of `Fabric`, the node's
+//! sans-IO state machine; a `Step` has the current time and collects the messages to send. An *ask*
+//! is a message that awaits a response. `Resolved` wraps a request whose inputs are all filled in.
 //!
 //! A lease only avoids duplicate work, so a node may always compute without one. If the owner does
 //! not respond within about a round trip, a reproducible evaluation simply starts. An *observation*
@@ -45,7 +46,8 @@ pub(super) struct LeaseState {
     claim: Option<Claim>,
     /// Owners that timed out or disconnected. Further claims skip them.
     unresponsive_owners: Vec<NodeId>,
-    /// The owner that granted this node the lease, or may have. Renewals and the release go there.
+    /// The owner that granted this node the lease, or may have before the claim was abandoned.
+    /// Renewals and the release go there.
     granted_by: Option<NodeId>,
     /// How many leaseholders the flight has followed.
     times_followed: usize,
@@ -87,28 +89,30 @@ impl Fabric {
         &mut self,
         step: &mut Step<'_>,
         flight_id: FlightId,
-        request: Arc<Resolved>,
+        resolved: Arc<Resolved>,
     ) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         // An open ask means that the callers have already waited for a peer that holds a recorded
         // answer. Do not delay them by another round trip if duplicate work is harmless.
-        let is_holder_late = !flight.asks.is_empty();
-        let computes_meanwhile = request.request.class.is_reproducible() && is_holder_late;
-        if !self.is_worth_a_claim(step.now, flight_id, &request) {
-            self.start_evaluation(step, flight_id, request);
+        let has_waited = !flight.asks.is_empty();
+        let computes_meanwhile = resolved.request.class.is_reproducible() && has_waited;
+        if !self.is_worth_a_claim(step.now, flight_id, &resolved) {
+            self.start_evaluation(step, flight_id, resolved);
         } else if computes_meanwhile {
-            self.start_evaluation(step, flight_id, Arc::clone(&request));
-            self.send_claim(step, flight_id, &request);
+            self.start_evaluation(step, flight_id, Arc::clone(&resolved));
+            self.send_claim(step, flight_id, &resolved);
         } else {
-            self.claim_and_wait(step, flight_id, request);
+            self.claim_and_wait(step, flight_id, resolved);
         }
     }
 
     /// Whether the callers could use any member's answer, and the evaluation is expensive enough
     /// to justify a round trip to the owner.
-    fn is_worth_a_claim(&self, now: Time, flight_id: FlightId, request: &Resolved) -> bool {
+    fn is_worth_a_claim(&self, now: Time, flight_id: FlightId, resolved: &Resolved) -> bool {
         let Some(flight) = self.flights.get(&flight_id) else { return false };
-        let class = &request.request.class;
+        let class = &resolved.request.class;
+        // Following is useless if the callers trust only certain members, or if answers of this
+        // class are never reused. It is also given up after too many leaseholders have failed.
         if flight.accept != Accept::Members
             || !class.is_memoised()
             || flight.must_compute_here()
@@ -121,24 +125,35 @@ impl Fabric {
         let round_trip =
             self.peers.get(&owner).and_then(Peer::min_round_trip).unwrap_or(INITIAL_RTT);
         let is_slow = |run_time: Duration| run_time >= round_trip * ROUND_TRIPS_WORTH_A_LEASE;
+        // An observation should never run twice, and a claim to this node itself is free.
         *class == Class::Observed
             || owner == self.config.me
-            || self.run_time_estimate(&request.request.program).is_none_or(is_slow)
+            || self.run_time_estimate(&resolved.request.program).is_none_or(is_slow)
     }
 
     /// Claims the lease and defers the evaluation. Computes at once if there is no owner to ask.
-    fn claim_and_wait(&mut self, step: &mut Step<'_>, flight_id: FlightId, request: Arc<Resolved>) {
+    fn claim_and_wait(
+        &mut self,
+        step: &mut Step<'_>,
+        flight_id: FlightId,
+        resolved: Arc<Resolved>,
+    ) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         // Set the state first: if this node is the owner, the response is handled synchronously.
-        flight.compute = Compute::Claiming(Arc::clone(&request));
-        if !self.send_claim(step, flight_id, &request) {
-            self.start_evaluation(step, flight_id, request);
+        flight.compute = Compute::Claiming(Arc::clone(&resolved));
+        if !self.send_claim(step, flight_id, &resolved) {
+            self.start_evaluation(step, flight_id, resolved);
         }
     }
 
     /// Sends a claim to the first responsive owner. Returns `false` if there is none, or if
     /// [`MAX_OWNERS_ASKED`] have failed to respond.
-    fn send_claim(&mut self, step: &mut Step<'_>, flight_id: FlightId, request: &Resolved) -> bool {
+    fn send_claim(
+        &mut self,
+        step: &mut Step<'_>,
+        flight_id: FlightId,
+        resolved: &Resolved,
+    ) -> bool {
         let Some(flight) = self.flights.get(&flight_id) else { return false };
         let (question, unresponsive) = (flight.id, &flight.lease.unresponsive_owners);
         let owner = self
@@ -148,7 +163,7 @@ impl Fabric {
         // The claim of an earlier evaluation of this flight may still be open.
         self.close_claim(flight_id);
         let ask = AskId(self.fresh_id());
-        let timeout = self.claim_timeout(flight_id, owner, request);
+        let timeout = self.claim_timeout(flight_id, owner, resolved);
         let timer = self.timers.set(step.now + timeout, Timer::Claim(flight_id));
         let Some(flight) = self.flights.get_mut(&flight_id) else { return false };
         let failed_leaseholder = flight.lease.failed_leaseholder;
@@ -158,9 +173,10 @@ impl Fabric {
         true
     }
 
-    /// How long to wait for an owner. Computing an observation twice is worse than a long wait.
-    fn claim_timeout(&self, flight_id: FlightId, owner: NodeId, request: &Resolved) -> Duration {
-        if request.request.class.is_reproducible() {
+    /// How long to wait for an owner. An observation gets the longest timeout, because computing
+    /// it twice is worse than waiting.
+    fn claim_timeout(&self, flight_id: FlightId, owner: NodeId, resolved: &Resolved) -> Duration {
+        if resolved.request.class.is_reproducible() {
             self.peer_timeout(owner, flight_id)
         } else {
             self.max_peer_timeout(flight_id)
@@ -207,6 +223,7 @@ impl Fabric {
                 // node as a follower again. Undo that.
                 step.out.push(Output::Send(sender, Message::Cancel { ask }));
             }
+            // The leaseholder is still computing: restart the timeout of the `Follow`.
             Lease::Coming(ask) => self.extend_ask(step.now, sender, ask),
         }
     }
@@ -215,21 +232,21 @@ impl Fabric {
     fn on_granted(&mut self, step: &mut Step<'_>, flight_id: FlightId, owner: NodeId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.lease.granted_by = Some(owner);
-        if let Compute::Claiming(request) = &flight.compute {
-            let request = Arc::clone(request);
-            self.start_evaluation(step, flight_id, request);
+        if let Compute::Claiming(resolved) = &flight.compute {
+            let resolved = Arc::clone(resolved);
+            self.start_evaluation(step, flight_id, resolved);
         }
     }
 
     /// Handles a claim's timeout: waits longer, computes without a lease, or tries the next owner.
     pub(in crate::fabric) fn on_claim_timeout(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
-        let (Some(claim), Compute::Claiming(request)) = (&flight.lease.claim, &flight.compute)
+        let (Some(claim), Compute::Claiming(resolved)) = (&flight.lease.claim, &flight.compute)
         else {
             return;
         };
-        let request = Arc::clone(request);
-        let timeout = self.claim_timeout(flight_id, claim.owner, &request);
+        let resolved = Arc::clone(resolved);
+        let timeout = self.claim_timeout(flight_id, claim.owner, &resolved);
         let deadline = self.response_deadline(claim.owner, claim.sent_at, timeout);
         let deadline = deadline.min(claim.sent_at + BUSY_PEER_TIMEOUT);
         if deadline > step.now {
@@ -240,8 +257,8 @@ impl Fabric {
             {
                 claim.timer = timer;
             }
-        } else if request.request.class.is_reproducible() {
-            self.start_evaluation(step, flight_id, request);
+        } else if resolved.request.class.is_reproducible() {
+            self.start_evaluation(step, flight_id, resolved);
         } else {
             self.try_next_owner(step, flight_id);
         }
@@ -258,13 +275,13 @@ impl Fabric {
         self.send_lease_message(step, owner, Lease::Ended(question, false));
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         match &flight.compute {
-            Compute::Claiming(request) => {
-                let request = Arc::clone(request);
-                self.claim_and_wait(step, flight_id, request);
+            Compute::Claiming(resolved) => {
+                let resolved = Arc::clone(resolved);
+                self.claim_and_wait(step, flight_id, resolved);
             }
             Compute::Running(run) => {
-                let request = Arc::clone(&run.request);
-                self.send_claim(step, flight_id, &request);
+                let resolved = Arc::clone(&run.request);
+                self.send_claim(step, flight_id, &resolved);
             }
             _ => {}
         }
@@ -286,7 +303,8 @@ impl Fabric {
         lease.claim.as_ref().filter(|claim| (claim.owner, claim.ask) == (sender, ask))?;
         lease.failed_leaseholder = None;
         self.close_claim(flight_id);
-        // No send time is given: a claim may overtake the lookups in the owner's queue.
+        // The last argument, a send time, would mean that the owner has worked through its queue of
+        // asks up to then. A claim may bypass that queue, hence `None`.
         self.note_response(now, sender, None);
         Some(flight_id)
     }
@@ -296,7 +314,7 @@ impl Fabric {
     pub(super) fn review_lease_wait(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         match flight.compute {
-            // The remaining callers want only a recorded answer.
+            // The remaining callers want only an answer that is already stored somewhere.
             Compute::Claiming(_) if !flight.waiters.values().any(Waiter::wants_computed) => {
                 self.end_lease(step, flight_id, LeaseOutcome::NoAnswer);
             }
@@ -328,7 +346,7 @@ impl Fabric {
         if let Compute::Claiming(_) = flight.compute {
             flight.compute = Compute::Idle;
         }
-        // An owner that has not answered a claim may have given the lease already.
+        // An owner that has not responded to a claim may have granted the lease already.
         if let Some(owner) = flight.lease.granted_by.take().or(claimed_from) {
             let ended = Lease::Ended(flight.id, outcome == LeaseOutcome::Answered);
             self.send_lease_message(step, owner, ended);

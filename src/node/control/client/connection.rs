@@ -1,4 +1,5 @@
-//! Multiplexes concurrent calls over one connection to a node's control socket.
+//! Multiplexes concurrent calls over one connection to a node's control socket, through which
+//! local processes such as the CLI talk to a running node.
 //!
 //! Every frame carries the number of its call. One task writes queued frames, and routes incoming
 //! ones to a channel for each call. The node sends at most [`DATA_WINDOW`] `Data` messages of a
@@ -24,11 +25,12 @@ use crate::node::control::write_frames;
 
 /// What all calls of a client share.
 pub(super) struct Connection {
+    /// The node's data directory, which identifies the node in errors.
     pub(super) data_dir: PathBuf,
     /// Frames to the node. There is room for two frames of each call: one that it sends, and its
     /// cancellation.
     outgoing: mpsc::Sender<Bytes>,
-    /// Where messages about each call go.
+    /// Where messages about each call go, by call number.
     calls: Mutex<BTreeMap<u32, mpsc::Sender<ToClient>>>,
     next_number: AtomicU32,
     /// Limits the calls in flight.
@@ -37,11 +39,11 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Spawns the task that reads and writes `stream`. Dropping the `JoinSet` aborts it.
-    pub(super) fn spawn(path: PathBuf, stream: Box<dyn Stream>) -> (Arc<Self>, JoinSet<()>) {
+    pub(super) fn spawn(data_dir: PathBuf, stream: Box<dyn Stream>) -> (Arc<Self>, JoinSet<()>) {
         let (read, write) = tokio::io::split(stream);
         let (outgoing, queue) = mpsc::channel(2 * MAX_CALLS);
         let connection = Arc::new(Connection {
-            data_dir: path,
+            data_dir,
             outgoing,
             calls: Mutex::default(),
             next_number: AtomicU32::new(0),
@@ -72,6 +74,7 @@ impl Connection {
         let cancel = connection.outgoing.clone().reserve_owned().await;
         let cancel = Some(cancel.map_err(|_| connection.closed())?);
         let number = connection.next_number.fetch_add(1, Ordering::Relaxed);
+        // Room for a full window of `Data`, and for the `End` of the call.
         let (sender, messages) = mpsc::channel(DATA_WINDOW + 1);
         connection.calls().insert(number, sender);
         let running = RunningCall { connection, number, messages, cancel, _permit: permit };
@@ -115,11 +118,12 @@ pub(super) struct RunningCall {
 }
 
 impl RunningCall {
-    /// The next message of the node. Acknowledges `Data`.
+    /// The next message from the node about this call. Acknowledges `Data`.
     pub(super) async fn next(&mut self) -> Result<ToClient, ClientError> {
         let message = self.messages.recv().await.ok_or_else(|| self.connection.closed())?;
         match message {
             ToClient::Data(_) => self.send(&ToNode::Ack).await?,
+            // Left to the caller: the node confirms our `Data`, or asks us to run the evaluation.
             ToClient::Ack | ToClient::Evaluate => {}
             ToClient::End(_) => self.cancel = None,
         }

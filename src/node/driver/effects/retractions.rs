@@ -1,5 +1,8 @@
 //! Applies the retractions that peers send.
 //!
+//! A *question* is a request to run a program. Its *answer* is the result, which nodes cache and
+//! copy from each other.
+//!
 //! A node retracts an answer that has turned out to be wrong or outdated, and tells its peers. Each
 //! answer is named by the id of its question and its own digest. This node retracts its copy only
 //! if the sender is the node that produced it, so nobody can retract the answers of others.
@@ -21,7 +24,7 @@ use crate::node::Node;
 /// The delay before each search for the answers of one message.
 const SEARCH_DELAYS: [Duration; 4] =
     [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(10), Duration::from_mins(1)];
-/// Messages whose search may be waiting for a retry. Further messages get only the first search.
+/// How many messages may have their search repeated at a time. Others get only the first search.
 const MAX_RETRYING: usize = 64;
 /// Messages of one peer that may be in progress: up to a million retractions, in 64 MiB. Further
 /// ones are dropped. The limit is per peer, so that a flood displaces nobody else's retractions.
@@ -48,7 +51,8 @@ impl Permits {
     }
 }
 
-/// Applies one message of retractions in a background task.
+/// Applies one message of retractions in a background task. `effects` is the state with which the
+/// node's event loop performs I/O.
 pub(super) fn apply(effects: &mut NodeEffects, peer: NodeId, answers: Vec<(ContentId, Digest)>) {
     let Some(pending_permit) = effects.retraction_permits.admit(peer) else {
         warn!(peer = %peer.short(), count = answers.len(), "too many retractions; dropping some");
@@ -56,6 +60,7 @@ pub(super) fn apply(effects: &mut NodeEffects, peer: NodeId, answers: Vec<(Conte
     };
     let retry_permit = Arc::clone(&effects.retraction_permits.retrying).try_acquire_owned();
     let (node, answers) = (effects.node.clone(), Arc::new(answers));
+    // Bounds the blocking threads that work for peers.
     let thread_permits = effects.threads.peer_thread_permits();
     effects.node.inner.runtime.spawn(async move {
         for delay in SEARCH_DELAYS {
@@ -102,7 +107,7 @@ mod tests {
         // No search can start, as if all threads waited for a slow disk.
         effects.threads.peer_thread_permits().forget_permits(usize::MAX);
         let tasks = || node.runtime().metrics().num_alive_tasks();
-        // After this the loop's own task exists.
+        // After this the task of the node's event loop exists.
         crate::node::block_on(node.status());
         let before = tasks();
         for _ in 0..2 * MAX_PENDING_PER_PEER {

@@ -1,14 +1,16 @@
-//! Reads what peers need from this node's disk: answers, chunks of large outputs, and its log.
+//! Reads what peers need from this node's disk: answers, chunks of large outputs, and its log. An
+//! *answer* is the recorded result of a *question*, a request to run a program.
 //!
 //! The fabric, the node's sans-IO state machine, requests each of these jobs and gets its result as
 //! an [`Input`]. The job runs on a blocking thread. Each call of `run` or `run_for_peer` (which has
 //! a lower priority) takes two closures: the first makes the input if the node is overloaded or the
 //! job panics, and the second is the job. An [`AskId`] matches a response to its request.
 //!
-//! Every node publishes a log of the answers that it has. An announcement is a signed batch of new
-//! log entries. For peers that are far behind, the log is cut into compressed segments, and a
-//! signed manifest lists their digests. All are read from the ledger, the append-only store of
-//! answers; the cassette is the index and cache on top of it.
+//! Answers are stored in the append-only *ledger*; the *cassette* is the index and cache on top of
+//! it. The *log* is a view of the ledger that tells peers which answers this node has. A position
+//! in it is the number of a ledger entry. An *announcement* is a signed batch of new log entries.
+//! For peers that are far behind, the log is cut into compressed *segments*, and a signed
+//! *manifest* lists their digests.
 
 use std::sync::Arc;
 
@@ -36,8 +38,8 @@ pub(super) fn answer(effects: &mut NodeEffects, peer: NodeId, ask: AskId, id: Co
     );
 }
 
-/// Reads `len` bytes at `offset` of the output `blob` of the answer to `id`, with their Merkle
-/// proof.
+/// Reads `len` bytes at `offset` of one output of the answer to `id`, with their Merkle proof.
+/// `blob` is the digest of that output.
 pub(super) fn chunk(
     effects: &mut NodeEffects,
     peer: NodeId,
@@ -61,7 +63,7 @@ pub(super) fn chunk(
 }
 
 /// Encodes segment `number` of the log, up to the position `end`. It is sent only if it still has
-/// the requested `digest`.
+/// the requested `digest`: entries may have been deleted or damaged since the manifest was made.
 pub(super) fn log_segment(
     effects: &mut NodeEffects,
     peer: NodeId,
@@ -80,15 +82,15 @@ pub(super) fn log_segment(
     );
 }
 
-/// Reads and signs the log entries that begin at the position `from`. Announcements form a hash
-/// chain, and `chain` is its value after the previous one.
-pub(super) fn announcement(effects: &mut NodeEffects, from: u64, chain: Hash) {
+/// Reads and signs the log entries that begin at the position `start`. Announcements form a hash
+/// chain, and `prev_chain` is its value after the previous one.
+pub(super) fn announcement(effects: &mut NodeEffects, start: u64, prev_chain: Hash) {
     let (ledger, signer) = (effects.cassette().ledger().clone(), Arc::clone(&effects.signer));
     effects.threads.run(
         |_| Input::AnnouncementBuilt(None),
         move || {
             let read = |position, max_items| ledger.batch(position, max_items);
-            Input::AnnouncementBuilt(Announcement::sign_next(&*signer, &chain, from, read))
+            Input::AnnouncementBuilt(Announcement::sign_next(&*signer, &prev_chain, start, read))
         },
     );
 }

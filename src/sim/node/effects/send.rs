@@ -3,6 +3,9 @@
 //! Two things can tamper with a message on its way out: a mutation, which is a bug planted in all
 //! nodes to test the checks, and a liar, which is a node that breaks the protocol on purpose. Frame
 //! sizes, leaked keys and announced log entries go into the history, for the checks after the run.
+//!
+//! `self.state` belongs to the sending node, whose secret key is `identity.seed()`. `self.shared`
+//! belongs to the whole simulation, and has one of its `environments` for each node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,6 +108,7 @@ impl NodeEffects<'_> {
     }
 
     /// Notes in the history what an honest node is about to announce, as its peers will see it.
+    /// An announcement is a signed batch of entries from the log of results that the node holds.
     pub(super) fn note_announcement(&mut self, announcement: &Announcement) {
         if self.shared.environments[self.state.index()].liar.is_some() {
             return;
@@ -119,8 +123,8 @@ impl NodeEffects<'_> {
         }
     }
 
-    /// Notes the facts in a batch of log entries. A fact says that this node holds an answer to a
-    /// question, which it names by the first eight bytes of its id.
+    /// Notes the facts in a batch of log entries. A fact says that this node holds the result of a
+    /// question (a request), which it names by the first eight bytes of its id.
     fn note_batch(&mut self, batch: &Batch) {
         let mut position = batch.first;
         let mut facts = Vec::new();
@@ -128,6 +132,7 @@ impl NodeEffects<'_> {
             if let LogItem::Fact { question, .. } = item {
                 facts.push((position, u64::from_le_bytes(*question)));
             }
+            // An item that is not a fact may skip several log entries.
             position += item.positions();
         }
         let (node, at) = (self.state.index(), self.shared.queue.now());
