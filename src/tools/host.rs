@@ -301,9 +301,10 @@ impl Host {
         let generation = *self.inner.generation.lock().await;
         let backend = self.backend();
         let is_other_process = matches!(backend, Backend::OtherProcess(_));
-        match operation(backend).await {
+        // Boxed, or the future of every tool call would grow by several kilobytes.
+        match Box::pin(operation(backend)).await {
             Err(EvalError::Closed) if is_other_process && self.fail_over(generation).await => {
-                operation(self.backend()).await
+                Box::pin(operation(self.backend())).await
             }
             result => result,
         }
@@ -318,7 +319,7 @@ impl Host {
             // Another caller has already failed over.
             return true;
         }
-        let Ok(next) = Box::pin(connect_or_start(directory)).await else { return false };
+        let Ok(next) = connect_or_start(directory).await else { return false };
         *self.inner.backend.lock().unwrap_or_else(PoisonError::into_inner) = next;
         *generation += 1;
         true

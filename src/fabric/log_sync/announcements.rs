@@ -8,6 +8,7 @@
 //!    entries are missing, it *pulls* (requests) them instead.
 //! 2. `on_announcement_checked` merges the entries into the index `holders` and passes them on.
 //!    Checks finish in any order, but a log is merged in order, so some announcements are queued.
+//!
 //! `holders` tells which nodes have which answer. An announcement is *pending* while it is being
 //! checked or is queued, and occupies one of its sender's limited slots (`reserve_check`). A log's
 //! *reported length* is the greatest that this node has heard of; it pulls until it has caught up.
