@@ -182,7 +182,9 @@ impl Rules {
         let in_env_cache =
             |(cache, tool): &(PathBuf, &str)| path.starts_with(cache) && has_run(programs, &[tool]);
         let cache_names: Vec<_> = self.cache_names(programs).collect();
-        let in_named_cache = path.components().any(|part| match part {
+        // The workspace itself may be below a directory that is named like a cache.
+        let shared = path.iter().zip(&self.workspace).take_while(|(a, b)| a == b).count();
+        let in_named_cache = path.components().skip(shared).any(|part| match part {
             Component::Normal(name) => {
                 name.to_str().is_some_and(|name| cache_names.contains(&name))
             }
@@ -329,6 +331,16 @@ mod tests {
         assert_eq!(kind("/dev/null", "bash"), PathKind::Ignored);
         assert_eq!(kind("/home/me/.cargo/.package-cache", "cargo"), PathKind::Ignored);
         assert_eq!(kind("/home/me/.cargo/config.toml", "cargo"), PathKind::Ordinary);
+    }
+
+    #[test]
+    fn a_workspace_below_a_directory_named_target_is_not_a_cache() {
+        let dirs = BaseDirs { workspace: "/x/target/p".into(), home: None };
+        let rules = Rules::new(&dirs, &[], &Project::default(), |_| None);
+        let kind = |path: &str| rules.kind(Path::new(path), &["cargo".to_owned()].into());
+        assert_eq!(kind("/x/target/p/tests/new.rs"), PathKind::Ordinary);
+        assert_eq!(kind("/x/target/dependency/src/lib.rs"), PathKind::Ordinary);
+        assert_eq!(kind("/x/target/p/target/debug/a"), PathKind::Cache);
     }
 
     #[test]
