@@ -219,8 +219,9 @@ impl Host {
             Backend::OtherProcess(client) => Ok(client.status().await?),
         });
         // An unreachable node counts as empty.
-        let answer_count = async { status.await.map_or(0, |status| status.ledger.answers) };
-        self.settings.plan(async { answer_count.await == 0 }).await
+        let is_empty = async { !status.await.is_ok_and(|status| status.ledger.answers > 0) };
+        // Boxed, or the future of every tool call would grow by several kilobytes.
+        self.settings.plan(Box::pin(is_empty)).await
     }
 
     /// Whether the answer with this digest to question `id` is within [`Self::max_age`].
@@ -301,10 +302,9 @@ impl Host {
         let generation = *self.inner.generation.lock().await;
         let backend = self.backend();
         let is_other_process = matches!(backend, Backend::OtherProcess(_));
-        // Boxed, or the future of every tool call would grow by several kilobytes.
-        match Box::pin(operation(backend)).await {
+        match operation(backend).await {
             Err(EvalError::Closed) if is_other_process && self.fail_over(generation).await => {
-                Box::pin(operation(self.backend())).await
+                operation(self.backend()).await
             }
             result => result,
         }
