@@ -132,6 +132,9 @@ impl<I: Eval> Eval for Memo<I> {
                 }
             }
             let answer = self.inner.eval(request.clone()).await?;
+            if request.class == Class::Volatile {
+                return Ok(Answer { recorded: false, ..answer });
+            }
             match self.record(id, &request, &answer).await {
                 Ok(_) => Ok(Answer { recorded: true, ..answer }),
                 Err(error) => {

@@ -14,7 +14,7 @@
 //!   or whose data is damaged or evicted.
 //! - Of several answers to a question the first is returned, except for the class `Observed` (for
 //!   example a fetched web page), where the latest is.
-//! - Replies of the classes `Volatile` and `Effectful` are recorded as history, but never returned.
+//! - Replies of the classes `Volatile` and `Effectful` are never returned, even if recorded.
 //!
 //! This module does not depend on the network, on evaluators or on an async runtime.
 

@@ -152,9 +152,9 @@ fn errors_are_not_recorded_and_volatile_calls_are_always_made() {
     assert_eq!(recorder.cassette().stats().records, 0);
     for call in ["3", "4"] {
         let volatile = request("a").class(Class::Volatile);
-        assert_eq!(ask(&memo, volatile), Ok((call.to_owned(), Origin::Computed, true)));
+        assert_eq!(ask(&memo, volatile), Ok((call.to_owned(), Origin::Computed, false)));
     }
-    assert_eq!(recorder.cassette().stats().records, 2);
+    assert_eq!(recorder.cassette().stats().records, 0);
 }
 
 #[test]
