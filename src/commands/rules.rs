@@ -295,17 +295,17 @@ const CHECKS: [(&str, &[&str]); 16] = [
 /// Whether a command is a known *check*: a test or linter, which is run for its output and exit
 /// status. Other commands are also run for what they leave in tool caches.
 pub(crate) fn is_check(argv: &[String]) -> bool {
-    let Some((program, args)) = argv.split_first() else { return false };
+    let Some((program, rest)) = argv.split_first() else { return false };
     let program = program.rsplit('/').next().unwrap_or(program);
     // Treat `python -m pytest` like `pytest`.
-    let is_module = program.starts_with("python") && args.first().is_some_and(|arg| arg == "-m");
-    let (program, args) = match args.get(1) {
-        Some(module) if is_module => (&**module, &args[2..]),
-        _ => (program, args),
+    let is_module = program.starts_with("python") && rest.first().is_some_and(|arg| arg == "-m");
+    let (program, rest) = match rest.get(1) {
+        Some(module) if is_module => (&**module, &rest[2..]),
+        _ => (program, rest),
     };
     // Skip options, and the toolchain in `cargo +nightly test`.
     let subcommand =
-        args.iter().find(|arg| !arg.starts_with(['-', '+'])).map_or("", String::as_str);
+        rest.iter().find(|arg| !arg.starts_with(['-', '+'])).map_or("", String::as_str);
     CHECKS.iter().any(|(name, subcommands)| {
         *name == program && (subcommands.is_empty() || subcommands.contains(&subcommand))
     })
