@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::waiter::Waiter;
 use super::{Fetch, Flight};
-use crate::fabric::{Fabric, FlightId, Step};
+use crate::fabric::{Fabric, FlightId, Step, Time};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::{MAX_OBSERVATION_FETCHES, MAX_RECENT_FACTS, OBSERVATION_FETCH_ATTEMPTS};
 use crate::message::{Batch, LogItem};
@@ -40,13 +40,21 @@ const RETRIES_PER_HEARTBEAT: usize = 64;
 /// What is known of the answers of other members.
 #[derive(Debug, Default)]
 pub(in crate::fabric) struct Observations {
-    /// The number of attempts so far for each pending fetch, by question and member.
-    to_fetch: BTreeMap<(ContentId, NodeId), u32>,
+    /// The pending fetches, by question and member.
+    to_fetch: BTreeMap<(ContentId, NodeId), PendingFetch>,
     /// The most recently announced answers, oldest first.
     announced: VecDeque<AnnouncedAnswer>,
     /// The latest observations that this node made, or that callers got from members: the question
     /// and the fingerprint of the answer.
     recent: VecDeque<(ContentId, u64)>,
+}
+
+/// The attempts to fetch a member's answer since the member last announced one.
+#[derive(Debug, Default)]
+struct PendingFetch {
+    attempts: u32,
+    /// When the last attempt began.
+    asked_at: Option<Time>,
 }
 
 /// An answer that `member` announced. Question and answer are given as 64-bit fingerprints.
@@ -70,9 +78,12 @@ impl Fabric {
                 // Evict an arbitrary entry.
                 self.observations.to_fetch.pop_first();
             }
-            // This also resets the attempts of a pending fetch.
-            self.observations.to_fetch.insert((id, member), 0);
-            self.try_fetch(step, id, member);
+            // Earlier attempts may bring the member's previous answer, so they no longer count.
+            let fetch = self.observations.to_fetch.entry((id, member)).or_default();
+            if fetch.asked_at != Some(step.now) {
+                *fetch = PendingFetch::default();
+                self.try_fetch(step, id, member);
+            }
         }
     }
 
@@ -113,7 +124,11 @@ impl Fabric {
         reply: &VerifiedReply,
     ) {
         let id = reply.record().request;
-        self.observations.to_fetch.remove(&(id, member));
+        // Without an attempt, this was requested before the member's last announcement.
+        let to_fetch = &mut self.observations.to_fetch;
+        if to_fetch.get(&(id, member)).is_some_and(|fetch| fetch.attempts > 0) {
+            to_fetch.remove(&(id, member));
+        }
         // A background fetch needs no comparison: this node already had an answer, and has compared
         // the announcements with that.
         let has_caller = self
@@ -151,7 +166,7 @@ impl Fabric {
 
     /// Repeats fetches that brought no answer. Called with every heartbeat.
     pub(in crate::fabric) fn retry_observation_fetches(&mut self, step: &mut Step<'_>) {
-        self.observations.to_fetch.retain(|_, tries| *tries < OBSERVATION_FETCH_ATTEMPTS);
+        self.observations.to_fetch.retain(|_, fetch| fetch.attempts < OBSERVATION_FETCH_ATTEMPTS);
         let is_connected = |(_, member): &&(ContentId, NodeId)| self.is_connected_member(*member);
         let next =
             self.observations.to_fetch.keys().filter(is_connected).take(RETRIES_PER_HEARTBEAT);
@@ -172,7 +187,9 @@ impl Fabric {
         {
             return;
         }
-        *self.observations.to_fetch.entry((id, member)).or_default() += 1;
+        let fetch = self.observations.to_fetch.entry((id, member)).or_default();
+        fetch.attempts += 1;
+        fetch.asked_at = Some(step.now);
         let (flight_id, caller) = (FlightId(self.fresh_id()), self.fresh_internal_caller_id());
         let mut flight = Flight::new(id, Accept::Members);
         flight.waiters.insert(caller, Waiter::placeholder());
