@@ -286,7 +286,8 @@ impl Entries {
             else {
                 break;
             };
-            bytes -= self.by_key.remove(&oldest).as_ref().map_or(0, size);
+            // A compilation may have finished since the sum was taken.
+            bytes = bytes.saturating_sub(self.by_key.remove(&oldest).as_ref().map_or(0, size));
         }
     }
 }
