@@ -5,7 +5,7 @@
 //! missing path). Inputs come from three places:
 //!
 //! - the paths that the command accessed, to the degree ([`Exposure`]) that it saw their original
-//!   state;
+//!   state: from least to most, nothing, existence, metadata or content;
 //! - the directories that it listed;
 //! - the inputs of *producers*: earlier commands that generated files which this one used. A test
 //!   binary, for example, brings along the sources that it was compiled from.
@@ -17,19 +17,21 @@
 //! Inputs are fingerprinted again here. If another process changed one during the run, the answer
 //! is [`Unrecordable`].
 
-use std::collections::{BTreeSet, HashMap};
+mod inherited;
+mod listings;
+
 use std::path::{Path, PathBuf};
 
 use walkdir::WalkDir;
 
-use super::{AccessedPath, ChangedPath, Exposure, Listing, Observed, Watcher, exists};
-use crate::commands::history::{Input, NO_MTIME};
+use super::{AccessedPath, ChangedPath, Exposure, Observed, Watcher, exists};
+use crate::commands::history::Input;
 use crate::commands::rules::{PathKind, Rules};
 use crate::commands::unrecordable::Unrecordable;
 use crate::id::Digest;
 use crate::record::RootKind;
 use crate::tools::Dependency;
-use crate::tools::state::{self, absent, encode_listing};
+use crate::tools::state::{self, absent};
 
 /// What a command changed.
 struct Written {
@@ -53,8 +55,8 @@ impl Watcher<'_> {
         // The history needs this order: a generated file depends only on the inputs that were
         // accessed before it was written.
         inputs.sort_by_key(|input| input.accessed_at);
-        // The caller picks one of two sets of files that must be intact for a replay. A build needs
-        // all that it used in tool caches, and all that it wrote and a replay does not restore.
+        // A replay cannot bring back `target/debug/app`, so `cargo build` is replayed only while
+        // all `cache_files` are unchanged: those that it used in tool caches, or left behind.
         let is_leftover = |path: &&PathBuf| !self.is_restored_on_replay(path) && path.exists();
         let leftovers = written.iter().filter(is_leftover).cloned();
         let cache_files = self.cache_files.iter().cloned().chain(leftovers).collect();
@@ -189,129 +191,9 @@ impl Watcher<'_> {
         }
     }
 
-    /// Adds an input for each listed directory. Tool caches and entries that the command created or
-    /// removed are excluded, so that the listing is the same before and after the run.
-    fn add_listings(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
-        for (dir, Listing { accessed_at, names, is_cargo_only }) in &self.listed {
-            let created_or_removed = self.changed.iter().filter(|(path, changed)| {
-                path.parent() == Some(dir) && (changed.before == absent() || !exists(path))
-            });
-            let changed_names =
-                created_or_removed.filter_map(|(path, _)| path.file_name()?.to_str());
-            let mut excluded: BTreeSet<&str> = changed_names.collect();
-            for name in self.rules.cache_names(&self.programs) {
-                excluded.insert(name);
-            }
-            let fingerprint = state::of_names(names.clone(), |name| excluded.contains(name));
-            // The name of the input includes the exclusions, so that later comparisons apply them
-            // too.
-            let listing_name = encode_listing(&self.portable_name(dir)?, excluded.iter().copied());
-            let dependency = Dependency { kind: RootKind::Names, name: listing_name };
-            // The command may have removed the directory, or moved another one to this path.
-            // Otherwise, listing it again must give the same fingerprint.
-            let is_gone = self.is_changed(dir) && !dir.is_dir();
-            let is_replaced = is_gone || self.moved_dirs.contains(dir);
-            if !is_replaced && self.dirs.fingerprint(&dependency) != fingerprint {
-                return Err(Unrecordable::ChangedDuringRun(dir.clone()));
-            }
-            inputs.push(Input {
-                dependency,
-                fingerprint,
-                accessed_at: *accessed_at,
-                modified: NO_MTIME,
-                skip_history: *is_cargo_only,
-            });
-        }
-        Ok(())
-    }
-
-    /// Covers the created and removed entries that `add_listings` excludes. Whether each existed
-    /// before the run becomes an input, because `ls; echo > new` prints something else the second
-    /// time. Tests and linters (`is_check`), build tools and cargo are assumed to ignore their own
-    /// outputs in a listing.
-    fn add_listed_changes(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
-        if self.rules.is_check || self.rules.is_build_tool {
-            return Ok(());
-        }
-        for (path, changed) in &self.changed {
-            let Some(listing) = path.parent().and_then(|dir| self.listed.get(dir)) else {
-                continue;
-            };
-            let existed = changed.before != absent();
-            if existed != exists(path) && !listing.is_cargo_only && self.is_restored_on_replay(path)
-            {
-                inputs.push(Input {
-                    dependency: Dependency {
-                        kind: RootKind::Absent,
-                        name: self.portable_name(path)?,
-                    },
-                    fingerprint: state::existence(changed.before),
-                    accessed_at: listing.accessed_at,
-                    modified: NO_MTIME,
-                    skip_history: true,
-                });
-            }
-        }
-        Ok(())
-    }
-
-    /// Adds the inputs inherited from producers, called *sources* below. Fails if one has changed
-    /// since its producer ran and the command may have used a stale generated file.
-    fn add_inherited_inputs(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
-        let direct_inputs: HashMap<&Dependency, &Input> =
-            inputs.iter().map(|input| (&input.dependency, input)).collect();
-        // Each distinct input, with the modification time of the newest file generated from it.
-        let mut inherited: HashMap<(&Dependency, Digest), (&Input, i64)> = HashMap::new();
-        for (command_number, producer) in &self.producers {
-            // `input_count` is how many inputs the producer had accessed when it wrote the files.
-            for input in self.history.inputs(*command_number, producer.input_count) {
-                let key = (&input.dependency, input.fingerprint);
-                let (_, newest_output_mtime) =
-                    inherited.entry(key).or_insert((input, producer.newest_output_mtime));
-                *newest_output_mtime = producer.newest_output_mtime.max(*newest_output_mtime);
-            }
-        }
-        let mut additional = Vec::new();
-        for (source, newest_output_mtime) in inherited.into_values() {
-            // The local path of the source. For a listing, `display_path` strips the exclusions.
-            let path = self.dirs.path(state::display_path(&source.dependency.name));
-            if let Some(direct) = direct_inputs.get(&source.dependency) {
-                // The command accessed the source too. If the source has changed, the command is
-                // assumed to have regenerated the files, provided that the timestamp revealed the
-                // change. A generated source needs no such check, since its producer gave it a
-                // fresh timestamp.
-                let may_be_missed = direct.fingerprint != source.fingerprint
-                    && !self.generated_files.contains(&path);
-                if may_be_missed && !is_change_noticed(source, direct, newest_output_mtime) {
-                    return Err(Unrecordable::MtimeNotNewer(path));
-                }
-                continue;
-            }
-            // The command never accessed the source, so it cannot have noticed a change.
-            if self.dirs.fingerprint(&source.dependency) != source.fingerprint {
-                return Err(Unrecordable::UncheckedSource(path));
-            }
-            additional.push(source.clone());
-        }
-        inputs.extend(additional);
-        Ok(())
-    }
-
     /// The machine-independent name under which a path is recorded, such as `src/lib.rs` or
     /// `~/.cargo/config.toml`.
     fn portable_name(&self, path: &Path) -> Result<String, Unrecordable> {
         self.dirs.portable_name(path).ok_or_else(|| Unrecordable::NonUtf8Path(path.to_owned()))
     }
-}
-
-/// Whether tools that compare timestamps notice that a source changed from `old` to `new`. Times
-/// are in microseconds.
-///
-/// `make` needs the source to be newer than the outputs built from `old`. Python's bytecode cache
-/// stores whole seconds, so the new time must also fall into a later second than the old one.
-fn is_change_noticed(old: &Input, new: &Input, newest_output_mtime: i64) -> bool {
-    let second = |source: &Input| source.modified.div_euclid(1_000_000);
-    let is_later_second = old.modified == NO_MTIME || second(new) > second(old);
-    // Tools notice a deleted file or a changed listing without a timestamp.
-    new.modified == NO_MTIME || new.modified > newest_output_mtime && is_later_second
 }
