@@ -288,6 +288,9 @@ fn a_disk_budget_is_kept_and_nobody_who_records_waits_for_that() {
     let options = CassetteOptions { disk_bytes: Some(BUDGET), ..CassetteOptions::default() };
     let (writer, _) = CassetteWriter::open(storage, &small, options).expect("opens");
     let recorder = Recorder::start(writer, None).expect("a thread");
+    let compactor = Compactor::new(recorder.cassette().ledger().clone());
+    // Files that are written during the first count may count twice: more than this tiny budget.
+    compactor.disk_bytes().expect("counts");
     let text = |n: u64| n.to_string().repeat(if n.is_multiple_of(2) { 100 } else { 10_000 });
     std::thread::scope(|scope| {
         for caller in 0..16 {
@@ -303,11 +306,13 @@ fn a_disk_budget_is_kept_and_nobody_who_records_waits_for_that() {
         }
     });
     evictions.recv_timeout(PATIENCE).expect("an eviction has begun");
-    let compactor = Compactor::new(recorder.cassette().ledger().clone());
     assert!(compactor.disk_bytes().expect("counts") > 2 * BUDGET);
     drop(go);
-    while compactor.disk_bytes().expect("counts") > BUDGET {
-        evictions.recv_timeout(PATIENCE).expect("it goes on");
-    }
+    // Polled, because the hook runs before a deleted file is subtracted from the count.
+    let is_kept = (0..1000).any(|_| {
+        std::thread::sleep(PATIENCE / 1000);
+        compactor.disk_bytes().expect("counts") <= BUDGET
+    });
+    assert!(is_kept, "{:?} bytes are left", compactor.disk_bytes());
     recorder.close().expect("closes");
 }
