@@ -17,6 +17,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 import venv
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
@@ -125,6 +126,9 @@ class Project:
 
     def edit(self, name, old, new):
         path = self.folder / name
+        if path.suffix == ".py":
+            # Python itself misses an edit of the same size within the same second.
+            time.sleep(max(0, int(path.stat().st_mtime) + 1.05 - time.time()))
         path.write_text(path.read_text().replace(old, new))
 
     def git(self, *args):

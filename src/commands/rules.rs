@@ -58,6 +58,11 @@ const BUILD_TOOLS: [&str; 14] = [
     "javac", "tsc", "go",
 ];
 
+/// Programs that compare modification times exactly.
+const EXACT_TIME_TOOLS: [&str; 4] = ["cargo", "make", "gmake", "ninja"];
+/// Programs whose caches store the modification times of sources in whole seconds.
+const WHOLE_SECOND_TOOLS: [&str; 6] = ["python", "pytest", "pypy", "mypy", "dmypy", "ruby"];
+
 /// Name prefixes of temporary directories with an entry per run, such as `pytest-of-me/pytest-7`.
 /// They are ignored, since their contents differ in every run.
 const PER_RUN_DIR_PREFIXES: [&str; 2] = ["pytest-of-", "hsperfdata_"];
@@ -143,7 +148,6 @@ impl Rules {
         ];
         let env_caches =
             env_caches.into_iter().filter_map(|(path, tool)| Some((canonical(path?), tool)));
-        let program = argv.first().and_then(|program| program.rsplit('/').next());
         Self {
             workspace: dirs.workspace.clone(),
             home: dirs.home.clone(),
@@ -155,7 +159,7 @@ impl Rules {
             reads_pytest_cache: argv.iter().any(|arg| READS_PYTEST_CACHE.contains(&&**arg)),
             cargo_needs_git: argv.iter().any(|arg| GIT_DEPENDENT_ARGS.contains(&&**arg)),
             is_check: is_check(argv) || project.is_check(argv),
-            is_build_tool: program.is_some_and(|program| BUILD_TOOLS.contains(&program)),
+            is_build_tool: is_build_tool(argv),
         }
     }
 
@@ -248,6 +252,18 @@ impl Rules {
         let home = self.home.as_ref();
         HOME_CACHES.iter().any(|cache| home.is_some_and(|home| path.starts_with(home.join(cache))))
     }
+}
+
+/// Whether a command is one of [`BUILD_TOOLS`].
+pub(super) fn is_build_tool(argv: &[String]) -> bool {
+    let program = argv.first().and_then(|program| program.rsplit('/').next());
+    program.is_some_and(|program| BUILD_TOOLS.contains(&program))
+}
+
+/// Whether these programs are known to notice a second edit of a source within the same second.
+pub(super) fn compare_exact_times(programs: &BTreeSet<String>) -> bool {
+    EXACT_TIME_TOOLS.iter().any(|tool| programs.contains(*tool))
+        && !has_run(programs, &WHOLE_SECOND_TOOLS)
 }
 
 /// Whether a replay may write to this workspace-relative path.

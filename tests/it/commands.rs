@@ -2,6 +2,7 @@
 //! and its output is compared with that of the same command without evalmesh.
 
 mod changes;
+mod rebuilds;
 
 use std::fs;
 use std::os::unix::fs::symlink;

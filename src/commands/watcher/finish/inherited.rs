@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 
 use crate::commands::history::{Input, NO_MTIME};
+use crate::commands::rules;
 use crate::commands::unrecordable::Unrecordable;
 use crate::commands::watcher::Watcher;
 use crate::id::Digest;
@@ -42,7 +43,7 @@ impl Watcher<'_> {
                 // assumed to have got a fresh timestamp then.
                 let may_be_missed = direct.fingerprint != source.fingerprint
                     && !self.generated_files.contains(&path);
-                if may_be_missed && !is_change_noticed(source, direct, newest_output_mtime) {
+                if may_be_missed && !self.is_change_noticed(source, direct, newest_output_mtime) {
                     return Err(Unrecordable::MtimeNotNewer(path));
                 }
                 continue;
@@ -56,16 +57,20 @@ impl Watcher<'_> {
         inputs.extend(additional);
         Ok(())
     }
-}
 
-/// Whether tools that compare timestamps notice that a source changed from `old` to `new`. Times
-/// are in microseconds.
-///
-/// `make` needs the source to be newer than the outputs built from `old`. Python's bytecode cache
-/// stores whole seconds, so the new time must also fall into a later second than the old one.
-fn is_change_noticed(old: &Input, new: &Input, newest_output_mtime: i64) -> bool {
-    let second = |source: &Input| source.modified.div_euclid(1_000_000);
-    let is_later_second = old.modified == NO_MTIME || second(new) > second(old);
-    // Tools notice a deleted file or a changed listing without a timestamp.
-    new.modified == NO_MTIME || new.modified > newest_output_mtime && is_later_second
+    /// Whether the command's tools notice by its timestamp that a source changed from `old` to
+    /// `new`. Times are in microseconds.
+    ///
+    /// The source must be newer than the outputs built from `old`. For a tool that stores whole
+    /// seconds, as Python's bytecode cache does, it must also be from a later second than `old`.
+    fn is_change_noticed(&self, old: &Input, new: &Input, newest_output_mtime: i64) -> bool {
+        // Tools notice a deleted file or a changed listing without a timestamp.
+        if new.modified == NO_MTIME {
+            return true;
+        }
+        let second = |source: &Input| source.modified.div_euclid(1_000_000);
+        let is_later_second = old.modified == NO_MTIME || second(new) > second(old);
+        new.modified > newest_output_mtime
+            && (is_later_second || rules::compare_exact_times(&self.programs))
+    }
 }

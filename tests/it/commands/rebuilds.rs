@@ -1,0 +1,56 @@
+//! Commands that reuse what an earlier run generated. Timestamps are set by hand, so that nothing
+//! depends on the speed of the machine.
+
+use std::fs::{self, File};
+use std::time::{Duration, SystemTime};
+
+use super::Project;
+use super::Then::{IsNotKept, Remembered, Runs};
+
+/// The fixed second, long ago, within which these tests date their files.
+const SECOND: u64 = 1_600_000_000;
+
+/// Writes a file whose modification time is `millis` after [`SECOND`].
+fn write_at(project: &Project, name: &str, content: &str, millis: u64) {
+    project.write(name, content);
+    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(SECOND * 1000 + millis);
+    File::open(project.path(name)).and_then(|file| file.set_modified(time)).expect("dated");
+}
+
+/// A project in which `make` has run `recipe` once. `in` is dated 100 ms, and `out` 200 ms.
+fn built_project(recipe: &str) -> Project {
+    let project = Project::new();
+    project.write("Makefile", &format!("out: in\n\t{recipe}\n\ttouch -d @{SECOND}.2 out\n"));
+    write_at(&project, "in", "one", 100);
+    project.step("first", &["make"], Runs);
+    project
+}
+
+#[test]
+fn make_notices_an_edit_within_the_same_second() {
+    let project = built_project("cat in > out");
+    write_at(&project, "in", "two", 150);
+    project.step("the source is older than its output", &["make"], IsNotKept);
+    write_at(&project, "in", "two", 300);
+    project.step("the source is newer", &["make"], Runs);
+    write_at(&project, "in", "one", 400);
+    project.step("the edit is undone", &["make"], Remembered);
+    assert_eq!(fs::read_to_string(project.path("out")).expect("restored"), "one");
+}
+
+#[test]
+fn python_may_miss_an_edit_within_the_same_second() {
+    let project = built_project("python3 -c 0; cat in > out");
+    write_at(&project, "in", "two", 300);
+    project.step("the same second", &["make"], IsNotKept);
+}
+
+#[test]
+fn the_answer_of_a_rebuild_serves_a_clean_workspace() {
+    let project = built_project("cat in > out");
+    write_at(&project, "in", "two", 5000);
+    project.step("a rebuild", &["make"], Runs);
+    fs::remove_file(project.path("out")).expect("removed");
+    project.step("nothing is built", &["make"], Remembered);
+    assert_eq!(fs::read_to_string(project.path("out")).expect("restored"), "two");
+}
