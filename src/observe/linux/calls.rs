@@ -79,6 +79,7 @@ pub(super) enum Socket {
     Create,
     Connect,
     Bind,
+    Accept,
     /// Sends to an address.
     SendTo,
     /// Sends a message that may have an address.
@@ -269,6 +270,8 @@ const EXTERNAL: &[Row] = &[
     always(libc::SYS_socket, Syscall::Socket(Socket::Create)),
     always(libc::SYS_connect, Syscall::Socket(Socket::Connect)),
     always(libc::SYS_bind, Syscall::Socket(Socket::Bind)),
+    always(libc::SYS_accept, Syscall::Socket(Socket::Accept)),
+    always(libc::SYS_accept4, Syscall::Socket(Socket::Accept)),
     // Without a destination address, the peer was already checked at `connect`.
     (libc::SYS_sendto, When::NonZero(4), Syscall::Socket(Socket::SendTo)),
     always(libc::SYS_sendmsg, Syscall::Socket(Socket::SendMessage)),

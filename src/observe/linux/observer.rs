@@ -97,8 +97,8 @@ impl Observer {
     /// Reports what can only be judged after the command has exited. Returns whether interception
     /// worked.
     pub(super) fn finish(&self, status: ExitStatus, sink: &mut dyn EventSink) -> bool {
-        // A local port was closed. With a server listening there, the result could differ.
-        if self.sockets.has_refused_connections() {
+        // With a server on a port that was closed, or with other clients, the result could differ.
+        if self.sockets.has_refused_connections() || self.sockets.serves_others() {
             sink.on_untracked(Untracked::Network);
         }
         if self.was_io_uring_refused && !status.success() {

@@ -72,6 +72,10 @@ pub(super) struct Sockets {
     /// their own server is up, which removes the port again. A port that remains means that the
     /// result depends on an outside server being down.
     refused_ports: BTreeSet<u16>,
+    /// Whether the command has waited for a connection, or bound a fixed port.
+    is_server: bool,
+    /// Whether the command has contacted one of its own sockets.
+    has_own_client: bool,
 }
 
 /// Bounds the sets of sockets. Further sockets are treated as belonging to other processes.
@@ -94,8 +98,21 @@ impl Sockets {
         }
     }
 
-    pub(super) fn is_bound(&self, name: &[u8]) -> bool {
-        self.bound.contains(name)
+    /// Notes that the command contacts a Unix socket. Returns whether that is one of its own.
+    pub(super) fn is_internal_name(&mut self, name: &[u8]) -> bool {
+        let is_internal = self.bound.contains(name);
+        self.has_own_client |= is_internal;
+        is_internal
+    }
+
+    pub(super) fn mark_as_server(&mut self) {
+        self.is_server = true;
+    }
+
+    /// Whether the command is a server whose clients can only be outside of it, as with `nc -l`.
+    /// Who connects is not visible, so a test with its own client is assumed to have no others.
+    pub(super) fn serves_others(&self) -> bool {
+        self.is_server && !self.has_own_client
     }
 
     /// Whether socket `fd` can reach only the command's own processes at this address. That
@@ -117,6 +134,7 @@ impl Sockets {
             return false;
         }
         if !listeners.is_empty() {
+            self.has_own_client = true;
             self.refused_ports.remove(&port);
         } else if !is_udp {
             // UDP is exempt: `getaddrinfo` connects UDP sockets to rank addresses, and sends
@@ -130,6 +148,15 @@ impl Sockets {
     pub(super) fn has_refused_connections(&self) -> bool {
         !self.refused_ports.is_empty()
     }
+}
+
+/// Whether any process has bound a Unix socket to this abstract name.
+pub(super) fn is_abstract_name_taken(name: &[u8]) -> bool {
+    // The table has the name in its last column, with `@` before it and for each zero byte.
+    let shown = name.iter().map(|&byte| if byte == 0 { b'@' } else { byte });
+    let line_end: Vec<u8> = b" @".iter().copied().chain(shown).chain([b'\n']).collect();
+    let table = fs::read("/proc/net/unix").unwrap_or_default();
+    table.windows(line_end.len()).any(|window| window == line_end)
 }
 
 /// The inode number of a socket.

@@ -1,11 +1,11 @@
 //! Real commands under observation.
 
+mod sockets;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{PipeReader, Read, Write, pipe};
-use std::net::TcpListener;
 use std::os::fd::AsFd;
-use std::os::unix::net::UnixListener;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -371,49 +371,6 @@ fn devices_are_harmless_or_noticed() {
         outcome.log.events
     );
     assert_untracked(&test.sh("cat /dev/kmsg_missing"), &[Untracked::Device]);
-}
-
-#[test]
-fn loopback_between_its_own_processes_is_no_network() {
-    let test = Test::new();
-    let python = |line: &str| test.sh(&format!("exec python3 -c '{line}'"));
-    if !test.sh("python3 -c 0").ended.status.success() {
-        eprintln!("there is no python3: sockets are not tested");
-        return;
-    }
-    let own = python(
-        "import socket as s
-a = s.create_server((\"127.0.0.1\", 0))
-s.create_connection((\"localhost\", a.getsockname()[1]))
-b = s.socket(s.AF_UNIX); b.bind(\"own\"); b.listen()
-s.socket(s.AF_UNIX).connect(\"./own\")
-p = s.socketpair(); p[0].sendmsg([b\"a\"])
-c = s.socket(s.AF_INET, s.SOCK_DGRAM); c.bind((\"127.0.0.1\", 0))
-d = s.socket(s.AF_INET, s.SOCK_DGRAM); d.sendto(b\"a\", c.getsockname())
-c.sendto(b\"b\", c.recvfrom(9)[1])
-s.if_nameindex()",
-    );
-    assert_eq!(own.ended.status.code(), Some(0), "{}", String::from_utf8_lossy(&own.log.stderr));
-    assert_events(&own, &["CreateNew @/own"]);
-    assert_untracked(&own, &[]);
-
-    let other = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = other.local_addr().unwrap().port();
-    let connect = format!("import socket as s; s.create_connection((\"127.0.0.1\", {port}))");
-    assert_untracked(&python(&connect), &[Untracked::Network]);
-    drop(other);
-    let refused = python(&connect);
-    assert_untracked(&refused, &[Untracked::Network]);
-
-    let path = test.folder.path().join("other");
-    let _other = UnixListener::bind(&path).unwrap();
-    let connect = |name: &str| {
-        python(&format!("import socket as s; s.socket(s.AF_UNIX).connect(\"{name}\")"))
-    };
-    assert_untracked(&connect("other"), &[Untracked::Socket]);
-    let missing = connect("missing");
-    assert_untracked(&missing, &[]);
-    assert_events(&missing, &["Stat @/missing"]);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use super::{Observer, RawPath, int_arg};
 use crate::observe::system::calls::Socket;
-use crate::observe::system::sockets::{Address, MAX_ADDRESS_LEN};
+use crate::observe::system::sockets::{Address, MAX_ADDRESS_LEN, is_abstract_name_taken};
 use crate::observe::system::sys::Notification;
 use crate::observe::{Access, Change, EventSink, Untracked};
 
@@ -43,6 +43,7 @@ impl Observer {
                 }
             }
             Socket::Bind => self.report_bind(notification, sink),
+            Socket::Accept => self.sockets.mark_as_server(),
             Socket::Connect => self.check_peer(notification, args[1], args[2], sink),
             Socket::SendTo => self.check_peer(notification, args[4], args[5], sink),
             Socket::SendMessage => self.check_message(notification, args[1], sink),
@@ -99,7 +100,7 @@ impl Observer {
                 let target = self.resolve(notification, RawPath::from_cwd(path), sink);
                 let Some(path) = target.path_or_report(sink) else { return };
                 match fs::canonicalize(&path) {
-                    Ok(path) if self.sockets.is_bound(path.as_os_str().as_bytes()) => {}
+                    Ok(path) if self.sockets.is_internal_name(path.as_os_str().as_bytes()) => {}
                     // glibc asks nscd about users and hosts. It is taken to mirror `/etc`.
                     Ok(path) if path == Path::new("/run/nscd/socket") => {}
                     Ok(_) => sink.on_untracked(Untracked::Socket),
@@ -107,7 +108,7 @@ impl Observer {
                     Err(_) => sink.on_access(&path, Access::Stat),
                 }
             }
-            Some(Address::Abstract(name)) if self.sockets.is_bound(&name) => {}
+            Some(Address::Abstract(name)) if self.sockets.is_internal_name(&name) => {}
             Some(Address::Abstract(_)) => sink.on_untracked(Untracked::Socket),
             Some(Address::Other) => sink.on_untracked(Untracked::Network),
         }
@@ -121,13 +122,20 @@ impl Observer {
                 let target = self.resolve(notification, RawPath::from_cwd(path), sink);
                 let Some(path) = target.path_or_report(sink) else { return };
                 sink.on_change(&path, Change::CreateNew);
+                // The call will fail with `EADDRINUSE`, and the socket there may be another's.
+                if path.exists() {
+                    return;
+                }
                 // The socket file does not exist yet, so only its directory can be canonicalized.
                 let dir = path.parent().and_then(|dir| fs::canonicalize(dir).ok());
                 if let (Some(dir), Some(name)) = (dir, path.file_name()) {
                     self.sockets.bind(dir.join(name).into_os_string().into_vec());
                 }
             }
+            Some(Address::Abstract(name)) if is_abstract_name_taken(&name) => {}
             Some(Address::Abstract(name)) => self.sockets.bind(name),
+            // Others can find a fixed port, and a UDP server never calls `accept`.
+            Some(Address::Internet(_, 1..)) => self.sockets.mark_as_server(),
             Some(Address::Other) => sink.on_untracked(Untracked::Network),
             None | Some(Address::Internet(..) | Address::None | Address::Netlink) => {}
         }
