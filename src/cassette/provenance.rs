@@ -22,8 +22,8 @@ use super::limits::MAX_PROVENANCE_KEYS;
 
 /// Whether the name of such a root is a file path.
 pub(super) fn is_path(kind: RootKind) -> bool {
-    use RootKind::{Absent, Content, Directory, LinkText, Tree, Type};
-    matches!(kind, Content | Absent | Directory | Tree | LinkText | Type)
+    use RootKind::{Absent, Content, Directory, LinkText, State, Tree, Type};
+    matches!(kind, Content | Absent | Directory | Tree | LinkText | Type | State)
 }
 
 /// The key of a path, or of the name of a kind of program.

@@ -21,10 +21,11 @@ pub(super) struct Args {
     /// Retract only the answers that were derived from it.
     #[arg(long, requires = "id", conflicts_with = "dependants")]
     only_dependants: bool,
-    /// Retract all answers of tools that read this file or looked for it. It need not exist.
+    /// Retract all answers of tools and commands that read this file or looked for it. It need not
+    /// exist.
     #[arg(long, value_name = "FILE")]
     path: Option<PathBuf>,
-    /// The directory in which these tools ran.
+    /// The directory in which these tools ran, or the project of these commands.
     #[arg(long, value_name = "DIR", default_value = ".", requires = "path")]
     dir: PathBuf,
     #[command(flatten)]

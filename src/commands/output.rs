@@ -170,7 +170,7 @@ fn replace(bytes: &[u8], pattern: &[u8], replacement: &[u8]) -> Vec<u8> {
     for start in memchr::memmem::find_iter(bytes, pattern) {
         let end = start + pattern.len();
         let is_within_path = pattern.starts_with(b"/") && ends_with_file_name(&bytes[..start]);
-        if is_within_path || bytes.get(end).copied().is_some_and(is_name_byte) {
+        if is_within_path || continues_file_name(&bytes[end..]) {
             continue;
         }
         replaced.extend_from_slice(&bytes[copied_until..start]);
@@ -182,14 +182,21 @@ fn replace(bytes: &[u8], pattern: &[u8], replacement: &[u8]) -> Vec<u8> {
 }
 
 /// Whether the last word is a file name, and not an option (`-I`), an escape (`\n`), or the end of
-/// a terminal's colour code (`ESC[1;31m`). An absolute path may directly follow each of those.
+/// a terminal's colour or cursor code (`ESC[1;31m`). An absolute path may follow each of those.
 fn ends_with_file_name(text: &[u8]) -> bool {
     let start = text.iter().rposition(|byte| !is_name_byte(*byte)).map_or(0, |index| index + 1);
     match text.split_at(start) {
         (_, [] | [b'-', ..]) | ([.., b'\\'], [_]) => false,
-        ([.., b'[' | b';'], [code @ .., b'm' | b'K']) => !code.iter().all(u8::is_ascii_digit),
+        ([.., b'[' | b';'], [code @ .., b'm' | b'A'..=b'K']) => {
+            !code.iter().all(u8::is_ascii_digit)
+        }
         _ => true,
     }
+}
+
+/// Whether `text` starts with more of a file name. Dots alone are punctuation: `Built in /app.`
+fn continues_file_name(text: &[u8]) -> bool {
+    text.iter().copied().find(|byte| *byte != b'.').is_some_and(is_name_byte)
 }
 
 fn is_name_byte(byte: u8) -> bool {
@@ -222,6 +229,12 @@ mod tests {
         let text = b"/app src/app/x ./app /srv/app -I/app \x1b[1;31m/app \\n/app file:///app";
         let wanted = b"/w src/app/x ./app /srv/app -I/w \x1b[1;31m/w \\n/w file:///w";
         assert_eq!(replace(text, b"/app", b"/w"), wanted);
+        assert_eq!(replace(b"\x1b[1G/app [a/app", b"/app", b"/w"), b"\x1b[1G/w [a/app");
+    }
+
+    #[test]
+    fn a_directory_is_replaced_at_the_end_of_a_sentence() {
+        assert_eq!(replace(b"/app.old /app... /app.", b"/app", b"/w"), b"/app.old /w... /w.");
     }
 
     #[test]

@@ -192,6 +192,10 @@ pub(super) fn restore(
         remove(path)?;
     }
     for (path, change) in &present {
+        // Where file names ignore case, a forged symlink `A` may just have replaced the parent `a`.
+        if !stays_in_workspace(&change.name, dirs) {
+            return Err(io::Error::other("a file of the answer lies behind a symlink"));
+        }
         let is_dir = matches!(change.entry, Entry::Directory { .. });
         if fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir() != is_dir) {
             // A directory replaces a file, or the other way round.
@@ -201,7 +205,9 @@ pub(super) fn restore(
     }
     // Set directory modes last, because they may forbid writing.
     for (path, change) in present.iter().rev() {
-        if let Entry::Directory { mode } = change.entry {
+        if let Entry::Directory { mode } = change.entry
+            && !path.is_symlink()
+        {
             fs::set_permissions(path, permissions(mode))?;
         }
     }
@@ -266,11 +272,12 @@ fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Whether a path stays in the workspace: it is relative, and passes through no symlink and no
-/// `..`.
+/// `..`. It must also end in a file name, because `link/` and `link/.` would follow a symlink.
 fn stays_in_workspace(name: &str, dirs: &BaseDirs) -> bool {
     let parents = Path::new(name).ancestors().skip(1);
     !parents.into_iter().any(|ancestor| dirs.workspace.join(ancestor).is_symlink())
         && !name.split('/').any(|part| part == "..")
+        && !matches!(name.rsplit('/').next(), Some("" | "."))
         && Path::new(name).is_relative()
 }
 
@@ -307,6 +314,17 @@ mod tests {
         let path = workspace.path().join("x");
         create_entry(&path, &change, &Reply { files, ..Reply::ok("") }).unwrap();
         assert_eq!(fs::metadata(path).unwrap().mode() & 0o7777, 0o755);
+    }
+
+    #[test]
+    fn a_trailing_slash_does_not_lead_through_a_symlink() {
+        let workspace = tempfile::tempdir().unwrap();
+        let dirs = BaseDirs::new(workspace.path());
+        symlink("/", workspace.path().join("l")).unwrap();
+        assert!(stays_in_workspace("l", &dirs) && stays_in_workspace("./~", &dirs));
+        for name in ["l/", "l/.", "l/x", "", "."] {
+            assert!(!stays_in_workspace(name, &dirs), "{name}");
+        }
     }
 
     #[test]

@@ -121,8 +121,6 @@ pub(super) struct Rules {
     ignored: GlobSet,
     /// Whether the cache of pytest is an input.
     reads_pytest_cache: bool,
-    /// Whether files in `.git` are inputs if cargo accesses them.
-    cargo_needs_git: bool,
     /// Whether the command is a test or linter, by [`is_check`] or by `evalmesh.toml`.
     pub(super) is_check: bool,
     /// Whether the command is one of [`BUILD_TOOLS`].
@@ -157,7 +155,6 @@ impl Rules {
             // The patterns were checked when the settings were read.
             ignored: project.ignored().unwrap_or_default(),
             reads_pytest_cache: argv.iter().any(|arg| READS_PYTEST_CACHE.contains(&&**arg)),
-            cargo_needs_git: argv.iter().any(|arg| GIT_DEPENDENT_ARGS.contains(&&**arg)),
             is_check: is_check(argv) || project.is_check(argv),
             is_build_tool: is_build_tool(argv),
         }
@@ -219,18 +216,19 @@ impl Rules {
     /// Whether an access in `.git` is only part of a search for source files, and so not an input.
     /// Node's test runners walk through it, and cargo reads it to list a package's files. The files
     /// that they find become inputs anyway. `reads_content` is false for a mere `stat` or directory
-    /// listing. `is_cargo` says whether the cargo process itself makes the access.
+    /// listing. `cargo_args` returns the arguments of the accessing process, if that is cargo.
     pub(super) fn is_incidental_git_access(
         &self,
         path: &Path,
         reads_content: bool,
         programs: &BTreeSet<String>,
-        is_cargo: impl Fn() -> bool,
+        cargo_args: impl Fn() -> Option<Vec<String>>,
     ) -> bool {
+        let needs_git = |arg: &String| GIT_DEPENDENT_ARGS.contains(&arg.as_str());
         let relative = path.strip_prefix(&self.workspace);
         relative.is_ok_and(|relative| relative.starts_with(".git"))
             && (!reads_content && has_run(programs, &TREE_WALKERS)
-                || !self.cargo_needs_git && is_cargo())
+                || cargo_args().is_some_and(|args| !args.iter().any(needs_git)))
     }
 
     /// Whether `path` is a `Cargo.lock` and the command runs cargo, which generates it if missing.

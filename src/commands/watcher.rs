@@ -186,8 +186,8 @@ impl EventSink for Watcher<'_> {
         };
         // Some tools scan `.git` while searching for sources. Tracking that would invalidate their
         // answers at every commit.
-        let is_cargo = || self.is_cargo();
-        if self.rules.is_incidental_git_access(&resolved, reads_content, &self.programs, is_cargo) {
+        let args = || self.cargo_args();
+        if self.rules.is_incidental_git_access(&resolved, reads_content, &self.programs, args) {
             return;
         }
         match access {
@@ -370,6 +370,15 @@ impl<'a> Watcher<'a> {
     fn is_cargo(&self) -> bool {
         let program = || fs::read_link(format!("/proc/{}/exe", self.current_thread));
         self.programs.contains("cargo") && program().is_ok_and(|path| path.ends_with("cargo"))
+    }
+
+    /// The arguments of the current thread's process, if that is `cargo`.
+    fn cargo_args(&self) -> Option<Vec<String>> {
+        if !self.is_cargo() {
+            return None;
+        }
+        let line = fs::read_to_string(format!("/proc/{}/cmdline", self.current_thread)).ok()?;
+        Some(line.split('\0').map(str::to_owned).collect())
     }
 
     /// Resolves the symlinks in an absolute path and makes each one an input. A symlink in the last

@@ -237,6 +237,10 @@ impl Task {
         };
         let (answer, full_question) = match result {
             Ok((answer, full_question)) => (Ok(answer), Some(full_question)),
+            // A command's caller has seen the output already, and needs to know why it is not kept.
+            Err(error) if is_command && !matches!(error, EvalError::Cancelled) => {
+                return Err(error);
+            }
             Err(error) => (Err(error), None),
         };
         *lock(&self.returned) = Some((reply, full_question));

@@ -182,6 +182,8 @@ fn an_answer_that_was_taken_back_is_made_anew() {
     assert!(project.evalmesh(&[&["run", "--forget"], &line[..]].concat()).status.success());
     project.step("taken back", &line, Runs);
     project.step("again", &line, Remembered);
+    assert!(project.evalmesh(&["forget", "--path", "a"]).status.success());
+    project.step("taken back by its input", &line, Runs);
 }
 
 #[test]
@@ -250,6 +252,21 @@ fn a_command_that_ends_differently_with_the_same_files_is_in_doubt() {
     assert!(listed.contains("exit $(cat state)"), "{listed}");
     let id = listed.split("evalmesh get ").nth(1).and_then(|rest| rest.lines().next());
     assert_eq!(project.evalmesh(&["get", id.expect("an id")]).status.code(), Some(3));
+}
+
+#[test]
+fn a_failing_disk_is_not_reported_as_a_flaky_command() {
+    let project = Project::new();
+    project.write("evalmesh.toml", r#"checks = ["seq 30000"]"#);
+    project.step("starts the node", &["true"], Runs);
+    let blobs = format!("{}/blobs", project.data);
+    fs::remove_dir_all(&blobs).and_then(|()| fs::write(&blobs, "")).expect("a file is in the way");
+    for lines in [30_000, 30_001] {
+        let output = project.evalmesh(&["run", "--verbose", "seq", &lines.to_string()]);
+        assert_eq!((text(&output.stdout).lines().count(), output.status.code()), (lines, Some(0)));
+        let told = text(&output.stderr);
+        assert!(told.contains("not kept") && told.contains("Not a directory"), "{told}");
+    }
 }
 
 #[test]

@@ -186,6 +186,10 @@ impl Watcher<'_> {
             }
             None => ChangedPath { before: state::of_path(path), exposure: Exposure::Nothing },
         };
+        // This is the last chance to notice that another process edited what the command read.
+        if changed.exposure == Exposure::Content && state::of_path(path) != changed.before {
+            self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
+        }
         self.changed.insert(path.to_owned(), changed);
     }
 

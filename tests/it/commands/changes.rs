@@ -1,6 +1,7 @@
 //! Commands that change files: what is restored, and what a change depends on.
 
 use std::fs;
+use std::io::Read;
 
 use super::Project;
 use super::Then::{IsNotKept, Remembered, Runs};
@@ -226,4 +227,44 @@ fn removing_or_replacing_a_directory_depends_on_it_being_empty() {
 #[test]
 fn a_command_runs_if_the_directory_of_its_output_is_gone() {
     assert_invalidated(&[["mkdir d", "echo > d/f || echo failed", "rm -r d"]]);
+}
+
+#[test]
+fn an_edit_by_another_process_is_noticed_although_the_command_overwrites_it() {
+    let project = Project::new();
+    project.write("evalmesh.toml", r#"ignore = ["go"]"#);
+    project.write("f", "one\n");
+    let script = "cat f; until [ -e go ]; do sleep 0.01; done; cat f; echo one > f";
+    let mut command = project.command(env!("CARGO_BIN_EXE_evalmesh"), &project.path(""));
+    let mut child = command.args(["run", "--verbose", "sh", "-c", script]).spawn().expect("runs");
+    child.stdout.as_mut().expect("a pipe").read_exact(&mut [0; 4]).expect("the first line");
+    project.write("f", "two\n");
+    project.write("go", "");
+    let told = text(&child.wait_with_output().expect("it ends").stderr);
+    assert!(told.contains("f changed while it ran"), "{told}");
+}
+
+#[test]
+fn cargo_depends_on_git_also_when_a_script_makes_it_package() {
+    let setup = "cargo init -q --lib --name small --vcs none; cargo generate-lockfile -q; \
+                 echo target > .gitignore; git init -q; git add .; \
+                 git -c user.name=me -c user.email=me commit -qm all";
+    let script = "cargo package -q --list || echo dirty";
+    assert_invalidated(&[[setup, script, "git rm -q --cached src/lib.rs"]]);
+}
+
+#[test]
+fn a_listing_depends_on_the_name_of_a_scratch_file_being_free() {
+    assert_invalidated(&[["", "ls; echo > tmp; rm tmp", "touch tmp"]]);
+}
+
+#[test]
+fn removing_a_directory_keeps_no_answer_from_being_recorded() {
+    let project = Project::new();
+    project.write("src/f", "");
+    for script in ["rmdir d; echo a > out", "rmdir d; ln -s src d; echo b > out"] {
+        fs::create_dir(project.path("d")).expect("made");
+        project.step(script, &["sh", "-c", script], Runs);
+        project.script("its output is used", "cat out", Runs);
+    }
 }

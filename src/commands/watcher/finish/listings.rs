@@ -5,24 +5,26 @@
 //! path. *Tool caches* are directories such as `target/`, which may come and go.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use crate::commands::history::{Input, NO_MTIME};
 use crate::commands::unrecordable::Unrecordable;
-use crate::commands::watcher::{Listing, Watcher, exists};
+use crate::commands::watcher::{ChangedPath, Listing, Watcher, exists};
 use crate::record::RootKind;
 use crate::tools::Dependency;
 use crate::tools::state::{self, absent, encode_listing};
 
 impl Watcher<'_> {
     /// Adds an input for each listed directory. Tool caches and entries that the command created or
-    /// removed are excluded, so that the listing is the same before and after the run.
+    /// removed are excluded, so that the listing is the same before and after the run. For
+    /// a test or build tool, so are overwritten entries, which a fresh clone does not have.
     pub(super) fn add_listings(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
         for (dir, Listing { accessed_at, names, is_cargo_only }) in &self.listed {
-            let created_or_removed = self.changed.iter().filter(|(path, changed)| {
-                path.parent() == Some(dir) && (changed.before == absent() || !exists(path))
+            let own_entries = self.changed.iter().filter(|(path, changed)| {
+                path.parent() == Some(dir)
+                    && (self.ignores_own_outputs() || is_created_or_removed(path, changed))
             });
-            let changed_names =
-                created_or_removed.filter_map(|(path, _)| path.file_name()?.to_str());
+            let changed_names = own_entries.filter_map(|(path, _)| path.file_name()?.to_str());
             let mut excluded: BTreeSet<&str> = changed_names.collect();
             for name in self.rules.cache_names(&self.programs) {
                 excluded.insert(name);
@@ -34,7 +36,7 @@ impl Watcher<'_> {
             let dependency = Dependency { kind: RootKind::Names, name: listing_name };
             // The command may have removed the directory, or moved another one to this path.
             // Otherwise, listing it again must give the same fingerprint.
-            let is_gone = self.is_changed(dir) && !dir.is_dir();
+            let is_gone = self.is_changed(dir) && (!dir.is_dir() || dir.is_symlink());
             let is_replaced = is_gone || self.moved_dirs.contains(dir);
             if !is_replaced && self.dirs.fingerprint(&dependency) != fingerprint {
                 return Err(Unrecordable::ChangedDuringRun(dir.clone()));
@@ -44,7 +46,8 @@ impl Watcher<'_> {
                 fingerprint,
                 accessed_at: *accessed_at,
                 modified: NO_MTIME,
-                skip_history: *is_cargo_only,
+                // Later commands that use this one's outputs would never find the listing again.
+                skip_history: *is_cargo_only || is_replaced,
             });
         }
         Ok(())
@@ -52,18 +55,19 @@ impl Watcher<'_> {
 
     /// Covers the created and removed entries that `add_listings` excludes. Whether each existed
     /// before the run becomes an input, because `ls; echo > new` prints something else the second
-    /// time. Tests and linters (`is_check`), build tools and cargo are assumed to ignore their own
-    /// outputs in a listing.
+    /// time.
     pub(super) fn add_listed_changes(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
-        if self.rules.is_check || self.rules.is_build_tool {
+        if self.ignores_own_outputs() {
             return Ok(());
         }
         for (path, changed) in &self.changed {
             let Some(listing) = path.parent().and_then(|dir| self.listed.get(dir)) else {
                 continue;
             };
-            let existed = changed.before != absent();
-            if existed != exists(path) && !listing.is_cargo_only && self.is_restored_on_replay(path)
+            // Cargo ignores its own outputs, whichever command runs it.
+            if is_created_or_removed(path, changed)
+                && !listing.is_cargo_only
+                && self.is_restored_on_replay(path)
             {
                 inputs.push(Input {
                     dependency: Dependency {
@@ -79,4 +83,13 @@ impl Watcher<'_> {
         }
         Ok(())
     }
+
+    /// Tests, linters and build tools are assumed to ignore their own outputs in a listing.
+    fn ignores_own_outputs(&self) -> bool {
+        self.rules.is_check || self.rules.is_build_tool
+    }
+}
+
+fn is_created_or_removed(path: &Path, changed: &ChangedPath) -> bool {
+    changed.before == absent() || !exists(path)
 }
