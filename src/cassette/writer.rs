@@ -451,12 +451,14 @@ impl CassetteWriter {
         self.written = self.ledger.next_seq();
         if outcome.is_err() {
             // A dropped change may have hidden an earlier one of the same answer in `last_pending`.
-            self.last_pending.clear();
+            let before = std::mem::take(&mut self.last_pending);
             for pending in std::mem::take(&mut self.pending) {
                 if pending.ticket.seq < self.written {
                     self.add_pending(pending);
                 }
             }
+            // If an answer was not listed, a later change of it is already complete.
+            self.last_pending.retain(|key, _| before.contains_key(key));
             self.cassette.inner.counters.reset_to(&self.ledger.reader().totals());
         }
         self.apply_complete();

@@ -216,3 +216,22 @@ fn a_ticket_says_whether_anything_was_appended() {
     let checkpoint = Entry::Checkpoint { floor: 0, head: None, at: 1 };
     assert!(writer.append_eviction_entries(vec![checkpoint]).expect("appends").appended);
 }
+
+#[test]
+fn a_failed_write_does_not_revive_a_retraction_that_a_record_has_overtaken() {
+    let storage = FaultyStorage::new(MemoryStorage::new());
+    let options = CassetteOptions::default();
+    let (mut writer, _) =
+        CassetteWriter::open(Arc::new(storage.clone()), &opening(1), options).expect("opens");
+    let (record, bytes) = portable(1, "right");
+    let answer = record.answer();
+    writer.retract(id(1), answer, 5).expect("retracts");
+    writer.record(record, bytes).expect("appends");
+    writer.flush().expect("writes");
+    let (record, bytes) = portable(2, "other");
+    writer.record(record, bytes).expect("appends");
+    storage.fail(Some(Op::Write), 0, std::io::ErrorKind::StorageFull);
+    writer.flush().expect_err("the disk is full");
+    let copy = Entry::Retracted { request: id(1), answer, at: 5 };
+    assert!(!writer.append_eviction_entries(vec![copy]).expect("skips it").appended);
+}
