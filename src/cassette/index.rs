@@ -287,7 +287,7 @@ impl Index {
     }
 
     /// The state of a question, from the cache or from the ledger.
-    fn question_state(&self, id: &ContentId) -> Result<QuestionState, ReadError> {
+    pub(super) fn question_state(&self, id: &ContentId) -> Result<QuestionState, ReadError> {
         if let Some(state) = self.states.get(id) {
             return Ok(state.clone());
         }

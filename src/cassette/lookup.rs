@@ -173,11 +173,19 @@ impl Cassette {
         load_limit: u64,
         is_wanted: impl Fn(&Record) -> bool,
     ) -> Result<Option<Arc<CachedReply>>, CassetteError> {
-        for seq in self.inner.index.valid_entries(&id)? {
+        let mut state = self.inner.index.question_state(&id)?;
+        for seq in state.valid_seqs() {
+            // The loss of an observation also invalidates the older ones.
+            if !state.is_valid(seq) {
+                continue;
+            }
             match self.read_reply(id, seq, load_limit) {
                 Ok(Ok(found)) if is_wanted(&found.record) => return Ok(Some(found)),
                 Ok(_) => {}
-                Err(error) if error.is_loss() => self.mark_lost(id, seq, &error)?,
+                Err(error) if error.is_loss() => {
+                    state.mark_lost(seq);
+                    self.mark_lost(id, seq, &error)?;
+                }
                 Err(error) => return Err(error.into()),
             }
         }

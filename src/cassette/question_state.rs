@@ -7,6 +7,7 @@
 //!
 //! Most questions have only one correct answer, so the first entry is preferred. An *observation*
 //! ([`Class::Observed`], such as a fetched web page) can change, so its latest answer is preferred.
+//! If that one is lost, the answers that it replaced are outdated, and count as lost too.
 
 use std::cmp::Reverse;
 
@@ -50,7 +51,7 @@ impl AnswerEntry {
 pub(super) struct QuestionState {
     /// Answers that are not retracted, the preferred one first.
     valid: Vec<AnswerEntry>,
-    /// Entries that are damaged or gone, and answers that such an entry may have retracted.
+    /// Entries that are damaged or gone, and answers that they may have retracted or replaced.
     lost: Vec<AnswerEntry>,
     /// The last retraction of each answer.
     retracted: Vec<AnswerEntry>,
@@ -88,7 +89,9 @@ impl QuestionState {
         match fact {
             Some((EntryEffect::Retraction, fact)) => self.retract(seq, fact.answer),
             Some((_, fact)) => {
-                self.lost.push(AnswerEntry { seq, observed_at: None, answer: Some(fact.answer) })
+                // Its time is unknown, so it may have replaced any observation before it.
+                let entry = AnswerEntry { seq, observed_at: None, answer: Some(fact.answer) };
+                self.lose_with_replaced(entry, 0);
             }
             // Nothing is known of this entry. It may have retracted any answer before it.
             None => {
@@ -103,8 +106,21 @@ impl QuestionState {
         let Some(position) = self.valid.iter().position(|entry| entry.seq == seq) else {
             return false;
         };
-        self.lost.push(self.valid.remove(position));
+        let entry = self.valid.remove(position);
+        self.lose_with_replaced(entry, position);
         true
+    }
+
+    /// Adds `entry` to the lost ones, with the differing observations in `valid[first_older..]`.
+    fn lose_with_replaced(&mut self, entry: AnswerEntry, first_older: usize) {
+        let is_replaced =
+            |older: &mut AnswerEntry| older.observed_at.is_some() && older.answer != entry.answer;
+        self.lost.extend(self.valid.extract_if(first_older.., is_replaced));
+        self.lost.push(entry);
+    }
+
+    pub(super) fn is_valid(&self, seq: u64) -> bool {
+        self.valid.iter().any(|entry| entry.seq == seq)
     }
 
     pub(super) fn answer_state(&self, answer: u64) -> AnswerState {

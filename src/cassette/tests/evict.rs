@@ -467,3 +467,20 @@ fn all_observations_of_a_pinned_question_are_kept() {
     pins::store(&disk, &BTreeSet::new()).expect("stores");
     assert!(writer.drop_segments(u64::MAX, 11).expect("drops").deleted_segments > 1);
 }
+
+#[test]
+fn an_older_observation_is_not_served_in_place_of_an_evicted_one() {
+    let disk = MemoryStorage::new();
+    let mut writer = open(&disk, 1);
+    for (time, text) in [(1, "old".to_owned()), (2, large(1))] {
+        let (record, bytes) = observed(&identity(), 1, Class::Observed, &Reply::ok(text));
+        writer.record(Record { observed_at: time, ..record }, bytes).expect("records");
+    }
+    // Only the long payload has a file that can be deleted.
+    writer.evict(0, 3).expect("evicts");
+    drop(writer);
+    let cassette = open(&disk, 2).cassette();
+    for _ in 0..2 {
+        assert_eq!(text(&cassette, 1), Err(NotHeld::PayloadGone));
+    }
+}
