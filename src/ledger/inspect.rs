@@ -63,7 +63,7 @@ pub struct Inspector<'a> {
 }
 
 impl<'a> Inspector<'a> {
-    /// Lists the segments. `None` if there is no ledger, or no segment has a valid header.
+    /// Lists the segments. `None` if there is no ledger.
     pub fn open(storage: &'a dyn Storage) -> Result<Option<Self>, OpenError> {
         let error_at = |path: &str| {
             let path = storage.locate(path);
@@ -104,7 +104,14 @@ impl<'a> Inspector<'a> {
                 owner.or(header.filter(|header| header.first == first).map(|header| header.node));
             found.push((SegmentFile { first, len, file }, header));
         }
-        let Some(node) = owner else { return Ok(None) };
+        let Some(node) = owner else {
+            if found.iter().all(|(file, _)| file.len == 0) {
+                return Ok(None);
+            }
+            let damage =
+                io::Error::new(io::ErrorKind::InvalidData, "no segment has a valid header");
+            return Err(error_at(SEGMENTS_DIR)(damage));
+        };
         let mut segments = Vec::new();
         for (file, header) in found {
             if header.is_some_and(|header| header.first != file.first || header.node != node) {

@@ -163,3 +163,13 @@ fn changed_history_is_noticed() {
             && findings[0].to_string().contains("do not match their recorded Merkle root")
     );
 }
+
+#[test]
+fn a_ledger_whose_headers_are_all_damaged_is_not_taken_for_none() {
+    let storage = build();
+    for name in storage.list("segments").expect("there") {
+        flip(&storage, &format!("segments/{name}"), 20);
+    }
+    let error = Inspector::open(&storage).err().expect("an error");
+    assert!(error.to_string().contains("no segment has a valid header"), "{error}");
+}
