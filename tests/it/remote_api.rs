@@ -268,3 +268,31 @@ async fn compressed_content_is_the_same_and_wrong_requests_get_their_codes() {
     let refused = stranger.read(&name, 0, 0).await.expect_err("no right");
     assert_eq!(refused.code(), Code::Unauthenticated);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_result_that_lacks_a_file_of_its_directory_is_replaced() {
+    let folder = Folder::new();
+    let node = folder.up("a", &[]);
+    let mut client = Client::of(&Cache::of(&node, &[])).await;
+    let action_digest = Some(digest(b"the action"));
+    assert_eq!(client.store(digest(b"stored"), b"stored").await, Code::Ok);
+    for (content, is_found) in [("evicted", false), ("stored", true)] {
+        let file = api::FileNode { digest: Some(digest(content.as_bytes())), ..Default::default() };
+        let root = Some(api::Directory { files: vec![file], ..Default::default() });
+        let tree = api::Tree { root, children: Vec::new() }.encode_to_vec();
+        assert_eq!(client.store(digest(&tree), &tree).await, Code::Ok);
+        let dir = api::OutputDirectory { tree_digest: Some(digest(&tree)), ..Default::default() };
+        let result = api::ActionResult { output_directories: vec![dir], ..Default::default() };
+        let update = api::UpdateActionResultRequest {
+            action_digest: action_digest.clone(),
+            action_result: Some(result),
+            ..Default::default()
+        };
+        client.actions.update_action_result(update).await.expect("stored");
+        let ask = api::GetActionResultRequest {
+            action_digest: action_digest.clone(),
+            ..Default::default()
+        };
+        assert_eq!(client.actions.get_action_result(ask).await.is_ok(), is_found, "{content}");
+    }
+}

@@ -116,12 +116,16 @@ impl api::action_cache_server::ActionCache for GrpcHandler {
         )?;
         let result =
             request.action_result.ok_or_else(|| Status::invalid_argument("there is no result"))?;
-        // An action that ran again with the same outputs is not a conflict.
-        let existing = self.find_result(&rights, &key).await?;
-        if let Some(existing) =
-            existing.filter(|it| without_metadata(it) == without_metadata(&result))
-        {
-            return Ok(Response::new(existing));
+        if let Some(existing) = self.find_result(&rights, &key).await? {
+            // An action that ran again with the same outputs is not a conflict.
+            if without_metadata(&existing) == without_metadata(&result) {
+                return Ok(Response::new(existing));
+            }
+            // Nor is a result that would never be served again.
+            let is_complete = self.has_all_outputs(&rights, &existing, request.digest_function);
+            if matches!(is_complete.await, Ok(false)) {
+                self.store.remove(&rights, &key).await.map_err(to_status)?;
+            }
         }
         let mut upload = Upload::new(self.store.clone(), &key);
         upload.add(&result.encode_to_vec()).await.map_err(to_status)?;

@@ -124,12 +124,7 @@ impl Store {
                 self.report_conflict(&request, key).await?;
                 return Ok(WriteOutcome::Conflict);
             }
-            // `forget` retracts (invalidates) the old value here and on the peers that fetched it
-            // from here. If it finds no local record, the value came from a peer, and must be
-            // retracted by its digest.
-            if self.node.forget(Forget::Answer(id)).await?.is_empty() {
-                self.node.retract(id, existing.answer()).await?;
-            }
+            self.retract(id, &existing).await?;
         }
         self.record(request.clone(), reply).await?;
         // Another client may have written at the same moment.
@@ -138,6 +133,25 @@ impl Store {
             return Ok(WriteOutcome::Conflict);
         }
         Ok(WriteOutcome::Stored)
+    }
+
+    /// Removes the value of a key from the client's writable scope, so that another can be written.
+    #[cfg(feature = "remote-api")]
+    pub(super) async fn remove(&self, rights: &Rights, key: &Key) -> Result<(), EvalError> {
+        let id = value_question(rights.writable(), key)?.id()?;
+        match self.lookup(id).await? {
+            Some(existing) => self.retract(id, &existing).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Retracts (invalidates) a value here, and on the peers that fetched it from here.
+    async fn retract(&self, id: ContentId, value: &Reply) -> Result<(), EvalError> {
+        // Without a local record, the value came from a peer, and is retracted by its digest.
+        if self.node.forget(Forget::Answer(id)).await?.is_empty() {
+            self.node.retract(id, value.answer()).await?;
+        }
+        Ok(())
     }
 
     /// Stores `reply` on this node as the answer to `request`.
