@@ -313,13 +313,15 @@ impl Host {
     /// Replaces the closed node of generation `failed_generation`. Returns whether a node is
     /// available.
     async fn fail_over(&self, failed_generation: u64) -> bool {
-        let Some(directory) = &self.inner.directory else { return false };
+        let Some(directory) = self.inner.directory.clone() else { return false };
         let mut generation = self.inner.generation.lock().await;
         if *generation != failed_generation {
             // Another caller has already failed over.
             return true;
         }
-        let Ok(next) = connect_or_start(directory).await else { return false };
+        // Connecting needs tokio, which the caller's thread may not have.
+        let connecting = self.runtime().spawn(async move { connect_or_start(&directory).await });
+        let Ok(Ok(next)) = connecting.await else { return false };
         *self.inner.backend.lock().unwrap_or_else(PoisonError::into_inner) = next;
         *generation += 1;
         true

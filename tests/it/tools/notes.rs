@@ -158,3 +158,18 @@ async fn notes_are_found_after_the_owner_of_the_node_has_left() {
     assert_eq!(notes.lookup("key").await.expect("the client takes over"), "text");
     client.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_thread_without_a_runtime_reaches_the_successor_of_its_node() {
+    let data = tempfile::tempdir().expect("a directory");
+    let open = async || Node::open(data.path()).await.expect("a node");
+    let (owner, client) = (open().await, open().await);
+    let notes = client.notes("summary");
+    notes.record("key", "text", Sources::none()).await.expect("recorded");
+    owner.close().await;
+    let successor = open().await;
+    let found = std::thread::spawn(move || blocking(notes.lookup("key"))).join();
+    assert_eq!(found.expect("no panic").expect("found"), "text");
+    client.close().await;
+    successor.close().await;
+}
