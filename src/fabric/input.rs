@@ -128,6 +128,8 @@ pub enum Input {
     Durable(Range<u64>),
     /// This node has durably retracted (withdrawn) these (question, answer) pairs.
     Retracted(Vec<(ContentId, Digest)>),
+    /// A caller has made this answer to a question by itself, and this node is about to record it.
+    Produced(ContentId, Digest),
     /// This node has devices (GPUs) of these classes (models).
     DeviceClasses(Vec<Name>),
     /// A request's program and inputs were loaded, to offload its evaluation to a peer with a

@@ -343,6 +343,7 @@ impl Fabric {
                 self.on_dropped(positions.start);
                 self.on_durable(step, positions.end);
             }
+            Input::Produced(id, answer) => self.retractions.cancel(id, || answer),
             Input::Retracted(answers) => self.on_retracted(step, answers),
             // GPU offloading (placement). A device class is a model of GPU.
             Input::DeviceClasses(classes) => self.on_device_classes(step, classes),

@@ -2,7 +2,8 @@
 //!
 //! A user can retract (withdraw) a recorded answer, for example because it is out of date. This
 //! node then notifies its peers, which retract the copies that they got from it. The latest
-//! retractions are sent again to each peer that connects, in case it missed them.
+//! retractions are sent again to each peer that connects, in case it missed them, unless this node
+//! has given the same answer again since.
 
 use std::collections::VecDeque;
 
@@ -14,6 +15,14 @@ use crate::message::Message;
 /// The last [`MAX_RETRACTED`] retractions, oldest first: question id and answer digest.
 #[derive(Debug, Default)]
 pub(super) struct Retractions(VecDeque<(ContentId, Digest)>);
+
+impl Retractions {
+    /// Drops the retraction of an answer that this node has produced again. `answer` computes its
+    /// digest, and is called only if the question has a retraction.
+    pub(super) fn cancel(&mut self, id: ContentId, answer: impl Fn() -> Digest) {
+        self.0.retain(|(question, retracted)| *question != id || *retracted != answer());
+    }
+}
 
 impl Fabric {
     /// Broadcasts and remembers retractions that this node has made.

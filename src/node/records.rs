@@ -17,9 +17,11 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::oneshot;
 
+use super::driver::Event;
 use super::{Node, inputs};
 use crate::cassette::{Cassette, Lookup};
 use crate::error::EvalError;
+use crate::fabric::Input;
 use crate::id::{ContentId, Digest};
 use crate::ledger::{Blob, LedgerError};
 use crate::record::{Evaluated, Observation, Record};
@@ -73,6 +75,8 @@ impl Node {
                 Ok((id, record, payloads))
             })
             .await?;
+        // Sent first, so that it cannot cancel a later retraction. Fails only during shutdown.
+        drop(self.inner.events.send(Event::Fabric(Input::Produced(id, record.answer()))).await);
         self.append(record, payloads).await?;
         Ok(id)
     }

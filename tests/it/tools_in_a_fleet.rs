@@ -58,6 +58,27 @@ async fn a_retraction_is_obeyed_if_it_comes_from_who_gave_the_answer() {
 }
 
 #[tokio::test]
+async fn a_new_member_is_not_told_to_retract_what_was_answered_again() {
+    let (first, second) = (node(), node());
+    let (here, there) = (double(&first), double(&second));
+    // One is computed again by the node, the other one is handed to it for recording.
+    for (n, policy) in [(0, Policy::Normal), (1, Policy::WriteOnly)] {
+        here.call(&n).await.expect("an answer");
+        assert!(here.forget(&n).await.expect("retracted"));
+        here.with(policy).call(&n).await.expect("the same answer");
+    }
+    let invitation = first.invite(Role::Member, 1, Duration::from_mins(1)).await;
+    second.join(&invitation.expect("invited")).await.expect("joined");
+    let has_both = async || there.lookup(&0).await.is_ok() && there.lookup(&1).await.is_ok();
+    until(&has_both).await;
+    // A retraction is applied again after a second, to copies that have arrived meanwhile.
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    assert!(has_both().await);
+    second.shutdown();
+    first.shutdown();
+}
+
+#[tokio::test]
 async fn notes_travel_and_answers_of_others_can_be_refused() {
     let [first, second] = joined().await;
     let notes = [&first, &second].map(|node| node.notes("n"));

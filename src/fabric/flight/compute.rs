@@ -86,6 +86,7 @@ impl Fabric {
                 flight.compute = Compute::Recording { reply, is_observation };
                 let request_id = flight.id;
                 self.note_run_time(&request.request.program, took);
+                self.retractions.cancel(request_id, || evaluated.reply.answer());
                 step.out.push(Output::Record(flight_id, request_id, request, evaluated));
             }
             Err(error) => {
