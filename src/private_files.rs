@@ -102,3 +102,17 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     }
     written
 }
+
+/// Replaces a file atomically with a private one that survives a power failure. The caller must be
+/// the only writer of this path.
+#[cfg(feature = "node")]
+pub(crate) fn replace_durably(path: &Path, content: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("unfinished");
+    let mut file = options().write(true).create(true).truncate(true).open(&temporary)?;
+    io::Write::write_all(&mut file, content)?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)?;
+    // Windows cannot open a directory as a file.
+    let directory = path.parent().filter(|_| cfg!(unix));
+    directory.map_or(Ok(()), |directory| fs::File::open(directory)?.sync_all())
+}

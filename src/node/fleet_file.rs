@@ -12,8 +12,8 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -276,13 +276,7 @@ fn load(path: &Path) -> Result<Option<Fleet>, FleetFileError> {
 
 fn store(path: &Path, fleet: &Fleet) -> io::Result<()> {
     let bytes = postcard::to_extend(fleet, vec![VERSION]).map_err(io::Error::other)?;
-    let temporary = path.with_extension("unfinished");
-    let mut file =
-        private_files::options().write(true).create(true).truncate(true).open(&temporary)?;
-    file.write_all(&bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)?;
-    path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+    private_files::replace_durably(path, &bytes)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@
 //! and its slot does not exist.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -128,13 +128,7 @@ impl NodeSlots {
         let mut bytes = postcard::to_extend(&stored, vec![SLOT_V2]).map_err(io::Error::other)?;
         let hash = Digest::of(&bytes);
         bytes.extend(hash.as_bytes());
-        let path = slot_file(directory, &version.name);
-        let temporary = path.with_extension("unfinished");
-        let mut options = private_files::options();
-        let mut file = options.write(true).create(true).truncate(true).open(&temporary)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
+        private_files::replace_durably(&slot_file(directory, &version.name), &bytes)
     }
 }
 
