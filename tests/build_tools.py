@@ -136,9 +136,10 @@ def main():
         ran(
             "npm", "install", "--no-audit", "--no-fund", "--prefix", FROM_NPM, *packages, check=True
         )
-    with socket.socket() as free:
+    with socket.socket() as free, socket.socket() as other:
         free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
+        other.bind(("127.0.0.1", 0))
+        port, other_port = free.getsockname()[1], other.getsockname()[1]
     failed = []
     with tempfile.TemporaryDirectory() as temporary:
         temporary = pathlib.Path(temporary)
@@ -162,7 +163,7 @@ def main():
             ran("git", *me, "commit", "-q", "--allow-empty", "-m", "first", cwd=folder, check=True)
             there.append((tool, folder, build(tool, folder, data[0], port)))
         # For some tools the address is part of the question.
-        ran(EVALMESH, "cache", "--data", data[0], "--port", port + 1, check=True)
+        ran(EVALMESH, "cache", "--data", data[0], "--port", other_port, check=True)
         second = [build(tool, folder, data[1], port) for tool, folder, _ in there]
         nodes[0].terminate()
         nodes[0].wait()

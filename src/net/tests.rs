@@ -183,7 +183,7 @@ async fn peers_that_dial_each_other_end_with_one_connection() {
     // Ports must be known before either starts; nobody else takes a port this soon after it was
     // free.
     for round in 0..5 {
-        let ports: Vec<SocketAddr> = (0..2).map(|_| free_port()).collect();
+        let ports = free_ports::<2>();
         let mut a = Node::start(10 + round, ports[0], &[ports[1]]);
         let mut b = Node::start(60 + round, ports[1], &[ports[0]]);
         a.up(b.id).await;
@@ -197,8 +197,10 @@ async fn peers_that_dial_each_other_end_with_one_connection() {
     }
 }
 
-fn free_port() -> SocketAddr {
-    std::net::TcpListener::bind(local()).unwrap().local_addr().unwrap()
+/// Addresses that were free a moment ago. They differ, because all were bound at the same time.
+fn free_ports<const N: usize>() -> [SocketAddr; N] {
+    let listeners = [(); N].map(|()| std::net::TcpListener::bind(local()).unwrap());
+    listeners.map(|listener| listener.local_addr().unwrap())
 }
 
 #[tokio::test]
@@ -305,7 +307,7 @@ async fn two_nodes_with_one_key_say_so() {
 #[tokio::test]
 async fn every_failed_dial_has_its_reason() {
     // Nobody there.
-    let mut node = Node::start(1, local(), &[free_port()]);
+    let mut node = Node::start(1, local(), &free_ports::<1>());
     assert!(matches!(node.refused().await, DialFailure::Unreachable(_)));
     // Somebody who says nothing.
     let silent = TcpListener::bind(local()).await.unwrap();
@@ -329,7 +331,7 @@ async fn every_failed_dial_has_its_reason() {
     assert_eq!(node.refused().await, DialFailure::HungUp);
     // The node itself, which is tried once.
     let mut itself = config(5, local(), &[]);
-    itself.listen = vec![free_port()];
+    itself.listen = free_ports::<1>().into();
     itself.peers.push(PeerAddr { addr: itself.listen[0].into(), node: None });
     let mut node = Node::with(itself, QUICK, 64);
     assert_eq!(node.refused().await, DialFailure::Itself);
@@ -350,13 +352,12 @@ async fn a_peer_that_stops_reading_is_disconnected() {
     c.up(a.id).await;
     let frame = bytes(256 << 10, 1);
     let mut queued = 0;
-    while a.net.send(b.id, frame.clone()).is_ok() {
+    while a.net.send(b.id, frame.clone()) != Err(SendError::QueueFull) {
         queued += frame.len();
         assert!(queued < 10 * MAX_QUEUED_BYTES, "no bound");
         tokio::task::yield_now().await;
     }
     assert!(queued >= MAX_QUEUED_BYTES);
-    assert_eq!(a.net.send(b.id, frame.clone()), Err(SendError::QueueFull));
     // The others do not notice.
     a.net.send(c.id, frame.clone()).unwrap();
     assert_eq!(c.frame(a.id).await, frame);
@@ -473,7 +474,7 @@ async fn the_network_ends_when_nobody_listens_to_events() {
 
 #[tokio::test]
 async fn ten_nodes_form_a_full_mesh() {
-    let ports: Vec<SocketAddr> = (0..10).map(|_| free_port()).collect();
+    let ports = free_ports::<10>();
     let mut nodes: Vec<Node> = ports
         .iter()
         .zip(0..)

@@ -114,7 +114,11 @@ fn strangers() {
     let mut honest = Honest { node: &node, program, asked: 0 };
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     runtime.block_on(node.devices()).expect("devices");
-    for (name, request, error) in programs() {
+    for (name, mut request, error) in programs() {
+        // On a slow machine too, it must get as far as the limit that is tested.
+        if !error.contains("no answer within") {
+            request = request.timeout(Duration::from_secs(30));
+        }
         for round in 1..=TRIES {
             let usual = honest.time(|asked| asked < 50).expect("enough");
             let before = peak_memory();

@@ -320,6 +320,14 @@ fn what_is_put_through_one_node_is_served_by_another_one_alone() {
     assert!(second.get(&cas(&large)).body == large);
     assert_eq!(second.get("/small").body, b"value");
     assert_eq!(second.put("/small", b"other"), 409, "the first value counts for all");
+    // Copies are written in the background. Until then, B fetches again.
+    let fetched = || b.status().split(", ").find(|it| it.ends_with("fetched")).map(str::to_owned);
+    wait_for("B to have its copies", || {
+        let before = fetched().expect("a counter");
+        second.get(&cas(&large));
+        second.get("/small");
+        fetched() == Some(before)
+    });
     drop(a);
     assert!(second.get(&cas(&large)).body == large, "it has a copy");
     assert_eq!(second.get("/small").body, b"value");

@@ -88,7 +88,7 @@ impl Drop for Up {
 }
 
 impl Up {
-    fn status(&self) -> String {
+    pub(crate) fn status(&self) -> String {
         text(&evalmesh(&["status", "--data", &self.data]).stdout)
     }
 

@@ -455,7 +455,7 @@ fn blocking<T>(future: impl Future<Output = T>) -> T {
 async fn who_waits_for_a_caller_that_gives_up_gets_an_answer() {
     let node = Node::builder().start().expect("a node in memory");
     let tool = node.tool("slow", 1, async |_: Call, (): ()| {
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
         Ok::<_, ToolError>(7)
     });
     let tool = tool.observed();

@@ -106,3 +106,15 @@ pub(super) async fn wait_until_synced(
     tracing::debug!(?status, "not settled");
     Err(Failure::new(exit::FAILED, message, None))
 }
+
+/// Waits until a node's ledger has this many answers on disk.
+pub(super) async fn wait_until_stored(client: &Client, answers: u64) -> Result<(), Failure> {
+    for _ in 0..STARTUP_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
+        let ledger = client.status().await?.ledger;
+        if ledger.answers >= answers && ledger.durable == ledger.entries {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Err(Failure::new(exit::FAILED, "a node takes too long to store its answers".to_owned(), None))
+}

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use comfy_table::{CellAlignment, LineStyle, Table, presets};
 
 use self::batch::{Question, new_question, questions};
-use self::fleet::{NodeProcess, wait_until_synced};
+use self::fleet::{NodeProcess, wait_until_stored, wait_until_synced};
 use crate::cli::{Failure, exit, print_text, runtime};
 use crate::eval::{Answer, Origin};
 use crate::id::NodeId;
@@ -89,17 +89,18 @@ async fn run_both_parts(dir: &std::path::Path) -> Result<(bool, Vec<Row>), Failu
     }
     let tests_are_correct = run_cargo_tests(dir, &a, &b)?;
     let mut rows = Vec::new();
+    let (before_b, before_c) = (client_b.status().await?, client_c.status().await?);
     eprintln!("round 1: ask A ..");
     ask_all(&mut rows, "1", "A", &client_a, &questions, &names).await?;
     // Wait until B and C know that A has the answers.
-    wait_until_synced(&client_b, PEERS, answer_count).await?;
-    wait_until_synced(&client_c, PEERS, answer_count).await?;
+    wait_until_synced(&client_b, PEERS, before_b.index_facts + answer_count).await?;
+    wait_until_synced(&client_c, PEERS, before_c.index_facts + answer_count).await?;
     eprintln!("round 2: ask B and C the same ..");
     ask_all(&mut rows, "2", "B", &client_b, &questions, &names).await?;
     // C fetches only two, to keep the table short.
     ask_all(&mut rows, "2", "C", &client_c, &questions[..2], &names).await?;
     // Fetched answers are written to the ledger in the background.
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    wait_until_stored(&client_b, before_b.ledger.answers + answer_count).await?;
     eprintln!("round 3: kill B, start it again, ask it the same ..");
     b.kill();
     drop(client_b);

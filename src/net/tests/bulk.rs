@@ -142,11 +142,10 @@ async fn large_frames_for_a_slow_peer_are_bounded() {
     b.net.expect_bulk(a.id, BULK_THRESHOLD_BYTES);
     a.bulk(b.id, true).await;
     let mut queued = 0;
-    while a.net.send_bulk(b.id, bytes(CHUNK, 1)).is_ok() {
+    while a.net.send_bulk(b.id, bytes(CHUNK, 1)) != Err(SendError::QueueFull) {
         queued += CHUNK;
         assert!(queued < 10 * MAX_QUEUED_BYTES, "no bound");
         tokio::task::yield_now().await;
     }
-    assert_eq!(a.net.send_bulk(b.id, bytes(CHUNK, 1)), Err(SendError::QueueFull));
     a.bulk(b.id, false).await;
 }

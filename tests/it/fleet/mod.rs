@@ -411,7 +411,7 @@ fn agree_after_a_partition(nodes: usize) {
     }
     // Each half learns only its own answers.
     std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(halves.know_own_half(), Ok(()));
+    crate::cli::wait_for("each half to know its answers", || halves.know_own_half().is_ok());
     halves.cut(false);
     halves.know_everything();
     assert_eq!(halves.differences(), Vec::<String>::new());

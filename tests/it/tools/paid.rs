@@ -15,9 +15,19 @@ fn model(host: &Host, runs: &Arc<AtomicU64>) -> Tool<u8, u8, ToolError> {
     host.tool("model", 1, ask).observed()
 }
 
-async fn give_up(tool: &Tool<u8, u8, ToolError>, question: u8) {
-    let called = tokio::time::timeout(Duration::from_millis(60), tool.call(&question)).await;
-    assert!(called.is_err(), "it takes longer");
+/// Calls the model, and gives up as soon as it has started.
+async fn give_up(host: &Host, runs: &Arc<AtomicU64>, question: u8) {
+    let (tool, before) = (model(host, runs), runs.load(Ordering::SeqCst));
+    let started = async {
+        while runs.load(Ordering::SeqCst) == before {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = started => {}
+        _ = tool.call(&question) => panic!("it takes longer"),
+    }
 }
 
 #[tokio::test]
@@ -26,7 +36,7 @@ async fn a_call_is_recorded_although_its_caller_gave_up_and_its_process_ends() {
     let runs = Arc::<AtomicU64>::default();
     let open = async || Node::open(folder.path()).await.expect("a node");
     let (owner, client) = (open().await, open().await);
-    give_up(&model(&client, &runs), 1).await;
+    give_up(&client, &runs, 1).await;
     client.close().await;
     let origin = async |host: &Host, question| {
         let called = model(host, &runs).call(&question).await.expect("an answer");
@@ -34,7 +44,7 @@ async fn a_call_is_recorded_although_its_caller_gave_up_and_its_process_ends() {
         called.origin
     };
     assert_eq!(origin(&owner, 1).await, Origin::Ram);
-    give_up(&model(&owner, &runs), 2).await;
+    give_up(&owner, &runs, 2).await;
     owner.close().await;
     let later = open().await;
     assert_eq!(origin(&later, 2).await, Origin::Disk);
@@ -49,7 +59,7 @@ fn shutdown_waits_for_a_call_whose_caller_gave_up() {
     let runs = Arc::<AtomicU64>::default();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("one");
     let node = start();
-    runtime.block_on(give_up(&model(&node.clone().into(), &runs), 1));
+    runtime.block_on(give_up(&node.clone().into(), &runs, 1));
     node.shutdown();
     let called = blocking(model(&start().into(), &runs).lookup(&1)).expect("recorded");
     assert_eq!((called.value, runs.load(Ordering::SeqCst)), (2, 1));

@@ -155,20 +155,21 @@ async fn volatile_and_effectful_tools_run_for_each_call() {
 #[tokio::test]
 async fn what_has_effects_is_finished_although_its_caller_gave_up_and_other_tools_end() {
     let node = Node::builder().start().expect("a node in memory");
-    let ends = Arc::<AtomicU64>::default();
-    let counted = Arc::clone(&ends);
+    let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+    // Each run hands the test a gate, and waits for it to be opened.
     let slow = node.tool("slow", 1, move |_: Call, (): ()| {
-        let ends = Arc::clone(&counted);
-        async move {
-            tokio::time::sleep(Duration::from_millis(60)).await;
-            ends.fetch_add(1, Ordering::SeqCst);
-            Ok::<_, ToolError>(())
-        }
+        let (gate, opened) = tokio::sync::oneshot::channel::<()>();
+        started.send(gate).expect("the test waits");
+        async move { Ok::<_, ToolError>(opened.await.is_ok()) }
     });
-    for (tool, finished) in [(slow.clone().effectful(), 1), (slow.pure(), 1)] {
-        let given_up = tokio::time::timeout(Duration::from_millis(20), tool.call(&())).await;
-        assert!(given_up.is_err());
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        assert_eq!(ends.load(Ordering::SeqCst), finished);
-    }
+    let mut give_up = async |tool: Tool<(), bool, ToolError>| {
+        tokio::select! {
+            _ = tool.call(&()) => panic!("its gate is closed"),
+            gate = starts.recv() => gate.expect("it starts"),
+        }
+    };
+    let effectful = give_up(slow.clone().effectful()).await;
+    let mut pure = give_up(slow.pure()).await;
+    tokio::time::timeout(Duration::from_secs(20), pure.closed()).await.expect("it is aborted");
+    effectful.send(()).expect("it still runs");
 }
