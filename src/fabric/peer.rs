@@ -126,9 +126,11 @@ impl Peer {
         self.round_trip.map(|known| known.smoothed)
     }
 
-    /// The shortest round trip measured, which excludes most queueing delay.
+    /// The shortest round trip measured, which excludes most queueing delay. `None` until there
+    /// are several samples, because a peer that has just started is slow to respond.
     pub(super) fn min_round_trip(&self) -> Option<Duration> {
-        self.round_trip.map(|known| known.shortest)
+        let settled = self.round_trip.filter(|known| known.samples >= INITIAL_RTT_PROBES);
+        settled.map(|known| known.shortest)
     }
 
     /// Whether its round trip should be measured with the next heartbeat.

@@ -107,7 +107,9 @@ async fn run_both_parts(dir: &std::path::Path) -> Result<(bool, Vec<Row>), Failu
     let mut b = NodeProcess::start("B", dir)?;
     let client_b = b.client().await?;
     ask_all(&mut rows, "3", "B", &client_b, &questions, &names).await?;
-    wait_until_synced(&client_b, PEERS, answer_count).await?;
+    for client in [&client_a, &client_b, &client_c] {
+        wait_until_synced(client, PEERS, 0).await?;
+    }
     eprintln!("round 4: ask all three something new at the same moment ..");
     let new = new_question();
     let ask = |node_name, client| ask("4", node_name, client, &new, &names);

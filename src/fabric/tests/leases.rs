@@ -426,3 +426,15 @@ fn a_large_observation_is_fetched_once_at_a_time() {
     script.pass(HEARTBEAT);
     assert_eq!((script.asks(&peer).len(), script.fabric.flights.len()), (0, 1));
 }
+
+#[test]
+fn a_slow_first_round_trip_does_not_make_a_node_skip_the_lease() {
+    let (mut script, owner) = (Script::new(), Remote::new(1));
+    script.join(&owner, ms(40));
+    script.lenient = false;
+    let n = owned_by(&script, owner.node());
+    script.fabric.note_run_time(&request(n).1.request.program, ms(50));
+    script.ask(n, AnswerFrom::Anywhere);
+    wanted(&mut script, &owner);
+    assert!(script.computations().is_empty());
+}

@@ -40,5 +40,8 @@ pub const DURABILITY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A program that is known to take less than this many network round trips runs without a lease.
 pub const ROUND_TRIPS_WORTH_A_LEASE: u32 = 4;
 
+/// The round trip that [`ROUND_TRIPS_WORTH_A_LEASE`] assumes for a peer that has just connected.
+pub const LAN_ROUND_TRIP: Duration = Duration::from_millis(1);
+
 /// Programs whose running time a node remembers; see [`ROUND_TRIPS_WORTH_A_LEASE`].
 pub const MAX_TIMED_PROGRAMS: usize = 4096;

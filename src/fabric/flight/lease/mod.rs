@@ -33,7 +33,7 @@ use crate::fabric::time::TimerKey;
 use crate::fabric::{Fabric, FlightId, Output, Step, Time, Timer};
 use crate::id::NodeId;
 use crate::limits::{
-    BUSY_PEER_TIMEOUT, INITIAL_RTT, MAX_FOLLOWED, MAX_OWNERS_ASKED, ROUND_TRIPS_WORTH_A_LEASE,
+    BUSY_PEER_TIMEOUT, LAN_ROUND_TRIP, MAX_FOLLOWED, MAX_OWNERS_ASKED, ROUND_TRIPS_WORTH_A_LEASE,
 };
 use crate::message::{AskId, Lease, Message};
 use crate::record::Resolved;
@@ -123,7 +123,7 @@ impl Fabric {
         // `flight.id` identifies the question across nodes. The empty list excludes no owner.
         let Some(owner) = self.owner(now, flight.id, &[]) else { return false };
         let round_trip =
-            self.peers.get(&owner).and_then(Peer::min_round_trip).unwrap_or(INITIAL_RTT);
+            self.peers.get(&owner).and_then(Peer::min_round_trip).unwrap_or(LAN_ROUND_TRIP);
         let is_slow = |run_time: Duration| run_time >= round_trip * ROUND_TRIPS_WORTH_A_LEASE;
         // An observation should never run twice, and a claim to this node itself is free.
         *class == Class::Observed
