@@ -17,7 +17,6 @@ use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use super::Node;
-use super::driver::Event;
 use super::records::ledger_error;
 use crate::cassette::{Cassette, CassetteError, Selection};
 use crate::error::EvalError;
@@ -120,8 +119,7 @@ impl Node {
         }
         if !found.is_empty() {
             // The fabric, the node's protocol state machine, tells the peers.
-            let sent = self.inner.events.send(Event::Fabric(Input::Retracted(found))).await;
-            sent.map_err(|_| EvalError::Closed)?;
+            self.tell_fabric(Input::Retracted(found)).await?;
         }
         Ok(ids)
     }

@@ -79,6 +79,7 @@ pub(crate) use self::tool_calls::{CostlyCallGuard, CostlyCalls};
 pub(crate) use crate::cassette::Selection;
 use crate::cassette::{Cassette, RecorderHandle};
 use crate::error::EvalError;
+use crate::fabric::Input;
 use crate::id::NodeId;
 use crate::identity::Identity;
 use crate::request::{Accept, Name};
@@ -245,6 +246,11 @@ impl Node {
     /// The node's runtime, for tasks of callers that have none.
     pub(crate) fn runtime(&self) -> Handle {
         self.inner.runtime.clone()
+    }
+
+    /// Queues an input for the fabric, the node's protocol state machine.
+    async fn tell_fabric(&self, input: Input) -> Result<(), EvalError> {
+        self.inner.events.send(Event::Fabric(input)).await.map_err(|_| EvalError::Closed)
     }
 
     /// Runs work that may block on one of the node's I/O threads.

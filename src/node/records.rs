@@ -17,7 +17,6 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::oneshot;
 
-use super::driver::Event;
 use super::{Node, inputs};
 use crate::cassette::{Cassette, Lookup};
 use crate::error::EvalError;
@@ -76,7 +75,7 @@ impl Node {
             })
             .await?;
         // Sent first, so that it cannot cancel a later retraction. Fails only during shutdown.
-        drop(self.inner.events.send(Event::Fabric(Input::Produced(id, record.answer()))).await);
+        drop(self.tell_fabric(Input::Produced(id, record.answer())).await);
         self.append(record, payloads).await?;
         Ok(id)
     }

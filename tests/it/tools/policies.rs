@@ -155,11 +155,11 @@ async fn volatile_and_effectful_tools_run_for_each_call() {
 #[tokio::test]
 async fn what_has_effects_is_finished_although_its_caller_gave_up_and_other_tools_end() {
     let node = Node::builder().start().expect("a node in memory");
-    let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+    let (started, mut starts) = tokio::sync::mpsc::channel(1);
     // Each run hands the test a gate, and waits for it to be opened.
     let slow = node.tool("slow", 1, move |_: Call, (): ()| {
         let (gate, opened) = tokio::sync::oneshot::channel::<()>();
-        started.send(gate).expect("the test waits");
+        started.try_send(gate).expect("the test waits");
         async move { Ok::<_, ToolError>(opened.await.is_ok()) }
     });
     let mut give_up = async |tool: Tool<(), bool, ToolError>| {
