@@ -12,6 +12,8 @@ mod workload;
 mod peers;
 
 use std::hint::black_box;
+use std::io::Write;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use evalmesh::cassette::Durability;
@@ -135,6 +137,22 @@ fn bulk(count: u64) {
     row("bytes written for each byte of value", &amplified, false);
 }
 
+/// The limit of any store without a memory map: microseconds of CPU for reading a value whose place
+/// in a plain file is known.
+fn bare_reads(count: u64) -> f64 {
+    let dir = directory();
+    let mut file = tempfile::tempfile_in(dir.path()).expect("a file");
+    let bytes: Vec<u8> = (0..count).flat_map(value).collect();
+    file.write_all(&bytes).expect("writes");
+    file.sync_all().expect("syncs");
+    let read = |n: u64| {
+        // The stores' figures include making the key too.
+        black_box(key(n));
+        file.read_at(&mut black_box(vec![0; VALUE]), n * VALUE as u64).expect("reads")
+    };
+    median((0..ROUNDS).map(|_| gets(count, count, read)).collect())
+}
+
 fn get(count: u64) {
     let mut figures = vec![Vec::new(); NAMES.len()];
     let mut ram = (Vec::new(), Vec::new());
@@ -171,6 +189,9 @@ fn get(count: u64) {
         &figures,
         false,
     );
+    let (limit, lmdb) = (bare_reads(count), NAMES.iter().position(|name| *name == "lmdb"));
+    let lmdb = median(figures[lmdb.expect("a peer")].clone());
+    println!("  one pread, with no index or checksum: {limit:.2}, {:.2} x lmdb", limit / lmdb);
     let (ours, map) = (median(ram.0), median(ram.1));
     println!(
         "\nrandom get from memory, us of CPU: ours {ours:.3}, HashMap of bytes {map:.3}: {:.2} x",
