@@ -457,7 +457,7 @@ impl CassetteWriter {
                     self.add_pending(pending);
                 }
             }
-            // If an answer was not listed, a later change of it is already complete.
+            // A key that was not in `before` had been overtaken by a later, complete change.
             self.last_pending.retain(|key, _| before.contains_key(key));
             self.cassette.inner.counters.reset_to(&self.ledger.reader().totals());
         }

@@ -10,13 +10,16 @@
 //!   then on the [`Cassette`], the ledger's index and cache, finds it.
 //! - `deliver` gives the answer to each caller.
 //!
+//! An answer consists of a *reply* (exit status and outputs, also called *payloads*) and metadata,
+//! the `Observation`: who ran what, and when. `Evaluated` is a reply with what it depended on.
+//!
 //! Work that involves peers is delegated to the child modules. An `AskId` pairs a message to or
 //! from a peer with its response. A node's *log* is the list of its answers that peers replicate,
 //! and the *fleet* is the group of nodes that share answers.
 //!
-//! Invariant: no method of [`Effects`] blocks or fails. Blocking work runs on [`BlockingThreads`],
-//! after reserving a slot in the loop's queue for its result. If the queue is full, or the slot is
-//! dropped unused, the fabric gets the input that the `on_failure` closure makes instead.
+//! Invariant: no method of [`Effects`] blocks or fails. Blocking work runs on other threads. If the
+//! fabric awaits its result, [`BlockingThreads`] first reserves a slot in the loop's queue. If the
+//! queue is full, or the slot is dropped unused, the fabric gets what `on_failure` makes instead.
 
 mod peer_work;
 mod retractions;
@@ -33,8 +36,8 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tracing::{debug, warn};
 
+use super::Outcome;
 use super::blocking_threads::BlockingThreads;
-use super::{Event, Outcome};
 use crate::bao::ProvenPrefix;
 use crate::cassette::limits::RECORDER_BYTES;
 use crate::cassette::{Cassette, RecorderHandle};
@@ -76,6 +79,7 @@ pub(in crate::node) struct NodeEffects {
     work_for_peers: BTreeMap<PeerEvalId, AbortHandle>,
     /// The total size of the large replies that wait to be written; see [`Self::write_or_drop`].
     pub(in crate::node) pending_write_bytes: Arc<AtomicU64>,
+    /// Bounds the tasks of `apply_retractions`.
     retraction_permits: retractions::Permits,
     /// When the fabric's next timer is due. Initially zero, so that it runs at once.
     pub(super) wake_at: Time,
@@ -132,16 +136,17 @@ impl NodeEffects {
     /// own request lacks the capability [`NESTING`].
     fn asker(&self, id: ContentId, request: &Request) -> Option<Arc<dyn Asker>> {
         request.capabilities.iter().find(|capability| capability.as_str() == NESTING)?;
+        // Nested requests accept answers from the same nodes as the outer one.
         let accept = request.options.accept.clone();
         Some(Arc::new(NodeAsker { node: self.node.clone(), id, accept }))
     }
 
-    /// Calls `write`, which stores a reply (an answer's status and outputs) of `len` bytes. If the
-    /// disk is too far behind, drops `write` without calling it.
+    /// Calls `write`, which must hand a reply of `len` bytes to the recorder. That hashes the reply
+    /// and writes long outputs to files, on the calling thread. If the disk is too far behind,
+    /// drops `write` without calling it.
     fn write_or_drop(&self, len: u64, write: impl FnOnce() + Send + 'static) {
         if len <= MAX_INLINE_HASH_BYTES {
-            // This does not block: `write` creates files only for longer outputs. It merely hashes
-            // this reply, and the recorder's thread writes it.
+            // So short a reply needs no file, and is hashed faster than a thread wakes up.
             return write();
         }
         let pending_write_bytes = Arc::clone(&self.pending_write_bytes);
@@ -263,7 +268,8 @@ impl Effects for NodeEffects {
         verify::answer(self, from, ask, id, evidence, payloads);
     }
 
-    /// Verifies a peer's answer whose outputs were downloaded in chunks.
+    /// Verifies a peer's answer whose outputs were downloaded in chunks. `proven` has the bytes of
+    /// each output, which were checked against its hash as they arrived.
     fn assemble_answer(
         &mut self,
         from: NodeId,
@@ -306,9 +312,8 @@ impl Effects for NodeEffects {
             self.node.inner.runtime.spawn(async move {
                 let metadata = Observation::of(id, &resolved, &evaluated, node.unix_micros());
                 let recorded = node.record_with_retry(metadata, evaluated.reply).await;
-                let result = Event::Fabric(Input::Recorded(flight, recorded));
                 // The loop may have ended.
-                drop(node.inner.events.send(result).await);
+                drop(node.tell_fabric(Input::Recorded(flight, recorded)).await);
             });
             return;
         }
@@ -342,7 +347,7 @@ impl Effects for NodeEffects {
         serve::answer(self, peer, ask, id);
     }
 
-    /// Reads a part of a large payload for a peer.
+    /// Reads for a peer a part of the large output whose hash is `blob`.
     fn read_chunk(
         &mut self,
         peer: NodeId,
@@ -367,7 +372,7 @@ impl Effects for NodeEffects {
         serve::announcement(self, first_position, chain);
     }
 
-    /// Lists and signs the segments of this node's log, for peers that are far behind.
+    /// Completes and signs a partial list of this log's segments, for peers that are far behind.
     fn build_manifest(&mut self, manifest: Manifest) {
         serve::manifest(self, manifest);
     }
@@ -380,6 +385,7 @@ impl Effects for NodeEffects {
     /// Admits a peer to the fleet if its invitation token is valid.
     fn redeem_invitation(&mut self, peer: NodeId, token: Token, members: Arc<Members>) {
         let (node, signer) = (self.node.clone(), Arc::clone(&self.signer));
+        // Work for peers may use only half of the threads.
         self.threads.run_for_peer(
             // On overload only wake the fabric: the peer gets no response, and may retry.
             |_| Input::Wake,
@@ -396,6 +402,7 @@ impl Effects for NodeEffects {
     /// membership to disk.
     fn members_changed(&mut self, members: Arc<Members>) {
         let cassette = self.cassette();
+        // Without a `trust`, the cassette accepts all answers.
         if let Some(trust) = cassette.trust() {
             cassette.set_trust(trust.with_members(members, self.node.unix_micros()));
         }
