@@ -84,7 +84,8 @@ pub(super) struct History {
     /// programs.
     unobservable: BTreeSet<Digest>,
     /// For each answer id, the files in tool caches that must be unchanged for a replay.
-    required_cache_files: HashMap<String, Vec<(PathBuf, Stamp)>>,
+    /// A path without a stamp must still be missing.
+    required_cache_files: HashMap<String, Vec<(PathBuf, Option<Stamp>)>>,
 }
 
 impl History {
@@ -168,13 +169,13 @@ impl History {
         if self.required_cache_files.len() >= MAX_ANSWERS {
             self.required_cache_files.clear();
         }
-        let required_cache_files = paths.filter_map(|path| stamp(&path).map(|stamp| (path, stamp)));
+        let required_cache_files = paths.map(|path| (path.clone(), stamp(&path)));
         self.required_cache_files.insert(answer_id, required_cache_files.collect());
     }
 
     /// Whether the cache files that an answer requires are known here and unchanged.
     pub(super) fn has_required_cache_files(&self, answer_id: &str) -> bool {
-        let is_unchanged = |(path, saved): &(PathBuf, Stamp)| stamp(path) == Some(*saved);
+        let is_unchanged = |(path, saved): &(PathBuf, Option<Stamp>)| stamp(path) == *saved;
         self.required_cache_files
             .get(answer_id)
             .is_some_and(|required_cache_files| required_cache_files.iter().all(is_unchanged))
@@ -203,9 +204,9 @@ pub(super) fn now() -> i64 {
     i64::try_from(unix_micros()).unwrap_or(i64::MAX)
 }
 
-/// The stamp of a regular file, without its ctime, so that a new hard link does not invalidate it.
+/// The stamp of a path, without its ctime, so that a new hard link does not invalidate it.
 fn stamp(path: &Path) -> Option<Stamp> {
-    let metadata = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file)?;
+    let metadata = fs::symlink_metadata(path).ok()?;
     Stamp::of(&metadata).map(Stamp::without_ctime)
 }
 

@@ -430,9 +430,7 @@ impl Job {
         if manifest.needs_local_cache && !history.has_required_cache_files(&answer_id) {
             return Ok(None);
         }
-        let may_recreate = self.question.is_check() || rules::is_build_tool(&self.question.argv);
-        let restored = replay::restore(&reply, &manifest, dirs, &history, may_recreate);
-        if !restored.map_err(RunError::Restore)? {
+        if !replay::restore(&reply, &manifest, dirs, &history).map_err(RunError::Restore)? {
             return Ok(None);
         }
         match replay::print(&reply, &manifest, dirs) {

@@ -146,6 +146,7 @@ impl Rules {
         ];
         let env_caches =
             env_caches.into_iter().filter_map(|(path, tool)| Some((canonical(path?), tool)));
+        let program = argv.first().and_then(|program| program.rsplit('/').next());
         Self {
             workspace: dirs.workspace.clone(),
             home: dirs.home.clone(),
@@ -156,7 +157,7 @@ impl Rules {
             ignored: project.ignored().unwrap_or_default(),
             reads_pytest_cache: argv.iter().any(|arg| READS_PYTEST_CACHE.contains(&&**arg)),
             is_check: is_check(argv) || project.is_check(argv),
-            is_build_tool: is_build_tool(argv),
+            is_build_tool: program.is_some_and(|program| BUILD_TOOLS.contains(&program)),
         }
     }
 
@@ -250,12 +251,6 @@ impl Rules {
         let home = self.home.as_ref();
         HOME_CACHES.iter().any(|cache| home.is_some_and(|home| path.starts_with(home.join(cache))))
     }
-}
-
-/// Whether a command is one of [`BUILD_TOOLS`].
-pub(super) fn is_build_tool(argv: &[String]) -> bool {
-    let program = argv.first().and_then(|program| program.rsplit('/').next());
-    program.is_some_and(|program| BUILD_TOOLS.contains(&program))
 }
 
 /// Whether these programs are known to notice a second edit of a source within the same second.

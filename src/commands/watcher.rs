@@ -49,7 +49,7 @@ pub(super) struct Observed {
     pub(super) changes: Vec<(PathBuf, Digest)>,
     /// All files that it wrote or removed, for the [`History`].
     pub(super) written: Vec<PathBuf>,
-    /// The files that it used in tool caches, or left in tool caches and temporary directories.
+    /// The paths that it used in tool caches, or left in tool caches and temporary directories.
     pub(super) cache_files: BTreeSet<PathBuf>,
     /// The cache files in the workspace that it used unchanged and that have no known producer.
     /// Their sources are unknown, so the answer is replayed only while the files themselves are
@@ -84,7 +84,8 @@ pub(super) struct Watcher<'a> {
     changed: BTreeMap<PathBuf, ChangedPath>,
     /// The destinations of renamed directories, whose contents have no entries in `changed`.
     moved_dirs: HashSet<PathBuf>,
-    /// The files that it used in tool caches.
+    /// The paths in tool caches that it accessed. Directories and missing paths count too, which
+    /// keeps `cargo clean` from being replayed after a build.
     cache_files: BTreeSet<PathBuf>,
     /// The `cache_files` in the workspace that have no known producer.
     unattributed_cache_files: BTreeSet<PathBuf>,
@@ -269,11 +270,11 @@ impl<'a> Watcher<'a> {
     /// Makes `path` a candidate input, unless it is ignored, in a tool cache, or already changed by
     /// the command. `path` must have been through `resolve`.
     fn track_access(&mut self, path: &Path, exposure: Exposure) {
-        if self.is_changed(path) {
-            return;
-        }
         let kind = self.kind(path);
-        if kind == PathKind::Ignored {
+        if kind == PathKind::Cache {
+            self.cache_files.insert(path.to_owned());
+        }
+        if self.is_changed(path) || kind == PathKind::Ignored {
             return;
         }
         if let Some(&index) = self.accessed_index.get(path) {
@@ -287,9 +288,6 @@ impl<'a> Watcher<'a> {
         let has_producer = is_file && self.track_producer(path);
         // A cache file is not an input: the tool that owns it checks it against its sources.
         if kind == PathKind::Cache {
-            if is_file {
-                self.cache_files.insert(path.to_owned());
-            }
             // Caches outside the workspace belong to installed packages, which are assumed not to
             // be edited.
             if is_file && !has_producer && path.starts_with(&self.dirs.workspace) {

@@ -6,12 +6,13 @@
 //!
 //! - `written`: the files that the command changed;
 //! - `accessed`: an input for each path that it read or examined;
-//! - `listings`: an input for each directory that it listed;
+//! - `listings`: an input for each directory that it listed, and each entry that it then created
+//!   or removed there;
 //! - `inherited`: the sources of generated files that it used, such as those of a test binary. They
 //!   come from the *history*, a local file that says which earlier command wrote which file.
 //!
 //! A *tool cache* is a directory such as `target/`, which its tool keeps up to date. A replay does
-//! not restore it, so an answer may require that files in there are still present.
+//! not restore it, so an answer may require that files in there are unchanged.
 
 mod accessed;
 mod inherited;

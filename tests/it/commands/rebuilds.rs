@@ -46,11 +46,47 @@ fn python_may_miss_an_edit_within_the_same_second() {
 }
 
 #[test]
-fn the_answer_of_a_rebuild_serves_a_clean_workspace() {
+fn a_recipe_that_does_not_read_an_edited_source_may_have_missed_the_edit() {
+    let project = built_project("test -e out || cat in > out");
+    write_at(&project, "in", "two", 300);
+    project.step("the same second", &["make"], IsNotKept);
+}
+
+/// A recipe can tell the two apart, for example by `$?`.
+#[test]
+fn a_rebuild_does_not_stand_for_a_clean_build() {
     let project = built_project("cat in > out");
     write_at(&project, "in", "two", 5000);
     project.step("a rebuild", &["make"], Runs);
     fs::remove_file(project.path("out")).expect("removed");
-    project.step("nothing is built", &["make"], Remembered);
-    assert_eq!(fs::read_to_string(project.path("out")).expect("restored"), "two");
+    project.step("nothing is built", &["make"], Runs);
+}
+
+#[test]
+fn a_file_that_is_overwritten_with_the_same_bytes_is_an_output() {
+    let (project, line) = (Project::new(), ["sh", "-c", "echo same > out"]);
+    project.write("out", "same\n");
+    project.step("first", &line, Runs);
+    project.step("again", &line, Remembered);
+    fs::remove_file(project.path("out")).expect("removed");
+    project.step("its file is gone", &line, Runs);
+}
+
+#[test]
+fn cargo_cleans_again_after_each_build() {
+    let project = Project::new();
+    project.write("Cargo.toml", "[package]\nname = \"small\"\nedition = \"2021\"\n");
+    project.write("src/lib.rs", "");
+    let locked = project.command("cargo", &project.path("")).arg("generate-lockfile").output();
+    assert!(locked.expect("cargo runs").status.success());
+    let build = ["cargo", "build", "--quiet"];
+    for clean in [&["cargo", "clean"][..], &["cargo", "clean", "--package", "small"]] {
+        project.step("nothing is built", clean, Runs);
+        for _ in 0..2 {
+            project.step("it builds", &build, Runs);
+            project.step("it is built", &build, Remembered);
+            project.step("it cleans", clean, Runs);
+            assert!(fs::metadata(project.path("target/debug/libsmall.rlib")).is_err());
+        }
+    }
 }

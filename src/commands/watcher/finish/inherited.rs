@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use crate::commands::history::{Input, NO_MTIME};
 use crate::commands::rules;
 use crate::commands::unrecordable::Unrecordable;
-use crate::commands::watcher::Watcher;
+use crate::commands::watcher::{Exposure, Watcher};
 use crate::id::Digest;
 use crate::tools::Dependency;
 use crate::tools::state;
@@ -63,6 +63,7 @@ impl Watcher<'_> {
     ///
     /// The source must be newer than the outputs built from `old`. For a tool that stores whole
     /// seconds, as Python's bytecode cache does, it must also be from a later second than `old`.
+    /// Any tool may be like that, unless it is known to be exact and the source was read again.
     fn is_change_noticed(&self, old: &Input, new: &Input, newest_output_mtime: i64) -> bool {
         // Tools notice a deleted file or a changed listing without a timestamp.
         if new.modified == NO_MTIME {
@@ -70,7 +71,9 @@ impl Watcher<'_> {
         }
         let second = |source: &Input| source.modified.div_euclid(1_000_000);
         let is_later_second = old.modified == NO_MTIME || second(new) > second(old);
+        let index = self.accessed_index.get(&self.dirs.path(&new.dependency.name));
+        let was_read = index.is_some_and(|&it| self.accessed[it].exposure == Exposure::Content);
         new.modified > newest_output_mtime
-            && (is_later_second || rules::compare_exact_times(&self.programs))
+            && (is_later_second || was_read && rules::compare_exact_times(&self.programs))
     }
 }

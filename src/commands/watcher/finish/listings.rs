@@ -16,13 +16,11 @@ use crate::tools::state::{self, absent, encode_listing};
 
 impl Watcher<'_> {
     /// Adds an input for each listed directory. Tool caches and entries that the command created or
-    /// removed are excluded, so that the listing is the same before and after the run. For
-    /// a test or build tool, so are overwritten entries, which a fresh clone does not have.
+    /// removed are excluded, so that the listing is the same before and after the run.
     pub(super) fn add_listings(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
         for (dir, Listing { accessed_at, names, is_cargo_only }) in &self.listed {
             let own_entries = self.changed.iter().filter(|(path, changed)| {
-                path.parent() == Some(dir)
-                    && (self.ignores_own_outputs() || is_created_or_removed(path, changed))
+                path.parent() == Some(dir) && is_created_or_removed(path, changed)
             });
             let changed_names = own_entries.filter_map(|(path, _)| path.file_name()?.to_str());
             let mut excluded: BTreeSet<&str> = changed_names.collect();

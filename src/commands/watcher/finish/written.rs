@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use walkdir::WalkDir;
 
 use crate::commands::unrecordable::Unrecordable;
-use crate::commands::watcher::{Watcher, exists};
+use crate::commands::watcher::{Exposure, Watcher, exists};
 use crate::id::Digest;
 use crate::tools::state::{self, absent};
 
@@ -50,8 +50,11 @@ impl Watcher<'_> {
                 if entry.file_type().is_file() {
                     files.push(entry.path().to_owned());
                 }
+                // A file that was overwritten with the same bytes is an output all the same.
+                let is_overwritten =
+                    changed.exposure < Exposure::Content && !entry.file_type().is_dir();
                 if self.is_restored_on_replay(entry.path())
-                    && state::of_path(entry.path()) != before
+                    && (is_overwritten || state::of_path(entry.path()) != before)
                 {
                     changes.push((entry.into_path(), before));
                 }
