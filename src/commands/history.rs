@@ -110,6 +110,14 @@ impl History {
         Some(Origin { command: entry.command, input_count: entry.input_count as usize })
     }
 
+    /// Whether a known command wrote this file from scratch. One that edited it in place, such as
+    /// `strip` or `chmod`, had it as an input, under the workspace-relative `name`.
+    pub(super) fn is_generated(&self, path: &Path, name: &str) -> bool {
+        let is_itself = |input: &Input| input.dependency.name == name && input.modified != NO_MTIME;
+        let inputs = self.origin(path).map(|origin| self.inputs(origin.command, usize::MAX));
+        inputs.is_some_and(|inputs| !inputs.iter().any(is_itself))
+    }
+
     /// The first `count` inputs of a command, in order of access.
     pub(super) fn inputs(&self, command: u32, count: usize) -> &[Input] {
         let all = self.commands.get(&command).map_or(&[][..], Vec::as_slice);

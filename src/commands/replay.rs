@@ -165,7 +165,8 @@ pub(super) fn restore(
         let path = dirs.workspace.join(&change.name);
         let current = state::of_path(&path);
         // A `Cargo.lock` is generated too, but holds a choice of versions that must be preserved.
-        let is_generated = || !rules::is_cargo_lock(&path) && history.origin(&path).is_some();
+        let is_generated =
+            || !rules::is_cargo_lock(&path) && history.is_generated(&path, &change.name);
         let is_replaceable = current == change.before || current == change.after || is_generated();
         if !is_safe || !is_replaceable {
             return Ok(false);

@@ -228,6 +228,9 @@ impl Task {
                         .await;
                 is_allowed.then_some(new_deps)
             }
+            None if is_command && may_record => {
+                return Err(EvalError::Failed("an input changed after the lookup".to_owned()));
+            }
             new_deps => new_deps,
         };
         let result = match new_deps {

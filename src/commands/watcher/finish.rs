@@ -22,7 +22,7 @@ mod written;
 use std::path::{Path, PathBuf};
 
 use self::written::Written;
-use super::{Observed, Watcher};
+use super::{Observed, Watcher, exists};
 use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::Unrecordable;
 
@@ -42,8 +42,8 @@ impl Watcher<'_> {
         inputs.sort_by_key(|input| input.accessed_at);
         // A replay cannot bring back `target/debug/app`, so `cargo build` is replayed only while
         // all `cache_files` are unchanged: those that it used in tool caches, or left behind.
-        let is_leftover = |path: &&PathBuf| !self.is_restored_on_replay(path) && path.exists();
-        let leftovers = written.iter().filter(is_leftover).cloned();
+        let is_leftover = |path: &&PathBuf| !self.is_restored_on_replay(path) && exists(path);
+        let leftovers = written.iter().chain(self.changed.keys()).filter(is_leftover).cloned();
         let cache_files = self.cache_files.iter().cloned().chain(leftovers).collect();
         // A test or linter needs only the cache files whose sources are missing from `inputs`:
         // files that the history does not know, and that the test did not rebuild.

@@ -268,3 +268,23 @@ fn removing_a_directory_keeps_no_answer_from_being_recorded() {
         project.script("its output is used", "cat out", Runs);
     }
 }
+
+#[test]
+fn a_directory_that_a_command_left_among_temporary_files_must_still_be_there() {
+    let project = Project::new();
+    let dir = project.folder.path("left");
+    for _ in 0..2 {
+        project.step("it is missing", &["mkdir", &dir], Runs);
+        fs::remove_dir(&dir).expect("it was made");
+    }
+}
+
+#[test]
+fn a_replay_does_not_undo_what_another_command_did_to_its_output() {
+    let (project, line) = (Project::new(), ["sh", "-c", "echo secret > out"]);
+    project.step("first", &line, Runs);
+    project.step("its output is made private", &["chmod", "600", "out"], Runs);
+    project.step("again", &line, Runs);
+    let mode = fs::metadata(project.path("out")).expect("a file").permissions();
+    assert_eq!(std::os::unix::fs::PermissionsExt::mode(&mode) & 0o777, 0o600);
+}
