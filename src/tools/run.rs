@@ -51,7 +51,7 @@ const ROOT_OVERHEAD_BYTES: usize = 40;
 pub(super) struct Run {
     task: Task,
     /// Aborts the tool's future. `None` if the tool must finish, or has not started.
-    abort: Arc<Mutex<Option<AbortHandle>>>,
+    abort: Arc<Mutex<Option<AbortOnDrop>>>,
 }
 
 /// What is needed to run the tool.
@@ -81,9 +81,12 @@ struct Task {
 /// A tool's reply, and the full question if the reply is recorded.
 pub(super) type Returned = (Reply, Option<Question>);
 
-impl Drop for Run {
+/// Aborts a task, like tokio-util's `AbortOnDropHandle`, but leaves its `JoinHandle` to others.
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
-        lock(&self.abort).iter().for_each(AbortHandle::abort);
+        self.0.abort();
     }
 }
 
@@ -120,12 +123,16 @@ impl Run {
         host: Host,
         question: Question,
     ) -> impl FnOnce(Bytes, Done) + Send + 'static {
-        let (task, abort, span) = (self.task.clone(), Arc::clone(&self.abort), Span::current());
+        let (task, abort, span) = (self.task.clone(), Arc::downgrade(&self.abort), Span::current());
         let (runtime, must_finish) = (host.runtime(), must_finish(&question.request.class));
         move |arguments, done| {
             let run = async move { done(task.run(&host, &question, arguments).await) };
             let running = runtime.spawn(run.instrument(span)).abort_handle();
-            *lock(&abort) = (!must_finish).then_some(running);
+            let guard = (!must_finish).then(|| AbortOnDrop(running));
+            // If the caller has gone meanwhile, the guard is dropped here.
+            if let Some(abort) = abort.upgrade() {
+                *lock(&abort) = guard;
+            }
         }
     }
 
@@ -161,7 +168,7 @@ impl Run {
             Ok(())
         };
         let running = runtime.spawn(run.instrument(Span::current()));
-        *lock(&self.abort) = (!must_finish).then(|| running.abort_handle());
+        *lock(&self.abort) = (!must_finish).then(|| AbortOnDrop(running.abort_handle()));
         // Joining fails if the task was aborted or panicked.
         let recorded = running.await.unwrap_or(Err(EvalError::Cancelled));
         // The caller gets the reply even if recording it failed.
