@@ -114,7 +114,8 @@ pub(super) async fn connect(directory: &Path) -> Result<Client, Failure> {
                     continue;
                 }
                 if spawned.is_some() {
-                    wait_for_peer_log(&client).await?;
+                    // If the node is being replaced already, the caller's request finds that out.
+                    drop(wait_for_peer_log(&client).await);
                 }
                 return Ok(client);
             }

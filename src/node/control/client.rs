@@ -74,7 +74,9 @@ impl ClientPayloadStream {
 /// is, if the socket is loopback TCP rather than a Unix socket.
 async fn connect(data_dir: &Path) -> Result<(Box<dyn Stream>, Option<[u8; 32]>), ClientError> {
     endpoint::connect(data_dir).await.map_err(|source| match source.kind() {
-        io::ErrorKind::NotFound
+        // A reset means that the node exited before it had accepted the connection.
+        io::ErrorKind::ConnectionReset
+        | io::ErrorKind::NotFound
         | io::ErrorKind::NotADirectory
         | io::ErrorKind::ConnectionRefused => ClientError::NotRunning(data_dir.to_owned()),
         _ => broken(data_dir, source),

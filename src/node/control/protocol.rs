@@ -242,10 +242,13 @@ async fn send_greeting(
     secret: Option<[u8; 32]>,
 ) -> io::Result<Greeting> {
     let secret = secret.unwrap_or_default();
-    stream.write_all(&[&MAGIC[..], &[version], &secret].concat()).await?;
     // The response: magic, the node's version (or `STOP`), and 1 if the client is accepted.
     let mut response = [0; MAGIC.len() + 2];
-    match stream.read_exact(&mut response).await {
+    let exchange = async {
+        stream.write_all(&[&MAGIC[..], &[version], &secret].concat()).await?;
+        stream.read_exact(&mut response).await
+    };
+    match exchange.await {
         Err(error) if is_closed(&error) => return Ok(Greeting::Ending),
         result => result?,
     };

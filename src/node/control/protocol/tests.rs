@@ -324,3 +324,10 @@ async fn a_client_learns_which_side_is_older() {
         assert_eq!(greet(&mut client, None).await.unwrap(), expected);
     }
 }
+
+#[tokio::test]
+async fn a_node_that_closes_before_it_is_greeted_is_ending() {
+    let (mut client, node) = tokio::io::duplex(64);
+    drop(node);
+    assert!(matches!(greet(&mut client, None).await, Ok(Greeting::Ending)));
+}
