@@ -65,6 +65,8 @@ pub(super) struct Machine {
     epoch: Option<EpochId>,
     /// The epoch in which the disk's snapshot was taken.
     snapshot_epoch: Option<EpochId>,
+    /// The value of `torn` when the snapshot was taken.
+    pub(super) snapshot_torn: bool,
     /// What the ledger must contain, by position.
     expected: BTreeMap<u64, ExpectedRecord>,
     /// How much of `History::appended` has been applied to `expected`.
@@ -96,6 +98,7 @@ impl Machine {
             epoch_rng,
             epoch: None,
             snapshot_epoch: None,
+            snapshot_torn: false,
             expected: BTreeMap::new(),
             appended_cursor: 0,
             acknowledged_cursor: 0,
@@ -115,6 +118,7 @@ impl Machine {
     pub(super) fn take_snapshot(&mut self) {
         self.disk.take_snapshot();
         self.snapshot_epoch = self.epoch;
+        self.snapshot_torn = self.torn;
     }
 
     /// Adds to `expected` what the history has recorded since the last call.

@@ -33,7 +33,8 @@ fn run(history: &History) -> Vec<String> {
 fn is_excused(opened: &Opened, missing: &Missing) -> bool {
     match missing.found {
         Found::Nothing => opened.restored || (opened.bit_rot && opened.damage_reported),
-        Found::Quarantined => opened.bit_rot,
+        // A snapshot of a torn disk can have a hole where the record was written later.
+        Found::Quarantined => opened.bit_rot || (opened.restored && opened.torn),
         Found::Other => opened.restored,
     }
 }

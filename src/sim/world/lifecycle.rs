@@ -80,6 +80,7 @@ impl World {
                 machine.disk.crash(Surviving::Nothing);
                 if machine.disk.restore_snapshot() {
                     machine.restored = true;
+                    machine.torn |= machine.snapshot_torn;
                     self.shared.history.nodes[node_index].restored = true;
                 }
             }
