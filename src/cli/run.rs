@@ -72,7 +72,7 @@ pub(super) struct Args {
     #[command(flatten)]
     gpu: gpu::GpuArgs,
     /// How long the program may take, for example `500ms` or `2h` [default: a day, for GPU programs
-    /// five minutes, for commands unlimited].
+    /// a minute, for commands unlimited].
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     #[arg(help_heading = LIMITS)]
     timeout: Option<Duration>,

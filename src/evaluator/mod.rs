@@ -77,7 +77,7 @@ pub struct Job {
     pub code: Bytes,
     /// The inputs' bytes. The [`Slot`] says where they go, for example to standard input.
     pub inputs: Vec<(Slot, Bytes)>,
-    /// Time after which the evaluation ends with an error; `None` means the evaluator's default.
+    /// Time after which the evaluation ends with an error. For `None`, see [`Job::time_limit`].
     pub timeout: Option<Duration>,
     /// Set when the reply is no longer needed.
     pub cancel: Cancel,
@@ -137,6 +137,16 @@ impl Job {
             asker: None,
             output: OutputSink::default(),
         })
+    }
+
+    /// How long the evaluation may take on an evaluator whose usual limit is `default`.
+    ///
+    /// A node sets no `timeout`, since callers with different patience share one evaluation. It
+    /// cancels the evaluation when the last of them has left. So the request's timeout can only
+    /// extend the limit.
+    #[must_use]
+    pub fn time_limit(&self, default: Duration) -> Duration {
+        self.timeout.unwrap_or(default.max(self.request.options.timeout.unwrap_or_default()))
     }
 
     /// The nesting depth, which is the job's priority in the thread pool. Only the [`Asker`] knows

@@ -25,5 +25,6 @@ mod request_id;
 mod sim;
 #[cfg(all(unix, feature = "remote-api"))]
 mod task_cache;
+mod time_limits;
 mod tools;
 mod tools_in_a_fleet;

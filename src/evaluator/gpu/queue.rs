@@ -183,7 +183,7 @@ impl DeviceThread {
         let job = &pending.job;
         // Checks the request, and prepares the worker's command and payloads (program and inputs).
         let evaluation = Evaluation::new(job, &self.limits)?;
-        let timeout = job.timeout.unwrap_or(self.limits.time);
+        let timeout = job.time_limit(self.limits.time);
         let timed_out = || {
             let ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
             EvalError::from(LimitHit::Deadline { ms })

@@ -69,7 +69,7 @@ impl WasmLimits {
             table_elements: self.table_elements.min(MAX_TABLE_ELEMENTS as u64),
             output: options.output.unwrap_or(self.output).min(MAX_PAYLOAD),
             files: options.files.unwrap_or(u64::MAX).min(MAX_OUTPUT_FILES as u64),
-            timeout: job.timeout.unwrap_or(self.time),
+            timeout: job.time_limit(self.time),
             cpu: [options.cpu, self.cpu].into_iter().flatten().min(),
         }
     }

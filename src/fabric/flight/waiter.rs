@@ -126,9 +126,12 @@ impl Waiter {
             LimitHit::Output { bound } => is_higher(own.output, used.output, *bound),
             LimitHit::CpuTime { ms: bound } => is_higher(ms(own.cpu), ms(used.cpu), *bound),
             LimitHit::Files { bound } => is_higher(own.files, used.files, *bound),
+            // An evaluation has at least the node's default time, so only an explicit limit helps.
+            LimitHit::Deadline { ms: bound } => {
+                own.timeout.is_some() && is_higher(ms(own.timeout), ms(used.timeout), *bound)
+            }
             // These limits are the node's own, the same for every caller.
-            LimitHit::Deadline { .. }
-            | LimitHit::Stack
+            LimitHit::Stack
             | LimitHit::CompileTime { .. }
             | LimitHit::CompileMemory { .. }
             | LimitHit::Depth { .. }

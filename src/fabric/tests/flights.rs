@@ -70,6 +70,18 @@ fn a_limit_ends_the_wait_of_callers_that_allow_no_more() {
 }
 
 #[test]
+fn a_caller_with_more_time_does_not_fail_at_the_time_limit_of_another() {
+    let mut script = Script::new();
+    let usual = ask_with(&mut script, Options::default());
+    ask_with(&mut script, Options { timeout: Some(ms(9000)), ..steps(1) });
+    let [(flight, None)] = started(&mut script)[..] else { panic!("one evaluation") };
+    let out_of_time = EvalError::from(LimitHit::Deadline { ms: 5000 });
+    script.give(Input::Computed(flight, Err(out_of_time.clone())));
+    assert_eq!(script.deliveries(), [(usual, Err(out_of_time))]);
+    assert_eq!(started(&mut script), [(flight, Some(1))], "it runs again for the other one");
+}
+
+#[test]
 fn each_limit_is_tried_once_at_most() {
     let mut script = Script::new();
     let usual = ask_with(&mut script, Options::default());

@@ -66,7 +66,8 @@ impl FromStr for Accept {
 /// default.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Options {
-    /// How long the caller waits.
+    /// How long the caller waits. The program may run that long, even beyond the evaluator's
+    /// default.
     pub timeout: Option<Duration>,
     /// The loop iterations that each invocation of a GPU program may take.
     pub steps: Option<u64>,
