@@ -147,6 +147,7 @@ impl Fabric {
                 && self.liveness(step.now, *peer) == Liveness::Alive
                 && self.scores.may_be_asked(*peer, step.now)
                 && !transfer.excluded.contains(peer)
+                && !transfer.scheduler.has_source(*peer)
         });
         holders.truncate(MAX_HOLDERS.saturating_sub(transfer.scheduler.sources().count()));
         let round_trips: Vec<_> =

@@ -316,3 +316,14 @@ fn any_mix_of_holders_leads_to_the_whole_reply_or_to_computing() {
         }
     }
 }
+
+#[test]
+fn a_holder_that_connects_during_a_transfer_becomes_a_further_source() {
+    for late in 1..6 {
+        let (mut script, remotes) = holders([2, 3, 4, 5, 6, 7]);
+        script.give(Input::PeerDown(remotes[late].node()));
+        let mut fetch = Fetch::start(script, &remotes[0], chunks(60));
+        fetch.script.join(&remotes[late], ms(3));
+        assert!(!fetch.wanted(&remotes[late]).is_empty(), "holder {late}");
+    }
+}
