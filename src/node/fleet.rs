@@ -204,8 +204,12 @@ impl Node {
     /// unknown.
     fn resolve_id_prefix(&self, prefix: &str, members: &Members) -> Result<NodeId, FleetError> {
         let prefix = prefix.to_lowercase();
-        let others = members.standings().map(|(node, _)| node).filter(|node| *node != self.id());
-        let mut found = others.filter(|node| node.to_string().starts_with(&prefix));
+        // `members` forgets a reader that disconnects, but the invitation it used lists it.
+        let mut known = self.inner.fleet.read().as_ref().map(Fleet::readers).unwrap_or_default();
+        known.extend(members.standings().map(|(node, _)| node).filter(|node| *node != self.id()));
+        // An empty prefix, as from an unset shell variable, names nobody.
+        let is_named = |node: &NodeId| !prefix.is_empty() && node.to_string().starts_with(&prefix);
+        let mut found = known.into_iter().filter(is_named);
         match (found.next(), found.next()) {
             (Some(node), None) => Ok(node),
             (Some(_), Some(_)) => Err(FleetError::Ambiguous(prefix)),

@@ -8,7 +8,7 @@ use evalmesh::eval::{Eval, Origin};
 use evalmesh::evaluator::Job;
 use evalmesh::evaluator::host::HostEvaluator;
 use evalmesh::membership::Role;
-use evalmesh::node::{Network, Node};
+use evalmesh::node::{FleetError, Network, Node};
 use evalmesh::reply::Reply;
 use evalmesh::request::{AnswerFrom, Class, Program, Request};
 use evalmesh::thread_pool::ThreadPool;
@@ -74,6 +74,26 @@ async fn a_holder_that_comes_back_answers_again() {
     .await;
     asker.shutdown();
     holder.shutdown();
+}
+
+#[tokio::test]
+async fn a_node_is_expelled_by_the_beginning_of_its_id_but_not_by_an_empty_one() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [founder, member, reader] =
+        ["founder", "member", "reader"].map(|name| start(&folder.path().join(name), "127.0.0.1:0"));
+    join(&member, &founder).await;
+    assert_eq!(founder.expel("").await.err(), Some(FleetError::Unknown(String::new())));
+    // The founder knows a reader that is not connected only from its invitation.
+    let invitation = founder.invite(Role::Reader, 1, PATIENCE).await.expect("it invites");
+    reader.join(&invitation).await.expect("it joins");
+    let absent = reader.id();
+    reader.shutdown();
+    member.shutdown();
+    founder.shutdown();
+    let founder = start(&folder.path().join("founder"), "127.0.0.1:0");
+    let expelled = founder.expel(&absent.to_string()[..10]).await.expect("it is known");
+    assert_eq!(expelled.node, absent);
+    founder.shutdown();
 }
 
 #[tokio::test]
