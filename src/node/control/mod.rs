@@ -27,8 +27,6 @@ pub use self::protocol::CallError;
 pub(crate) use self::protocol::{Call, Response};
 pub(crate) use self::server::ControlServer;
 use super::Node;
-#[cfg(feature = "wasm")]
-use crate::error::EvalError;
 use crate::eval::Eval;
 
 /// Tracks the connections to a node's control socket.
@@ -93,16 +91,17 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         Call::Devices => return Err(CallError::NotInThisBuild("gpu".to_owned())),
         #[cfg(feature = "wasm")]
         Call::SetSlot(registration) => {
-            // Compiling blocks its thread.
-            let node = node.clone();
-            let task = tokio::task::spawn_blocking(move || {
-                node.register_slot(&registration).map(|version| (&*version).into())
-            });
-            let slot = task.await.map_err(|error| EvalError::Failed(error.to_string()))??;
-            Response::Slot(Box::new(slot))
+            let this = node.clone();
+            let version =
+                node.run_blocking(move || Ok(this.register_slot(&registration))).await??;
+            Response::Slot(Box::new((&*version).into()))
         }
         #[cfg(feature = "wasm")]
-        Call::RemoveSlot(name) => Response::SlotRemoved(node.evict_slot(&name)?),
+        Call::RemoveSlot(name) => {
+            // This waits for any registration that is being compiled.
+            let this = node.clone();
+            Response::SlotRemoved(node.run_blocking(move || Ok(this.evict_slot(&name))).await??)
+        }
         #[cfg(feature = "wasm")]
         Call::Slots => Response::Slots(node.slots()),
         #[cfg(feature = "wasm")]
