@@ -26,23 +26,31 @@ pub(crate) fn start_writeback(file: &File, offset: u64, len: u64) {
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn start_writeback(_: &File, _: u64, _: u64) {}
 
-/// Sets `FD_CLOEXEC` on all open file descriptors except the standard streams, so that child
-/// processes do not inherit them. The standard library sets it only on those that it opens.
+/// Keeps a child process from inheriting the descriptors that this process has inherited, except
+/// the standard streams and `kept`. What this process opens itself has `FD_CLOEXEC` already.
 #[cfg(all(unix, feature = "cli"))]
-pub(crate) fn close_on_exec() {
+pub(crate) fn inherit_only(child: &mut std::process::Command, kept: &[libc::c_int]) {
+    use std::os::unix::process::CommandExt;
+
     let Ok(open) = std::fs::read_dir("/dev/fd") else { return };
-    let open: Vec<libc::c_int> =
-        open.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-    for fd in open.into_iter().filter(|fd| *fd > libc::STDERR_FILENO) {
-        // SAFETY: no memory is passed, and the flag only affects `exec`. The result is ignored: the
-        // list includes the descriptor of `read_dir` itself, which is closed by now.
-        unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
-    }
+    let open = open.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let others: Vec<_> =
+        open.filter(|fd| *fd > libc::STDERR_FILENO && !kept.contains(fd)).collect();
+    let close_on_exec = move || {
+        for fd in &others {
+            // SAFETY: no memory is passed, and the flag only affects `exec`. The result is ignored:
+            // the list includes the descriptor of `read_dir` itself, which is closed by now.
+            unsafe { libc::fcntl(*fd, libc::F_SETFD, libc::FD_CLOEXEC) };
+        }
+        Ok(())
+    };
+    // SAFETY: the hook neither allocates nor locks.
+    unsafe { child.pre_exec(close_on_exec) };
 }
 
 /// Does nothing: this system has no file descriptors.
 #[cfg(all(not(unix), feature = "cli"))]
-pub(crate) fn close_on_exec() {}
+pub(crate) fn inherit_only(_: &mut std::process::Command, _: &[i32]) {}
 
 /// Caps the TCP retransmission timeout of a socket at one second.
 ///

@@ -221,9 +221,8 @@ fn spawn(directory: &Path) -> Result<Option<Spawned>, Failure> {
         let name = name.to_string_lossy();
         INHERITED_ENV_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
     });
-    // Keep the node from inheriting the descriptors that this process has inherited.
-    sys::close_on_exec();
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
+    sys::inherit_only(&mut command, &[]);
     command
         .args(["up", "--background", "--data"])
         .arg(std::path::absolute(directory).map_err(failed)?)

@@ -151,6 +151,7 @@ impl Question {
             args: self.argv.iter().map(OsString::from).collect(),
             env: self.env.clone(),
             cwd: self.cwd.clone(),
+            has_empty_stdin: self.streams.has_empty_stdin,
         }
     }
 
@@ -232,6 +233,8 @@ impl Question {
 struct Streams {
     /// The file type bits of standard input (pipe, file, device), or 0 if they are unknown.
     stdin_type: u32,
+    /// Whether standard input will deliver nothing. Only then is a command that reads it cached.
+    has_empty_stdin: bool,
     /// Whether stdout and stderr are the same file, as after `2>&1`.
     is_merged: bool,
     /// The terminal widths of stdout and stderr, or 0 for a stream that is not a terminal.
@@ -249,14 +252,16 @@ impl Streams {
                 .try_clone_to_owned()
                 .and_then(|fd| File::from(fd).metadata())
                 .map_or(0, |metadata| metadata.mode() & FILE_TYPE_MASK),
+            has_empty_stdin: observe::is_empty_input(stdin),
             is_merged: file_id(stdout) == file_id(stderr),
             columns: [columns(stdout), columns(stderr)],
         }
     }
 
     fn to_bytes(self) -> Vec<u8> {
-        let Self { stdin_type, is_merged, columns: [stdout, stderr] } = self;
-        let fields = [stdin_type, u32::from(is_merged), stdout.into(), stderr.into()];
+        let Self { stdin_type, has_empty_stdin, is_merged, columns: [stdout, stderr] } = self;
+        let fields =
+            [stdin_type, has_empty_stdin.into(), is_merged.into(), stdout.into(), stderr.into()];
         fields.iter().flat_map(|field| field.to_le_bytes()).collect()
     }
 }

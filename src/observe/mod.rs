@@ -25,6 +25,7 @@ mod plain;
 
 use std::ffi::OsString;
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
@@ -43,6 +44,9 @@ pub(crate) struct Command {
     pub(crate) env: Vec<(OsString, OsString)>,
     /// The working directory, as an absolute path.
     pub(crate) cwd: PathBuf,
+    /// Whether [`is_empty_input`] held for standard input. The command may then read it and still
+    /// be cached, so this must be part of the cache key.
+    pub(crate) has_empty_stdin: bool,
 }
 
 /// A read-only access to a path.
@@ -108,7 +112,7 @@ pub(crate) enum Untracked {
     Terminal,
     /// Standard input was read.
     StandardInput,
-    /// The command opened an inherited descriptor other than the standard streams.
+    /// An argument names a descriptor other than the standard streams, as with `<(..)`.
     Descriptor,
     /// Output went to a file from which it cannot be read back reliably, as with `>>`.
     SharedOutput,
@@ -176,6 +180,11 @@ pub(crate) struct Ended {
 /// Whether the kernel and any enclosing sandbox let this process observe commands.
 pub(crate) fn is_allowed() -> bool {
     system::is_allowed()
+}
+
+/// Whether an input is known never to deliver a byte, like `/dev/null`.
+pub(crate) fn is_empty_input(input: BorrowedFd<'_>) -> bool {
+    system::is_empty_input(input)
 }
 
 /// Runs a command to its end. Fails if it could not be started.

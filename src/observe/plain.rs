@@ -32,6 +32,11 @@ pub(super) fn is_allowed() -> bool {
     false
 }
 
+/// Always `false`: reads of standard input are not reported on these systems anyway.
+pub(super) fn is_empty_input(_: std::os::fd::BorrowedFd<'_>) -> bool {
+    false
+}
+
 /// Runs `command` to its end, and passes its output to `sink`. `command.args` includes `argv[0]`.
 pub(super) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<Ended> {
     let mut child = std::process::Command::new(&command.program);
@@ -143,6 +148,7 @@ mod tests {
             args: ["sh", "-c", script].map(OsString::from).into(),
             env: Vec::new(),
             cwd: "/".into(),
+            has_empty_stdin: is_empty_input(std::os::fd::AsFd::as_fd(&io::stdin())),
         };
         assert!(!is_allowed());
         let mut reader = Reader::default();

@@ -2,6 +2,7 @@
 //! and its output is compared with that of the same command without evalmesh.
 
 mod changes;
+mod descriptors;
 mod rebuilds;
 
 use std::fs;

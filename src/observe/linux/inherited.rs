@@ -3,12 +3,13 @@
 //!
 //! This process, the *observer*, records which files a command reads, so that its result can be
 //! reused while they are unchanged. Data that arrives through an inherited descriptor cannot be
-//! checked for changes in that way. The observer uses [`InheritedFiles`] to recognize such reads,
-//! which keep the command's result from being cached.
+//! checked for changes in that way. So a result is not cached if the command reads its standard
+//! input, opens or configures a terminal, or has an argument that names a descriptor. The observer
+//! suspends the command at such system calls, and asks [`InheritedFiles`] which file is meant.
 
 use std::fs::File;
 use std::io::IsTerminal;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -21,32 +22,26 @@ use crate::observe::Command;
 /// `fork`.
 #[derive(Debug, Default)]
 pub(super) struct InheritedFiles {
-    /// The name and descriptor of standard input, unless it is `/dev/null`.
-    stdin: Option<(Vec<u8>, OwnedFd)>,
-    /// Files whose descriptors are named in an argument, as `/dev/fd/3`.
-    in_arguments: Vec<Vec<u8>>,
-    /// Our own standard streams that are terminals.
+    /// Standard input, unless it is known to be empty.
+    stdin: Option<Vec<u8>>,
+    /// The observer's standard streams that are terminals.
     terminals: Vec<Vec<u8>>,
-    /// Whether this process has a terminal, so that `/dev/tty` can be opened.
+    /// Whether the observer has a terminal, so that `/dev/tty` can be opened.
     has_controlling_terminal: bool,
-    /// What the command gets as standard output and error. See [`super::output`].
+    /// The pipes, pseudoterminals or files that capture the command's standard output and error.
     outputs: Vec<Vec<u8>>,
 }
 
 impl InheritedFiles {
-    /// `streams` are our own standard input, output and error. The command shares the first, and
-    /// gets `outputs` in place of the other two.
+    /// `streams` are the observer's standard input, output and error. The command shares the first,
+    /// and gets `outputs` in place of the other two.
     pub(super) fn new(command: &Command, streams: Streams<'_>, outputs: &[OwnedFd]) -> Self {
-        let name = |fd: RawFd| read_proc_link(std::process::id(), &format!("fd/{fd}")).ok();
         let terminals = streams.iter().filter(|stream| stream.is_terminal());
-        let stdin = name(streams[0].as_raw_fd()).filter(|name| name != b"/dev/null");
         Self {
-            // Ignoring a failed `dup` is safe: spawning duplicates stdin too, and fails as well.
-            stdin: stdin.zip(streams[0].try_clone_to_owned().ok()),
-            in_arguments: named_descriptors(command).filter_map(name).collect(),
-            terminals: terminals.filter_map(|stream| name(stream.as_raw_fd())).collect(),
+            stdin: name_of(&streams[0]).filter(|_| !command.has_empty_stdin),
+            terminals: terminals.filter_map(name_of).collect(),
             has_controlling_terminal: File::open("/dev/tty").is_ok(),
-            outputs: outputs.iter().filter_map(|output| name(output.as_raw_fd())).collect(),
+            outputs: outputs.iter().filter_map(name_of).collect(),
         }
     }
 
@@ -55,16 +50,9 @@ impl InheritedFiles {
         self.stdin.is_some()
     }
 
-    /// Whether `name` is standard input and may still deliver data. Must be called before the
-    /// command's read, which could drain it.
-    pub(super) fn is_live_stdin(&self, name: &[u8]) -> bool {
-        let Some((stdin, fd)) = &self.stdin else { return false };
-        stdin == name && !is_at_eof(fd)
-    }
-
-    /// Whether `name` is a file that an argument names by its descriptor.
-    pub(super) fn is_named_in_arguments(&self, name: &[u8]) -> bool {
-        self.in_arguments.iter().any(|other| other == name)
+    /// Whether `name` is standard input, and that is not known to be empty.
+    pub(super) fn is_stdin(&self, name: &[u8]) -> bool {
+        self.stdin.as_deref() == Some(name)
     }
 
     pub(super) fn has_controlling_terminal(&self) -> bool {
@@ -76,24 +64,52 @@ impl InheritedFiles {
         self.outputs.iter().any(|output| output == name)
     }
 
-    /// Whether `name` is a terminal that is one of our own standard streams.
+    /// Whether `name` is a terminal that is one of the observer's standard streams.
     pub(super) fn is_terminal(&self, name: &[u8]) -> bool {
         self.terminals.iter().any(|terminal| terminal == name)
     }
 }
 
-/// Whether a pipe or socket is empty and nobody can write to it any more.
-fn is_at_eof(fd: &OwnedFd) -> bool {
-    let mut ready = [PollFd::new(fd, PollFlags::IN)];
-    let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
-    poll(&mut ready, Some(&no_wait)).is_ok()
-        && ready[0].revents().contains(PollFlags::HUP)
-        && rustix::io::ioctl_fionread(fd).is_ok_and(|waiting| waiting == 0)
+/// How far an input has been read. If that differs after a command, the command may have read it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct InputPosition {
+    /// The offset in a regular file.
+    offset: Option<u64>,
+    /// The bytes that can be read without waiting.
+    unread_bytes: Option<u64>,
+    /// Whether a pipe or socket has lost its last writer.
+    is_hung_up: bool,
+}
+
+impl InputPosition {
+    /// `None` for a terminal, where the user may type ahead while a command runs.
+    pub(super) fn of(input: BorrowedFd<'_>) -> Option<Self> {
+        let mut ready = [PollFd::new(&input, PollFlags::IN)];
+        let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+        // This comes first, so that no bytes can arrive after they were counted.
+        let is_hung_up =
+            poll(&mut ready, Some(&no_wait)).is_ok() && ready[0].revents().contains(PollFlags::HUP);
+        (!input.is_terminal()).then(|| Self {
+            offset: rustix::fs::tell(input).ok(),
+            unread_bytes: rustix::io::ioctl_fionread(input).ok(),
+            is_hung_up,
+        })
+    }
+}
+
+/// Whether an input will never deliver a byte: `/dev/null`, or a drained pipe without a writer.
+pub(in crate::observe) fn is_empty_input(input: BorrowedFd<'_>) -> bool {
+    let is_drained = |at: InputPosition| at.is_hung_up && at.unread_bytes == Some(0);
+    name_of(&input).is_some_and(|name| {
+        // A pipe that has a path can get a new writer.
+        name == b"/dev/null"
+            || (!name.starts_with(b"/") && InputPosition::of(input).is_some_and(is_drained))
+    })
 }
 
 /// The descriptors above 2 that the command inherits: those named in an argument, as with the
-/// shell's `<(..)`, and those of `make`'s jobserver. All others are closed, because their contents
-/// could change the result unnoticed.
+/// shell's `<(..)`, and those of `make`'s jobserver. All others are closed when it starts, because
+/// their contents could change the result unnoticed.
 pub(super) fn extra_fds(command: &Command) -> Vec<RawFd> {
     let variables =
         command.env.iter().filter(|(name, _)| name == "MAKEFLAGS" || name == "CARGO_MAKEFLAGS");
@@ -104,11 +120,18 @@ pub(super) fn extra_fds(command: &Command) -> Vec<RawFd> {
     });
     // A job server can also be `fifo:PATH`, which is opened by its name and needs no descriptor.
     let job_server = pairs.flat_map(|pair| pair.split(',')).filter_map(|fd| fd.parse().ok());
-    job_server.chain(named_descriptors(command)).filter(|fd| *fd > libc::STDERR_FILENO).collect()
+    job_server.chain(named_descriptors(command)).collect()
 }
 
-/// The descriptors that arguments name, as in `/dev/fd/3`.
-fn named_descriptors(command: &Command) -> impl Iterator<Item = RawFd> {
-    let args = command.args.iter().skip(1).filter_map(|arg| arg.to_str());
-    args.filter_map(|arg| arg.split_once("/dev/fd/")?.1.parse().ok())
+/// The descriptors above 2 that arguments name, as in `/dev/fd/3` or `/proc/self/fd/3`.
+pub(super) fn named_descriptors(command: &Command) -> impl Iterator<Item = RawFd> {
+    let args = command.args.iter().filter_map(|arg| arg.to_str());
+    let after_prefix =
+        args.flat_map(|arg| arg.split("/dev/fd/").skip(1).chain(arg.split("/self/fd/").skip(1)));
+    let numbers = after_prefix.filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next());
+    numbers.filter_map(|number| number.parse().ok()).filter(|fd| *fd > libc::STDERR_FILENO)
+}
+
+fn name_of(fd: &impl AsRawFd) -> Option<Vec<u8>> {
+    read_proc_link(std::process::id(), &format!("fd/{}", fd.as_raw_fd())).ok()
 }

@@ -38,12 +38,13 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::pipe::{PipeFlags, pipe_with};
 
-use self::inherited::InheritedFiles;
+pub(super) use self::inherited::is_empty_input;
+use self::inherited::{InheritedFiles, InputPosition};
 use self::observer::Observer;
 use self::output::{Captured, Outputs, Streams};
 use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};
 use self::sys::Listener;
-use super::{Command, Ended, EventSink};
+use super::{Command, Ended, EventSink, Untracked};
 
 /// How long to wait for background processes after the command itself has exited.
 const GRACE_PERIOD: Duration = Duration::from_millis(200);
@@ -64,8 +65,9 @@ fn run_with(
     streams: Streams<'_>,
     sink: &mut dyn EventSink,
 ) -> io::Result<Ended> {
-    // The command must not inherit stray descriptors. `spawn` exempts those that it needs.
-    crate::sys::close_on_exec();
+    if inherited::named_descriptors(command).next().is_some() {
+        sink.on_untracked(Untracked::Descriptor);
+    }
     // The command writes to `child_fds`. We read pipes and terminals from `captured` while it runs,
     // and regular `files` afterwards. With `relays`, the supervisor takes over the copying if
     // background processes outlive us.
@@ -76,6 +78,7 @@ fn run_with(
     let _signals = sys::SignalForwarding::start(control_writer.as_fd());
     let inherited = InheritedFiles::new(command, streams, &child_fds);
     let intercept_stdin = inherited.has_stdin();
+    let stdin_before = InputPosition::of(streams[0]);
     thread::scope(|scope| {
         let (listener_sender, listener_receiver) = sync_channel(1);
         let spawner =
@@ -98,6 +101,10 @@ fn run_with(
             sink: &mut *sink,
         };
         let ended = event_loop.run();
+        // The filter sees reads of descriptor 0, but not of its duplicates.
+        if intercept_stdin && InputPosition::of(streams[0]) != stdin_before {
+            sink.on_untracked(Untracked::StandardInput);
+        }
         files.iter().flatten().for_each(|file| file.read_back(sink));
         let mut supervisor =
             spawner.join().map_err(|_| io::Error::other("spawning the command panicked"))??;
@@ -158,7 +165,6 @@ fn spawn(
     [stdout, stderr]: [OwnedFd; 2],
     mut supervisor: Supervisor,
 ) -> io::Result<Child> {
-    let inherited_fds = inherited::extra_fds(command);
     let mut builder = std::process::Command::new(command.cwd.join(&command.program));
     if let Some(name) = command.args.first() {
         builder.arg0(name);
@@ -166,11 +172,8 @@ fn spawn(
     builder.args(command.args.iter().skip(1)).env_clear().envs(command.env.iter().cloned());
     builder.current_dir(&command.cwd);
     builder.stdin(stdin.try_clone_to_owned()?).stdout(stdout).stderr(stderr);
-    sys::before_exec(&mut builder, move || {
-        supervisor.fork_command()?;
-        inherited_fds.iter().copied().for_each(sys::keep_on_exec);
-        Ok(())
-    });
+    crate::sys::inherit_only(&mut builder, &inherited::extra_fds(command));
+    sys::before_exec(&mut builder, move || supervisor.fork_command());
     builder.spawn()
 }
 

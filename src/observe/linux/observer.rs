@@ -242,9 +242,7 @@ impl Observer {
             {
                 sink.on_untracked(Untracked::Terminal);
             }
-            Syscall::ReadStdin
-                if fd_target(0).is_ok_and(|name| self.inherited.is_live_stdin(&name)) =>
-            {
+            Syscall::ReadStdin if fd_target(0).is_ok_and(|name| self.inherited.is_stdin(&name)) => {
                 sink.on_untracked(Untracked::StandardInput);
             }
             _ => {}

@@ -195,12 +195,8 @@ fn classify_fd(pid: u32, path: &[u8], inherited: &InheritedFiles) -> Step {
     let target = number.and_then(|fd| read_proc_link(pid, &format!("fd/{fd}")).ok());
     match target {
         // The command's standard input, which may still deliver data.
-        Some(target) if inherited.is_live_stdin(&target) => {
+        Some(target) if inherited.is_stdin(&target) => {
             Step::Done(Target::Untracked(Untracked::StandardInput))
-        }
-        // A descriptor that the command line names, such as `/dev/fd/63` for `<(...)`.
-        Some(target) if inherited.is_named_in_arguments(&target) => {
-            Step::Done(Target::Untracked(Untracked::Descriptor))
         }
         Some(target) if has_path(&target) => Step::Follow(append(target, rest)),
         // A pipe or socket of the command, or nothing.

@@ -190,12 +190,6 @@ pub(super) fn dup_onto(fd: RawFd, source: BorrowedFd<'_>) {
     unsafe { libc::dup2(source.as_raw_fd(), fd) };
 }
 
-/// Clears the close-on-exec flag of a descriptor.
-pub(super) fn keep_on_exec(fd: RawFd) {
-    // SAFETY: this only changes a flag. Fails if there is no such descriptor.
-    unsafe { libc::fcntl(fd, libc::F_SETFD, 0) };
-}
-
 /// Blocks all signals. Returns those that were blocked before.
 pub(super) fn block_signals() -> sigset_t {
     // SAFETY: both sets live until the calls return.

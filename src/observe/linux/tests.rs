@@ -13,7 +13,7 @@ use std::{env, io, thread};
 
 use tempfile::TempDir;
 
-use super::{filter, is_allowed, run_with, sys};
+use super::{filter, is_allowed, is_empty_input, run_with, sys};
 use crate::observe::{Access, Change, Channel, Command, Ended, EventSink, Untracked};
 
 /// The reported events, with the paths of a test folder below `@`.
@@ -108,6 +108,7 @@ impl Test {
             args: [program].iter().chain(args).map(Into::into).collect(),
             env: vec![("PATH".into(), env::var_os("PATH").unwrap())],
             cwd: self.folder.path().to_owned(),
+            has_empty_stdin: true,
         }
     }
 
@@ -319,7 +320,11 @@ fn standard_input_is_noticed_when_it_is_read() {
     let test = Test::new();
     let (from, mut to) = pipe().unwrap();
     to.write_all(b"typed\n").unwrap();
-    let run = |line: &str| test.run(&test.command("/bin/sh", &["-c", line]), from.as_fd()).unwrap();
+    let run = |line: &str| {
+        let has_empty_stdin = is_empty_input(from.as_fd());
+        let command = Command { has_empty_stdin, ..test.command("/bin/sh", &["-c", line]) };
+        test.run(&command, from.as_fd()).unwrap()
+    };
     assert_untracked(&run("echo a | cat; exec 5<&0 </dev/null; cat; exec 0<&5"), &[]);
     let outcome = run("head -n1");
     assert_eq!(outcome.stdout(), "typed\n");
@@ -532,6 +537,7 @@ fn by_hand() {
         args: vec!["sh".into(), "-c".into(), line],
         env: env::vars_os().collect(),
         cwd: env::current_dir().unwrap(),
+        has_empty_stdin: is_empty_input(io::stdin().as_fd()),
     };
     let mut log = Log { folder: "\0".into(), ..Log::default() };
     let start = Instant::now();
