@@ -232,7 +232,7 @@ impl Task {
             Some(new_deps) if is_command => {
                 let is_allowed =
                     super::flaky::may_record(host, question, &new_deps, &reply, self.is_awaited)
-                        .await;
+                        .await?;
                 is_allowed.then_some(new_deps)
             }
             None if is_command && may_record => {
