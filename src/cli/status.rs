@@ -170,10 +170,9 @@ fn leases(leases: &LeaseCounts) -> String {
     format!("{} given, {} waited for, {} lost", leases.given, leases.followed, leases.lost)
 }
 
-/// Asks are requests to peers, and batches carry announcements of answers. `disbelieved` counts
-/// received answers and batches that failed verification. A hedged ask goes to a further peer
-/// because the first is slow. `dropped` counts messages that found a peer's queue full, and
-/// `wasted` received bytes that were wrong, late or duplicates.
+/// Asks are requests to peers, and batches carry announcements of answers. A hedged ask goes to a
+/// further peer because the first is slow. `dropped` counts messages that found a peer's queue
+/// full, and `wasted` received bytes that were wrong, late or duplicates.
 fn traffic(traffic: &TrafficCounts) -> String {
     format!(
         "{} asks sent ({} hedged), {} served, {} batches, {} failed verification, \
@@ -182,7 +181,7 @@ fn traffic(traffic: &TrafficCounts) -> String {
         traffic.hedged,
         traffic.served,
         traffic.batches,
-        traffic.disbelieved,
+        traffic.failed_verifications,
         traffic.dropped,
         traffic.wasted
     )

@@ -54,7 +54,7 @@ impl Fabric {
     /// Switches to another fleet. Forgets which answers the former members have (their logs).
     pub(super) fn on_joined_fleet(&mut self, step: &mut Step<'_>, members: Arc<Members>) {
         let before = std::mem::replace(&mut self.fleet.members, Arc::clone(&members));
-        for (node, _) in before.standings().filter(|(node, _)| !members.is_member(*node)) {
+        for (node, _) in before.admissions().filter(|(node, _)| !members.is_member(*node)) {
             self.forget_log(node);
         }
         step.out.push(Output::MembersChanged(members));
@@ -201,7 +201,7 @@ impl Fabric {
             return;
         }
         let members = Arc::clone(&self.fleet.members);
-        for (node, _) in before.standings().filter(|(node, _)| !members.is_member(*node)) {
+        for (node, _) in before.admissions().filter(|(node, _)| !members.is_member(*node)) {
             self.forget_log(node);
         }
         let changed = |(node, state): &(&NodeId, &Peer)| {

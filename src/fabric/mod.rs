@@ -467,11 +467,9 @@ impl Fabric {
     /// Checks that the maps agree with each other, after every input in builds with debug
     /// assertions.
     fn assert_invariants(&self) {
-        debug_assert!(
-            self.joinable_flights
-                .iter()
-                .all(|((id, _), flight)| self.flights.get(flight).is_some_and(|f| f.id == *id))
-        );
+        debug_assert!(self.joinable_flights.iter().all(|((id, _), flight)| {
+            self.flights.get(flight).is_some_and(|f| f.question_id == *id)
+        }));
         debug_assert_eq!(
             self.flight_of_caller.len(),
             self.flights.values().map(|flight| flight.waiters.len()).sum::<usize>()

@@ -27,7 +27,7 @@ use crate::error::EvalError;
 use crate::fabric::Input;
 use crate::id::{NodeId, Token};
 use crate::identity::Identity;
-use crate::membership::{Members, Role, Standing};
+use crate::membership::{Admission, Members, Role};
 
 impl Node {
     /// Makes an invitation that gives `role` to at most `uses` nodes within `lifetime`. If this
@@ -141,17 +141,17 @@ impl Node {
         if node == founder {
             return Err(FleetError::Founder(node));
         }
-        // A node's standing is its role and one member that vouches for it, `invited_by`.
-        let standing = members.standings().find(|(known, _)| *known == node).map(|known| known.1);
-        let is_vouched_by_me = match standing {
-            Some(standing) => {
-                standing.invited_by == me || members.other_vouchers(node).any(|by| by == me)
+        // A node's admission is its role and one member that vouches for it, `invited_by`.
+        let admission = members.admissions().find(|(known, _)| *known == node).map(|known| known.1);
+        let is_vouched_by_me = match admission {
+            Some(admission) => {
+                admission.invited_by == me || members.other_vouchers(node).any(|by| by == me)
             }
             // `members` forgets a reader that disconnects, but the invitation it used lists it.
             None => self.inner.fleet.read().as_ref().is_some_and(|fleet| fleet.has_invited(node)),
         };
         if me != founder && !is_vouched_by_me {
-            let Some(Standing { invited_by: inviter, .. }) = standing else {
+            let Some(Admission { invited_by: inviter, .. }) = admission else {
                 return Err(FleetError::Unknown(node.to_string()));
             };
             return Err(FleetError::NotYours { node, inviter, founder });
@@ -162,9 +162,9 @@ impl Node {
         let mut remaining = Members::clone(&members);
         remaining.merge(me, [grant]);
         let is_gone = |other: &NodeId| *other != node && remaining.role(*other).is_none();
-        let also_gone = members.standings().map(|(other, _)| other).filter(is_gone).collect();
-        let inviter = remaining.standings().find(|(other, _)| *other == node);
-        let inviter = inviter.map(|(_, standing)| standing.invited_by).into_iter();
+        let also_gone = members.admissions().map(|(other, _)| other).filter(is_gone).collect();
+        let inviter = remaining.admissions().find(|(other, _)| *other == node);
+        let inviter = inviter.map(|(_, admission)| admission.invited_by).into_iter();
         let vouched_by = inviter.chain(remaining.other_vouchers(node)).collect();
         let events = &self.inner.events;
         events
@@ -191,11 +191,9 @@ impl Node {
         // Those that still have a role in `members` are added below.
         let readers = readers.into_iter().filter(|node| members.role(*node).is_none());
         let readers = readers.map(|node| AbsentNode { node, role: Role::Reader, invited_by: me });
-        let listed = members.standings().map(|(node, Standing { role, invited_by })| AbsentNode {
-            node,
-            role,
-            invited_by,
-        });
+        let listed = members
+            .admissions()
+            .map(|(node, Admission { role, invited_by })| AbsentNode { node, role, invited_by });
         let is_absent = |it: &AbsentNode| it.node != me && !connected.contains(&it.node);
         Ok(listed.chain(readers).filter(is_absent).collect())
     }
@@ -206,7 +204,7 @@ impl Node {
         let prefix = prefix.to_lowercase();
         // `members` forgets a reader that disconnects, but the invitation it used lists it.
         let mut known = self.inner.fleet.read().as_ref().map(Fleet::readers).unwrap_or_default();
-        known.extend(members.standings().map(|(node, _)| node).filter(|node| *node != self.id()));
+        known.extend(members.admissions().map(|(node, _)| node).filter(|node| *node != self.id()));
         // An empty prefix, as from an unset shell variable, names nobody.
         let is_named = |node: &NodeId| !prefix.is_empty() && node.to_string().starts_with(&prefix);
         let mut found = known.into_iter().filter(is_named);

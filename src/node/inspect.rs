@@ -46,12 +46,12 @@ impl Snapshot {
         let now = clock.now();
         let members = fabric.members();
         // Each node's role in the fleet, and who invited it.
-        let standings: BTreeMap<_, _> = members.standings().collect();
+        let admissions: BTreeMap<_, _> = members.admissions().collect();
         let peer_status = |(node, address): (&_, &_)| PeerStatus {
             node: *node,
             address: fabric.listens_at(*node).unwrap_or(*address),
-            role: standings.get(node).map(|standing| standing.role),
-            invited_by: standings.get(node).map(|standing| standing.invited_by),
+            role: admissions.get(node).map(|admission| admission.role),
+            invited_by: admissions.get(node).map(|admission| admission.invited_by),
             round_trip: fabric.round_trip(*node),
             log_known: fabric.holders().known_length(*node),
             lag: fabric.lag(*node),
@@ -60,11 +60,11 @@ impl Snapshot {
             answers_in: fabric.answer_latency(*node),
         };
         let index = fabric.holders().stats();
-        let own_standing = standings.get(&effects.node.id());
+        let own_admission = admissions.get(&effects.node.id());
         let fleet = FleetStatus {
             founder: members.founder(),
-            members: standings.values().filter(|it| it.role == Role::Member).count() as u64,
-            role: own_standing.map(|standing| standing.role),
+            members: admissions.values().filter(|it| it.role == Role::Member).count() as u64,
+            role: own_admission.map(|admission| admission.role),
             refused: effects.network.not_admitted.map(|why| why.to_string()),
         };
         Self {
@@ -163,7 +163,7 @@ impl Node {
                 hedged: counters.hedged,
                 served: counters.served,
                 batches: counters.batches,
-                disbelieved: counters.failed_verifications,
+                failed_verifications: counters.failed_verifications,
                 wasted: counters.wasted,
                 dropped: loop_state.dropped,
             },

@@ -284,7 +284,7 @@ pub struct TrafficCounts {
     /// Batches of new log entries that were sent.
     pub batches: u64,
     /// Received answers and batches that failed verification.
-    pub disbelieved: u64,
+    pub failed_verifications: u64,
     /// Received bytes of large replies that were useless: wrong, late, or duplicates.
     pub wasted: u64,
     /// Messages that were dropped because a peer's queue was full.

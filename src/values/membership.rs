@@ -141,7 +141,7 @@ enum GrantKind {
 
 /// A node's role, and who vouches for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub struct Admission {
     /// The role.
     pub role: Role,
     /// Of the members that vouch for the node, the closest to the founder. For the founder, this is
@@ -156,7 +156,7 @@ pub struct Members {
     /// The newest grant with each key. Invariant: at most [`MAX_GRANTS`].
     grants: BTreeMap<GrantKey, Grant>,
     /// Derived from `grants` by `recompute`.
-    standings: BTreeMap<NodeId, Standing>,
+    admissions: BTreeMap<NodeId, Admission>,
     /// Derived from `grants` by `recompute`.
     digest: u64,
 }
@@ -165,8 +165,8 @@ impl Members {
     /// The fleet of this founder without any grant. A node without a fleet is its own founder.
     #[must_use]
     pub fn new(founder: NodeId) -> Self {
-        let (grants, standings) = (BTreeMap::new(), BTreeMap::new());
-        let mut members = Self { founder, grants, standings, digest: 0 };
+        let (grants, admissions) = (BTreeMap::new(), BTreeMap::new());
+        let mut members = Self { founder, grants, admissions, digest: 0 };
         members.recompute();
         members
     }
@@ -180,7 +180,7 @@ impl Members {
     /// A node's role. `None` if it is not in the fleet.
     #[must_use]
     pub fn role(&self, node: NodeId) -> Option<Role> {
-        self.standings.get(&node).map(|standing| standing.role)
+        self.admissions.get(&node).map(|admission| admission.role)
     }
 
     /// Whether a node is a member.
@@ -190,14 +190,14 @@ impl Members {
     }
 
     /// All nodes with a role.
-    pub fn standings(&self) -> impl Iterator<Item = (NodeId, Standing)> {
-        self.standings.iter().map(|(node, standing)| (*node, *standing))
+    pub fn admissions(&self) -> impl Iterator<Item = (NodeId, Admission)> {
+        self.admissions.iter().map(|(node, admission)| (*node, *admission))
     }
 
-    /// The members that vouch for `node` as a member, except [`Standing::invited_by`].
+    /// The members that vouch for `node` as a member, except [`Admission::invited_by`].
     pub fn other_vouchers(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
-        let inviter = self.standings.get(&node).map(|standing| standing.invited_by);
-        self.standings.keys().copied().filter(move |by| {
+        let inviter = self.admissions.get(&node).map(|admission| admission.invited_by);
+        self.admissions.keys().copied().filter(move |by| {
             let grant = self.grants.get(&(*by, node, GrantKind::Replicated));
             self.is_member(*by)
                 && Some(*by) != inviter
@@ -291,23 +291,23 @@ impl Members {
             .map(|(_, grant)| grant)
     }
 
-    /// Recomputes the standings and the digest by a breadth-first search along member grants,
+    /// Recomputes the admissions and the digest by a breadth-first search along member grants,
     /// starting at the founder. Returns the members in the order of the search.
     fn recompute(&mut self) -> Vec<NodeId> {
         let founder = self.founder;
         let replicated_grant = |by, node| self.grants.get(&(by, node, GrantKind::Replicated));
         let is_banned =
             |node| replicated_grant(founder, node).is_some_and(|grant| grant.role.is_none());
-        let founder_standing = Standing { role: Role::Member, invited_by: founder };
-        let mut standings = BTreeMap::from([(founder, founder_standing)]);
+        let founder_admission = Admission { role: Role::Member, invited_by: founder };
+        let mut admissions = BTreeMap::from([(founder, founder_admission)]);
         // `members[next..]` is the queue of the search.
         let mut members = vec![founder];
         let mut next = 0;
         while let Some(&by) = members.get(next) {
             next += 1;
             for grant in self.signed_by(by).filter(|grant| grant.role == Some(Role::Member)) {
-                if !is_banned(grant.node) && !standings.contains_key(&grant.node) {
-                    standings.insert(grant.node, Standing { role: Role::Member, invited_by: by });
+                if !is_banned(grant.node) && !admissions.contains_key(&grant.node) {
+                    admissions.insert(grant.node, Admission { role: Role::Member, invited_by: by });
                     members.push(grant.node);
                 }
             }
@@ -319,14 +319,14 @@ impl Members {
                 let is_newest = replicated_grant(by, grant.node)
                     .is_none_or(|other| other.version < grant.version);
                 if is_newest && (by == founder || !is_banned(grant.node)) {
-                    let standing = Standing { role: Role::Reader, invited_by: by };
-                    standings.entry(grant.node).or_insert(standing);
+                    let admission = Admission { role: Role::Reader, invited_by: by };
+                    admissions.entry(grant.node).or_insert(admission);
                 }
             }
         }
         let mut digest = blake3::Hasher::new_derive_key(DIGEST_CONTEXT);
         digest.update(founder.as_bytes());
-        let is_member = |node| standings.get(node).is_some_and(|known| known.role == Role::Member);
+        let is_member = |node| admissions.get(node).is_some_and(|known| known.role == Role::Member);
         for grant in self.grants.values().filter(|grant| is_member(&grant.by)) {
             // A signer can make several valid signatures of one grant, so signatures are not
             // hashed.
@@ -337,7 +337,7 @@ impl Members {
         }
         let digest = digest.finalize();
         self.digest = u64::from_le_bytes(*digest.as_bytes().first_chunk().expect("32 bytes"));
-        self.standings = standings;
+        self.admissions = admissions;
         members
     }
 
@@ -350,7 +350,7 @@ impl Members {
             return;
         }
         let ranks: BTreeMap<_, _> = members.iter().zip(0..).map(|(by, rank)| (*by, rank)).collect();
-        let my_inviter = self.standings.get(&me).map(|standing| standing.invited_by);
+        let my_inviter = self.admissions.get(&me).map(|admission| admission.invited_by);
         let mut seen_per_signer = BTreeMap::<NodeId, usize>::new();
         let mut by_priority = Vec::with_capacity(self.grants.len());
         for &key in self.grants.keys() {

@@ -81,7 +81,7 @@ impl Fabric {
             return;
         }
         let recorded_only = !flight.waiters.values().any(Waiter::accepts_computed);
-        let mut holders = self.holders.holders(flight.id.fingerprint());
+        let mut holders = self.holders.holders(flight.question_id.fingerprint());
         let disconnected = holders
             .iter()
             .filter(|peer| self.liveness(step.now, **peer) == Liveness::Away)
@@ -145,8 +145,9 @@ impl Fabric {
                 && flight.asks.is_empty()
                 && flight.accepts_recorded()
         };
-        let is_holder =
-            |flight: &Flight| self.holders.holders(flight.id.fingerprint()).contains(&peer);
+        let is_holder = |flight: &Flight| {
+            self.holders.holders(flight.question_id.fingerprint()).contains(&peer)
+        };
         let flights =
             self.flights.iter().filter(|(_, flight)| needs_holder(flight) && is_holder(flight));
         let flights: Vec<_> = flights.map(|(flight_id, _)| *flight_id).collect();
@@ -174,7 +175,7 @@ impl Fabric {
         };
         let ask = self.register_ask(step, flight_id, peer, ASK_TIMEOUT, AskKind::Lookup);
         let Some(flight) = self.flights.get(&flight_id) else { return };
-        step.out.push(Output::Send(peer, Message::Ask { ask, id: flight.id }));
+        step.out.push(Output::Send(peer, Message::Ask { ask, id: flight.question_id }));
         self.counters.asks_sent += 1;
         if !flight.candidates.is_empty() && flight.hedge_timer.is_none() {
             let after = self.hedge_delay(peer);
@@ -263,7 +264,7 @@ impl Fabric {
         open_ask.is_verifying = true;
         open_ask.may_announce = may_announce;
         let (sent_at, is_following) = (open_ask.sent_at, open_ask.kind == AskKind::Follow);
-        let id = self.flights[&flight_id].id;
+        let id = self.flights[&flight_id].question_id;
         step.out.push(Output::CheckAnswer(from, ask, id, evidence, payloads));
         self.note_response(step.now, from, Some(sent_at).filter(|_| !is_following));
         if !is_following {
@@ -382,7 +383,7 @@ impl Fabric {
     pub(super) fn fail_ask(&mut self, step: &mut Step<'_>, ask: AskId, why: AskFailure) {
         let Some(&flight_id) = self.flight_of_ask.get(&ask) else { return };
         let flight = &self.flights[&flight_id];
-        let fingerprint = flight.id.fingerprint();
+        let fingerprint = flight.question_id.fingerprint();
         let peer = flight.asks.get(&ask).map(|open_ask| open_ask.peer);
         if why == AskFailure::Unanswered {
             self.cancel_ask(step, ask);

@@ -8,7 +8,7 @@
 //!
 //! One evaluation is a *run*. It takes a `Resolved` request, one whose inputs are all known, and
 //! produces a *reply*: exit status and outputs. The request's `Class` says how reproducible that
-//! is. `flight.id` identifies the request, whereas `flight_id` identifies the flight.
+//! is. `flight.question_id` identifies the request, whereas `flight_id` identifies the flight.
 //!
 //! The flight may have a *lease*, which makes other nodes wait for this node's answer instead of
 //! computing it too. The lease is released when the answer is recorded or the evaluation fails.
@@ -38,7 +38,7 @@ impl Fabric {
         if run_id != flight_id {
             self.flight_of_run.insert(run_id, flight_id);
         }
-        step.out.push(Output::Compute(run_id, flight.id, Arc::clone(&request)));
+        step.out.push(Output::Compute(run_id, flight.question_id, Arc::clone(&request)));
         flight.compute = Compute::Running(Run { id: run_id, request, started_at: step.now });
         self.counters.computed += 1;
     }
@@ -84,7 +84,7 @@ impl Fabric {
                 let is_observation = request.request.class == Class::Observed;
                 let reply = Box::new(evaluated.reply.clone());
                 flight.compute = Compute::Recording { reply, is_observation };
-                let request_id = flight.id;
+                let request_id = flight.question_id;
                 self.note_run_time(&request.request.program, took);
                 self.retractions.cancel(request_id, || evaluated.reply.answer());
                 step.out.push(Output::Record(flight_id, request_id, request, evaluated));
@@ -134,7 +134,8 @@ impl Fabric {
     ) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let Compute::Recording { reply, is_observation } = &flight.compute else { return };
-        let (request_id, reply, is_observation) = (flight.id, (**reply).clone(), *is_observation);
+        let (request_id, reply, is_observation) =
+            (flight.question_id, (**reply).clone(), *is_observation);
         let delivery = Delivery { reply, origin: Origin::Computed, recorded };
         flight.compute = Compute::Idle;
         if recorded {
@@ -151,7 +152,7 @@ impl Fabric {
     /// once the answer has been handed to the ledger.
     pub(super) fn note_recorded(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         if let Some(flight) = self.flights.get(&flight_id) {
-            self.followers.note_recorded(step.now, flight.id);
+            self.followers.note_recorded(step.now, flight.question_id);
             self.end_lease(step, flight_id, LeaseOutcome::Answered);
         }
     }

@@ -103,8 +103,8 @@ struct Run {
 /// A question that callers wait for; see the module's documentation.
 #[derive(Debug)]
 pub(super) struct Flight {
-    /// The id of the question, not of the flight.
-    pub(super) id: ContentId,
+    /// The hash of the request.
+    pub(super) question_id: ContentId,
     /// Whose answers its callers accept.
     accept: Accept,
     /// The waiting callers, including peers that follow this node.
@@ -124,9 +124,9 @@ pub(super) struct Flight {
 }
 
 impl Flight {
-    fn new(id: ContentId, accept: Accept) -> Self {
+    fn new(question_id: ContentId, accept: Accept) -> Self {
         Self {
-            id,
+            question_id,
             accept,
             waiters: BTreeMap::new(),
             asks: BTreeMap::new(),
@@ -277,7 +277,7 @@ impl Fabric {
         }
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let (fetching, idle) = (flight.is_fetching(), matches!(flight.compute, Compute::Idle));
-        let miss = EvalError::NotHeld { id: flight.id, why: NotHeld::NeverSeen };
+        let miss = EvalError::NotHeld { id: flight.question_id, why: NotHeld::NeverSeen };
         self.resolve_waiters(step, flight_id, |waiter| {
             // Neither a holder nor an evaluation can still answer this caller.
             let has_no_source_left = !fetching && (idle || waiter.failure.is_some());
@@ -297,7 +297,7 @@ impl Fabric {
         outcome: impl Fn(&Waiter) -> Option<Result<Delivery, EvalError>>,
     ) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        let (id, mut followers) = (flight.id, Vec::new());
+        let (id, mut followers) = (flight.question_id, Vec::new());
         flight.waiters.retain(|caller, waiter| {
             let Some(outcome) = outcome(waiter) else { return true };
             self.flight_of_caller.remove(caller);
@@ -373,7 +373,7 @@ impl Fabric {
         self.cancel_placed(step, flight_id);
         self.end_lease(step, flight_id, LeaseOutcome::NoAnswer);
         let Some(flight) = self.flights.remove(&flight_id) else { return };
-        let key = (flight.id, flight.accept);
+        let key = (flight.question_id, flight.accept);
         if self.joinable_flights.get(&key) == Some(&flight_id) {
             self.joinable_flights.remove(&key);
         }

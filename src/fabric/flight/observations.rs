@@ -179,7 +179,7 @@ impl Fabric {
     fn try_fetch(&mut self, step: &mut Step<'_>, id: ContentId, member: NodeId) {
         // A flight either awaits the member's response, or is downloading a large one from it.
         let is_asked = |flight: &Flight| {
-            flight.id == id
+            flight.question_id == id
                 && (flight.asks.values().any(|open_ask| open_ask.peer == member)
                     || flight.transfer().is_some_and(|transfer| transfer.primary == member))
         };

@@ -73,7 +73,7 @@ fn what_is_durable_is_announced_to_everybody_in_one_chain() {
     own.append(&mut script, 2);
     own.append(&mut script, 1);
     script.pass(BATCH_DELAY.checked_sub(ms(1)).unwrap());
-    assert_eq!(own.read(&mut script), 0, "what follows waits for company");
+    assert_eq!(own.read(&mut script), 0, "what follows waits for a batch");
     script.pass(ms(1));
     assert_eq!(own.read(&mut script), 1);
     own.append(&mut script, 3);

@@ -43,7 +43,7 @@ proptest! {
         let mut other = fleet(grants[split..].iter().rev().copied());
         other.merge(node(9), grants[..split].iter().copied());
         prop_assert!(!other.merge(node(9), grants));
-        prop_assert_eq!((&all.standings, all.digest), (&other.standings, other.digest));
+        prop_assert_eq!((&all.admissions, all.digest), (&other.admissions, other.digest));
     }
 
     #[test]
@@ -55,9 +55,9 @@ proptest! {
         let honest: Vec<_> = honest.into_iter().filter(|grant| grant.node < node(4)).collect();
         let mut members = fleet(honest);
         members.merge(node(9), [grant(0, 4, 5, None)]);
-        let before = members.standings.clone();
+        let before = members.admissions.clone();
         members.merge(node(9), bad);
-        prop_assert_eq!(members.standings, before);
+        prop_assert_eq!(members.admissions, before);
     }
 
     #[test]
@@ -69,10 +69,10 @@ proptest! {
         let before = members.clone();
         members.merge(node(9), [grant(0, 4, 5, MEMBER)]);
         members.merge(node(9), bad);
-        let stays = |(node, known): (NodeId, Standing)| {
+        let stays = |(node, known): (NodeId, Admission)| {
             known.role == Role::Reader || members.is_member(node)
         };
-        prop_assert!(before.standings().all(stays));
+        prop_assert!(before.admissions().all(stays));
     }
 }
 
@@ -116,7 +116,7 @@ fn a_flood_displaces_no_other_signer_and_no_own_grant() {
     assert_eq!(members.grants.len(), MAX_GRANTS);
     assert!([0, 1, 6, 7, 8, 9].into_iter().all(|n| members.is_member(node(n))));
     members.merge(node(9), [grant(1, 7, 2, None)]);
-    assert_eq!(members.standings().count(), 5, "its author was taken back");
+    assert_eq!(members.admissions().count(), 5, "its author was taken back");
 }
 
 #[test]

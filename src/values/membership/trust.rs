@@ -34,7 +34,7 @@ impl Trust {
     pub fn with_members(self, members: Arc<Members>, now: u64) -> Self {
         let was_expelled =
             |(node, _)| node != self.me && self.members.is_member(node) && !members.is_member(node);
-        let any_expelled = self.members.standings().any(was_expelled);
+        let any_expelled = self.members.admissions().any(was_expelled);
         let lost_at = if any_expelled { now.saturating_add(REVOCATION_DELAY_MICROS) } else { 0 };
         let lost_at = self.lost_at.max(lost_at);
         Self { members, lost_at, ..self }

@@ -6,12 +6,12 @@ use evalmesh::tools::{Forget, Miss, NoAnswer, Notes, Sources, file_hash};
 
 use super::*;
 
-struct Desk {
+struct Setup {
     at: Fixture,
     notes: Notes,
 }
 
-impl Desk {
+impl Setup {
     fn new() -> Self {
         let at = Fixture::new();
         let notes = at.node.notes("summary").in_dir(at.folder.path());
@@ -38,26 +38,26 @@ impl Desk {
 
 #[tokio::test]
 async fn a_note_is_found_as_long_as_its_files_are_the_same() {
-    let desk = Desk::new();
-    desk.at.write("a", "one");
-    assert_eq!(desk.find("k").await, "never seen");
-    desk.note("k", "of one", Sources::none().file("a").file("absent")).await;
-    assert_eq!(desk.find("k").await, "of one");
-    desk.at.write("a", "two");
-    assert_eq!(desk.find("k").await, "differs: a");
-    assert_eq!(desk.notes.newest("k").await.expect("read").as_deref(), Some(&b"of one"[..]));
-    desk.note("k", "of two", Sources::none().file("a").file("absent")).await;
-    assert_eq!(desk.find("k").await, "of two");
-    desk.at.write("a", "one");
-    assert_eq!(desk.find("k").await, "of one", "both are remembered");
-    desk.at.write("absent", "");
-    assert_eq!(desk.find("k").await, "differs: absent");
+    let setup = Setup::new();
+    setup.at.write("a", "one");
+    assert_eq!(setup.find("k").await, "never seen");
+    setup.note("k", "of one", Sources::none().file("a").file("absent")).await;
+    assert_eq!(setup.find("k").await, "of one");
+    setup.at.write("a", "two");
+    assert_eq!(setup.find("k").await, "differs: a");
+    assert_eq!(setup.notes.newest("k").await.expect("read").as_deref(), Some(&b"of one"[..]));
+    setup.note("k", "of two", Sources::none().file("a").file("absent")).await;
+    assert_eq!(setup.find("k").await, "of two");
+    setup.at.write("a", "one");
+    assert_eq!(setup.find("k").await, "of one", "both are remembered");
+    setup.at.write("absent", "");
+    assert_eq!(setup.find("k").await, "differs: absent");
 }
 
 #[tokio::test]
 async fn the_last_note_for_equal_files_counts() {
-    let desk = Desk::new();
-    desk.at.write("a", "one");
+    let setup = Setup::new();
+    setup.at.write("a", "one");
     for (text, sources) in [
         ("1", Sources::none()),
         ("2", Sources::none()),
@@ -67,68 +67,68 @@ async fn the_last_note_for_equal_files_counts() {
         ("6", Sources::none()),
         ("6", Sources::none()),
     ] {
-        desk.note("k", text, sources).await;
-        assert_eq!(desk.find("k").await, text);
+        setup.note("k", text, sources).await;
+        assert_eq!(setup.find("k").await, text);
     }
 }
 
 #[tokio::test]
 async fn a_declared_hash_says_what_the_file_was() {
-    let desk = Desk::new();
-    desk.at.write("a", "before");
-    let hash = file_hash(desk.at.folder.path().join("a"));
-    desk.at.write("a", "after");
-    desk.note("k", "of before", Sources::none().file_as("a", hash)).await;
-    assert_eq!(desk.find("k").await, "differs: a");
-    desk.at.write("a", "before");
-    assert_eq!(desk.find("k").await, "of before");
+    let setup = Setup::new();
+    setup.at.write("a", "before");
+    let hash = file_hash(setup.at.folder.path().join("a"));
+    setup.at.write("a", "after");
+    setup.note("k", "of before", Sources::none().file_as("a", hash)).await;
+    assert_eq!(setup.find("k").await, "differs: a");
+    setup.at.write("a", "before");
+    assert_eq!(setup.find("k").await, "of before");
     let outside = Sources::none().file(Path::new("/etc/hosts"));
-    assert!(desk.notes.record("k", "x", outside).await.is_err());
+    assert!(setup.notes.record("k", "x", outside).await.is_err());
 }
 
 #[tokio::test]
 async fn a_note_misses_when_a_file_at_the_far_end_of_the_chain_changed() {
-    let desk = Desk::new();
-    desk.at.write("a", "one");
-    let tool = desk.at.call(&["read a"]).await.expect("an answer").id.expect("recorded");
-    desk.note("1", "of the tool", Sources::none().answer(tool)).await;
+    let setup = Setup::new();
+    setup.at.write("a", "one");
+    let tool = setup.at.call(&["read a"]).await.expect("an answer").id.expect("recorded");
+    setup.note("1", "of the tool", Sources::none().answer(tool)).await;
     for n in 2..=5 {
-        let before = desk.notes.id((n - 1).to_string()).expect("an id");
-        desk.note(&n.to_string(), "further", Sources::none().answer(before)).await;
+        let before = setup.notes.id((n - 1).to_string()).expect("an id");
+        setup.note(&n.to_string(), "further", Sources::none().answer(before)).await;
     }
-    assert_eq!(desk.find("5").await, "further");
-    desk.at.write("a", "two");
-    assert_eq!(desk.find("5").await, "differs: a");
-    desk.at.write("a", "one");
-    assert_eq!(desk.find("5").await, "further");
-    assert!(desk.at.tool.forget(&vec!["read a".to_owned()]).await.expect("taken back"));
-    assert!(desk.find("5").await.starts_with("differs: answer"), "the first one was taken back");
-    let unknown = desk.notes.id("unknown").expect("an id");
-    assert!(desk.notes.record("k", "x", Sources::none().answer(unknown)).await.is_err());
+    assert_eq!(setup.find("5").await, "further");
+    setup.at.write("a", "two");
+    assert_eq!(setup.find("5").await, "differs: a");
+    setup.at.write("a", "one");
+    assert_eq!(setup.find("5").await, "further");
+    assert!(setup.at.tool.forget(&vec!["read a".to_owned()]).await.expect("taken back"));
+    assert!(setup.find("5").await.starts_with("differs: answer"), "the first one was taken back");
+    let unknown = setup.notes.id("unknown").expect("an id");
+    assert!(setup.notes.record("k", "x", Sources::none().answer(unknown)).await.is_err());
 }
 
 #[tokio::test]
 async fn keys_name_no_tool_and_no_note_of_another_kind() {
-    let desk = Desk::new();
-    let tool = desk
+    let setup = Setup::new();
+    let tool = setup
         .at
         .node
         .tool("summary", 0, async |_: Call, _: u8| Ok::<_, ToolError>("tool".to_owned()));
     let tool = tool.pure();
-    desk.note("1", r#""note""#, Sources::none()).await;
+    setup.note("1", r#""note""#, Sources::none()).await;
     assert_eq!(tool.call(&1).await.expect("an answer").value, "tool");
-    assert_eq!(desk.find("1").await, r#""note""#);
-    let other = desk.at.node.notes("other");
+    assert_eq!(setup.find("1").await, r#""note""#);
+    let other = setup.at.node.notes("other");
     assert!(other.lookup("1").await.is_err());
     other.record([0xff, 0, b'"'], vec![0xfe], Sources::none()).await.expect("any bytes");
     assert_eq!(other.lookup([0xff, 0, b'"']).await.expect("recorded"), &[0xfe][..]);
-    let kinds = desk.at.node.kinds().await.expect("counted");
+    let kinds = setup.at.node.kinds().await.expect("counted");
     let counts: Vec<_> = kinds.iter().map(|(kind, count)| (kind.as_str(), *count)).collect();
     assert_eq!(counts, [("other", 1), ("summary", 2)]);
     let id = other.id([0xff, 0, b'"']).expect("an id");
-    assert_eq!(desk.at.node.forget(Forget::Answer(id)).await.expect("taken back").len(), 1);
+    assert_eq!(setup.at.node.forget(Forget::Answer(id)).await.expect("taken back").len(), 1);
     assert!(matches!(other.lookup([0xff, 0, b'"']).await, Err(NoAnswer::Missing(Miss::Retracted))));
-    assert_eq!(desk.at.node.kinds().await.expect("counted").len(), 1);
+    assert_eq!(setup.at.node.kinds().await.expect("counted").len(), 1);
 }
 
 #[tokio::test]

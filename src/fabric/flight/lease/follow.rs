@@ -52,7 +52,10 @@ impl Fabric {
         flight.lease.times_followed += 1;
         flight.lease.following_since = step.now;
         self.counters.followed += 1;
-        step.out.push(Output::Send(leaseholder, Message::Lease(Lease::Follow(ask, flight.id))));
+        step.out.push(Output::Send(
+            leaseholder,
+            Message::Lease(Lease::Follow(ask, flight.question_id)),
+        ));
     }
 
     /// Returns a following flight to `Idle` if its ask has ended or it may no longer follow.

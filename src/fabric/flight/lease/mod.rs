@@ -120,8 +120,8 @@ impl Fabric {
         {
             return false;
         }
-        // `flight.id` identifies the question across nodes. The empty list excludes no owner.
-        let Some(owner) = self.owner(now, flight.id, &[]) else { return false };
+        // The empty list excludes no owner.
+        let Some(owner) = self.owner(now, flight.question_id, &[]) else { return false };
         let round_trip =
             self.peers.get(&owner).and_then(Peer::min_round_trip).unwrap_or(LAN_ROUND_TRIP);
         let is_slow = |run_time: Duration| run_time >= round_trip * ROUND_TRIPS_WORTH_A_LEASE;
@@ -155,7 +155,7 @@ impl Fabric {
         resolved: &Resolved,
     ) -> bool {
         let Some(flight) = self.flights.get(&flight_id) else { return false };
-        let (question, unresponsive) = (flight.id, &flight.lease.unresponsive_owners);
+        let (question, unresponsive) = (flight.question_id, &flight.lease.unresponsive_owners);
         let owner = self
             .owner(step.now, question, unresponsive)
             .filter(|_| unresponsive.len() < MAX_OWNERS_ASKED);
@@ -271,7 +271,7 @@ impl Fabric {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.lease.unresponsive_owners.push(owner);
         // Release the lease in case the old owner still grants it. `false` means "no answer".
-        let question = flight.id;
+        let question = flight.question_id;
         self.send_lease_message(step, owner, Lease::Ended(question, false));
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         match &flight.compute {
@@ -348,7 +348,7 @@ impl Fabric {
         }
         // An owner that has not responded to a claim may have granted the lease already.
         if let Some(owner) = flight.lease.granted_by.take().or(claimed_from) {
-            let ended = Lease::Ended(flight.id, outcome == LeaseOutcome::Answered);
+            let ended = Lease::Ended(flight.question_id, outcome == LeaseOutcome::Answered);
             self.send_lease_message(step, owner, ended);
         }
     }

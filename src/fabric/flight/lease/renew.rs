@@ -8,9 +8,9 @@
 //! This node can have all three roles. `Fabric::granted_leases` is its state as an owner. Its state
 //! as a leaseholder or follower is in each *flight*, an in-progress question of local callers.
 //!
-//! A *question* is a request to evaluate something, and `flight.id` is its hash. *Members* are the
-//! nodes that are trusted to compute answers. An *ask* is a message that expects a response. `Step`
-//! has the current time and collects the messages to send.
+//! A *question* is a request to evaluate something, and its id is its hash. *Members* are the nodes
+//! that are trusted to compute answers. An *ask* is a message that expects a response. `Step` has
+//! the current time and collects the messages to send.
 
 use crate::fabric::flight::ask::AskFailure;
 use crate::fabric::flight::{Compute, Flight};
@@ -39,7 +39,7 @@ impl Fabric {
                 if step.now - flight.lease.following_since >= FOLLOW_TIMEOUT {
                     timed_out.push(ask);
                 } else {
-                    let follow = Lease::Follow(ask, flight.id);
+                    let follow = Lease::Follow(ask, flight.question_id);
                     step.out.push(Output::Send(leaseholder, Message::Lease(follow)));
                 }
             }
@@ -59,7 +59,8 @@ impl Fabric {
     /// A renewal is a claim whose `AskId` is not remembered, so the response is ignored.
     fn send_renewals(&mut self, step: &mut Step<'_>, renew: Renew) {
         let leased = self.flights.iter().filter(|(_, flight)| flight.lease.granted_by.is_some());
-        let leased: Vec<_> = leased.map(|(flight_id, flight)| (*flight_id, flight.id)).collect();
+        let leased: Vec<_> =
+            leased.map(|(flight_id, flight)| (*flight_id, flight.question_id)).collect();
         for (flight_id, question) in leased {
             // Exclude no candidate, not even one that left an earlier claim unanswered: other nodes
             // still ask it first.

@@ -141,7 +141,7 @@ impl Fabric {
     fn add_holders_as_sources(&mut self, step: &Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let Some(transfer) = flight.transfer() else { return };
-        let mut holders = self.holders.holders(flight.id.fingerprint());
+        let mut holders = self.holders.holders(flight.question_id.fingerprint());
         holders.retain(|peer| {
             self.is_connected_member(*peer)
                 && self.liveness(step.now, *peer) == Liveness::Alive
@@ -166,7 +166,7 @@ impl Fabric {
         };
         let flights = self.flights.iter().filter(|(_, flight)| {
             flight.transfer().is_some_and(needs_peer)
-                && self.holders.holders(flight.id.fingerprint()).contains(&peer)
+                && self.holders.holders(flight.question_id.fingerprint()).contains(&peer)
         });
         let flights: Vec<_> = flights.map(|(flight_id, _)| *flight_id).collect();
         for flight_id in flights {
@@ -179,7 +179,7 @@ impl Fabric {
     /// the next check. Starts the assembly once all chunks have arrived.
     fn continue_transfer(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        let id = flight.id;
+        let id = flight.question_id;
         let Some(transfer) = flight.transfer_mut() else { return };
         if transfer.assembly.is_some() {
             return;
@@ -311,7 +311,7 @@ impl Fabric {
         // The primary sent the record, so it should have the payloads. Other sources are not at
         // fault: they may hold a different answer to the same question.
         if is_primary && why == AskFailure::NotHeld {
-            let fingerprint = self.flights[&flight_id].id.fingerprint();
+            let fingerprint = self.flights[&flight_id].question_id.fingerprint();
             self.remove_false_holder(step, peer, fingerprint);
         }
         if is_assembly {
