@@ -46,7 +46,8 @@ TOOLS = {
         {
             ".gitignore": ".moon/cache\n",
             "a/in": "a\n",
-            "a/moon.yml": "tasks:\n  build:\n    script: '%s'\n    inputs: ['in']\n    outputs: ['dist']\n"
+            "a/moon.yml": "tasks:\n  build:\n    script: '%s'\n"
+            "    inputs: ['in']\n    outputs: ['dist']\n"
             % BUILD,
         },
         ["moon", "run", "a:build"],
@@ -55,7 +56,8 @@ TOOLS = {
     "nx": (
         {
             "package.json": '{"name": "root", "private": true, "workspaces": ["packages/*"]}',
-            "nx.json": '{"targetDefaults": {"build": {"cache": true, "outputs": ["{projectRoot}/dist"]}}}',
+            "nx.json": '{"targetDefaults": {"build": {"cache": true, '
+            '"outputs": ["{projectRoot}/dist"]}}}',
             "packages/a/package.json": PACKAGE,
             "packages/a/in": "a\n",
         },
@@ -64,7 +66,8 @@ TOOLS = {
     ),
     "turbo": (
         {
-            "package.json": '{"name": "root", "private": true, "packageManager": "npm@10.0.0", "workspaces": ["packages/*"]}',
+            "package.json": '{"name": "root", "private": true, "packageManager": "npm@10.0.0", '
+            '"workspaces": ["packages/*"]}',
             "package-lock.json": '{"name": "root", "lockfileVersion": 3, "packages": {}}',
             "turbo.json": '{"tasks": {"build": {"outputs": ["dist/**"]}}}',
             "packages/a/package.json": PACKAGE,

@@ -5,7 +5,8 @@
 # packages are downloaded through apt, held against a version and a checksum, and taken apart there.
 #
 #   tests/drivers.sh          makes what is missing; quick when nothing is
-#   tests/drivers.sh env      prints the variables under which programs load the two sound drivers: eval "$(tests/drivers.sh env)"
+#   tests/drivers.sh env      prints the variables that make programs load the two sound drivers:
+#                             eval "$(tests/drivers.sh env)"
 #
 # Exit codes: 0 done; 3 this system has no pinned drivers (not Debian 12 on x86-64); 1 anything
 # else, with a line that says what.
@@ -24,9 +25,10 @@ drivers=(
 )
 # What the drivers link to beyond the C library; taken from the distribution, in its current
 # version, only where the system has none.
-libraries=(libllvm15 libz3-4 libxml2 libicu72 libedit2 libffi8 libdrm2 libexpat1 libzstd1 zlib1g libwayland-client0 libx11-xcb1 libxcb1
-    libxcb-dri3-0 libxcb-present0 libxcb-randr0 libxcb-shm0 libxcb-sync1 libxcb-xfixes0 libxshmfence1 libxau6 libxdmcp6 libbsd0 libmd0 libtinfo6
-    liblzma5 libstdc++6)
+libraries=(libllvm15 libz3-4 libxml2 libicu72 libedit2 libffi8 libdrm2 libexpat1 libzstd1 zlib1g
+    libwayland-client0 libx11-xcb1 libxcb1 libxcb-dri3-0 libxcb-present0 libxcb-randr0 libxcb-shm0
+    libxcb-sync1 libxcb-xfixes0 libxshmfence1 libxau6 libxdmcp6 libbsd0 libmd0 libtinfo6 liblzma5
+    libstdc++6)
 
 die() {
     echo "tests/drivers.sh: $1" >&2
@@ -43,22 +45,26 @@ done_before() { [[ -f $folder/done && $(<"$folder/done") == "$pins" ]]; }
 # apt with Debian's backports beside what the system has, and with lists and downloads of its own.
 private_apt() {
     local site
-    site=$(apt-get indextargets --format '$(CODENAME) $(REPO_URI)' 2>/dev/null | awk '$1 == "bookworm" { print $2; exit }')
+    site=$(apt-get indextargets --format '$(CODENAME) $(REPO_URI)' 2>/dev/null |
+        awk '$1 == "bookworm" { print $2; exit }')
     [[ -n $site ]] || die "apt knows no source of Debian 12 (bookworm)"
     mkdir -p "$work"/lists/partial "$work"/cache/archives/partial "$work"/debs
     echo "deb $site bookworm-backports main" >"$work/backports.list"
-    apt_options=(-q -o "Dir::Etc::sourcelist=$work/backports.list" -o "Dir::State::lists=$work/lists" -o "Dir::Cache=$work/cache"
-        -o APT::Sandbox::User=root)
+    apt_options=(-q -o "Dir::Etc::sourcelist=$work/backports.list"
+        -o "Dir::State::lists=$work/lists" -o "Dir::Cache=$work/cache" -o APT::Sandbox::User=root)
     # The private lists start empty, so the system's own sources are read as well, whatever its last
     # update was.
-    apt-get "${apt_options[@]}" update >"$work/update.log" 2>&1 || die "apt cannot read its sources: $(tail -n 3 "$work/update.log")"
+    apt-get "${apt_options[@]}" update >"$work/update.log" 2>&1 ||
+        die "apt cannot read its sources: $(tail -n 3 "$work/update.log")"
 }
 
 # Downloads a package (`name` or `name=version`) and prints the file.
 download() {
     rm -f "$work"/debs/*.deb
     (cd "$work/debs" && apt-get "${apt_options[@]}" download "$1" >"$work/download.log" 2>&1) ||
-        die "apt has no $1 (there is $(apt-cache "${apt_options[@]}" madison "${1%%=*}" | awk '{ print $3 }' | sort -u | tr '\n' ' ')): $(tail -n 2 "$work/download.log")"
+        die "apt has no $1 (there is $(apt-cache "${apt_options[@]}" madison "${1%%=*}" |
+            awk '{ print $3 }' | sort -u | tr '\n' ' ')): $(
+            tail -n 2 "$work/download.log")"
     ls "$work"/debs/*.deb
 }
 
@@ -74,12 +80,14 @@ take_driver() {
     else
         mkdir -p "$fresh/$name"
         cp -L "$work/out/$file" "$fresh/$name/"
-        printf '{"file_format_version": "1.0.0", "ICD": {"library_path": "%s", "api_version": "1.3.0"}}\n' \
-            "$folder/$name/$(basename "$file")" >"$fresh/$name.json"
+        printf '{"file_format_version": "1.0.0", "ICD": {"library_path": "%s", %s}}\n' \
+            "$folder/$name/$(basename "$file")" '"api_version": "1.3.0"' >"$fresh/$name.json"
     fi
 }
 
-missing() { LD_LIBRARY_PATH=$fresh/lib ldd "$fresh"/*/lib*.so 2>/dev/null | grep -c 'not found' || true; }
+missing() {
+    LD_LIBRARY_PATH=$fresh/lib ldd "$fresh"/*/lib*.so 2>/dev/null | grep -c 'not found' || true
+}
 
 take_libraries() {
     local package
@@ -92,8 +100,10 @@ take_libraries() {
 
 make() {
     local line
-    [[ $(uname -sm) == "Linux x86_64" ]] && grep -q 'VERSION_CODENAME=bookworm' /etc/os-release 2>/dev/null ||
-        die "only Debian 12 on x86-64 has pinned software drivers; elsewhere install Mesa 25 or newer and try \`evalmesh devices\`" 3
+    [[ $(uname -sm) == "Linux x86_64" ]] &&
+        grep -q 'VERSION_CODENAME=bookworm' /etc/os-release 2>/dev/null ||
+        die "only Debian 12 on x86-64 has pinned software drivers; \
+elsewhere install Mesa 25 or newer and try \`evalmesh devices\`" 3
     command -v dpkg >/dev/null && command -v apt-get >/dev/null || die "dpkg and apt-get are needed"
     echo "tests/drivers.sh: software Vulkan drivers into $folder" >&2
     mkdir -p "$folder"
@@ -108,7 +118,9 @@ make() {
     done
     # Mesa from backports wants a newer libdrm by its package, and loads with the distribution's.
     [[ $(missing) == 0 ]] || take_libraries
-    [[ $(missing) == 0 ]] || die "libraries are missing: $(LD_LIBRARY_PATH=$fresh/lib ldd "$fresh"/*/lib*.so | grep 'not found' | sort -u | tr -s ' \t\n' ' ')"
+    [[ $(missing) == 0 ]] ||
+        die "libraries are missing: $(LD_LIBRARY_PATH=$fresh/lib ldd "$fresh"/*/lib*.so |
+            grep 'not found' | sort -u | tr -s ' \t\n' ' ')"
     rm -rf "$folder"/{lib,lavapipe,old,swiftshader} "$folder"/*.json
     mv "$fresh"/* "$folder/"
     echo "$pins" >"$folder/done"

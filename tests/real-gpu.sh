@@ -6,7 +6,9 @@
 # minutes, nearly all of them compiling.
 #
 #   tests/real-gpu.sh                on the drivers that the system has
-#   tests/real-gpu.sh --software     a rehearsal on the lavapipe of tests/drivers.sh, with one round of each benchmark: to see that this script works
+#   tests/real-gpu.sh --software     a rehearsal to check that this script works: it uses the
+#                                    lavapipe of tests/drivers.sh and runs one round of each
+#                                    benchmark
 #
 # Exit codes: 0 all of it passed; 2 it was called in another way; 3 no device is sound; anything
 # else: a check failed.

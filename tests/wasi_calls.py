@@ -123,14 +123,16 @@ class Sequence:
 
     def module(self):
         imports = "".join(
-            f'(import "wasi_snapshot_preview1" "{name}" (func ${name} (param {types}) (result i32)))'
+            f'(import "wasi_snapshot_preview1" "{name}" '
+            f'(func ${name} (param {types}) (result i32)))'
             for name, types in CALLS.items()
         )
         data = "".join(f'(data (i32.const {at}) "{path}")' for path, at in self.names.items())
 
         def called(name, arguments):
             types = CALLS[name].split()
-            return f"(call ${name} {' '.join(f'({ty}.const {value})' for ty, value in zip(types, arguments))})"
+            constants = " ".join(f"({ty}.const {value})" for ty, value in zip(types, arguments))
+            return f"(call ${name} {constants})"
 
         body = ""
         for index, (name, arguments) in enumerate(self.calls):
@@ -143,12 +145,16 @@ class Sequence:
         return wasmtime.wat2wasm(f"""(module {imports} (memory (export "memory") 2) {data}
           (data (i32.const 0x800) "0123456789") (data (i32.const 0x900) "result")
           (func (export "_start")
-            (i32.store (i32.const 0) (i32.const {BUFFER + 8})) (i32.store (i32.const 4) (i32.const 60))
+            (i32.store (i32.const 0) (i32.const {BUFFER + 8}))
+            (i32.store (i32.const 4) (i32.const 60))
             (i32.store (i32.const 8) (i32.const 0x800)) (i32.store (i32.const 12) (i32.const 10))
             {body}
-            (if {called("path_open", (3, 0, 0x900, 6, 9, EVERY_RIGHT, 0, 0, 0x910))} (then unreachable))
-            (i32.store (i32.const 16) (i32.const {RESULT})) (i32.store (i32.const 20) (i32.const {length}))
-            (drop (call $fd_write (i32.load (i32.const 0x910)) (i32.const 16) (i32.const 1) (i32.const 24)))))""")
+            (if {called("path_open", (3, 0, 0x900, 6, 9, EVERY_RIGHT, 0, 0, 0x910))}
+              (then unreachable))
+            (i32.store (i32.const 16) (i32.const {RESULT}))
+            (i32.store (i32.const 20) (i32.const {length}))
+            (drop (call $fd_write (i32.load (i32.const 0x910))
+              (i32.const 16) (i32.const 1) (i32.const 24)))))""")
 
     def results(self, result):
         """For each call its errno, and of the rest what must be equal."""
@@ -238,7 +244,8 @@ def main():
     for (name, mine, other), cases in sorted(seen.items(), key=lambda item: -len(item[1])):
         seed, index, arguments, one, two = cases[0]
         print(
-            f"{len(cases):4} {name}: {mine} here, {other} in wasmtime; seed {seed}, call {index}: {arguments}"
+            f"{len(cases):4} {name}: {mine} here, {other} in wasmtime; "
+            f"seed {seed}, call {index}: {arguments}"
         )
         if mine == other:
             print(f"     {one} and {two}")

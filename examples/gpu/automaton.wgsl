@@ -1,4 +1,5 @@
-// A cyclic cellular automaton: a cell becomes the next of its states as soon as a neighbour is there already. From noise, spirals grow.
+// A cyclic cellular automaton: a cell moves to its next state as soon as a neighbour is in that
+// state. Spirals grow from noise.
 // Integers only, so every sound device gives the same picture, bit for bit.
 
 const SIDE = 256u;
@@ -29,7 +30,8 @@ fn forth(@builtin(global_invocation_id) id: vec3u) {
     let own = here[place(id.x, id.y)];
     let next = (own + 1u) % STATES;
     let sides = array<u32, 4>(
-        here[place(id.x + 1u, id.y)], here[place(id.x + SIDE - 1u, id.y)], here[place(id.x, id.y + 1u)], here[place(id.x, id.y + SIDE - 1u)]);
+        here[place(id.x + 1u, id.y)], here[place(id.x + SIDE - 1u, id.y)],
+        here[place(id.x, id.y + 1u)], here[place(id.x, id.y + SIDE - 1u)]);
     var grows = false;
     for (var side = 0u; side < 4u; side++) {
         grows = grows || sides[side] == next;

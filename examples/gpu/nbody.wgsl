@@ -1,4 +1,5 @@
-// Two discs of stars that fall through each other. Floating point, so the answer belongs to one device class; the picture is much the same on all.
+// Two discs of stars that fall through each other. It uses floating point, so the answer is
+// specific to one device class. The picture is much the same on all.
 
 struct World { bodies: u32, side: u32, step: f32, softening: f32 }
 
@@ -24,7 +25,9 @@ fn begin(@builtin(global_invocation_id) id: vec3u) {
     let angle = random(id.x * 2u + 1u) * 6.2831853;
     let at = vec2f(cos(angle), sin(angle)) * radius;
     let round = vec2f(-at.y, at.x) * (0.55 / sqrt(radius));
-    places[id.x] = vec4f(at.x + disc * 0.7, at.y + disc * 0.25, (random(id.x + 77777u) - 0.5) * 0.02, 1.0 / f32(world.bodies));
+    places[id.x] = vec4f(
+        at.x + disc * 0.7, at.y + disc * 0.25,
+        (random(id.x + 77777u) - 0.5) * 0.02, 1.0 / f32(world.bodies));
     speeds[id.x] = vec4f(round.x - disc * 0.25, round.y, 0.0, 0.0);
 }
 

@@ -1,6 +1,7 @@
 // compress pack OUT < data      writes the packed form of standard input to the file OUT
 // compress unpack IN OUT        writes the unpacked form of the file IN to the file OUT
-// Both print "before after" in bytes. The format is a run of tokens: 0..127 = that many plus one literal bytes follow;
+// Both print "before after" in bytes. The format is a sequence of tokens:
+// 0..127 = (token + 1) literal bytes follow;
 // 128..255 = a match of (token - 124) bytes at the 16-bit little-endian distance that follows.
 #include "guest.h"
 #include <fcntl.h>
@@ -65,13 +66,15 @@ static void unpack(const uint8_t *data, size_t len) {
         size_t distance = data[at] | (size_t)data[at + 1] << 8;
         at += 2;
         if (distance == 0 || distance > packed_len) fail(65, "the packed data is damaged", "");
-        for (size_t n = (size_t)token - 124; n > 0; n--, packed_len++) packed[packed_len] = packed[packed_len - distance];
+        for (size_t n = (size_t)token - 124; n > 0; n--, packed_len++)
+            packed[packed_len] = packed[packed_len - distance];
     }
 }
 
 int main(int argc, char **argv) {
     int packing = argc == 3 && strcmp(argv[1], "pack") == 0;
-    if (!packing && !(argc == 4 && strcmp(argv[1], "unpack") == 0)) fail(64, "usage: compress pack OUT | unpack IN OUT", "");
+    if (!packing && !(argc == 4 && strcmp(argv[1], "unpack") == 0))
+        fail(64, "usage: compress pack OUT | unpack IN OUT", "");
     int in = packing ? 0 : open(argv[2], O_RDONLY);
     if (in < 0) fail(66, "cannot open ", argv[2]);
     size_t len;

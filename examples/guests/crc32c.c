@@ -7,7 +7,8 @@ static uint32_t table[256];
 int main(int argc, char **argv) {
     for (uint32_t i = 0; i < 256; i++) {
         table[i] = i;
-        for (int bit = 0; bit < 8; bit++) table[i] = table[i] >> 1 ^ (table[i] & 1 ? 0x82f63b78u : 0);
+        for (int bit = 0; bit < 8; bit++)
+            table[i] = table[i] >> 1 ^ (table[i] & 1 ? 0x82f63b78u : 0);
     }
     int missing = 0;
     for (int i = 1; i < argc; i++) {
@@ -24,7 +25,8 @@ int main(int argc, char **argv) {
                 for (ssize_t k = 0; k < n; k++) crc = crc >> 8 ^ table[(crc ^ chunk[k]) & 0xff];
             }
             close(fd);
-            for (int shift = 28; shift >= 0; shift -= 4) out_bytes(&"0123456789abcdef"[~crc >> shift & 15], 1);
+            for (int shift = 28; shift >= 0; shift -= 4)
+                out_bytes(&"0123456789abcdef"[~crc >> shift & 15], 1);
             out_text("  ");
             out_number(len);
             out_text("  ");

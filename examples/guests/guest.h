@@ -1,4 +1,5 @@
-// What the C guests share: buffered output without printf (which alone would be larger than a guest), and whole-file reading.
+// What the C guests share: buffered output without printf (which alone would be larger than a
+// guest), and whole-file reading.
 #ifndef GUEST_H
 #define GUEST_H
 

@@ -1,7 +1,9 @@
-// lattice ROWS COLUMNS: in how many ways a grid can be crossed from corner to corner, by steps right and down.
+// lattice ROWS COLUMNS: counts the paths across a grid from corner to corner, by steps right and
+// down.
 //
-// A program that asks: each grid asks for the two that are one smaller. Without memory that would be millions of questions; here each grid is
-// asked for once, by whichever node, and its answer is everybody's. Needs the capability `eval`.
+// A program that asks questions: each grid asks for the two grids that are one smaller. Without
+// memoization that would be millions of questions. Here each grid is asked for once, by any node,
+// and all nodes share its answer. Needs the capability `eval`.
 #include "evalmesh.h"
 #include "guest.h"
 
@@ -20,9 +22,11 @@ static uint64_t ask(uint64_t rows, uint64_t columns) {
     evalmesh_program_self();
     argument(rows), argument(columns);
     evalmesh_capability("eval", 4);
-    if (evalmesh_ask(&reply) || evalmesh_status(reply, &status)) fail(70, "the question was refused", "");
+    if (evalmesh_ask(&reply) || evalmesh_status(reply, &status))
+        fail(70, "the question was refused", "");
     if (status.kind != 0 || status.code != 0) fail(70, "the smaller grid has no answer", "");
-    if (evalmesh_output_read(reply, "", 0, 0, text, sizeof text - 1, &read) || read == 0) fail(70, "no output", "");
+    if (evalmesh_output_read(reply, "", 0, 0, text, sizeof text - 1, &read) || read == 0)
+        fail(70, "no output", "");
     text[read - 1] = 0; // the line's end
     uint64_t ways = 0;
     for (const char *at = text; *at; at++) ways = ways * 10 + (uint64_t)(*at - '0');

@@ -1,11 +1,13 @@
-// mandelbrot WIDTH HEIGHT MAX_ITER: the Mandelbrot set as a binary PGM, in integer arithmetic with 28 fractional bits.
+// mandelbrot WIDTH HEIGHT MAX_ITER: the Mandelbrot set as a binary PGM, in integer arithmetic with
+// 28 fractional bits.
 #include "guest.h"
 
 #define ONE ((int64_t)1 << 28)
 
 int main(int argc, char **argv) {
     if (argc != 4) fail(64, "usage: mandelbrot WIDTH HEIGHT MAX_ITER", "");
-    int64_t width = (int64_t)number(argv[1]), height = (int64_t)number(argv[2]), limit = (int64_t)number(argv[3]);
+    int64_t width = (int64_t)number(argv[1]), height = (int64_t)number(argv[2]),
+            limit = (int64_t)number(argv[3]);
     if (width == 0 || height == 0 || limit == 0) fail(64, "no argument may be 0", "");
     out_text("P5\n");
     out_number((uint64_t)width);

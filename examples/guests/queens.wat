@@ -1,4 +1,5 @@
-;; queens(n) counts the ways to place n queens on an n x n board, row by row with one bit per column and diagonal.
+;; queens(n) counts the ways to place n queens on an n x n board, row by row with one bit per column
+;; and diagonal.
 (module
   (func (export "queens") (param $n i32) (result i64)
     (if (i32.gt_u (local.get $n) (i32.const 31)) (then unreachable))
@@ -6,7 +7,8 @@
       (i32.sub (i32.shl (i32.const 1) (local.get $n)) (i32.const 1))
       (i32.const 0) (i32.const 0) (i32.const 0)))
 
-  ;; Solutions for the rows that are left: $all columns, those $taken, and those attacked along either diagonal.
+  ;; Counts the solutions for the remaining rows, given $all columns, those $taken, and those
+  ;; attacked along either diagonal.
   (func $place (param $all i32) (param $taken i32) (param $left i32) (param $right i32) (result i64)
     (local $free i32) (local $bit i32) (local $count i64)
     (if (i32.eq (local.get $taken) (local.get $all)) (then (return (i64.const 1))))

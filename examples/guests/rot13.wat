@@ -31,7 +31,10 @@
           (then
             (i32.store8 (local.get $i)
               (i32.add (i32.load8_u (local.get $i))
-                (select (i32.const 13) (i32.const -13) (i32.lt_u (local.get $letter) (i32.const 13)))))))
+                (select (i32.const 13) (i32.const -13)
+                  (i32.lt_u (local.get $letter) (i32.const 13)))))))
         (local.set $i (i32.add (local.get $i) (i32.const 1)))
         (br $next)))
-    (i64.or (i64.shl (i64.extend_i32_u (local.get $at)) (i64.const 32)) (i64.extend_i32_u (local.get $len)))))
+    (i64.or
+      (i64.shl (i64.extend_i32_u (local.get $at)) (i64.const 32))
+      (i64.extend_i32_u (local.get $len)))))

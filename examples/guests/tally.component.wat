@@ -1,7 +1,10 @@
-;; A component of the world `evalmesh:guest/program` (wit/evalmesh.wit): the lines and bytes of standard input and of each file, one line each.
-;; Written by hand, to show all that a component consists of; language toolchains generate everything but the function `$line`.
+;; A component of the world `evalmesh:guest/program` (wit/evalmesh.wit). It counts the lines and
+;; bytes of standard input and of each file, and prints one line for each.
+;; It is written by hand to show every part of a component. Language toolchains generate everything
+;; but the function `$line`.
 (component
-  ;; The world's types. Records are bound to names by the interface that they come from, so the interface is imported, types alone.
+  ;; The world's types. Records get their names from the interface that defines them, so that
+  ;; interface is imported, with its types only.
   (import "evalmesh:guest/types@1.0.0" (instance $types
     (type $file' (record (field "path" string) (field "data" (list u8))))
     (export "file" (type $file (eq $file')))
@@ -11,7 +14,8 @@
       (field "arguments" (list string)) (field "variables" (list $variable))
       (field "input" (option (list u8))) (field "files" (list $file))))
     (export "question" (type (eq $question')))
-    (type $answer' (record (field "status" s32) (field "output" (list u8)) (field "files" (list $file))))
+    (type $answer' (record (field "status" s32) (field "output" (list u8))
+      (field "files" (list $file))))
     (export "answer" (type (eq $answer')))))
   (alias export $types "question" (type $question'))
   (import "question" (type $question (eq $question')))
@@ -23,7 +27,8 @@
     (global $top (mut i32) (i32.const 1024))
     (data (i32.const 0) "stdin")
 
-    ;; Where the host puts what it hands over, and this program what it answers: room is never given back, since an instance answers once.
+    ;; Allocates memory for the host's input and for this program's answer. Memory is never freed,
+    ;; since an instance answers once.
     (func $room (param $align i32) (param $len i32) (result i32)
       (local $at i32) (local $pages i32)
       (local.set $at
@@ -32,11 +37,13 @@
       (global.set $top (i32.add (local.get $at) (local.get $len)))
       (if (i32.lt_u (global.get $top) (local.get $at)) (then unreachable))
       (local.set $pages
-        (i32.sub (i32.add (i32.shr_u (global.get $top) (i32.const 16)) (i32.const 1)) (memory.size)))
+        (i32.sub (i32.add (i32.shr_u (global.get $top) (i32.const 16)) (i32.const 1))
+          (memory.size)))
       (if (i32.gt_s (local.get $pages) (i32.const 0))
         (then (if (i32.eq (memory.grow (local.get $pages)) (i32.const -1)) (then unreachable))))
       (local.get $at))
-    (func (export "realloc") (param $old i32) (param $had i32) (param $align i32) (param $len i32) (result i32)
+    (func (export "realloc")
+      (param $old i32) (param $had i32) (param $align i32) (param $len i32) (result i32)
       (local $at i32)
       (local.set $at (call $room (local.get $align) (local.get $len)))
       (memory.copy (local.get $at) (local.get $old)
@@ -68,10 +75,12 @@
       (global.set $out (i32.add (global.get $out) (local.get $name_len)))
       (call $byte (i32.const 10)))
 
-    ;; The question comes flat: arguments, variables, input (whether, where, how long), files. The answer lies in memory: status, output, files.
+    ;; The question arrives as flat parameters: arguments, variables, input (present, address,
+    ;; length), files. The answer is in memory: status, output, files.
     (func (export "evaluate")
       (param $args i32) (param $args_len i32) (param $vars i32) (param $vars_len i32)
-      (param $has_input i32) (param $input i32) (param $input_len i32) (param $files i32) (param $files_len i32) (result i32)
+      (param $has_input i32) (param $input i32) (param $input_len i32)
+      (param $files i32) (param $files_len i32) (result i32)
       (local $answer i32) (local $i i32) (local $file i32) (local $size i32)
       ;; Room for all lines: two numbers of ten digits, three separators, and the name.
       (local.set $size (i32.const 64))
@@ -79,7 +88,9 @@
       (block $counted
         (loop $count
           (br_if $counted (i32.ge_u (local.get $i) (local.get $files_len)))
-          (local.set $size (i32.add (local.get $size) (i32.add (i32.const 32) (i32.load offset=4 (local.get $file)))))
+          (local.set $size
+            (i32.add (local.get $size) (i32.add (i32.const 32)
+              (i32.load offset=4 (local.get $file)))))
           (local.set $file (i32.add (local.get $file) (i32.const 16)))
           (local.set $i (i32.add (local.get $i) (i32.const 1)))
           (br $count)))
@@ -104,4 +115,5 @@
 
   (core instance $instance (instantiate $program))
   (func (export "evaluate") (param "question" $question) (result $answer)
-    (canon lift (core func $instance "evaluate") (memory $instance "memory") (realloc (func $instance "realloc")))))
+    (canon lift (core func $instance "evaluate")
+      (memory $instance "memory") (realloc (func $instance "realloc")))))

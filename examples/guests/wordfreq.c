@@ -1,5 +1,6 @@
 // wordfreq N < text: the N most frequent words, one "count word" per line.
-// A word is a run of ASCII letters, in lower case. The most frequent come first, equally frequent ones in order of the words.
+// A word is a run of ASCII letters, in lower case. The most frequent come first. Ties are sorted by
+// word.
 #include "guest.h"
 
 typedef struct {
@@ -19,7 +20,8 @@ static uint64_t hash(const uint8_t *word, size_t len) {
 
 static Entry *find(const uint8_t *word, size_t len) {
     size_t at = hash(word, len) & (slots - 1);
-    while (table[at].count > 0 && (table[at].len != len || memcmp(table[at].word, word, len) != 0)) at = (at + 1) & (slots - 1);
+    while (table[at].count > 0 && (table[at].len != len || memcmp(table[at].word, word, len) != 0))
+        at = (at + 1) & (slots - 1);
     return &table[at];
 }
 

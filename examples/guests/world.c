@@ -1,4 +1,5 @@
-// world: prints the world that a guest sees, then uses its files in every way a C library offers and prints what came of it.
+// world: prints the world that a guest sees. Then it uses its files in every way a C library offers
+// and prints the results.
 // Two runs of one request print the same bytes, times and random numbers included.
 #include "guest.h"
 #include <dirent.h>
