@@ -361,21 +361,26 @@ impl Job {
         output: &mut Output,
     ) -> Result<Answer, Unrecordable> {
         let Question { dirs, argv, .. } = &self.question;
-        let Observed { inputs, changes, written, cache_files, unattributed_cache_files } = observed;
-        let fingerprints =
-            inputs.iter().map(|input| (input.dependency.clone(), input.fingerprint)).collect();
+        let Observed { inputs, changes, written, required_files, follows_absolute_symlink } =
+            observed;
+        let with_alias = |input: &history::Input| {
+            let names = dirs.relative_alias(&input.dependency).into_iter();
+            let fingerprint = input.fingerprint;
+            names.chain([input.dependency.clone()]).map(move |name| (name, fingerprint))
+        };
+        let fingerprints = inputs.iter().flat_map(with_alias).collect();
         let mut history = History::read(&self.state_files.history);
         history.add(inputs, written.into_iter());
         // If saving fails, later commands treat the written files as being of unknown origin.
         let _ = history.save(&self.state_files.history);
-        // A build is run for what it leaves in tool caches, so all of that must still be there. A
-        // check needs only the cache files whose sources are unknown, and so missing from `inputs`.
-        let required_cache_files =
-            if self.question.is_check() { unattributed_cache_files } else { cache_files };
-        let needs_local_cache = !required_cache_files.is_empty();
+        let needs_local_cache = !required_files.is_empty();
         let printed = output.take(dirs)?;
-        let (reply, embedded_dirs) =
+        let (reply, mut embedded_dirs) =
             replay::build_reply(needs_local_cache, exit_code, &printed, &changes, dirs, took)?;
+        if follows_absolute_symlink {
+            let workspace = dirs.workspace.as_os_str().as_encoded_bytes();
+            embedded_dirs.extend(output::embedded_dirs(workspace, dirs));
+        }
         // Answers are shared with other machines, so they must not contain the value of a variable
         // such as `API_TOKEN`. The payloads are the printed output and the files.
         let secrets = self.question.secrets();
@@ -383,7 +388,7 @@ impl Job {
         for bytes in reply.payloads().filter_map(Payload::bytes) {
             output::reject_secrets(bytes, &secrets)?;
         }
-        let required_cache_files = required_cache_files.into_iter().collect();
+        let required_cache_files = required_files.into_iter().collect();
         Ok(Answer { inputs: fingerprints, embedded_dirs, reply, required_cache_files })
     }
 

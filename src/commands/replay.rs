@@ -41,6 +41,8 @@ const PERMISSION_BITS: u32 = 0o777;
 const OWNER_EXECUTE: u32 = 0o100;
 /// Setuid, setgid and sticky. A command that writes a file with one of them is not recorded.
 const SPECIAL_BITS: u32 = 0o7000;
+/// The only special bit that counts for a directory. Setgid is inherited from its parent.
+const STICKY: u32 = 0o1000;
 
 /// The instructions for replaying a reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,9 +109,12 @@ pub(super) fn build_reply(
                     let to = to.to_str().ok_or_else(|| Unrecordable::NonUtf8Path(path.clone()))?;
                     embedded_dirs.extend(output::embedded_dirs(to.as_bytes(), dirs));
                     Entry::Symlink(to.to_owned())
-                } else if metadata.is_dir() {
+                } else if metadata.is_dir() && metadata.mode() & STICKY == 0 {
                     Entry::Directory { mode }
-                } else if metadata.is_file() && metadata.mode() & SPECIAL_BITS == 0 {
+                } else if metadata.is_file()
+                    && metadata.mode() & SPECIAL_BITS == 0
+                    && metadata.nlink() == 1
+                {
                     written_bytes += metadata.len();
                     if written_bytes > MAX_WRITTEN_BYTES {
                         return Err(Unrecordable::TooLarge);
@@ -123,7 +128,7 @@ pub(super) fn build_reply(
                     files.push(OutputFile { path, executable: mode & OWNER_EXECUTE != 0, data });
                     Entry::File { mode }
                 } else {
-                    // A socket, FIFO or device, or a file with special bits.
+                    // A socket, FIFO, device or hard link, or a mode with special bits.
                     return Err(Unrecordable::UnrestorableChange(path.clone()));
                 }
             }
@@ -164,10 +169,20 @@ pub(super) fn restore(
         let is_safe = rules::may_be_written(&change.name) && stays_in_workspace(&change.name, dirs);
         let path = dirs.workspace.join(&change.name);
         let current = state::of_path(&path);
+        let metadata = fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file);
+        // The history does not notice a `chmod`, and overwriting a file keeps its mode.
+        let has_other_mode = matches!((&metadata, &change.entry), (Some(file), Entry::File { mode })
+            if file.mode() & (PERMISSION_BITS | SPECIAL_BITS) != *mode);
         // A `Cargo.lock` is generated too, but holds a choice of versions that must be preserved.
-        let is_generated =
-            || !rules::is_cargo_lock(&path) && history.is_generated(&path, &change.name);
-        let is_replaceable = current == change.before || current == change.after || is_generated();
+        let is_generated = || {
+            !has_other_mode
+                && !rules::is_cargo_lock(&path)
+                && history.is_generated(&path, &change.name)
+        };
+        // The command may write through a hard link, whereas a replay would break it.
+        let is_linked = metadata.is_some_and(|file| file.nlink() > 1);
+        let is_replaceable =
+            current == change.after || !is_linked && (current == change.before || is_generated());
         if !is_safe || !is_replaceable {
             return Ok(false);
         }

@@ -11,7 +11,7 @@
 //! its own tool validates, as cargo checks `target/` against the sources.
 
 use std::collections::BTreeSet;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use globset::GlobSet;
 
@@ -44,9 +44,6 @@ const CACHE_DIR_NAMES: [(&str, &[&str]); 9] = [
     (".mypy_cache", &["python", "mypy", "dmypy"]),
     (".ruff_cache", &["python", "ruff"]),
 ];
-
-/// Programs that search all directories for tests, including `.git`.
-const TREE_WALKERS: [&str; 1] = ["node"];
 
 /// Arguments that make cargo depend on git: it refuses a dirty tree, or embeds the commit id.
 const GIT_DEPENDENT_ARGS: [&str; 4] = ["--fix", "fix", "package", "publish"];
@@ -111,6 +108,7 @@ const PROTECTED_DIRS: [&str; 7] = [".git", ".hg", ".jj", ".vscode", ".idea", ".c
 pub(super) struct Rules {
     /// The root directory of the project.
     workspace: PathBuf,
+    argv: Vec<String>,
     home: Option<PathBuf>,
     temp_dirs: Vec<PathBuf>,
     /// Cache directories located through environment variables, each with the program that owns it.
@@ -149,6 +147,7 @@ impl Rules {
         let program = argv.first().and_then(|program| program.rsplit('/').next());
         Self {
             workspace: dirs.workspace.clone(),
+            argv: argv.to_vec(),
             home: dirs.home.clone(),
             temp_dirs,
             env_caches: env_caches.collect(),
@@ -185,12 +184,10 @@ impl Rules {
             |(cache, tool): &(PathBuf, &str)| path.starts_with(cache) && has_run(programs, &[tool]);
         let cache_names: Vec<_> = self.cache_names(programs).collect();
         // The workspace itself may be below a directory that is named like a cache.
-        let shared = path.iter().zip(&self.workspace).take_while(|(a, b)| a == b).count();
-        let in_named_cache = path.components().skip(shared).any(|part| match part {
-            Component::Normal(name) => {
-                name.to_str().is_some_and(|name| cache_names.contains(&name))
-            }
-            _ => false,
+        let mut dirs = path.ancestors().take_while(|dir| !self.workspace.starts_with(dir));
+        let in_named_cache = dirs.any(|dir| {
+            let name = dir.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+            cache_names.contains(&name) && (name != "target" || is_cargo_target_dir(dir))
         });
         let in_declared_cache = self.declared_caches.iter().any(|dir| path.starts_with(dir));
         if in_named_cache || in_declared_cache || self.env_caches.iter().any(in_env_cache) {
@@ -214,22 +211,14 @@ impl Rules {
             .map(|(name, _)| name)
     }
 
-    /// Whether an access in `.git` is only part of a search for source files, and so not an input.
-    /// Node's test runners walk through it, and cargo reads it to list a package's files. The files
-    /// that they find become inputs anyway. `reads_content` is false for a mere `stat` or directory
-    /// listing. `cargo_args` returns the arguments of the accessing process, if that is cargo.
-    pub(super) fn is_incidental_git_access(
-        &self,
-        path: &Path,
-        reads_content: bool,
-        programs: &BTreeSet<String>,
-        cargo_args: impl Fn() -> Option<Vec<String>>,
-    ) -> bool {
-        let needs_git = |arg: &String| GIT_DEPENDENT_ARGS.contains(&arg.as_str());
-        let relative = path.strip_prefix(&self.workspace);
-        relative.is_ok_and(|relative| relative.starts_with(".git"))
-            && (!reads_content && has_run(programs, &TREE_WALKERS)
-                || cargo_args().is_some_and(|args| !args.iter().any(needs_git)))
+    /// Whether `path` is the workspace's `.git` or below it.
+    pub(super) fn is_in_git_dir(&self, path: &Path) -> bool {
+        path.strip_prefix(&self.workspace).is_ok_and(|relative| relative.starts_with(".git"))
+    }
+
+    /// Whether the command line mentions `path`, as in `--junitxml=/tmp/report.xml`.
+    pub(super) fn is_in_arguments(&self, path: &Path) -> bool {
+        path.to_str().is_some_and(|path| self.argv.iter().any(|arg| arg.contains(path)))
     }
 
     /// Whether `path` is a `Cargo.lock` and the command runs cargo, which generates it if missing.
@@ -264,6 +253,15 @@ pub(super) fn may_be_written(relative_path: &str) -> bool {
     !relative_path
         .split('/')
         .any(|part| PROTECTED_DIRS.iter().any(|dir| part.eq_ignore_ascii_case(dir)))
+}
+
+pub(super) fn makes_cargo_use_git(arg: &str) -> bool {
+    GIT_DEPENDENT_ARGS.contains(&arg)
+}
+
+/// Whether a directory named `target` is cargo's, rather than a source module.
+fn is_cargo_target_dir(dir: &Path) -> bool {
+    dir.with_file_name("Cargo.toml").exists() || dir.join("CACHEDIR.TAG").exists()
 }
 
 pub(super) fn is_cargo_lock(path: &Path) -> bool {
@@ -324,17 +322,25 @@ pub(crate) fn is_check(argv: &[String]) -> bool {
 mod tests {
     use super::*;
 
+    /// Classifies paths for a cargo package in `parent`. Relative paths start at the package.
+    fn package_in(parent: &Path) -> impl Fn(&str, &str) -> PathKind + use<> {
+        let workspace = parent.join("p");
+        std::fs::create_dir_all(&workspace).unwrap();
+        std::fs::write(workspace.join("Cargo.toml"), "").unwrap();
+        let dirs = BaseDirs { workspace, home: Some("/home/me".into()) };
+        let rules = Rules::new(&dirs, &[], &Project::default(), |_| None);
+        move |path, program| rules.kind(&dirs.workspace.join(path), &[program.to_owned()].into())
+    }
+
     #[test]
     fn a_folder_is_a_cache_only_for_its_tool() {
-        let argv = ["cargo".to_owned(), "test".to_owned()];
-        let dirs = BaseDirs { workspace: "/tmp/p".into(), home: Some("/home/me".into()) };
-        let rules = Rules::new(&dirs, &argv, &Project::default(), |_| None);
-        let kind =
-            |path: &str, program: &str| rules.kind(Path::new(path), &[program.to_owned()].into());
-        assert_eq!(kind("/tmp/p/target/debug/a", "cargo"), PathKind::Cache);
-        assert_eq!(kind("/tmp/p/target/debug/a", "bash"), PathKind::Ordinary);
-        assert_eq!(kind("/tmp/p/a/__pycache__/a.pyc", "python3.11"), PathKind::Cache);
-        assert_eq!(kind("/tmp/p/src/target.rs", "cargo"), PathKind::Ordinary);
+        let parent = tempfile::tempdir().unwrap();
+        let kind = package_in(parent.path());
+        assert_eq!(kind("target/debug/a", "cargo"), PathKind::Cache);
+        assert_eq!(kind("target/debug/a", "bash"), PathKind::Ordinary);
+        assert_eq!(kind("a/__pycache__/a.pyc", "python3.11"), PathKind::Cache);
+        assert_eq!(kind("src/target.rs", "cargo"), PathKind::Ordinary);
+        assert_eq!(kind("src/target/mod.rs", "cargo"), PathKind::Ordinary);
         assert_eq!(kind("/tmp/a", "bash"), PathKind::Temporary);
         assert_eq!(kind("/tmp/pytest-of-me/pytest-0/a", "python3"), PathKind::Ignored);
         assert_eq!(kind("/dev/null", "bash"), PathKind::Ignored);
@@ -344,12 +350,13 @@ mod tests {
 
     #[test]
     fn a_workspace_below_a_directory_named_target_is_not_a_cache() {
-        let dirs = BaseDirs { workspace: "/x/target/p".into(), home: None };
-        let rules = Rules::new(&dirs, &[], &Project::default(), |_| None);
-        let kind = |path: &str| rules.kind(Path::new(path), &["cargo".to_owned()].into());
-        assert_eq!(kind("/x/target/p/tests/new.rs"), PathKind::Ordinary);
-        assert_eq!(kind("/x/target/dependency/src/lib.rs"), PathKind::Ordinary);
-        assert_eq!(kind("/x/target/p/target/debug/a"), PathKind::Cache);
+        let outer = tempfile::tempdir().unwrap();
+        std::fs::write(outer.path().join("Cargo.toml"), "").unwrap();
+        let kind = package_in(&outer.path().join("target"));
+        let dependency = outer.path().join("target/dependency/src/lib.rs");
+        assert_eq!(kind("tests/new.rs", "cargo"), PathKind::Ordinary);
+        assert_ne!(kind(dependency.to_str().unwrap(), "cargo"), PathKind::Cache);
+        assert_eq!(kind("target/debug/a", "cargo"), PathKind::Cache);
     }
 
     #[test]

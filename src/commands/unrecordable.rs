@@ -17,6 +17,8 @@ pub(crate) enum Unrecordable {
     /// It made a change that a replay may not repeat: outside the workspace, in a protected
     /// directory such as `.git`, or to a special file.
     UnrestorableChange(PathBuf),
+    /// It opened a named pipe of another process.
+    Fifo(PathBuf),
     /// It renamed an existing directory, whose contents were not tracked.
     MovedDirectory(PathBuf),
     /// It used a file generated from an older version of this source, and never checked the source.
@@ -57,6 +59,7 @@ impl fmt::Display for Unrecordable {
                 write!(f, "{} changed while it ran", path.display())
             }
             Self::UnrestorableChange(path) => write!(f, "it changed {}", path.display()),
+            Self::Fifo(path) => write!(f, "it opened the pipe {}", path.display()),
             Self::MovedDirectory(path) => write!(f, "it moved the folder {}", path.display()),
             Self::UncheckedSource(path) => {
                 write!(f, "{} has changed, and it used files made from the old one", path.display())

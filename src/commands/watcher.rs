@@ -24,15 +24,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ffi::OsString;
 use std::fs;
 use std::io;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Component, Path, PathBuf};
 
 use super::history::{self, History, Input};
 use super::output::Output;
-use super::rules::{PathKind, Rules};
+use super::rules::{self, PathKind, Rules};
 use super::unrecordable::Unrecordable;
 use crate::id::Digest;
 use crate::observe::{Access, Change, Channel, EventSink, Untracked};
-use crate::tools::state::{self, BaseDirs, absent};
+use crate::tools::state::{self, BaseDirs, ListedEntry, absent};
 
 /// With more inputs the answer is not recorded: checking them would take longer than most commands.
 const MAX_INPUTS: usize = 50_000;
@@ -49,12 +50,11 @@ pub(super) struct Observed {
     pub(super) changes: Vec<(PathBuf, Digest)>,
     /// All files that it wrote or removed, for the [`History`].
     pub(super) written: Vec<PathBuf>,
-    /// The paths that it used in tool caches, or left in tool caches and temporary directories.
-    pub(super) cache_files: BTreeSet<PathBuf>,
-    /// The cache files in the workspace that it used unchanged and that have no known producer.
-    /// Their sources are unknown, so the answer is replayed only while the files themselves are
-    /// unchanged.
-    pub(super) unattributed_cache_files: BTreeSet<PathBuf>,
+    /// The paths in tool caches and temporary directories that must be unchanged for a replay.
+    pub(super) required_files: BTreeSet<PathBuf>,
+    /// Whether it followed a symlink to an absolute path in the workspace. In a copy of the
+    /// workspace, that link still leads to the original.
+    pub(super) follows_absolute_symlink: bool,
 }
 
 /// Collects the events of one running command.
@@ -93,6 +93,8 @@ pub(super) struct Watcher<'a> {
     producers: BTreeMap<u32, Producer>,
     /// The files that it used and that have a known producer.
     generated_files: BTreeSet<PathBuf>,
+    /// See [`Observed::follows_absolute_symlink`].
+    follows_absolute_symlink: bool,
     /// Paths known not to be symlinks, which saves `readlink` calls in [`Self::resolve`].
     non_symlinks: HashSet<PathBuf>,
     /// Memoizes [`Rules::kind`]. Cleared at each `exec`, because it depends on `programs`.
@@ -133,7 +135,7 @@ enum Exposure {
 /// The entries of a directory when the command first listed it.
 struct Listing {
     accessed_at: i64,
-    names: Vec<OsString>,
+    entries: Vec<ListedEntry>,
     /// See [`AccessedPath::is_cargo_only`].
     is_cargo_only: bool,
 }
@@ -187,9 +189,11 @@ impl EventSink for Watcher<'_> {
         };
         // Some tools scan `.git` while searching for sources. Tracking that would invalidate their
         // answers at every commit.
-        let args = || self.cargo_args();
-        if self.rules.is_incidental_git_access(&resolved, reads_content, &self.programs, args) {
+        if self.rules.is_in_git_dir(&resolved) && self.is_source_search(&resolved, reads_content) {
             return;
+        }
+        if reads_content {
+            self.reject_foreign_fifo(&resolved);
         }
         match access {
             Access::List => self.track_listing(&resolved),
@@ -251,6 +255,7 @@ impl<'a> Watcher<'a> {
             unattributed_cache_files: BTreeSet::new(),
             producers: BTreeMap::new(),
             generated_files: BTreeSet::new(),
+            follows_absolute_symlink: false,
             non_symlinks: HashSet::new(),
             kinds: HashMap::new(),
             handled_accesses: HashMap::new(),
@@ -323,7 +328,7 @@ impl<'a> Watcher<'a> {
         true
     }
 
-    /// Makes a directory and the names of its entries inputs.
+    /// Makes a directory and the names and types of its entries inputs.
     fn track_listing(&mut self, dir: &Path) {
         self.track_access(dir, Exposure::Metadata);
         let kind = self.kind(dir);
@@ -335,10 +340,11 @@ impl<'a> Watcher<'a> {
             listed.is_cargo_only &= is_cargo_only;
             return;
         }
-        let Ok(entries) = fs::read_dir(dir) else { return };
-        let names = entries.flatten().map(|entry| entry.file_name()).collect();
-        self.listed
-            .insert(dir.to_owned(), Listing { accessed_at: history::now(), names, is_cargo_only });
+        let Ok(entries) = state::list(dir) else { return };
+        self.listed.insert(
+            dir.to_owned(),
+            Listing { accessed_at: history::now(), entries, is_cargo_only },
+        );
     }
 
     /// Whether the command has changed or made what is at this path.
@@ -363,20 +369,34 @@ impl<'a> Watcher<'a> {
         kind
     }
 
-    /// Whether the current thread belongs to `cargo` itself, rather than to a program that it
+    /// Whether the current thread belongs to the program `name` itself, rather than to one that it
     /// spawned.
-    fn is_cargo(&self) -> bool {
+    fn is_program(&self, name: &str) -> bool {
         let program = || fs::read_link(format!("/proc/{}/exe", self.current_thread));
-        self.programs.contains("cargo") && program().is_ok_and(|path| path.ends_with("cargo"))
+        self.programs.contains(name) && program().is_ok_and(|path| path.ends_with(name))
     }
 
-    /// The arguments of the current thread's process, if that is `cargo`.
-    fn cargo_args(&self) -> Option<Vec<String>> {
-        if !self.is_cargo() {
-            return None;
+    fn is_cargo(&self) -> bool {
+        self.is_program("cargo")
+    }
+
+    /// Whether an access to `path` in `.git` is only part of a search for source files, and so not
+    /// an input. Node's test runners walk through it, and cargo reads it to list a package's files.
+    /// The files that they find become inputs anyway.
+    fn is_source_search(&self, path: &Path, reads_content: bool) -> bool {
+        if self.is_cargo() {
+            let line = fs::read_to_string(format!("/proc/{}/cmdline", self.current_thread));
+            return line.is_ok_and(|line| !line.split('\0').any(rules::makes_cargo_use_git));
         }
-        let line = fs::read_to_string(format!("/proc/{}/cmdline", self.current_thread)).ok()?;
-        Some(line.split('\0').map(str::to_owned).collect())
+        !reads_content && self.is_program("node") && exists(path)
+    }
+
+    /// A FIFO has no content to compare, so a command that opens one is cached only if it made it.
+    fn reject_foreign_fifo(&mut self, path: &Path) {
+        let is_fifo = || fs::symlink_metadata(path).is_ok_and(|it| it.file_type().is_fifo());
+        if is_fifo() && !self.is_changed(path) && self.kind(path) != PathKind::Ignored {
+            self.mark_unrecordable(Unrecordable::Fifo(path.to_owned()));
+        }
     }
 
     /// Resolves the symlinks in an absolute path and makes each one an input. A symlink in the last
@@ -411,6 +431,8 @@ impl<'a> Watcher<'a> {
                     return None;
                 }
                 self.track_access(&resolved, Exposure::Content);
+                self.follows_absolute_symlink |=
+                    target.starts_with(&self.dirs.workspace) && !self.is_changed(&resolved);
                 resolved.pop();
                 rest.extend(parts(&target));
             } else if !rest.is_empty() {

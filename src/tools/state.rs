@@ -60,6 +60,30 @@ impl BaseDirs {
         }
     }
 
+    /// A second name for an input near the workspace, such as `../lib/x.h`. `None` for other
+    /// inputs.
+    ///
+    /// The observer sees absolute paths, so it cannot know whether the command found such an input
+    /// at a fixed place or next to the workspace. In another clone these are different files, and
+    /// both must match. An input is *near* if it shares a directory other than `/` with the
+    /// workspace. The workspace's ancestors are not near, though their listings are. Nor are hidden
+    /// entries of the home directory, where tools keep their files.
+    #[cfg(any(test, feature = "cli"))]
+    pub(crate) fn relative_alias(&self, input: &Dependency) -> Option<Dependency> {
+        let name_len = input.name.find(SEPARATOR).unwrap_or(input.name.len());
+        let (name, exclusions) = input.name.split_at(name_len);
+        let path = self.path(name);
+        let (levels, shared) =
+            self.workspace.ancestors().enumerate().find(|(_, dir)| path.starts_with(dir))?;
+        let below = path.strip_prefix(shared).ok()?.to_str()?;
+        let is_ancestor = below.is_empty() && input.kind != RootKind::Names;
+        if levels == 0 || shared.parent().is_none() || is_ancestor || name.starts_with("~/.") {
+            return None;
+        }
+        let name = format!("{}{below}{exclusions}", "../".repeat(levels));
+        Some(Dependency { kind: input.kind, name })
+    }
+
     /// The local path for a portable name.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         match (name.strip_prefix("~/"), &self.home) {
@@ -147,21 +171,41 @@ pub(crate) fn existence(state: Digest) -> Digest {
     if state == absent() { state } else { tagged(b"something", b"") }
 }
 
-/// Lists a directory and fingerprints the entry names.
-fn of_directory(dir: &Path, is_ignored: impl Fn(&str) -> bool) -> Digest {
-    let list = || fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect();
-    match list() {
-        Ok(names) => of_names(names, is_ignored),
-        Err(error) => of_error(&error),
-    }
+/// The name of a directory entry, and a letter for its type. A listing reveals both: `find -type f`
+/// examines no file.
+pub(crate) type ListedEntry = (OsString, u8);
+
+pub(crate) fn list(dir: &Path) -> io::Result<Vec<ListedEntry>> {
+    let describe = |entry: fs::DirEntry| {
+        let letter = match entry.file_type() {
+            Ok(kind) if kind.is_file() => b'f',
+            Ok(kind) if kind.is_dir() => b'd',
+            Ok(kind) if kind.is_symlink() => b'l',
+            _ => b'?',
+        };
+        (entry.file_name(), letter)
+    };
+    fs::read_dir(dir)?.map(|entry| entry.map(describe)).collect()
 }
 
-/// Fingerprints entry names regardless of their order, leaving out the ignored ones.
-pub(crate) fn of_names(mut names: Vec<OsString>, is_ignored: impl Fn(&str) -> bool) -> Digest {
-    names.retain(|name| !name.to_str().is_some_and(&is_ignored));
-    names.sort();
-    let names: Vec<&[u8]> = names.iter().map(|name| name.as_bytes()).collect();
-    tagged(b"names", &names.join(&0))
+/// Lists a directory and fingerprints its entries.
+fn of_directory(dir: &Path, is_ignored: impl Fn(&str) -> bool) -> Digest {
+    list(dir).map_or_else(|error| of_error(&error), |entries| of_entries(entries, is_ignored))
+}
+
+/// Fingerprints entries regardless of their order, leaving out those with ignored names.
+pub(crate) fn of_entries(
+    mut entries: Vec<ListedEntry>,
+    is_ignored: impl Fn(&str) -> bool,
+) -> Digest {
+    entries.retain(|(name, _)| !name.to_str().is_some_and(&is_ignored));
+    entries.sort();
+    let mut bytes = Vec::new();
+    for (name, letter) in entries {
+        bytes.extend(name.as_bytes());
+        bytes.extend([0, letter]);
+    }
+    tagged(b"entries", &bytes)
 }
 
 #[cfg(test)]
@@ -181,6 +225,22 @@ mod tests {
         ] {
             assert_eq!(dirs.portable_name(Path::new(path)).as_deref(), Some(name));
             assert_eq!(dirs.path(name), Path::new(path));
+        }
+    }
+
+    #[test]
+    fn only_inputs_near_the_workspace_have_a_relative_alias() {
+        let home = Some(PathBuf::from("/home/me"));
+        let dirs = BaseDirs { workspace: PathBuf::from("/home/me/src/app"), home };
+        let alias = |kind, name: &str| {
+            dirs.relative_alias(&Dependency { kind, name: name.to_owned() }).map(|it| it.name)
+        };
+        assert_eq!(alias(RootKind::State, "~/src/lib/x.h").unwrap(), "../lib/x.h");
+        assert_eq!(alias(RootKind::State, "~/src/.cargo").unwrap(), "../.cargo");
+        assert_eq!(alias(RootKind::Absent, "/home/Cargo.toml").unwrap(), "../../../Cargo.toml");
+        assert_eq!(alias(RootKind::Names, "~/src\0target").unwrap(), "../\0target");
+        for name in ["", "a.rs", "~/src", "~/.cargo/config.toml", "/usr/bin/cc"] {
+            assert_eq!(alias(RootKind::State, name), None, "{name}");
         }
     }
 

@@ -4,6 +4,7 @@
 mod changes;
 mod descriptors;
 mod rebuilds;
+mod surroundings;
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -158,6 +159,7 @@ fn what_depends_on_more_than_files_is_not_kept() {
         ("a log that grows", "echo x >> log; wc -l < log".to_owned(), Runs),
         ("a counter", "n=$(cat n); echo $((n + 1)) > n; cat n".to_owned(), Runs),
         ("the network", format!("exec 3<>/dev/tcp/127.0.0.1/{port}; echo $?"), IsNotKept),
+        ("the sockets of others", "grep -c . /proc/net/tcp".to_owned(), IsNotKept),
         ("a process that stays", "sleep 30 > /dev/null 2>&1 & echo".to_owned(), IsNotKept),
         ("a signal", "kill -9 $$".to_owned(), IsNotKept),
         ("history", "date +%N > .git/x".to_owned(), IsNotKept),

@@ -38,6 +38,9 @@ impl Watcher<'_> {
             return;
         }
         self.invalidate_non_symlinks(&resolved);
+        if matches!(change, Change::Truncate | Change::Write) {
+            self.reject_foreign_fifo(&resolved);
+        }
         match change {
             // The old content cannot matter.
             Change::Truncate => {}

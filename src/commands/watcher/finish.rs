@@ -19,6 +19,7 @@ mod inherited;
 mod listings;
 mod written;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use self::written::Written;
@@ -40,20 +41,27 @@ impl Watcher<'_> {
         // The history needs this order: a generated file depends only on the inputs that were
         // accessed before it was written.
         inputs.sort_by_key(|input| input.accessed_at);
-        // A replay cannot bring back `target/debug/app`, so `cargo build` is replayed only while
-        // all `cache_files` are unchanged: those that it used in tool caches, or left behind.
-        let is_leftover = |path: &&PathBuf| !self.is_restored_on_replay(path) && exists(path);
-        let leftovers = written.iter().chain(self.changed.keys()).filter(is_leftover).cloned();
-        let cache_files = self.cache_files.iter().cloned().chain(leftovers).collect();
-        // A test or linter needs only the cache files whose sources are missing from `inputs`:
-        // files that the history does not know, and that the test did not rebuild.
-        let unattributed_cache_files = self
-            .unattributed_cache_files
-            .iter()
-            .filter(|path| !self.is_changed(path))
-            .cloned()
-            .collect();
-        Ok(Observed { inputs, changes, written, cache_files, unattributed_cache_files })
+        let required_files = self.required_files(&written);
+        let follows_absolute_symlink = self.follows_absolute_symlink;
+        Ok(Observed { inputs, changes, written, required_files, follows_absolute_symlink })
+    }
+
+    /// The paths that a replay does not restore, and that must therefore still be as the command
+    /// left them. `written` has the files that it wrote and everything that it removed.
+    fn required_files(&self, written: &[PathBuf]) -> BTreeSet<PathBuf> {
+        let left_behind = written.iter().chain(self.changed.keys().filter(|path| exists(path)));
+        let left_behind = left_behind.filter(|path| !self.is_restored_on_replay(path));
+        if !self.rules.is_check {
+            // A replay cannot bring back `target/debug/app`, so `cargo build` is replayed only
+            // while all is unchanged that it used in tool caches, or left behind.
+            return self.cache_files.iter().chain(left_behind).cloned().collect();
+        }
+        // A test or linter needs only the cache files whose sources are not among its inputs (the
+        // history does not know them, and it did not rebuild them), and the reports that it was
+        // asked to write.
+        let unknown = self.unattributed_cache_files.iter().filter(|path| !self.is_changed(path));
+        let reports = left_behind.filter(|path| self.rules.is_in_arguments(path));
+        unknown.chain(reports).cloned().collect()
     }
 
     /// Whether a replay restores this path. It does not restore tool caches, temporary files, or

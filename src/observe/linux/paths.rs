@@ -168,7 +168,7 @@ fn classify_proc(path: &[u8], pid: u32, tree: &ProcessTree, inherited: &Inherite
         _ => match name_as_pid() {
             Some(other) if other == pid || tree.contains(other) => other,
             Some(_) => return Step::Done(Target::Untracked(Untracked::Processes)),
-            None => return Step::Done(Target::Harmless), // system information
+            None => return Step::Done(classify_system_information(path)),
         },
     };
     // Treat `PID/task/TID/x` like `PID/x`.
@@ -184,7 +184,18 @@ fn classify_proc(path: &[u8], pid: u32, tree: &ProcessTree, inherited: &Inherite
                 Err(_) => Step::Done(Target::Untracked(Untracked::Unreadable)),
             }
         }
-        _ => Step::Done(Target::Harmless),
+        _ => Step::Done(classify_system_information(rest)),
+    }
+}
+
+/// Classifies any other path relative to `/proc` or `/proc/PID`.
+fn classify_system_information(path: &[u8]) -> Target {
+    match path {
+        // These list the sockets of all processes.
+        b"net/tcp" | b"net/tcp6" | b"net/udp" | b"net/udp6" | b"net/unix" => {
+            Target::Untracked(Untracked::Network)
+        }
+        _ => Target::Harmless,
     }
 }
 

@@ -1,8 +1,8 @@
 //! Makes the directories that a command listed inputs of its cached result.
 //!
 //! The result is reused while each input has the same *fingerprint*, a hash of its state. For a
-//! listing, that covers the names in the directory. `absent()` is the fingerprint of a missing
-//! path. *Tool caches* are directories such as `target/`, which may come and go.
+//! listing, that covers the names and types of the entries. `absent()` is the fingerprint of a
+//! missing path. *Tool caches* are directories such as `target/`, which may come and go.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,7 +18,7 @@ impl Watcher<'_> {
     /// Adds an input for each listed directory. Tool caches and entries that the command created or
     /// removed are excluded, so that the listing is the same before and after the run.
     pub(super) fn add_listings(&self, inputs: &mut Vec<Input>) -> Result<(), Unrecordable> {
-        for (dir, Listing { accessed_at, names, is_cargo_only }) in &self.listed {
+        for (dir, Listing { accessed_at, entries, is_cargo_only }) in &self.listed {
             let own_entries = self.changed.iter().filter(|(path, changed)| {
                 path.parent() == Some(dir) && is_created_or_removed(path, changed)
             });
@@ -27,7 +27,7 @@ impl Watcher<'_> {
             for name in self.rules.cache_names(&self.programs) {
                 excluded.insert(name);
             }
-            let fingerprint = state::of_names(names.clone(), |name| excluded.contains(name));
+            let fingerprint = state::of_entries(entries.clone(), |name| excluded.contains(name));
             // The name of the input includes the exclusions, so that later comparisons apply them
             // too.
             let listing_name = encode_listing(&self.portable_name(dir)?, excluded.iter().copied());
