@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tracing::{info, warn};
 
 use super::command_node::NodeArgs;
-use super::{Failure, background, exit, print_text, runtime};
+use super::{Failure, background, exit, note, print_text, runtime};
 use crate::build_cache::{Rights, ScopeError, Secret, serve};
 use crate::node::control::{Client, ClientError};
 use crate::node::{Node, random};
@@ -171,10 +171,18 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         }
         // A running node reads the file again when a client connects.
         drop(runtime()?.block_on(Client::connect(&directory)));
-        eprintln!("the build cache is off");
+        note!("the build cache is off");
         return Ok(exit::OK);
     }
     let rights = Rights::new(&args.scope, &args.reads)?;
+    if let Some(port) = args.port
+        && Settings::read(&directory).is_none_or(|old| old.port != port)
+        && let Err(error) = std::net::TcpListener::bind(loopback(port))
+    {
+        // The settings stay as they are, so that the cache goes on at its old port.
+        let message = format!("cannot listen on port {port}: {error}");
+        return Err(Failure::new(exit::ADDRESS, message, "name another one with --port"));
+    }
     let settings = Settings::turn_on(&directory, args.port).map_err(unusable)?;
     let token = rights.token(&settings.secret);
     runtime()?.block_on(wait_until_serving(&args.node, &directory, settings.port, &token))?;
@@ -183,7 +191,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         return print_text(&tool.config_snippet(port, &token)).map(|()| exit::OK);
     }
     print_text(&format!("address  http://127.0.0.1:{port}\ntoken    {token}\n"))?;
-    eprintln!(
+    note!(
         "the build cache is on; `evalmesh cache ccache` prints settings to paste, also for bazel, \
          gradle, moon, nx, sccache and turbo"
     );

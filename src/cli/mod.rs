@@ -8,6 +8,8 @@
 //! Every subcommand returns its exit code, or a [`Failure`]. Data goes to stdout and messages to
 //! stderr. The doc comments on clap types are the text of `--help`.
 
+#![warn(clippy::print_stderr, reason = "`eprintln!` panics if stderr is closed; use `note!`")]
+
 mod answer;
 mod background;
 mod cache;
@@ -51,7 +53,7 @@ use clap::{Parser, Subcommand};
 
 use self::escape::printable;
 pub use self::failure::Failure;
-use self::output::{print_bytes, print_text};
+use self::output::{note, print_bytes, print_text};
 
 /// Run programs and share their answers between machines.
 ///
@@ -90,6 +92,8 @@ enum Command {
     /// Run a node in the foreground. Ctrl-C stops it. Other commands start one in the background.
     Up(up::Args),
     /// Stop the background node. It also exits by itself when it is idle.
+    ///
+    /// A command that is still waiting for an answer starts another node.
     Stop(background::StopArgs),
     /// Print an invitation with which another machine can join this one's fleet.
     Invite(fleet::InviteArgs),
@@ -239,7 +243,7 @@ fn exit_code(result: Result<u8, Failure>) -> ExitCode {
     match result {
         Ok(code) => ExitCode::from(code),
         Err(failure) => {
-            eprintln!("{failure}");
+            note!("{failure}");
             ExitCode::from(failure.code)
         }
     }

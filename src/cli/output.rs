@@ -1,11 +1,22 @@
-//! Writes to stdout.
+//! Writes data to stdout, and messages to stderr.
 
 use std::io;
 
 use super::escape::printable;
 use super::{Failure, exit};
 
-/// Writes text to stdout, escaped by [`printable`].
+/// Like `eprintln!`, but does not panic if stderr is closed, as after `2>&1 | head -1`.
+macro_rules! note {
+    ($($arguments:tt)*) => {{
+        use std::io::Write as _;
+        // There is nowhere to report a failure.
+        let _ = writeln!(std::io::stderr(), $($arguments)*);
+    }};
+}
+pub(super) use note;
+
+/// Writes text to stdout. Control characters are escaped by [`printable`], because the text may
+/// come from a program or a peer.
 pub(super) fn print_text(text: &str) -> Result<(), Failure> {
     print_bytes(printable(text).as_bytes())
 }

@@ -145,9 +145,41 @@ fn values_are_written_and_read_with_the_codes_of_http() {
     // A second value is refused, and told of.
     let conflict = cache.put_with("/0a/key", b"something else", "");
     assert_eq!(conflict.status, 409, "{conflict:?}");
+    assert_eq!(cache.put("/0a/key", b"a third one"), 409);
     assert_eq!(cache.get("/0a/key").body, b"0123456789");
     let flaky = text(&evalmesh(&["flaky", "--data", &node.data]).stdout);
-    assert!(flaky.contains("scope main: 0a/key"), "{flaky}");
+    assert_eq!(flaky.matches("scope main: 0a/key").count(), 1, "{flaky}");
+}
+
+#[test]
+fn of_two_values_that_are_written_at_once_exactly_one_is_accepted() {
+    let folder = Folder::new();
+    let node = folder.up("a", &[]);
+    let (cache, start) = (Cache::of(&node, &[]), std::sync::Barrier::new(2));
+    for path in (0..20).map(|key| format!("/{key}")) {
+        let put = |value| {
+            start.wait();
+            cache.put(&path, value)
+        };
+        let codes = std::thread::scope(|scope| {
+            let other = scope.spawn(|| put(b"b"));
+            [put(b"a"), other.join().expect("it ends")]
+        });
+        let expected = if cache.get(&path).body == b"a" { [200, 409] } else { [409, 200] };
+        assert_eq!(codes, expected, "{path}");
+    }
+}
+
+#[test]
+fn the_cache_stays_at_its_port_if_another_one_is_taken() {
+    let folder = Folder::new();
+    let node = folder.up("a", &[]);
+    let cache = Cache::of(&node, &[]);
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = taken.local_addr().expect("an address").port().to_string();
+    assert_eq!(evalmesh(&["cache", "--data", &node.data, "--port", &port]).status.code(), Some(22));
+    assert_eq!(Cache::of(&node, &[]).port, cache.port);
+    assert_eq!(cache.put("/key", b"value"), 200);
 }
 
 #[test]

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 
 pub(super) use self::upload::Upload;
 use super::key::{Key, KeyKind};
@@ -42,6 +42,8 @@ const READ_AHEAD_CHUNKS: usize = 2;
 /// Maximum number of concurrent writes. Further ones wait here, because the ledger (the node's log
 /// on disk) rejects writes when its queue is full.
 const MAX_CONCURRENT_WRITES: usize = 32;
+/// How many locks the keys share. With this many, writes of different keys seldom meet.
+const KEY_LOCKS: u64 = 1024;
 
 /// The outcome of [`Store::write`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +59,8 @@ pub(super) enum WriteOutcome {
 pub(super) struct Store {
     node: Node,
     write_permits: Arc<Semaphore>,
+    /// Makes the writes of one key take turns. A key's lock is chosen by its hash.
+    key_locks: Arc<[Mutex<()>]>,
 }
 
 /// A question that serves only as a key: no program exists that could compute its answer.
@@ -82,7 +86,8 @@ fn failed(error: impl std::fmt::Display) -> EvalError {
 
 impl Store {
     pub(super) fn new(node: Node) -> Self {
-        Self { node, write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_WRITES)) }
+        let write_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_WRITES));
+        Self { node, write_permits, key_locks: (0..KEY_LOCKS).map(|_| Mutex::new(())).collect() }
     }
 
     /// The value of a key, from the first readable scope that has all its bytes.
@@ -116,6 +121,7 @@ impl Store {
         let (id, reply) = (request.id()?, value.to_reply()?);
         // `Reply::answer` is a digest of the reply's bytes, without the reported duration.
         let new_digest = reply.answer();
+        let _lock = self.key_locks[(id.fingerprint() % KEY_LOCKS) as usize].lock().await;
         if let Some(existing) = self.lookup(id).await? {
             if existing.answer() == new_digest {
                 return Ok(WriteOutcome::Stored);
@@ -127,7 +133,7 @@ impl Store {
             self.retract(id, &existing).await?;
         }
         self.record(request.clone(), reply).await?;
-        // Another client may have written at the same moment.
+        // The value of another node may have arrived at the same moment.
         if self.lookup(id).await?.is_some_and(|existing| existing.answer() != new_digest) {
             self.report_conflict(&request, key).await?;
             return Ok(WriteOutcome::Conflict);

@@ -1,5 +1,6 @@
 //! `evalmesh saved` and `evalmesh flaky`: reports on the commands that `evalmesh run` has cached.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -54,5 +55,8 @@ pub(in crate::cli) fn flaky(args: &Args) -> Result<u8, Failure> {
         let title = title.map_or(String::new(), |root| commands::display_command(&root.name));
         format!("{}  {title}\n    evalmesh get {}\n", age_and_node(record), record.request)
     };
-    print_text(&records.iter().map(row).collect::<String>()).map(|()| exit::OK)
+    // Each repetition of a conflict has a record of its own.
+    let mut listed = BTreeSet::new();
+    let records = records.iter().filter(|record| listed.insert(record.request));
+    print_text(&records.map(row).collect::<String>()).map(|()| exit::OK)
 }
