@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::command_node::{CommandNode, NodeArgs};
 use super::files::Mounts;
-use super::{Failure, exit, print_bytes, printable, runtime};
+use super::{Failure, exit, note, print_bytes, printable, runtime};
 use crate::eval::{Answer, Origin};
 use crate::id::ContentId;
 use crate::reply::{Payload, Status};
@@ -98,16 +98,18 @@ impl PrintArgs {
             print_bytes(bytes)?;
         }
         if self.is_verbose() {
-            // A file that was printed does not count as skipped.
-            let unwritten = if sole_file.is_some() { 0 } else { unwritten };
-            eprintln!("{}", printable(&summary(answer, took, unwritten)));
+            note!("{}", printable(&summary(answer, took)));
+        }
+        // A file that was printed does not count as skipped.
+        if unwritten > 0 && sole_file.is_none() {
+            note!("evalmesh: {unwritten} files are not written, see --output-dir");
         }
         Ok(())
     }
 }
 
-/// The line for `--verbose`. `unwritten` counts the files skipped for lack of `--output-dir`.
-fn summary(answer: &Answer, took: Duration, unwritten: usize) -> String {
+/// The line for `--verbose`.
+fn summary(answer: &Answer, took: Duration) -> String {
     let mut text = answer.origin.to_string();
     // Writing to a string cannot fail.
     if !answer.reply.status.is_ok() {
@@ -118,9 +120,6 @@ fn summary(answer: &Answer, took: Duration, unwritten: usize) -> String {
         text += " [not recorded]";
     }
     let _ = write!(text, " {} in {:.1} ms", answer.id, took.as_secs_f64() * 1e3);
-    if unwritten > 0 {
-        let _ = write!(text, "; {unwritten} files are not written, see --output-dir");
-    }
     text
 }
 

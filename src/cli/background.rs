@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use super::{DataDir, Failure, exit, runtime};
+use super::{DataDir, Failure, exit, note, runtime};
 use crate::ledger::{DirLock, OpenError};
 use crate::node::control::{Client, ClientError};
 use crate::node::status::PeerState;
@@ -55,7 +55,7 @@ pub(super) fn stop(args: &StopArgs) -> Result<u8, Failure> {
     runtime()?.block_on(async {
         match stop_node(&directory).await {
             Ok(true) => {
-                eprintln!("stopped");
+                note!("stopped");
                 Ok(exit::OK)
             }
             Ok(false) => Err(Failure::new(
@@ -64,7 +64,7 @@ pub(super) fn stop(args: &StopArgs) -> Result<u8, Failure> {
                 "stop it where it was started",
             )),
             Err(ClientError::NotRunning(_)) => {
-                eprintln!("no node is running");
+                note!("no node is running");
                 Ok(exit::OK)
             }
             Err(error) => Err(error.into()),

@@ -8,7 +8,6 @@
 //! Invariant: nothing is written through a symlink, outside of the given directories, or into
 //! `.git`. Answers may come from other machines, so their files are not trusted.
 
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Component, Path, PathBuf};
@@ -16,7 +15,7 @@ use std::path::{Component, Path, PathBuf};
 use bytes::Bytes;
 use walkdir::{DirEntry, WalkDir};
 
-use super::{Failure, exit};
+use super::{Failure, exit, note};
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::limits::{MAX_INPUTS, MAX_PAYLOAD};
@@ -104,7 +103,7 @@ impl Mounts {
                     // A symlink to nothing, or a file that was deleted just now, needs no warning.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     Err(error) => {
-                        eprintln!("evalmesh: left out of {}: {error}", mount.path.display());
+                        note!("evalmesh: left out of {}: {error}", mount.path.display());
                         continue;
                     }
                 };
@@ -240,8 +239,8 @@ fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     {
         return Ok(());
     }
-    let name = path.file_name().unwrap_or(OsStr::new("file")).to_string_lossy();
-    let temp = path.with_file_name(format!(".{name}.{}.new", std::process::id()));
+    // The file's own name is left out, since it may be as long as a name can be.
+    let temp = path.with_file_name(format!(".evalmesh.{}.new", std::process::id()));
     let written = File::create_new(&temp).and_then(|mut file| {
         file.write_all(bytes)?;
         if let Some(old) = old {

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::cli::command_node::NodeArgs;
-use crate::cli::{Failure, background, exit, print_text, runtime};
+use crate::cli::{Failure, background, exit, note, print_text, runtime};
 use crate::ledger::OpenError;
 use crate::membership::Role;
 use crate::node::control::{Client, ClientError};
@@ -61,7 +61,7 @@ pub(super) fn invite(args: &InviteArgs) -> Result<u8, Failure> {
     print_text(&format!("{invitation}\n"))?;
     let machines =
         if args.uses == 1 { "one machine".to_owned() } else { format!("{} machines", args.uses) };
-    eprintln!(
+    note!(
         "for {machines}, within {}: run `evalmesh join` there and paste the line; treat it like a \
          password",
         humantime::format_duration(args.expires)
@@ -72,7 +72,7 @@ pub(super) fn invite(args: &InviteArgs) -> Result<u8, Failure> {
 pub(super) fn join(args: &JoinArgs) -> Result<u8, Failure> {
     let directory = args.node.data.resolve()?;
     if stdin().is_terminal() {
-        eprintln!("paste the line that `evalmesh invite` printed on a machine of the fleet:");
+        note!("paste the line that `evalmesh invite` printed on a machine of the fleet:");
     }
     let mut invitation = String::new();
     stdin()
@@ -97,7 +97,7 @@ pub(super) fn join(args: &JoinArgs) -> Result<u8, Failure> {
         count => format!("{count} peers"),
     };
     let next = if keeps_running { "" } else { "; start this node with `evalmesh up`" };
-    eprintln!("joined as a {role}, and sees {peers}{next}");
+    note!("joined as a {role}, and sees {peers}{next}");
     Ok(exit::OK)
 }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 use comfy_table::{LineStyle, Table, presets};
 use serde_json::{Value, json};
 
-use crate::cli::{DataDir, Failure, Format, exit, print_text, runtime};
+use crate::cli::{DataDir, Failure, Format, exit, note, print_text, runtime};
 use crate::id::{ContentId, NodeId};
 use crate::membership::Role;
 use crate::node::control::{Client, ClientError};
@@ -138,9 +138,9 @@ fn expel(args: &ExpelArgs) -> Result<u8, Failure> {
             "run `evalmesh peers expel` there too, or on the node that founded the fleet",
         ));
     }
-    eprintln!("expelled {node}");
+    note!("expelled {node}");
     if !expelled.with_it.is_empty() {
-        eprintln!("and those that depended on its invitations: {}", names(&expelled.with_it));
+        note!("and those that depended on its invitations: {}", names(&expelled.with_it));
     }
     Ok(exit::OK)
 }
@@ -178,7 +178,7 @@ pub(super) fn holders(args: &HoldersArgs) -> Result<u8, Failure> {
     };
     print_text(&text)?;
     if holders.is_partial {
-        eprintln!("there may be more: {caveat}");
+        note!("there may be more: {caveat}");
     }
     Ok(exit::OK)
 }

@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use crate::cli::{DataDir, Failure, exit, print_text};
+use crate::cli::{DataDir, Failure, exit, note, print_text};
 use crate::evaluator::wasm::{WasmEvaluator, WasmSetup};
 use crate::identity::Signer;
 use crate::node::identity;
@@ -40,7 +40,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         .write(&args.to)
         .map_err(|error| failed("cannot write the compiled code", &error))?;
     print_text(&format!("{}\n", path.display()))?;
-    eprintln!(
+    note!(
         "signed by {}; start other nodes with --artifacts PLACE --artifact-signer {0}",
         signer.node()
     );

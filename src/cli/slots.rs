@@ -14,7 +14,7 @@ use super::command_node::{CommandNode, NodeArgs};
 use super::files::{self, read};
 use super::limits::Limits;
 use super::run::eval_with_lazy_stdin;
-use crate::cli::{Failure, Format, exit, print_text, runtime};
+use crate::cli::{Failure, Format, exit, note, print_text, runtime};
 use crate::error::EvalError;
 use crate::node::control::{Call, Response};
 use crate::node::status::SlotStatus;
@@ -101,10 +101,7 @@ fn set(args: SetArgs) -> Result<u8, Failure> {
     let registration = Registration { name: args.name, kind: args.kind, code, limits, probe };
     match call_node(&args.node, Call::SetSlot(Box::new(registration)))? {
         Response::Slot(slot) => {
-            eprintln!(
-                "{} is version {} of {} ({})",
-                slot.digest, slot.number, slot.name, slot.kind
-            );
+            note!("{} is version {} of {} ({})", slot.digest, slot.number, slot.name, slot.kind);
             Ok(exit::OK)
         }
         other => Err(Failure::unexpected(&other)),
@@ -147,7 +144,7 @@ fn remove(args: &RemoveArgs) -> Result<u8, Failure> {
     match call_node(&args.node, Call::RemoveSlot(args.name.clone()))? {
         Response::SlotRemoved(existed) => {
             let what = if existed { "removed" } else { "there is no slot" };
-            eprintln!("{what} {}", args.name);
+            note!("{what} {}", args.name);
             Ok(exit::OK)
         }
         other => Err(Failure::unexpected(&other)),

@@ -9,7 +9,7 @@
 //! writes to the data directory. The *start lock* keeps two commands from starting a node at once.
 
 use std::fs::File;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 #[cfg(feature = "wasm")]
@@ -17,10 +17,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tracing::{error, info, warn};
 use tracing_subscriber::EnvFilter;
 
-use crate::cli::{DataDir, Failure, background, cache, exit, parse_size, runtime};
+use crate::cli::{DataDir, Failure, background, cache, exit, note, parse_size, runtime};
 use crate::error::EvalError;
 use crate::evaluator::NESTING;
 #[cfg(feature = "wasm")]
@@ -31,6 +32,7 @@ use crate::ledger::{DirLock, OpenError};
 use crate::net::{PeerAddr, TransportKind};
 use crate::node::control::{Client, ClientError};
 use crate::node::{Network, Node, NodeBuilder};
+use crate::private_files;
 use crate::request::{Accept, Name};
 
 /// Where a node finds its fleet.
@@ -60,7 +62,7 @@ impl PeerArgs {
             match line.parse::<PeerAddr>() {
                 Ok(peer) => peers.push(peer),
                 // One typing error does not keep a node from its other peers.
-                Err(error) => eprintln!(
+                Err(error) => note!(
                     "evalmesh: {}:{} is left out: {error}; {}",
                     path.display(),
                     number + 1,
@@ -72,7 +74,46 @@ impl PeerArgs {
     }
 }
 
+/// Who can reach the node, and whom it trusts. These options are saved, and the background node
+/// uses those of the last `up`. Otherwise it would be more open than its owner allowed.
+#[derive(Debug, Clone, Default, clap::Args, Serialize, Deserialize)]
+struct Exposure {
+    /// Where to listen for peers, once the node is in a fleet. Port 0 takes a free one. May be
+    /// repeated [default: 0.0.0.0:7117, or a free port if that one is taken].
+    #[arg(long, value_name = "IP:PORT")]
+    listen: Vec<SocketAddr>,
+    /// Do not look for peers on the local network.
+    #[arg(long)]
+    no_mdns: bool,
+    /// Whose recorded answers to accept: `own`, `members` of the fleet, or the ids of some nodes
+    /// with commas between them. `run --accept` overrides this.
+    #[arg(long, value_name = "WHOSE", default_value = "members")]
+    accept: Accept,
+}
+
+impl Exposure {
+    const FILE: &str = "up.json";
+
+    fn load(directory: &Path) -> Result<Self, Failure> {
+        let path = directory.join(Self::FILE);
+        let saved = match std::fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
+            bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
+        };
+        saved.map_err(|error| {
+            let message = format!("cannot read {}: {error}", path.display());
+            Failure::new(exit::DATA_DIR, message, "`evalmesh up` writes it anew")
+        })
+    }
+
+    fn save(&self, directory: &Path) -> io::Result<()> {
+        private_files::replace_durably(&directory.join(Self::FILE), &serde_json::to_vec(self)?)
+    }
+}
+
 #[derive(Debug, clap::Args)]
+#[command(after_help = "A node that is later started in the background keeps --listen, --no-mdns \
+                        and --accept as they were given here.")]
 pub(super) struct Args {
     #[command(flatten)]
     data: DataDir,
@@ -81,13 +122,8 @@ pub(super) struct Args {
     background: bool,
     #[command(flatten)]
     peers: PeerArgs,
-    /// Where to listen for peers, once the node is in a fleet. Port 0 takes a free one. May be
-    /// repeated [default: 0.0.0.0:7117, or a free port if that one is taken].
-    #[arg(long, value_name = "IP:PORT")]
-    listen: Vec<SocketAddr>,
-    /// Do not look for peers on the local network.
-    #[arg(long)]
-    no_mdns: bool,
+    #[command(flatten)]
+    exposure: Exposure,
     /// Use QUIC with peers that support it.
     #[cfg(feature = "quic")]
     #[arg(long)]
@@ -113,10 +149,6 @@ pub(super) struct Args {
     #[cfg(feature = "gpu")]
     #[arg(long)]
     no_gpu: bool,
-    /// Whose recorded answers to accept: `own`, `members` of the fleet, or the ids of some nodes
-    /// with commas between them. `run --accept` overrides this.
-    #[arg(long, value_name = "WHOSE", default_value = "members")]
-    accept: Accept,
     /// How long to wait for an answer of a peer before the program also runs here [default: one
     /// round trip and 2 ms].
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
@@ -137,8 +169,8 @@ fn init_logging() {
         EnvFilter::try_from_env("EVALMESH_LOG").unwrap_or_else(|_| EnvFilter::new("evalmesh=info"));
     tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
+        .with_writer(io::stderr)
+        .with_ansi(io::stderr().is_terminal())
         .with_target(false)
         .init();
 }
@@ -156,15 +188,16 @@ fn configure(args: &Args, directory: &Path, peers: Vec<PeerAddr>) -> Result<Node
     let transport = TransportKind::default();
     #[cfg(feature = "quic")]
     let transport = if args.quic { TransportKind::Quic } else { transport };
-    let mut network = Network { peers, mdns: !args.no_mdns, transport, ..Network::default() };
-    if !args.listen.is_empty() {
-        network.listen.clone_from(&args.listen);
+    let Exposure { listen, no_mdns, accept } =
+        if args.background { Exposure::load(directory)? } else { args.exposure.clone() };
+    let mut network = Network { peers, mdns: !no_mdns, transport, ..Network::default() };
+    if !listen.is_empty() {
+        network.listen = listen;
         // An explicit address must not fall back to another port.
         network.any_port = false;
     }
     // `control` opens the local socket through which other subcommands reach the node.
-    let mut builder =
-        Node::builder().data_dir(directory).control().network(network).accept(args.accept.clone());
+    let mut builder = Node::builder().data_dir(directory).control().network(network).accept(accept);
     builder = args.grants.iter().cloned().fold(builder, NodeBuilder::grant);
     #[cfg(feature = "wasm")]
     {
@@ -210,6 +243,9 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     // Later commands read this to decide whether to replace a background node.
     background::write_launch_info(&directory, args.background);
     let node = builder.start()?;
+    if in_foreground && let Err(error) = args.exposure.save(&directory) {
+        warn!(%error, "a background node will not have these --listen, --no-mdns and --accept");
+    }
     drop(start_lock);
     #[cfg(feature = "gpu")]
     if !args.background {
@@ -254,7 +290,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         }
     });
     runtime.shutdown_background();
-    let code = code.map_err(|error: std::io::Error| {
+    let code = code.map_err(|error: io::Error| {
         Failure::new(exit::FAILED, format!("cannot wait for Ctrl-C: {error}"), None)
     })?;
     info!("stopped");
@@ -336,7 +372,7 @@ fn https_source(location: &str) -> Result<Arc<dyn Fetch>, Failure> {
 
 /// Waits for Ctrl-C or SIGTERM.
 #[cfg(unix)]
-pub(super) async fn stop_signal() -> std::io::Result<()> {
+pub(super) async fn stop_signal() -> io::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
 
     let mut terminate = signal(SignalKind::terminate())?;
@@ -347,6 +383,6 @@ pub(super) async fn stop_signal() -> std::io::Result<()> {
 }
 
 #[cfg(not(unix))]
-pub(super) async fn stop_signal() -> std::io::Result<()> {
+pub(super) async fn stop_signal() -> io::Result<()> {
     tokio::signal::ctrl_c().await
 }

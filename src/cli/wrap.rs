@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
-use super::{DataDir, Failure, command, exit, print_text, run};
+use super::{DataDir, Failure, command, exit, note, print_text, run};
 use crate::commands::{NESTED_RUN_VAR, WRAPPER_DIR_MARKER, find_program, is_check};
 
 #[derive(Debug, clap::Args)]
@@ -67,7 +67,7 @@ pub(super) fn wrap(args: &Args) -> Result<u8, Failure> {
     let is_first_on_path = std::env::var_os("PATH")
         .is_some_and(|path| std::env::split_paths(&path).next().is_some_and(|first| first == dir));
     if !is_first_on_path {
-        eprintln!("Put this line into your shell's profile, after others that change the PATH:");
+        note!("Put this line into your shell's profile, after others that change the PATH:");
         print_text(&format!("export PATH=\"{}:$PATH\"\n", dir.display()))?;
     }
     Ok(exit::OK)

@@ -118,6 +118,7 @@ impl Node {
         };
         self.with_loop_paused(|driver| {
             let inviter_address = joined.map(|(members, inviter_address)| {
+                driver.effects.network.not_admitted = None;
                 driver.apply(Input::JoinedFleet(members));
                 inviter_address
             });

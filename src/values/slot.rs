@@ -44,7 +44,7 @@ impl FromStr for SlotKind {
 
 impl fmt::Display for SlotKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
+        f.pad(match self {
             Self::Filter => "filter",
             Self::Shape => "shape",
             Self::Observe => "observe",

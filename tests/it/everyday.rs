@@ -211,3 +211,36 @@ fn the_answer_as_json() {
     let id = shown["id"].as_str().expect("an id");
     assert_eq!(home.ran(&["get", id]).0, "4\n");
 }
+
+#[test]
+fn the_background_node_listens_where_the_last_up_did() {
+    let home = Home::new();
+    // This passes `--listen 127.0.0.1:0`.
+    drop(home.folder.up("data", &[]));
+    assert_eq!(home.ran(&["invite"]).2, 0);
+    let (status, ..) = home.ran(&["status"]);
+    let listening = status.lines().find(|line| line.starts_with("listening")).expect("a line");
+    let addresses: Vec<_> = listening.split_whitespace().skip(1).collect();
+    assert!(matches!(addresses[..], [one] if one.starts_with("127.0.0.1:")), "{listening}");
+    assert!(!listening.ends_with(":7117"), "the default port");
+}
+
+#[test]
+fn a_closed_standard_error_does_not_change_the_exit_status() {
+    let home = Home::new();
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    let status = home.command(&["run", "missing.wasm"]).stderr(writer).status();
+    assert_eq!(status.expect("it runs").code(), Some(127));
+}
+
+#[test]
+fn a_file_is_written_whatever_the_length_of_its_name_or_else_that_is_said() {
+    let home = Home::new();
+    let (compress, name) = (guest("compress"), format!("d/{}", "a".repeat(250)));
+    fs::create_dir(home.folder.path("d")).expect("a folder");
+    let (_, told, code) = home.ran(&["run", "--dir", "d", &compress, "pack", &name]);
+    assert!(code == 0 && fs::exists(home.folder.path(&name)).expect("a folder"), "{told}");
+    let (_, told, _) = home.ran(&["run", &compress, "pack", "elsewhere"]);
+    assert!(told.contains("1 files are not written"), "{told}");
+}

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use self::text::{miss_reasons, summary};
 use super::command_node::NodeArgs;
-use super::{Failure, background, exit, print_text, printable, runtime};
+use super::{Failure, background, exit, note, print_text, printable, runtime};
 use crate::commands::{self, NESTED_RUN_VAR, Question, RunError, Verdict, find_program};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
@@ -137,7 +137,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
                         Some(id) => client.explain(id).await.ok(),
                         None => None,
                     };
-                    eprintln!("evalmesh: {}", printable(&summary(&outcome, record.as_ref())));
+                    note!("evalmesh: {}", printable(&summary(&outcome, record.as_ref())));
                 }
                 Ok(outcome.status)
             }
@@ -172,7 +172,7 @@ fn local_scope(data_dir: &Path) -> Result<Name, Failure> {
 }
 
 fn print_waiting() {
-    eprintln!("evalmesh: looking for the answer, or waiting for another run of this command");
+    note!("evalmesh: looking for the answer, or waiting for another run of this command");
 }
 
 /// Returns `true` with this probability.

@@ -23,7 +23,7 @@ use comfy_table::{CellAlignment, LineStyle, Table, presets};
 
 use self::batch::{Question, new_question, questions};
 use self::fleet::{NodeProcess, wait_until_stored, wait_until_synced};
-use crate::cli::{Failure, exit, print_text, runtime};
+use crate::cli::{Failure, exit, note, print_text, runtime};
 use crate::eval::{Answer, Origin};
 use crate::id::NodeId;
 use crate::membership::Role;
@@ -67,7 +67,7 @@ pub(super) fn run(_: &Args) -> Result<u8, Failure> {
 async fn run_both_parts(dir: &std::path::Path) -> Result<(bool, Vec<Row>), Failure> {
     let questions = questions();
     let answer_count = questions.len() as u64;
-    eprintln!("starting three nodes on this machine ..");
+    note!("starting three nodes on this machine ..");
     let mut a = NodeProcess::start("A", dir)?;
     let client_a = a.client().await?;
     let mut b = NodeProcess::start("B", dir)?;
@@ -90,18 +90,18 @@ async fn run_both_parts(dir: &std::path::Path) -> Result<(bool, Vec<Row>), Failu
     let tests_are_correct = run_cargo_tests(dir, &a, &b)?;
     let mut rows = Vec::new();
     let (before_b, before_c) = (client_b.status().await?, client_c.status().await?);
-    eprintln!("round 1: ask A ..");
+    note!("round 1: ask A ..");
     ask_all(&mut rows, "1", "A", &client_a, &questions, &names).await?;
     // Wait until B and C know that A has the answers.
     wait_until_synced(&client_b, PEERS, before_b.index_facts + answer_count).await?;
     wait_until_synced(&client_c, PEERS, before_c.index_facts + answer_count).await?;
-    eprintln!("round 2: ask B and C the same ..");
+    note!("round 2: ask B and C the same ..");
     ask_all(&mut rows, "2", "B", &client_b, &questions, &names).await?;
     // C fetches only two, to keep the table short.
     ask_all(&mut rows, "2", "C", &client_c, &questions[..2], &names).await?;
     // Fetched answers are written to the ledger in the background.
     wait_until_stored(&client_b, before_b.ledger.answers + answer_count).await?;
-    eprintln!("round 3: kill B, start it again, ask it the same ..");
+    note!("round 3: kill B, start it again, ask it the same ..");
     b.kill();
     drop(client_b);
     let mut b = NodeProcess::start("B", dir)?;
@@ -110,7 +110,7 @@ async fn run_both_parts(dir: &std::path::Path) -> Result<(bool, Vec<Row>), Failu
     for client in [&client_a, &client_b, &client_c] {
         wait_until_synced(client, PEERS, 0).await?;
     }
-    eprintln!("round 4: ask all three something new at the same moment ..");
+    note!("round 4: ask all three something new at the same moment ..");
     let new = new_question();
     let ask = |node_name, client| ask("4", node_name, client, &new, &names);
     let (of_a, of_b, of_c) =
@@ -127,10 +127,10 @@ fn run_cargo_tests(
     b: &NodeProcess,
 ) -> Result<bool, Failure> {
     if !cargo_test::is_possible() {
-        eprintln!("without cargo, the tests of a project are left out");
+        note!("without cargo, the tests of a project are left out");
         return Ok(true);
     }
-    eprintln!("running the tests of a small project in three places ..");
+    note!("running the tests of a small project in three places ..");
     let steps = cargo_test::run_steps(dir, a, b)?;
     print_text(&cargo_test::table(&steps))?;
     Ok(steps.iter().all(|step| step.is_correct))

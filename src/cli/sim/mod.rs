@@ -21,7 +21,7 @@ use std::thread;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::cli::up::stop_signal;
-use crate::cli::{Failure, Format, exit, runtime};
+use crate::cli::{Failure, Format, exit, note, runtime};
 use crate::sim::{Mutation, Report, Scenario, ScenarioError, Simulation, library};
 
 #[derive(Debug, clap::Subcommand)]
@@ -92,9 +92,7 @@ fn interrupted_flag() -> Result<Arc<AtomicBool>, Failure> {
         runtime.block_on(async {
             if stop_signal().await.is_ok() {
                 is_interrupted.store(true, Ordering::Relaxed);
-                eprintln!(
-                    "evalmesh: waiting for the runs that have begun; Ctrl-C again ends at once"
-                );
+                note!("evalmesh: waiting for the runs that have begun; Ctrl-C again ends at once");
                 let _ = stop_signal().await;
                 std::process::exit(exit::INTERRUPTED.into());
             }
@@ -131,7 +129,7 @@ fn run_all(
     let reports = reports.into_inner().expect("no code panics while it holds the reports");
     let reports: Vec<_> = reports.into_iter().flatten().collect::<Result<_, _>>()?;
     if reports.len() < scenarios.len() {
-        eprintln!("evalmesh: ended after {} of {} runs", reports.len(), scenarios.len());
+        note!("evalmesh: ended after {} of {} runs", reports.len(), scenarios.len());
     }
     Ok(reports)
 }

@@ -10,7 +10,7 @@ use super::{
     Format, exit_code, load_scenario, new_simulation, parse_mutation, run_all, text, to_json,
     write_file,
 };
-use crate::cli::{Failure, exit, print_text};
+use crate::cli::{Failure, exit, note, print_text};
 use crate::sim::{Mutation, Report, Scenario, html, library};
 
 #[derive(Debug, clap::Args)]
@@ -18,7 +18,7 @@ pub(crate) struct Args {
     /// Scenarios: names (see `sim list`) or `.toml` files [default: all built-in ones].
     scenarios: Vec<String>,
     /// Number of seeds per scenario [default: that of the scenario].
-    #[arg(long)]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
     /// First seed [default: that of the scenario].
     #[arg(long)]
@@ -60,7 +60,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         // Repeat the run with `draw`, which records its messages for the page's diagram.
         let run = new_simulation(scenario.clone(), args.plant).draw().run()?;
         write_file(path, &html::page(scenario, &run))?;
-        eprintln!(
+        note!(
             "evalmesh: the report about {}, seed {} is in {}",
             scenario.name,
             scenario.seed,
@@ -68,7 +68,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         );
     }
     if !is_repeatable {
-        eprintln!("evalmesh: the same scenario and seed gave a different run");
+        note!("evalmesh: the same scenario and seed gave a different run");
         return Ok(exit::SIM_DIFFERS);
     }
     Ok(exit_code(&reports))
@@ -86,7 +86,7 @@ fn scenarios(args: &Args) -> Result<Vec<Scenario>, Failure> {
         scenario.validate()?;
         let first = args.seed.unwrap_or(scenario.seed);
         let seeds = args.seeds.unwrap_or(scenario.seeds);
-        runs.extend((first..first.saturating_add(seeds)).map(|seed| scenario.with_seed(seed)));
+        runs.extend((0..seeds).map(|index| scenario.with_seed(first.wrapping_add(index))));
     }
     if args.regressions {
         for regression in library::regressions(library::REGRESSIONS)? {
