@@ -1,8 +1,9 @@
 //! [`Blob`]: a hashed payload on its way into the ledger, a node's log on disk.
 //!
-//! A *payload* is one output of a reply: stdout, stderr or a file. A log entry refers to it by a
-//! [`BlobRef`], its digest and length. Short payloads are stored inline with the entry. Long ones
-//! are written to their own files first, so a blob may be in memory, in a file, or both.
+//! A *payload* is one output of a program: stdout, stderr or a file. A log entry refers to it by a
+//! [`BlobRef`], its digest and length. The ledger's writer stores a small payload inline with the
+//! entry. It writes others to files of their own before the entry, so a blob may be in memory, in a
+//! file, or both.
 
 use std::sync::Arc;
 

@@ -237,9 +237,10 @@ impl Driver {
     /// Starts a scheduled dial at its resolved address. `dial.node` is the node expected there, if
     /// any, and `peer_id` converts its id to libp2p's form.
     fn dial(&mut self, dial: Dial, addr: SocketAddr) {
-        // The peer hung up on the previous attempt. That is harmless if both nodes dialed
-        // simultaneously and the other connection survived. A retry is needed, so none did.
         if dial.unreported_hangup {
+            // The peer hung up on the previous attempt. That was not reported, because it is normal
+            // if both nodes dialed at once and the other connection survived. This retry shows that
+            // none did.
             let reason = DialFailure::HungUp;
             self.event_queue.push(NetEvent::DialFailed { addr: addr.into(), reason });
         }

@@ -25,7 +25,7 @@ impl Clock {
         Time(self.start.elapsed())
     }
 
-    /// The same time for the runtime's timers.
+    /// Converts a time of this clock to an `Instant`, for tokio's timers.
     pub(crate) fn instant(&self, at: Time) -> Instant {
         self.start + at.0
     }

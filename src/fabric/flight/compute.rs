@@ -1,17 +1,26 @@
-//! Local evaluation: starts it, has its reply recorded, and delivers the reply.
+//! Local evaluation: starts a program on this node, has its reply recorded, and delivers the reply.
 //!
-//! A *flight* gets the answer to one request for all callers (its waiters) that want it. Here its
-//! `compute` state goes from `Running` through `Recording` back to `Idle`. The `Fabric` state
-//! machine does no I/O, so it pushes the work to `step.out` for the node to do: [`Output::Compute`]
-//! comes back as `on_computed`, and [`Output::Record`], which appends to the ledger on disk, as
-//! `on_recorded`.
+//! A *question* is a request to run a program, and its *reply* (or *answer*) is the exit status and
+//! the outputs. A *flight* gets the reply to one question for all callers that want it, its
+//! *waiters*. It may fetch a recorded reply from peers while it evaluates; whichever succeeds first
+//! wins. This file moves the flight's `compute` state from `Running` through `Recording` to `Idle`.
 //!
-//! One evaluation is a *run*. It takes a `Resolved` request, one whose inputs are all known, and
-//! produces a *reply*: exit status and outputs. The request's `Class` says how reproducible that
-//! is. `flight.question_id` identifies the request, whereas `flight_id` identifies the flight.
+//! The `Fabric` state machine does no I/O, so it pushes work to `step.out` for the node to do:
+//! [`Output::Compute`] comes back as `on_computed`, and [`Output::Record`], which stores the reply
+//! on disk, as `on_recorded`. The request's `Class` says what becomes of the reply:
 //!
-//! The flight may have a *lease*, which makes other nodes wait for this node's answer instead of
-//! computing it too. The lease is released when the answer is recorded or the evaluation fails.
+//! | class | the program | its reply is |
+//! |---|---|---|
+//! | `Portable` | gives the same bits everywhere | recorded and reused |
+//! | `Device` | gives the same bits on one kind of GPU | recorded and reused |
+//! | `Observed` | is not deterministic, for example an LLM call | recorded and reused |
+//! | `Effectful` | has side effects | recorded for audits, never reused |
+//! | `Volatile` | must not be cached | only delivered |
+//!
+//! Before it evaluates, a flight usually gets a *lease* from the peer that coordinates its
+//! question. Other nodes then wait for this node's reply, as its *followers*, instead of computing
+//! it too. The lease is released when the reply is recorded, when a local evaluation fails, and at
+//! the latest when the flight ends.
 
 use std::sync::Arc;
 
@@ -24,8 +33,10 @@ use crate::record::{Evaluated, Resolved};
 use crate::request::{Class, Options};
 
 impl Fabric {
-    /// Starts a local evaluation (a run). It uses the id of its flight, unless a cancelled run of
-    /// the same flight may still report a result under that id.
+    /// Starts a local evaluation, a *run*. `Resolved` wraps a `request` whose inputs are all known.
+    ///
+    /// [`RunId`] is an alias of `FlightId`. A run uses the id of its flight, unless a cancelled run
+    /// of the same flight may still report a result under that id.
     pub(super) fn start_evaluation(
         &mut self,
         step: &mut Step<'_>,
@@ -65,9 +76,9 @@ impl Fabric {
         }
         let (request, took) = (Arc::clone(&run.request), step.now - run.started_at);
         let result = result.and_then(|evaluated| {
+            // A reply whose file names are too long cannot be recorded. For `Portable` and `Device`
+            // that is an error. Any other reply is unique, so its callers get it unrecorded.
             if request.request.class.is_reproducible() {
-                // Output paths that are too long cannot be recorded, which is an error. An answer
-                // that cannot be reproduced is delivered anyway, rather than lost.
                 evaluated.check_path_lengths(&request)?;
             }
             Ok(evaluated)
@@ -75,34 +86,38 @@ impl Fabric {
         match result {
             Ok(Evaluated { reply, .. }) if request.request.class == Class::Volatile => {
                 let delivery = Delivery { reply, origin: Origin::Computed, recorded: false };
-                // Volatile answers are never recorded. Ending the flight in the state `Running`
-                // emits a cancellation, which is harmless after the run has finished.
-                self.resolve_waiters(step, flight_id, |_| Some(Ok(delivery.clone())));
+                // Ending the flight in the state `Running` emits a cancellation, which is harmless
+                // after the run has finished.
+                self.deliver_to_all(step, flight_id, &delivery);
             }
             Ok(evaluated) => {
-                // An observation is reused although it is not reproducible, like a web page.
                 let is_observation = request.request.class == Class::Observed;
                 let reply = Box::new(evaluated.reply.clone());
                 flight.compute = Compute::Recording { reply, is_observation };
-                let request_id = flight.question_id;
+                let question_id = flight.question_id;
+                // Later flights skip the lease for a program that is faster than asking for one.
                 self.note_run_time(&request.request.program, took);
-                self.retractions.cancel(request_id, || evaluated.reply.answer());
-                step.out.push(Output::Record(flight_id, request_id, request, evaluated));
+                // `retractions` lists the replies that `evalmesh forget` has invalidated, to tell
+                // peers. One that the program has produced again is valid, and leaves the list.
+                let reply_digest = || evaluated.reply.answer();
+                self.retractions.cancel(question_id, reply_digest);
+                step.out.push(Output::Record(flight_id, question_id, request, evaluated));
             }
             Err(error) => {
-                // If only a GPU was missing, try to offload the evaluation to a peer.
-                if !self.start_placing(step, flight_id, &request, &error) {
+                // If only a GPU was missing, the evaluation is *placed* on a peer that has one.
+                let is_placed = self.start_placing(step, flight_id, &request, &error);
+                if !is_placed {
                     self.fail_compute(step, flight_id, &error, Some(&request.request.options));
                 }
             }
         }
     }
 
-    /// Ends computing without a reply. Callers get `error`, unless a peer still sends an answer.
+    /// Ends computing without a reply. `Waiter::fail` only stores `error`: the waiter gets it when
+    /// fetching from peers has failed too.
     ///
-    /// `ran_with` has the resource limits of a local evaluation, or is `None` if the evaluation was
-    /// to be offloaded to a peer. If a limit was exceeded, callers that allow more do not fail: the
-    /// evaluation is repeated for them.
+    /// `ran_with` has the resource limits of a local evaluation. If it exceeded one, the waiters
+    /// that allow more do not fail. It is `None` if the evaluation was placed on a peer.
     pub(super) fn fail_compute(
         &mut self,
         step: &mut Step<'_>,
@@ -110,8 +125,8 @@ impl Fabric {
         error: &EvalError,
         ran_with: Option<&Options>,
     ) {
-        // After offloading, the answer may still be on its way from that peer. Keep the lease so
-        // that other nodes do not compute it again.
+        // Placement ends here even if the peer succeeded, and its reply is then fetched. Keep the
+        // lease meanwhile, so that other nodes do not compute it again.
         if ran_with.is_some() {
             self.end_lease(step, flight_id, LeaseOutcome::NoAnswer);
         }
@@ -122,10 +137,11 @@ impl Fabric {
                 waiter.fail(error);
             }
         }
+        // This delivers the errors that are due, and evaluates again for the other waiters.
         self.advance_flight(step, flight_id);
     }
 
-    /// Delivers a computed reply to all callers, whether or not writing it to the ledger succeeded.
+    /// Delivers a computed reply to all callers, whether or not recording it succeeded.
     pub(in crate::fabric) fn on_recorded(
         &mut self,
         step: &mut Step<'_>,
@@ -134,7 +150,7 @@ impl Fabric {
     ) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         let Compute::Recording { reply, is_observation } = &flight.compute else { return };
-        let (request_id, reply, is_observation) =
+        let (question_id, reply, is_observation) =
             (flight.question_id, (**reply).clone(), *is_observation);
         let delivery = Delivery { reply, origin: Origin::Computed, recorded };
         flight.compute = Compute::Idle;
@@ -142,14 +158,21 @@ impl Fabric {
             self.note_recorded(step, flight_id);
         }
         if is_observation {
-            // The answer is non-deterministic: compare its digest with those of other nodes.
-            self.on_observed(step, request_id, delivery.reply.answer());
+            // Other nodes may have observed something else. Fetch their replies, so that all
+            // keep the one with the latest timestamp.
+            let reply_digest = delivery.reply.answer();
+            self.on_observed(step, question_id, reply_digest);
         }
+        self.deliver_to_all(step, flight_id, &delivery);
+    }
+
+    /// Gives every waiter the reply, which ends the flight.
+    fn deliver_to_all(&mut self, step: &mut Step<'_>, flight_id: FlightId, delivery: &Delivery) {
         self.resolve_waiters(step, flight_id, |_| Some(Ok(delivery.clone())));
     }
 
-    /// Releases the lease and prepares to serve the peers that wait for the answer (`followers`),
-    /// once the answer has been handed to the ledger.
+    /// Releases the lease when the reply is written. Followers get it only once it is synced to
+    /// disk, so `followers` repeats its look-up of the reply for a while.
     pub(super) fn note_recorded(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
         if let Some(flight) = self.flights.get(&flight_id) {
             self.followers.note_recorded(step.now, flight.question_id);

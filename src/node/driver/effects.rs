@@ -225,6 +225,7 @@ impl Effects for NodeEffects {
                 Err(error) => return slot.send(on_failure(error)),
             };
             let (request, output) = (Arc::new(resolved.request.clone()), OutputSink::default());
+            // No `timeout`: see `Job::time_limit`.
             let job = Job { id, request, code, inputs, timeout: None, cancel, asker, output };
             let done = move |result| slot.send(Input::Computed(flight, result));
             evaluators.start_job(job, Box::new(done));
