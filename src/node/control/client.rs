@@ -50,18 +50,22 @@ const MAX_INLINE_BYTES: usize = 64 * 1024;
 /// call cancels it.
 pub struct Client {
     connection: Arc<Connection>,
-    /// Reads and writes the connection. The task ends when the client is dropped.
-    _task: JoinSet<()>,
+    /// Reads and writes the connection. The task ends when the client and its payload streams are
+    /// dropped.
+    task: Arc<JoinSet<()>>,
 }
 
 /// A payload that a node sends in pieces; see [`Client::read_payload`].
-pub struct ClientPayloadStream(RunningCall);
+pub struct ClientPayloadStream {
+    call: RunningCall,
+    _task: Arc<JoinSet<()>>,
+}
 
 impl ClientPayloadStream {
     /// The next piece. `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         loop {
-            match self.0.next().await? {
+            match self.call.next().await? {
                 ToClient::Data(piece) => return Ok(Some(piece)),
                 ToClient::Ack | ToClient::Evaluate => {}
                 ToClient::End(result) => return Ok(result.map(|_| None)?),
@@ -100,7 +104,7 @@ impl Client {
             Greeting::Ending => return Err(ClientError::NotRunning(path)),
         }
         let (connection, task) = Connection::spawn(path, stream);
-        Ok(Self { connection, _task: task })
+        Ok(Self { connection, task: Arc::new(task) })
     }
 
     /// Asks the node on this data directory to end. Returns whether it will: only a node that runs
@@ -314,7 +318,8 @@ impl Client {
 
     /// Reads a payload that the node holds.
     pub async fn read_payload(&self, blob: BlobRef) -> Result<ClientPayloadStream, ClientError> {
-        self.connection.start(&ToNode::ReadPayload(blob)).await.map(ClientPayloadStream)
+        let call = self.connection.start(&ToNode::ReadPayload(blob)).await?;
+        Ok(ClientPayloadStream { call, _task: Arc::clone(&self.task) })
     }
 
     /// Stores a payload of any length, and returns a reference to it; as

@@ -107,6 +107,16 @@ async fn payloads_are_sent_in_pieces_while_other_calls_go_on() {
 }
 
 #[tokio::test]
+async fn a_payload_can_be_read_after_its_client_was_dropped() {
+    let running = start();
+    let client = running.client().await;
+    let name = client.write_payload(&b"bytes"[..]).await.expect("it is stored");
+    let mut payload = client.read_payload(name).await.expect("begun");
+    drop(client);
+    assert_eq!(payload.next().await.expect("held").as_deref(), Some(&b"bytes"[..]));
+}
+
+#[tokio::test]
 async fn a_client_records_and_retracts_answers() {
     let running = start();
     let client = running.client().await;

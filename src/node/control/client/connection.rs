@@ -123,7 +123,8 @@ impl RunningCall {
         let message = self.messages.recv().await.ok_or_else(|| self.connection.closed())?;
         match message {
             ToClient::Data(_) => self.send(&ToNode::Ack).await?,
-            // Left to the caller: the node confirms our `Data`, or asks us to run the evaluation.
+            // Left to the caller: the node confirms `Data` that we sent, or has no answer for a
+            // tool of this process and asks us to run it.
             ToClient::Ack | ToClient::Evaluate => {}
             ToClient::End(_) => self.cancel = None,
         }
