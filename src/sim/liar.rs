@@ -36,7 +36,8 @@ pub(super) enum Tampered {
     Twice(Message),
     /// Bytes that are not a valid message.
     Bytes(Bytes),
-    Nothing,
+    /// The message is not sent.
+    Dropped,
 }
 
 #[derive(Debug)]
@@ -81,7 +82,7 @@ impl Liar {
     /// Applies a lie to a message. A lie that does not fit the message changes nothing.
     fn apply(&mut self, lie: Lie, mut message: Message, recipient: NodeId) -> Tampered {
         match (lie, &mut message) {
-            (Lie::Silence, _) => return Tampered::Nothing,
+            (Lie::Silence, _) => return Tampered::Dropped,
             (Lie::Garbage, _) => {
                 let bytes: Vec<u8> = (0..4).flat_map(|_| self.rng.bytes()).collect();
                 return Tampered::Bytes(bytes.into());

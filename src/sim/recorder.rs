@@ -4,10 +4,14 @@
 //! its inputs, named by a `ContentId`) got. A `Reply` has the outputs themselves, the *payloads*.
 //! The *cassette* is a node's store of records, on top of the *ledger*, its log on disk.
 //!
-//! A record goes through the real [`CassetteWriter`] into the ledger, where `seq` is its position.
-//! That takes three stages: it is appended to a buffer, written, and synced (made *durable*). Each
-//! record that is appended, lost or acknowledged as durable is also noted in the [`History`], so
-//! that checks can tell what must survive a crash.
+//! A record goes through the real [`CassetteWriter`] into the ledger, where `seq` is the position
+//! of its *entry*. Retractions are entries too. An entry passes three stages: it is *appended* to a
+//! buffer, *written* to the operating system, and *synced* (made durable). A caller waits for the
+//! sync only if its answer cannot be computed again, and otherwise for the write.
+//!
+//! The [`History`] is the simulator's diary, from which checks tell what must survive a crash. It
+//! lists each record that is appended, that is lost in a failed write, and that is *acknowledged*:
+//! known to be synced.
 //!
 //! Invariant: unless a bug is planted, a record is acknowledged only after the ledger synced it.
 
@@ -49,7 +53,7 @@ pub(super) struct WriteContext {
 pub(super) struct WriteOutcome {
     /// Whether the disk was also synced.
     pub(super) synced: bool,
-    /// The flights that waited, and for each whether its record was stored.
+    /// The flights that waited, and for each whether its record reached the stage it waited for.
     pub(super) flights: Vec<(FlightId, bool)>,
 }
 
@@ -77,6 +81,7 @@ impl Recorder {
         history: &mut History,
     ) {
         let (id, answer) = (record.request, record.answer());
+        // Simulated replies always have their bytes, so `payloads` does not fail.
         let ticket = self.writer.record(record, payloads(reply).unwrap_or_default());
         match &ticket {
             Ok(ticket) => {
@@ -91,11 +96,12 @@ impl Recorder {
     /// written, and later records get those positions.
     fn mark_unwritten_as_lost(&mut self, context: WriteContext, history: &mut History) {
         if self.writer.buffered() > 0 {
-            // The buffer survived, so it was only a separate payload file that failed.
+            // The buffer survived, so what failed was the write of a large payload, which has a
+            // file of its own.
             return;
         }
-        let length = self.writer.cassette().ledger().length();
-        let is_lost = |seq: u64| seq >= length;
+        let first_unwritten = self.writer.cassette().ledger().length();
+        let is_lost = |seq: u64| seq >= first_unwritten;
         let lost: Vec<_> = self.unsynced.extract_if(.., |(seq, _)| is_lost(*seq)).collect();
         for lost in lost {
             let mut of_node = history.appended.iter_mut().filter(|it| it.node == context.node);
@@ -108,8 +114,9 @@ impl Recorder {
         }
     }
 
-    /// Appends the record of a reply that came from a peer. With `announce`, this node will tell
-    /// its peers that it holds the answer too.
+    /// Appends the record of a reply that came from a peer, and that was verified against the
+    /// signature of its *producer*, the node that ran the program. With `announce`, this node will
+    /// tell its peers that it holds the answer too.
     pub(super) fn adopt(
         &mut self,
         context: WriteContext,
@@ -129,6 +136,8 @@ impl Recorder {
     }
 
     /// Records that an answer must not be served again, and makes that durable at once.
+    /// `unix_micros` is the node's wall clock, whereas `context.now` is the simulator's time. The
+    /// records that this syncs as well are acknowledged by the next `commit`.
     pub(super) fn retract(
         &mut self,
         context: WriteContext,
@@ -201,17 +210,18 @@ impl Recorder {
             history.acknowledged.extend(self.unsynced.drain(..).map(acknowledge));
             return self.writer.flush().map(drop);
         }
-        let length = self.writer.commit();
-        if length.is_err() {
+        let committed = self.writer.commit();
+        if committed.is_err() {
             self.mark_unwritten_as_lost(context, history);
         }
-        let length = length?;
-        history
-            .acknowledged
-            .extend(self.unsynced.extract_if(.., |(seq, _)| *seq < length).map(acknowledge));
+        let first_unsynced = committed?;
+        let synced = self.unsynced.extract_if(.., |(seq, _)| *seq < first_unsynced);
+        history.acknowledged.extend(synced.map(acknowledge));
         if let Some(min_entries) = self.min_entries {
-            let (keep_from, timestamp) = (length.saturating_sub(min_entries), 0);
-            let freed = self.writer.drop_segments(keep_from, timestamp)?;
+            let keep_from = first_unsynced.saturating_sub(min_entries);
+            // This dates the entries that the deletion appends. No check looks at it.
+            let unix_micros = 0;
+            let freed = self.writer.drop_segments(keep_from, unix_micros)?;
             history.nodes[node].dropped_segments |= freed.deleted_segments > 0;
         }
         Ok(())

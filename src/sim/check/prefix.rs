@@ -1,8 +1,15 @@
 //! Checks that a reopened ledger (a node's log on disk) is a prefix of what was appended to it.
 //!
-//! A crash may truncate the ledger. A damaged (quarantined) or different entry needs an injected
-//! fault to excuse it, and nothing may follow the point of truncation. Whether the lost entries
-//! were durable is the subject of `durable`.
+//! After a simulated run, `History::openings` has one item for each time that a node opened its
+//! ledger. Its `missing` lists the appended entries that did not come back intact, each with what
+//! was found at its position `seq`:
+//!
+//! - `Nothing`: the ledger ends before it. A crash may do that. The sibling check `durable` decides
+//!   whether this entry had to survive.
+//! - `Quarantined`: the ledger noticed damage there, and refuses to read the entry.
+//! - `Other`: a different entry.
+//!
+//! The last two need an injected fault as their cause, and must not lie beyond the ledger's end.
 
 use super::{Check, Phase};
 use crate::sim::history::{Found, History};
@@ -16,27 +23,21 @@ pub(super) const CHECK: Check = Check {
 
 fn run(history: &History) -> Vec<String> {
     let mut violations = Vec::new();
+    // Nodes that the simulation makes lie on purpose are not checked.
     for opened in history.openings.iter().filter(|opened| history.is_honest(opened.node)) {
-        let truncated_at = opened
-            .missing
-            .iter()
-            .filter(|missing| missing.found == Found::Nothing)
-            .map(|missing| missing.seq)
-            .min();
+        let truncated = opened.missing.iter().filter(|missing| missing.found == Found::Nothing);
+        let end = truncated.map(|missing| missing.seq).min();
         for missing in &opened.missing {
-            let is_excused = match missing.found {
-                Found::Nothing => true,
-                // If a random subset of blocks survived the crash, entries behind a lost block look
-                // like damage. They are reported.
+            let has_cause = match missing.found {
+                Found::Nothing => continue,
+                // `bit_rot`: bits were flipped on this disk. `torn`: the last crash kept a random
+                // subset of the unsynced blocks, and a lost one looks like damage.
                 Found::Quarantined => opened.bit_rot || opened.torn,
-                // The disk was restored from an older snapshot.
+                // Since the last opening, the disk was restored from an older snapshot.
                 Found::Other => opened.restored,
             };
-            if !is_excused
-                || truncated_at.is_some_and(|truncated_at| {
-                    missing.seq > truncated_at && missing.found != Found::Nothing
-                })
-            {
+            let is_beyond_end = end.is_some_and(|end| missing.seq > end);
+            if !has_cause || is_beyond_end {
                 let (node, seq, id) = (opened.node, missing.seq, missing.id.short());
                 violations.push(format!(
                     "node {node}: at {seq}, where {id} was appended, the ledger has {:?}",

@@ -46,7 +46,7 @@ impl NodeEffects<'_> {
         // A falsified message may be impossible to encode. That is not a bug, so it is just
         // dropped.
         match liar.tamper(message, to) {
-            Tampered::Nothing => {}
+            Tampered::Dropped => {}
             Tampered::Bytes(bytes) => self.transmit(receiver, bytes),
             Tampered::Message(message) => {
                 if let Ok(bytes) = crate::wire::encode(&message) {
