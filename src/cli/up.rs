@@ -10,7 +10,7 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 #[cfg(feature = "wasm")]
 use std::sync::Arc;
@@ -193,8 +193,10 @@ fn configure(args: &Args, directory: &Path, peers: Vec<PeerAddr>) -> Result<Node
     let mut network = Network { peers, mdns: !no_mdns, transport, ..Network::default() };
     if !listen.is_empty() {
         network.listen = listen;
-        // An explicit address must not fall back to another port.
-        network.any_port = false;
+        // An explicit address must not fall back to another port. But commands need the background
+        // node, so it starts even if the port is taken or this machine has lost the address.
+        network.any_port = args.background;
+        network.listen.retain(|address| !args.background || is_local(address.ip()));
     }
     // `control` opens the local socket through which other subcommands reach the node.
     let mut builder = Node::builder().data_dir(directory).control().network(network).accept(accept);
@@ -223,6 +225,12 @@ fn configure(args: &Args, directory: &Path, peers: Vec<PeerAddr>) -> Result<Node
     }
 
     Ok(builder)
+}
+
+/// Whether this machine has the address. Warns if not.
+fn is_local(ip: IpAddr) -> bool {
+    let bound = UdpSocket::bind((ip, 0));
+    bound.inspect_err(|error| warn!(%ip, %error, "cannot listen where `evalmesh up` did")).is_ok()
 }
 
 /// Runs the node until it stops, and returns the exit code.

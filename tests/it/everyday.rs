@@ -223,6 +223,17 @@ fn the_background_node_listens_where_the_last_up_did() {
     let addresses: Vec<_> = listening.split_whitespace().skip(1).collect();
     assert!(matches!(addresses[..], [one] if one.starts_with("127.0.0.1:")), "{listening}");
     assert!(!listening.ends_with(":7117"), "the default port");
+
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let saved = format!("{}/up.json", home.data);
+    let options = fs::read_to_string(&saved).expect("they were saved");
+    // The second address is reserved for documentation, so no machine has it.
+    for address in [&taken.local_addr().expect("an address").to_string(), "192.0.2.1:7117"] {
+        home.ran(&["stop"]);
+        fs::write(&saved, options.replace("127.0.0.1:0", address)).expect("written");
+        let (_, told, code) = home.ran(&["run", "--entry", "queens", &guest("queens"), "4"]);
+        assert_eq!(code, 0, "it starts without {address}: {told}");
+    }
 }
 
 #[test]
