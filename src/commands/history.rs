@@ -27,7 +27,10 @@ use crate::private_files;
 use crate::tools::Dependency;
 use crate::tools::contents::Stamp;
 
-/// A history file is named by this many characters of the digest of its workspace's path.
+/// Raised when the format or the fingerprints change, so that older files are not used.
+pub(super) const VERSION: u8 = 2;
+/// A history file is named by this many characters of the digest of its workspace's path and
+/// [`VERSION`].
 pub(super) const FILE_NAME_LEN: usize = 16;
 /// Limit on history files. The least recently written one is evicted.
 const MAX_WORKSPACES: usize = 200;

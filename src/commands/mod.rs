@@ -39,7 +39,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, OnceCell};
 
-use self::history::History;
+use self::history::{History, Input};
 use self::output::Output;
 pub(crate) use self::question::{
     NESTED_RUN_VAR, Question, WRAPPER_DIR_MARKER, display_command, find_program,
@@ -56,6 +56,7 @@ use crate::id::{ContentId, Digest};
 use crate::observe::{self, Access, EventSink, Untracked};
 use crate::private_files;
 use crate::reply::{Payload, Reply, Status};
+use crate::tools::state::display_path;
 use crate::tools::{
     Answered, COMMAND_ENTRY, Call, Dependency, Forget, Host, NoAnswer, Policy, contents,
 };
@@ -124,7 +125,7 @@ struct StateFiles {
 impl StateFiles {
     fn new(data_dir: &Path, question: &Question) -> Self {
         let workspace = question.dirs.workspace.as_os_str().as_encoded_bytes();
-        let workspace = Digest::of(workspace).to_string();
+        let workspace = Digest::of(&[workspace, &[history::VERSION]].concat()).to_string();
         let dir = data_dir.join(STATE_DIR);
         Self {
             file_hashes: dir.join("contents"),
@@ -157,6 +158,8 @@ struct Execution {
 struct Answer {
     /// Each path or directory listing that the answer depends on, with its fingerprint.
     inputs: Vec<(Dependency, Digest)>,
+    /// A dependency on the workspace's absolute path, if that decided which files were read.
+    location: Option<Dependency>,
     /// Dependencies on the location of the workspace or home directory, if an output file contains
     /// that absolute path.
     embedded_dirs: BTreeSet<Dependency>,
@@ -291,10 +294,9 @@ impl Job {
                 answer.inputs.iter().for_each(|(dependency, fingerprint)| {
                     call.add_dependency(dependency.clone(), *fingerprint)
                 });
-                answer
-                    .embedded_dirs
-                    .iter()
-                    .for_each(|dependency| call.add_current_dependency(dependency.clone()));
+                for dependency in answer.embedded_dirs.iter().chain(&answer.location) {
+                    call.add_current_dependency(dependency.clone());
+                }
                 Ok(answer.reply.clone())
             }
             _ => Err(EvalError::Cancelled),
@@ -363,24 +365,16 @@ impl Job {
         let Question { dirs, argv, .. } = &self.question;
         let Observed { inputs, changes, written, required_files, follows_absolute_symlink } =
             observed;
-        let with_alias = |input: &history::Input| {
-            let names = dirs.relative_alias(&input.dependency).into_iter();
-            let fingerprint = input.fingerprint;
-            names.chain([input.dependency.clone()]).map(move |name| (name, fingerprint))
-        };
-        let fingerprints = inputs.iter().flat_map(with_alias).collect();
+        let fingerprints = self.with_relative_aliases(&inputs);
         let mut history = History::read(&self.state_files.history);
         history.add(inputs, written.into_iter());
         // If saving fails, later commands treat the written files as being of unknown origin.
         let _ = history.save(&self.state_files.history);
         let needs_local_cache = !required_files.is_empty();
         let printed = output.take(dirs)?;
-        let (reply, mut embedded_dirs) =
+        let (reply, embedded_dirs) =
             replay::build_reply(needs_local_cache, exit_code, &printed, &changes, dirs, took)?;
-        if follows_absolute_symlink {
-            let workspace = dirs.workspace.as_os_str().as_encoded_bytes();
-            embedded_dirs.extend(output::embedded_dirs(workspace, dirs));
-        }
+        let location = follows_absolute_symlink.then(Dependency::workspace_location);
         // Answers are shared with other machines, so they must not contain the value of a variable
         // such as `API_TOKEN`. The payloads are the printed output and the files.
         let secrets = self.question.secrets();
@@ -389,7 +383,23 @@ impl Job {
             output::reject_secrets(bytes, &secrets)?;
         }
         let required_cache_files = required_files.into_iter().collect();
-        Ok(Answer { inputs: fingerprints, embedded_dirs, reply, required_cache_files })
+        Ok(Answer { inputs: fingerprints, location, embedded_dirs, reply, required_cache_files })
+    }
+
+    /// The fingerprint of each input. An input near the workspace is listed a second time, under a
+    /// name such as `../lib`, unless the `PATH` leads to it and so fixes its place.
+    fn with_relative_aliases(&self, inputs: &[Input]) -> Vec<(Dependency, Digest)> {
+        let (dirs, install_dirs) = (&self.question.dirs, self.question.install_dirs());
+        let mut fingerprints = Vec::new();
+        for Input { dependency, fingerprint, .. } in inputs {
+            let path = dirs.path(display_path(&dependency.name));
+            if !install_dirs.iter().any(|dir| path.starts_with(dir)) {
+                let alias = dirs.relative_alias(dependency);
+                fingerprints.extend(alias.map(|alias| (alias, *fingerprint)));
+            }
+            fingerprints.push((dependency.clone(), *fingerprint));
+        }
+        fingerprints
     }
 
     /// Awaits `answer` (the lookup, and any run and recording), but for at most [`RECORD_TIMEOUT`]
@@ -461,7 +471,8 @@ impl Job {
         };
         // There is always a code: a command that was killed by a signal has no answer.
         let (inputs, status) = (answer.inputs.clone(), status.code().unwrap_or(1));
-        let recorded = verdict::record(host, &self.question, inputs, status, id);
+        let recorded =
+            verdict::record(host, &self.question, inputs, answer.location.clone(), status, id);
         // If this fails, `evalmesh ran` does not know the answer.
         let _ = tokio::time::timeout(RECORD_TIMEOUT, recorded).await;
     }

@@ -175,6 +175,20 @@ impl Question {
         Some(self.cwd.join(value))
     }
 
+    /// The directories that hold installed programs: for `~/venv/bin` on the `PATH`, all of
+    /// `~/venv`. None of them contains the workspace.
+    pub(super) fn install_dirs(&self) -> Vec<PathBuf> {
+        let search_path = self.env.iter().filter(|(name, _)| name == "PATH");
+        let entries = search_path.flat_map(|(_, value)| std::env::split_paths(value));
+        let install_dir = |entry: PathBuf| {
+            let entry = entry.canonicalize().ok().filter(|_| entry.is_absolute())?;
+            let prefix = entry.parent().filter(|_| entry.ends_with("bin"));
+            let mut candidates = prefix.into_iter().chain([entry.as_path()]);
+            candidates.find(|dir| !self.dirs.workspace.starts_with(dir)).map(Path::to_owned)
+        };
+        entries.filter_map(install_dir).collect()
+    }
+
     /// The names and values of secret variables.
     pub(crate) fn secrets(&self) -> Vec<(String, String)> {
         let secret = |(name, value): &(OsString, OsString)| {

@@ -182,12 +182,12 @@ impl Rules {
         }
         let in_env_cache =
             |(cache, tool): &(PathBuf, &str)| path.starts_with(cache) && has_run(programs, &[tool]);
-        let cache_names: Vec<_> = self.cache_names(programs).collect();
         // The workspace itself may be below a directory that is named like a cache.
         let mut dirs = path.ancestors().take_while(|dir| !self.workspace.starts_with(dir));
+        let cache_names: Vec<_> = self.cache_names(programs).collect();
         let in_named_cache = dirs.any(|dir| {
             let name = dir.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            cache_names.contains(&name) && (name != "target" || is_cargo_target_dir(dir))
+            cache_names.contains(&name) && !is_source_named_target(dir)
         });
         let in_declared_cache = self.declared_caches.iter().any(|dir| path.starts_with(dir));
         if in_named_cache || in_declared_cache || self.env_caches.iter().any(in_env_cache) {
@@ -259,9 +259,11 @@ pub(super) fn makes_cargo_use_git(arg: &str) -> bool {
     GIT_DEPENDENT_ARGS.contains(&arg)
 }
 
-/// Whether a directory named `target` is cargo's, rather than a source module.
-fn is_cargo_target_dir(dir: &Path) -> bool {
-    dir.with_file_name("Cargo.toml").exists() || dir.join("CACHEDIR.TAG").exists()
+/// Whether `dir` is named `target` but cannot be cargo's, like the module `src/target`.
+pub(super) fn is_source_named_target(dir: &Path) -> bool {
+    dir.ends_with("target")
+        && !dir.with_file_name("Cargo.toml").exists()
+        && !dir.join("CACHEDIR.TAG").exists()
 }
 
 pub(super) fn is_cargo_lock(path: &Path) -> bool {

@@ -40,11 +40,12 @@ impl Verdict {
 }
 
 /// Records the exit status of the run whose full result has the id `id`. Replaces an earlier
-/// verdict with the same inputs.
+/// verdict with the same inputs. With `location`, it holds only for a workspace at this path.
 pub(super) async fn record(
     host: &Host,
     question: &Question,
     inputs: Vec<(Dependency, Digest)>,
+    location: Option<Dependency>,
     status: i32,
     id: ContentId,
 ) -> Result<(), NoAnswer> {
@@ -54,6 +55,9 @@ pub(super) async fn record(
     let tool = host.command(entry(question), question.dirs.workspace.clone(), move |call| {
         for (dependency, fingerprint) in &inputs {
             call.add_dependency(dependency.clone(), *fingerprint);
+        }
+        if let Some(location) = &location {
+            call.add_current_dependency(location.clone());
         }
         let reply = Reply::ok(verdict.clone());
         async move { Ok(reply) }

@@ -93,6 +93,8 @@ pub(super) struct Watcher<'a> {
     producers: BTreeMap<u32, Producer>,
     /// The files that it used and that have a known producer.
     generated_files: BTreeSet<PathBuf>,
+    /// The directories in `.git` that node has listed; see [`Self::is_source_search`].
+    walked_git_dirs: HashSet<PathBuf>,
     /// See [`Observed::follows_absolute_symlink`].
     follows_absolute_symlink: bool,
     /// Paths known not to be symlinks, which saves `readlink` calls in [`Self::resolve`].
@@ -189,7 +191,7 @@ impl EventSink for Watcher<'_> {
         };
         // Some tools scan `.git` while searching for sources. Tracking that would invalidate their
         // answers at every commit.
-        if self.rules.is_in_git_dir(&resolved) && self.is_source_search(&resolved, reads_content) {
+        if self.rules.is_in_git_dir(&resolved) && self.is_source_search(&resolved, access) {
             return;
         }
         if reads_content {
@@ -255,6 +257,7 @@ impl<'a> Watcher<'a> {
             unattributed_cache_files: BTreeSet::new(),
             producers: BTreeMap::new(),
             generated_files: BTreeSet::new(),
+            walked_git_dirs: HashSet::new(),
             follows_absolute_symlink: false,
             non_symlinks: HashSet::new(),
             kinds: HashMap::new(),
@@ -383,12 +386,25 @@ impl<'a> Watcher<'a> {
     /// Whether an access to `path` in `.git` is only part of a search for source files, and so not
     /// an input. Node's test runners walk through it, and cargo reads it to list a package's files.
     /// The files that they find become inputs anyway.
-    fn is_source_search(&self, path: &Path, reads_content: bool) -> bool {
+    fn is_source_search(&mut self, path: &Path, access: Access) -> bool {
         if self.is_cargo() {
             let line = fs::read_to_string(format!("/proc/{}/cmdline", self.current_thread));
             return line.is_ok_and(|line| !line.split('\0').any(rules::makes_cargo_use_git));
         }
-        !reads_content && self.is_program("node") && exists(path)
+        match access {
+            _ if !self.is_program("node") => false,
+            Access::List => {
+                self.walked_git_dirs.insert(path.to_owned());
+                true
+            }
+            // A walk examines only what it has found in a listing.
+            Access::Stat | Access::LinkStat | Access::ReadLink => {
+                let is_walked =
+                    |dir| dir == self.dirs.workspace || self.walked_git_dirs.contains(dir);
+                path.parent().is_some_and(is_walked) && exists(path)
+            }
+            Access::Read | Access::Execute => false,
+        }
     }
 
     /// A FIFO has no content to compare, so a command that opens one is cached only if it made it.

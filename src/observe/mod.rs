@@ -110,7 +110,7 @@ pub(crate) enum Untracked {
     Namespaces,
     /// The terminal was opened directly, or its settings were changed.
     Terminal,
-    /// Standard input was read.
+    /// Standard input was read, or it changed while the command ran.
     StandardInput,
     /// An argument names a descriptor other than the standard streams, as with `<(..)`.
     Descriptor,
@@ -182,7 +182,7 @@ pub(crate) fn is_allowed() -> bool {
     system::is_allowed()
 }
 
-/// Whether an input is known never to deliver a byte, like `/dev/null`.
+/// Whether an input is known to be empty, like `/dev/null`.
 pub(crate) fn is_empty_input(input: BorrowedFd<'_>) -> bool {
     system::is_empty_input(input)
 }
@@ -200,7 +200,7 @@ impl std::fmt::Display for Untracked {
             Self::SharedMemory => "it used memory that is shared with other processes",
             Self::Namespaces => "it changed namespaces or mounts",
             Self::Terminal => "it opened the terminal",
-            Self::StandardInput => "it read standard input",
+            Self::StandardInput => "it may have read standard input",
             Self::Descriptor => "it got open files beside the standard streams",
             Self::SharedOutput => "its output was added to a file",
             Self::Device => "it used a device",

@@ -33,6 +33,12 @@ pub(crate) struct Dependency {
 pub(super) type Fingerprints = BTreeMap<Dependency, Digest>;
 
 impl Dependency {
+    /// The dependency on the workspace's absolute path.
+    #[cfg(all(unix, feature = "cli"))]
+    pub(crate) fn workspace_location() -> Self {
+        Self { kind: RootKind::External, name: WORKSPACE_LOCATION.to_owned() }
+    }
+
     /// Encodes a dependency list as a reply. Unlike a tool's reply, it has no stdout.
     pub(super) fn encode_list(dependencies: &[Self]) -> Result<Reply, EvalError> {
         let bytes = postcard::to_stdvec(dependencies)

@@ -77,7 +77,10 @@ impl BaseDirs {
             self.workspace.ancestors().enumerate().find(|(_, dir)| path.starts_with(dir))?;
         let below = path.strip_prefix(shared).ok()?.to_str()?;
         let is_ancestor = below.is_empty() && input.kind != RootKind::Names;
-        if levels == 0 || shared.parent().is_none() || is_ancestor || name.starts_with("~/.") {
+        // The workspace itself may be in such an entry, as in `~/.agent/worktrees`.
+        let is_hidden_in_home = name.starts_with("~/.")
+            && self.home.as_ref().is_some_and(|home| home.starts_with(shared));
+        if levels == 0 || shared.parent().is_none() || is_ancestor || is_hidden_in_home {
             return None;
         }
         let name = format!("{}{below}{exclusions}", "../".repeat(levels));
@@ -242,6 +245,9 @@ mod tests {
         for name in ["", "a.rs", "~/src", "~/.cargo/config.toml", "/usr/bin/cc"] {
             assert_eq!(alias(RootKind::State, name), None, "{name}");
         }
+        let hidden = BaseDirs { workspace: PathBuf::from("/home/me/.agent/app"), ..dirs.clone() };
+        let neighbour = Dependency { kind: RootKind::State, name: "~/.agent/lib".to_owned() };
+        assert_eq!(hidden.relative_alias(&neighbour).unwrap().name, "../lib");
     }
 
     #[test]

@@ -12,6 +12,7 @@ use std::io::IsTerminal;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{FileType, Stat};
 
 use super::output::Streams;
 use super::process::read_proc_link;
@@ -97,14 +98,20 @@ impl InputPosition {
     }
 }
 
-/// Whether an input will never deliver a byte: `/dev/null`, or a drained pipe without a writer.
+/// Whether an input has nothing to deliver: `/dev/null`, an empty file, or a drained pipe without a
+/// writer.
 pub(in crate::observe) fn is_empty_input(input: BorrowedFd<'_>) -> bool {
-    let is_drained = |at: InputPosition| at.is_hung_up && at.unread_bytes == Some(0);
-    name_of(&input).is_some_and(|name| {
-        // A pipe that has a path can get a new writer.
-        name == b"/dev/null"
-            || (!name.starts_with(b"/") && InputPosition::of(input).is_some_and(is_drained))
-    })
+    let Some(name) = name_of(&input) else { return false };
+    if !name.starts_with(b"/") {
+        // Unlike a pipe with a path, this one cannot get a new writer.
+        return InputPosition::of(input)
+            .is_some_and(|it| it.is_hung_up && it.unread_bytes == Some(0));
+    }
+    // Files in `/proc` have the size 0 and content all the same, so try to read a byte.
+    let is_file = |stat: Stat| FileType::from_raw_mode(stat.st_mode).is_file();
+    name == b"/dev/null"
+        || rustix::fs::fstat(input).is_ok_and(is_file)
+            && rustix::io::pread(input, &mut [0], 0) == Ok(0)
 }
 
 /// The descriptors above 2 that the command inherits: those named in an argument, as with the

@@ -102,7 +102,7 @@ fn run_with(
         };
         let ended = event_loop.run();
         // The filter sees reads of descriptor 0, but not of its duplicates.
-        if intercept_stdin && InputPosition::of(streams[0]) != stdin_before {
+        if InputPosition::of(streams[0]) != stdin_before {
             sink.on_untracked(Untracked::StandardInput);
         }
         files.iter().flatten().for_each(|file| file.read_back(sink));

@@ -40,6 +40,8 @@ fn the_answer_for_empty_input_is_given_for_empty_input_only() {
 fn input_that_is_read_through_a_duplicate_descriptor_is_noticed() {
     let project = Project::new();
     let command = "run bash -c 'exec 3<&0; read -u 3 word; echo $word'";
+    project.write("input", "");
+    assert!(project.shell(&format!("{command} < input")).1.ends_with(", kept\n"));
     project.assert_prints_input(&format!("{command} < input"));
     project.assert_prints_input(&format!("cat input | {command}"));
 }

@@ -34,6 +34,8 @@ fn a_copied_symlink_still_leads_to_the_original() {
     project.step("the original", &["cat", "link"], Runs);
     project.write("data", "new");
     let copy = project.folder.path("copy");
+    let mut ran = project.command(env!("CARGO_BIN_EXE_evalmesh"), &copy);
+    assert!(!ran.args(["ran", "cat", "link"]).output().expect("it runs").status.success());
     assert_eq!(project.step_in(&copy, "the copy", &["cat", "link"], Runs), "new");
 }
 
@@ -51,6 +53,36 @@ fn git_is_followed_also_if_node_starts_it() {
     project.step("that does not count", &line, Remembered);
     project.by_hand("touch .git/MERGE_HEAD");
     assert_eq!(project.step("what it looked for is there", &line, Runs), "0\n");
+    let line = ["./node", "-c", "test -e .git/MERGE_HEAD; echo $?"];
+    project.step("node looks for one file", &line, Runs);
+    project.by_hand("rm .git/MERGE_HEAD");
+    assert_eq!(project.step("it is gone", &line, Runs), "1\n");
+}
+
+#[test]
+fn a_test_in_a_folder_named_target_is_found() {
+    let project = Project::new();
+    project.by_hand("cp /bin/sh cargo; mkdir tests; touch Cargo.toml");
+    let line = ["./cargo", "-c", "echo tests/*"];
+    project.step("first", &line, Runs);
+    project.by_hand("mkdir tests/target");
+    assert_eq!(project.step("a new test", &line, Runs), "tests/target\n");
+}
+
+#[test]
+fn clones_at_any_depth_share_the_answer_of_a_program_on_the_path() {
+    let project = Project::new();
+    project.by_hand("mkdir -p ../venv/bin ../deep/er/.git; cp /bin/sh ../venv/bin/tool");
+    project.by_hand("echo true > ../venv/library");
+    let (venv, deep) = (project.folder.path("venv"), project.folder.path("deep/er"));
+    for (folder, summary) in [(project.path(""), ", kept"), (deep, "same inputs")] {
+        let mut command = project.command(env!("CARGO_BIN_EXE_evalmesh"), &folder);
+        command.env("PATH", format!("{venv}/bin"));
+        let output =
+            command.args(["run", "--verbose", "tool", &format!("{venv}/library")]).output();
+        let told = text(&output.expect("it runs").stderr);
+        assert!(told.contains(summary), "{told}");
+    }
 }
 
 #[test]

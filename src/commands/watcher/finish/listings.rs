@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::commands::history::{Input, NO_MTIME};
+use crate::commands::rules::is_source_named_target;
 use crate::commands::unrecordable::Unrecordable;
 use crate::commands::watcher::{ChangedPath, Listing, Watcher, exists};
 use crate::record::RootKind;
@@ -25,7 +26,9 @@ impl Watcher<'_> {
             let changed_names = own_entries.filter_map(|(path, _)| path.file_name()?.to_str());
             let mut excluded: BTreeSet<&str> = changed_names.collect();
             for name in self.rules.cache_names(&self.programs) {
-                excluded.insert(name);
+                if !is_source_named_target(&dir.join(name)) {
+                    excluded.insert(name);
+                }
             }
             let fingerprint = state::of_entries(entries.clone(), |name| excluded.contains(name));
             // The name of the input includes the exclusions, so that later comparisons apply them
