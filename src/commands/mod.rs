@@ -325,9 +325,11 @@ impl Job {
         let ended = observe::run(&self.question.command(), &mut watcher)?;
         let timed_out = timer.is_some_and(Timer::stop);
         let took = started.elapsed();
+        watcher.on_exit(ended.status.success());
         // Observation breaks this command. Remember to run it unobserved from now on.
-        if let Some(Unrecordable::Untracked(Untracked::Setuid | Untracked::IoUring)) =
-            watcher.unrecordable()
+        if let Some(Unrecordable::Untracked(
+            Untracked::Setuid | Untracked::IoUring | Untracked::InterruptedCall,
+        )) = watcher.unrecordable()
         {
             let mut history = History::read(&self.state_files.history);
             history.mark_unobservable(self.question.key().digest());

@@ -5,7 +5,7 @@
 //! (the project's root) and the home directory. A replay expands them to the paths of the machine
 //! on which it happens.
 
-use std::io::{self, Write};
+use std::io;
 
 use serde::{Deserialize, Serialize};
 
@@ -49,12 +49,8 @@ impl From<Channel> for Stream {
 impl Stream {
     /// Writes to this process's own stream.
     pub(super) fn write(self, bytes: &[u8]) -> io::Result<()> {
-        let mut stream: Box<dyn Write> = match self {
-            Self::Stdout => Box::new(io::stdout().lock()),
-            Self::Stderr => Box::new(io::stderr().lock()),
-        };
-        stream.write_all(bytes)?;
-        stream.flush()
+        let channel = if self == Self::Stdout { Channel::Stdout } else { Channel::Stderr };
+        crate::observe::write_output(channel, bytes)
     }
 }
 
@@ -67,12 +63,6 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Captures output and forwards it to this process's own stream.
-    pub(super) fn write(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()> {
-        self.capture(channel, bytes);
-        Stream::from(channel).write(bytes)
-    }
-
     /// Captures output. Once the limit is exceeded, drops everything and returns `false`.
     pub(super) fn capture(&mut self, channel: Channel, bytes: &[u8]) -> bool {
         let channel = channel.into();

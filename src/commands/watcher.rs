@@ -23,7 +23,6 @@ mod finish;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ffi::OsString;
 use std::fs;
-use std::io;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -32,7 +31,7 @@ use super::output::Output;
 use super::rules::{self, PathKind, Rules};
 use super::unrecordable::Unrecordable;
 use crate::id::Digest;
-use crate::observe::{Access, Change, Channel, EventSink, Untracked};
+use crate::observe::{Access, Change, Channel, EventSink, Process, Untracked};
 use crate::tools::state::{self, BaseDirs, ListedEntry, absent};
 
 /// With more inputs the answer is not recorded: checking them would take longer than most commands.
@@ -66,8 +65,11 @@ pub(super) struct Watcher<'a> {
     history: &'a History,
     /// Receives the command's standard output and error.
     output: &'a mut Output,
-    /// The id of the thread whose system call is being reported.
-    current_thread: u32,
+    /// The number of the process whose system call is being reported.
+    current_process: usize,
+    processes: Vec<Process>,
+    /// Whether the command was refused `io_uring`.
+    lacked_io_uring: bool,
     /// The file names of the programs executed so far. `target` is a cache only once `cargo` has
     /// run, for example.
     programs: BTreeSet<String>,
@@ -103,7 +105,7 @@ pub(super) struct Watcher<'a> {
     kinds: HashMap<PathBuf, PathKind>,
     /// The accesses already handled, by thread id and kind of access: compilers repeat them
     /// hundreds of times. Cleared at each `exec` and whenever a symlink may have changed.
-    handled_accesses: HashMap<(u32, Access), HashSet<PathBuf>>,
+    handled_accesses: HashMap<(usize, Access), HashSet<PathBuf>>,
 }
 
 /// A path as the command first found it. Times are in microseconds since the Unix epoch.
@@ -161,18 +163,30 @@ struct Producer {
 }
 
 impl EventSink for Watcher<'_> {
-    fn set_current_thread(&mut self, current_thread: u32) {
-        self.current_thread = current_thread;
+    fn on_process(&mut self, process: Process) {
+        self.processes.push(process);
     }
+
+    fn set_current_process(&mut self, number: usize) {
+        self.current_process = number;
+    }
+
+    fn is_tracking(&self) -> bool {
+        self.unrecordable.is_none()
+    }
+
+    fn on_processor_info(&mut self) {}
 
     /// Called before a process reads, lists, `stat`s or executes `path`.
     fn on_access(&mut self, path: &Path, access: Access) {
-        let handled_paths = self.handled_accesses.entry((self.current_thread, access)).or_default();
+        let handled_paths =
+            self.handled_accesses.entry((self.current_process, access)).or_default();
         if self.unrecordable.is_some() || handled_paths.contains(path) {
             return;
         }
         handled_paths.insert(path.to_owned());
-        let follows_last_symlink = !matches!(access, Access::LinkStat | Access::ReadLink);
+        let follows_last_symlink =
+            !matches!(access, Access::LinkStat | Access::ReadLink | Access::LinkAttributes);
         let Some(resolved) = self.resolve(path, follows_last_symlink) else { return };
         if access == Access::Execute {
             self.kinds.clear();
@@ -187,7 +201,7 @@ impl EventSink for Watcher<'_> {
             Access::Read | Access::Execute => true,
             // On anything but a symlink, `readlink` fails and reveals only the file type.
             Access::ReadLink => resolved.is_symlink(),
-            Access::List | Access::Stat | Access::LinkStat => false,
+            _ => false,
         };
         // Some tools scan `.git` while searching for sources. Tracking that would invalidate their
         // answers at every commit.
@@ -215,20 +229,17 @@ impl EventSink for Watcher<'_> {
         match action {
             // These override any earlier reason: the caller must learn that observation breaks the
             // command, by denying it setuid privileges or `io_uring`.
-            Untracked::Setuid | Untracked::IoUring => {
+            Untracked::IoUring => self.lacked_io_uring = true,
+            Untracked::Setuid | Untracked::InterruptedCall => {
                 self.unrecordable = Some(Unrecordable::Untracked(action));
             }
             _ => self.mark_unrecordable(Unrecordable::Untracked(action)),
         }
     }
 
-    fn forward_output(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()> {
-        self.output.write(channel, bytes)
-    }
-
-    /// Captures output that went straight to a file, as with `> log`, and needs no forwarding.
+    /// Captures output.
     /// Returns `false` once there is too much to record.
-    fn on_file_output(&mut self, channel: Channel, bytes: &[u8]) -> bool {
+    fn on_output(&mut self, channel: Channel, bytes: &[u8]) -> bool {
         self.output.capture(channel, bytes)
     }
 }
@@ -245,7 +256,9 @@ impl<'a> Watcher<'a> {
             rules,
             history,
             output,
-            current_thread: 0,
+            current_process: 0,
+            processes: Vec::new(),
+            lacked_io_uring: false,
             programs: BTreeSet::new(),
             unrecordable: None,
             accessed: Vec::new(),
@@ -262,6 +275,13 @@ impl<'a> Watcher<'a> {
             non_symlinks: HashSet::new(),
             kinds: HashMap::new(),
             handled_accesses: HashMap::new(),
+        }
+    }
+
+    /// A failure may be due to the refusal of `io_uring`.
+    pub(super) fn on_exit(&mut self, is_success: bool) {
+        if self.lacked_io_uring && !is_success {
+            self.unrecordable = Some(Unrecordable::Untracked(Untracked::IoUring));
         }
     }
 
@@ -375,8 +395,15 @@ impl<'a> Watcher<'a> {
     /// Whether the current thread belongs to the program `name` itself, rather than to one that it
     /// spawned.
     fn is_program(&self, name: &str) -> bool {
-        let program = || fs::read_link(format!("/proc/{}/exe", self.current_thread));
-        self.programs.contains(name) && program().is_ok_and(|path| path.ends_with(name))
+        self.program().is_some_and(|program| program.executable.ends_with(name))
+    }
+
+    fn program(&self) -> Option<&crate::observe::Program> {
+        let mut process = self.processes.get(self.current_process)?;
+        while process.program.is_none() {
+            process = &self.processes[process.parent?];
+        }
+        process.program.as_ref()
     }
 
     fn is_cargo(&self) -> bool {
@@ -388,8 +415,8 @@ impl<'a> Watcher<'a> {
     /// The files that they find become inputs anyway.
     fn is_source_search(&mut self, path: &Path, access: Access) -> bool {
         if self.is_cargo() {
-            let line = fs::read_to_string(format!("/proc/{}/cmdline", self.current_thread));
-            return line.is_ok_and(|line| !line.split('\0').any(rules::makes_cargo_use_git));
+            let args = self.program().into_iter().flat_map(|program| &program.args);
+            return !args.filter_map(|arg| arg.to_str()).any(rules::makes_cargo_use_git);
         }
         match access {
             _ if !self.is_program("node") => false,
@@ -403,7 +430,7 @@ impl<'a> Watcher<'a> {
                     |dir| dir == self.dirs.workspace || self.walked_git_dirs.contains(dir);
                 path.parent().is_some_and(is_walked) && exists(path)
             }
-            Access::Read | Access::Execute => false,
+            _ => false,
         }
     }
 

@@ -23,11 +23,15 @@ mod system;
 #[cfg(all(test, target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
 mod plain;
 
+mod streams;
+
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
+
+pub(crate) use self::streams::write_output;
 
 /// Whether observation is implemented for this target. A sandbox may still forbid it at run time:
 /// see [`is_allowed`].
@@ -49,6 +53,29 @@ pub(crate) struct Command {
     pub(crate) has_empty_stdin: bool,
 }
 
+/// A process of the command, from its `fork` or from one of its `exec`s to the next.
+#[derive(Clone, Debug)]
+pub(crate) struct Process {
+    /// The number of the process that forked it or, after an `exec`, its own previous number.
+    /// `None` for the first process, and for an orphan whose parent is not known.
+    pub(crate) parent: Option<usize>,
+    /// What it has executed. `None` after a `fork`: it still runs the program of its parent.
+    pub(crate) program: Option<Program>,
+}
+
+/// What a successful `exec` has started.
+#[derive(Clone, Debug)]
+pub(crate) struct Program {
+    /// The file as passed to `exec`: absolute, with its symlinks unresolved. It may be a script.
+    pub(crate) path: PathBuf,
+    /// The binary that runs, without symlinks. For a script, this is its interpreter.
+    pub(crate) executable: PathBuf,
+    /// The arguments after `exec`, including `argv[0]`. For a script, the interpreter comes first.
+    pub(crate) args: Vec<OsString>,
+    /// All environment variables.
+    pub(crate) env: Vec<(OsString, OsString)>,
+}
+
 /// A read-only access to a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Access {
@@ -64,6 +91,10 @@ pub(crate) enum Access {
     List,
     /// Reads the target of a symlink.
     ReadLink,
+    /// Reads or lists extended attributes, following symlinks.
+    Attributes,
+    /// Reads or lists extended attributes without following a final symlink.
+    LinkAttributes,
 }
 
 /// An attempt to change a path. It is reported beforehand, so it may still fail.
@@ -92,8 +123,10 @@ pub(crate) enum Change<'a> {
         /// The existing path.
         from: &'a Path,
     },
-    /// Changes the permissions, owner, times or extended attributes of what is there.
+    /// Changes the permissions, owner or extended attributes of what is there.
     SetAttributes,
+    /// Changes the access or modification time of what is there.
+    SetTimes,
 }
 
 /// An action whose influence on the command's result cannot be expressed as accesses to paths.
@@ -125,10 +158,16 @@ pub(crate) enum Untracked {
     /// A setuid program or one with file capabilities. It gains its privileges only when
     /// unobserved.
     Setuid,
-    /// The command failed after we refused `io_uring`. It may succeed when unobserved.
+    /// The current process asked for `io_uring`, and was refused. Most programs do without it.
     IoUring,
     /// A 32-bit program, or one for another CPU architecture.
     ForeignArch,
+    /// A signal from outside reached the run, whether or not the command survived it.
+    Signal,
+    /// Output could not be passed on, or went where that cannot be checked.
+    OutputFailed,
+    /// A signal made a call fail with `EINTR` while it waited for us. Unobserved, it would not.
+    InterruptedCall,
 }
 
 /// An output stream of the command.
@@ -150,20 +189,27 @@ pub(crate) enum Channel {
 /// Not reported are system information (`/sys`, most of `/proc`), devices such as `/dev/null`, and
 /// communication among the command's own processes.
 pub(crate) trait EventSink {
-    /// Announces the id of the thread that causes the following events.
-    fn set_current_thread(&mut self, _thread: u32) {}
+    /// Announces a process before its first event. Processes are numbered from 0 in this order,
+    /// and threads share the number of their process. A process or program is missed if neither it
+    /// nor a descendant makes an intercepted call.
+    fn on_process(&mut self, process: Process);
+    /// Names the process that causes the following events.
+    fn set_current_process(&mut self, number: usize);
+    /// Whether events are still wanted. If not, calls are resumed without decoding. Processes are
+    /// still announced, and [`Untracked::Setuid`], [`Untracked::IoUring`] and
+    /// [`Untracked::InterruptedCall`] reported, since they mean that observing changes the command.
+    fn is_tracking(&self) -> bool;
     /// A process is about to access a path.
     fn on_access(&mut self, path: &Path, how: Access);
     /// A process is about to change what is at a path.
     fn on_change(&mut self, path: &Path, how: Change<'_>);
     /// A process did something that cannot be tracked. May be reported repeatedly.
     fn on_untracked(&mut self, what: Untracked);
-    /// Receives output captured from a pipe or pseudoterminal, which the sink must forward to the
-    /// user. An error closes the channel, so that the command sees a broken pipe.
-    fn forward_output(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()>;
-    /// Receives, after the command has exited, output that it wrote directly to a redirected file.
-    /// It needs no forwarding. Returns `false` to skip the rest.
-    fn on_file_output(&mut self, channel: Channel, bytes: &[u8]) -> bool;
+    /// A process is about to open `/proc/cpuinfo`.
+    fn on_processor_info(&mut self);
+    /// Receives a copy of the command's output, which needs no forwarding. What went to a regular
+    /// file arrives after the command has exited. Returns `false` if no more is wanted.
+    fn on_output(&mut self, channel: Channel, bytes: &[u8]) -> bool;
 }
 
 /// How a command ended.
@@ -175,6 +221,8 @@ pub(crate) struct Ended {
     pub(crate) is_observed: bool,
     /// Whether processes of the command are still running.
     pub(crate) left_running: bool,
+    /// The first error in forwarding its output. The command may not have noticed it.
+    pub(crate) output_error: Option<io::ErrorKind>,
 }
 
 /// Whether the kernel and any enclosing sandbox let this process observe commands.
@@ -209,6 +257,11 @@ impl std::fmt::Display for Untracked {
             Self::Setuid => "it ran a program with more rights (setuid)",
             Self::IoUring => "it failed without io_uring",
             Self::ForeignArch => "it ran a program for another processor",
+            Self::Signal => "a signal from outside reached it",
+            Self::OutputFailed => "its output could not be passed on",
+            Self::InterruptedCall => {
+                "a signal interrupted one of its calls while that was observed"
+            }
         })
     }
 }

@@ -12,12 +12,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use super::{Channel, Command, Ended, EventSink};
+use super::{Channel, Command, Ended, EventSink, Untracked, write_output};
 
 /// Capacity of the event queue. A slow sink blocks the reader threads, and thereby the command.
 const MAX_QUEUED_EVENTS: usize = 4;
 /// How long to wait for more output from background processes after the command has exited.
 const GRACE_PERIOD: Duration = Duration::from_millis(200);
+
+type Write = fn(Channel, &[u8]) -> io::Result<()>;
 
 enum Event {
     Written(Channel, Vec<u8>),
@@ -39,6 +41,11 @@ pub(super) fn is_empty_input(_: std::os::fd::BorrowedFd<'_>) -> bool {
 
 /// Runs `command` to its end, and passes its output to `sink`. `command.args` includes `argv[0]`.
 pub(super) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<Ended> {
+    run_with(command, sink, write_output)
+}
+
+/// Like [`run`], but forwards output with `write`.
+fn run_with(command: &Command, sink: &mut dyn EventSink, write: Write) -> io::Result<Ended> {
     let mut child = std::process::Command::new(&command.program);
     #[cfg(unix)]
     if let Some(name) = command.args.first() {
@@ -57,7 +64,7 @@ pub(super) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<End
     thread::spawn(move || forward(Channel::Stdout, stdout, &stdout_sender, &wants_stdout));
     thread::spawn(move || forward(Channel::Stderr, stderr, &stderr_sender, &wants_stderr));
     thread::spawn(move || sender.send(Event::Ended(child.wait())));
-    relay_until_end(&events, &wanted, sink)
+    relay_until_end(&events, &wanted, sink, write)
 }
 
 /// Sends what is read from an output, until it ends or is no longer wanted. Then closes the output:
@@ -81,14 +88,16 @@ fn forward(
 }
 
 /// Passes output to `sink` until the command has exited and its pipes are closed or idle. `wanted`
-/// has a flag for stdout and one for stderr, which is cleared when the sink rejects that channel.
+/// has a flag for stdout and one for stderr, which is cleared when forwarding that channel fails.
 fn relay_until_end(
     events: &Receiver<Event>,
     wanted: &[Arc<AtomicBool>; 2],
     sink: &mut dyn EventSink,
+    write: Write,
 ) -> io::Result<Ended> {
     let mut status = None;
     let mut open_outputs = 2;
+    let (mut wants_output, mut output_error) = (true, None);
     while status.is_none() || open_outputs > 0 {
         let event = match status {
             None => events.recv().map_err(|_| RecvTimeoutError::Disconnected),
@@ -96,7 +105,10 @@ fn relay_until_end(
         };
         match event {
             Ok(Event::Written(channel, bytes)) => {
-                if sink.forward_output(channel, &bytes).is_err() {
+                wants_output = wants_output && sink.on_output(channel, &bytes);
+                if let Err(error) = write(channel, &bytes) {
+                    output_error.get_or_insert(error.kind());
+                    sink.on_untracked(Untracked::OutputFailed);
                     wanted[usize::from(channel == Channel::Stderr)].store(false, Ordering::Relaxed);
                 }
             }
@@ -106,7 +118,7 @@ fn relay_until_end(
         }
     }
     let status = status.ok_or_else(|| io::Error::other("nobody waited for the command"))?;
-    Ok(Ended { status, is_observed: false, left_running: open_outputs > 0 })
+    Ok(Ended { status, is_observed: false, left_running: open_outputs > 0, output_error })
 }
 
 #[cfg(all(test, unix))]
@@ -114,9 +126,8 @@ mod tests {
     use std::ffi::OsString;
 
     use super::*;
-    use crate::observe::{Access, Change, Untracked};
+    use crate::observe::{Access, Change, Process};
 
-    /// Rejects standard output after the first write, and accepts all of standard error.
     #[derive(Default)]
     struct Reader {
         stdout: Vec<u8>,
@@ -127,15 +138,17 @@ mod tests {
         fn on_access(&mut self, _: &std::path::Path, _: Access) {}
         fn on_change(&mut self, _: &std::path::Path, _: Change<'_>) {}
         fn on_untracked(&mut self, _: Untracked) {}
-        fn forward_output(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()> {
-            if channel == Channel::Stderr {
-                self.stderr.extend(bytes);
-                return Ok(());
-            }
-            self.stdout.extend(bytes);
-            Err(io::ErrorKind::BrokenPipe.into())
+        fn on_process(&mut self, _: Process) {}
+        fn set_current_process(&mut self, _: usize) {}
+        fn on_processor_info(&mut self) {}
+        fn is_tracking(&self) -> bool {
+            true
         }
-        fn on_file_output(&mut self, _: Channel, _: &[u8]) -> bool {
+        fn on_output(&mut self, channel: Channel, bytes: &[u8]) -> bool {
+            match channel {
+                Channel::Stdout => self.stdout.extend(bytes),
+                Channel::Stderr => self.stderr.extend(bytes),
+            }
             true
         }
     }
@@ -152,7 +165,14 @@ mod tests {
         };
         assert!(!is_allowed());
         let mut reader = Reader::default();
-        let ended = run(&command, &mut reader).expect("it runs");
+        let write: Write = |channel, _| match channel {
+            Channel::Stdout => Err(io::ErrorKind::BrokenPipe.into()),
+            Channel::Stderr => Ok(()),
+        };
+        let ended = run_with(&command, &mut reader, write).expect("it runs");
+        assert_eq!(ended.output_error, Some(io::ErrorKind::BrokenPipe));
+        let silent = Command { args: ["sh", "-c", ":"].map(OsString::from).into(), ..command };
+        assert_eq!(run(&silent, &mut reader).expect("it runs").output_error, None);
         assert_eq!((ended.status.code(), ended.is_observed), (Some(3), false));
         assert_eq!((&reader.stdout[..4], &reader.stderr[..]), (&b"one\n"[..], &b"error\n"[..]));
     }

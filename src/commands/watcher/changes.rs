@@ -28,11 +28,13 @@ impl Watcher<'_> {
     pub(super) fn track_change(&mut self, path: &Path, change: Change<'_>) {
         // The watcher skips accesses that it has handled before. Most changes can alter what a path
         // resolves to, so it has to forget those.
-        if !matches!(change, Change::Truncate | Change::SetAttributes) {
+        if !matches!(change, Change::Truncate | Change::SetAttributes | Change::SetTimes) {
             self.handled_accesses.clear();
         }
-        let follows_last_symlink =
-            matches!(change, Change::Truncate | Change::Write | Change::SetAttributes);
+        let follows_last_symlink = matches!(
+            change,
+            Change::Truncate | Change::Write | Change::SetAttributes | Change::SetTimes
+        );
         let Some(resolved) = self.resolve(path, follows_last_symlink) else { return };
         if self.predict_failure(&resolved, change) {
             return;
@@ -49,7 +51,7 @@ impl Watcher<'_> {
             // It succeeds only because the directory is empty.
             Change::RemoveDir => self.track_listing(&resolved),
             // After an append or a `chmod`, for example, the old content is part of the result.
-            Change::Write | Change::SetAttributes => {
+            Change::Write | Change::SetAttributes | Change::SetTimes => {
                 self.track_access(&resolved, Exposure::Content);
             }
             // An exclusive create (`O_EXCL`), often of a scratch file with a random name. If it is
@@ -102,7 +104,11 @@ impl Watcher<'_> {
             // `ENOENT`, but not an input: build tools such as `make` delete their old output first,
             // and produce the same new one whether or not it existed.
             Change::Remove | Change::RemoveDir if !exists && self.rules.is_build_tool => true,
-            Change::Remove | Change::RemoveDir | Change::Rename { .. } | Change::SetAttributes
+            Change::Remove
+            | Change::RemoveDir
+            | Change::Rename { .. }
+            | Change::SetAttributes
+            | Change::SetTimes
                 if !exists =>
             {
                 self.track_if_ordinary(path, Exposure::Existence);
@@ -120,7 +126,7 @@ impl Watcher<'_> {
                 true
             }
             // Assumed to succeed: it needs no write permission on the parent directory.
-            Change::SetAttributes => false,
+            Change::SetAttributes | Change::SetTimes => false,
             // All remaining cases add or remove an entry of the parent directory.
             _ => self.is_parent_unwritable(path),
         }

@@ -38,17 +38,19 @@ pub(super) enum Syscall {
     Access(Access, PathArg),
     /// Queries metadata. Follows a final symlink unless `flags` has `AT_SYMLINK_NOFOLLOW`.
     StatAt { flags: ArgIndex, path: PathArg },
+    /// Reads extended attributes, with the same flags.
+    AttributesAt { flags: ArgIndex, path: PathArg },
     /// Opens a path with these flags.
     Open { flags: ArgIndex, path: PathArg },
     /// Opens a path. `how` points to a `struct open_how`, which starts with the flags.
     Openat2 { how: ArgIndex, path: PathArg },
     /// Runs a program.
     Execute(PathArg),
-    /// Lists an open directory.
-    List { dirfd: ArgIndex },
+    /// Accesses an open file or directory without changing it.
+    AccessFd(Access, ArgIndex),
     /// Changes what is at a path.
     Change(Change<'static>, PathArg),
-    /// Changes the permissions, owner or times of a file by its descriptor.
+    /// Changes the permissions, owner or extended attributes of a file by its descriptor.
     SetFdAttributes { fd: ArgIndex },
     /// Removes a directory if `flags` has `AT_REMOVEDIR`, otherwise a file.
     UnlinkAt { flags: ArgIndex, path: PathArg },
@@ -177,7 +179,7 @@ const LEGACY: &[Row] = &[
     always(libc::SYS_open, Syscall::Open { flags: 1, path: path(0) }),
     always(libc::SYS_access, Syscall::Access(Access::Stat, path(0))),
     always(libc::SYS_readlink, Syscall::Access(Access::ReadLink, path(0))),
-    always(libc::SYS_getdents, Syscall::List { dirfd: 0 }),
+    always(libc::SYS_getdents, Syscall::AccessFd(Access::List, 0)),
     always(libc::SYS_creat, Syscall::Change(Change::Truncate, path(0))),
     always(libc::SYS_mkdir, Syscall::Change(Change::CreateDir, path(0))),
     always(libc::SYS_mknod, Syscall::Change(Change::CreateNew, path(0))),
@@ -187,9 +189,9 @@ const LEGACY: &[Row] = &[
     always(libc::SYS_chmod, Syscall::Change(Change::SetAttributes, path(0))),
     always(libc::SYS_chown, Syscall::Change(Change::SetAttributes, path(0))),
     always(libc::SYS_lchown, Syscall::Change(Change::SetAttributes, path(0))),
-    always(libc::SYS_utime, Syscall::Change(Change::SetAttributes, path(0))),
-    always(libc::SYS_utimes, Syscall::Change(Change::SetAttributes, path(0))),
-    always(libc::SYS_futimesat, Syscall::Change(Change::SetAttributes, at(0))),
+    always(libc::SYS_utime, Syscall::Change(Change::SetTimes, path(0))),
+    always(libc::SYS_utimes, Syscall::Change(Change::SetTimes, path(0))),
+    always(libc::SYS_futimesat, Syscall::Change(Change::SetTimes, at(0))),
     always(libc::SYS_rename, Syscall::Rename { from: path(0), to: path(1), flags: None }),
     always(libc::SYS_link, Syscall::HardLink { from: path(0), to: path(1) }),
 ];
@@ -205,17 +207,19 @@ const ACCESSES: &[Row] = &[
     always(libc::SYS_faccessat, Syscall::Access(Access::Stat, at(0))),
     always(libc::SYS_faccessat2, Syscall::StatAt { flags: 3, path: at(0) }),
     always(libc::SYS_readlinkat, Syscall::Access(Access::ReadLink, at(0))),
-    always(libc::SYS_getdents64, Syscall::List { dirfd: 0 }),
+    always(libc::SYS_getdents64, Syscall::AccessFd(Access::List, 0)),
     always(libc::SYS_execve, Syscall::Execute(path(0))),
     always(libc::SYS_execveat, Syscall::Execute(at(0))),
     always(libc::SYS_chdir, Syscall::Access(Access::Stat, path(0))),
     always(libc::SYS_statfs, Syscall::Access(Access::Stat, path(0))),
-    always(libc::SYS_getxattr, Syscall::Access(Access::Stat, path(0))),
-    always(libc::SYS_lgetxattr, Syscall::Access(Access::LinkStat, path(0))),
-    always(libc::SYS_listxattr, Syscall::Access(Access::Stat, path(0))),
-    always(libc::SYS_llistxattr, Syscall::Access(Access::LinkStat, path(0))),
-    always(recent::GETXATTRAT, Syscall::StatAt { flags: 2, path: at(0) }),
-    always(recent::LISTXATTRAT, Syscall::StatAt { flags: 2, path: at(0) }),
+    always(libc::SYS_getxattr, Syscall::Access(Access::Attributes, path(0))),
+    always(libc::SYS_lgetxattr, Syscall::Access(Access::LinkAttributes, path(0))),
+    always(libc::SYS_listxattr, Syscall::Access(Access::Attributes, path(0))),
+    always(libc::SYS_llistxattr, Syscall::Access(Access::LinkAttributes, path(0))),
+    always(libc::SYS_fgetxattr, Syscall::AccessFd(Access::Attributes, 0)),
+    always(libc::SYS_flistxattr, Syscall::AccessFd(Access::Attributes, 0)),
+    always(recent::GETXATTRAT, Syscall::AttributesAt { flags: 2, path: at(0) }),
+    always(recent::LISTXATTRAT, Syscall::AttributesAt { flags: 2, path: at(0) }),
     always(recent::FILE_GETATTR, Syscall::StatAt { flags: 4, path: at(0) }),
     always(libc::SYS_name_to_handle_at, Syscall::Access(Access::Stat, at(0))),
     always(libc::SYS_inotify_add_watch, Syscall::Access(Access::Stat, path(1))),
@@ -231,7 +235,7 @@ const CHANGES: &[Row] = &[
     always(libc::SYS_fchmodat, Syscall::Change(Change::SetAttributes, at(0))),
     always(recent::FCHMODAT2, Syscall::Change(Change::SetAttributes, at(0))),
     always(libc::SYS_fchownat, Syscall::Change(Change::SetAttributes, at(0))),
-    always(libc::SYS_utimensat, Syscall::Change(Change::SetAttributes, at(0))),
+    always(libc::SYS_utimensat, Syscall::Change(Change::SetTimes, at(0))),
     always(libc::SYS_setxattr, Syscall::Change(Change::SetAttributes, path(0))),
     always(libc::SYS_lsetxattr, Syscall::Change(Change::SetAttributes, path(0))),
     always(libc::SYS_removexattr, Syscall::Change(Change::SetAttributes, path(0))),

@@ -25,6 +25,7 @@ mod supervisor;
 mod sys;
 #[cfg(test)]
 mod tests;
+mod tree;
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -44,6 +45,7 @@ use self::observer::Observer;
 use self::output::{Captured, Outputs, Streams};
 use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};
 use self::sys::Listener;
+use super::streams::write_all;
 use super::{Command, Ended, EventSink, Untracked};
 
 /// How long to wait for background processes after the command itself has exited.
@@ -75,7 +77,7 @@ fn run_with(
     // The control pipe carries signals to the supervisor. The status pipe returns the wait status.
     let (control_reader, control_writer) = pipe_with(PipeFlags::CLOEXEC)?;
     let (status_reader, status_writer) = pipe_with(PipeFlags::CLOEXEC)?;
-    let _signals = sys::SignalForwarding::start(control_writer.as_fd());
+    let signals = sys::SignalForwarding::start(control_writer.as_fd());
     let inherited = InheritedFiles::new(command, streams, &child_fds);
     let intercept_stdin = inherited.has_stdin();
     let stdin_before = InputPosition::of(streams[0]);
@@ -98,9 +100,14 @@ fn run_with(
             observer,
             wait_status: None,
             has_processes: true,
+            wants_output: true,
+            output_error: None,
             sink: &mut *sink,
         };
         let ended = event_loop.run();
+        if signals.as_ref().is_some_and(sys::SignalForwarding::has_caught) {
+            sink.on_untracked(Untracked::Signal);
+        }
         // The filter sees reads of descriptor 0, but not of its duplicates.
         if InputPosition::of(streams[0]) != stdin_before {
             sink.on_untracked(Untracked::StandardInput);
@@ -191,6 +198,9 @@ struct EventLoop<'a> {
     wait_status: Option<WaitStatus>,
     /// Whether any process of the command still runs.
     has_processes: bool,
+    /// Whether the sink takes more output.
+    wants_output: bool,
+    output_error: Option<io::ErrorKind>,
     sink: &'a mut dyn EventSink,
 }
 
@@ -240,13 +250,15 @@ impl EventLoop<'_> {
 
     /// Forwards one read from stdout (`index` 0) or stderr (1). Returns the number of bytes.
     fn forward_output(&mut self, index: usize, buffer: &mut [u8]) -> usize {
-        let bytes = self.outputs[index].as_ref().and_then(|output| output.read(buffer));
-        if let Some((channel, bytes)) = bytes
-            && self.sink.forward_output(channel, bytes).is_ok()
+        if let Some(output) = &self.outputs[index]
+            && let Some((channel, bytes)) = output.read(buffer)
         {
-            return bytes.len();
+            self.wants_output = self.wants_output && self.sink.on_output(channel, bytes);
+            let Err(error) = write_all(output.real(), bytes) else { return bytes.len() };
+            self.output_error.get_or_insert(error.kind());
+            self.sink.on_untracked(Untracked::OutputFailed);
         }
-        // EOF, or the sink failed. The command sees a broken pipe only once the supervisor has
+        // EOF, or forwarding failed. The command sees a broken pipe only once the supervisor has
         // closed its copy of the read end too.
         self.outputs[index] = None;
         // On the control pipe, this byte is an order to close that copy, not a signal number.
@@ -302,7 +314,12 @@ impl EventLoop<'_> {
         }
         let status = ExitStatus::from_raw(i32::from_le_bytes(self.wait_status?));
         let observer = self.observer.as_ref();
-        let is_observed = observer.is_some_and(|observer| observer.finish(status, self.sink));
-        Some(Ended { status, is_observed, left_running: self.has_processes })
+        let is_observed = observer.is_some_and(|observer| observer.finish(self.sink));
+        Some(Ended {
+            status,
+            is_observed,
+            left_running: self.has_processes,
+            output_error: self.output_error,
+        })
     }
 }

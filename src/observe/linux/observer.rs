@@ -15,16 +15,16 @@ use std::ffi::{OsString, c_int};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
 
 use super::calls::{self, LAST_KNOWN_SYSCALL, PathArg, Syscall};
 use super::filter::NATIVE_ARCH;
 use super::inherited::InheritedFiles;
 use super::paths::{Normalized, Target, classify, has_path, join};
-use super::process::{MemoryReader, ProcessTree, read_proc_link};
+use super::process::{MemoryReader, read_proc_link};
 use super::programs;
 use super::sockets::Sockets;
 use super::sys::{self, Listener, Notification};
+use super::tree::ProcessTree;
 use crate::observe::{Access, Change, Command, EventSink, Untracked};
 
 /// The decoding state for one running command.
@@ -41,7 +41,6 @@ pub(super) struct Observer {
     /// Whether we intercepted the `chdir` that our own spawning code makes before `exec`. It serves
     /// as a self-test: without it, accesses to paths are evidently not reaching us.
     saw_initial_chdir: bool,
-    was_io_uring_refused: bool,
     /// Files and terminals that the command gets from whoever runs it.
     inherited: InheritedFiles,
     /// The processes of the command.
@@ -73,7 +72,6 @@ impl Observer {
             root_pid: None,
             syscalls_since_exec: 0,
             saw_initial_chdir: false,
-            was_io_uring_refused: false,
             inherited,
             tree: ProcessTree::default(),
             memory: MemoryReader::default(),
@@ -89,20 +87,16 @@ impl Observer {
     pub(super) fn handle_next_syscall(&mut self, sink: &mut dyn EventSink) {
         // This fails if the process was killed in the meantime.
         let Ok(call) = sys::receive(self.listener()) else { return };
-        sink.set_current_thread(call.pid);
         let errno = self.dispatch(&call, sink);
         sys::respond(self.listener(), call.id, errno);
     }
 
     /// Reports what can only be judged after the command has exited. Returns whether interception
     /// worked.
-    pub(super) fn finish(&self, status: ExitStatus, sink: &mut dyn EventSink) -> bool {
+    pub(super) fn finish(&self, sink: &mut dyn EventSink) -> bool {
         // With a server on a port that was closed, or with other clients, the result could differ.
         if self.sockets.has_refused_connections() || self.sockets.serves_others() {
             sink.on_untracked(Untracked::Network);
-        }
-        if self.was_io_uring_refused && !status.success() {
-            sink.on_untracked(Untracked::IoUring);
         }
         self.saw_initial_chdir && self.root_pid.is_some()
     }
@@ -120,15 +114,23 @@ impl Observer {
             return None;
         }
         self.syscalls_since_exec += 1;
-        self.tree.add(notification.pid);
+        // The thread is not visible in our PID namespace.
+        if notification.pid == 0 {
+            sink.on_untracked(Untracked::Namespaces);
+            return None;
+        }
+        self.tree.enter(notification.pid, sink);
         match call {
             _ if notification.arch != NATIVE_ARCH => sink.on_untracked(Untracked::ForeignArch),
-            // The thread is not visible in our PID namespace.
-            _ if notification.pid == 0 => sink.on_untracked(Untracked::Namespaces),
             Some(Syscall::IoUring) => {
-                self.was_io_uring_refused = true;
+                sink.on_untracked(Untracked::IoUring);
                 return Some(libc::ENOSYS);
             }
+            Some(Syscall::Execute(arg)) => match self.file_path(notification, arg, sink) {
+                Some(path) => self.report_exec(notification, &path, sink),
+                None => self.tree.begin_exec(notification.pid, None, sink),
+            },
+            _ if !sink.is_tracking() => {}
             Some(call) => self.report_syscall(notification, call, sink),
             None => sink.on_untracked(Untracked::Unreadable),
         }
@@ -139,7 +141,7 @@ impl Observer {
     /// still a fork of ours, which may be non-dumpable and thus unreadable.
     fn on_first_exec(&mut self, notification: &Notification, sink: &mut dyn EventSink) {
         self.root_pid = Some(notification.pid);
-        self.tree.add(notification.pid);
+        self.tree.enter(notification.pid, sink);
         self.report_exec(notification, &self.program.clone(), sink);
     }
 
@@ -157,6 +159,11 @@ impl Observer {
                 let how = if no_follow { Access::LinkStat } else { Access::Stat };
                 self.report_access_arg(notification, arg, how, sink);
             }
+            Syscall::AttributesAt { flags, path: arg } => {
+                let no_follow = has_flag(args[flags], libc::AT_SYMLINK_NOFOLLOW);
+                let how = if no_follow { Access::LinkAttributes } else { Access::Attributes };
+                self.report_access_arg(notification, arg, how, sink);
+            }
             Syscall::Open { flags, path: arg } => {
                 self.report_open(notification, arg, args[flags], sink)
             }
@@ -169,13 +176,8 @@ impl Observer {
                     Err(_) => self.report_unreadable(notification, sink),
                 }
             }
-            Syscall::Execute(arg) => {
-                if let Some(path) = self.file_path(notification, arg, sink) {
-                    self.report_exec(notification, &path, sink);
-                }
-            }
-            Syscall::List { dirfd } => {
-                self.report_access(notification, RawPath::from_fd(args[dirfd]), Access::List, sink);
+            Syscall::AccessFd(how, fd) => {
+                self.report_access(notification, RawPath::from_fd(args[fd]), how, sink);
             }
             Syscall::Change(how, arg) => {
                 if let Some(path) = self.file_path(notification, arg, sink) {
@@ -265,6 +267,9 @@ impl Observer {
             Access::LinkStat if raw.bytes.ends_with(b"/") => {
                 self.report_access(notification, raw, Access::Stat, sink);
             }
+            Access::LinkAttributes if raw.bytes.ends_with(b"/") => {
+                self.report_access(notification, raw, Access::Attributes, sink);
+            }
             _ => self.report_access(notification, raw, how, sink),
         }
     }
@@ -287,7 +292,8 @@ impl Observer {
             Target::ProcRoot if how != Access::List => {}
             Target::ProcRoot => sink.on_untracked(Untracked::Processes),
             Target::Untracked(what) => sink.on_untracked(what),
-            Target::Harmless => {}
+            Target::ProcessorInfo if is_opened => sink.on_processor_info(),
+            Target::Harmless | Target::ProcessorInfo => {}
         }
     }
 
@@ -355,6 +361,11 @@ impl Observer {
     /// call.
     fn report_exec(&mut self, notification: &Notification, path: &Path, sink: &mut dyn EventSink) {
         sink.on_access(path, Access::Execute);
+        // Most attempts of a search on the `PATH` end here.
+        if !path.exists() {
+            return;
+        }
+        self.tree.begin_exec(notification.pid, Some(path.to_owned()), sink);
         let cwd = || {
             OsString::from_vec(read_proc_link(notification.pid, "cwd").unwrap_or_default()).into()
         };

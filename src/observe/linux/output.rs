@@ -24,11 +24,17 @@ pub(super) type Streams<'a> = [BorrowedFd<'a>; 3];
 pub(super) struct Captured {
     channel: Channel,
     read_end: OwnedFd,
+    /// Our own stream, to which it is forwarded.
+    real: OwnedFd,
 }
 
 impl Captured {
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
         self.read_end.as_fd()
+    }
+
+    pub(super) fn real(&self) -> BorrowedFd<'_> {
+        self.real.as_fd()
     }
 
     /// Reads once. Returns the bytes and whether they are stdout or stderr, or `None` at EOF or on
@@ -100,7 +106,7 @@ impl OutputFile {
                 break;
             }
             // This returns false if the rest is not wanted.
-            if !sink.on_file_output(self.channel, &buffer[..read]) {
+            if !sink.on_output(self.channel, &buffer[..read]) {
                 return;
             }
             offset += read as u64;
@@ -145,7 +151,8 @@ impl Stream {
             return Ok(Self { captured: None, relay: None, child_fd, file: Some(file) });
         }
         let (relay, child_fd) = open_capture(real)?;
-        let captured = Captured { channel, read_end: relay.from.try_clone()? };
+        let captured =
+            Captured { channel, read_end: relay.from.try_clone()?, real: relay.to.try_clone()? };
         Ok(Self { captured: Some(captured), relay: Some(relay), child_fd, file: None })
     }
 }

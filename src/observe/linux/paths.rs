@@ -11,7 +11,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use super::inherited::InheritedFiles;
-use super::process::{ProcessTree, read_proc_link};
+use super::process::read_proc_link;
+use super::tree::ProcessTree;
 use crate::observe::{EventSink, Untracked};
 
 /// An absolute path without `.`, `..` and double slashes.
@@ -70,7 +71,9 @@ pub(super) enum Target {
     Device(PathBuf),
     /// `/proc` itself, which lists all processes.
     ProcRoot,
-    /// Something that is assumed not to affect the result, such as `/dev/null` or `/proc/cpuinfo`.
+    /// `/proc/cpuinfo`.
+    ProcessorInfo,
+    /// Something that is assumed not to affect the result, such as `/dev/null` or `/proc/meminfo`.
     Harmless,
     /// Something whose use keeps the command's result from being cached.
     Untracked(Untracked),
@@ -84,7 +87,7 @@ impl Target {
             Self::File(path) => return Some(path),
             Self::Device(_) => sink.on_untracked(Untracked::Device),
             Self::Untracked(what) => sink.on_untracked(what),
-            Self::Harmless | Self::ProcRoot => {}
+            Self::Harmless | Self::ProcRoot | Self::ProcessorInfo => {}
         }
         None
     }
@@ -164,6 +167,7 @@ fn classify_proc(path: &[u8], pid: u32, tree: &ProcessTree, inherited: &Inherite
     let name_as_pid = || std::str::from_utf8(name).ok()?.parse().ok();
     let owner = match name {
         b"" => return Step::Done(Target::ProcRoot),
+        b"cpuinfo" => return Step::Done(Target::ProcessorInfo),
         b"self" | b"thread-self" => pid,
         _ => match name_as_pid() {
             Some(other) if other == pid || tree.contains(other) => other,

@@ -1,13 +1,12 @@
 //! Inspects the processes of an observed command: reads system call arguments from their memory and
-//! links from `/proc`, and tracks which processes belong to the command.
+//! their state from `/proc`.
 //!
 //! A command is *observed* to learn which files it uses: a seccomp filter suspends its threads at
 //! selected system calls, so that this process can inspect them. A `pid` here may be the id of any
 //! thread.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::FileExt;
 
@@ -85,47 +84,45 @@ pub(super) fn read_proc_link(pid: u32, entry: &str) -> io::Result<Vec<u8>> {
     Ok(target.into_os_string().into_vec())
 }
 
-/// Which processes belong to the command.
-#[derive(Default)]
-pub(super) struct ProcessTree {
-    /// The threads that made an intercepted call. They may have exited since.
-    threads: BTreeSet<u32>,
-    /// The most recently added thread. Saves a set lookup for consecutive calls.
-    last: u32,
+/// The content of an entry of `/proc/PID`.
+pub(super) fn read_proc(pid: u32, entry: &str) -> io::Result<Vec<u8>> {
+    // These files have the size 0, from which `fs::read` would work its way up in small reads.
+    let mut content = Vec::with_capacity(4096);
+    File::open(format!("/proc/{pid}/{entry}"))?.take(u64::MAX).read_to_end(&mut content)?;
+    Ok(content)
 }
 
-/// Linux's upper limit on thread ids (`PID_MAX_LIMIT`).
-const MAX_THREADS: usize = 1 << 22;
-
-impl ProcessTree {
-    /// Remembers a thread of the command, which made a call.
-    pub(super) fn add(&mut self, pid: u32) {
-        if pid != self.last && self.threads.len() < MAX_THREADS {
-            self.last = pid;
-            self.threads.insert(pid);
-        }
-    }
-
-    /// Whether `pid` or one of its ancestors is a known thread of the command.
-    pub(super) fn contains(&self, pid: u32) -> bool {
-        let own_pid = std::process::id();
-        let mut next = Some(pid);
-        // Stop at init or at this process, which started the command.
-        while let Some(pid) = next.filter(|pid| *pid > 1 && *pid != own_pid) {
-            if self.threads.contains(&pid) {
-                return true;
-            }
-            next = parent(pid);
-        }
-        false
-    }
+/// A value in `/proc/PID/status`, such as that of `Tgid`.
+pub(super) fn status_field(pid: u32, name: &str) -> Option<String> {
+    let status = read_proc(pid, "status").ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let value = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    Some(value.trim().to_owned())
 }
 
-/// The parent of a process.
-fn parent(pid: u32) -> Option<u32> {
-    let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-    // The format is `pid (name) state ppid ...`, and the name may contain spaces and parentheses.
-    let after_name = stat.iter().rposition(|byte| *byte == b')')? + 1;
-    let fields = String::from_utf8_lossy(&stat[after_name..]).into_owned();
-    fields.split_ascii_whitespace().nth(1)?.parse().ok()
+/// Facts from the `stat` file of a thread.
+#[derive(Clone, Copy)]
+pub(super) struct Stat {
+    pub(super) parent: u32,
+    /// Clock ticks since boot. Tells threads apart that have had the same id.
+    pub(super) started: u64,
+    /// Whether its id is also that of its process.
+    pub(super) is_leader: bool,
+}
+
+impl Stat {
+    pub(super) fn of(thread: u32) -> Option<Self> {
+        let stat = read_proc(thread, &format!("task/{thread}/stat")).ok()?;
+        // The format is `pid (name) state ppid ...`. The name may contain spaces and parentheses.
+        let after_name = stat.iter().rposition(|byte| *byte == b')')? + 1;
+        let fields: Vec<_> =
+            str::from_utf8(&stat[after_name..]).ok()?.split_ascii_whitespace().collect();
+        // By the numbers in `proc_pid_stat(5)`. Only a leader has a signal for its exit.
+        let field = |number: usize| fields.get(number - 3).copied();
+        Some(Self {
+            parent: field(4)?.parse().ok()?,
+            started: field(22)?.parse().ok()?,
+            is_leader: field(38)? != "-1",
+        })
+    }
 }

@@ -15,9 +15,9 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::Errno;
 
 use super::sys::{self, Reaped};
+use crate::observe::streams::write_all;
 
 /// Each message on the control pipe is one byte. `CLOSE_OUTPUT` closes the relay of stdout, and
 /// `CLOSE_OUTPUT + 1` that of stderr. A lower byte is the number of a signal to forward to the
@@ -214,15 +214,5 @@ fn resume_next_syscall(listener: &OwnedFd) {
 fn relay_once(output: &Relay) -> bool {
     let mut buffer = [0; 16 * 1024];
     let Ok(read @ 1..) = rustix::io::read(&output.from, &mut buffer) else { return false };
-    let mut rest = &buffer[..read];
-    while !rest.is_empty() {
-        match rustix::io::write(&output.to, rest) {
-            Ok(written) => rest = &rest[written..],
-            Err(Errno::AGAIN) => {
-                let _ = poll(&mut [PollFd::new(&output.to, PollFlags::OUT)], None);
-            }
-            Err(_) => return false,
-        }
-    }
-    true
+    write_all(output.to.as_fd(), &buffer[..read]).is_ok()
 }

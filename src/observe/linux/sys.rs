@@ -15,7 +15,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::ptr::{null, null_mut};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
 use libc::{iovec, sigset_t};
 
@@ -288,6 +288,9 @@ const FORWARDED: [c_int; 6] =
 /// The pipe to the supervisor, for [`forward_signal`]. -1 while no command runs.
 static CONTROL_PIPE: AtomicI32 = AtomicI32::new(-1);
 
+/// Whether [`forward_signal`] has run since the command started.
+static HAS_CAUGHT: AtomicBool = AtomicBool::new(false);
+
 /// A guard that catches the [`FORWARDED`] signals and writes their numbers to the supervisor's
 /// control pipe. Holds the previous handlers, and restores them on drop.
 pub(super) struct SignalForwarding([libc::sigaction; FORWARDED.len()]);
@@ -297,6 +300,7 @@ impl SignalForwarding {
     pub(super) fn start(control: BorrowedFd<'_>) -> Option<Self> {
         let fd = control.as_raw_fd();
         CONTROL_PIPE.compare_exchange(-1, fd, Ordering::Relaxed, Ordering::Relaxed).ok()?;
+        HAS_CAUGHT.store(false, Ordering::SeqCst);
         // SAFETY: the handler has the right type and only writes a byte; the values that the kernel
         // reads and writes live until the calls return. A signal that is ignored stays ignored,
         // also for the command.
@@ -312,6 +316,12 @@ impl SignalForwarding {
             old
         })))
     }
+
+    /// Whether a signal has been caught.
+    #[expect(clippy::unused_self, reason = "the answer means something only while the guard lives")]
+    pub(super) fn has_caught(&self) -> bool {
+        HAS_CAUGHT.load(Ordering::SeqCst)
+    }
 }
 
 impl Drop for SignalForwarding {
@@ -325,6 +335,7 @@ impl Drop for SignalForwarding {
 }
 
 extern "C" fn forward_signal(signal: c_int) {
+    HAS_CAUGHT.store(true, Ordering::SeqCst);
     let byte = signal.to_le_bytes()[0];
     // SAFETY: writes one byte. `errno` belongs to the code that is interrupted, so it is put back.
     unsafe {

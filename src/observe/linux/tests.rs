@@ -1,5 +1,6 @@
 //! Real commands under observation.
 
+mod processes;
 mod sockets;
 
 use std::collections::BTreeSet;
@@ -14,7 +15,7 @@ use std::{env, io, thread};
 use tempfile::TempDir;
 
 use super::{filter, is_allowed, is_empty_input, run_with, sys};
-use crate::observe::{Access, Change, Channel, Command, Ended, EventSink, Untracked};
+use crate::observe::{Access, Change, Channel, Command, Ended, EventSink, Process, Untracked};
 
 /// The reported events, with the paths of a test folder below `@`.
 #[derive(Default)]
@@ -24,8 +25,11 @@ struct Log {
     untracked: BTreeSet<Untracked>,
     stdout: Vec<u8>,
     stderr: Vec<u8>,
-    /// Refuse output after so many bytes.
-    max_output: Option<usize>,
+    processes: Vec<Process>,
+    current_process: usize,
+    /// The process of each event.
+    causes: Vec<usize>,
+    has_given_up: bool,
     /// How long it takes to pass output on.
     delay: Duration,
 }
@@ -34,6 +38,7 @@ impl Log {
     fn push(&mut self, what: &str, path: &Path) {
         let path = path.to_str().unwrap().replace(&self.folder, "@");
         self.events.push(format!("{what} {path}"));
+        self.causes.push(self.current_process);
     }
 }
 
@@ -60,22 +65,30 @@ impl EventSink for Log {
         self.untracked.insert(what);
     }
 
-    fn on_file_output(&mut self, channel: Channel, bytes: &[u8]) -> bool {
-        self.forward_output(channel, bytes).is_ok()
+    fn on_process(&mut self, process: Process) {
+        self.processes.push(process);
     }
 
-    fn forward_output(&mut self, channel: Channel, bytes: &[u8]) -> io::Result<()> {
+    fn set_current_process(&mut self, number: usize) {
+        assert!(number < self.processes.len());
+        self.current_process = number;
+    }
+
+    fn is_tracking(&self) -> bool {
+        !self.has_given_up
+    }
+
+    fn on_processor_info(&mut self) {
+        self.push("ProcessorInfo", Path::new("@"));
+    }
+
+    fn on_output(&mut self, channel: Channel, bytes: &[u8]) -> bool {
         match channel {
             Channel::Stdout => self.stdout.extend(bytes),
             Channel::Stderr => self.stderr.extend(bytes),
         }
         thread::sleep(self.delay);
-        match self.max_output {
-            Some(max_output) if self.stdout.len() > max_output => {
-                Err(io::ErrorKind::BrokenPipe.into())
-            }
-            _ => Ok(()),
-        }
+        true
     }
 }
 
@@ -205,7 +218,7 @@ fn changes_are_reported() {
             "CreateNew @/once",
             "RemoveDir @/d",
             "Write @/a",
-            "SetAttributes @/a",
+            "SetTimes @/a",
         ],
     );
     assert_untracked(&outcome, &[]);
@@ -276,19 +289,26 @@ fn many_short_processes_are_seen() {
 
 #[test]
 fn much_output_arrives() {
-    let outcome = Test::new().sh("head -c 100000000 /dev/zero; echo end >&2");
-    assert_eq!(outcome.log.stdout.len(), 100_000_000);
-    assert_eq!(outcome.log.stderr, b"end\n");
+    let (test, null) = (Test::new(), File::open("/dev/null").unwrap());
+    let (mut real, stdout) = pipe().unwrap();
+    rustix::io::ioctl_fionbio(&stdout, true).unwrap();
+    let reader = thread::spawn(move || io::copy(&mut real, &mut io::sink()).unwrap());
+    let command = test.command("/usr/bin/head", &["-c", "100000000", "/dev/zero"]);
+    let mut log = Log::default();
+    let ended = run_with(&command, [null.as_fd(), stdout.as_fd(), stdout.as_fd()], &mut log);
+    drop(stdout);
+    assert_eq!((reader.join().unwrap(), log.stdout.len()), (100_000_000, 100_000_000));
+    assert_eq!(ended.unwrap().output_error, None);
 }
 
 #[test]
 fn output_arrives_as_a_whole_if_it_is_read_slowly() {
     let test = Test::new();
     let null = File::open("/dev/null").unwrap();
-    let (_end, stdout) = pipe().unwrap();
+    let stdout = File::create("/dev/null").unwrap();
     let mut log = Log { delay: Duration::from_millis(250), ..Log::default() };
     let command = test.command("/usr/bin/head", &["-c", "200000", "/dev/zero"]);
-    run_with(&command, [null.as_fd(), stdout.as_fd(), null.as_fd()], &mut log).unwrap();
+    run_with(&command, [null.as_fd(), stdout.as_fd(), stdout.as_fd()], &mut log).unwrap();
     assert_eq!(log.stdout.len(), 200_000);
 }
 
@@ -296,11 +316,14 @@ fn output_arrives_as_a_whole_if_it_is_read_slowly() {
 fn a_command_ends_when_nobody_wants_its_output() {
     let test = Test::new();
     let null = File::open("/dev/null").unwrap();
-    let (_end, stdout) = pipe().unwrap();
-    let mut log = Log { max_output: Some(1000), ..Log::default() };
+    let (mut real, stdout) = pipe().unwrap();
+    thread::spawn(move || real.read_exact(&mut [0; 1000]).unwrap());
+    let mut log = Log::default();
     let command = test.command("/usr/bin/yes", &[]);
-    let ended = run_with(&command, [null.as_fd(), stdout.as_fd(), null.as_fd()], &mut log).unwrap();
+    let ended =
+        run_with(&command, [null.as_fd(), stdout.as_fd(), stdout.as_fd()], &mut log).unwrap();
     assert_eq!(ended.status.signal(), Some(libc::SIGPIPE));
+    assert_eq!(Vec::from_iter(log.untracked), [Untracked::OutputFailed]);
 }
 
 #[test]
@@ -345,7 +368,7 @@ fn processes_that_stay_behind_go_on() {
     assert!(outcome.ended.left_running);
     let mut late = String::new();
     outcome.real.read_to_string(&mut late).unwrap();
-    assert_eq!(late, "1\nlate\n", "it can still open files, and its output arrives");
+    assert_eq!(late, "early\n1\nlate\n", "it can still open files, and its output arrives");
 }
 
 #[test]
@@ -493,6 +516,7 @@ fn a_signal_reaches_the_command_once() {
         }
         let said = String::from_utf8(us.wait_with_output().unwrap().stderr).unwrap();
         assert!(said.contains("unix_wait_status(1280)"), "exit status 5 in {said}");
+        assert!(said.contains("{Signal}"), "{said}");
         assert_eq!(fs::read_to_string(test.folder.path().join("got")).unwrap(), "got\n");
         fs::remove_file(test.folder.path().join("got")).unwrap();
         fs::remove_file(test.folder.path().join("ready")).unwrap();
@@ -516,9 +540,7 @@ fn what_cannot_be_followed_is_noticed() {
     assert_untracked(&call(libc::SYS_shmget, "0, 8, 0o1600"), &[]);
     assert_untracked(&call(libc::SYS_shmget, "7, 8, 0"), &[Untracked::SharedMemory]);
     assert_untracked(&call(9999, "0"), &[Untracked::Unreadable]);
-    assert_untracked(&call(libc::SYS_io_uring_setup, "1, 0"), &[]);
-    let ring = format!("exit(c.CDLL(None).syscall({}, 1, 0))", libc::SYS_io_uring_setup);
-    assert_untracked(&python(&ring), &[Untracked::IoUring]);
+    assert_untracked(&call(libc::SYS_io_uring_setup, "1, 0"), &[Untracked::IoUring]);
 }
 
 /// Prints all that is reported about a line of shell:
@@ -543,8 +565,6 @@ fn by_hand() {
     let start = Instant::now();
     let ended = crate::observe::run(&command, &mut log).unwrap();
     let took = start.elapsed();
-    io::stdout().write_all(&log.stdout).unwrap();
-    io::stderr().write_all(&log.stderr).unwrap();
     if env::var_os("QUIET").is_none() {
         log.events.iter().for_each(|line| eprintln!("{line}"));
     }
