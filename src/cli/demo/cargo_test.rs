@@ -10,20 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::fleet::NodeProcess;
+use super::fleet::{NodeProcess, this_program};
+use super::project::{FILES, TEST_DATA};
 use super::{millis, render_table};
 use crate::cli::{Failure, exit};
-
-/// The project in `examples/project`.
-const FILES: [(&str, &str); 5] = [
-    ("Cargo.toml", include_str!("../../../examples/project/Cargo.toml")),
-    ("Cargo.lock", include_str!("../../../examples/project/Cargo.lock")),
-    ("src/lib.rs", include_str!("../../../examples/project/src/lib.rs")),
-    (TEST_DATA, include_str!("../../../examples/project/tests/receipt.txt")),
-    ("tests/total.rs", include_str!("../../../examples/project/tests/total.rs")),
-];
-/// A file that one of the tests reads.
-const TEST_DATA: &str = "tests/receipt.txt";
 
 /// What a step must do.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,9 +63,14 @@ impl<'a> Checkout<'a> {
     #[expect(clippy::disallowed_methods, reason = "the table shows how long each step took")]
     fn test(&self, title: &'static str, expect: Expect) -> io::Result<Step> {
         let start = Instant::now();
-        let output = Command::new(std::env::current_exe()?)
+        let output = this_program()?
             .args(["run", "--verbose", "cargo", "test", "--offline", "--quiet"])
             .env("EVALMESH_DATA", &self.node.data)
+            // Each clone builds in its own directory, and not in that of the user's projects.
+            .env_remove("CARGO_TARGET_DIR")
+            .env_remove("CARGO_BUILD_TARGET_DIR")
+            .env_remove("CARGO_BUILD_BUILD_DIR")
+            .env("PWD", &self.dir)
             .current_dir(&self.dir)
             .stdin(Stdio::null())
             .output()?;

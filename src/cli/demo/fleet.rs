@@ -33,12 +33,11 @@ impl NodeProcess {
         let failed = |what: &str, error: &std::io::Error| {
             Failure::new(exit::FAILED, format!("{what}: {error}"), None)
         };
-        let program =
-            std::env::current_exe().map_err(|error| failed("cannot find this program", &error))?;
+        let mut command =
+            this_program().map_err(|error| failed("cannot find this program", &error))?;
         let log_path = dir.join(format!("{name}.log"));
         let log = std::fs::File::create(&log_path)
             .map_err(|error| failed("cannot write a log", &error))?;
-        let mut command = Command::new(program);
         // `--patience` is how long a node waits for a peer before it computes an answer itself. It
         // is long here, so that the demo shows fetches even on a busy machine.
         command.arg("up").arg("--data").arg(&data).args([
@@ -80,6 +79,18 @@ impl NodeProcess {
         }
         Err(Failure::new(exit::FAILED, format!("node {} did not start in time", self.name), None))
     }
+}
+
+/// A command that starts this program without the user's settings. With `EVALMESH_PEERS_FILE`, for
+/// example, the demo's nodes would dial the user's fleet.
+pub(super) fn this_program() -> std::io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    for (name, _) in std::env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"EVALMESH_") {
+            command.env_remove(name);
+        }
+    }
+    Ok(command)
 }
 
 /// Waits until the node has at least `peers` peers and knows at least `facts` facts. A fact is an

@@ -15,6 +15,8 @@ mod batch;
 #[cfg(unix)]
 mod cargo_test;
 mod fleet;
+#[cfg(unix)]
+mod project;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
