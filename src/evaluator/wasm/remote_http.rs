@@ -41,7 +41,10 @@ impl Https {
         if !base.starts_with("https://") && !is_loopback {
             return Err(AddressError(base.to_owned()));
         }
+        // A proxy is another machine: it cannot reach this one's loopback interface.
+        let proxy = if is_loopback { None } else { ureq::Proxy::try_from_env() };
         let config = ureq::Agent::config_builder()
+            .proxy(proxy)
             .timeout_global(Some(REQUEST_TIMEOUT))
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .max_redirects(0)
