@@ -1,8 +1,8 @@
 //! What the fuzz targets do with arbitrary bytes; shared by `fuzz/` (libFuzzer, nightly) and by a
 //! short stable run in the tests.
 //!
-//! `cargo +nightly fuzz run recovery` and so on. A body never panics, and whatever survives is held
-//! against what was written.
+//! `cargo +nightly fuzz run --fuzz-dir fuzz/.crate recovery` and so on. A body never panics, and
+//! whatever survives is held against what was written.
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! Modules that nobody wrote, and modules with a byte changed: whatever they are, each ends, within
 //! its bounds, the same on two evaluators.
 //!
-//! `module` is the body of the fuzz target `wasm` (`cargo +nightly fuzz run wasm`); a short run of
-//! it is a test, and a long one too, on stable: `EVALMESH_FUZZ_SECONDS=600 cargo test --test it
-//! fuzz_wasm -- --ignored`.
+//! `module` is the body of the fuzz target `wasm` (`cargo +nightly fuzz run --fuzz-dir fuzz/.crate
+//! wasm`); a short run of it is a test, and a long one too, on stable: `EVALMESH_FUZZ_SECONDS=600
+//! cargo test --test it fuzz_wasm -- --ignored`.
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! cargo build --release
-//! cargo run --release --manifest-path benches/cache/Cargo.toml -- target/release/evalmesh \
+//! benches/run.sh cache -- target/release/evalmesh \
 //!     [--casd buildbox-casd] [--nginx nginx]
 //! ```
 //!

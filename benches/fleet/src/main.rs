@@ -2,8 +2,8 @@
 //! and how fast their indexes are equal after a partition.
 //!
 //! ```sh
-//! cargo run --release --manifest-path benches/fleet/Cargo.toml [-- NODES]   # needs root
-//! cargo run --release --manifest-path benches/fleet/Cargo.toml -- once 32   # all ask at once
+//! benches/run.sh fleet [-- NODES]   # needs root
+//! benches/run.sh fleet -- once 32   # all ask at once
 //! ```
 //!
 //! Half of the nodes are in one network namespace and half in another. Their ledgers are in memory.

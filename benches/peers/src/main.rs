@@ -1,6 +1,6 @@
 //! The ledger's workload on other embedded stores, in one run, with ratios.
 //!
-//! `cargo run --release --manifest-path benches/peers/Cargo.toml [-- PART [SCALE]]`; parts:
+//! `benches/run.sh peers [-- PART [SCALE]]`; parts:
 //! durable, bulk, get, all. Every store gets the same pairs (32-byte key, 1 KiB of noise) from
 //! callers that each wait for their answer. A peer is driven the way that suits it best: one thread
 //! takes whatever waits, puts it into one batch or transaction, and commits that once. Stores take

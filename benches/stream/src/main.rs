@@ -2,7 +2,7 @@
 //! as answers that another node holds (`hit`), and as GETs from Redis.
 //!
 //! ```sh
-//! cargo run --release --manifest-path benches/stream/Cargo.toml [-- ROW..] # needs redis-server
+//! benches/run.sh stream [-- ROW..] # needs redis-server
 //! ```
 //!
 //! A request has 256 bytes and so has its answer. Latency is the median of 20,000 requests, one at

@@ -1,7 +1,7 @@
 //! Measures large replies between nodes.
 //!
 //! ```sh
-//! cargo run --release --manifest-path benches/transfer/Cargo.toml [-- cpu|small|holders|all]
+//! benches/run.sh transfer [-- cpu|small|holders|all]
 //! ```
 //!
 //! - `cpu`: CPU time of both sides for fetching and verifying 64 MiB, compared with iroh-blobs.
