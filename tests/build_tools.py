@@ -154,6 +154,8 @@ def main():
         for tool in wanted:
             if tool not in PACKAGES and not shutil.which(tool):
                 print(f"{tool} is not installed, so it is left out")
+                if os.environ.get("EVALMESH_NO_SKIP"):
+                    failed.append(tool)
                 continue
             folder = temporary / tool
             for name, text in TOOLS[tool][0].items():

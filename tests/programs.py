@@ -269,6 +269,8 @@ def main():
         subprocess.run([HOME / "venv/bin/pip", "install", "--quiet", WASMTIME], check=True)
         (HOME / "venv/done").touch()
     wanted = sys.argv[1:]
+    if unknown := set(wanted) - {case[0] for case in CASES}:
+        sys.exit(f"no such programs: {sorted(unknown)}")
     results = HOME / "results"
     shutil.rmtree(results, ignore_errors=True)
     wrong = 0

@@ -1,8 +1,12 @@
 #!/usr/bin/env bash
 # Installs what the tests need beyond Rust - software Vulkan drivers, without root, into
-# target/drivers - then runs all of them. The one test command of the README. Where there are no
-# pinned drivers the tests of GPUs say that they are skipped; in CI that is a failure.
+# target/drivers - then runs all of them, with all features. Arguments go to `cargo test`.
+#
+# A test that lacks something (root, pinned drivers) says that it is skipped. With EVALMESH_NO_SKIP
+# set, as in CI, it fails.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-tests/drivers.sh || { [[ $? == 3 && -z ${CI:-} ]] || exit 1; }
-exec cargo test --locked "$@"
+# The Vulkan loader would hide the tests' drivers, or add others.
+unset "${!VK_@}"
+tests/drivers.sh || [[ $? == 3 ]]
+exec cargo test --locked --all-features "$@"

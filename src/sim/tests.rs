@@ -189,6 +189,7 @@ fn the_seed_of_this_commit_is_sound() {
         .and_then(|output| library::seed_of_commit(&String::from_utf8_lossy(&output.stdout)));
     match seed {
         Some(seed) => drop(assert_sound(&scenario("storm"), [seed])),
+        None if std::env::var_os("EVALMESH_NO_SKIP").is_some() => panic!("git names no commit"),
         None => println!("no commit: this is no git checkout, so there is no seed to derive"),
     }
 }

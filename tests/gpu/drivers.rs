@@ -38,12 +38,8 @@ pub(crate) fn are_there() -> bool {
     if is_real() || folder().join("done").is_file() {
         return true;
     }
-    assert!(
-        std::env::var_os("CI").is_none(),
-        "no drivers in {}: tests/drivers.sh was not run",
-        folder().display()
-    );
-    println!("skipped: no drivers in {}; tests/drivers.sh installs them", folder().display());
+    let folder = folder();
+    crate::support::skip(format!("no drivers in {}; run tests/drivers.sh", folder.display()));
     false
 }
 

@@ -18,6 +18,8 @@ mod examples;
 mod hostile;
 mod nodes;
 mod strangers;
+#[path = "../support/mod.rs"]
+mod support;
 
 use evalmesh::evaluator::worker::enter_worker_role;
 

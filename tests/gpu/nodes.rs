@@ -1,7 +1,6 @@
 //! Tests of GPU programs with nodes and with the command line.
 
 use std::path::Path;
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
@@ -240,7 +239,7 @@ fn placed_for_nobody() {
 
 fn evalmesh(folder: &Path, args: &[&str]) -> (i32, Vec<u8>, String) {
     let config = config(&[Driver::Lavapipe, Driver::Old]);
-    let output = Command::new(env!("CARGO_BIN_EXE_evalmesh"))
+    let output = crate::support::evalmesh()
         .args(args)
         .env("EVALMESH_DATA", folder.join("data"))
         .env("EVALMESH_NO_DAEMON", "1")

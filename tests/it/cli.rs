@@ -19,9 +19,8 @@ pub(crate) fn evalmesh(args: &[&str]) -> Output {
 
 /// Runs a command with this text on its standard input.
 pub(crate) fn with_input(args: &[&str], input: &str) -> Output {
-    let mut process = Command::new(env!("CARGO_BIN_EXE_evalmesh"))
+    let mut process = crate::support::evalmesh()
         .args(args)
-        .env_remove("EVALMESH_DATA")
         .env("EVALMESH_NO_DAEMON", "1")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -55,7 +54,7 @@ impl Folder {
 
     pub(crate) fn up(&self, name: &str, more: &[&str]) -> Up {
         let data = self.path(name);
-        let mut command = Command::new(env!("CARGO_BIN_EXE_evalmesh"));
+        let mut command = crate::support::evalmesh();
         command.args([
             "up",
             "--data",

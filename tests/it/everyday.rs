@@ -19,7 +19,7 @@ impl Home {
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_evalmesh"));
+        let mut command = crate::support::evalmesh();
         command.args(args).env("EVALMESH_DATA", &self.data).current_dir(self.folder.path(""));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
@@ -89,7 +89,7 @@ fn the_node_in_the_background_makes_way_for_a_newer_build() {
     let first = process();
     assert_eq!(home.ran(&asked).0, "2\n");
     assert_eq!(process(), first, "the same build uses it");
-    let mut command = Command::new(&newer);
+    let mut command = crate::support::command(&newer);
     command.args(asked).env("EVALMESH_DATA", &home.data).stdin(Stdio::null());
     assert_eq!(text(&command.output().expect("it runs").stdout), "2\n");
     let second = process();

@@ -7,7 +7,10 @@ use crate::cli::{Folder, Up, evalmesh, run, text, wait_for, with_input};
 #[cfg(target_os = "linux")]
 fn listens(node: &Up, expected: bool) -> bool {
     let folder = format!("/proc/{}", node.process.id());
-    let Ok(links) = std::fs::read_dir(format!("{folder}/fd")) else { return expected };
+    let Ok(links) = std::fs::read_dir(format!("{folder}/fd")) else {
+        crate::support::skip("only root can see the sockets of a node");
+        return expected;
+    };
     let own: Vec<_> =
         links.flatten().filter_map(|link| std::fs::read_link(link.path()).ok()).collect();
     let sockets = std::fs::read_to_string(format!("{folder}/net/tcp")).expect("it runs");

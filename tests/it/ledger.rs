@@ -4,15 +4,10 @@
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 fn evalmesh(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_evalmesh"))
-        .args(args)
-        .env_remove("EVALMESH_DATA")
-        .env("EVALMESH_NO_DAEMON", "1")
-        .output()
-        .expect("it runs")
+    crate::support::evalmesh().args(args).env("EVALMESH_NO_DAEMON", "1").output().expect("it runs")
 }
 
 fn out(output: &Output) -> String {
@@ -127,7 +122,7 @@ fn other_users_cannot_read_a_data_directory_whatever_the_umask() {
     let folder = tempfile::tempdir().expect("a folder");
     let data = folder.path().join("node");
     let guest = format!("{}/examples/guests/queens.wasm", env!("CARGO_MANIFEST_DIR"));
-    let asked = Command::new("sh")
+    let asked = crate::support::command("sh")
         .args(["-c", "umask 0; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_evalmesh"), "run"])
         .args(["--no-daemon", "--entry", "queens", "--data"])
         .arg(&data)

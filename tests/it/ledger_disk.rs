@@ -113,7 +113,7 @@ fn a_full_disk_costs_nothing_acknowledged_and_recording_goes_on_when_there_is_sp
     let folder = tempfile::tempdir().expect("a folder");
     let disk = match SmallDisk::mount(folder.path()) {
         Ok(disk) => disk,
-        Err(why) => return eprintln!("skipped: no file system may be mounted here: {why}"),
+        Err(why) => return crate::support::skip(format!("cannot mount a file system: {why}")),
     };
     let (ledger, mut acknowledged) = (folder.path().join("node"), Vec::new());
     let ballasts = [1, 2, 3].map(|n| folder.path().join(format!("ballast{n}")));

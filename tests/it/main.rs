@@ -23,6 +23,8 @@ mod network;
 mod remote_api;
 mod request_id;
 mod sim;
+#[path = "../support/mod.rs"]
+mod support;
 #[cfg(all(unix, feature = "remote-api"))]
 mod task_cache;
 mod time_limits;

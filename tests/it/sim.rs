@@ -1,10 +1,10 @@
 //! `evalmesh sim` as a person uses it.
 
 use std::fs;
-use std::process::{Command, Output};
+use std::process::Output;
 
 fn sim(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_evalmesh")).arg("sim").args(args).output().expect("it runs")
+    crate::support::evalmesh().arg("sim").args(args).output().expect("it runs")
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -261,7 +261,7 @@ fn in_these(namespaces: Namespaces, nodes: usize, found_by: FoundBy) -> Fleet {
 
 #[expect(clippy::needless_pass_by_value, reason = "the shape that map_err wants")]
 fn skipped(why: String) {
-    println!("skipped: no network namespaces ({why}); run it as root on Linux with iproute2");
+    crate::support::skip(format!("no network namespaces ({why}); they need root and iproute2"));
 }
 
 #[test]

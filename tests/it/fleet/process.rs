@@ -56,11 +56,7 @@ pub(super) fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 pub(super) fn evalmesh(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_evalmesh"))
-        .args(args)
-        .env_remove("EVALMESH_DATA")
-        .output()
-        .expect("it runs")
+    crate::support::evalmesh().args(args).output().expect("it runs")
 }
 
 impl Fleet {
@@ -167,9 +163,9 @@ impl Node {
     fn start(&mut self, peers: &[String], found_by: FoundBy) {
         let program = env!("CARGO_BIN_EXE_evalmesh");
         let mut command = match &self.namespace {
-            None => Command::new(program),
+            None => crate::support::command(program),
             Some(namespace) => {
-                let mut command = Command::new("ip");
+                let mut command = crate::support::command("ip");
                 command.args(["netns", "exec", namespace, program]);
                 command
             }

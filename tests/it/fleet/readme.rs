@@ -1,6 +1,6 @@
 //! The lines of the README about a fleet on a LAN, typed as they are on three machines.
 
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use super::namespaces::Namespaces;
@@ -18,7 +18,7 @@ impl Machine {
         let program = std::path::Path::new(env!("CARGO_BIN_EXE_evalmesh"));
         let folder = program.parent().expect("it is in a folder").to_string_lossy();
         let path = format!("{folder}:{}", std::env::var("PATH").expect("there is one"));
-        let mut command = Command::new("ip");
+        let mut command = crate::support::command("ip");
         command.args(["netns", "exec", &self.namespace, "sh", "-c", line]);
         command.env("PATH", path).env("EVALMESH_DATA", self.data.path());
         let log = |name| std::fs::File::create(self.data.path().join(name)).expect("a file");
