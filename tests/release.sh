@@ -1,0 +1,97 @@
+#!/usr/bin/env bash
+# The checks that are too slow for CI. Run them before a release, and after a change to the wire,
+# the control socket or the disk.
+#
+#   tests/release.sh            all steps
+#   tests/release.sh STEP..     only these:
+#
+#   package   installs the packaged crate outside the checkout, and runs its demo
+#   git       the same from a git URL; this takes HEAD, without uncommitted changes
+#   fleet     builds the released commit, and runs its nodes and clients together with today's
+#   default   runs the tests with the default features; CI runs them with all
+#   iroh      compiles the benchmark that compares with iroh-blobs
+#
+# All builds are debug builds in one target directory, so they share their dependencies.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+steps=(package git fleet default iroh)
+released=c804c23
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
+[[ $CARGO_TARGET_DIR == /* ]] || CARGO_TARGET_DIR=$PWD/$CARGO_TARGET_DIR
+
+forget_build() { rm -rf "$CARGO_TARGET_DIR"/debug/.fingerprint/evalmesh-*; }
+
+# Installs into $work/NAME. The other arguments say from where.
+install_as() {
+    local name=$1 status=0
+    shift
+    # Cargo gives evalmesh the same files in the target directory from whichever path it is built,
+    # and could take a build of other sources for fresh.
+    forget_build
+    (cd "$work" && cargo install --debug --locked --root "$work/$name" "$@") || status=$?
+    forget_build
+    return "$status"
+}
+
+run_demo() {
+    (cd "$work" && "$work/$1/bin/evalmesh" demo) | tee "$work/demo.log"
+    # Without cargo, the demo leaves out this part and still succeeds.
+    grep -q 'the edit is undone' "$work/demo.log"
+}
+
+# Unpacks an archive into $work/DIRECTORY.
+unpack() {
+    mkdir "$work/$1"
+    tar -x --strip-components 1 -C "$work/$1" -f "$2"
+}
+
+step_package() {
+    cargo package --locked --allow-dirty --no-verify --target-dir "$work/packaged"
+    unpack crate "$work"/packaged/package/evalmesh-*.crate
+    install_as package --path "$work/crate"
+    run_demo package
+}
+
+step_git() {
+    install_as git --git "file://$PWD" --rev "$(git rev-parse HEAD)"
+    run_demo git
+}
+
+step_fleet() {
+    local old=$CARGO_TARGET_DIR/released/evalmesh-$released
+    if [[ ! -x $old ]]; then
+        git archive --prefix sources/ --output "$work/released.tar" "$released"
+        unpack sources "$work/released.tar"
+        install_as released --path "$work/sources"
+        mkdir -p "$(dirname "$old")"
+        mv "$work/released/bin/evalmesh" "$old"
+    fi
+    cargo build --locked
+    tests/release/mixed_fleet.py "$old" "$CARGO_TARGET_DIR/debug/evalmesh"
+}
+
+step_default() {
+    tests/drivers.sh || [[ $? == 3 ]]
+    cargo test --locked
+}
+
+step_iroh() {
+    cargo check --locked --examples --manifest-path benches/transfer/Cargo.toml
+}
+
+for step in "$@"; do
+    if [[ " ${steps[*]} " != *" $step "* ]]; then
+        echo "tests/release.sh: there is no step '$step'; the steps are: ${steps[*]}" >&2
+        exit 2
+    fi
+done
+(($#)) || set -- "${steps[@]}"
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+for step in "$@"; do
+    printf '\n== %s\n' "$step"
+    began=$SECONDS
+    "step_$step"
+    printf '== %s: %s s\n' "$step" $((SECONDS - began))
+done
