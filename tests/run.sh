@@ -8,5 +8,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # The Vulkan loader would hide the tests' drivers, or add others.
 unset "${!VK_@}"
+# Tests compare paths with those that the kernel reports, which have no symlinks.
+TMPDIR=$(cd "${TMPDIR:-/tmp}" && pwd -P)
+export TMPDIR
 tests/drivers.sh || [[ $? == 3 ]]
 exec cargo test --locked --all-features "$@"
