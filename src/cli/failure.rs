@@ -22,6 +22,9 @@ pub struct Failure {
     pub code: u8,
     message: String,
     hint: Option<String>,
+    /// Why a program was refused, if that is the error.
+    #[cfg(feature = "gpu")]
+    pub(super) refusal: Option<Box<crate::error::Refusal>>,
 }
 
 impl Failure {
@@ -32,7 +35,19 @@ impl Failure {
         message: impl Into<String>,
         hint: impl Into<Option<&'static str>>,
     ) -> Self {
-        Self { code, message: message.into(), hint: hint.into().map(str::to_owned) }
+        Self {
+            code,
+            message: message.into(),
+            hint: hint.into().map(str::to_owned),
+            #[cfg(feature = "gpu")]
+            refusal: None,
+        }
+    }
+
+    /// Puts the file and the line of the mistake before the message.
+    #[cfg(feature = "gpu")]
+    pub(super) fn in_line(self, path: &Path, line: usize) -> Self {
+        Self { message: format!("{}:{line}: {}", path.display(), self.message), ..self }
     }
 
     /// A program that is not there, or cannot be read.
@@ -95,7 +110,12 @@ impl From<EvalError> for Failure {
             EvalError::Ledger(_) => exit::LEDGER,
             EvalError::Cancelled | EvalError::Failed(_) => exit::FAILED,
         };
-        Self::new(code, error.to_string(), error.hint())
+        let failure = Self::new(code, error.to_string(), error.hint());
+        #[cfg(feature = "gpu")]
+        if let EvalError::Refused(refusal) = error {
+            return Self { refusal: Some(Box::new(refusal)), ..failure };
+        }
+        failure
     }
 }
 

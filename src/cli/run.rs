@@ -156,6 +156,8 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         });
         let result = result.await;
         node.close();
+        #[cfg(feature = "gpu")]
+        let result = result.map_err(|failure| gpu::locate(Path::new(&args.command[0]), failure));
         result
     })?;
     args.printing.show(&answer, took, &mounts)?;

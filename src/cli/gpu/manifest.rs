@@ -3,28 +3,32 @@
 //!
 //! A *binding* connects a buffer to a variable of the shader. A *dispatch* runs one entry point of
 //! the shader, and a *stage* is a list of dispatches that may be repeated.
+//!
+//! Every error gives a line: that of the value if it is malformed, else that of its table.
 
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use toml::Spanned;
 
 use super::{
     BufferSpec, ClassArg, DEFAULT_STRIDE, Inputs, read_text, resolve_buffers, usage_error,
 };
 use crate::cli::{Failure, exit, files};
-use crate::evaluator::gpu::{Binding, Dispatch, GpuProgram, Groups, Kind, Size, Stage};
+use crate::error::Refusal;
+use crate::evaluator::gpu::{Binding, Dispatch, GpuProgram, Groups, Kind, Part, Size, Stage};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Manifest {
     /// The path of the WGSL file, relative to the manifest.
-    shader: String,
+    shader: Spanned<String>,
     /// Which GPUs must agree on the result; the same values as for `--class`.
-    class: Option<String>,
+    class: Option<Spanned<String>>,
     #[serde(rename = "binding")]
-    bindings: Vec<BindingTable>,
+    bindings: Vec<Spanned<BindingTable>>,
     #[serde(rename = "stage")]
-    stages: Vec<StageTable>,
+    stages: Vec<Spanned<StageTable>>,
 }
 
 /// A table `[[binding]]`.
@@ -65,7 +69,7 @@ enum BufferKind {
 struct StageTable {
     repeat: Option<u32>,
     #[serde(rename = "dispatch")]
-    dispatches: Vec<DispatchTable>,
+    dispatches: Vec<Spanned<DispatchTable>>,
 }
 
 /// An element of `dispatch`: one call of the shader.
@@ -86,43 +90,115 @@ struct DispatchTable {
 /// Returns the program, the name and content of each such input, and the *class*: which GPUs must
 /// agree on the result. The default, `Portable`, means all of them.
 pub(super) fn read(path: &Path) -> Result<(GpuProgram, Inputs, ClassArg), Failure> {
-    let malformed = |why: String| {
-        Failure::new(
-            exit::INPUT,
-            format!("{}: {why}", path.display()),
-            "docs/gpu.md describes the manifest",
-        )
-    };
-    let manifest: Manifest =
-        toml::from_str(&read_text(path)?).map_err(|error| malformed(error.message().to_owned()))?;
+    let file = ManifestFile::parse(path)?;
+    let manifest = &file.manifest;
     // The parent of a bare file name is `""`, which `canonicalize` does not accept.
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     let dir = dir.unwrap_or(Path::new("."));
-    let class = match manifest.class.as_deref() {
+    let class = match &manifest.class {
         None => ClassArg::Portable,
-        Some(class) => class.parse().map_err(malformed)?,
+        Some(class) => {
+            class.get_ref().parse().map_err(|why| file.at(class.span().start, malformed(why)))?
+        }
     };
-    let specs = manifest
-        .bindings
-        .into_iter()
-        .map(|table| table.into_spec(dir))
-        .collect::<Result<Vec<_>, Failure>>()?;
-    let (bindings, inputs) = resolve_buffers(specs)?;
-    let stage = |table: StageTable| {
-        let dispatches = table
-            .dispatches
-            .into_iter()
-            .map(|table| table.into_dispatch(&bindings))
-            .collect::<Result<Vec<_>, Failure>>()?;
-        Ok(Stage { repeat: table.repeat.unwrap_or(1), dispatches })
-    };
-    let stages = manifest.stages.into_iter().map(stage).collect::<Result<Vec<_>, Failure>>()?;
-    let program = GpuProgram {
-        shader: read_text(&resolve_inside(dir, &manifest.shader)?)?,
-        bindings: bindings.clone(),
-        stages,
-    };
+    let specs = file.convert(&manifest.bindings, |table| table.to_spec(dir))?;
+    let (bindings, inputs) = resolve_buffers(specs)
+        .map_err(|(index, failure)| file.at_part(Part::Binding(index), failure))?;
+    let mut stages = Vec::new();
+    for stage in manifest.stages.iter().map(Spanned::get_ref) {
+        let dispatches = file.convert(&stage.dispatches, |table| table.to_dispatch(&bindings))?;
+        stages.push(Stage { repeat: stage.repeat.unwrap_or(1), dispatches });
+    }
+    let shader = resolve_inside(dir, manifest.shader.get_ref())
+        .and_then(|path| read_text(&path))
+        .map_err(|failure| file.at_part(Part::Shader, failure))?;
+    let program = GpuProgram { shader, bindings, stages };
+    program.check_parts().map_err(|(part, error)| file.at_part(part, error.into()))?;
     Ok((program, inputs, class))
+}
+
+/// Adds the line to a node's refusal. Only the node parses the shader, so only it can tell that an
+/// entry point or a binding does not fit.
+pub(super) fn locate(path: &Path, failure: Failure) -> Failure {
+    let Some(refusal) = failure.refusal.as_deref() else { return failure };
+    let Ok(file) = ManifestFile::parse(path) else { return failure };
+    let Manifest { shader, class, bindings, stages } = &file.manifest;
+    let span = match refusal {
+        Refusal::Binding { name, .. } => {
+            bindings.iter().find(|table| table.get_ref().name == *name).map(Spanned::span)
+        }
+        Refusal::Entry { entry, .. } => {
+            let mut dispatches = stages.iter().flat_map(|stage| &stage.get_ref().dispatches);
+            dispatches.find(|table| table.get_ref().entry == *entry).map(Spanned::span)
+        }
+        Refusal::Shader(_) => Some(shader.span()),
+        Refusal::ClassNotProven(_) => Some(class.as_ref().unwrap_or(shader).span()),
+        _ => None,
+    };
+    match span {
+        Some(span) => file.at(span.start, failure),
+        None => failure,
+    }
+}
+
+/// A manifest with its text, from which the lines of errors are counted.
+struct ManifestFile<'a> {
+    path: &'a Path,
+    bytes: Vec<u8>,
+    manifest: Manifest,
+}
+
+impl<'a> ManifestFile<'a> {
+    fn parse(path: &'a Path) -> Result<Self, Failure> {
+        let bytes = std::fs::read(path).map_err(|error| Failure::unreadable(path, &error))?;
+        let at = |offset, why: &str| malformed(why.to_owned()).in_line(path, line(&bytes, offset));
+        let text =
+            str::from_utf8(&bytes).map_err(|error| at(error.valid_up_to(), "this is not UTF-8"))?;
+        let manifest = toml::from_str(text)
+            .map_err(|error| at(error.span().map_or(0, |span| span.start), error.message()))?;
+        Ok(Self { path, bytes, manifest })
+    }
+
+    /// Converts each table. An error gets the line of its table.
+    fn convert<T, U>(
+        &self,
+        tables: &[Spanned<T>],
+        convert: impl Fn(&T) -> Result<U, Failure>,
+    ) -> Result<Vec<U>, Failure> {
+        let convert = |table: &Spanned<T>| {
+            convert(table.get_ref()).map_err(|failure| self.at(table.span().start, failure))
+        };
+        tables.iter().map(convert).collect()
+    }
+
+    /// Adds the line of a part of the program, or the first line if there is no such part.
+    fn at_part(&self, part: Part, failure: Failure) -> Failure {
+        let Manifest { shader, bindings, stages, .. } = &self.manifest;
+        let span = match part {
+            Part::Shader => Some(shader.span()),
+            Part::Binding(index) => bindings.get(index).map(Spanned::span),
+            Part::Stage(index) => stages.get(index).map(Spanned::span),
+            Part::Dispatch(stage, index) => stages
+                .get(stage)
+                .and_then(|stage| stage.get_ref().dispatches.get(index))
+                .map(Spanned::span),
+        };
+        self.at(span.map_or(0, |span| span.start), failure)
+    }
+
+    /// Adds the line of the byte at `offset`.
+    fn at(&self, offset: usize, failure: Failure) -> Failure {
+        failure.in_line(self.path, line(&self.bytes, offset))
+    }
+}
+
+/// The number of the line that has the byte at `offset`, from 1.
+fn line(text: &[u8], offset: usize) -> usize {
+    text[..offset.min(text.len())].split(|byte| *byte == b'\n').count()
+}
+
+fn malformed(why: String) -> Failure {
+    Failure::new(exit::INPUT, why, "docs/gpu.md describes the manifest")
 }
 
 /// Resolves a file name of the manifest. Fails if it leads out of the manifest's directory, by `..`
@@ -144,7 +220,7 @@ fn resolve_inside(dir: &Path, name: &str) -> Result<PathBuf, Failure> {
 
 impl BindingTable {
     /// Checks the table and loads the content of an input. `dir` is the directory of the manifest.
-    fn into_spec(self, dir: &Path) -> Result<BufferSpec, Failure> {
+    fn to_spec(&self, dir: &Path) -> Result<BufferSpec, Failure> {
         let malformed = |why: &str| usage_error(&format!("binding `{}`: {why}", self.name));
         let mut sources = Vec::new();
         if let Some(file) = &self.file {
@@ -186,12 +262,13 @@ impl BindingTable {
         };
         let name = self.name.parse().map_err(crate::error::EvalError::from)?;
         let binding = Binding { group: self.group, binding: self.binding, name, kind };
-        Ok(BufferSpec { binding, bytes: sources.pop(), size_from: self.like.filter(|_| !is_input) })
+        let size_from = self.like.clone().filter(|_| !is_input);
+        Ok(BufferSpec { binding, bytes: sources.pop(), size_from })
     }
 }
 
 impl DispatchTable {
-    fn into_dispatch(self, bindings: &[Binding]) -> Result<Dispatch, Failure> {
+    fn to_dispatch(&self, bindings: &[Binding]) -> Result<Dispatch, Failure> {
         let malformed = |why: &str| usage_error(&format!("dispatch of `{}`: {why}", self.entry));
         let groups = match (&self.groups, &self.cover) {
             (Some(counts), None) if (1..=3).contains(&counts.len()) => {
@@ -216,13 +293,114 @@ impl DispatchTable {
                 ));
             }
         };
-        Ok(Dispatch { entry: self.entry, groups })
+        Ok(Dispatch { entry: self.entry.clone(), groups })
     }
 }
 
 #[cfg(all(test, unix))]
 mod tests {
     use std::fs;
+
+    use crate::cli::Failure;
+    use crate::error::{EvalError, Refusal};
+
+    const VALID: &str = "\
+# A comment, so that nothing else is in line 1.
+shader = 'kernel.wgsl'
+class = 'portable'
+[[binding]]
+binding = 0
+name = 'table'
+kind = 'input'
+u32 = [1]
+[[binding]]
+binding = 1
+name = 'out'
+kind = 'output'
+like = 'table'
+[[stage]]
+repeat = 2
+dispatch = [
+  { entry = 'main', groups = [1] },
+  { entry = 'sum', cover = 'out' },
+]
+[[stage]]
+[[stage.dispatch]]
+entry = 'last'
+groups = [2]
+";
+
+    /// A text of `VALID`, what replaces it, and the line and the cause of the error.
+    const MISTAKES: &[(&str, &str, usize, &str)] = &[
+        ("name = 'out'", "name = 'out", 11, "string"),
+        ("binding = 1", "binding = '1'", 10, "expected u32"),
+        ("binding = 1", "binding = 1\nbinding = 2", 11, "duplicate key"),
+        ("repeat", "again", 15, "unknown field `again`"),
+        ("'output'", "'result'", 12, "unknown variant `result`"),
+        ("name = 'out'", "", 9, "missing field `name`"),
+        ("shader = 'kernel.wgsl'", "", 1, "missing field `shader`"),
+        ("'portable'", "'any'", 3, "use `portable`"),
+        ("kernel.wgsl", "absent.wgsl", 2, "cannot read"),
+        ("kernel.wgsl", "..", 2, "outside of its directory"),
+        ("u32 = [1]", "file = 'absent'", 4, "cannot read"),
+        ("u32 = [1]", "u32 = [1]\ni32 = [1]", 4, "needs one of"),
+        ("name = 'out'", "name = '../out'", 9, "../out"),
+        ("like = 'table'", "", 9, "either `bytes` or `like`"),
+        ("like = 'table'", "like = 'other'", 9, "no buffer `other`"),
+        ("like = 'table'", "like = 'out'", 9, "no fixed size"),
+        ("like = 'table'", "bytes = 3", 9, "multiple of four"),
+        ("binding = 1", "binding = 0", 9, "same group and number"),
+        ("binding = 0", "binding = 0\ngroup = 99", 4, "groups go up to"),
+        ("'output'", "'scratch'", 9, "no output"),
+        ("repeat = 2", "repeat = 0", 14, "`repeat = 0`"),
+        ("repeat = 2", "repeat = 4000000000", 20, "dispatches is"),
+        ("groups = [1]", "groups = []", 17, "one to three numbers"),
+        ("cover = 'out'", "cover = 'other'", 18, "no buffer with the name"),
+        ("cover = 'out'", "cover = 'out', stride = 0", 18, "`stride` is zero"),
+        ("groups = [2]", "groups = [0]", 21, "workgroups go from 1"),
+    ];
+
+    #[test]
+    fn every_mistake_is_reported_with_its_line_and_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("program.toml");
+        fs::write(dir.path().join("kernel.wgsl"), "").unwrap();
+        fs::write(&path, VALID).unwrap();
+        super::read(&path).unwrap();
+        let error = |bytes: &[u8]| {
+            fs::write(&path, bytes).unwrap();
+            super::read(&path).map(drop).unwrap_err().to_string()
+        };
+        for (old, new, line, cause) in MISTAKES {
+            let error = error(VALID.replace(old, new).as_bytes());
+            let is_right =
+                error.contains(&format!("program.toml:{line}: ")) && error.contains(cause);
+            assert!(is_right, "`{new}` for `{old}`: {error}");
+        }
+        assert!(error(b"\n\n# \xff").contains("program.toml:3: this is not UTF-8"));
+    }
+
+    #[test]
+    fn what_a_node_refuses_is_reported_with_its_line() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("program.toml");
+        fs::write(&path, VALID).unwrap();
+        let why = || "the cause".to_owned();
+        for (refusal, line) in [
+            (Refusal::Entry { entry: "sum".to_owned(), why: why() }, Some(18)),
+            (Refusal::Binding { name: "out".to_owned(), why: why() }, Some(9)),
+            (Refusal::Shader(why()), Some(2)),
+            (Refusal::ClassNotProven(why()), Some(3)),
+            // A variable of the shader without a binding, or a wrong `--file`, has no line.
+            (Refusal::Binding { name: "other".to_owned(), why: why() }, None),
+        ] {
+            let error = EvalError::from(refusal);
+            let place =
+                line.map_or_else(String::new, |line| format!("{}:{line}: ", path.display()));
+            let located = super::locate(&path, Failure::from(error.clone())).to_string();
+            assert!(located.starts_with(&format!("evalmesh: {place}{error}")), "{located}");
+        }
+    }
 
     #[test]
     fn a_manifest_names_only_files_in_its_folder() {
@@ -235,10 +413,9 @@ mod tests {
         std::os::unix::fs::symlink(root.path().join("secret"), dir.join("link")).unwrap();
         std::os::unix::fs::symlink("data/table", dir.join("near")).unwrap();
         let read = |shader: &str, file: &str| {
-            let manifest = format!(
-                "shader = '{shader}'\nstage = []\n[[binding]]\nbinding = 0\n\
-                 name = 'table'\nkind = 'input'\nfile = '{file}'"
-            );
+            let manifest = VALID
+                .replace("kernel.wgsl", shader)
+                .replace("u32 = [1]", &format!("file = '{file}'"));
             let path = dir.join("program.toml");
             fs::write(&path, manifest).unwrap();
             super::read(&path).map(|(_, inputs, _)| inputs[0].1.clone())

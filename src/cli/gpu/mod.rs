@@ -78,6 +78,15 @@ pub(super) fn is_gpu(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "wgsl" || extension == "toml")
 }
 
+fn is_manifest(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "toml")
+}
+
+/// Adds the line of the mistake if a node has refused the program of the manifest at `path`.
+pub(super) fn locate(path: &Path, failure: Failure) -> Failure {
+    if is_manifest(path) { manifest::locate(path, failure) } else { failure }
+}
+
 /// A buffer as `--bind` or a manifest describes it.
 struct BufferSpec {
     binding: Binding,
@@ -96,8 +105,7 @@ pub(super) fn build_request(
     entry: &str,
     args: &GpuArgs,
 ) -> Result<(Request, ClassArg), Failure> {
-    let (program, inputs, class) = if path.extension().is_some_and(|extension| extension == "toml")
-    {
+    let (program, inputs, class) = if is_manifest(path) {
         if !args.binds.is_empty() || args.groups.is_some() || !entry.is_empty() {
             return Err(usage_error("a manifest replaces --bind, --groups and --entry"));
         }
@@ -105,7 +113,7 @@ pub(super) fn build_request(
     } else {
         let specs =
             args.binds.iter().map(|text| bind::parse(text)).collect::<Result<Vec<_>, Failure>>()?;
-        let (bindings, inputs) = resolve_buffers(specs)?;
+        let (bindings, inputs) = resolve_buffers(specs).map_err(|(_, failure)| failure)?;
         let groups = match &args.groups {
             Some(text) => Groups::Fixed(bind::parse_groups(text)?),
             None => default_groups(&bindings)?,
@@ -156,7 +164,8 @@ fn add_input(request: Request, name: &str, bytes: Vec<u8>) -> Result<Request, Fa
 type Inputs = Vec<(RelPath, Vec<u8>)>;
 
 /// Splits buffers into bindings and input contents, and resolves each `size_from` to an index.
-fn resolve_buffers(specs: Vec<BufferSpec>) -> Result<(Vec<Binding>, Inputs), Failure> {
+/// An error comes with the index of its buffer.
+fn resolve_buffers(specs: Vec<BufferSpec>) -> Result<(Vec<Binding>, Inputs), (usize, Failure)> {
     let names: Vec<_> = specs.iter().map(|spec| spec.binding.name.clone()).collect();
     let (mut bindings, mut inputs) = (Vec::new(), Vec::new());
     for BufferSpec { mut binding, bytes, size_from } in specs {
@@ -164,10 +173,11 @@ fn resolve_buffers(specs: Vec<BufferSpec>) -> Result<(Vec<Binding>, Inputs), Fai
             let other = names.iter().position(|name| name.as_str() == size_from);
             let index = other.and_then(|index| u32::try_from(index).ok());
             let index = index.ok_or_else(|| {
-                usage_error(&format!(
+                let message = format!(
                     "there is no buffer `{size_from}`, which gives the size of `{}`",
                     binding.name.as_str()
-                ))
+                );
+                (bindings.len(), usage_error(&message))
             })?;
             match &mut binding.kind {
                 Kind::Output(Size::Of { binding, .. })

@@ -38,6 +38,8 @@ pub(in crate::evaluator) mod worker;
 
 #[cfg(feature = "gpu")]
 pub use self::limits::GpuLimits;
+#[cfg(all(feature = "cli", feature = "gpu"))]
+pub(crate) use self::program::Part;
 pub use self::program::{Binding, Dispatch, GpuProgram, Groups, Kind, Size, Stage};
 #[cfg(feature = "gpu")]
 pub use self::registry::{GpuConfig, GpuEvaluator};

@@ -109,6 +109,16 @@ pub enum Groups {
     },
 }
 
+/// A part of a program, by its index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Part {
+    Shader,
+    Binding(usize),
+    Stage(usize),
+    /// The index of the stage, and that of the dispatch in it.
+    Dispatch(usize, usize),
+}
+
 impl GpuProgram {
     /// A request to run this program, to which the caller adds the inputs. It is marked `Portable`,
     /// which lets other machines reuse its reply, so the shader must give identical results on
@@ -205,29 +215,45 @@ impl GpuProgram {
 
     /// Checks the invariant of this module.
     fn check(&self) -> Result<(), EvalError> {
-        check_limit("bytes of the shader", self.shader.len(), limits::MAX_SHADER_BYTES)?;
-        check_limit("bindings", self.bindings.len(), limits::MAX_BINDINGS)?;
+        self.check_parts().map_err(|(_, error)| error)
+    }
+
+    /// Like `check`, and also says where the mistake is. If something is missing or there is too
+    /// much of it, that is the last part of its kind.
+    pub(crate) fn check_parts(&self) -> Result<(), (Part, EvalError)> {
+        let at = |part| move |error| (part, error);
+        let refuse = |part, why: &str| Err((part, Refusal::Shader(why.to_owned()).into()));
+        let last_binding = Part::Binding(self.bindings.len().saturating_sub(1));
+        let last_stage = Part::Stage(self.stages.len().saturating_sub(1));
+        check_limit("bytes of the shader", self.shader.len(), limits::MAX_SHADER_BYTES)
+            .map_err(at(Part::Shader))?;
+        check_limit("bindings", self.bindings.len(), limits::MAX_BINDINGS)
+            .map_err(at(last_binding))?;
         // The `+ 1` counts the stage itself.
         let count = self.stages.iter().map(|stage| stage.dispatches.len() + 1).sum::<usize>();
-        check_limit("stages and dispatches", count, limits::MAX_STAGES_AND_DISPATCHES)?;
+        check_limit("stages and dispatches", count, limits::MAX_STAGES_AND_DISPATCHES)
+            .map_err(at(last_stage))?;
         for (index, binding) in self.bindings.iter().enumerate() {
-            self.check_binding(binding, &self.bindings[..index])?;
+            self.check_binding(binding, &self.bindings[..index])
+                .map_err(at(Part::Binding(index)))?;
         }
         if !self.bindings.iter().any(Binding::is_output) {
-            return Err(Refusal::Shader("it has no output".to_owned()).into());
+            return refuse(last_binding, "it has no output");
         }
         if self.stages.iter().all(|stage| stage.dispatches.is_empty()) {
-            return Err(Refusal::Shader("it has no dispatch".to_owned()).into());
+            return refuse(last_stage, "it has no dispatch");
         }
         let mut total_dispatches = 0;
-        for stage in &self.stages {
+        for (index, stage) in self.stages.iter().enumerate() {
             if stage.repeat == 0 {
-                return Err(Refusal::Shader("a stage has `repeat = 0`".to_owned()).into());
+                return refuse(Part::Stage(index), "a stage has `repeat = 0`");
             }
             total_dispatches += u64::from(stage.repeat) * stage.dispatches.len() as u64;
-            stage.dispatches.iter().try_for_each(|dispatch| self.check_dispatch(dispatch))?;
+            for (position, dispatch) in stage.dispatches.iter().enumerate() {
+                self.check_dispatch(dispatch).map_err(at(Part::Dispatch(index, position)))?;
+            }
         }
-        check_limit("dispatches", total_dispatches, limits::MAX_DISPATCHES)
+        check_limit("dispatches", total_dispatches, limits::MAX_DISPATCHES).map_err(at(last_stage))
     }
 
     fn check_binding(&self, binding: &Binding, earlier: &[Binding]) -> Result<(), EvalError> {
