@@ -100,7 +100,7 @@ JOBS = [
     "{ sleep 60 & kill -KILL $!; wait $!; echo $?; } 2> /dev/null",
     "trap 'cat <f>' USR1; kill -USR1 $$",
     "yes | head -n 2",
-    "mkfifo fifo; echo <w> > fifo & cat fifo; wait; rm fifo",
+    'mkfifo fifo; echo <w> > fifo & read -r line < fifo; wait; rm fifo; echo "$line"',
     # This one outlives the script. It holds standard error, so the test waits for it.
     "(exec > /dev/null; sleep 0.02) &",
 ]
@@ -305,6 +305,10 @@ def compare(twins, argv, conditions, asks):
         # The signal has met a replay, which has no handlers. It must not pass for a success.
         is_broken = True
         observed.stdout = bare.stdout
+    if blocking != conditions.stdout and source == NO_REPORT:
+        # The command ran without evalmesh in between, so it may have lost output itself.
+        twins.copy(OBSERVED, BARE)
+        return
     if is_broken:
         # How far a command gets before it learns of this is a matter of buffers.
         if bare.status and not observed.status:
