@@ -98,6 +98,8 @@ pub(crate) enum RunError {
 pub(crate) struct Outcome {
     /// Its exit status, as a shell reports it.
     pub(crate) status: u8,
+    /// The signal that ended it, unless that was due to the timeout.
+    pub(crate) signal: Option<i32>,
     /// How long the run took. For a replay, how long the lookup and the replay took.
     pub(crate) took: Duration,
     pub(crate) provenance: Provenance,
@@ -461,7 +463,7 @@ impl Job {
             // Only WebAssembly programs trap. A command is always recorded with an exit code.
             Status::Trap(_) => u8::MAX,
         };
-        Ok(Some(Outcome { status, took: started.elapsed(), provenance, id }))
+        Ok(Some(Outcome { status, signal: None, took: started.elapsed(), provenance, id }))
     }
 
     /// Records how the command ended, for `evalmesh ran`.
@@ -512,7 +514,14 @@ impl Job {
         };
         let status =
             if execution.timed_out { TIMEOUT_STATUS } else { shell_status(execution.status) };
-        Ok(Outcome { status, took: execution.took, provenance: Provenance::Ran(recorded), id })
+        let signal = execution.status.signal().filter(|_| !execution.timed_out);
+        Ok(Outcome {
+            status,
+            signal,
+            took: execution.took,
+            provenance: Provenance::Ran(recorded),
+            id,
+        })
     }
 }
 

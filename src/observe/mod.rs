@@ -5,7 +5,8 @@
 //! On Linux, seccomp user notification suspends a process at every system call that names a path or
 //! reaches another process. The call is reported to an [`EventSink`] and then performed unchanged,
 //! so the command behaves as it would unobserved. Only `io_uring` is refused, because it bypasses
-//! seccomp. On other systems the command just runs, and only its output is reported.
+//! seccomp. Processes with signal handlers are also traced, because a signal would make a suspended
+//! call fail. On other systems the command just runs, and only its output is reported.
 
 #![cfg_attr(
     not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))),
@@ -21,6 +22,7 @@ mod system;
 mod system;
 // The fallback is unused on Linux, but is tested there.
 #[cfg(all(test, target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
+#[expect(dead_code, reason = "only running a command is tested")]
 mod plain;
 
 mod streams;
@@ -145,7 +147,8 @@ pub(crate) enum Untracked {
     Terminal,
     /// Standard input was read, or it changed while the command ran.
     StandardInput,
-    /// An argument names a descriptor other than the standard streams, as with `<(..)`.
+    /// An inherited descriptor other than the standard streams was used or named, as with `>&3`
+    /// or `<(..)`, or was found to be missing.
     Descriptor,
     /// Output went to a file from which it cannot be read back reliably, as with `>>`.
     SharedOutput,
@@ -240,6 +243,18 @@ pub(crate) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<End
     system::run(command, sink)
 }
 
+/// Lets an unobserved command inherit what Rust's runtime hides from this process: closed standard
+/// streams, and an ignored `SIGPIPE`.
+pub(crate) fn restore_startup_state(command: &mut std::process::Command) {
+    system::restore_startup_state(command);
+}
+
+/// Ends this process with the signal that has ended a command. A shell stops a loop or script after
+/// Ctrl-C only if its child died of the signal. Returns if that is not possible.
+pub(crate) fn end_with_signal(signal: i32) {
+    system::end_with_signal(signal);
+}
+
 impl std::fmt::Display for Untracked {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
@@ -249,7 +264,7 @@ impl std::fmt::Display for Untracked {
             Self::Namespaces => "it changed namespaces or mounts",
             Self::Terminal => "it opened the terminal",
             Self::StandardInput => "it may have read standard input",
-            Self::Descriptor => "it got open files beside the standard streams",
+            Self::Descriptor => "it used open files beside the standard streams",
             Self::SharedOutput => "its output was added to a file",
             Self::Device => "it used a device",
             Self::Processes => "it looked at other processes",

@@ -39,6 +39,21 @@ pub(super) fn is_empty_input(_: std::os::fd::BorrowedFd<'_>) -> bool {
     false
 }
 
+/// Always `false`: it cannot be told on these systems.
+pub(super) fn was_closed(_: std::os::fd::RawFd) -> bool {
+    false
+}
+
+/// Does nothing: the state is not known on these systems.
+pub(super) fn restore_startup_state(_: &mut std::process::Command) {}
+
+/// Sends the signal to this process, which ends unless it ignores or handles it.
+pub(super) fn end_with_signal(signal: i32) {
+    if let Some(signal) = rustix::process::Signal::from_named_raw(signal) {
+        let _ = rustix::process::kill_process(rustix::process::getpid(), signal);
+    }
+}
+
 /// Runs `command` to its end, and passes its output to `sink`. `command.args` includes `argv[0]`.
 pub(super) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<Ended> {
     run_with(command, sink, write_output)

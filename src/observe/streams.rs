@@ -1,7 +1,7 @@
 //! Writes to this process's own standard output and error.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
@@ -11,10 +11,12 @@ use super::Channel;
 /// Writes all bytes to our own stream, without a buffer. Waits for a slow reader even if the stream
 /// is non-blocking.
 pub(crate) fn write_output(channel: Channel, bytes: &[u8]) -> io::Result<()> {
-    match channel {
-        Channel::Stdout => write_all(io::stdout().as_fd(), bytes),
-        Channel::Stderr => write_all(io::stderr().as_fd(), bytes),
+    let (stdout, stderr) = (io::stdout(), io::stderr());
+    let to = if channel == Channel::Stdout { stdout.as_fd() } else { stderr.as_fd() };
+    if !bytes.is_empty() && super::system::was_closed(to.as_raw_fd()) {
+        return Err(Errno::BADF.into());
     }
+    write_all(to, bytes)
 }
 
 /// Like [`write_output`], for any descriptor. Neither allocates nor locks.

@@ -5,6 +5,7 @@ mod changes;
 mod descriptors;
 mod rebuilds;
 mod surroundings;
+mod undisturbed;
 
 use std::fs;
 use std::os::unix::fs::symlink;

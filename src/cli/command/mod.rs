@@ -139,6 +139,9 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
                     };
                     note!("evalmesh: {}", printable(&summary(&outcome, record.as_ref())));
                 }
+                if let Some(signal) = outcome.signal {
+                    observe::end_with_signal(signal);
+                }
                 Ok(outcome.status)
             }
             Err(RunError::Node(_) | RunError::Unobservable) if policy != Policy::Replay => {
@@ -244,7 +247,9 @@ fn run_unobserved(argv: &[OsString], timeout: Option<Duration>) -> Result<u8, Fa
 pub(super) fn exec(program: &Path, argv: &[OsString]) -> Result<u8, Failure> {
     use std::os::unix::process::CommandExt;
 
-    let error = std::process::Command::new(program).arg0(&argv[0]).args(&argv[1..]).exec();
+    let mut command = std::process::Command::new(program);
+    observe::restore_startup_state(&mut command);
+    let error = command.arg0(&argv[0]).args(&argv[1..]).exec();
     Err(Failure::no_program(program, &error))
 }
 

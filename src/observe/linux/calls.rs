@@ -7,7 +7,7 @@
 //! Numbers in the rows are argument positions. For `openat(dirfd, path, flags)`, `flags: 2` names
 //! the third argument, and `at(0)` the first two.
 
-use libc::c_long;
+use libc::{c_int, c_long};
 
 use crate::observe::{Access, Change, Untracked};
 
@@ -60,15 +60,25 @@ pub(super) enum Syscall {
     HardLink { from: PathArg, to: PathArg },
     /// Uses a socket.
     Socket(Socket),
-    /// Signals, traces or inspects another process.
+    /// Inspects another process.
     Process { pid: ArgIndex },
+    /// Sends a signal, to the process `pid` if that has to be checked.
+    Signal { pid: Option<ArgIndex>, signal: ArgIndex },
+    /// Sets what a signal does. The arguments are the signal and a pointer to the new action.
+    SetHandler,
+    /// Begins a `ptrace`. The arguments are the request and the thread.
+    Trace,
     /// Starts a thread or process. The first argument points to the flags, so only the observer,
     /// not the filter, can tell whether they make a namespace.
     Clone3,
     /// Changes how a terminal behaves.
     SetTerminal { terminal: ArgIndex },
-    /// Reads from descriptor 0.
-    ReadStdin,
+    /// Reads from a descriptor that may be 0.
+    ReadStdin { fd: ArgIndex },
+    /// Moves or asks for the offset of a descriptor that may be 0.
+    SeekStdin,
+    /// Copies the descriptor in the first argument.
+    Duplicate,
     /// Sets up `io_uring`, whose operations would bypass the filter.
     IoUring,
     /// Has an effect that cannot be tracked, so the command's result cannot be cached.
@@ -122,8 +132,16 @@ const NAMESPACES: i32 = libc::CLONE_NEWNS
     | libc::CLONE_NEWPID
     | libc::CLONE_NEWNET;
 
-/// `PTRACE_ATTACH` and `PTRACE_SEIZE`, which begin to trace another process.
-const ATTACH: &[u32] = &[16, 0x4206];
+/// `PTRACE_TRACEME`, with which a thread asks its parent to trace it.
+pub(super) const TRACE_ME: u32 = 0;
+/// That, `PTRACE_ATTACH` and `PTRACE_SEIZE`: the requests that begin a tracing.
+const ATTACH: &[u32] = &[TRACE_ME, 16, 0x4206];
+
+/// The signals for which it matters whether the command has sent them itself.
+const FATAL: &[u32] = &[libc::SIGKILL.cast_unsigned(), libc::SIGTERM.cast_unsigned()];
+
+/// The descriptors above 2 that any shell can name in a redirection.
+const REDIRECTABLE: &[u32] = &[3, 4, 5, 6, 7, 8, 9];
 
 /// `TCSETS`, `TCSETSW`, `TCSETSF` and their `termios2` variants, on both x86-64 and ARM64.
 const SET_TERMINAL: &[u32] = &[0x5402, 0x5403, 0x5404, 0x402c_542b, 0x402c_542c, 0x402c_542d];
@@ -131,6 +149,18 @@ const SET_TERMINAL: &[u32] = &[0x5402, 0x5403, 0x5404, 0x402c_542b, 0x402c_542c,
 /// Whether flags of `clone` make a namespace.
 pub(super) fn makes_namespace(flags: u64) -> bool {
     flags & u64::from(NAMESPACES.cast_unsigned()) != 0
+}
+
+/// Whether all bits of a flag are set.
+pub(super) fn has_flag(flags: u64, flag: c_int) -> bool {
+    let flag = u64::from(flag.cast_unsigned());
+    flags & flag == flag
+}
+
+/// Truncates an argument register to a C `int`, as the kernel does.
+#[expect(clippy::cast_possible_truncation, reason = "as the kernel does it")]
+pub(super) fn int_arg(argument: u64) -> c_int {
+    (argument as u32).cast_signed()
 }
 
 /// A path argument that is relative to the working directory.
@@ -156,19 +186,61 @@ pub(super) fn table() -> impl Iterator<Item = &'static Row> {
     STDIN_READS.iter().chain(LEGACY).chain(ACCESSES).chain(CHANGES).chain(EXTERNAL)
 }
 
+/// The arguments in which a call takes descriptors to use or copy. It is also intercepted if one of
+/// them has the number of an inherited descriptor above 2.
+pub(super) fn descriptor_args(number: c_long) -> &'static [ArgIndex] {
+    match number {
+        libc::SYS_read
+        | libc::SYS_readv
+        | libc::SYS_pread64
+        | libc::SYS_preadv
+        | libc::SYS_write
+        | libc::SYS_writev
+        | libc::SYS_pwrite64
+        | libc::SYS_pwritev
+        | libc::SYS_preadv2
+        | libc::SYS_pwritev2
+        | libc::SYS_vmsplice
+        | libc::SYS_lseek
+        | libc::SYS_recvfrom
+        | libc::SYS_recvmsg
+        | libc::SYS_recvmmsg
+        | libc::SYS_shutdown
+        | libc::SYS_sendto
+        | libc::SYS_sendmsg
+        | libc::SYS_sendmmsg
+        | libc::SYS_accept
+        | libc::SYS_accept4
+        | libc::SYS_ftruncate
+        | libc::SYS_fallocate
+        | libc::SYS_flock
+        | libc::SYS_dup
+        | libc::SYS_dup3
+        | libc::SYS_fcntl => &[0],
+        #[cfg(target_arch = "x86_64")]
+        libc::SYS_dup2 => &[0],
+        libc::SYS_tee | libc::SYS_sendfile => &[0, 1],
+        libc::SYS_splice | libc::SYS_copy_file_range => &[0, 2],
+        libc::SYS_epoll_ctl => &[2],
+        libc::SYS_mmap => &[4],
+        _ => &[],
+    }
+}
+
 /// Calls that read from a descriptor.
 const STDIN_READS: &[Row] = &[
-    (libc::SYS_read, When::Stdin(0), Syscall::ReadStdin),
-    (libc::SYS_readv, When::Stdin(0), Syscall::ReadStdin),
-    (libc::SYS_pread64, When::Stdin(0), Syscall::ReadStdin),
-    (libc::SYS_preadv, When::Stdin(0), Syscall::ReadStdin),
-    (libc::SYS_preadv2, When::Stdin(0), Syscall::ReadStdin),
-    (libc::SYS_recvfrom, When::Stdin(0), Syscall::ReadStdin),
-    (libc::SYS_recvmsg, When::Stdin(0), Syscall::ReadStdin),
-    (libc::SYS_splice, When::Stdin(0), Syscall::ReadStdin),
-    (libc::SYS_tee, When::Stdin(0), Syscall::ReadStdin),
-    (libc::SYS_copy_file_range, When::Stdin(0), Syscall::ReadStdin),
-    (libc::SYS_sendfile, When::Stdin(1), Syscall::ReadStdin),
+    (libc::SYS_read, When::Stdin(0), Syscall::ReadStdin { fd: 0 }),
+    (libc::SYS_readv, When::Stdin(0), Syscall::ReadStdin { fd: 0 }),
+    (libc::SYS_pread64, When::Stdin(0), Syscall::ReadStdin { fd: 0 }),
+    (libc::SYS_preadv, When::Stdin(0), Syscall::ReadStdin { fd: 0 }),
+    (libc::SYS_preadv2, When::Stdin(0), Syscall::ReadStdin { fd: 0 }),
+    (libc::SYS_recvfrom, When::Stdin(0), Syscall::ReadStdin { fd: 0 }),
+    (libc::SYS_recvmsg, When::Stdin(0), Syscall::ReadStdin { fd: 0 }),
+    (libc::SYS_splice, When::Stdin(0), Syscall::ReadStdin { fd: 0 }),
+    (libc::SYS_tee, When::Stdin(0), Syscall::ReadStdin { fd: 0 }),
+    (libc::SYS_copy_file_range, When::Stdin(0), Syscall::ReadStdin { fd: 0 }),
+    (libc::SYS_sendfile, When::Stdin(1), Syscall::ReadStdin { fd: 1 }),
+    (libc::SYS_lseek, When::Stdin(0), Syscall::SeekStdin),
 ];
 
 /// Calls that ARM64 has only in their `*at` or 64-bit form.
@@ -194,6 +266,7 @@ const LEGACY: &[Row] = &[
     always(libc::SYS_futimesat, Syscall::Change(Change::SetTimes, at(0))),
     always(libc::SYS_rename, Syscall::Rename { from: path(0), to: path(1), flags: None }),
     always(libc::SYS_link, Syscall::HardLink { from: path(0), to: path(1) }),
+    (libc::SYS_dup2, When::OneOf(0, REDIRECTABLE), Syscall::Duplicate),
 ];
 #[cfg(not(target_arch = "x86_64"))]
 const LEGACY: &[Row] = &[];
@@ -292,11 +365,16 @@ const EXTERNAL: &[Row] = &[
     always(libc::SYS_keyctl, Syscall::Untracked(Untracked::SharedMemory)),
     always(libc::SYS_syslog, Syscall::Untracked(Untracked::Device)),
     always(libc::SYS_bpf, Syscall::Untracked(Untracked::Device)),
-    always(libc::SYS_kill, Syscall::Process { pid: 0 }),
+    (libc::SYS_dup3, When::OneOf(0, REDIRECTABLE), Syscall::Duplicate),
+    (libc::SYS_rt_sigaction, When::NonZero(1), Syscall::SetHandler),
+    always(libc::SYS_kill, Syscall::Signal { pid: Some(0), signal: 1 }),
+    (libc::SYS_tkill, When::OneOf(1, FATAL), Syscall::Signal { pid: Some(0), signal: 1 }),
+    (libc::SYS_tgkill, When::OneOf(2, FATAL), Syscall::Signal { pid: Some(0), signal: 2 }),
+    always(libc::SYS_pidfd_send_signal, Syscall::Signal { pid: None, signal: 1 }),
     always(libc::SYS_pidfd_open, Syscall::Process { pid: 0 }),
     always(libc::SYS_process_vm_readv, Syscall::Process { pid: 0 }),
     always(libc::SYS_process_vm_writev, Syscall::Process { pid: 0 }),
-    (libc::SYS_ptrace, When::OneOf(0, ATTACH), Syscall::Process { pid: 1 }),
+    (libc::SYS_ptrace, When::OneOf(0, ATTACH), Syscall::Trace),
     (libc::SYS_ioctl, When::OneOf(1, SET_TERMINAL), Syscall::SetTerminal { terminal: 0 }),
     always(libc::SYS_io_uring_setup, Syscall::IoUring),
 ];

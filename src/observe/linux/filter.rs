@@ -9,13 +9,14 @@
 //! true and if it is false.
 
 use std::mem::offset_of;
+use std::os::fd::RawFd;
 
 use libc::{
     BPF_ABS, BPF_JEQ, BPF_JGT, BPF_JMP, BPF_JSET, BPF_K, BPF_LD, BPF_RET, BPF_W, SECCOMP_RET_ALLOW,
     SECCOMP_RET_USER_NOTIF, seccomp_data, sock_filter,
 };
 
-use super::calls::{LAST_KNOWN_SYSCALL, When, table};
+use super::calls::{LAST_KNOWN_SYSCALL, When, descriptor_args, table};
 
 /// The `AUDIT_ARCH_*` value of this target. Other architectures number their calls differently.
 #[cfg(target_arch = "x86_64")]
@@ -33,10 +34,54 @@ const COMPAT_SYSCALLS: [u32; 3] = [5, 11, 322];
 const LOW_HALF: usize = 0;
 const HIGH_HALF: usize = 4;
 
-/// Builds the filter. Reads of descriptor 0 are intercepted only if `intercept_stdin` is set.
+/// How many inherited descriptors fit into a filter, which has at most 4,096 instructions.
+pub(super) const MAX_DESCRIPTORS: usize = 64;
+
+/// A compiled filter.
+#[derive(Clone)]
+pub(super) struct Filter(Vec<sock_filter>);
+
+impl Filter {
+    /// Reads of descriptor 0 are intercepted only if `intercept_stdin` is set. Uses of the first
+    /// [`MAX_DESCRIPTORS`] of `descriptors` are intercepted too.
+    pub(super) fn new(intercept_stdin: bool, descriptors: &[RawFd]) -> Self {
+        Self(program(intercept_stdin, &descriptors[..descriptors.len().min(MAX_DESCRIPTORS)]))
+    }
+
+    pub(super) fn instructions(&self) -> &[sock_filter] {
+        &self.0
+    }
+
+    /// Runs the filter on a native call, as the kernel does.
+    #[expect(clippy::cast_possible_truncation, reason = "BPF loads 32 bits at a time")]
+    pub(super) fn intercepts(&self, number: libc::c_long, args: &[u64; 6]) -> bool {
+        let word_at = |offset: usize| match offset.checked_sub(offset_of!(seccomp_data, args)) {
+            Some(offset) => (args[offset / 8] >> (offset % 8 * 8)) as u32,
+            None if offset == offset_of!(seccomp_data, arch) => NATIVE_ARCH,
+            None => number.cast_unsigned() as u32,
+        };
+        let (mut next, mut word) = (0, 0);
+        loop {
+            let sock_filter { code, jt, jf, k } = self.0[next];
+            let holds = match u32::from(code) {
+                code if code == BPF_RET | BPF_K => return k == SECCOMP_RET_USER_NOTIF,
+                code if code == BPF_JMP | BPF_JEQ => word == k,
+                code if code == BPF_JMP | BPF_JGT => word > k,
+                code if code == BPF_JMP | BPF_JSET => word & k != 0,
+                _ => {
+                    word = word_at(k as usize);
+                    true
+                }
+            };
+            next += 1 + usize::from(if holds { jt } else { jf });
+        }
+    }
+}
+
+/// Builds the instructions of a [`Filter`].
 ///
 /// Each row of the table becomes a block that ends in a return, so all jumps fit into BPF's 8 bits.
-pub(super) fn program(intercept_stdin: bool) -> Vec<sock_filter> {
+fn program(intercept_stdin: bool, descriptors: &[RawFd]) -> Vec<sock_filter> {
     let mut program = vec![
         load(offset_of!(seccomp_data, arch)),
         // Native calls skip the six instructions for 32-bit programs.
@@ -55,6 +100,11 @@ pub(super) fn program(intercept_stdin: bool) -> Vec<sock_filter> {
         jump(BPF_JGT, LAST_KNOWN_SYSCALL, 0, 1),
         NOTIFY,
     ];
+    for call in (0..=LAST_KNOWN_SYSCALL).filter(|_| !descriptors.is_empty()) {
+        for index in descriptor_args(call.into()) {
+            program.extend(compile_descriptor_use(call, *index, descriptors));
+        }
+    }
     for (call, when, _) in table() {
         if matches!(when, When::Stdin(_)) && !intercept_stdin {
             continue;
@@ -66,6 +116,18 @@ pub(super) fn program(intercept_stdin: bool) -> Vec<sock_filter> {
     }
     program.push(ALLOW);
     program
+}
+
+/// The block that returns [`NOTIFY`] if an argument of a call is one of `descriptors`. Otherwise it
+/// falls through, with the number of the call loaded.
+fn compile_descriptor_use(call: u32, index: usize, descriptors: &[RawFd]) -> Vec<sock_filter> {
+    let count = u8::try_from(descriptors.len()).expect("a bounded list");
+    let mut block = vec![jump(BPF_JEQ, call, 0, count + 3), load_argument(index, LOW_HALF)];
+    for (remaining, fd) in (0..count).rev().zip(descriptors) {
+        block.push(jump(BPF_JEQ, fd.cast_unsigned(), remaining, u8::from(remaining == 0)));
+    }
+    block.extend([NOTIFY, load(offset_of!(seccomp_data, nr))]);
+    block
 }
 
 /// The block that returns [`NOTIFY`] if the call's arguments meet the condition, else [`ALLOW`]. In

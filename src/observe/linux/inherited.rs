@@ -4,18 +4,21 @@
 //! This process, the *observer*, records which files a command reads, so that its result can be
 //! reused while they are unchanged. Data that arrives through an inherited descriptor cannot be
 //! checked for changes in that way. So a result is not cached if the command reads its standard
-//! input, opens or configures a terminal, or has an argument that names a descriptor. The observer
-//! suspends the command at such system calls, and asks [`InheritedFiles`] which file is meant.
+//! input, opens or configures a terminal, or uses or names another inherited descriptor. The
+//! observer suspends the command at such calls, and asks [`InheritedFiles`] which file is meant.
 
-use std::fs::File;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::io::IsTerminal;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, Stat};
 
+use super::filter::{Filter, MAX_DESCRIPTORS};
 use super::output::Streams;
 use super::process::read_proc_link;
+use super::sys::{self, startup::was_closed};
 use crate::observe::Command;
 
 /// Files that were open before the command started. Each is identified by its *name*: the target of
@@ -25,6 +28,10 @@ use crate::observe::Command;
 pub(super) struct InheritedFiles {
     /// Standard input, unless it is known to be empty.
     stdin: Option<Vec<u8>>,
+    /// Whether standard input is a file that has been read in part.
+    has_stdin_offset: bool,
+    /// The descriptors above 2, except those of a jobserver.
+    descriptors: BTreeMap<RawFd, Vec<u8>>,
     /// The observer's standard streams that are terminals.
     terminals: Vec<Vec<u8>>,
     /// Whether the observer has a terminal, so that `/dev/tty` can be opened.
@@ -40,15 +47,32 @@ impl InheritedFiles {
         let terminals = streams.iter().filter(|stream| stream.is_terminal());
         Self {
             stdin: name_of(&streams[0]).filter(|_| !command.has_empty_stdin),
+            has_stdin_offset: rustix::fs::tell(streams[0]).is_ok_and(|offset| offset != 0),
+            descriptors: extra_descriptors(command),
             terminals: terminals.filter_map(name_of).collect(),
             has_controlling_terminal: File::open("/dev/tty").is_ok(),
             outputs: outputs.iter().filter_map(name_of).collect(),
         }
     }
 
-    /// Whether reads of standard input have to be observed.
-    pub(super) fn has_stdin(&self) -> bool {
-        self.stdin.is_some()
+    /// The filter that intercepts the uses of these files.
+    pub(super) fn filter(&self) -> Filter {
+        let descriptors: Vec<_> = self.descriptors.keys().copied().collect();
+        Filter::new(self.stdin.is_some(), &descriptors)
+    }
+
+    /// Whether there are more descriptors than the filter can watch.
+    pub(super) fn has_too_many_descriptors(&self) -> bool {
+        self.descriptors.len() > MAX_DESCRIPTORS
+    }
+
+    /// The name of an inherited descriptor above 2.
+    pub(super) fn descriptor(&self, fd: RawFd) -> Option<&[u8]> {
+        self.descriptors.get(&fd).map(Vec::as_slice)
+    }
+
+    pub(super) fn has_stdin_offset(&self) -> bool {
+        self.has_stdin_offset
     }
 
     /// Whether `name` is standard input, and that is not known to be empty.
@@ -101,7 +125,10 @@ impl InputPosition {
 /// Whether an input has nothing to deliver: `/dev/null`, an empty file, or a drained pipe without a
 /// writer.
 pub(in crate::observe) fn is_empty_input(input: BorrowedFd<'_>) -> bool {
-    let Some(name) = name_of(&input) else { return false };
+    // Reading a closed input is an error.
+    let Some(name) = name_of(&input).filter(|_| !was_closed(input.as_raw_fd())) else {
+        return false;
+    };
     if !name.starts_with(b"/") {
         // Unlike a pipe with a path, this one cannot get a new writer.
         return InputPosition::of(input)
@@ -114,10 +141,17 @@ pub(in crate::observe) fn is_empty_input(input: BorrowedFd<'_>) -> bool {
             && rustix::io::pread(input, &mut [0], 0) == Ok(0)
 }
 
-/// The descriptors above 2 that the command inherits: those named in an argument, as with the
-/// shell's `<(..)`, and those of `make`'s jobserver. All others are closed when it starts, because
-/// their contents could change the result unnoticed.
-pub(super) fn extra_fds(command: &Command) -> Vec<RawFd> {
+/// The descriptors above 2 that this process has inherited itself.
+pub(super) fn inheritable_fds() -> Vec<RawFd> {
+    let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    open.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+        .filter(|fd| *fd > libc::STDERR_FILENO && sys::is_inheritable(*fd))
+        .collect()
+}
+
+/// The descriptors above 2 that the command inherits, with their names. Those of a jobserver are
+/// left out: they only limit how many processes run at once.
+fn extra_descriptors(command: &Command) -> BTreeMap<RawFd, Vec<u8>> {
     let variables =
         command.env.iter().filter(|(name, _)| name == "MAKEFLAGS" || name == "CARGO_MAKEFLAGS");
     let flags = variables.filter_map(|(_, value)| value.to_str());
@@ -126,8 +160,14 @@ pub(super) fn extra_fds(command: &Command) -> Vec<RawFd> {
         flag.strip_prefix("--jobserver-auth=").or_else(|| flag.strip_prefix("--jobserver-fds="))
     });
     // A job server can also be `fifo:PATH`, which is opened by its name and needs no descriptor.
-    let job_server = pairs.flat_map(|pair| pair.split(',')).filter_map(|fd| fd.parse().ok());
-    job_server.chain(named_descriptors(command)).collect()
+    let job_server: Vec<RawFd> =
+        pairs.flat_map(|pair| pair.split(',')).filter_map(|fd| fd.parse().ok()).collect();
+    inheritable_fds()
+        .into_iter()
+        .filter_map(|fd| Some((fd, name_of(&fd)?)))
+        // The variables may have outlived the jobserver.
+        .filter(|(fd, name)| !(job_server.contains(fd) && name.starts_with(b"pipe:")))
+        .collect()
 }
 
 /// The descriptors above 2 that arguments name, as in `/dev/fd/3` or `/proc/self/fd/3`.

@@ -13,22 +13,23 @@
 
 mod calls;
 mod filter;
-
 mod inherited;
 mod observer;
 mod output;
 mod paths;
 mod process;
 mod programs;
+mod signals;
 mod sockets;
 mod supervisor;
 mod sys;
 #[cfg(test)]
 mod tests;
+mod tracer;
 mod tree;
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, ExitStatus};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -39,12 +40,15 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::pipe::{PipeFlags, pipe_with};
 
+use self::filter::Filter;
 pub(super) use self::inherited::is_empty_input;
 use self::inherited::{InheritedFiles, InputPosition};
 use self::observer::Observer;
 use self::output::{Captured, Outputs, Streams};
 use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};
 use self::sys::Listener;
+pub(super) use self::sys::end_with_signal;
+pub(super) use self::sys::startup::{restore_startup_state, was_closed};
 use super::streams::write_all;
 use super::{Command, Ended, EventSink, Untracked};
 
@@ -67,31 +71,39 @@ fn run_with(
     streams: Streams<'_>,
     sink: &mut dyn EventSink,
 ) -> io::Result<Ended> {
-    if inherited::named_descriptors(command).next().is_some() {
-        sink.on_untracked(Untracked::Descriptor);
-    }
     // The command writes to `child_fds`. We read pipes and terminals from `captured` while it runs,
     // and regular `files` afterwards. With `relays`, the supervisor takes over the copying if
     // background processes outlive us.
-    let Outputs { captured, relays, child_fds, files } = Outputs::open(streams)?;
+    let Outputs { captured, relays, child_fds, files, is_lost } = Outputs::open(streams)?;
     // The control pipe carries signals to the supervisor. The status pipe returns the wait status.
     let (control_reader, control_writer) = pipe_with(PipeFlags::CLOEXEC)?;
     let (status_reader, status_writer) = pipe_with(PipeFlags::CLOEXEC)?;
     let signals = sys::SignalForwarding::start(control_writer.as_fd());
     let inherited = InheritedFiles::new(command, streams, &child_fds);
-    let intercept_stdin = inherited.has_stdin();
+    let filter = &inherited.filter();
+    let is_named = inherited::named_descriptors(command).next().is_some();
+    for (holds, what) in [
+        (is_lost, Untracked::OutputFailed),
+        (is_named || inherited.has_too_many_descriptors(), Untracked::Descriptor),
+        (was_closed(streams[0].as_raw_fd()), Untracked::StandardInput),
+    ] {
+        if holds {
+            sink.on_untracked(what);
+        }
+    }
     let stdin_before = InputPosition::of(streams[0]);
     thread::scope(|scope| {
         let (listener_sender, listener_receiver) = sync_channel(1);
         let spawner =
             thread::Builder::new().name("start".into()).spawn_scoped(scope, move || {
-                let listener = install_listener(intercept_stdin, &listener_sender);
+                let listener = install_listener(filter, &listener_sender);
                 let supervisor =
                     Supervisor { control_reader, status_writer, listener, outputs: relays };
                 spawn(command, streams[0], child_fds, supervisor)
             })?;
         let listener = listener_receiver.recv().ok().flatten();
-        let observer = listener.map(|listener| Observer::new(command, listener, inherited));
+        let observer =
+            listener.map(|listener| Observer::new(command, listener, filter.clone(), inherited));
 
         let event_loop = EventLoop {
             outputs: captured,
@@ -129,23 +141,22 @@ pub(super) fn is_allowed() -> bool {
     static IS_ALLOWED: LazyLock<bool> = LazyLock::new(|| {
         let (sender, _listener) = sync_channel(1);
         // A filter cannot be removed, so try it on a throwaway thread.
-        let thread = thread::spawn(move || install_listener(false, &sender).is_some());
+        let thread =
+            thread::spawn(move || install_listener(&Filter::new(false, &[]), &sender).is_some());
         thread.join().unwrap_or(false)
     });
     *IS_ALLOWED
 }
 
 /// Installs the filter on the current thread. Sends the listener to the event loop's thread, and
-/// returns its descriptor for the supervisor. Both get `None` if the installation fails. With
-/// `intercept_stdin`, the filter also suspends reads of standard input.
+/// returns its descriptor for the supervisor. Both get `None` if the installation fails.
 fn install_listener(
-    intercept_stdin: bool,
+    filter: &Filter,
     sender: &SyncSender<Option<Listener>>,
 ) -> Option<Arc<OwnedFd>> {
     // This fails in some sandboxes, and if this process is itself observed.
-    let listener = is_supported()
-        .then(|| sys::install_filter(&filter::program(intercept_stdin)).ok())
-        .flatten();
+    let listener =
+        is_supported().then(|| sys::install_filter(filter.instructions()).ok()).flatten();
     let fd = listener.as_ref().map(|listener| Arc::clone(&listener.fd));
     sender.send(listener).ok()?;
     fd
@@ -179,8 +190,10 @@ fn spawn(
     builder.args(command.args.iter().skip(1)).env_clear().envs(command.env.iter().cloned());
     builder.current_dir(&command.cwd);
     builder.stdin(stdin.try_clone_to_owned()?).stdout(stdout).stderr(stderr);
-    crate::sys::inherit_only(&mut builder, &inherited::extra_fds(command));
+    restore_startup_state(&mut builder);
     sys::before_exec(&mut builder, move || supervisor.fork_command());
+    // This must follow the last `fork`, at which wasmtime reopens a file without `FD_CLOEXEC`.
+    crate::sys::inherit_only(&mut builder, &inherited::inheritable_fds());
     builder.spawn()
 }
 
@@ -209,6 +222,8 @@ struct Ready {
     syscall: bool,
     status: bool,
     outputs: [bool; 2],
+    /// Whether our own stream has lost its reader.
+    broken: [bool; 2],
     /// Whether any process still has the filter.
     has_processes: bool,
 }
@@ -226,6 +241,11 @@ impl EventLoop<'_> {
             for index in (0..2).filter(|index| ready.outputs[*index]) {
                 let len = self.forward_output(index, &mut buffer);
                 bytes_after_exit += if deadline.is_some() { len } else { 0 };
+            }
+            // Without waiting for a write to fail, so that the command's next one does.
+            for index in (0..2).filter(|index| ready.broken[*index] && !ready.outputs[*index]) {
+                self.sink.on_untracked(Untracked::OutputFailed);
+                self.close_output(index);
             }
             if ready.syscall
                 && let Some(observer) = &mut self.observer
@@ -258,13 +278,17 @@ impl EventLoop<'_> {
             self.output_error.get_or_insert(error.kind());
             self.sink.on_untracked(Untracked::OutputFailed);
         }
-        // EOF, or forwarding failed. The command sees a broken pipe only once the supervisor has
-        // closed its copy of the read end too.
+        // EOF, or forwarding failed.
+        self.close_output(index);
+        0
+    }
+
+    /// The command sees a broken pipe once the supervisor has closed its copy of the read end too.
+    fn close_output(&mut self, index: usize) {
         self.outputs[index] = None;
         // On the control pipe, this byte is an order to close that copy, not a signal number.
         let close = [CLOSE_OUTPUT + u8::try_from(index).expect("one of two")];
         let _ = rustix::io::write(self.control_writer, &close);
-        0
     }
 
     /// Waits until a descriptor is readable or the deadline passes.
@@ -281,19 +305,26 @@ impl EventLoop<'_> {
             stdout.map(Captured::fd),
             stderr.map(Captured::fd),
         ];
-        // An absent descriptor gets a placeholder that requests no events.
-        let mut fds = wanted.map(|fd| match fd {
-            Some(fd) => PollFd::from_borrowed_fd(fd, PollFlags::IN),
-            None => PollFd::new(&self.status_reader, PollFlags::empty()),
+        let watched = [stdout, stderr].map(|output| output.map(Captured::real));
+        // Errors are reported without being requested. An absent descriptor gets a placeholder.
+        let placeholder = || PollFd::new(&self.status_reader, PollFlags::empty());
+        let poll_fd = |fd: Option<_>, events| {
+            fd.map_or_else(placeholder, |fd| PollFd::from_borrowed_fd(fd, events))
+        };
+        let mut fds: [_; 6] = std::array::from_fn(|index| match wanted.get(index) {
+            Some(fd) => poll_fd(*fd, PollFlags::IN),
+            None => poll_fd(watched[index - wanted.len()], PollFlags::empty()),
         });
         let _ = poll(&mut fds, timeout.as_ref()); // a signal ends it early
-        let is_ready = |index: usize| wanted[index].is_some() && !fds[index].revents().is_empty();
+        let has_events = |index: usize| !fds[index].revents().is_empty();
+        let is_ready = |index: usize| wanted[index].is_some() && has_events(index);
         let listener_events = fds[1].revents();
         Ready {
             status: is_ready(0),
             syscall: is_ready(1) && listener_events.contains(PollFlags::IN),
             has_processes: !(is_ready(1) && listener_events.contains(PollFlags::HUP)),
             outputs: [is_ready(2), is_ready(3)],
+            broken: [stdout.is_some() && has_events(4), stderr.is_some() && has_events(5)],
         }
     }
 

@@ -9,21 +9,26 @@
 //! listener is readable. The numbers in a `Syscall` or `PathArg` are indices into the call's
 //! arguments, not their values: hence `args[flags]`.
 
+mod descriptors;
+mod handlers;
 mod network;
 
 use std::ffi::{OsString, c_int};
+use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use super::calls::{self, LAST_KNOWN_SYSCALL, PathArg, Syscall};
-use super::filter::NATIVE_ARCH;
+use super::calls::{self, LAST_KNOWN_SYSCALL, PathArg, Syscall, has_flag, int_arg};
+use super::filter::{Filter, NATIVE_ARCH};
 use super::inherited::InheritedFiles;
 use super::paths::{Normalized, Target, classify, has_path, join};
 use super::process::{MemoryReader, read_proc_link};
 use super::programs;
+use super::signals::SignalWatch;
 use super::sockets::Sockets;
 use super::sys::{self, Listener, Notification};
+use super::tracer::ERESTARTNOINTR;
 use super::tree::ProcessTree;
 use crate::observe::{Access, Change, Command, EventSink, Untracked};
 
@@ -48,6 +53,7 @@ pub(super) struct Observer {
     memory: MemoryReader,
     /// The command's own sockets, to tell its internal connections from network use.
     sockets: Sockets,
+    signals: SignalWatch,
 }
 
 /// An unresolved path argument.
@@ -59,7 +65,12 @@ struct RawPath {
 }
 
 impl Observer {
-    pub(super) fn new(command: &Command, listener: Listener, inherited: InheritedFiles) -> Self {
+    pub(super) fn new(
+        command: &Command,
+        listener: Listener,
+        filter: Filter,
+        inherited: InheritedFiles,
+    ) -> Self {
         let mut calls = vec![None; LAST_KNOWN_SYSCALL as usize + 1];
         for (number, _, call) in calls::table() {
             calls[usize::try_from(*number).expect("a small number")] = Some(*call);
@@ -76,6 +87,7 @@ impl Observer {
             tree: ProcessTree::default(),
             memory: MemoryReader::default(),
             sockets: Sockets::default(),
+            signals: SignalWatch::new(filter),
         }
     }
 
@@ -85,8 +97,12 @@ impl Observer {
 
     /// Receives one intercepted call, reports it, and resumes it.
     pub(super) fn handle_next_syscall(&mut self, sink: &mut dyn EventSink) {
-        // This fails if the process was killed in the meantime.
-        let Ok(call) = sys::receive(self.listener()) else { return };
+        let call = match sys::receive(self.listener()) {
+            Ok(call) => call,
+            // A signal has cancelled the call in the meantime.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return self.signals.on_gap(),
+            Err(_) => return,
+        };
         let errno = self.dispatch(&call, sink);
         sys::respond(self.listener(), call.id, errno);
     }
@@ -98,6 +114,7 @@ impl Observer {
         if self.sockets.has_refused_connections() || self.sockets.serves_others() {
             sink.on_untracked(Untracked::Network);
         }
+        self.signals.finish(&self.tree, sink);
         self.saw_initial_chdir && self.root_pid.is_some()
     }
 
@@ -109,7 +126,8 @@ impl Observer {
             // Until the first `exec`, calls come from our own spawning code.
             match call {
                 Some(Syscall::Execute(_)) => self.on_first_exec(notification, sink),
-                _ => self.saw_initial_chdir = true,
+                Some(Syscall::Access(..)) => self.saw_initial_chdir = true,
+                _ => {}
             }
             return None;
         }
@@ -119,20 +137,39 @@ impl Observer {
             sink.on_untracked(Untracked::Namespaces);
             return None;
         }
-        self.tree.enter(notification.pid, sink);
+        let pid = self.tree.enter(notification.pid, sink);
+        let is_native = notification.arch == NATIVE_ARCH;
+        let call = call.filter(|_| is_native);
+        if let Some(errno) = self.watch_signals(notification, pid, call, sink) {
+            return Some(errno);
+        }
         match call {
-            _ if notification.arch != NATIVE_ARCH => sink.on_untracked(Untracked::ForeignArch),
+            _ if !is_native => sink.on_untracked(Untracked::ForeignArch),
             Some(Syscall::IoUring) => {
                 sink.on_untracked(Untracked::IoUring);
                 return Some(libc::ENOSYS);
             }
             Some(Syscall::Execute(arg)) => match self.file_path(notification, arg, sink) {
-                Some(path) => self.report_exec(notification, &path, sink),
+                // A traced process may not gain the privileges.
+                Some(path) => {
+                    let thread = notification.pid;
+                    if self.report_exec(notification, &path, sink)
+                        && self.signals.release(thread, thread)
+                    {
+                        return Some(ERESTARTNOINTR);
+                    }
+                }
                 None => self.tree.begin_exec(notification.pid, None, sink),
             },
             _ if !sink.is_tracking() => {}
-            Some(call) => self.report_syscall(notification, call, sink),
-            None => sink.on_untracked(Untracked::Unreadable),
+            Some(call) => {
+                self.check_descriptors(notification, sink);
+                self.report_syscall(notification, call, sink);
+            }
+            None if calls::descriptor_args(notification.number.into()).is_empty() => {
+                sink.on_untracked(Untracked::Unreadable);
+            }
+            None => self.check_descriptors(notification, sink),
         }
         None
     }
@@ -221,9 +258,11 @@ impl Observer {
         sink: &mut dyn EventSink,
     ) {
         let args = &notification.args;
-        let fd_target = |fd: c_int| read_proc_link(notification.pid, &format!("fd/{fd}"));
         match call {
-            Syscall::Process { pid } => {
+            Syscall::Trace if args[0] != u64::from(calls::TRACE_ME) => {
+                self.report_pathless(notification, Syscall::Process { pid: 1 }, sink);
+            }
+            Syscall::Process { pid } | Syscall::Signal { pid: Some(pid), .. } => {
                 // Zero is the process group of the caller, and a negative number another group.
                 let pid = int_arg(args[pid]).unsigned_abs();
                 if pid != 0 && !self.tree.contains(pid) {
@@ -236,18 +275,7 @@ impl Observer {
                 Ok(_) => sink.on_untracked(Untracked::Namespaces),
                 Err(_) => self.report_unreadable(notification, sink),
             },
-            // An interactive program, such as an editor. Its settings apply only to the
-            // pseudoterminal that captures its output, not to the user's terminal.
-            Syscall::SetTerminal { terminal }
-                if fd_target(int_arg(args[terminal]))
-                    .is_ok_and(|name| self.inherited.is_output(&name)) =>
-            {
-                sink.on_untracked(Untracked::Terminal);
-            }
-            Syscall::ReadStdin if fd_target(0).is_ok_and(|name| self.inherited.is_stdin(&name)) => {
-                sink.on_untracked(Untracked::StandardInput);
-            }
-            _ => {}
+            _ => self.report_stream_call(notification, call, sink),
         }
     }
 
@@ -358,12 +386,17 @@ impl Observer {
     }
 
     /// Reports an executable, and the interpreters that the kernel opens for it without a system
-    /// call.
-    fn report_exec(&mut self, notification: &Notification, path: &Path, sink: &mut dyn EventSink) {
+    /// call. Returns whether it gains privileges.
+    fn report_exec(
+        &mut self,
+        notification: &Notification,
+        path: &Path,
+        sink: &mut dyn EventSink,
+    ) -> bool {
         sink.on_access(path, Access::Execute);
         // Most attempts of a search on the `PATH` end here.
         if !path.exists() {
-            return;
+            return false;
         }
         self.tree.begin_exec(notification.pid, Some(path.to_owned()), sink);
         let cwd = || {
@@ -379,6 +412,7 @@ impl Observer {
         if program.gains_privileges && self.listener.blocks_setuid {
             sink.on_untracked(Untracked::Setuid);
         }
+        program.gains_privileges
     }
 
     /// Reads and resolves a path argument. Returns `None` if it is unreadable or leads to something
@@ -505,16 +539,4 @@ fn open_effect(flags: u64) -> OpenEffect {
     } else {
         OpenEffect::ReadOnly(Access::Read)
     }
-}
-
-/// Whether all bits of a flag are set.
-fn has_flag(flags: u64, flag: c_int) -> bool {
-    let flag = u64::from(flag.cast_unsigned());
-    flags & flag == flag
-}
-
-/// Truncates an argument register to a C `int`, as the kernel does.
-#[expect(clippy::cast_possible_truncation, reason = "as the kernel does it")]
-fn int_arg(argument: u64) -> c_int {
-    (argument as u32).cast_signed()
 }

@@ -3,19 +3,25 @@
 //!
 //! In place of each of our own ("real") streams, the command gets a pipe or pseudoterminal from
 //! which we read. A regular file is passed to it directly and read back after it exits, because
-//! programs such as `grep -r` must recognize their output file in order to skip it.
+//! programs such as `grep -r` must recognize their output file in order to skip it. So is
+//! whatever else may refuse writes, such as `/dev/full`, so that the command sees the errors.
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
-use rustix::fs::{FileType, OFlags, fcntl_getfl, fstat, tell as position};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{FileType, OFlags, fcntl_getfl, fstat, fstatvfs, makedev, tell as position};
 use rustix::pipe::{PipeFlags, pipe_with};
+use rustix::process::{Resource, getrlimit};
 
 use super::supervisor::Relay;
-use super::sys;
+use super::sys::{self, startup::was_closed};
 use crate::observe::{Channel, EventSink, Untracked};
+
+/// A file system with less room than this may have refused a write.
+const MIN_FREE_BYTES: u64 = 1024 * 1024;
 
 /// Our standard input, output and error.
 pub(super) type Streams<'a> = [BorrowedFd<'a>; 3];
@@ -49,7 +55,7 @@ impl Captured {
 }
 
 /// The output streams of a command that is about to start. Each array is `[stdout, stderr]`. A
-/// stream is either captured and relayed, or a file. A stderr that shares stdout is neither.
+/// stream is either captured and relayed, or a file, or lost. A stderr that shares stdout is none.
 pub(super) struct Outputs {
     /// The pipes and terminals from which we read.
     pub(super) captured: [Option<Captured>; 2],
@@ -61,6 +67,8 @@ pub(super) struct Outputs {
     pub(super) child_fds: [OwnedFd; 2],
     /// The files to which the command writes directly.
     pub(super) files: [Option<OutputFile>; 2],
+    /// Whether a stream is passed on directly and cannot be read back.
+    pub(super) is_lost: bool,
 }
 
 /// A file to which the command writes directly.
@@ -96,6 +104,9 @@ impl OutputFile {
         let (Ok(file), Ok(end)) = (file, position(&self.file)) else {
             return sink.on_untracked(Untracked::SharedOutput);
         };
+        if self.may_be_cut_short(end) {
+            return sink.on_untracked(Untracked::OutputFailed);
+        }
         // If that is not the end of the file, the command seeked back or another process wrote too.
         let stopped_at_eof = file.metadata().is_ok_and(|metadata| metadata.len() == end);
         let mut buffer = vec![0; 64 * 1024];
@@ -115,6 +126,16 @@ impl OutputFile {
             sink.on_untracked(Untracked::SharedOutput);
         }
     }
+
+    /// Whether the file, which ends at `end`, has reached a limit. The writes are not seen.
+    fn may_be_cut_short(&self, end: u64) -> bool {
+        // Some file systems report no sizes at all.
+        let is_full = fstatvfs(&self.file).is_ok_and(|it| {
+            let total = it.f_blocks.saturating_mul(it.f_frsize);
+            total > 0 && it.f_bavail.saturating_mul(it.f_frsize) < MIN_FREE_BYTES.min(total / 16)
+        });
+        is_full || getrlimit(Resource::Fsize).current.is_some_and(|limit| end >= limit)
+    }
 }
 
 impl Outputs {
@@ -122,12 +143,13 @@ impl Outputs {
     /// file, pipe or terminal, it gets one for both: this keeps the order of what it writes.
     pub(super) fn open([_, stdout, stderr]: Streams<'_>) -> io::Result<Self> {
         let out = Stream::open(Channel::Stdout, stdout)?;
-        let err = if is_same_file(stdout, stderr) {
-            Stream { child_fd: out.child_fd.try_clone()?, captured: None, relay: None, file: None }
+        let err = if is_same_file(stdout, stderr) && !out.is_lost && can_capture(stderr)? {
+            Stream::direct(out.child_fd.as_fd())?
         } else {
             Stream::open(Channel::Stderr, stderr)?
         };
         Ok(Self {
+            is_lost: out.is_lost || err.is_lost,
             captured: [out.captured, err.captured],
             relays: [out.relay, err.relay],
             child_fds: [out.child_fd, err.child_fd],
@@ -142,19 +164,48 @@ struct Stream {
     relay: Option<Relay>,
     child_fd: OwnedFd,
     file: Option<OutputFile>,
+    is_lost: bool,
 }
 
 impl Stream {
     fn open(channel: Channel, real: BorrowedFd<'_>) -> io::Result<Self> {
+        if !can_capture(real)? {
+            return Ok(Self { is_lost: true, ..Self::direct(real)? });
+        }
         if let Some(file) = OutputFile::new(channel, real)? {
-            let child_fd = real.try_clone_to_owned()?;
-            return Ok(Self { captured: None, relay: None, child_fd, file: Some(file) });
+            return Ok(Self { file: Some(file), ..Self::direct(real)? });
         }
         let (relay, child_fd) = open_capture(real)?;
         let captured =
             Captured { channel, read_end: relay.from.try_clone()?, real: relay.to.try_clone()? };
-        Ok(Self { captured: Some(captured), relay: Some(relay), child_fd, file: None })
+        Ok(Self {
+            captured: Some(captured),
+            relay: Some(relay),
+            child_fd,
+            file: None,
+            is_lost: false,
+        })
     }
+
+    fn direct(to: BorrowedFd<'_>) -> io::Result<Self> {
+        let child_fd = to.try_clone_to_owned()?;
+        Ok(Self { captured: None, relay: None, child_fd, file: None, is_lost: false })
+    }
+}
+
+/// Whether a stream can be written to, and is a file, pipe, socket, terminal or `/dev/null`.
+fn can_capture(real: BorrowedFd<'_>) -> io::Result<bool> {
+    let stat = fstat(real)?;
+    let is_known = match FileType::from_raw_mode(stat.st_mode) {
+        FileType::RegularFile | FileType::Fifo | FileType::Socket => true,
+        FileType::CharacterDevice => real.is_terminal() || stat.st_rdev == makedev(1, 3),
+        _ => false,
+    };
+    let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+    // Even without requested events, `poll` tells that the reader is gone.
+    let is_broken = poll(&mut [PollFd::new(&real, PollFlags::empty())], Some(&no_wait)) == Ok(1);
+    let is_writable = fcntl_getfl(real)?.intersects(OFlags::WRONLY | OFlags::RDWR);
+    Ok(is_known && is_writable && !is_broken && !was_closed(real.as_raw_fd()))
 }
 
 fn is_same_file(one: BorrowedFd<'_>, other: BorrowedFd<'_>) -> bool {

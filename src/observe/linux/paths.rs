@@ -213,6 +213,9 @@ fn classify_fd(pid: u32, path: &[u8], inherited: &InheritedFiles) -> Step {
         Some(target) if inherited.is_stdin(&target) => {
             Step::Done(Target::Untracked(Untracked::StandardInput))
         }
+        Some(target) if number.and_then(|fd| inherited.descriptor(fd)) == Some(&target) => {
+            Step::Done(Target::Untracked(Untracked::Descriptor))
+        }
         Some(target) if has_path(&target) => Step::Follow(append(target, rest)),
         // A pipe or socket of the command, or nothing.
         _ => Step::Done(Target::Harmless),

@@ -6,10 +6,12 @@
 
 use std::collections::BTreeSet;
 use std::ffi::c_int;
-use std::fs;
+use std::fs::{self, File};
+use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::process::read_proc_link;
+use super::sys;
 
 /// A parsed `sockaddr`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,7 +131,8 @@ impl Sockets {
             return false;
         }
         let is_udp = is_udp(pid, fd);
-        let listeners = listeners_on(port, is_udp);
+        let listeners =
+            ask_for_listeners(port, is_udp).unwrap_or_else(|| listeners_on(port, is_udp));
         if listeners.iter().any(|inode| !self.own_inodes.contains(inode)) {
             return false;
         }
@@ -170,6 +173,54 @@ fn is_udp(pid: u32, fd: c_int) -> bool {
     let socket = format!("/proc/{pid}/fd/{fd}");
     rustix::fs::getxattr(socket, c"system.sockprotoname", &mut protocol).is_ok()
         && protocol.starts_with(b"UDP")
+}
+
+/// Like [`listeners_on`], but through `sock_diag(7)`. That is much faster for TCP, since the kernel
+/// need not walk its table of connections. `None` if the kernel or a sandbox does not offer it.
+fn ask_for_listeners(port: u16, is_udp: bool) -> Option<Vec<u64>> {
+    const SOCK_DIAG_BY_FAMILY: u16 = 20;
+    const HEADER_LEN: usize = size_of::<libc::nlmsghdr>();
+    /// A header and an `inet_diag_req_v2`.
+    const REQUEST_LEN: u32 = 72;
+    /// The bit of the state `TCP_LISTEN`.
+    const LISTENING: u32 = 1 << 10;
+    let (protocol, states) =
+        if is_udp { (libc::IPPROTO_UDP, u32::MAX) } else { (libc::IPPROTO_TCP, LISTENING) };
+    let flags = u16::try_from(libc::NLM_F_REQUEST | libc::NLM_F_DUMP).ok()?;
+    let mut socket = File::from(sys::open_sock_diag().ok()?);
+    // The kernel never sends more at once.
+    let mut buffer = vec![0; 32 * 1024];
+    let mut found = Vec::new();
+    for family in [libc::AF_INET, libc::AF_INET6] {
+        let mut request = REQUEST_LEN.to_ne_bytes().to_vec();
+        request.extend([SOCK_DIAG_BY_FAMILY, flags, 0, 0, 0, 0].map(u16::to_ne_bytes).concat());
+        request.extend([u8::try_from(family).ok()?, u8::try_from(protocol).ok()?, 0, 0]);
+        request.extend(states.to_ne_bytes());
+        request.extend(port.to_be_bytes());
+        request.resize(REQUEST_LEN as usize, 0);
+        socket.write_all(&request).ok()?;
+        'replies: loop {
+            let len = socket.read(&mut buffer).ok()?;
+            let mut rest = &buffer[..len];
+            while let Some(len) = rest.first_chunk().copied().map(u32::from_ne_bytes) {
+                let (message, next) = rest.split_at_checked((len as usize).next_multiple_of(4))?;
+                let (header, body) = message.split_at_checked(HEADER_LEN)?;
+                match u16::from_ne_bytes([header[4], header[5]]) {
+                    // The last field of an `inet_diag_msg` is the inode.
+                    SOCK_DIAG_BY_FAMILY => {
+                        found.push(u32::from_ne_bytes(*body.get(68..)?.first_chunk()?).into());
+                    }
+                    // The end of the list has an error number.
+                    kind if c_int::from(kind) == libc::NLMSG_DONE && body.starts_with(&[0; 4]) => {
+                        break 'replies;
+                    }
+                    _ => return None,
+                }
+                rest = next;
+            }
+        }
+    }
+    Some(found)
 }
 
 /// The inodes of all local sockets that listen on a TCP port or are bound to a UDP port.

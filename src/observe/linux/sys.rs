@@ -8,6 +8,9 @@
 
 #![expect(unsafe_code, reason = "these system calls have no safe interface")]
 
+pub(super) mod ptrace;
+pub(super) mod startup;
+
 use std::ffi::{c_int, c_long, c_ulong};
 use std::io;
 use std::mem::zeroed;
@@ -184,10 +187,13 @@ pub(super) fn close_all_but(kept: &[RawFd]) {
     }
 }
 
-/// Makes `fd` a copy of `source`.
+/// Makes `fd` a copy of `source`. Avoids `dup2`, which the filter intercepts.
 pub(super) fn dup_onto(fd: RawFd, source: BorrowedFd<'_>) {
     // SAFETY: the caller does not use what was at `fd`.
-    unsafe { libc::dup2(source.as_raw_fd(), fd) };
+    unsafe {
+        libc::close(fd);
+        libc::fcntl(source.as_raw_fd(), libc::F_DUPFD, fd);
+    }
 }
 
 /// Blocks all signals. Returns those that were blocked before.
@@ -258,6 +264,31 @@ pub(super) fn send_signal(child: c_int, signal: c_int) {
         info.si_code = libc::SI_QUEUE;
         libc::syscall(libc::SYS_rt_sigqueueinfo, child, signal, &raw const info);
     }
+}
+
+/// Ends this process with a signal, without a core dump. Returns if the signal is not fatal.
+pub(in crate::observe) fn end_with_signal(signal: c_int) {
+    let set = signal_set(&[signal]);
+    // SAFETY: no handler is set, and the set lives until the call returns.
+    unsafe {
+        libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0);
+        libc::signal(signal, libc::SIG_DFL);
+        libc::pthread_sigmask(libc::SIG_UNBLOCK, &raw const set, null_mut());
+        libc::raise(signal);
+    }
+}
+
+/// Whether a descriptor is open, and stays open across `exec`.
+pub(super) fn is_inheritable(fd: RawFd) -> bool {
+    // SAFETY: only reads a flag of the descriptor.
+    unsafe { libc::fcntl(fd, libc::F_GETFD) == 0 }
+}
+
+/// Opens a netlink socket on which the kernel answers questions about sockets.
+pub(super) fn open_sock_diag() -> io::Result<OwnedFd> {
+    let kind = libc::SOCK_DGRAM | libc::SOCK_CLOEXEC;
+    // SAFETY: no memory is passed.
+    check_fd(unsafe { libc::socket(libc::AF_NETLINK, kind, libc::NETLINK_SOCK_DIAG) }.into())
 }
 
 /// What [`reap`] found.

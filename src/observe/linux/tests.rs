@@ -1,6 +1,7 @@
 //! Real commands under observation.
 
 mod processes;
+mod signals;
 mod sockets;
 
 use std::collections::BTreeSet;

@@ -10,11 +10,12 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::process::{MemoryReader, Stat, read_proc, read_proc_link, status_field};
+use super::signals::Handlers;
 use crate::observe::{EventSink, Process, Program};
 
 /// The kernel hands out ids in a cycle, which takes far longer than this. An id that has been
 /// silent for longer may belong to a new thread, so its start time is compared.
-const MIN_REUSE_TIME: Duration = Duration::from_millis(20);
+const MIN_REUSE_TIME: Duration = Duration::from_millis(100);
 
 /// The processes and threads of the command. They may have exited since they were added.
 #[derive(Default)]
@@ -36,7 +37,10 @@ struct Thread {
 }
 
 /// A process of the command.
-struct Member {
+pub(super) struct Member {
+    pub(super) handlers: Handlers,
+    /// Whether a thread other than the first has made a call.
+    pub(super) has_threads: bool,
     number: usize,
     started: Option<u64>,
     exec: Option<PendingExec>,
@@ -78,7 +82,16 @@ impl ProcessTree {
         if let Some(number) = self.current_number(pid, Some(thread), sink) {
             sink.set_current_process(number);
         }
+        if thread != pid
+            && let Some(member) = self.member(pid)
+        {
+            member.has_threads = true;
+        }
         pid
+    }
+
+    pub(super) fn member(&mut self, pid: u32) -> Option<&mut Member> {
+        self.members.get_mut(&pid)
     }
 
     /// Notes that a thread which has entered is about to execute a file.
@@ -142,7 +155,11 @@ impl ProcessTree {
         for (pid, started) in unknown.into_iter().rev() {
             let parent_number = parent.and_then(|parent| self.current_number(parent, None, sink));
             sink.on_process(Process { parent: parent_number, program: None });
-            self.members.insert(pid, Member { number: self.announced, started, exec: None });
+            let inherited = parent.and_then(|parent| self.members.get(&parent));
+            let handlers = inherited.map(|parent| parent.handlers.inherited()).unwrap_or_default();
+            let number = self.announced;
+            let member = Member { handlers, has_threads: false, number, started, exec: None };
+            self.members.insert(pid, member);
             self.announced += 1;
             parent = Some(pid);
         }
@@ -164,7 +181,7 @@ impl ProcessTree {
         } else if let Some(program) = read_program(pid, exec.path.clone()) {
             sink.on_process(Process { parent: Some(member.number), program: Some(program) });
             member.number = self.announced;
-            member.exec = None;
+            (member.exec, member.handlers, member.has_threads) = (None, Handlers::default(), false);
             self.announced += 1;
         }
         Some(member.number)

@@ -6,7 +6,7 @@ use super::*;
 impl Project {
     /// Runs a line of bash in which `run` stands for `evalmesh run`. Returns its output, and what
     /// evalmesh told about the command.
-    fn shell(&self, line: &str) -> (String, String) {
+    pub(super) fn shell(&self, line: &str) -> (String, String) {
         let script = format!(r#"run() {{ "$0" run --verbose "$@"; }}; {line}"#);
         let mut bash = self.command("bash", &self.path(""));
         bash.args(["-c", &script, env!("CARGO_BIN_EXE_evalmesh")]);

@@ -9,8 +9,8 @@ use std::fs;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
-use super::{Observer, RawPath, int_arg};
-use crate::observe::system::calls::Socket;
+use super::{Observer, RawPath};
+use crate::observe::system::calls::{Socket, int_arg};
 use crate::observe::system::sockets::{Address, MAX_ADDRESS_LEN, is_abstract_name_taken};
 use crate::observe::system::sys::Notification;
 use crate::observe::{Access, Change, EventSink, Untracked};

@@ -1,0 +1,56 @@
+//! Decodes the calls that may use a file which was open before the command started.
+
+use super::Observer;
+use crate::observe::system::calls::{Syscall, descriptor_args, int_arg};
+use crate::observe::system::process::read_proc_link;
+use crate::observe::system::sys::Notification;
+use crate::observe::{EventSink, Untracked};
+
+impl Observer {
+    /// Reports any call that uses an inherited descriptor above 2.
+    pub(super) fn check_descriptors(&self, notification: &Notification, sink: &mut dyn EventSink) {
+        let (number, args) = (notification.number.into(), &notification.args);
+        // Programs ask for and set these flags on all descriptors, without knowing what they are.
+        let is_probe = number == libc::SYS_fcntl
+            && matches!(int_arg(args[1]), libc::F_GETFD | libc::F_SETFD | libc::F_GETFL);
+        // The number may have been reused for another file.
+        let is_inherited = |fd| {
+            self.inherited.descriptor(fd).is_some_and(|name| {
+                read_proc_link(notification.pid, &format!("fd/{fd}")).is_ok_and(|now| now == name)
+            })
+        };
+        if !is_probe && descriptor_args(number).iter().any(|arg| is_inherited(int_arg(args[*arg])))
+        {
+            sink.on_untracked(Untracked::Descriptor);
+        }
+    }
+
+    /// Reports a call that uses standard input, the terminal, or a descriptor that is not open.
+    pub(super) fn report_stream_call(
+        &self,
+        notification: &Notification,
+        call: Syscall,
+        sink: &mut dyn EventSink,
+    ) {
+        let fd = |arg: usize| int_arg(notification.args[arg]);
+        let name = |arg| read_proc_link(notification.pid, &format!("fd/{}", fd(arg)));
+        let is_stdin = |arg| fd(arg) == 0 && name(arg).is_ok_and(|it| self.inherited.is_stdin(&it));
+        let what = match call {
+            // An interactive program, such as an editor. Its settings apply only to the
+            // pseudoterminal that captures its output, not to the user's terminal.
+            Syscall::SetTerminal { terminal }
+                if name(terminal).is_ok_and(|name| self.inherited.is_output(&name)) =>
+            {
+                Untracked::Terminal
+            }
+            Syscall::ReadStdin { fd } if is_stdin(fd) => Untracked::StandardInput,
+            Syscall::SeekStdin if self.inherited.has_stdin_offset() && is_stdin(0) => {
+                Untracked::StandardInput
+            }
+            // As in `>&3`. The next run may get this descriptor, and then end differently.
+            Syscall::Duplicate if name(0).is_err() => Untracked::Descriptor,
+            _ => return,
+        };
+        sink.on_untracked(what);
+    }
+}

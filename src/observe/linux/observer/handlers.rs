@@ -1,0 +1,54 @@
+//! Decodes the calls that concern signals and tracing for the
+//! [`SignalWatch`](crate::observe::system::signals::SignalWatch). They matter even if the command's
+//! result cannot be cached, because they decide whether it runs as it would unobserved.
+
+use std::ffi::c_int;
+
+use super::Observer;
+use crate::observe::EventSink;
+use crate::observe::system::calls::{Syscall, TRACE_ME, int_arg};
+use crate::observe::system::sys::Notification;
+use crate::observe::system::tracer::ERESTARTNOINTR;
+
+impl Observer {
+    /// Handles any call of process `pid`. Returns the errno with which it must fail, if any.
+    pub(super) fn watch_signals(
+        &mut self,
+        notification: &Notification,
+        pid: u32,
+        call: Option<Syscall>,
+        sink: &mut dyn EventSink,
+    ) -> Option<c_int> {
+        let (thread, args) = (notification.pid, &notification.args);
+        let member = self.tree.member(pid)?;
+        self.signals.on_call(notification, member.handlers, member.has_threads, sink);
+        let released = match call? {
+            Syscall::SetHandler => {
+                let mut action = [0; 16];
+                if self.memory.read(thread, args[1], &mut action).ok()? {
+                    let (fields, _) = action.as_chunks();
+                    let fields = [fields[0], fields[1]].map(u64::from_ne_bytes);
+                    self.signals.on_action(pid, &mut member.handlers, int_arg(args[0]), fields);
+                }
+                return None;
+            }
+            Syscall::Signal { signal, .. } => {
+                self.signals.on_send(notification, int_arg(args[signal]));
+                return None;
+            }
+            // A thread can have only one tracer.
+            Syscall::Trace if args[0] == u64::from(TRACE_ME) => thread,
+            Syscall::Trace => int_arg(args[1]).cast_unsigned(),
+            // Test frameworks look there for a debugger, and break into it at a failed assertion.
+            Syscall::Open { path, .. }
+                if self.signals.is_traced_as_precaution(pid, member.handlers)
+                    && self.memory.read_c_string(thread, args[path.path]).ok()??
+                        == b"/proc/self/status" =>
+            {
+                pid
+            }
+            _ => return None,
+        };
+        self.signals.release(released, thread).then_some(ERESTARTNOINTR)
+    }
+}

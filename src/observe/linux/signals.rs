@@ -1,0 +1,239 @@
+//! Follows the signal handlers of an observed command, so that observing makes no call fail with
+//! `EINTR`, and so that signals from outside are noticed.
+//!
+//! A process is handed to the [`Tracer`] when it installs a handler that lacks `SA_RESTART`, or one
+//! for a request to end. It is released when a debugger wants it. Where it cannot be traced, it is
+//! *exposed*, and its cancelled calls can only be detected: each leaves a gap in the ids of the
+//! notifications.
+
+use std::ffi::c_int;
+
+use super::calls::has_flag;
+use super::filter::Filter;
+use super::sys::{Notification, ptrace};
+use super::tracer::Tracer;
+use super::tree::ProcessTree;
+use crate::observe::{EventSink, Untracked};
+
+/// For how many notifications after a `kill` a gap is put down to the death of its target.
+const IDS_AFTER_KILL: u64 = 16;
+
+/// A set of signals, as the kernel stores it.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Signals(u64);
+
+impl Signals {
+    /// Requests to end. If they come from outside, the run is not kept anyway.
+    const ENDING: Self = Self::of(&[libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM]);
+    /// A thread causes these itself, so they do not arrive while it waits for the observer.
+    const SYNCHRONOUS: Self = Self::of(&[
+        libc::SIGILL,
+        libc::SIGTRAP,
+        libc::SIGABRT,
+        libc::SIGBUS,
+        libc::SIGFPE,
+        libc::SIGSEGV,
+        libc::SIGPIPE,
+        libc::SIGXFSZ,
+        libc::SIGSYS,
+    ]);
+    /// These do not disturb a run, whoever seems to send them: job control, and failed writes.
+    pub(super) const ROUTINE: Self = Self::of(&[
+        libc::SIGSTOP,
+        libc::SIGTSTP,
+        libc::SIGCONT,
+        libc::SIGWINCH,
+        libc::SIGPIPE,
+        libc::SIGXFSZ,
+    ]);
+
+    /// From the hexadecimal form in `/proc/PID/status`.
+    pub(super) fn parse(mask: &str) -> Option<Self> {
+        u64::from_str_radix(mask, 16).ok().map(Self)
+    }
+
+    pub(super) fn contains(self, signal: c_int) -> bool {
+        self.0 & bit(signal) != 0
+    }
+
+    pub(super) fn set(&mut self, signal: c_int, is_included: bool) {
+        self.0 = if is_included { self.0 | bit(signal) } else { self.0 & !bit(signal) };
+    }
+
+    const fn of(mut signals: &[c_int]) -> Self {
+        let mut bits = 0;
+        while let [first, rest @ ..] = signals {
+            bits |= bit(*first);
+            signals = rest;
+        }
+        Self(bits)
+    }
+}
+
+/// Zero for a number that is no signal.
+const fn bit(signal: c_int) -> u64 {
+    if matches!(signal, 1..=64) { 1 << (signal - 1) } else { 0 }
+}
+
+/// How a process handles signals. A child inherits this, and `exec` resets it.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Handlers {
+    /// The signals whose handlers lack `SA_RESTART`.
+    interrupting: Signals,
+    /// The signals whose handlers have it.
+    restarting: Signals,
+    /// Whether the tracer has been asked to seize the process.
+    was_offered: bool,
+}
+
+impl Handlers {
+    /// Those of a child. It is not traced if it was forked before its parent was seized.
+    pub(super) fn inherited(self) -> Self {
+        Self { was_offered: false, ..self }
+    }
+}
+
+/// The signals of a running command.
+pub(super) struct SignalWatch {
+    filter: Filter,
+    /// Started for the first process that needs it.
+    tracer: Option<Tracer>,
+    /// The signals that the command's own processes have sent.
+    sent: Signals,
+    /// The signals for which any process has had a handler without `SA_RESTART`.
+    ever_interrupting: Signals,
+    /// The id of the latest notification, and what its caller means for a gap.
+    latest: Option<(u64, Caller)>,
+    /// The id of the latest `kill` that is likely to have ended its target.
+    latest_kill: Option<u64>,
+    /// Whether a call was cancelled, and it is not known yet whose it was.
+    has_open_gap: bool,
+}
+
+/// What a cancelled call would mean for a process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caller {
+    /// It would have failed with `EINTR`.
+    Exposed,
+    /// It would have been restarted, or its thread was ended by the exit of another.
+    Unharmed,
+    /// The process has no handlers, so the call was probably that of another.
+    Bystander,
+}
+
+impl SignalWatch {
+    pub(super) fn new(filter: Filter) -> Self {
+        Self {
+            filter,
+            tracer: None,
+            sent: Signals::default(),
+            ever_interrupting: Signals::default(),
+            latest: None,
+            latest_kill: None,
+            has_open_gap: false,
+        }
+    }
+
+    /// Takes note of each call, and detects whether one was cancelled before it.
+    ///
+    /// A gap does not say whose call it was. It is put down to the process that called just before
+    /// if that explains it harmlessly, and otherwise to the next caller that has handlers.
+    pub(super) fn on_call(
+        &mut self,
+        call: &Notification,
+        handlers: Handlers,
+        has_threads: bool,
+        sink: &mut dyn EventSink,
+    ) {
+        let is_traced = self.tracer.as_ref().is_some_and(|tracer| tracer.on_received(call));
+        let caller = if !is_traced && self.can_be_interrupted(handlers) {
+            Caller::Exposed
+        } else if is_traced || has_threads || handlers.restarting != Signals::default() {
+            Caller::Unharmed
+        } else {
+            Caller::Bystander
+        };
+        if self.latest.is_some_and(|(id, _)| call.id != id.wrapping_add(1)) {
+            self.on_gap();
+        }
+        self.latest = Some((call.id, caller));
+        if caller != Caller::Bystander
+            && std::mem::take(&mut self.has_open_gap)
+            && caller == Caller::Exposed
+        {
+            sink.on_untracked(Untracked::InterruptedCall);
+        }
+    }
+
+    /// Notes that a call was cancelled after the latest one.
+    pub(super) fn on_gap(&mut self) {
+        let Some((id, caller)) = self.latest else { return };
+        let follows_kill =
+            self.latest_kill.is_some_and(|kill| id.wrapping_sub(kill) < IDS_AFTER_KILL);
+        self.has_open_gap |= caller != Caller::Unharmed && !follows_kill;
+    }
+
+    /// Handles a `sigaction` of process `pid`, with the first two fields of its new action.
+    pub(super) fn on_action(
+        &mut self,
+        pid: u32,
+        handlers: &mut Handlers,
+        signal: c_int,
+        [handler, flags]: [u64; 2],
+    ) {
+        let is_handled = handler > libc::SIG_IGN as u64 && !Signals::SYNCHRONOUS.contains(signal);
+        let interrupts = is_handled && !has_flag(flags, libc::SA_RESTART);
+        handlers.interrupting.set(signal, interrupts);
+        handlers.restarting.set(signal, is_handled && !interrupts);
+        self.ever_interrupting.0 |= handlers.interrupting.0;
+        let needs_tracer = interrupts || is_handled && Signals::ENDING.contains(signal);
+        if needs_tracer && ptrace::CAN_RESTART && !handlers.was_offered {
+            handlers.was_offered = true;
+            if self.tracer.is_none() {
+                self.tracer = Tracer::start(self.filter.clone()).ok();
+            }
+            if let Some(tracer) = self.tracer.as_ref().filter(|tracer| !tracer.traces(pid)) {
+                tracer.seize(pid);
+            }
+        }
+    }
+
+    /// Notes that a process of the command sends a signal.
+    pub(super) fn on_send(&mut self, call: &Notification, signal: c_int) {
+        self.sent.set(signal, true);
+        if signal != 0 && !self.ever_interrupting.contains(signal) {
+            self.latest_kill = Some(call.id);
+        }
+    }
+
+    /// See [`Tracer::release`].
+    pub(super) fn release(&self, thread: u32, caller: u32) -> bool {
+        self.tracer.as_ref().is_some_and(|tracer| tracer.release(thread, caller))
+    }
+
+    /// Whether a process is traced only in case that it is asked to end.
+    pub(super) fn is_traced_as_precaution(&self, pid: u32, handlers: Handlers) -> bool {
+        !self.can_be_interrupted(handlers)
+            && self.tracer.as_ref().is_some_and(|tracer| tracer.traces(pid))
+    }
+
+    /// Reports what can only be judged after the command has exited.
+    pub(super) fn finish(&self, tree: &ProcessTree, sink: &mut dyn EventSink) {
+        if self.has_open_gap && self.latest.is_some_and(|(_, caller)| caller == Caller::Exposed) {
+            sink.on_untracked(Untracked::InterruptedCall);
+        }
+        let Some(state) = self.tracer.as_ref().map(Tracer::state) else { return };
+        // The kernel has its own reasons for other fatal signals.
+        let was_child_ended = [libc::SIGTERM, libc::SIGKILL]
+            .into_iter()
+            .any(|signal| state.fatal_signals.contains(signal) && !self.sent.contains(signal));
+        if was_child_ended || state.senders.iter().any(|sender| !tree.contains(*sender)) {
+            sink.on_untracked(Untracked::Signal);
+        }
+    }
+
+    /// Whether a signal that an undisturbed run can get has a handler without `SA_RESTART`.
+    fn can_be_interrupted(&self, handlers: Handlers) -> bool {
+        handlers.interrupting.0 & (!Signals::ENDING.0 | self.sent.0) != 0
+    }
+}

@@ -1,0 +1,53 @@
+//! What this process has inherited, as far as Rust's runtime hides it from `main`: the runtime
+//! opens `/dev/null` in place of closed standard streams, and ignores `SIGPIPE`.
+
+use std::mem::zeroed;
+use std::os::fd::RawFd;
+use std::os::unix::process::CommandExt;
+use std::ptr::null;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static WAS_CLOSED: [AtomicBool; 3] = [const { AtomicBool::new(false) }; 3];
+static WAS_SIGPIPE_IGNORED: AtomicBool = AtomicBool::new(false);
+
+/// Whether `fd` is a standard stream that was closed when this process started.
+pub(in crate::observe) fn was_closed(fd: RawFd) -> bool {
+    let flag = usize::try_from(fd).ok().and_then(|fd| WAS_CLOSED.get(fd));
+    flag.is_some_and(|flag| flag.load(Ordering::Relaxed))
+}
+
+/// Lets a command start as this process did.
+pub(in crate::observe) fn restore_startup_state(command: &mut std::process::Command) {
+    let restore = || {
+        for fd in (0..=libc::STDERR_FILENO).filter(|fd| was_closed(*fd)) {
+            // SAFETY: no memory is passed, and the flag only affects `exec`.
+            unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
+        }
+        if WAS_SIGPIPE_IGNORED.load(Ordering::Relaxed) {
+            // SAFETY: no handler is set.
+            unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
+        }
+        Ok(())
+    };
+    // SAFETY: the hook neither allocates nor locks.
+    unsafe { command.pre_exec(restore) };
+}
+
+/// The C runtime calls the functions in this section before `main`.
+#[used]
+#[unsafe(link_section = ".init_array")]
+static BEFORE_MAIN: extern "C" fn() = note_startup_state;
+
+extern "C" fn note_startup_state() {
+    for (fd, flag) in (0..).zip(&WAS_CLOSED) {
+        // SAFETY: only reads a flag of the descriptor.
+        flag.store(unsafe { libc::fcntl(fd, libc::F_GETFD) } == -1, Ordering::Relaxed);
+    }
+    // SAFETY: zero is valid for all fields, and the kernel writes one such value.
+    let handler = unsafe {
+        let mut action: libc::sigaction = zeroed();
+        libc::sigaction(libc::SIGPIPE, null(), &raw mut action);
+        action.sa_sigaction
+    };
+    WAS_SIGPIPE_IGNORED.store(handler == libc::SIG_IGN, Ordering::Relaxed);
+}
