@@ -27,7 +27,8 @@ pub use self::error::ClientError;
 use self::error::broken;
 use super::endpoint::{self, Stream};
 use super::protocol::{
-    self, Call, CallError, DATA_WINDOW, Greeting, Response, ToClient, ToNode, VERSION,
+    self, Call, CallError, DATA_WINDOW, Greeting, OLDEST_VERSION, Response, ToClient, ToNode,
+    VERSION,
 };
 use crate::cassette::Selection;
 use crate::error::EvalError;
@@ -50,6 +51,8 @@ const MAX_INLINE_BYTES: usize = 64 * 1024;
 /// call cancels it.
 pub struct Client {
     connection: Arc<Connection>,
+    /// The version of the protocol that both sides speak.
+    version: u8,
     /// Reads and writes the connection. The task ends when the client and its payload streams are
     /// dropped.
     task: Arc<JoinSet<()>>,
@@ -90,21 +93,32 @@ async fn connect(data_dir: &Path) -> Result<(Box<dyn Stream>, Option<[u8; 32]>),
 impl Client {
     /// Connects to the node that runs on this data directory.
     pub async fn connect(data_dir: &Path) -> Result<Self, ClientError> {
+        match Self::connect_as(data_dir, VERSION).await {
+            // A node of the oldest version accepts no other, and has closed the connection.
+            Err(ClientError::OtherVersion { node_is_older: true, .. }) => {
+                Self::connect_as(data_dir, OLDEST_VERSION).await
+            }
+            result => result,
+        }
+    }
+
+    /// Connects as a client whose newest version is `newest`.
+    pub(super) async fn connect_as(data_dir: &Path, newest: u8) -> Result<Self, ClientError> {
         let path = data_dir.to_owned();
         let (mut stream, secret) = connect(data_dir).await?;
-        let greeting = protocol::greet(&mut stream, secret).await;
-        match greeting.map_err(|source| broken(data_dir, source))? {
-            Greeting::Accepted => {}
+        let greeting = protocol::greet(&mut stream, newest, secret).await;
+        let version = match greeting.map_err(|source| broken(data_dir, source))? {
+            Greeting::Accepted(version) => version,
             Greeting::Refused => {
                 return Err(broken(data_dir, io::ErrorKind::PermissionDenied.into()));
             }
             Greeting::OtherVersion(version) => {
-                return Err(ClientError::OtherVersion { path, node_is_older: version < VERSION });
+                return Err(ClientError::OtherVersion { path, node_is_older: version < newest });
             }
             Greeting::Ending => return Err(ClientError::NotRunning(path)),
-        }
+        };
         let (connection, task) = Connection::spawn(path, stream);
-        Ok(Self { connection, task: Arc::new(task) })
+        Ok(Self { connection, version, task: Arc::new(task) })
     }
 
     /// Asks the node on this data directory to end. Returns whether it will: only a node that runs
@@ -358,8 +372,13 @@ impl Client {
         }
     }
 
-    /// Makes a call with a single response.
+    /// Makes a call with a single response. One that the node is too old for is not sent: it fails
+    /// with [`ClientError::OtherVersion`], and the connection stays usable.
     pub(crate) async fn call(&self, call: Call) -> Result<Response, ClientError> {
+        if call.since() > self.version {
+            let path = self.connection.data_dir.clone();
+            return Err(ClientError::OtherVersion { path, node_is_older: true });
+        }
         let mut running = self.connection.start(&ToNode::Call(call)).await?;
         loop {
             if let ToClient::End(result) = running.next().await? {

@@ -15,6 +15,7 @@ mod server;
 mod tests;
 
 use std::io;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use futures::SinkExt;
@@ -28,6 +29,10 @@ pub(crate) use self::protocol::{Call, Response};
 pub(crate) use self::server::ControlServer;
 use super::Node;
 use crate::eval::Eval;
+
+/// The commit from which this executable was built. Only the `evalmesh` binary sets it, so that a
+/// new commit does not recompile the library.
+pub(crate) static COMMIT: OnceLock<String> = OnceLock::new();
 
 /// Tracks the connections to a node's control socket.
 pub(super) struct Clients {
@@ -120,6 +125,7 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         Call::Forget(what) => Response::Forgotten(node.forget(what).await?),
         Call::Select(selection, limit) => Response::Records(node.select(selection, limit).await?),
         Call::Kinds => Response::Kinds(node.kinds().await?),
+        Call::Commit => Response::Commit(COMMIT.get().cloned()),
         Call::Retract(id, answer_digest) => {
             node.retract(id, answer_digest).await?;
             Response::Done

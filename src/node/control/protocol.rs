@@ -1,6 +1,6 @@
 //! The wire format of the control socket, the RPC interface of a node for local processes.
 //!
-//! Both sides begin with a greeting, which tells them whether their versions are equal. Then come
+//! Both sides begin with a greeting, in which they agree on a version. Then come
 //! frames: a length as `u32`, little-endian, and the postcard form of a call's number and a
 //! [`ToNode`] or [`ToClient`]. A client chooses the numbers and may have several calls in flight.
 //! Each call ends with one [`ToClient::End`].
@@ -15,6 +15,9 @@
 //!
 //! Invariant: the messages are the same in every build. What a build cannot do it answers with
 //! [`CallError::NotInThisBuild`].
+//!
+//! Invariant: a version only adds calls, and their responses. The messages of earlier versions keep
+//! their bytes, and [`CallError`] is the same in all, so a client can read whatever it is sent.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,8 +43,10 @@ use crate::reply::BlobRef;
 use crate::request::{Name, Request};
 use crate::slot::{Registration, SlotError, SlotKind};
 
-/// The version of the protocol. Raise it with every change to the bytes of a message.
-pub(super) const VERSION: u8 = 11;
+/// The newest version of the protocol; see [`Call::since`].
+pub(super) const VERSION: u8 = 12;
+/// The oldest version that nodes and clients speak. It is released, and never raised.
+pub(super) const OLDEST_VERSION: u8 = 11;
 /// The maximum number of calls in flight on one connection.
 pub(super) const MAX_CALLS: usize = 64;
 /// How many `Data` messages of one call may be sent and not yet confirmed with `Ack`.
@@ -94,6 +99,18 @@ pub(crate) enum Call {
     /// The number of answers of each kind. A kind is a label in the record, such as the name of a
     /// cached function.
     Kinds,
+    /// The commit from which the node's executable was built.
+    Commit,
+}
+
+impl Call {
+    /// The version that added this call. An older node would close the connection on it.
+    pub(super) fn since(&self) -> u8 {
+        match self {
+            Self::Commit => 12,
+            _ => OLDEST_VERSION,
+        }
+    }
 }
 
 /// The successful result of a call.
@@ -116,6 +133,7 @@ pub(crate) enum Response {
     Forgotten(Vec<ContentId>),
     Records(Vec<Record>),
     Kinds(BTreeMap<Name, u64>),
+    Commit(Option<String>),
 }
 
 /// Why a node did not do what a client asked.
@@ -209,7 +227,8 @@ const STOP: u8 = 0;
 /// What a client learns from the node's response to its greeting.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Greeting {
-    Accepted,
+    /// Both sides speak this version.
+    Accepted(u8),
     /// The secret is wrong.
     Refused,
     /// The node speaks this other version.
@@ -218,31 +237,24 @@ pub(super) enum Greeting {
     Ending,
 }
 
-/// Greets a node: magic, version, and a secret. The secret is needed only over loopback TCP; on a
-/// Unix socket it is zeros. These 41 bytes are the same in every version.
-pub(super) async fn greet(
-    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    secret: Option<[u8; 32]>,
-) -> io::Result<Greeting> {
-    send_greeting(stream, VERSION, secret).await
-}
-
 /// Asks a node in the background to end. Returns whether it does, or did already.
 pub(super) async fn ask_to_stop(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     secret: Option<[u8; 32]>,
 ) -> io::Result<bool> {
-    let response = send_greeting(stream, STOP, secret).await?;
-    Ok(matches!(response, Greeting::Accepted | Greeting::Ending))
+    let response = greet(stream, STOP, secret).await?;
+    Ok(matches!(response, Greeting::Accepted(_) | Greeting::Ending))
 }
 
-async fn send_greeting(
+/// Greets a node: magic, the client's newest version, and a secret. The secret is needed only over
+/// loopback TCP; on a Unix socket it is zeros. These 41 bytes are the same in every version.
+pub(super) async fn greet(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     version: u8,
     secret: Option<[u8; 32]>,
 ) -> io::Result<Greeting> {
     let secret = secret.unwrap_or_default();
-    // The response: magic, the node's version (or `STOP`), and 1 if the client is accepted.
+    // The response: magic, the version to speak (or `STOP`), and 1 if the client is accepted.
     let mut response = [0; MAGIC.len() + 2];
     let exchange = async {
         stream.write_all(&[&MAGIC[..], &[version], &secret].concat()).await?;
@@ -253,9 +265,9 @@ async fn send_greeting(
         result => result?,
     };
     match response.strip_prefix(&MAGIC) {
-        Some([found, 1]) if *found == version => Ok(Greeting::Accepted),
-        Some([VERSION, _]) => Ok(Greeting::Refused),
-        Some([version, _]) => Ok(Greeting::OtherVersion(*version)),
+        Some(&[found, 1]) if found <= version => Ok(Greeting::Accepted(found)),
+        Some(&[found, _]) if found == version => Ok(Greeting::Refused),
+        Some(&[found, _]) => Ok(Greeting::OtherVersion(found)),
         _ => Err(io::Error::new(io::ErrorKind::InvalidData, "not a node of evalmesh")),
     }
 }
@@ -295,8 +307,8 @@ pub(super) async fn accept(
     let is_authenticated =
         secret.is_none_or(|secret| blake3::hash(&secret) == blake3::hash(&client_secret));
     let should_stop = version == STOP && in_background;
-    let accepted = is_authenticated && (version == VERSION || should_stop);
-    let response_version = if should_stop { STOP } else { VERSION };
+    let accepted = is_authenticated && (version >= OLDEST_VERSION || should_stop);
+    let response_version = if should_stop { STOP } else { version.clamp(OLDEST_VERSION, VERSION) };
     stream.write_all(&[&MAGIC[..], &[response_version, accepted.into()]].concat()).await?;
     match accepted {
         true if should_stop => Ok(Accepted::Stop),

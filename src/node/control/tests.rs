@@ -179,3 +179,47 @@ async fn a_client_is_told_when_the_node_stops() {
     let error = Client::connect(folder.path()).await.map(drop).unwrap_err();
     assert!(matches!(error, ClientError::NotRunning(_)), "{error:?}");
 }
+
+#[tokio::test]
+async fn a_node_serves_version_11_beside_newer_calls() {
+    let running = start();
+    let old = Client::connect_as(running.folder.path(), 11).await.expect("a node");
+    let new = running.client().await;
+    let answer = old.ask(request("bytes", 5)).await.expect("an answer");
+    assert_eq!(new.get(answer.id).await.expect("held").reply, answer.reply);
+    assert_eq!(new.call(Call::Commit).await.expect("a response"), Response::Commit(None));
+}
+
+/// Stands before a node, and like a node of version 11 refuses the greeting of any other version.
+async fn accept_only_version_11(listener: endpoint::Listener, node: &std::path::Path) {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    loop {
+        let mut client = listener.accept().await.expect("a client");
+        let mut greeting = [0; 41];
+        client.read_exact(&mut greeting).await.expect("a greeting");
+        if greeting[8] != 11 {
+            client.write_all(b"evalmesh\x0b\x00").await.expect("it waits");
+            continue;
+        }
+        let (mut node, secret) = endpoint::connect(node).await.expect("a node");
+        greeting[9..].copy_from_slice(&secret.unwrap_or_default());
+        node.write_all(&greeting).await.expect("it listens");
+        drop(tokio::io::copy_bidirectional(&mut client, &mut node).await);
+    }
+}
+
+#[tokio::test]
+async fn a_client_uses_a_node_of_version_11_as_far_as_it_can() {
+    let (running, folder) = (start(), tempfile::tempdir().expect("a folder"));
+    let listener = endpoint::Listener::bind(folder.path()).expect("a socket");
+    let calls = async {
+        let client = Client::connect(folder.path()).await.expect("a node");
+        let error = client.call(Call::Commit).await.unwrap_err();
+        assert!(matches!(error, ClientError::OtherVersion { node_is_older: true, .. }), "{error}");
+        client.ask(request("bytes", 5)).await.expect("the connection still works");
+    };
+    tokio::select! {
+        () = calls => {}
+        () = accept_only_version_11(listener, running.folder.path()) => {}
+    }
+}

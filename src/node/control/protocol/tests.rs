@@ -1,4 +1,5 @@
-//! The bytes of every message. They must be the same in every build, whatever its features.
+//! The greeting, and typical messages. Their bytes are the same in every build, whatever its
+//! features.
 
 use std::time::Duration;
 
@@ -224,16 +225,13 @@ const GOLDEN: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn the_bytes_of_every_message_are_the_same_in_every_build() {
+fn the_bytes_of_typical_messages_are_the_same_in_every_build() {
     let found: Vec<_> = messages()
         .into_iter()
         .map(|(name, bytes)| (name, blake3::hash(&bytes).to_hex()[..16].to_owned()))
         .collect();
     let same = found.iter().map(|(name, hash)| (*name, hash.as_str())).eq(GOLDEN.iter().copied());
-    assert!(
-        same,
-        "the control protocol changed: raise VERSION, and put this into GOLDEN:\n{found:#?}"
-    );
+    assert!(same, "a released message has changed; see docs/network.md:\n{found:#?}");
 }
 
 #[test]
@@ -256,7 +254,7 @@ fn messages_can_be_read_back_and_nothing_else_can() {
 /// Both sides of a greeting.
 async fn greeting(proof: [u8; 32], secret: Option<[u8; 32]>) -> (Greeting, bool) {
     let (mut client, mut node) = tokio::io::duplex(64);
-    let (greeted, accepted) = tokio::join!(greet(&mut client, Some(proof)), async move {
+    let (greeted, accepted) = tokio::join!(greet(&mut client, VERSION, Some(proof)), async move {
         accept(&mut node, secret, false).await.is_ok()
     });
     (greeted.unwrap(), accepted)
@@ -264,8 +262,8 @@ async fn greeting(proof: [u8; 32], secret: Option<[u8; 32]>) -> (Greeting, bool)
 
 #[tokio::test]
 async fn only_the_right_secret_is_accepted() {
-    assert_eq!(greeting([1; 32], None).await, (Greeting::Accepted, true));
-    assert_eq!(greeting([1; 32], Some([1; 32])).await, (Greeting::Accepted, true));
+    assert_eq!(greeting([1; 32], None).await, (Greeting::Accepted(VERSION), true));
+    assert_eq!(greeting([1; 32], Some([1; 32])).await, (Greeting::Accepted(VERSION), true));
     assert_eq!(greeting([2; 32], Some([1; 32])).await, (Greeting::Refused, false));
 }
 
@@ -298,30 +296,36 @@ async fn nothing_is_read_of_a_client_without_the_secret() {
 async fn answer_to(bytes: &[u8]) -> Vec<u8> {
     let (mut client, mut node) = tokio::io::duplex(64);
     client.write_all(bytes).await.unwrap();
-    assert!(accept(&mut node, None, false).await.is_err());
+    let accepted = accept(&mut node, None, false).await.is_ok();
     drop(node);
     let mut answer = Vec::new();
     client.read_to_end(&mut answer).await.unwrap();
+    assert_eq!(accepted, answer.last() == Some(&1));
     answer
 }
 
 #[tokio::test]
-async fn a_client_of_another_version_is_told_the_version_of_the_node() {
-    let newer = [&MAGIC[..], &[VERSION + 1], &[0; 32]].concat();
-    assert_eq!(answer_to(&newer).await, [&MAGIC[..], &[VERSION, 0]].concat());
+async fn a_node_speaks_the_newest_version_that_both_sides_know() {
+    for (client, answer) in [(10, [11, 0]), (11, [11, 1]), (12, [12, 1]), (255, [VERSION, 1])] {
+        let greeting = [&b"evalmesh"[..], &[client], &[0; 32]].concat();
+        assert_eq!(answer_to(&greeting).await, [&b"evalmesh"[..], &answer].concat());
+    }
     assert_eq!(answer_to(b"GET / HTTP/1.1").await, b"", "a stranger learns nothing");
 }
 
 #[tokio::test]
 async fn a_client_learns_which_side_is_older() {
     let newer = [&MAGIC[..], &[VERSION + 1, 0]].concat();
-    for (answer, expected) in
-        [(&newer[..], Greeting::OtherVersion(VERSION + 1)), (&[], Greeting::Ending)]
-    {
+    for (answer, expected) in [
+        (&newer[..], Greeting::OtherVersion(VERSION + 1)),
+        (b"evalmesh\x0b\x00", Greeting::OtherVersion(11)),
+        (b"evalmesh\x0b\x01", Greeting::Accepted(11)),
+        (&[], Greeting::Ending),
+    ] {
         let (mut client, mut node) = tokio::io::duplex(64);
         node.write_all(answer).await.unwrap();
         node.shutdown().await.unwrap();
-        assert_eq!(greet(&mut client, None).await.unwrap(), expected);
+        assert_eq!(greet(&mut client, VERSION, None).await.unwrap(), expected);
     }
 }
 
@@ -329,5 +333,5 @@ async fn a_client_learns_which_side_is_older() {
 async fn a_node_that_closes_before_it_is_greeted_is_ending() {
     let (mut client, node) = tokio::io::duplex(64);
     drop(node);
-    assert!(matches!(greet(&mut client, None).await, Ok(Greeting::Ending)));
+    assert!(matches!(greet(&mut client, VERSION, None).await, Ok(Greeting::Ending)));
 }
