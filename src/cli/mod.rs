@@ -43,6 +43,7 @@ mod sim;
 mod slots;
 mod status;
 mod up;
+mod version;
 #[cfg(unix)]
 mod wrap;
 
@@ -54,13 +55,14 @@ use clap::{Parser, Subcommand};
 use self::escape::printable;
 pub use self::failure::Failure;
 use self::output::{note, print_bytes, print_text};
+pub use self::version::main_with_commit;
 
 /// Run programs and share their answers between machines.
 ///
 /// `evalmesh run program.wasm` runs a program once. The same program with the same input is then
 /// answered from the cache, on this machine and on all machines of its fleet.
 #[derive(Debug, Parser)]
-#[command(name = "evalmesh", version, after_long_help = exit::HELP)]
+#[command(name = "evalmesh", version = version::text(), after_long_help = exit::HELP)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

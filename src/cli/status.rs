@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use crate::cli::{DataDir, Failure, Format, exit, print_text, runtime};
 use crate::membership::Role;
-use crate::node::control::Client;
+use crate::node::control::{Call, Client, ClientError, Response};
 use crate::node::status::{
     AnswerCounts, FleetStatus, IndexStatus, LeaseCounts, LedgerStatus, Status, TrafficCounts,
 };
@@ -23,20 +23,43 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
-    let status =
-        runtime()?.block_on(async { Client::connect(&directory).await?.status().await })?;
+    let (status, commit) = runtime()?.block_on(async {
+        let client = Client::connect(&directory).await?;
+        Ok::<_, Failure>((client.status().await?, commit(&client).await?))
+    })?;
     let text = match args.format {
-        Format::Text => text(&status),
-        Format::Json => json(&status)?,
+        Format::Text => text(&status, &commit),
+        Format::Json => json(&status, &commit)?,
     };
     print_text(&text)?;
     Ok(exit::OK)
 }
 
-fn json(status: &Status) -> Result<String, Failure> {
+/// The commit from which the node was built.
+enum Commit {
+    Known(String),
+    /// The node was built without git, or is part of another program.
+    Unknown,
+    NodeTooOld,
+}
+
+async fn commit(client: &Client) -> Result<Commit, Failure> {
+    match client.call(Call::Commit).await {
+        Ok(Response::Commit(commit)) => Ok(commit.map_or(Commit::Unknown, Commit::Known)),
+        Ok(other) => Err(Failure::unexpected(&other)),
+        Err(ClientError::OtherVersion { .. }) => Ok(Commit::NodeTooOld),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn json(status: &Status, commit: &Commit) -> Result<String, Failure> {
     let mut value = serde_json::to_value(status).map_err(|error| {
         Failure::new(exit::FAILED, format!("cannot print the status: {error}"), None)
     })?;
+    value["commit"] = match commit {
+        Commit::Known(commit) => commit.as_str().into(),
+        Commit::Unknown | Commit::NodeTooOld => serde_json::Value::Null,
+    };
     // People and scripts know an id as hexadecimal digits, not as a list of bytes.
     value["node"] = status.node.to_string().into();
     for (peer, object) in
@@ -66,13 +89,19 @@ fn fleet_summary(fleet: Option<&FleetStatus>) -> String {
 }
 
 /// One line for each figure: its name and its value.
-fn text(status: &Status) -> String {
+fn text(status: &Status, commit: &Commit) -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: String| {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{name:<11}{value}");
     };
     line("node", format!("{} (pid {}, {})", status.node, status.pid, status.version));
+    let commit = match commit {
+        Commit::Known(commit) => commit,
+        Commit::Unknown => "unknown",
+        Commit::NodeTooOld => "needs a newer node; stop it and start it again with this version",
+    };
+    line("commit", commit.to_owned());
     line(
         "up",
         humantime::format_duration(std::time::Duration::from_secs(status.uptime.as_secs()))
