@@ -34,6 +34,10 @@ install_as() {
     return "$status"
 }
 
+check_commit() {
+    "$work/$1/bin/evalmesh" --version | grep -F "(commit $(git rev-parse HEAD | cut -c 1-12))"
+}
+
 run_demo() {
     (cd "$work" && "$work/$1/bin/evalmesh" demo) | tee "$work/demo.log"
     # Without cargo, the demo leaves out this part and still succeeds.
@@ -50,25 +54,30 @@ step_package() {
     cargo package --locked --allow-dirty --no-verify --target-dir "$work/packaged"
     unpack crate "$work"/packaged/package/evalmesh-*.crate
     install_as package --path "$work/crate"
+    check_commit package
     run_demo package
 }
 
 step_git() {
     install_as git --git "file://$PWD" --rev "$(git rev-parse HEAD)"
+    check_commit git
     run_demo git
 }
 
 step_fleet() {
-    local old=$CARGO_TARGET_DIR/released/evalmesh-$released
-    if [[ ! -x $old ]]; then
+    local new=$CARGO_TARGET_DIR/debug old
+    old=$CARGO_TARGET_DIR/released/$released-$(git hash-object tests/release/tool.rs)
+    if [[ ! -d $old ]]; then
         git archive --prefix sources/ --output "$work/released.tar" "$released"
         unpack sources "$work/released.tar"
-        install_as released --path "$work/sources"
+        cp tests/release/tool.rs "$work/sources/examples/release_tool.rs"
+        install_as released --path "$work/sources" --bin evalmesh --example release_tool
         mkdir -p "$(dirname "$old")"
-        mv "$work/released/bin/evalmesh" "$old"
+        mv "$work/released/bin" "$old"
     fi
-    cargo build --locked
-    tests/release/mixed_fleet.py "$old" "$CARGO_TARGET_DIR/debug/evalmesh"
+    cargo build --locked --bin evalmesh --example release_tool
+    tests/release/mixed_fleet.py "$old/evalmesh" "$new/evalmesh" \
+        "$old/release_tool" "$new/examples/release_tool"
 }
 
 step_default() {
