@@ -20,7 +20,7 @@ use super::{Disconnect, Fabric, Liveness, Output, Step, Time};
 use crate::id::NodeId;
 use crate::limits::enough_peers;
 use crate::membership::Role;
-use crate::message::{EpochStart, Lease, Message, OLDEST_PROTOCOL, PROTOCOL};
+use crate::message::{EpochStart, Lease, Message, OLDEST_PROTOCOL};
 
 /// How long the connections of a peer are refused after it sent something invalid.
 const BAN_DURATION: Duration = Duration::from_mins(1);
@@ -49,7 +49,12 @@ impl Fabric {
         let length = self.own_log.announced;
         step.out.push(Output::Send(
             peer,
-            Message::Hello { newest: PROTOCOL, oldest: OLDEST_PROTOCOL, lineage, length },
+            Message::Hello {
+                newest: self.newest_protocol(),
+                oldest: OLDEST_PROTOCOL,
+                lineage,
+                length,
+            },
         ));
     }
 
@@ -112,10 +117,11 @@ impl Fabric {
         let was_dead = peer.liveness(step.now) == Liveness::Dead;
         peer.last_received_at = step.now;
         if !std::mem::replace(&mut peer.hello_acked, true) {
-            // The peer now accepts messages: send it this node's GPU classes and addresses.
+            // The peer now accepts messages: send it this node's GPU classes, addresses and build.
             let address = peer.address;
             self.send_offer(step, sender);
             self.discovery.on_up(sender, address, step.out);
+            self.send_build(step, sender);
         }
         if was_dead {
             // After a long silence, catch up with the peer's log, from the peer itself.
@@ -134,18 +140,20 @@ impl Fabric {
         lineage: Vec<EpochStart>,
         log_length: u64,
     ) {
-        if newest < OLDEST_PROTOCOL || oldest > PROTOCOL {
+        let ours_newest = self.newest_protocol();
+        if newest < OLDEST_PROTOCOL || oldest > ours_newest {
             let reason = Disconnect::Protocol {
                 theirs_oldest: oldest,
                 theirs_newest: newest,
                 ours_oldest: OLDEST_PROTOCOL,
-                ours_newest: PROTOCOL,
+                ours_newest,
             };
             return self.end_connection(step, sender, reason);
         }
         let Some(role) = self.admit(step, sender) else { return };
         let Some(peer) = self.peers.get_mut(&sender) else { return };
         (peer.role, peer.last_received_at) = (Some(role), step.now);
+        peer.protocol = newest.min(ours_newest);
         if role == Role::Reader {
             // Retractions withdraw wrong or outdated answers. The peer may have missed some.
             self.send_recent_retractions(step, sender);

@@ -246,54 +246,54 @@ pub trait Effects {
 /// Carries out all outputs in order, and empties the list.
 pub fn perform(outputs: &mut Vec<Output>, effects: &mut impl Effects) {
     for output in outputs.drain(..) {
-        match output {
-            Output::Send(to, message) => effects.send(to, message),
-            Output::Disconnect(peer, reason) => effects.disconnect(peer, reason),
-            Output::Dial(node, address) => effects.dial(node, address),
-            Output::Compute(flight, id, request) => effects.compute(flight, id, request),
-            Output::CancelCompute(flight) => effects.cancel_compute(flight),
-            Output::LoadForPlacement(flight, request) => {
-                effects.load_for_placement(flight, request)
-            }
-            Output::ComputeForPeer(id, work) => effects.compute_for_peer(id, work),
-            Output::CancelComputeForPeer(id) => effects.cancel_compute_for_peer(id),
-            Output::CheckAnswer(from, ask, id, evidence, payloads) => {
-                effects.check_answer(from, ask, id, evidence, payloads)
-            }
-            Output::AssembleAnswer(from, ask, id, evidence, proven) => {
-                effects.assemble_answer(from, ask, id, evidence, proven)
-            }
-            Output::CheckAnnouncement(from, announcement) => {
-                effects.check_announcement(from, announcement)
-            }
-            Output::CheckManifest(from, manifest) => effects.check_manifest(from, manifest),
-            Output::CheckSegment(from, ask, name, bytes) => {
-                effects.check_segment(from, ask, name, bytes)
-            }
-            Output::Record(flight, id, request, evaluated) => {
-                effects.record(flight, id, request, evaluated)
-            }
-            Output::RecordFetched(reply, announce) => effects.record_fetched(reply, announce),
-            Output::LookUp(peer, ask, id) => effects.look_up(peer, ask, id),
-            Output::ReadChunk(peer, ask, id, blob, offset, len) => {
-                effects.read_chunk(peer, ask, id, blob, offset, len);
-            }
-            Output::ReadSegment(peer, ask, number, end, digest) => {
-                effects.read_segment(peer, ask, number, end, digest)
-            }
-            Output::BuildAnnouncement(start, hash) => effects.build_announcement(start, hash),
-            Output::BuildManifest(manifest) => effects.build_manifest(manifest),
-            Output::CheckGrants(from, grants, members) => {
-                effects.check_grants(from, grants, members)
-            }
-            Output::RedeemInvitation(peer, token, members) => {
-                effects.redeem_invitation(peer, token, members)
-            }
-            Output::MembersChanged(members) => effects.members_changed(members),
-            Output::AdmissionRefused(by, why) => effects.admission_refused(by, why),
-            Output::ApplyRetractions(peer, answers) => effects.apply_retractions(peer, answers),
-            Output::Deliver(caller, outcome) => effects.deliver(caller, outcome),
-            Output::WakeAt(at) => effects.wake_at(at),
+        perform_one(output, effects);
+    }
+}
+
+pub(super) fn perform_one(output: Output, effects: &mut impl Effects) {
+    match output {
+        Output::Send(to, message) => effects.send(to, message),
+        Output::Disconnect(peer, reason) => effects.disconnect(peer, reason),
+        Output::Dial(node, address) => effects.dial(node, address),
+        Output::Compute(flight, id, request) => effects.compute(flight, id, request),
+        Output::CancelCompute(flight) => effects.cancel_compute(flight),
+        Output::LoadForPlacement(flight, request) => effects.load_for_placement(flight, request),
+        Output::ComputeForPeer(id, work) => effects.compute_for_peer(id, work),
+        Output::CancelComputeForPeer(id) => effects.cancel_compute_for_peer(id),
+        Output::CheckAnswer(from, ask, id, evidence, payloads) => {
+            effects.check_answer(from, ask, id, evidence, payloads)
         }
+        Output::AssembleAnswer(from, ask, id, evidence, proven) => {
+            effects.assemble_answer(from, ask, id, evidence, proven)
+        }
+        Output::CheckAnnouncement(from, announcement) => {
+            effects.check_announcement(from, announcement)
+        }
+        Output::CheckManifest(from, manifest) => effects.check_manifest(from, manifest),
+        Output::CheckSegment(from, ask, name, bytes) => {
+            effects.check_segment(from, ask, name, bytes)
+        }
+        Output::Record(flight, id, request, evaluated) => {
+            effects.record(flight, id, request, evaluated)
+        }
+        Output::RecordFetched(reply, announce) => effects.record_fetched(reply, announce),
+        Output::LookUp(peer, ask, id) => effects.look_up(peer, ask, id),
+        Output::ReadChunk(peer, ask, id, blob, offset, len) => {
+            effects.read_chunk(peer, ask, id, blob, offset, len);
+        }
+        Output::ReadSegment(peer, ask, number, end, digest) => {
+            effects.read_segment(peer, ask, number, end, digest)
+        }
+        Output::BuildAnnouncement(start, hash) => effects.build_announcement(start, hash),
+        Output::BuildManifest(manifest) => effects.build_manifest(manifest),
+        Output::CheckGrants(from, grants, members) => effects.check_grants(from, grants, members),
+        Output::RedeemInvitation(peer, token, members) => {
+            effects.redeem_invitation(peer, token, members)
+        }
+        Output::MembersChanged(members) => effects.members_changed(members),
+        Output::AdmissionRefused(by, why) => effects.admission_refused(by, why),
+        Output::ApplyRetractions(peer, answers) => effects.apply_retractions(peer, answers),
+        Output::Deliver(caller, outcome) => effects.deliver(caller, outcome),
+        Output::WakeAt(at) => effects.wake_at(at),
     }
 }

@@ -31,10 +31,12 @@
 //! The *fleet* is the group of nodes that share answers. Each is a *member*, whose answers are
 //! trusted, or a *reader*, which may only ask. Signed *grants* assign these roles (`members`).
 //! `connections`, `heartbeat` and `discovery` handle handshakes, failure detection and addresses.
+//! `extension` has the messages, inputs and outputs that were added after protocol 9.
 
 mod connections;
 mod discovery;
 mod effects;
+mod extension;
 mod flight;
 mod heartbeat;
 mod holders;
@@ -62,6 +64,8 @@ use std::time::Duration;
 
 use self::discovery::PeerDiscovery;
 pub use self::effects::{Delivery, Disconnect, Effects, Output, perform};
+use self::extension::PrivateOutput;
+pub(crate) use self::extension::{ExtendedEffects, ExtendedInput, Outputs};
 use self::flight::ask::AskFailure;
 use self::flight::followers::Followers;
 use self::flight::lease::owner::GrantedLease;
@@ -167,6 +171,8 @@ enum Timer {
 #[derive(Debug)]
 pub struct Fabric {
     config: Config,
+    /// The version of this program, as told to peers. `None` if only protocol 9 is spoken.
+    build: Option<String>,
     /// Connected peers.
     peers: BTreeMap<NodeId, Peer>,
     /// Who is in the fleet now; `config.members` is the initial value.
@@ -230,6 +236,7 @@ pub struct Fabric {
 struct Step<'a> {
     now: Time,
     out: &'a mut Vec<Output>,
+    private: &'a mut Vec<(usize, PrivateOutput)>,
 }
 
 impl Fabric {
@@ -239,6 +246,7 @@ impl Fabric {
         let mut timers = Timers::default();
         timers.set(Time::default() + HEARTBEAT, Timer::Tick);
         Self {
+            build: None,
             own_log: OwnLog::new(&config),
             log_sync: LogSync::default(),
             log_progress: LogProgress::default(),
@@ -276,8 +284,14 @@ impl Fabric {
     /// Handles one input and fires the timers that are due. `now` must never decrease. Outputs are
     /// appended in the order in which they must be performed.
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
-        let step = &mut Step { now, out };
+        debug_assert!(self.build.is_none(), "the private outputs would be lost");
+        let step = &mut Step { now, out, private: &mut Vec::new() };
         self.on_input(step, input);
+        self.finish_step(step);
+    }
+
+    /// What follows every input.
+    fn finish_step(&mut self, step: &mut Step<'_>) {
         self.fire_due(step);
         // Request the next wake-up, unless a request for that time is still pending.
         let next_wake = self.timers.next_at();

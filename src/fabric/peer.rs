@@ -21,7 +21,7 @@ use crate::limits::{
     SUSPECT_AFTER_BEATS,
 };
 use crate::membership::Role;
-use crate::message::AskId;
+use crate::message::{AskId, OLDEST_PROTOCOL};
 
 /// What the failure detector says about a node, from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,6 +43,10 @@ pub(super) struct Peer {
     pub(super) address: SocketAddr,
     /// Its role in the fleet, once it said hello.
     pub(super) role: Option<Role>,
+    /// The newest protocol version that both sides speak; the oldest until it said hello.
+    pub(super) protocol: u16,
+    /// Whether it has told the version of its program.
+    pub(super) has_sent_build: bool,
     /// Whether the peer has accepted this node's hello, as implied by a message that follows the
     /// handshake.
     pub(super) hello_acked: bool,
@@ -94,6 +98,8 @@ impl Peer {
             address,
             connected_at: now,
             role: None,
+            protocol: OLDEST_PROTOCOL,
+            has_sent_build: false,
             hello_acked: false,
             grant_exchange: GrantExchange::default(),
             last_received_at: now,

@@ -79,4 +79,12 @@ mod tests {
         }
         assert_eq!(ours.decode(&[&message[..], &[0]].concat()), None);
     }
+
+    #[test]
+    fn an_announcement_has_golden_bytes() {
+        use crate::wire::golden::{check, line};
+        let codec = AnnouncementCodec::new(&FleetSecret::from_bytes([1; 32]));
+        let message = codec.encode(NodeId::from_bytes([3; 32]), "10.0.0.7:7117".parse().unwrap());
+        check(&["discovery.txt"], [line("announcement", &message)]);
+    }
 }

@@ -270,3 +270,23 @@ where
         Pin::new(&mut self.inner).poll(cx).map_err(Into::into)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::stream::StreamKind;
+    use crate::wire::golden::{check, line};
+
+    /// Noise and yamux are libp2p's. `tests::misbehaving` writes the length of a frame by hand.
+    #[test]
+    fn the_handshake_has_golden_bytes() {
+        let key = keypair(&Identity::from_seed([1; 32])).unwrap();
+        let lines = [
+            line("prologue", &FleetSecret::from_bytes([7; 32]).derive(PROLOGUE_CONTEXT)),
+            line("peer-id", &key.public().to_peer_id().to_bytes()),
+            line("main", StreamKind::Main.protocol().as_ref().as_bytes()),
+            line("bulk", StreamKind::Bulk.protocol().as_ref().as_bytes()),
+        ];
+        check(&["handshake.txt"], lines);
+    }
+}

@@ -2,7 +2,7 @@
 //!
 //! The fabric is the sans-IO state machine that decides how each question (request) is answered.
 //! The loop gives it an [`Input`] when a caller asks, a network event arrives, a timer fires, or
-//! more of the ledger (the log of answers on disk) has been synced. The fabric returns [`Output`]s,
+//! more of the ledger (the log of answers on disk) has been synced. The fabric returns [`Outputs`],
 //! which [`NodeEffects`] performs.
 //!
 //! Invariant: the loop never blocks. Blocking work runs on other threads, and its result comes back
@@ -17,7 +17,9 @@ use tokio::time::sleep_until;
 pub(super) use self::effects::NodeEffects;
 use crate::error::EvalError;
 use crate::eval::Origin;
-use crate::fabric::{CallerId, CallerQuestion, Delivery, Fabric, Input, Output, Time, perform};
+use crate::fabric::{
+    CallerId, CallerQuestion, Delivery, ExtendedInput, Fabric, Input, Outputs, Time,
+};
 use crate::node::clock::Clock;
 use crate::node::limits::SHUTDOWN_GRACE_PERIOD;
 use crate::node::peer_streams::PeerEvents;
@@ -59,7 +61,7 @@ pub(super) struct Driver {
     durable: watch::Receiver<u64>,
     peer_events: PeerEvents,
     /// Empty between two inputs. Kept so that its memory is reused.
-    outputs: Vec<Output>,
+    outputs: Outputs,
     /// When the loop ends at the latest. `None` until the node is told to stop.
     shutdown_deadline: Option<Time>,
 }
@@ -72,7 +74,7 @@ impl Driver {
         durable: watch::Receiver<u64>,
     ) -> Self {
         let (clock, peer_events) = (effects.node.inner.clock, PeerEvents::default());
-        let (outputs, shutdown_deadline) = (Vec::new(), None);
+        let (outputs, shutdown_deadline) = (Outputs::default(), None);
         Self { clock, fabric, effects, events, durable, peer_events, outputs, shutdown_deadline }
     }
 
@@ -182,13 +184,15 @@ impl Driver {
 
     /// Gives the fabric an input and carries out what it decides. If a task for that could not
     /// start, its error is the next input.
-    pub(super) fn apply(&mut self, input: Input) {
-        let mut next = Some(input);
+    pub(super) fn apply(&mut self, input: impl Into<ExtendedInput>) {
+        let mut next = Some(input.into());
         while let Some(input) = next {
-            self.effects.forget_ended_evaluation(&input);
-            self.fabric.handle(self.clock.now(), input, &mut self.outputs);
-            perform(&mut self.outputs, &mut self.effects);
-            next = self.effects.threads.not_started.pop_front();
+            if let ExtendedInput::Public(input) = &input {
+                self.effects.forget_ended_evaluation(input);
+            }
+            self.fabric.handle_extended(self.clock.now(), input, &mut self.outputs);
+            self.outputs.perform(&mut self.effects);
+            next = self.effects.threads.not_started.pop_front().map(Into::into);
         }
     }
 }

@@ -212,4 +212,17 @@ mod tests {
             assert!(error.contains(why), "{wrong}: {error}");
         }
     }
+
+    #[test]
+    fn an_invitation_has_golden_text() {
+        let invitation = Invitation {
+            addresses: ["10.0.0.5:1", "[fd00::5]:2", "host:3"].map(|it| it.parse().unwrap()).into(),
+            inviter: NodeId::from_bytes([1; 32]),
+            founder: NodeId::from_bytes([2; 32]),
+            secret: [3; 32],
+            token: Token::from_bytes([4; 16]),
+        };
+        wire::golden::check(&["invitation.txt"], [invitation.to_string()]);
+        assert_eq!(invitation.to_string().parse(), Ok(invitation));
+    }
 }

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 
 use tracing::{debug, info, warn};
 
-use crate::fabric::Input;
+use crate::fabric::{ExtendedInput, Input};
 use crate::id::NodeId;
 use crate::membership::NotAdmitted;
 use crate::node::peer_streams::PeerEvent;
@@ -40,8 +40,8 @@ pub(super) struct NetworkStatus {
 
 impl NetworkStatus {
     /// Notes an event of the network for `status`. Returns what the fabric has to know of it.
-    pub(super) fn on_peer_event(&mut self, event: PeerEvent) -> Option<Input> {
-        Some(match event {
+    pub(super) fn on_peer_event(&mut self, event: PeerEvent) -> Option<ExtendedInput> {
+        let input = match event {
             PeerEvent::Up(peer, address) => {
                 if self.strangers.contains(&peer) {
                     debug!(peer = %peer.short(), %address, "a stranger connected");
@@ -61,10 +61,9 @@ impl NetworkStatus {
                 self.peers.remove(&peer);
                 Input::PeerDown(peer)
             }
-            PeerEvent::Frame(peer, bytes) => match crate::wire::decode(&bytes) {
-                Ok(message) => Input::Message(peer, message),
-                Err(error) => Input::MalformedMessage(peer, error.to_string()),
-            },
+            PeerEvent::Frame(peer, bytes) => {
+                return ExtendedInput::of_frame(peer, crate::wire::decode_extended(&bytes));
+            }
             PeerEvent::Listening(address) => {
                 if !self.listening.contains(&address) {
                     self.listening.push(address);
@@ -84,7 +83,8 @@ impl NetworkStatus {
                 self.on_dial_failed(refused);
                 return None;
             }
-        })
+        };
+        Some(input.into())
     }
 
     fn on_dial_failed(&mut self, refused: RefusedPeer) {

@@ -191,7 +191,8 @@ impl NodeBuilder {
         };
         let effects = NodeEffects::new(node, Arc::new(identity));
         #[cfg_attr(not(feature = "net"), expect(unused_mut, reason = "there is no network"))]
-        let mut driver = Driver::new(Fabric::new(config), effects, queue, durable);
+        let fabric = Fabric::extended(config, env!("CARGO_PKG_VERSION"));
+        let mut driver = Driver::new(fabric, effects, queue, durable);
         // `None`: there is no inviter to dial, as there would be when joining a fleet.
         #[cfg(feature = "net")]
         super::fleet::start_network(&mut driver, None)?;

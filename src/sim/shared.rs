@@ -76,6 +76,8 @@ pub(super) struct Environment {
     pub(super) io_rng: Rng,
     /// Falsifies the node's messages. `None` for an honest node.
     pub(super) liar: Option<Liar>,
+    /// Whether the node speaks only protocol 9.
+    pub(super) is_old: bool,
     /// The node's files.
     pub(super) workspace: Workspace,
     /// How many times slower its disk is than normal.

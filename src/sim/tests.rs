@@ -75,6 +75,28 @@ fn full_nodes_let_newcomers_in_and_the_fleet_stays_whole() {
 }
 
 #[test]
+fn old_and_new_nodes_share_answers_and_only_new_ones_exchange_extensions() {
+    let mixed = scenario("mixed");
+    let (mut extensions, mut fetches) = (BTreeSet::new(), BTreeSet::new());
+    for seed in 0..2 {
+        let run = Simulation::new(mixed.with_seed(seed)).draw().run().expect("valid");
+        assert_eq!(run.report.violations, [], "evalmesh sim replay {seed} --scenario mixed");
+        let frames = run.sent_frames.iter().filter(|frame| frame.kind == "extension");
+        extensions.extend(frames.map(|frame| frame.between));
+        for ask in &run.history.asks {
+            if let Some((_, history::Outcome::Answered { source, .. })) = ask.outcomes.first()
+                && let history::Source::Peer(peer) = source
+            {
+                let peer = run.history.nodes.iter().position(|node| node.id == *peer);
+                fetches.insert((mixed.is_old(ask.node), mixed.is_old(peer.expect("a node"))));
+            }
+        }
+    }
+    assert_eq!(extensions, [(0, 2), (0, 4), (2, 0), (2, 4), (4, 0), (4, 2)].into());
+    assert_eq!(fetches.len(), 4, "from old and new to old and new: {fetches:?}");
+}
+
+#[test]
 fn pinned_disks_are_sound() {
     assert_sound(&scenario("disks"), 0..6);
 }

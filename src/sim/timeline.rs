@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::NodeIndex;
 use super::event::Event;
 use crate::fabric::Time;
-use crate::message::Message;
+use crate::message::{Frame, Message};
 
 /// The maximum number of frames that are recorded. A picture cannot show more.
 const MAX_FRAMES: usize = 6000;
@@ -46,7 +46,11 @@ impl FrameLog {
         if self.0.len() >= MAX_FRAMES {
             return;
         }
-        let kind = crate::wire::decode(bytes).map_or("garbage", |message| message_kind(&message));
+        let kind = match crate::wire::decode_extended(bytes) {
+            Ok(Frame::Message(message)) => message_kind(&message),
+            Ok(Frame::Extension(_) | Frame::Unknown) => "extension",
+            Err(_) => "garbage",
+        };
         // "heads" is the name of `Message::Heartbeat`, and "pong" is the response to it.
         let is_heartbeat = matches!(kind, "heads" | "pong");
         if !is_heartbeat {
@@ -115,17 +119,20 @@ impl fmt::Display for EventText<'_> {
         match self.0 {
             Event::Ask(number) => write!(f, "ask {number}"),
             Event::Abandon(_, caller) => write!(f, "caller {} stops waiting", caller.0),
-            Event::Frame { from, to, bytes, .. } => match crate::wire::decode(bytes) {
-                Ok(Message::Announce(announcement)) => {
+            Event::Frame { from, to, bytes, .. } => match crate::wire::decode_extended(bytes) {
+                Ok(Frame::Message(Message::Announce(announcement))) => {
                     let (first, end) = (announcement.batch.first, announcement.batch.end());
                     write!(f, "{from} -> {to} announce {first}..{end} ({} B)", bytes.len())
                 }
                 // A heartbeat, with the range of its log that the sender still has.
-                Ok(Message::Heartbeat { length, floor, .. }) => {
+                Ok(Frame::Message(Message::Heartbeat { length, floor, .. })) => {
                     write!(f, "{from} -> {to} heads {floor}..{length}")
                 }
-                Ok(message) => {
+                Ok(Frame::Message(message)) => {
                     write!(f, "{from} -> {to} {} ({} B)", message_kind(&message), bytes.len())
+                }
+                Ok(Frame::Extension(_) | Frame::Unknown) => {
+                    write!(f, "{from} -> {to} extension ({} B)", bytes.len())
                 }
                 Err(error) => write!(f, "{from} -> {to} garbage: {error}"),
             },

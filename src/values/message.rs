@@ -17,6 +17,7 @@
 //! - **Gossip.** In a large fleet, log entries are relayed between a few neighbours, as in
 //!   Plumtree: `Link`, `Have`, `Graft` and `Prune`.
 
+mod extension;
 mod lease;
 mod log;
 mod placement;
@@ -27,6 +28,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::extension::{EXTENDED_PROTOCOL, Extension, Frame, MAX_BUILD};
 pub use self::lease::Lease;
 pub use self::log::{
     Announcement, Batch, BatchDigest, EpochStart, LogItem, Manifest, Row, SegmentName, chain_start,
@@ -38,7 +40,8 @@ use crate::limits::{MAX_OUTPUT_FILES, MAX_RETRACTED, at_most};
 use crate::membership::{Grant, NotAdmitted};
 use crate::proof::{Evidence, Hash};
 
-/// The newest protocol version that this node supports.
+/// The newest protocol version that [`Message`] and `Fabric::new` support. A node may agree on a
+/// later one with a peer, whose additional messages are private.
 pub const PROTOCOL: u16 = 9;
 /// The oldest protocol version that this node supports.
 pub const OLDEST_PROTOCOL: u16 = 9;
@@ -52,7 +55,7 @@ const MAX_PAYLOADS: usize = 2 + MAX_OUTPUT_FILES;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AskId(pub u64);
 
-/// A message from one node to another. New ones must be added at the end.
+/// A message from one node to another. The list is final: later messages are private.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
     /// The first message of both sides. It is repeated until the peer responds.
@@ -272,7 +275,7 @@ impl Message {
 }
 
 /// Messages about who is in the fleet. A [`Grant`] is a member's signed statement that admits or
-/// revokes a node. New variants must be added at the end.
+/// revokes a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Membership {
     /// "I was invited with this token." Sent instead of a hello.

@@ -2,14 +2,23 @@
 //!
 //! A frame is a version byte and the postcard encoding of a [`Message`]. Decoding checks the length
 //! of every list and payload, but no signatures or digests: see `VerifiedReply::check` for that.
-//! `net` sends the frames, and `fabric` acts on the messages.
+//! `net` sends the frames, and `fabric` acts on the messages. Messages that were added after
+//! protocol 9 have a frame of their own; see `extension`.
 //!
 //! Most limits concern two kinds of traffic. Nodes copy each other's *logs*, which list the program
 //! results (*answers*) that a node holds. And they fetch those answers, whose outputs (*payloads*)
 //! come in the same message if they are small (`INLINE_REPLY`), and in *chunks* otherwise.
 
-use bytes::Bytes;
+mod errors;
+mod extension;
+#[cfg(test)]
+pub(crate) mod golden;
 
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub(crate) use self::extension::{decode_extended, encode_extension};
 use crate::bao::LEAF;
 use crate::limits::{
     CHUNK, INLINE_REPLY, MAX_GRANTS, MAX_LINEAGE, MAX_LISTED_PEERS, MAX_LISTEN_ADDRS, MAX_PROOF,
@@ -17,7 +26,7 @@ use crate::limits::{
 };
 use crate::message::{Membership, Message};
 
-/// The first byte of every frame.
+/// The first byte of every frame with a [`Message`].
 const FRAME_V1: u8 = 1;
 /// Room in the largest frame for proofs and other fields. That frame carries an answer: its record
 /// (who computed it, with the digests of its outputs) and its payloads (the outputs themselves).
@@ -60,8 +69,12 @@ pub enum WireError {
 
 /// Encodes a message as a frame.
 pub fn encode(message: &Message) -> Result<Bytes, WireError> {
+    encode_frame(FRAME_V1, errors::replacement(message).as_ref().unwrap_or(message))
+}
+
+fn encode_frame(version: u8, message: &impl Serialize) -> Result<Bytes, WireError> {
     let mut frame = Vec::with_capacity(INITIAL_CAPACITY);
-    frame.push(FRAME_V1);
+    frame.push(version);
     let frame = postcard::to_extend(message, frame)
         .map_err(|error| WireError::Encoding(error.to_string()))?;
     if frame.len() > MAX_FRAME { Err(WireError::TooLarge(frame.len())) } else { Ok(frame.into()) }
@@ -77,12 +90,18 @@ pub fn decode(frame: &[u8]) -> Result<Message, WireError> {
     if version != FRAME_V1 {
         return Err(WireError::Version(version));
     }
+    let message = decode_body(body)?;
+    check_lengths(&message)?;
+    Ok(message)
+}
+
+/// Decodes what follows the version byte, which must be exactly one message.
+fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, WireError> {
     let (message, rest) =
         postcard::take_from_bytes(body).map_err(|error| WireError::Encoding(error.to_string()))?;
     if !rest.is_empty() {
         return Err(WireError::Encoding(format!("{} bytes after the message", rest.len())));
     }
-    check_lengths(&message)?;
     Ok(message)
 }
 

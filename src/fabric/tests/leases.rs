@@ -398,7 +398,7 @@ fn a_differing_observation_is_fetched_until_it_is_there() {
     let id = request(1).0;
     script.give(Input::PeerDown(peer.node()));
     script.fabric.fetch_answers(
-        &mut Step { now: Time(script.now), out: &mut script.outputs },
+        &mut Step { now: Time(script.now), out: &mut script.outputs, private: &mut Vec::new() },
         peer.node(),
         vec![id],
     );
@@ -418,7 +418,8 @@ fn a_differing_observation_is_fetched_until_it_is_there() {
 fn a_large_observation_is_fetched_once_at_a_time() {
     let (mut script, [peer, ..]) = fleet();
     let id = request(1).0;
-    let step = &mut Step { now: Time(script.now), out: &mut script.outputs };
+    let step =
+        &mut Step { now: Time(script.now), out: &mut script.outputs, private: &mut Vec::new() };
     script.fabric.fetch_answers(step, peer.node(), vec![id]);
     let asks = script.asks(&peer);
     script.say(&peer, peer.held(asks[0], id, INLINE_REPLY + 1));

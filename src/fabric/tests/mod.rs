@@ -9,6 +9,7 @@
 
 mod asks;
 mod departed;
+mod extensions;
 mod fleet;
 mod flights;
 mod hostile;

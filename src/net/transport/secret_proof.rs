@@ -299,4 +299,16 @@ mod tests {
         );
         assert_ne!(fresh_nonce().unwrap(), fresh_nonce().unwrap());
     }
+
+    #[test]
+    fn the_exchange_has_golden_bytes() {
+        use crate::wire::golden::{check, line};
+        let lines = std::cell::RefCell::new(Vec::new());
+        let note = |number, frame: &mut Vec<u8>| {
+            lines.borrow_mut().push(line(["nonce", "proof", "response"][number], frame));
+        };
+        let results = run_exchange(&with_secret(7, A), &with_secret(7, B), (B, A), note);
+        assert!(results.0.is_ok() && results.1.is_ok());
+        check(&["handshake-quic.txt"], lines.into_inner());
+    }
 }

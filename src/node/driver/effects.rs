@@ -34,7 +34,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use super::Outcome;
 use super::blocking_threads::BlockingThreads;
@@ -43,11 +43,13 @@ use crate::cassette::limits::RECORDER_BYTES;
 use crate::cassette::{Cassette, RecorderHandle};
 use crate::evaluator::output::OutputSink;
 use crate::evaluator::{Asker, Cancel, Job, NESTING};
-use crate::fabric::{CallerId, Disconnect, Effects, FlightId, Input, PeerEvalId, Time};
+use crate::fabric::{
+    CallerId, Disconnect, Effects, ExtendedEffects, FlightId, Input, PeerEvalId, Time,
+};
 use crate::id::{ContentId, Digest, NodeId, Token};
 use crate::identity::{Ed25519, MemoVerifier, Signer};
 use crate::membership::{Grant, Members, NotAdmitted};
-use crate::message::{Announcement, AskId, Manifest, Message, SegmentName, Work};
+use crate::message::{Announcement, AskId, Extension, Manifest, Message, SegmentName, Work};
 use crate::node::Node;
 use crate::node::inputs::load;
 use crate::node::limits::MAX_INLINE_HASH_BYTES;
@@ -58,6 +60,7 @@ use crate::proof::{Evidence, Hash};
 use crate::record::{Evaluated, Observation, Resolved};
 use crate::request::Request;
 use crate::verified::VerifiedReply;
+use crate::wire::{self, WireError};
 
 /// The node's implementation of [`Effects`].
 pub(in crate::node) struct NodeEffects {
@@ -141,6 +144,19 @@ impl NodeEffects {
         Some(Arc::new(NodeAsker { node: self.node.clone(), id, accept }))
     }
 
+    /// Queues a frame for a peer. It is dropped if the peer is gone or its queue is full.
+    fn send_frame(&mut self, to: NodeId, frame: Result<Bytes, WireError>, is_bulk: bool) {
+        match frame {
+            Ok(frame) => {
+                if let Err(error) = self.peers.send(to, frame, is_bulk) {
+                    self.network.dropped += 1;
+                    debug!(peer = %to.short(), %error, "a message was not sent");
+                }
+            }
+            Err(error) => warn!(%error, "a message cannot be encoded"),
+        }
+    }
+
     /// Calls `write`, which must hand a reply of `len` bytes to the recorder. That hashes the reply
     /// and writes long outputs to files, on the calling thread. If the disk is too far behind,
     /// drops `write` without calling it.
@@ -171,22 +187,25 @@ impl Drop for NodeEffects {
     }
 }
 
+impl ExtendedEffects for NodeEffects {
+    fn send_extension(&mut self, to: NodeId, extension: Extension) {
+        self.send_frame(to, wire::encode_extension(&extension), false);
+    }
+
+    fn peer_build(&mut self, peer: NodeId, protocol: u16, build: String) {
+        // `?` escapes control characters in the peer's text.
+        info!(peer = %peer.short(), protocol, ?build, "peer's version");
+    }
+}
+
 /// Each method carries out the variant of [`Output`](crate::fabric::Output) that has its name.
 impl Effects for NodeEffects {
-    /// Queues a message for a peer. It is dropped if the peer is gone or its queue is full.
+    /// Queues a message for a peer.
     fn send(&mut self, to: NodeId, message: Message) {
-        match crate::wire::encode(&message) {
-            Ok(frame) => {
-                // Bulk data may use a second connection, so that it does not delay small messages.
-                // If this message requests bulk data, the transport can open that connection now.
-                self.peers.expect_bulk(to, message.expected_bulk_bytes());
-                if let Err(error) = self.peers.send(to, frame, message.is_bulk()) {
-                    self.network.dropped += 1;
-                    debug!(peer = %to.short(), %error, "a message was not sent");
-                }
-            }
-            Err(error) => warn!(%error, "a message cannot be encoded"),
-        }
+        // Bulk data may use a second connection, so that it does not delay small messages. If this
+        // message requests bulk data, the transport can open that connection now.
+        self.peers.expect_bulk(to, message.expected_bulk_bytes());
+        self.send_frame(to, wire::encode(&message), message.is_bulk());
     }
 
     /// Ends the connection to a peer.

@@ -33,6 +33,7 @@ scenarios!(
     "herd",
     "liars",
     "links",
+    "mixed",
     "overlay",
     "storm",
     "swarm",

@@ -34,16 +34,18 @@ use super::signatures::Key;
 use crate::cassette::{Cassette, Lookup};
 use crate::error::EvalError;
 use crate::fabric::{
-    CallerId, CallerQuestion, Config, Fabric, FlightId, Input, Output, PeerEvalId, SignatureCheck,
-    Time, perform,
+    CallerId, CallerQuestion, Config, ExtendedInput, Fabric, FlightId, Input, Outputs, PeerEvalId,
+    SignatureCheck, Time,
 };
 use crate::id::{ContentId, Digest, EpochId, NodeId};
 use crate::identity::Signer;
 use crate::ledger::{OpenError, Recovery};
 use crate::membership::Trust;
+use crate::message::Frame;
 use crate::record::{Evaluated, Resolved};
 use crate::reply::Reply;
 use crate::request::{AnswerFrom, Request};
+use crate::wire::{self, WireError};
 
 /// How often a node checks whether an answer that it computed for a peer is durable (synced) yet.
 const DURABILITY_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -55,7 +57,7 @@ pub(super) struct Node {
     pub(super) fabric: Fabric,
     pub(super) state: NodeState,
     /// A reused buffer for the fabric's outputs.
-    outputs: Vec<Output>,
+    outputs: Outputs,
 }
 
 /// Everything of a running node except its fabric.
@@ -156,7 +158,11 @@ impl Node {
             // An eighth of the connections is kept free for new nodes, as on a real node.
             config.max_peers = limit - limit / 8;
         }
-        let fabric = Fabric::new(config);
+        let fabric = if shared.environments[incarnation.node].is_old {
+            Fabric::new(config)
+        } else {
+            Fabric::extended(config, env!("CARGO_PKG_VERSION"))
+        };
         let state = NodeState {
             incarnation,
             started_at,
@@ -176,7 +182,7 @@ impl Node {
             wake_at: None,
             swapped_replies: VecDeque::new(),
         };
-        let mut node = Self { fabric, state, outputs: Vec::new() };
+        let mut node = Self { fabric, state, outputs: Outputs::default() };
         node.apply(shared, Input::Wake);
         if shared.bootstrap {
             node.apply(shared, Input::Listening(address(incarnation.node)));
@@ -257,25 +263,17 @@ impl Node {
     }
 
     /// Hands an input to the fabric and carries out its outputs.
-    pub(super) fn apply(&mut self, shared: &mut Shared, input: Input) {
+    pub(super) fn apply(&mut self, shared: &mut Shared, input: impl Into<ExtendedInput>) {
+        let input = input.into();
         let now = Time(self.state.clock.to_local(shared.queue.now() - self.state.started_at));
         // For statistics only: if the input carries log entries of another node, the author,
         // compare how much of that log the fabric knows before and after.
         let author = match &input {
-            Input::Durable(entries) => {
-                shared.propagation.on_durable(self.state.index(), entries.end, shared.queue.now());
-                None
-            }
-            Input::AnnouncementChecked(_, announcement, SignatureCheck::Valid(_), _) => {
-                Some(announcement.author())
-            }
-            Input::ManifestChecked(_, manifest, Some(true)) => Some(manifest.node),
-            // The fabric remembers of whose log it requested this segment.
-            Input::SegmentChecked(_, ask, Some(Ok(_))) => self.fabric.segment_author(*ask),
-            _ => None,
+            ExtendedInput::Public(input) => self.note_log_entries(shared, input),
+            ExtendedInput::Extension(..) => None,
         };
         let known_before = author.map(|author| self.fabric.holders().known_length(author));
-        self.fabric.handle(now, input, &mut self.outputs);
+        self.fabric.handle_extended(now, input, &mut self.outputs);
         if let (Some(author), Some(known_before)) = (author, known_before) {
             let learned = known_before..self.fabric.holders().known_length(author);
             let author_index = shared.node_indexes.get(&author).filter(|_| !learned.is_empty());
@@ -290,16 +288,37 @@ impl Node {
         }
         let peak = &mut shared.history.peaks.flights;
         *peak = (*peak).max(self.fabric.in_flight());
-        perform(&mut self.outputs, &mut NodeEffects { state: &mut self.state, shared });
+        self.outputs.perform(&mut NodeEffects { state: &mut self.state, shared });
+    }
+
+    /// Notes when this node's own log entries become durable. Returns the author if the input has
+    /// entries of another node's log.
+    fn note_log_entries(&self, shared: &mut Shared, input: &Input) -> Option<NodeId> {
+        match input {
+            Input::Durable(entries) => {
+                shared.propagation.on_durable(self.state.index(), entries.end, shared.queue.now());
+                None
+            }
+            Input::AnnouncementChecked(_, announcement, SignatureCheck::Valid(_), _) => {
+                Some(announcement.author())
+            }
+            Input::ManifestChecked(_, manifest, Some(true)) => Some(manifest.node),
+            // The fabric remembers of whose log it requested this segment.
+            Input::SegmentChecked(_, ask, Some(Ok(_))) => self.fabric.segment_author(*ask),
+            _ => None,
+        }
     }
 
     /// An encoded message arrives from a peer.
     pub(super) fn on_frame(&mut self, shared: &mut Shared, from: NodeId, bytes: &Bytes) {
-        let input = match shared.frame_cache.decode(bytes) {
-            Ok(message) => Input::Message(from, message),
-            Err(error) => Input::MalformedMessage(from, error.to_string()),
+        let is_old = shared.environments[self.state.index()].is_old;
+        let decoded = match shared.frame_cache.decode(bytes) {
+            Err(WireError::Version(_)) if !is_old => wire::decode_extended(bytes),
+            decoded => decoded.map(Frame::Message),
         };
-        self.apply(shared, input);
+        if let Some(input) = ExtendedInput::of_frame(from, decoded) {
+            self.apply(shared, input);
+        }
     }
 
     /// A caller stops waiting.

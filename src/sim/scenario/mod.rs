@@ -12,6 +12,7 @@ mod lie;
 mod sections;
 mod validate;
 
+use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -134,6 +135,12 @@ impl Scenario {
     pub(super) fn askers(&self) -> Vec<NodeIndex> {
         let count = self.workload.askers.unwrap_or(self.nodes);
         (0..count).map(|number| number * self.nodes / count).collect()
+    }
+
+    /// Whether a node speaks only protocol 9: every second one in a scenario named `mixed`. The
+    /// name decides because this struct is released and cannot gain a field.
+    pub(super) fn is_old(&self, node: NodeIndex) -> bool {
+        node % 2 == 1 && Path::new(&self.name).file_stem().is_some_and(|name| name == "mixed")
     }
 
     /// Whether the fleet is expected to evaluate each question on one node only. Nodes agree on

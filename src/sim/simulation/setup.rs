@@ -183,6 +183,7 @@ fn environment(scenario: &Scenario, node_index: NodeIndex) -> Environment {
         compute_rng: stream(Purpose::Compute),
         io_rng: stream(Purpose::Disk),
         liar,
+        is_old: scenario.is_old(node_index),
         workspace: Workspace::new(scenario.workspaces),
         disk_slowdown: 1,
         paused_until: Time::default(),

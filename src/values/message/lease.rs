@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::AskId;
 use crate::id::{ContentId, NodeId};
 
-/// A lease message. New variants must be added at the end.
+/// A lease message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lease {
     /// To the owner: requests or renews the lease. The `NodeId`, if any, is a node that the sender

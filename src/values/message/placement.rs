@@ -15,7 +15,7 @@ use crate::limits::{MAX_DEVICE_CLASSES, MAX_INPUTS, at_most};
 use crate::reply::Payload;
 use crate::request::{Class, Name, Program, Request, Slot, Source};
 
-/// A placement message. New variants must be added at the end.
+/// A placement message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placement {
     /// "I have devices of these classes." Replaces the offer made before.

@@ -13,8 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::NodeEffects;
+use crate::fabric::ExtendedEffects;
 use crate::id::NodeId;
-use crate::message::{Announcement, Batch, LogItem, Message};
+use crate::message::{Announcement, Batch, Extension, LogItem, Message};
 use crate::sim::NodeIndex;
 use crate::sim::event::Event;
 use crate::sim::history::Announced;
@@ -27,6 +28,25 @@ const REPLAY_DELAY: Duration = Duration::from_millis(700);
 const MAX_NODES_FOR_FULL_SCAN: usize = 16;
 /// In larger fleets only one in this many frames is scanned, to save time.
 const SCAN_INTERVAL: u64 = 16;
+
+/// Liars and mutations leave extensions alone.
+impl ExtendedEffects for NodeEffects<'_> {
+    fn send_extension(&mut self, to: NodeId, extension: Extension) {
+        let Some(&receiver) = self.shared.node_indexes.get(&to) else { return };
+        let failures = &mut self.shared.history.unexpected_failures;
+        if self.shared.environments[receiver].is_old {
+            let sender = self.state.index();
+            failures.push(format!("node {sender} sent {extension:?} to the old node {receiver}"));
+        }
+        match crate::wire::encode_extension(&extension) {
+            Ok(bytes) => self.transmit(receiver, bytes),
+            Err(error) => failures.push(format!("an extension cannot be encoded: {error}")),
+        }
+    }
+
+    /// A simulated node writes no log.
+    fn peer_build(&mut self, _: NodeId, _: u16, _: String) {}
+}
 
 impl NodeEffects<'_> {
     pub(super) fn send_message(&mut self, to: NodeId, message: Message) {

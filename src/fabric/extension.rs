@@ -1,0 +1,145 @@
+//! The private supersets of [`Input`] and [`Output`], and the messages beyond protocol 9.
+//!
+//! The public enums and [`Effects`] are released and cannot grow. The node and the simulator drive
+//! the fabric with [`ExtendedInput`] and [`Outputs`] instead.
+//!
+//! Invariants: a fabric from [`Fabric::new`] speaks protocol 9 and has only public outputs. No peer
+//! is sent an [`Extension`] that its protocol lacks.
+
+use std::fmt::Display;
+
+use super::effects::perform_one;
+use super::{Config, Effects, Fabric, Input, Output, Step, Time};
+use crate::id::NodeId;
+use crate::message::{EXTENDED_PROTOCOL, Extension, Frame, MAX_BUILD, PROTOCOL};
+
+/// An event for [`Fabric::handle_extended`].
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all inputs are of the large variant")]
+pub(crate) enum ExtendedInput {
+    /// An input of the public interface.
+    Public(Input),
+    /// A peer sent an extension.
+    Extension(NodeId, Extension),
+}
+
+impl ExtendedInput {
+    /// The input for a frame that a peer sent; `None` if the frame is to be skipped.
+    pub(crate) fn of_frame(from: NodeId, decoded: Result<Frame, impl Display>) -> Option<Self> {
+        match decoded {
+            Ok(Frame::Message(message)) => Some(Input::Message(from, message).into()),
+            Ok(Frame::Extension(extension)) => Some(Self::Extension(from, extension)),
+            Ok(Frame::Unknown) => None,
+            Err(error) => Some(Input::MalformedMessage(from, error.to_string()).into()),
+        }
+    }
+}
+
+impl From<Input> for ExtendedInput {
+    fn from(input: Input) -> Self {
+        Self::Public(input)
+    }
+}
+
+/// An action that [`Output`] lacks.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum PrivateOutput {
+    /// Send an extension. It is lost if the peer is not connected.
+    Send(NodeId, Extension),
+    /// Report the protocol version in use with a peer, and the version of its program.
+    PeerBuild(NodeId, u16, String),
+}
+
+/// Carries out the private outputs too. There is one method for each.
+pub(crate) trait ExtendedEffects: Effects {
+    /// See [`PrivateOutput::Send`].
+    fn send_extension(&mut self, to: NodeId, extension: Extension);
+    /// See [`PrivateOutput::PeerBuild`].
+    fn peer_build(&mut self, peer: NodeId, protocol: u16, build: String);
+}
+
+/// A list of public and private outputs.
+#[derive(Debug, Default)]
+pub(crate) struct Outputs {
+    pub(super) public: Vec<Output>,
+    /// Each comes with the number of public outputs that precede it.
+    pub(super) private: Vec<(usize, PrivateOutput)>,
+}
+
+impl Outputs {
+    /// Carries out all outputs in the order in which they were made, and empties the list.
+    pub(crate) fn perform(&mut self, effects: &mut impl ExtendedEffects) {
+        let (mut public, mut performed) = (self.public.drain(..), 0);
+        for (position, output) in self.private.drain(..) {
+            public.by_ref().take(position - performed).for_each(|it| perform_one(it, effects));
+            performed = position;
+            match output {
+                PrivateOutput::Send(to, extension) => effects.send_extension(to, extension),
+                PrivateOutput::PeerBuild(peer, protocol, build) => {
+                    effects.peer_build(peer, protocol, build);
+                }
+            }
+        }
+        public.for_each(|it| perform_one(it, effects));
+    }
+}
+
+impl Step<'_> {
+    fn push_private(&mut self, output: PrivateOutput) {
+        self.private.push((self.out.len(), output));
+    }
+}
+
+impl Fabric {
+    /// A fabric that speaks the newest protocol, and tells its peers that its program is `build`.
+    /// It must be driven with [`Self::handle_extended`].
+    pub(crate) fn extended(config: Config, build: &str) -> Self {
+        let build = build[..build.floor_char_boundary(MAX_BUILD)].to_owned();
+        Self { build: Some(build), ..Self::new(config) }
+    }
+
+    /// Like [`Self::handle`], with the private inputs and outputs.
+    pub(crate) fn handle_extended(&mut self, now: Time, input: ExtendedInput, out: &mut Outputs) {
+        let step = &mut Step { now, out: &mut out.public, private: &mut out.private };
+        match input {
+            ExtendedInput::Public(input) => self.on_input(step, input),
+            ExtendedInput::Extension(peer, extension) => self.on_extension(step, peer, extension),
+        }
+        self.finish_step(step);
+    }
+
+    /// The newest protocol version that this fabric speaks.
+    pub(super) fn newest_protocol(&self) -> u16 {
+        if self.build.is_some() { EXTENDED_PROTOCOL } else { PROTOCOL }
+    }
+
+    /// Sends an extension, unless the protocol in use with the peer lacks it.
+    fn send_extension(&self, step: &mut Step<'_>, to: NodeId, extension: Extension) {
+        if self.peers.get(&to).is_some_and(|peer| peer.protocol >= extension.since()) {
+            step.push_private(PrivateOutput::Send(to, extension));
+        }
+    }
+
+    pub(super) fn send_build(&self, step: &mut Step<'_>, to: NodeId) {
+        if let Some(build) = &self.build {
+            self.send_extension(step, to, Extension::Build(build.clone()));
+        }
+    }
+
+    /// Dispatches an extension from an admitted peer, which may be a reader.
+    fn on_extension(&mut self, step: &mut Step<'_>, from: NodeId, extension: Extension) {
+        let Some(peer) = self.peers.get_mut(&from) else { return };
+        if peer.role.is_none() || peer.protocol < extension.since() {
+            self.counters.ignored_messages += 1;
+            return;
+        }
+        match extension {
+            Extension::Build(build) => {
+                // Only the first is reported, so that a peer cannot flood the log.
+                if !std::mem::replace(&mut peer.has_sent_build, true) {
+                    step.push_private(PrivateOutput::PeerBuild(from, peer.protocol, build));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Which peers are sent extensions, and whose are handled.
+
+use super::*;
+use crate::fabric::extension::{ExtendedInput, Outputs, PrivateOutput};
+use crate::message::{EXTENDED_PROTOCOL, Extension};
+
+/// Gives an input to the fabric, and returns the private outputs.
+fn give(fabric: &mut Fabric, input: impl Into<ExtendedInput>) -> Vec<PrivateOutput> {
+    let mut outputs = Outputs::default();
+    fabric.handle_extended(Time::default(), input.into(), &mut outputs);
+    outputs.private.into_iter().map(|(_, output)| output).collect()
+}
+
+fn hello(peer: &Remote, newest: u16) -> Input {
+    let (oldest, lineage) = (OLDEST_PROTOCOL, vec![peer.epoch]);
+    Input::Message(peer.node(), Message::Hello { newest, oldest, lineage, length: 0 })
+}
+
+#[test]
+fn an_extension_is_sent_only_if_both_sides_speak_its_protocol() {
+    let peer = Remote::new(1);
+    for (is_extended, newest, is_sent) in
+        [(true, 9, false), (true, 10, true), (true, u16::MAX, true), (false, 10, false)]
+    {
+        let mut fabric =
+            if is_extended { Fabric::extended(config(), "mine") } else { Fabric::new(config()) };
+        assert_eq!(give(&mut fabric, Input::PeerUp(peer.node(), address())), []);
+        assert_eq!(give(&mut fabric, hello(&peer, newest)), []);
+        let sent = give(&mut fabric, Input::Message(peer.node(), Message::Prune));
+        let build = PrivateOutput::Send(peer.node(), Extension::Build("mine".to_owned()));
+        assert_eq!(sent, Vec::from_iter(is_sent.then_some(build)), "{is_extended} {newest}");
+    }
+}
+
+#[test]
+fn the_extension_with_the_build_is_reported_once_and_only_after_admission() {
+    let (peer, mut fabric) = (Remote::new(1), Fabric::extended(config(), "mine"));
+    let build = || ExtendedInput::Extension(peer.node(), Extension::Build("theirs".to_owned()));
+    give(&mut fabric, Input::PeerUp(peer.node(), address()));
+    assert_eq!(give(&mut fabric, build()), []);
+    give(&mut fabric, hello(&peer, u16::MAX));
+    let reported = PrivateOutput::PeerBuild(peer.node(), EXTENDED_PROTOCOL, "theirs".to_owned());
+    assert_eq!(give(&mut fabric, build()), [reported]);
+    assert_eq!(give(&mut fabric, build()), []);
+}

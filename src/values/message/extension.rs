@@ -1,0 +1,45 @@
+//! The messages that were added after protocol 9.
+//!
+//! [`Message`] is public and a node of protocol 9 disconnects a peer that sends an unknown one, so
+//! it cannot grow. Later messages are private, and go only to peers whose hello names a protocol
+//! that has them. `docs/network.md` says how to add one.
+
+use serde::{Deserialize, Serialize};
+
+use super::Message;
+
+/// The newest protocol version of a node that sends and receives [`Extension`]s.
+pub(crate) const EXTENDED_PROTOCOL: u16 = 10;
+/// Bytes of the longest [`Extension::Build`].
+pub(crate) const MAX_BUILD: usize = 128;
+
+/// A message in an extension frame. New ones must be added at the end, and released ones never
+/// change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Extension {
+    /// The version of the sender's program, for the receiver's log. Sent once per connection.
+    Build(String),
+}
+
+impl Extension {
+    /// The number of variants. A receiver skips a frame with a later one.
+    pub(crate) const KINDS: u32 = 1;
+
+    /// The first protocol version that has this message.
+    pub(crate) fn since(&self) -> u16 {
+        match self {
+            Self::Build(_) => 10,
+        }
+    }
+}
+
+/// What a frame from a peer contains.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Frame {
+    /// A message of protocol 9.
+    Message(Message),
+    /// A later message.
+    Extension(Extension),
+    /// An extension that this program does not know.
+    Unknown,
+}
