@@ -66,6 +66,8 @@ pub mod fabric;
 #[cfg(test)]
 mod interleavings;
 pub mod ledger;
+#[cfg(feature = "node")]
+mod memo;
 #[cfg(feature = "net")]
 pub mod net;
 #[cfg(feature = "node")]

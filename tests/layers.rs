@@ -52,10 +52,11 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("net", &["wire"]),
     ("sim", &["wire", "ledger", "evaluator", "fabric", "cassette"]),
     ("node", &["thread_pool", "wire", "ledger", "evaluator", "fabric", "cassette", "net"]),
-    ("tools", &["evaluator", "node"]),
+    ("memo", &["evaluator", "node"]),
+    ("tools", &["evaluator", "node", "memo"]),
     ("observe", &[]),
-    ("commands", &["node", "observe", "tools"]),
-    ("build_cache", &["node", "tools"]),
+    ("commands", &["node", "observe", "memo"]),
+    ("build_cache", &["node", "memo", "tools"]),
     (
         "cli",
         &[
@@ -67,6 +68,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "cassette",
             "net",
             "node",
+            "memo",
             "tools",
             "observe",
             "commands",
@@ -78,7 +80,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 
 /// External crates and the only layers that may name them, except in tests.
 const ONLY_IN: &[(&str, &[&str])] = &[
-    ("tokio", &["net", "node", "tools", "commands", "build_cache", "cli"]),
+    ("tokio", &["net", "node", "memo", "tools", "commands", "build_cache", "cli"]),
     ("hyper", &["build_cache"]),
     ("libp2p", &["net"]),
     ("wasmtime", &["evaluator"]),

@@ -247,6 +247,8 @@ def main():
             for tool in wanted:
                 if not is_there(tool):
                     print(f"{tool} is not installed, so it is left out")
+                    if "EVALMESH_NO_SKIP" in os.environ:
+                        FAILED.append((tool, "not installed"))
                     continue
                 place = folder / tool
                 place.mkdir()

@@ -6,13 +6,15 @@
 //! and lists the answers that depend on this one.
 
 use std::fmt::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
 use super::command_node::{CommandNode, NodeArgs};
 use super::{Failure, Format, exit, print_text, runtime};
 use crate::cassette::Selection;
+#[cfg(unix)]
+use crate::commands;
 use crate::id::ContentId;
 use crate::node::control::{Call, Response};
 use crate::node::unix_micros;
@@ -51,12 +53,29 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         return Err(Failure::unexpected(&dependants));
     };
     let dependants: Vec<_> = dependants.iter().map(|record| record.request.to_string()).collect();
-    let inputs = tools::compare(&record, &args.dir);
+    let inputs = compare(&record, &args.dir);
     print_text(&match args.format {
         Format::Text => record_text(&record, &inputs, &dependants),
         Format::Json => format!("{:#}\n", record_json(&record, &inputs, &dependants)),
     })?;
     Ok(exit::OK)
+}
+
+/// Compares the roots of a record with the files in `dir`.
+fn compare(record: &Record, dir: &Path) -> Vec<tools::Compared> {
+    #[cfg(unix)]
+    if commands::explain::is_command(record) {
+        let roots = record.trace.iter().flat_map(|trace| &trace.roots);
+        let compared = roots.zip(commands::explain::compare(record, dir));
+        return compared
+            .map(|(root, is_same)| tools::Compared {
+                kind: root.kind,
+                name: root.name.clone(),
+                is_same,
+            })
+            .collect();
+    }
+    tools::compare(record, dir)
 }
 
 /// `inputs` are the record's roots, compared with the present files. `dependants` are the ids of

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 
 use super::{DataDir, Failure, command, exit, note, print_text, run};
-use crate::commands::{NESTED_RUN_VAR, WRAPPER_DIR_MARKER, find_program, is_check};
+use crate::commands::{NESTED_RUN_VAR, Project, WRAPPER_DIR_MARKER, find_program};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -117,9 +117,12 @@ pub(super) fn run_as_shim() -> Option<Result<u8, Failure>> {
     }
     let words: Option<Vec<String>> =
         command_line.iter().map(|arg| arg.to_str().map(str::to_owned)).collect();
+    let cwd = std::env::current_dir().unwrap_or_default();
+    // A mistake in the settings is reported when a check runs.
+    let project = Project::find(&cwd).map(|(_, project)| project).unwrap_or_default();
     // An outer `evalmesh run` sets this variable, and caches this command as part of its own.
-    let use_cache =
-        words.is_some_and(|words| is_check(&words)) && std::env::var_os(NESTED_RUN_VAR).is_none();
+    let use_cache = words.is_some_and(|words| project.is_check(&words))
+        && std::env::var_os(NESTED_RUN_VAR).is_none();
     if !use_cache {
         return Some(command::exec(&tool, &command_line));
     }

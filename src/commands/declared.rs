@@ -4,58 +4,44 @@
 //! Written files go unnoticed too, so [`Question::declared_inputs`] allows the fallback only for
 //! tests and linters, which are run just for their output and exit status.
 
-use super::history::{self, Input};
+use super::input::{self, Input, Inputs, Kind};
+use super::patterns::Glob;
 use super::question::Question;
 use super::unrecordable::Unrecordable;
 use super::watcher::Observed;
-use crate::record::RootKind;
-use crate::tools::{Dependency, Workspace};
 
-/// Fingerprints the declared files and the executable. Returns `None` if no declaration applies.
-pub(super) fn inputs(question: &Question) -> Option<Vec<Input>> {
-    let patterns = question.declared_inputs()?;
-    let workspace = Workspace::new(question.dirs.workspace.clone());
-    let mut dependencies = Vec::new();
-    for pattern in patterns {
-        let names = workspace.glob(pattern).unwrap_or_default();
-        // `State` covers each file's content and mode. `Glob` covers the set of matching names.
-        dependencies
-            .extend(names.into_iter().map(|name| Dependency { kind: RootKind::State, name }));
-        dependencies.push(Dependency { kind: RootKind::Glob, name: pattern.clone() });
-    }
-    let program = question.dirs.portable_name(&question.program);
-    dependencies.extend(program.map(|name| Dependency { kind: RootKind::State, name }));
-    dependencies.sort();
-    dependencies.dedup();
-    let input = |dependency| {
-        let fingerprint = workspace.fingerprint(&dependency);
-        // The times only serve to pass inputs on to users of written files, of which none are
-        // known.
-        Input {
-            dependency,
-            fingerprint,
-            accessed_at: history::now(),
-            modified: 0,
-            skip_history: true,
+/// Fingerprints the declared files and the executable. Fails if a pattern matches no file: it is
+/// probably mistyped, and the answer would outlive every edit.
+pub(super) fn inputs(question: &Question, globs: &[Glob]) -> Result<Inputs, Unrecordable> {
+    let dirs = &question.dirs;
+    let (mut paths, mut inputs) = (vec![question.program.clone()], Vec::new());
+    for glob in globs {
+        let matched: Vec<_> = input::matching(glob, dirs).iter().map(|it| dirs.path(it)).collect();
+        if !matched.iter().any(|path| path.is_file()) {
+            return Err(Unrecordable::UnmatchedInput(glob.as_str().to_owned()));
         }
-    };
-    Some(dependencies.into_iter().map(input).collect())
+        paths.extend(matched);
+        inputs.push(Input::new(Kind::Glob, glob.as_str()));
+    }
+    for path in paths {
+        // The state of a symlink is only its target's name.
+        let target = path.canonicalize().ok().filter(|_| path.is_symlink());
+        inputs.extend(target.iter().chain([&path]).map(|it| Input::at(Kind::State, it, dirs)));
+    }
+    Ok(inputs.into_iter().map(|input| input.now(dirs)).collect())
 }
 
-/// Checks after the run that the inputs are still as `before`, and returns them in place of an
+/// Checks after the run that the inputs are still the same, and returns them in place of an
 /// observation.
-pub(super) fn verify_unchanged(
-    question: &Question,
-    before: Vec<Input>,
-) -> Result<Observed, Unrecordable> {
-    let after = inputs(question).unwrap_or_default();
-    // `zip` may truncate: a new or deleted file also changes its `Glob` input, which sorts first.
-    let differs = before
-        .iter()
-        .zip(&after)
-        .find(|(a, b)| (&a.dependency, a.fingerprint) != (&b.dependency, b.fingerprint));
-    if let Some((input, _)) = differs {
-        return Err(Unrecordable::ChangedDuringRun(question.dirs.path(&input.dependency.name)));
+pub(super) fn verify(question: &Question, inputs: Inputs) -> Result<Observed, Unrecordable> {
+    let dirs = &question.dirs;
+    if let Some((input, _)) = inputs.iter().find(|(it, before)| it.fingerprint(dirs) != **before) {
+        return Err(Unrecordable::ChangedDuringRun(dirs.path(&input.name)));
     }
-    Ok(Observed { inputs: before, ..Observed::default() })
+    let files = inputs.keys().filter(|it| it.kind == Kind::State).map(|it| dirs.path(&it.name));
+    let read = files.filter(|path| path.starts_with(&dirs.workspace)).map(|path| (path, false));
+    let profiles = question.project.profiles().of_line(&question.argv);
+    let variable = |name: &str| question.variable(name);
+    let always_runs = profiles.iter().find_map(|(it, args)| it.always_runs_with(args, &variable));
+    Ok(Observed { read: read.collect(), inputs, always_runs, ..Observed::default() })
 }

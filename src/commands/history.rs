@@ -1,232 +1,161 @@
-//! Remembers which inputs the files of a workspace were built from, in one machine-local file.
+//! What this machine knows about a workspace, in files of the data directory.
 //!
-//! The parent module *observes* a command (traces its file accesses) and records its result, the
-//! *answer*. While the inputs are unchanged, the answer is *replayed* instead of running the
-//! command again.
-//!
-//! A build tool that finds an up-to-date object file may never open the headers behind it, yet its
-//! result depends on them. So for each file that an observed command wrote, the history keeps the
-//! inputs that the command had accessed until then. Later commands that use the file inherit them.
-//!
-//! The history also lists the commands that fail under observation, and the files that must be in
-//! tool caches (such as `target/`) for a recorded answer to be replayed.
-//!
-//! Invariant: an entry is valid only while its file has the same [`Stamp`] (inode, size and
-//! modification time). Losing entries causes extra runs, but no wrong answers.
+//! Invariant: these files are only caches. If one is lost, damaged or overwritten by a concurrent
+//! run, commands are shared less or waited for in vain, but no answer is wrong.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::VecDeque;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::origins::{Generated, Origins};
+use super::question::Question;
+use super::unrecordable::Unrecordable;
+use super::variables::Variables;
 use crate::id::Digest;
-use crate::node::unix_micros;
+use crate::memo::contents;
+use crate::memo::entry::Key;
 use crate::private_files;
-use crate::tools::Dependency;
-use crate::tools::contents::Stamp;
 
-/// Raised when the format or the fingerprints change, so that older files are not used.
-pub(super) const VERSION: u8 = 2;
-/// A history file is named by this many characters of the digest of its workspace's path and
-/// [`VERSION`].
-pub(super) const FILE_NAME_LEN: usize = 16;
-/// Limit on history files. The least recently written one is evicted.
-const MAX_WORKSPACES: usize = 200;
-/// Limit on file entries in one history. Exceeding it clears them all.
-const MAX_FILES: usize = 100_000;
-/// Stale file entries are pruned once there are over `2 * len_after_prune + PRUNE_SLACK` entries.
-const PRUNE_SLACK: usize = 500;
-/// Limit on answers with required cache files. Exceeding it clears them all.
-const MAX_ANSWERS: usize = 64;
+/// The subdirectory of the data directory that holds the files.
+pub(super) const STATE_DIR: &str = "workspaces";
+/// The length of the files' names, which are prefixes of hashes.
+const FILE_NAME_LEN: usize = 16;
+/// Limit on the files of all workspaces. The least recently written one is evicted.
+const MAX_FILES: usize = 400;
+/// Limit on the runs of a workspace that are remembered.
+const MAX_RUNS: usize = 64;
 
-/// A path or directory listing that a command accessed, with its fingerprint (a hash of its state)
-/// at that time.
+/// The last run of a command with the same key and variables.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Input {
-    pub(super) dependency: Dependency,
-    pub(super) fingerprint: Digest,
-    /// The time of the first access, in microseconds since the Unix epoch.
-    pub(super) accessed_at: i64,
-    /// The file's modification time in the same unit. 0 for missing files and listings.
-    pub(super) modified: i64,
-    /// Set if later commands need not inherit this input, which is then not saved: the command
-    /// overwrote the path without reading it, or its tool rechecks it in every run.
-    #[serde(skip)]
-    pub(super) skip_history: bool,
+pub(super) struct LastRun {
+    pub(super) key: Digest,
+    pub(super) variables: Variables,
+    pub(super) took: Duration,
+    /// Why its answer was not kept.
+    pub(super) not_kept: Option<String>,
+    /// Whether observation changed what it does, so that it must run unobserved.
+    pub(super) is_unobservable: bool,
 }
 
-/// The stored form of a file's [`Origin`].
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-struct FileEntry {
-    stamp: Stamp,
-    /// The number of the command in [`History::commands`].
-    command: u32,
-    /// See [`Origin::input_count`].
-    input_count: u32,
+impl LastRun {
+    pub(super) fn new(
+        question: &Question,
+        took: Duration,
+        not_kept: Option<&Unrecordable>,
+    ) -> Self {
+        Self {
+            key: question.key(),
+            variables: question.variables.clone(),
+            took,
+            not_kept: not_kept.map(ToString::to_string),
+            is_unobservable: not_kept.is_some_and(Unrecordable::is_due_to_observation),
+        }
+    }
 }
 
-/// Which command wrote a file, and from which inputs.
-pub(super) struct Origin {
-    /// The number of the command that wrote it.
-    pub(super) command: u32,
-    /// How many of its inputs the command had accessed when it wrote the file.
-    pub(super) input_count: usize,
-}
-
-/// The history of one workspace.
-#[derive(Debug, Default, Serialize, Deserialize)]
+/// The files of one workspace.
 pub(super) struct History {
-    /// The inputs of each command, by its number.
-    commands: HashMap<u32, Vec<Input>>,
-    files: HashMap<PathBuf, FileEntry>,
-    /// The length of `files` after the last pruning.
-    len_after_prune: usize,
-    /// The digests of the cache keys of commands that fail under observation, such as setuid
-    /// programs.
-    unobservable: BTreeSet<Digest>,
-    /// For each answer id, the files in tool caches that must be unchanged for a replay.
-    /// A path without a stamp must still be missing.
-    required_cache_files: HashMap<String, Vec<(PathBuf, Option<Stamp>)>>,
+    dir: PathBuf,
+    workspace: PathBuf,
 }
 
 impl History {
-    /// Loads a history. A missing or corrupt file yields an empty one.
-    pub(super) fn read(path: &Path) -> Self {
-        let saved = fs::read(path).ok().and_then(|bytes| postcard::from_bytes(&bytes).ok());
-        saved.unwrap_or_default()
+    /// Also loads the hashes of files that earlier processes have computed.
+    pub(super) fn open(data_dir: &Path, workspace: &Path) -> Self {
+        let dir = data_dir.join(STATE_DIR);
+        let _ = private_files::create_dir_all(&dir);
+        contents::load(&dir.join("contents"));
+        Self { dir, workspace: workspace.to_owned() }
     }
 
-    pub(super) fn save(&self, path: &Path) -> io::Result<()> {
+    /// Saves the hashes of files, so that the next lookup need not read them again.
+    pub(super) fn save_hashes(&self) {
+        let _ = contents::save(&self.dir.join("contents"));
+    }
+
+    /// The last runs, newest first.
+    pub(super) fn runs(&self) -> VecDeque<LastRun> {
+        self.read("runs 1")
+    }
+
+    pub(super) fn last_run(&self, question: &Question) -> Option<LastRun> {
+        let key = question.key();
+        self.runs().into_iter().find(|run| run.key == key && run.variables == question.variables)
+    }
+
+    /// What observation did to the command with this key, if it has to run unobserved.
+    pub(super) fn why_unobservable(&self, key: Digest) -> Option<String> {
+        self.runs().into_iter().find(|run| run.key == key && run.is_unobservable)?.not_kept
+    }
+
+    pub(super) fn forget_runs(&self, key: Digest) {
+        let mut runs = self.runs();
+        runs.retain(|run| run.key != key);
+        let _ = self.write("runs 1", &runs);
+    }
+
+    pub(super) fn add_run(&self, run: LastRun) {
+        let mut runs = self.runs();
+        runs.retain(|other| (other.key, &other.variables) != (run.key, &run.variables));
+        runs.push_front(run);
+        // Whether a command can be observed is worth more than why it missed.
+        while runs.len() > MAX_RUNS {
+            let oldest = runs.iter().skip(1).rposition(|run| !run.is_unobservable);
+            runs.remove(oldest.map_or(MAX_RUNS, |index| index + 1));
+        }
+        let _ = self.write("runs 1", &runs);
+    }
+
+    pub(super) fn origins(&self) -> Origins {
+        self.read("origins 1")
+    }
+
+    pub(super) fn add_origins(&self, generated: &Generated) {
+        if !generated.files.is_empty() {
+            let mut origins = self.origins();
+            origins.add(generated);
+            let _ = self.write("origins 1", &origins);
+        }
+    }
+
+    /// The file with this content and version of its format.
+    fn path(&self, format: &str) -> PathBuf {
+        let name = Key::new(format).with(self.workspace.as_os_str().as_encoded_bytes()).finish();
+        self.dir.join(&name.to_string()[..FILE_NAME_LEN])
+    }
+
+    fn read<T: DeserializeOwned + Default>(&self, format: &str) -> T {
+        let file = fs::read(self.path(format)).unwrap_or_default();
+        let checked = file.split_last_chunk().filter(|(it, sum)| Digest::of(it).as_bytes() == *sum);
+        checked.and_then(|(bytes, _)| postcard::from_bytes(bytes).ok()).unwrap_or_default()
+    }
+
+    fn write(&self, format: &str, value: &impl Serialize) -> io::Result<()> {
+        let path = self.path(format);
         if !path.exists() {
-            path.parent().map_or(Ok(()), evict_oldest)?;
+            self.evict_oldest()?;
         }
-        private_files::replace(path, &postcard::to_stdvec(self).map_err(io::Error::other)?)
+        let bytes = postcard::to_stdvec(value).map_err(io::Error::other)?;
+        // The file is not synced, so it needs a checksum.
+        private_files::replace(&path, &[&bytes[..], Digest::of(&bytes).as_bytes()].concat())
     }
 
-    /// Which command wrote a file. `None` if that is unknown or the file has changed since.
-    pub(super) fn origin(&self, path: &Path) -> Option<Origin> {
-        let is_unchanged = |entry: &&FileEntry| stamp(path) == Some(entry.stamp);
-        let entry = self.files.get(path).filter(is_unchanged)?;
-        self.commands.get(&entry.command)?;
-        Some(Origin { command: entry.command, input_count: entry.input_count as usize })
-    }
-
-    /// Whether a known command wrote this file from scratch. One that edited it in place, such as
-    /// `strip` or `chmod`, had it as an input, under the workspace-relative `name`.
-    pub(super) fn is_generated(&self, path: &Path, name: &str) -> bool {
-        let is_itself = |input: &Input| input.dependency.name == name && input.modified != NO_MTIME;
-        let inputs = self.origin(path).map(|origin| self.inputs(origin.command, usize::MAX));
-        inputs.is_some_and(|inputs| !inputs.iter().any(is_itself))
-    }
-
-    /// The first `count` inputs of a command, in order of access.
-    pub(super) fn inputs(&self, command: u32, count: usize) -> &[Input] {
-        let all = self.commands.get(&command).map_or(&[][..], Vec::as_slice);
-        &all[..count.min(all.len())]
-    }
-
-    /// Adds a command and the files that it wrote or removed. `inputs` must be sorted by access
-    /// time.
-    pub(super) fn add(&mut self, mut inputs: Vec<Input>, written: impl Iterator<Item = PathBuf>) {
-        inputs.retain(|input| !input.skip_history);
-        let command = self.commands.keys().max().map_or(0, |last| last.wrapping_add(1));
-        for path in written {
-            let (Some(stamp), Ok(metadata)) = (stamp(&path), fs::symlink_metadata(&path)) else {
-                self.files.remove(&path);
-                continue;
-            };
-            // A file cannot depend on inputs accessed after it was written. A modification time
-            // from before the run was copied, as by `cp -p`, so assume that all inputs apply.
-            let modified = modified(&metadata);
-            let first_access = inputs.first().map_or(i64::MAX, |input| input.accessed_at);
-            let written_by = modified.saturating_add(MTIME_LAG_MICROS);
-            let preceding_inputs = if modified < first_access {
-                inputs.len()
-            } else {
-                inputs.partition_point(|input| input.accessed_at <= written_by)
-            };
-            let input_count = u32::try_from(preceding_inputs).unwrap_or(u32::MAX);
-            self.files.insert(path, FileEntry { stamp, command, input_count });
+    /// Deletes the least recently written file if the directory is at its limit.
+    fn evict_oldest(&self) -> io::Result<()> {
+        let mut saved = Vec::new();
+        for entry in fs::read_dir(&self.dir)?.flatten() {
+            if entry.file_name().len() == FILE_NAME_LEN {
+                saved.push((entry.metadata()?.modified()?, entry.path()));
+            }
         }
-        self.commands.insert(command, inputs);
-        if self.files.len() > 2 * self.len_after_prune + PRUNE_SLACK {
-            self.files.retain(|path, entry| stamp(path) == Some(entry.stamp));
-            self.len_after_prune = self.files.len();
+        match saved.iter().min() {
+            Some((_, oldest)) if saved.len() >= MAX_FILES => fs::remove_file(oldest),
+            _ => Ok(()),
         }
-        if self.files.len() > MAX_FILES {
-            self.files.clear();
-        }
-        let referenced: BTreeSet<u32> = self.files.values().map(|entry| entry.command).collect();
-        self.commands.retain(|command, _| referenced.contains(command));
     }
-
-    /// Whether the command whose cache key has this digest is known to fail under observation.
-    pub(super) fn is_unobservable(&self, key: Digest) -> bool {
-        self.unobservable.contains(&key)
-    }
-
-    pub(super) fn mark_unobservable(&mut self, key: Digest) {
-        self.unobservable.insert(key);
-    }
-
-    /// Stores the current stamps of the cache files that an answer requires.
-    pub(super) fn require_cache_files(
-        &mut self,
-        answer_id: String,
-        paths: impl Iterator<Item = PathBuf>,
-    ) {
-        if self.required_cache_files.len() >= MAX_ANSWERS {
-            self.required_cache_files.clear();
-        }
-        let required_cache_files = paths.map(|path| (path.clone(), stamp(&path)));
-        self.required_cache_files.insert(answer_id, required_cache_files.collect());
-    }
-
-    /// Whether the cache files that an answer requires are known here and unchanged.
-    pub(super) fn has_required_cache_files(&self, answer_id: &str) -> bool {
-        let is_unchanged = |(path, saved): &(PathBuf, Option<Stamp>)| stamp(path) == *saved;
-        self.required_cache_files
-            .get(answer_id)
-            .is_some_and(|required_cache_files| required_cache_files.iter().all(is_unchanged))
-    }
-}
-
-/// Deletes the least recently written history if the directory is at its limit.
-fn evict_oldest(dir: &Path) -> io::Result<()> {
-    let mut saved = Vec::new();
-    for entry in
-        fs::read_dir(dir)?.flatten().filter(|entry| entry.file_name().len() == FILE_NAME_LEN)
-    {
-        saved.push((entry.metadata()?.modified()?, entry.path()));
-    }
-    match saved.iter().min() {
-        Some((_, oldest)) if saved.len() >= MAX_WORKSPACES => fs::remove_file(oldest),
-        _ => Ok(()),
-    }
-}
-
-/// File timestamps come from a coarse clock, which lags the system clock by up to one kernel tick.
-const MTIME_LAG_MICROS: i64 = 10_000;
-
-/// The time in microseconds since 1970.
-pub(super) fn now() -> i64 {
-    i64::try_from(unix_micros()).unwrap_or(i64::MAX)
-}
-
-/// The stamp of a path, without its ctime, so that a new hard link does not invalidate it.
-fn stamp(path: &Path) -> Option<Stamp> {
-    let metadata = fs::symlink_metadata(path).ok()?;
-    Stamp::of(&metadata).map(Stamp::without_ctime)
-}
-
-/// The modification time of what has none: a missing file, or a directory listing.
-pub(super) const NO_MTIME: i64 = 0;
-
-/// When a file was last modified, in microseconds since 1970. Never [`NO_MTIME`].
-pub(super) fn modified(metadata: &fs::Metadata) -> i64 {
-    use std::os::unix::fs::MetadataExt;
-    let micros = metadata.mtime().saturating_mul(1_000_000);
-    micros.saturating_add(metadata.mtime_nsec() / 1000).max(NO_MTIME + 1)
 }

@@ -1,72 +1,94 @@
-//! `evalmesh.toml`: per-project settings that relax what `evalmesh run` treats as a command's
-//! inputs.
+//! `evalmesh.toml`: the settings of a project.
 //!
-//! Invariant: all settings are part of every command's cache key, so a result is shared only among
+//! Invariant: all settings are part of every command's key, so an answer is shared only among
 //! projects that relax the same rules.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use globset::{Glob, GlobSet, GlobSetBuilder};
 use serde::{Deserialize, Serialize};
 
-/// The name of the settings file in the workspace root.
-pub(crate) const FILE: &str = "evalmesh.toml";
+use super::patterns::Glob;
+use super::profile::{Profile, Profiles};
 
-/// The settings of a project. Its `Debug` form is hashed into cache keys.
+/// The name of the settings file in the workspace root.
+const FILE: &str = "evalmesh.toml";
+
+/// The settings of a project.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Project {
     /// Cache directories that their tools validate themselves. Their files are not inputs.
     pub(super) scratch: Vec<String>,
-    /// Glob patterns of files that are not tracked at all, such as `logs/**`.
-    pub(super) ignore: Vec<String>,
+    /// Files that are not tracked at all.
+    pub(super) ignore: Vec<Glob>,
     /// Environment variables that are withheld from commands.
     pub(super) without_variables: Vec<String>,
-    /// Command prefixes, such as `just test`, of *checks*: commands that are run only for their
-    /// output and exit status.
-    pub(super) checks: Vec<String>,
-    /// For a check's command prefix, glob patterns of all its inputs. Used only on systems where
-    /// file accesses cannot be observed.
-    pub(super) inputs: BTreeMap<String, Vec<String>>,
+    /// Command prefixes, such as `just test`, of further checks.
+    checks: Vec<String>,
+    /// For a check's command prefix, all its inputs. Used only where commands cannot be observed.
+    inputs: BTreeMap<String, Vec<Glob>>,
+    /// Profiles that apply beside the built-in ones.
+    profile: Vec<Profile>,
+}
+
+/// Why `evalmesh.toml` cannot be used.
+#[derive(Debug)]
+pub(crate) enum SettingsError {
+    Unreadable(PathBuf, io::Error),
+    Invalid { path: PathBuf, line: usize, cause: String },
 }
 
 impl Project {
-    /// Reads the settings in a directory and validates their patterns. A missing file yields the
-    /// defaults.
-    pub(crate) fn read(dir: &Path) -> io::Result<Self> {
-        let text = match fs::read_to_string(dir.join(FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
-            text => text?,
+    /// Finds the workspace of a directory, and reads its settings. The workspace is the nearest
+    /// ancestor with a `.git` or an `evalmesh.toml`, or else the directory itself.
+    pub(crate) fn find(cwd: &Path) -> Result<(&Path, Self), SettingsError> {
+        let is_root = |dir: &&Path| dir.join(".git").exists() || dir.join(FILE).exists();
+        let workspace = cwd.ancestors().find(is_root).unwrap_or(cwd);
+        let path = workspace.join(FILE);
+        let bytes = match fs::read(&path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) => return Err(SettingsError::Unreadable(path, error)),
         };
-        let project: Self = toml::from_str(&text).map_err(io::Error::other)?;
-        project.ignored()?;
-        for pattern in project.inputs.values().flatten() {
-            Glob::new(pattern).map_err(io::Error::other)?;
-        }
-        Ok(project)
+        let invalid = |offset: usize, cause: &str| SettingsError::Invalid {
+            path: path.clone(),
+            line: bytes[..offset.min(bytes.len())].split(|byte| *byte == b'\n').count(),
+            cause: cause.trim().to_owned(),
+        };
+        let text = str::from_utf8(&bytes)
+            .map_err(|error| invalid(error.valid_up_to(), "the file is not saved as UTF-8"))?;
+        let project = toml::from_str(text)
+            .map_err(|error| invalid(error.span().map_or(0, |it| it.start), error.message()))?;
+        Ok((workspace, project))
     }
 
-    /// Compiles the `ignore` patterns.
-    pub(super) fn ignored(&self) -> io::Result<GlobSet> {
-        let mut set = GlobSetBuilder::new();
-        for pattern in &self.ignore {
-            set.add(Glob::new(pattern).map_err(io::Error::other)?);
-        }
-        set.build().map_err(io::Error::other)
+    pub(super) fn profiles(&self) -> Profiles<'_> {
+        Profiles(&self.profile)
     }
 
-    pub(super) fn is_check(&self, argv: &[String]) -> bool {
-        self.checks.iter().any(|check| begins_with(argv, check))
+    /// Whether a command is a *check*: a test or linter, run only for its output and exit status.
+    pub(crate) fn is_check(&self, argv: &[String]) -> bool {
+        let profiles = self.profiles();
+        let is_listed = self.checks.iter().any(|check| begins_with(argv, check));
+        (is_listed || profiles.is_check(argv)) && !profiles.leaves_files(argv)
     }
 
     /// The input patterns for the longest matching command prefix, which is the last one in sort
     /// order.
-    pub(super) fn inputs(&self, argv: &[String]) -> Option<&[String]> {
+    pub(super) fn inputs(&self, argv: &[String]) -> Option<&[Glob]> {
         let (_, patterns) = self.inputs.iter().rfind(|(prefix, _)| begins_with(argv, prefix))?;
         Some(patterns)
+    }
+
+    /// The settings as they enter keys: empty for the defaults, and otherwise in postcard's form.
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
+        if *self == Self::default() {
+            return Vec::new();
+        }
+        postcard::to_stdvec(self).expect("plain values encode into memory")
     }
 }
 

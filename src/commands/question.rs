@@ -1,11 +1,9 @@
-//! A [`Question`] is one invocation of a command: its arguments, environment, working directory,
-//! umask and kind of standard streams. Its [`Key`] is the cache key under which `evalmesh run`
-//! looks up an *answer*, the recorded result of an earlier run. The files that the command reads,
-//! its *inputs*, are not in the key: they are discovered by *observing* it, that is, by
-//! intercepting its system calls.
+//! A [`Question`] is one invocation of a command, and the source of its keys.
 //!
-//! Reads of environment variables cannot be observed. Every variable is therefore either part of
-//! the key or *withheld*: removed from the environment of the command.
+//! The [key](Question::key) has the command line, its folder and the project's settings, and leads
+//! to lists of inputs. An answer is also specific to the variables and the kind of standard
+//! streams. They are kept apart so that `evalmesh ran` can disregard the streams, and so that a
+//! miss can be explained.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -16,136 +14,112 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::fs::Mode;
-use serde::{Deserialize, Serialize};
 
-use super::output::insert_placeholders;
-use super::project::{self, Project};
-use super::rules::is_check;
+use super::locations::portable_text;
+use super::patterns::Glob;
+use super::profile;
+use super::project::{Project, SettingsError};
+use super::variables::Variables;
 use crate::id::Digest;
+use crate::memo::contents::file_hash;
+use crate::memo::entry::Key;
+use crate::memo::state::BaseDirs;
 use crate::observe;
-use crate::tools::state::BaseDirs;
-
-/// Variables that describe the login or terminal. They are withheld so that different users get the
-/// same key. A trailing `*` matches any suffix.
-pub(crate) const WITHHELD_VARS: [&str; 26] = [
-    "_",
-    "COLUMNS",
-    "DISPLAY",
-    "HOSTNAME",
-    "LINES",
-    "LOGNAME",
-    "MAIL",
-    "OLDPWD",
-    "PS1",
-    "SHLVL",
-    "STY",
-    "USER",
-    "WAYLAND_DISPLAY",
-    "WINDOWID",
-    "XAUTHORITY",
-    "XDG_RUNTIME_DIR",
-    "XDG_SEAT",
-    "XDG_VTNR",
-    "DBUS_*",
-    "EVALMESH_*",
-    "GPG_*",
-    "SSH_*",
-    "SUDO_*",
-    "TERM_PROGRAM*",
-    "TMUX*",
-    "VSCODE_*",
-];
 
 /// Set for observed commands. A nested `evalmesh run` sees it and just executes its command, which
 /// the outer one already observes.
 pub(crate) const NESTED_RUN_VAR: &str = "EVALMESH_INSIDE";
 
-/// Variables with one of these in their name are secret. Their values must not appear in an answer,
-/// since answers are shared with other machines.
-const SECRET_NAME_PARTS: [&str; 7] =
-    ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "API_KEY", "PRIVATE", "CREDENTIAL"];
+/// Larger files are identified by their size and times, because hashing them takes too long.
+pub(super) const MAX_HASHED_BYTES: u64 = 512 * 1024 * 1024;
 
 /// An invocation of a command.
 #[derive(Debug)]
 pub(crate) struct Question {
     /// The executable.
-    pub(crate) program: PathBuf,
+    pub(super) program: PathBuf,
     /// The program name as typed, and its arguments.
-    pub(crate) argv: Vec<String>,
-    /// The variables that the command gets, sorted so that their order does not affect the key.
-    pub(crate) env: Vec<(OsString, OsString)>,
-    pub(crate) cwd: PathBuf,
+    pub(super) argv: Vec<String>,
+    /// The variables that the command gets.
+    pub(super) env: Vec<(OsString, OsString)>,
+    pub(super) cwd: PathBuf,
     /// The locations of the workspace (the project's root) and the home directory.
-    pub(crate) dirs: BaseDirs,
+    pub(super) dirs: BaseDirs,
     /// The candidates on the `PATH` that were tried before `program`. They are inputs too: an
     /// executable that appears there would take precedence.
-    pub(crate) path_misses: Vec<PathBuf>,
-    umask: Mode,
-    streams: Streams,
+    pub(super) path_misses: Vec<PathBuf>,
     /// The settings from `evalmesh.toml`.
-    pub(crate) project: Project,
-    /// The time limit. It is not part of the key.
+    pub(super) project: Project,
+    /// Whether the command is a *check*: a test or linter, run only for its output and exit status.
+    pub(super) is_check: bool,
+    /// The variables that every answer depends on.
+    pub(super) variables: Variables,
+    streams: Streams,
+    /// The time limit. It is not part of any key.
     pub(crate) timeout: Option<Duration>,
-}
-
-/// The cache key of a [`Question`]. Placeholders replace the paths of the workspace and home
-/// directory, so that machines can share it. `digest` hashes the `Debug` form, so renaming the type
-/// or a field changes every digest.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Key {
-    /// The command line, kept readable for listings.
-    line: Vec<String>,
-    /// The working directory, relative to the workspace.
-    folder: String,
-    /// A digest of everything else.
-    rest: String,
-}
-
-/// Extracts the command line from the JSON form of a [`Key`]. Returns any other text unchanged.
-pub(crate) fn display_command(key_json: &str) -> String {
-    let key = serde_json::from_str::<Key>(key_json);
-    key.map_or_else(|_| key_json.to_owned(), |key| key.line.join(" "))
-}
-
-impl Key {
-    /// The digest of the whole key.
-    pub(crate) fn digest(&self) -> Digest {
-        Digest::of(format!("{self:?}").as_bytes())
-    }
 }
 
 impl Question {
     /// Describes running `argv` in `cwd` with this process's environment. Returns `None` if the
-    /// program is not found, and fails if `evalmesh.toml` is unreadable or invalid.
-    pub(crate) fn new(argv: Vec<String>, cwd: PathBuf) -> io::Result<Option<Self>> {
-        let workspace = find_workspace(&cwd);
-        let (dirs, project) = (BaseDirs::new(&workspace), Project::read(&workspace)?);
-        let mut env: Vec<_> =
-            std::env::vars_os().filter(|(name, _)| is_passed_on(name, &project)).collect();
+    /// program is not found.
+    pub(crate) fn new(argv: Vec<String>, cwd: PathBuf) -> Result<Option<Self>, SettingsError> {
+        let (workspace, project) = Project::find(&cwd)?;
+        let dirs = BaseDirs::new(workspace);
+        let located = argv.first().and_then(|program| locate(Path::new(program), &cwd));
+        let Some((program, path_misses)) = located else { return Ok(None) };
+        let is_withheld =
+            |name: &OsString| project.without_variables.iter().any(|it| *name == **it);
+        let mut env: Vec<_> = std::env::vars_os().filter(|(name, _)| !is_withheld(name)).collect();
         env.push((NESTED_RUN_VAR.into(), "1".into()));
         // Remove evalmesh's wrapper directories from the `PATH`; see `WRAPPER_DIR_MARKER`.
         if let Some((_, value)) = env.iter_mut().find(|(name, _)| name == "PATH") {
             *value = std::env::join_paths(search_path()).unwrap_or_default();
         }
-        env.sort();
-        let located = argv.first().and_then(|program| locate(Path::new(program), &cwd));
-        let Some((program, path_misses)) = located else { return Ok(None) };
+        let mut variables = Variables::new(&env, project.profiles(), &dirs);
+        variables.add_setting("umask", &umask().bits().to_le_bytes());
+        variables.add_setting("being root", &[rustix::process::geteuid().is_root().into()]);
+        if let Some(content) = file_on_stdin() {
+            variables.add_setting("standard input", content.as_bytes());
+        }
         Ok(Some(Self {
             program,
+            is_check: project.is_check(&argv),
             argv,
             env,
             cwd,
             dirs,
             path_misses,
-            umask: umask(),
-            streams: Streams::current(),
             project,
+            variables,
+            streams: Streams::current(),
             timeout: None,
         }))
     }
 
+    /// The key that leads to the command's lists of inputs.
+    pub(super) fn key(&self) -> Digest {
+        let system = [std::env::consts::OS, std::env::consts::ARCH].join(" ");
+        let observation = if self.declared_inputs().is_some() { "declared" } else { "observed" };
+        let key = Key::new("command").with(system).and(profile::digest()).with(observation);
+        with_invocation(key, &self.project, &self.dirs, &self.cwd, &self.argv)
+    }
+
+    /// The hash of what an answer depends on besides the key and the inputs.
+    pub(super) fn surroundings(&self) -> Digest {
+        let key = Key::new("surroundings").and(self.variables.digest());
+        let is_terminal = self.streams.terminals.contains(&true);
+        let terminal = self.variable("TERM").filter(|_| is_terminal);
+        let terminal = terminal.map_or(&[][..], |it| it.as_encoded_bytes());
+        key.with(self.streams.to_bytes()).with(terminal).finish()
+    }
+
+    /// The command line, for people.
+    pub(super) fn line(&self) -> String {
+        self.argv.join(" ")
+    }
+
     /// What to execute, in the form that the `observe` module takes.
-    pub(crate) fn command(&self) -> observe::Command {
+    pub(super) fn command(&self) -> observe::Command {
         observe::Command {
             program: self.program.clone(),
             args: self.argv.iter().map(OsString::from).collect(),
@@ -155,31 +129,28 @@ impl Question {
         }
     }
 
-    /// Whether the command is a *check*: a test or linter, run only for its output and exit status.
-    pub(crate) fn is_check(&self) -> bool {
-        is_check(&self.argv) || self.project.is_check(&self.argv)
+    /// Whether the command's inputs can be known here.
+    pub(crate) fn is_cacheable(&self) -> bool {
+        observe::IS_POSSIBLE || self.declared_inputs().is_some()
     }
 
-    /// The glob patterns that `evalmesh.toml` declares as the command's inputs. They apply only to
-    /// checks, and only where observation is unavailable. Whether they apply is part of the key, so
-    /// a machine that can observe never gets an answer that relies on them.
-    pub(crate) fn declared_inputs(&self) -> Option<&[String]> {
-        let inputs = self.project.inputs(&self.argv).filter(|_| self.is_check())?;
+    /// The inputs that `evalmesh.toml` declares. They apply only to checks, and only where
+    /// observation is unavailable. Whether they apply is part of the key, so a machine that can
+    /// observe never gets an answer that relies on them.
+    pub(super) fn declared_inputs(&self) -> Option<&[Glob]> {
+        let inputs = self.project.inputs(&self.argv).filter(|_| self.is_check)?;
         (!observe::is_allowed()).then_some(inputs)
     }
 
-    /// The value of one of the command's variables, as a path resolved against its working
-    /// directory.
-    pub(crate) fn env_path(&self, name: &str) -> Option<PathBuf> {
-        let (_, value) = self.env.iter().find(|(var_name, _)| var_name == name)?;
-        Some(self.cwd.join(value))
+    /// The value of one of the command's variables.
+    pub(super) fn variable(&self, name: &str) -> Option<&OsString> {
+        self.env.iter().find(|(other, _)| other == name).map(|(_, value)| value)
     }
 
     /// The directories that hold installed programs: for `~/venv/bin` on the `PATH`, all of
     /// `~/venv`. None of them contains the workspace.
     pub(super) fn install_dirs(&self) -> Vec<PathBuf> {
-        let search_path = self.env.iter().filter(|(name, _)| name == "PATH");
-        let entries = search_path.flat_map(|(_, value)| std::env::split_paths(value));
+        let entries = self.variable("PATH").into_iter().flat_map(std::env::split_paths);
         let install_dir = |entry: PathBuf| {
             let entry = entry.canonicalize().ok().filter(|_| entry.is_absolute())?;
             let prefix = entry.parent().filter(|_| entry.ends_with("bin"));
@@ -188,57 +159,34 @@ impl Question {
         };
         entries.filter_map(install_dir).collect()
     }
+}
 
-    /// The names and values of secret variables.
-    pub(crate) fn secrets(&self) -> Vec<(String, String)> {
-        let secret = |(name, value): &(OsString, OsString)| {
-            let (name, value) = (name.to_str()?, value.to_str()?);
-            let is_secret = SECRET_NAME_PARTS.iter().any(|part| name.to_uppercase().contains(part));
-            is_secret.then(|| (name.to_owned(), value.to_owned()))
-        };
-        self.env.iter().filter_map(secret).collect()
-    }
+/// Completes a key with the settings, the folder and each argument.
+fn with_invocation(
+    key: Key,
+    project: &Project,
+    dirs: &BaseDirs,
+    cwd: &Path,
+    argv: &[String],
+) -> Digest {
+    let key = key.with(project.to_bytes()).with(dirs.portable_name(cwd));
+    argv.iter().map(|arg| portable_text(arg.as_bytes(), dirs)).fold(key, Key::with).finish()
+}
 
-    /// The key of the command's *verdict*: a separate record of its exit status, which `evalmesh
-    /// ran` reports. The key has only the command line and the working directory, so that the
-    /// verdict is also found from another environment or terminal.
-    pub(crate) fn verdict_key(&self) -> (Vec<String>, String) {
-        let Key { line: argv, folder: cwd, .. } = self.key();
-        (argv, cwd)
-    }
-
-    /// Computes the cache key.
-    pub(crate) fn key(&self) -> Key {
-        // The string only separates this hash from other uses of BLAKE3. Editing it changes all
-        // keys.
-        let mut hasher = blake3::Hasher::new_derive_key("evalmesh 2026-12-22 a command v1");
-        // The length prefix keeps `ab`, `c` apart from `a`, `bc`.
-        let mut add = |bytes: &[u8]| {
-            hasher.update(&(bytes.len() as u64).to_le_bytes()).update(bytes);
-        };
-        for (name, value) in &self.env {
-            add(name.as_encoded_bytes());
-            add(&insert_placeholders(value.as_encoded_bytes(), &self.dirs));
-        }
-        for arg in &self.argv {
-            add(&insert_placeholders(arg.as_bytes(), &self.dirs));
-        }
-        add(format!("{:?}", self.project).as_bytes());
-        add(&[u8::from(self.declared_inputs().is_some())]);
-        add(std::env::consts::OS.as_bytes());
-        add(std::env::consts::ARCH.as_bytes());
-        add(format!("{:o}", self.umask.bits()).as_bytes());
-        let is_root = rustix::process::geteuid().is_root();
-        add(&[u8::from(is_root)]);
-        add(&self.streams.to_bytes());
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let argv = self.argv.iter();
-        Key {
-            line: argv.map(|arg| text(&insert_placeholders(arg.as_bytes(), &self.dirs))).collect(),
-            folder: self.dirs.portable_name(&self.cwd).unwrap_or_default(),
-            rest: Digest::from_bytes(*hasher.finalize().as_bytes()).to_string(),
-        }
-    }
+/// The fingerprint of standard input, if that is a file with content. A command can learn its size,
+/// or map it, without being seen to read it.
+fn file_on_stdin() -> Option<Digest> {
+    let stdin = io::stdin();
+    let file = File::from(stdin.as_fd().try_clone_to_owned().ok()?).metadata().ok();
+    let file = file.filter(|file| file.is_file() && file.len() > 0)?;
+    let key = Key::new("standard input").with([u8::from(rustix::fs::tell(stdin) == Ok(0))]);
+    let key = if file.len() <= MAX_HASHED_BYTES && cfg!(target_os = "linux") {
+        key.and(file_hash("/dev/stdin"))
+    } else {
+        let stamp = [file.ino().cast_signed(), file.ctime(), file.ctime_nsec()];
+        stamp.map(i64::to_le_bytes).iter().fold(key, Key::with)
+    };
+    Some(key.with(file.len().to_le_bytes()).finish())
 }
 
 /// What a command can find out about its standard streams. It is part of the key because programs
@@ -251,6 +199,8 @@ struct Streams {
     has_empty_stdin: bool,
     /// Whether stdout and stderr are the same file, as after `2>&1`.
     is_merged: bool,
+    /// Whether stdout and stderr are terminals.
+    terminals: [bool; 2],
     /// The terminal widths of stdout and stderr, or 0 for a stream that is not a terminal.
     columns: [u16; 2],
 }
@@ -268,45 +218,26 @@ impl Streams {
                 .map_or(0, |metadata| metadata.mode() & FILE_TYPE_MASK),
             has_empty_stdin: observe::is_empty_input(stdin),
             is_merged: file_id(stdout) == file_id(stderr),
+            terminals: [stdout, stderr].map(rustix::termios::isatty),
             columns: [columns(stdout), columns(stderr)],
         }
     }
 
     fn to_bytes(self) -> Vec<u8> {
-        let Self { stdin_type, has_empty_stdin, is_merged, columns: [stdout, stderr] } = self;
-        let fields =
-            [stdin_type, has_empty_stdin.into(), is_merged.into(), stdout.into(), stderr.into()];
-        fields.iter().flat_map(|field| field.to_le_bytes()).collect()
+        let flags = [self.has_empty_stdin, self.is_merged, self.terminals[0], self.terminals[1]];
+        let numbers = [self.stdin_type, self.columns[0].into(), self.columns[1].into()];
+        numbers.iter().flat_map(|number| number.to_le_bytes()).chain(flags.map(u8::from)).collect()
     }
 }
 
 /// `S_IFMT`: the file type bits of a mode.
 const FILE_TYPE_MASK: u32 = 0o170_000;
 
-/// The nearest ancestor with a `.git` or an `evalmesh.toml`, or else `cwd` itself.
-fn find_workspace(cwd: &Path) -> PathBuf {
-    let is_project =
-        |ancestor: &&Path| ancestor.join(".git").exists() || ancestor.join(project::FILE).exists();
-    cwd.ancestors().find(is_project).unwrap_or(cwd).to_owned()
-}
-
 /// Reads the umask, which is only possible by setting it and restoring it.
 fn umask() -> Mode {
     let current = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     rustix::process::umask(current);
     current
-}
-
-/// Whether the command gets the variable with this name.
-fn is_passed_on(name: &OsString, project: &Project) -> bool {
-    let Some(name) = name.to_str() else { return true };
-    // Coding agents and terminals export session ids, which would make every key unique.
-    !name.contains("SESSION")
-        && !project.without_variables.iter().any(|withheld| withheld == name)
-        && !WITHHELD_VARS.iter().any(|pattern| match pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == *pattern,
-        })
 }
 
 /// The name of the file that marks a *wrapper directory*, in which `evalmesh wrap` has put symlinks
@@ -342,4 +273,35 @@ fn locate(program: &Path, cwd: &Path) -> Option<(PathBuf, Vec<PathBuf>)> {
         path_misses.push(path);
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Machines share answers only while they compute the same keys.
+    #[test]
+    fn keys_have_the_documented_encoding() {
+        let dirs = BaseDirs { workspace: "/home/me/app".into(), home: Some("/home/me".into()) };
+        let argv = ["cat".to_owned(), "/home/me/app/a:/home/me/b".to_owned()];
+        let cwd = Path::new("/home/me/app/sub");
+        let key = with_invocation(Key::new("command"), &Project::default(), &dirs, cwd, &argv);
+        let bytes = [
+            &b"\x07\0\0\0\0\0\0\0command"[..],
+            b"\0\0\0\0\0\0\0\0",
+            b"\x03\0\0\0\0\0\0\0sub",
+            b"\x03\0\0\0\0\0\0\0cat",
+            b"\x09\0\0\0\0\0\0\0\0w/a:\0h/b",
+        ];
+        let context = "evalmesh 2026-12-26 a key of the memo table v1";
+        assert_eq!(key.as_bytes(), &blake3::derive_key(context, &bytes.concat()));
+        let streams = Streams {
+            stdin_type: 0o20_000,
+            has_empty_stdin: true,
+            is_merged: false,
+            terminals: [true, false],
+            columns: [80, 0],
+        };
+        assert_eq!(streams.to_bytes(), [0, 32, 0, 0, 80, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1, 0]);
+    }
 }

@@ -5,6 +5,17 @@ use std::path::PathBuf;
 
 use crate::observe::Untracked;
 
+/// Limit on the inputs of a command.
+pub(super) const MAX_INPUTS: usize = 500_000 + TOOLCHAIN_INPUTS;
+/// Room for the programs and libraries that a command uses beside the files of its project.
+const TOOLCHAIN_INPUTS: usize = 10_000;
+/// Limit on the files that a replay restores. Folders do not count.
+pub(super) const MAX_WRITTEN_FILES: usize = 100_000;
+/// Limit on the data in these files. Holes do not count.
+pub(super) const MAX_WRITTEN_BYTES: usize = 256 * 1024 * 1024;
+/// Limit on what a command prints.
+pub(super) const MAX_OUTPUT_BYTES: usize = 64 * 1024 * 1024;
+
 /// `evalmesh run` prints the reason after "not kept: ". Throughout, "it" is the command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Unrecordable {
@@ -21,14 +32,10 @@ pub(crate) enum Unrecordable {
     Fifo(PathBuf),
     /// It renamed an existing directory, whose contents were not tracked.
     MovedDirectory(PathBuf),
-    /// It used a file generated from an older version of this source, and never checked the source.
-    /// An example is a header that the Makefile does not list.
-    UncheckedSource(PathBuf),
-    /// This source changed without getting a newer modification time, so build tools may miss the
-    /// change.
-    MtimeNotNewer(PathBuf),
-    /// The path is not UTF-8.
-    NonUtf8Path(PathBuf),
+    /// This argument asks that it really runs.
+    AlwaysRuns(String),
+    /// This pattern of its declared inputs matches no file.
+    UnmatchedInput(String),
     /// It left processes behind.
     LeftRunning,
     /// A signal ended it.
@@ -37,8 +44,12 @@ pub(crate) enum Unrecordable {
     TimedOut,
     /// What would be recorded contains the value of this secret variable.
     Secret(String),
-    /// It printed or wrote too much.
-    TooLarge,
+    /// It printed too much.
+    TooMuchOutput,
+    /// It wrote too much to files.
+    TooLargeFiles,
+    /// It changed too many files.
+    TooManyFiles,
     /// It accessed too many files.
     TooManyInputs,
     /// It failed for the first time with these inputs. The failure may be spurious, so it is
@@ -48,6 +59,25 @@ pub(crate) enum Unrecordable {
     Flaky,
     /// The node could not record it.
     Node(String),
+}
+
+impl Unrecordable {
+    /// Whether observation has changed what the command does.
+    pub(crate) fn is_due_to_observation(&self) -> bool {
+        use Untracked::{InterruptedCall, IoUring, Setuid};
+        matches!(self, Self::Untracked(Setuid | IoUring | InterruptedCall))
+    }
+
+    /// Whether something outside cut this run short, so that it says nothing about the next one.
+    pub(super) fn is_disturbance(&self) -> bool {
+        use Untracked::{OutputFailed, Signal};
+        matches!(self, Self::Signal | Self::TimedOut | Self::Untracked(Signal | OutputFailed))
+    }
+
+    /// Of several reasons, the most urgent one is reported. It is at least 1.
+    pub(super) fn urgency(&self) -> u8 {
+        1 + u8::from(self.is_due_to_observation()) + 2 * u8::from(self.is_disturbance())
+    }
 }
 
 impl fmt::Display for Unrecordable {
@@ -61,23 +91,20 @@ impl fmt::Display for Unrecordable {
             Self::UnrestorableChange(path) => write!(f, "it changed {}", path.display()),
             Self::Fifo(path) => write!(f, "it opened the pipe {}", path.display()),
             Self::MovedDirectory(path) => write!(f, "it moved the folder {}", path.display()),
-            Self::UncheckedSource(path) => {
-                write!(f, "{} has changed, and it used files made from the old one", path.display())
+            Self::AlwaysRuns(option) => write!(f, "with {option} it runs each time"),
+            Self::UnmatchedInput(pattern) => {
+                write!(f, "`{pattern}` in the inputs of evalmesh.toml matches no file")
             }
-            Self::MtimeNotNewer(path) => write!(
-                f,
-                "{} has changed but its timestamp is not newer; `touch` it so that tools notice",
-                path.display()
-            ),
-            Self::NonUtf8Path(path) => write!(f, "the name of {} is not UTF-8", path.display()),
             Self::LeftRunning => write!(f, "it left processes running"),
             Self::Signal => write!(f, "a signal ended it"),
             Self::TimedOut => write!(f, "it was ended because of --timeout"),
             Self::Secret(name) => {
                 write!(f, "the value of {name} is in its arguments, output or files")
             }
-            Self::TooLarge => write!(f, "it printed or wrote too much"),
-            Self::TooManyInputs => write!(f, "it looked at more than 50,000 files"),
+            Self::TooMuchOutput => write!(f, "it printed more than 64 MiB"),
+            Self::TooLargeFiles => write!(f, "it wrote more than 256 MiB to files"),
+            Self::TooManyFiles => write!(f, "it changed more than 100,000 files"),
+            Self::TooManyInputs => write!(f, "it looked at more than 500,000 files"),
             Self::FirstFailure => {
                 write!(f, "a failure is kept only after it has happened twice in the same way")
             }

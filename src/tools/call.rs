@@ -13,12 +13,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::dependency::{Dependency, Fingerprints};
-use super::host::Host;
 use super::question::CallStack;
 use super::workspace::{self, Workspace};
-use super::{Called, Tool, ToolFailure, decode, fingerprint};
+use super::{Called, Tool, ToolFailure, decode};
 use crate::id::Digest;
+use crate::memo::Host;
+use crate::memo::dependency::{Dependency, Fingerprints};
+use crate::memo::fingerprint;
 use crate::record::RootKind;
 
 /// What a tool has read so far.
@@ -59,20 +60,6 @@ impl Call {
         callers: CallStack,
     ) -> Self {
         Self { workspace, host, tracked, callers }
-    }
-
-    /// Adds a dependency that is already fingerprinted. This is for commands under `evalmesh run`,
-    /// which read their files without going through a `Call`.
-    #[cfg(all(unix, feature = "cli"))]
-    pub(crate) fn add_dependency(&self, dependency: Dependency, fingerprint: Digest) {
-        self.tracked().insert(dependency, fingerprint);
-    }
-
-    /// Adds a dependency with its current fingerprint.
-    #[cfg(all(unix, feature = "cli"))]
-    pub(crate) fn add_current_dependency(&self, dependency: Dependency) {
-        let fingerprint = self.workspace.fingerprint(&dependency);
-        self.tracked().insert(dependency, fingerprint);
     }
 
     /// The content of a file.

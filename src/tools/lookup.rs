@@ -16,13 +16,14 @@ use bytes::Bytes;
 use serde::Serialize;
 use tracing::Instrument;
 
-use super::dependency::{Dependency, Fingerprints};
 use super::question::{MAX_CHAIN_LEN, Question};
 use super::run::Run;
 use super::{NoAnswer, Tool, encode};
 use crate::error::{EvalError, LimitHit, NotHeld};
 use crate::eval::{Answer, Origin};
 use crate::id::Digest;
+use crate::memo::Lookup;
+use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::record::RootKind;
 use crate::reply::Reply;
 use crate::request::{Class, Name};
@@ -49,7 +50,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             }
             // Even a write-only call walks the chain, to find the answer that it replaces.
             let (question, recorded) = if is_memoised && (plan.reads_cache || plan.records) {
-                self.walk(&arguments, None).await?
+                self.walk(&arguments).await?
             } else {
                 (Question::first(self, &arguments)?, Err(NotHeld::NeverSeen))
             };
@@ -63,10 +64,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 return Err(self.explain_miss(&question, recorded.err()).await?.into());
             }
             // An effectful tool's reply is still recorded, as history. A volatile tool's is not.
-            let run = Run::new(self, plan.records && self.class != Class::Volatile);
+            let records = plan.records && self.class != Class::Volatile;
             let replaced_digest = recorded.ok().map(|answer| answer.reply.answer());
             let (reply, question) =
-                run.run_unshared(&self.host, question, arguments, replaced_digest).await?;
+                Run::new(self, question, arguments).alone(records, replaced_digest).await?;
             Ok((reply, Origin::Computed, question))
         }
         .instrument(span)
@@ -79,17 +80,16 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         &self,
         arguments: &Bytes,
     ) -> Result<(Reply, Origin, Option<Question>), EvalError> {
-        let records = true;
-        let run = Run::new(self, records);
         let mut expired = None;
         for _ in 0..MAX_SHARING_ATTEMPTS {
-            let walked = self.walk(arguments, Some(&run)).await;
-            // If the tool ran for this caller, its reply counts whether or not it was recorded.
-            if let Some((reply, question)) = run.take() {
-                return Ok((reply, Origin::Computed, question));
-            }
-            match walked {
-                Ok((question, Ok(Answer { reply, origin, .. }))) => {
+            match self.walk_to_claim(arguments).await {
+                Ok((question, Lookup::Claim(claim))) => {
+                    let run = Run::new(self, question, arguments.clone());
+                    if let Some((reply, question)) = run.with_claim(claim).await? {
+                        return Ok((reply, Origin::Computed, question));
+                    }
+                }
+                Ok((question, Lookup::Hit(Answer { reply, origin, .. }))) => {
                     if origin == Origin::Computed
                         || self.host.is_fresh(question.id, reply.answer()).await?
                     {
@@ -100,48 +100,47 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     self.host.retract(question.id, reply.answer()).await?;
                     expired = Some(question);
                 }
-                // No usable answer, typically because we joined another caller's run whose reply
-                // was not recorded. Retry.
-                Ok((_, Err(_))) | Err(EvalError::Cancelled) => {}
+                Ok((_, Lookup::Abandoned)) => {}
                 // Joining would deadlock: the other run is waiting for this caller.
                 Err(EvalError::Limit(LimitHit::Depth { .. })) => break,
                 Err(error) => return Err(error),
             }
         }
-        // Sharing did not work, so run the tool for this caller alone. `None`: there is no answer
-        // left to retract.
         let question = expired.map_or_else(|| Question::first(self, arguments), Ok)?;
         let (reply, question) =
-            run.run_unshared(&self.host, question, arguments.clone(), None).await?;
+            Run::new(self, question, arguments.clone()).alone(true, None).await?;
         Ok((reply, Origin::Computed, question))
     }
 
-    /// Follows the chain of questions, and returns the last one with the tool's reply or the reason
-    /// for the miss. With `run`, a miss runs the tool instead.
+    /// Follows the chain of questions to the tool's reply, or to the claim to compute it.
+    async fn walk_to_claim(&self, arguments: &Bytes) -> Result<(Question, Lookup), EvalError> {
+        let mut question = Question::first(self, arguments)?;
+        for _ in 0..MAX_CHAIN_LEN {
+            let found = self.host.lookup_or_claim(question.request.clone()).await?;
+            let Lookup::Hit(answer) = &found else { return Ok((question, found)) };
+            let Some(dependencies) = Dependency::decode_list(&answer.reply) else {
+                return Ok((question, found));
+            };
+            question = question.extended(self.current_fingerprints(dependencies).await?)?;
+        }
+        Ok((question, Lookup::Abandoned))
+    }
+
+    /// Follows the chain of questions without claiming anything. Returns the last one, with the
+    /// tool's reply or the reason for the miss.
     pub(super) async fn walk(
         &self,
         arguments: &Bytes,
-        run: Option<&Run>,
     ) -> Result<(Question, Result<Answer, NotHeld>), EvalError> {
         let mut question = Question::first(self, arguments)?;
         for _ in 0..MAX_CHAIN_LEN {
-            let answer = match run {
-                Some(run) => {
-                    let on_miss = run.miss_callback(self.host.clone(), question.clone());
-                    self.host.eval_by(question.request.clone(), on_miss).await?
-                }
-                None => match self.host.lookup(question.request.clone()).await {
-                    Err(EvalError::NotHeld { why, .. }) => return Ok((question, Err(why))),
-                    answer => answer?,
-                },
+            let answer = match self.host.lookup(question.request.clone()).await {
+                Err(EvalError::NotHeld { why, .. }) => return Ok((question, Err(why))),
+                answer => answer?,
             };
             let Some(dependencies) = Dependency::decode_list(&answer.reply) else {
                 return Ok((question, Ok(answer)));
             };
-            // The tool has just run for this caller, who takes the reply from `run`. Stop here.
-            if run.is_some_and(Run::has_returned) {
-                return Err(EvalError::Cancelled);
-            }
             question = question.extended(self.current_fingerprints(dependencies).await?)?;
         }
         Ok((question, Err(NotHeld::NeverSeen)))

@@ -9,11 +9,11 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::dependency::Dependency;
 use super::question::Question;
 use super::{Tool, Workspace};
 use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
+use crate::memo::dependency::Dependency;
 use crate::node::Selection;
 use crate::record::{Record, Root, RootKind};
 

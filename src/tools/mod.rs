@@ -19,23 +19,12 @@
 //! Invariant: an answer is recorded only under a key that covers everything the tool read.
 
 mod call;
-#[cfg(all(unix, feature = "cli"))]
-mod command;
-pub(crate) mod contents;
-mod dependency;
-mod fingerprint;
-#[cfg(all(unix, feature = "cli"))]
-mod flaky;
 mod function;
-mod host;
 mod lookup;
 mod miss;
 mod notes;
-mod policy;
 mod question;
 mod run;
-#[cfg(unix)]
-pub(crate) mod state;
 mod workspace;
 
 use std::fmt;
@@ -50,36 +39,22 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::call::Call;
-#[cfg(all(unix, feature = "cli"))]
-pub(crate) use self::command::{Answered, CommandTool};
-pub use self::contents::file_hash;
-#[cfg(all(unix, feature = "cli"))]
-pub(crate) use self::dependency::Dependency;
 use self::function::Function;
-pub use self::host::Host;
 #[cfg(feature = "cli")]
 pub(crate) use self::miss::{Compared, compare};
 pub use self::miss::{Miss, Nearest, NoAnswer};
 pub use self::notes::{Notes, Sources};
-pub use self::policy::Policy;
 use self::question::{CallStack, MAX_CHAIN_LEN};
-pub(crate) use self::workspace::Workspace;
+use self::workspace::Workspace;
 use crate::error::{EvalError, RequestError};
 use crate::eval::Origin;
 use crate::id::ContentId;
+pub use crate::memo::contents::file_hash;
+pub use crate::memo::{Host, Policy};
 pub use crate::node::Forget;
 use crate::node::Node;
 use crate::reply::{Payload, Reply, Status};
 use crate::request::{Accept, Class, Name};
-
-/// The `Tool::entry` (normally a function's Rust path) of the tool through which `evalmesh run`
-/// records system commands.
-pub(crate) const COMMAND_ENTRY: &str = "evalmesh run";
-
-/// Marks a system command as flaky: it had different results with identical inputs. The marker is
-/// recorded under the key of the result, with this in place of the name of the tool.
-#[cfg(any(all(unix, feature = "cli"), feature = "build-cache"))]
-pub(crate) const FLAKY: &str = "command-flaky";
 
 /// A memoized function from arguments `A` to `Result<T, E>`; see [`Node::tool`].
 pub struct Tool<A, T, E> {
@@ -336,10 +311,7 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         // Retracting one answer may uncover an older one, on this node or another. The limit on the
         // length of a chain only serves to bound the loop.
         for _ in 0..MAX_CHAIN_LEN {
-            // With `None`, the walk only looks up and never runs the tool. It returns the last
-            // question of the chain. `recorded` is an error if that has no answer, and `forget`
-            // returns a list of what it retracted.
-            let (question, recorded) = self.walk(&arguments, None).await?;
+            let (question, recorded) = self.walk(&arguments).await?;
             if recorded.is_err() || self.host.forget(Forget::Answer(question.id)).await?.is_empty()
             {
                 break;

@@ -15,12 +15,12 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use super::dependency::{Dependency, Fingerprints};
 use super::question::{MAX_CHAIN_LEN, Question};
 use super::run::record;
 use super::{Host, NoAnswer, Tool, Workspace};
 use crate::error::{EvalError, NotHeld};
 use crate::id::{ContentId, Digest};
+use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::node::Node;
 use crate::record::{Record, RootKind};
 use crate::reply::{Payload, Reply};
@@ -145,8 +145,7 @@ impl Notes {
     /// The note with this key, if what it was made from is the same. Otherwise the error says what
     /// differs, that there never was a note, or that it was retracted.
     pub async fn lookup(&self, key: impl AsRef<[u8]>) -> Result<Bytes, NoAnswer> {
-        // Follow the chain. `None`: there is no function to run on a miss.
-        let (question, recorded) = self.0.walk(&Bytes::copy_from_slice(key.as_ref()), None).await?;
+        let (question, recorded) = self.0.walk(&Bytes::copy_from_slice(key.as_ref())).await?;
         match recorded {
             Ok(answer) => Ok(value_of(&answer.reply)),
             Err(why) => Err(self.0.explain_miss(&question, Some(why)).await?.into()),

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Tool;
-use super::dependency::Fingerprints;
 use crate::error::{EvalError, LimitHit};
 use crate::id::{ContentId, Digest};
 use crate::limits::MAX_GRAPH_DEPTH;
+use crate::memo::dependency::Fingerprints;
 use crate::record::{Root, RootKind};
 use crate::reply::Payload;
 use crate::request::{Code, Engine, Program, Request, Slot, Source};
@@ -76,19 +76,6 @@ impl Question {
             String::from_utf8_lossy(arguments).chars().take(ARGUMENT_PREVIEW_CHARS).collect();
         let fingerprint = Digest::from_bytes(*self.first.as_bytes());
         Root { kind: RootKind::Question, name, fingerprint }
-    }
-
-    /// The same request with `kind` as the tool name. An answer recorded under it marks this
-    /// question, for example as flaky.
-    #[cfg(all(unix, feature = "cli"))]
-    pub(super) fn marker_request(&self, kind: &str) -> Request {
-        let mut request = self.request.clone();
-        if let (Code::Opaque { kind: old, .. }, Ok(kind)) =
-            (&mut request.program.code, kind.parse())
-        {
-            *old = kind;
-        }
-        request
     }
 
     /// The next question of the chain, whose key is the hash of this one's key and `added`.

@@ -12,20 +12,19 @@ use std::path::{Component, Path, PathBuf};
 use globset::GlobBuilder;
 use walkdir::WalkDir;
 
-use super::contents::file_hash;
-use super::dependency::{Dependency, WORKSPACE_LOCATION};
-use super::fingerprint::{of_bytes, of_names, of_type, of_variable};
-#[cfg(unix)]
-use super::state::BaseDirs;
 use crate::id::Digest;
+use crate::memo::contents::file_hash;
+use crate::memo::dependency::{Dependency, WORKSPACE_LOCATION};
+use crate::memo::fingerprint::{of_bytes, of_names, of_type, of_variable};
+#[cfg(unix)]
+use crate::memo::state::BaseDirs;
 use crate::record::RootKind;
 
 /// The working directory of a tool.
 #[derive(Debug, Clone)]
 pub(crate) struct Workspace {
     root: PathBuf,
-    /// Resolves the dependencies of traced commands such as `cargo test`, which may lie outside
-    /// `root`.
+    /// Resolves the dependencies of commands, which a note gets from an answer among its sources.
     #[cfg(unix)]
     dirs: BaseDirs,
     /// Whether files are read each time, even if their size and times have not changed.

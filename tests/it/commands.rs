@@ -3,12 +3,17 @@
 
 mod changes;
 mod descriptors;
+mod origins;
 mod rebuilds;
+mod settings;
 mod surroundings;
 mod undisturbed;
+mod unseen;
+mod waiting;
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Output, Stdio};
 
 use crate::cli::{Folder, text};
@@ -24,12 +29,14 @@ struct Project {
 enum Then {
     /// It runs, and its answer is kept.
     Runs,
+    /// It runs, and its answer is kept for this folder only.
+    RunsInDoubt,
     /// It is answered from memory.
     Remembered,
     /// It runs, and its answer is not kept.
     IsNotKept,
 }
-use Then::{IsNotKept, Remembered, Runs};
+use Then::{IsNotKept, Remembered, Runs, RunsInDoubt};
 
 impl Project {
     fn new() -> Self {
@@ -49,9 +56,9 @@ impl Project {
     }
 
     fn command(&self, program: &str, folder: &str) -> Command {
-        let mut command = Command::new(program);
+        let mut command = crate::support::command(program);
         command.env("EVALMESH_DATA", &self.data).current_dir(folder);
-        command.env("CARGO_NET_OFFLINE", "true").env_remove("CARGO_TARGET_DIR");
+        command.env("CARGO_NET_OFFLINE", "true");
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
@@ -61,32 +68,70 @@ impl Project {
         command.args(args).output().expect("it runs")
     }
 
-    /// Runs a command with evalmesh. Returns what it printed.
-    fn step_in(&self, folder: &str, name: &str, line: &[&str], then: Then) -> String {
+    /// The command for `evalmesh run --verbose` in a folder.
+    fn run_in(&self, folder: &str, line: &[&str]) -> Command {
         let mut command = self.command(env!("CARGO_BIN_EXE_evalmesh"), folder);
-        let output = command.args(["run", "--verbose"]).args(line).output().expect("it runs");
-        let (out, told) = (text(&output.stdout), text(&output.stderr));
-        let summary = told.lines().last().unwrap_or_default();
-        let was = match summary {
-            told if told.starts_with("evalmesh: same inputs") => Remembered,
-            told if told.starts_with("evalmesh: ran") && told.ends_with(", kept") => Runs,
-            _ => IsNotKept,
-        };
-        assert_eq!(was, then, "{name}: {told}{out}");
-        out
+        command.args(["run", "--verbose"]).args(line);
+        command
+    }
+
+    /// Runs a command that succeeds. Returns what it printed.
+    fn step_in(&self, folder: &str, name: &str, line: &[&str], then: Then) -> String {
+        expect(&mut self.run_in(folder, line), name, then, 0)
     }
 
     fn step(&self, name: &str, line: &[&str], then: Then) -> String {
         self.step_in(&self.path(""), name, line, then)
     }
 
-    /// A step for a shell script that changes nothing. Its output must match that of the plain
-    /// shell.
-    fn script(&self, name: &str, script: &str, then: Then) {
-        let out = self.step(name, &["sh", "-c", script], then);
-        let alone = self.command("sh", &self.path("")).args(["-c", script]).output();
-        assert_eq!(out, text(&alone.expect("it runs").stdout), "{name}");
+    /// A step that ends with this exit status.
+    fn step_to(&self, status: i32, name: &str, line: &[&str], then: Then) -> String {
+        expect(&mut self.run_in(&self.path(""), line), name, then, status)
     }
+
+    /// A step for a shell script that changes nothing. Its output and exit status must match those
+    /// of the plain shell.
+    fn script(&self, name: &str, script: &str, then: Then) {
+        let output = self.run_in(&self.path(""), &["sh", "-c", script]).output().expect("it runs");
+        let alone = self.command("sh", &self.path("")).args(["-c", script]).output();
+        let alone = alone.expect("it runs");
+        let out = check(&output, name, then, alone.status.code().expect("an exit status"));
+        assert_eq!(out, text(&alone.stdout), "{name}");
+    }
+
+    /// What `evalmesh ran` says, and whether that is green.
+    fn ran(&self, line: &[&str]) -> (String, bool) {
+        let output = self.evalmesh(&[&["ran"], line].concat());
+        assert!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");
+        (text(&output.stdout), output.status.success())
+    }
+
+    /// Runs a line of shell in the project without evalmesh.
+    fn by_hand(&self, line: &str) {
+        let output = self.command("sh", &self.path("")).args(["-ec", line]).output();
+        let output = output.expect("it runs");
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+}
+
+/// Runs `evalmesh run --verbose`, checks what it did, and returns what the command printed.
+fn expect(command: &mut Command, name: &str, then: Then, status: i32) -> String {
+    check(&command.output().expect("it runs"), name, then, status)
+}
+
+fn check(output: &Output, name: &str, then: Then, status: i32) -> String {
+    let (out, told) = (text(&output.stdout), text(&output.stderr));
+    let was = match told.rsplit("evalmesh: ").next().unwrap_or_default().trim_end() {
+        told if told.starts_with("same inputs") => Some(Remembered),
+        told if !told.starts_with("ran, ") => None,
+        told if told.ends_with(", kept") => Some(Runs),
+        told if told.contains(", kept for this folder only: ") => Some(RunsInDoubt),
+        told => told.contains(", not kept: ").then_some(IsNotKept),
+    };
+    // A shell reports death by a signal as 128 plus its number.
+    let ended = output.status.code().or(output.status.signal().map(|signal| 128 + signal));
+    assert_eq!((was, ended), (Some(then), Some(status)), "{name}: {told}{out}");
+    out
 }
 
 impl Drop for Project {
@@ -166,8 +211,9 @@ fn what_depends_on_more_than_files_is_not_kept() {
         ("history", "date +%N > .git/x".to_owned(), IsNotKept),
     ] {
         let line = ["bash", "-c", &*script];
-        let first = project.step(name, &line, then);
-        let second = project.step(name, &line, then);
+        let status = if name == "a signal" { 137 } else { 0 };
+        let first = project.step_to(status, name, &line, then);
+        let second = project.step_to(status, name, &line, then);
         if then == Runs {
             assert_ne!(first, second, "{name}");
         }
@@ -218,10 +264,10 @@ fn a_failure_counts_when_it_has_happened_twice() {
     project.write("evalmesh.toml", "ignore = ['state']");
     project.write("state", "compiling\n");
     let line = ["sh", "-c", "cat state; echo test failed after $$ ms; exit 1"];
-    project.step("compiles", &line, IsNotKept);
+    project.step_to(1, "compiles", &line, IsNotKept);
     project.write("state", "");
-    project.step("does not compile", &line, Runs);
-    project.step("again", &line, Remembered);
+    project.step_to(1, "does not compile", &line, Runs);
+    project.step_to(1, "again", &line, Remembered);
     assert!(project.evalmesh(&["flaky"]).stdout.is_empty());
 }
 
@@ -250,7 +296,7 @@ fn a_command_that_ends_differently_with_the_same_files_is_in_doubt() {
     project.write("state", "1");
     project.write("out", "edited");
     for _ in 0..2 {
-        project.step("red", &line, IsNotKept);
+        project.step_to(1, "red", &line, IsNotKept);
     }
     let listed = text(&project.evalmesh(&["flaky"]).stdout);
     assert!(listed.contains("exit $(cat state)"), "{listed}");
@@ -361,7 +407,8 @@ fn the_tests_of_a_project_run_once_for_all_its_copies() {
     step("the edit is undone", Remembered);
     project.write("tests/n", "3");
     for then in [IsNotKept, Runs, Remembered] {
-        assert!(step("the data of a test is edited", then).contains("1 failed"));
+        let out = project.step_to(101, "the data of a test is edited", &line, then);
+        assert!(out.contains("1 failed"));
     }
     let ran = |args: &[&str]| {
         let output = project.evalmesh(&[&["ran"], args, &line].concat());

@@ -27,11 +27,11 @@ use super::tokens::Rights;
 use super::value::{Body, CHUNK_BYTES, Value};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
+use crate::memo::FLAKY;
 use crate::node::{Forget, Node};
 use crate::record::{Evaluated, Root, RootKind, Trace};
 use crate::reply::{Payload, Reply};
 use crate::request::{Code, Engine, Name, Program, Request};
-use crate::tools::FLAKY;
 
 /// The kind of the questions for values. The kind is part of a question's id.
 const VALUE_KIND: &str = "build-cache";

@@ -13,20 +13,24 @@ pub(super) mod reports;
 mod text;
 
 use std::ffi::OsString;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::text::{miss_reasons, summary};
+use self::text::summary;
 use super::command_node::NodeArgs;
 use super::{Failure, background, exit, note, print_text, printable, runtime};
-use crate::commands::{self, NESTED_RUN_VAR, Question, RunError, Verdict, find_program};
+use crate::commands::{
+    self, Doubt, NESTED_RUN_VAR, Outcome, Provenance, Question, RunError, SettingsError,
+    Unrecordable, explain, find_program,
+};
 use crate::error::EvalError;
-use crate::id::{ContentId, Digest};
+use crate::id::Digest;
 use crate::node::control::Client;
 use crate::observe;
 use crate::request::{Accept, Name};
-use crate::tools::{Host, NoAnswer, Policy};
+use crate::tools::{Host, Policy};
 
 /// Older answers are not used by default. A command may depend on the date or on file times, which
 /// are not observed.
@@ -87,15 +91,17 @@ pub(super) struct Invocation<'a> {
 pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     let Invocation { argv, mut policy, accept, timeout, options, node, is_verbose } = invocation;
     let unobserved = || run_unobserved(argv, timeout);
+    let uncached = |reason: &str| {
+        if is_verbose {
+            note!("evalmesh: not cached: {}", printable(reason.trim_start_matches("evalmesh: ")));
+        }
+        unobserved()
+    };
     let question = parse_question(argv)?;
     // If an outer `evalmesh run` observes this process, it caches this command as part of its own.
     let is_nested = std::env::var_os(NESTED_RUN_VAR).is_some();
-    // On systems that cannot observe commands, `evalmesh.toml` may declare their inputs.
-    let is_cacheable = |question: &Question| {
-        !is_nested && (observe::IS_POSSIBLE || question.declared_inputs().is_some())
-    };
     let must_not_run = policy == Policy::Replay || options.explain || options.forget;
-    let Some(mut question) = question.filter(is_cacheable) else {
+    let Some(mut question) = question.filter(|it| !is_nested && it.is_cacheable()) else {
         if must_not_run {
             let message = "this command cannot be cached here, so it has no answer";
             return Err(Failure::new(exit::NOT_HELD, message, None));
@@ -103,6 +109,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         return unobserved();
     };
     question.timeout = timeout;
+    let question = Arc::new(question);
     // `--verify` skips the lookup at random, so that the command runs again. If its outcome differs
     // from the cached one, `evalmesh flaky` lists it.
     if options.verify.is_some_and(with_probability) && policy == Policy::Normal {
@@ -113,7 +120,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         let client = match connect(node, &data_dir).await {
             Ok(client) => Arc::new(client),
             Err(error) if must_not_run => return Err(error),
-            Err(_) => return unobserved(),
+            Err(error) => return uncached(error.to_string().lines().next().unwrap_or_default()),
         };
         // The `Host` looks up and records answers through the node.
         let host =
@@ -121,37 +128,62 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         let host = if let Some(accept) = accept { host.accept(accept) } else { host };
         let host = if options.local { host.scope(local_scope(&data_dir)?) } else { host };
         if options.explain {
-            return explain(commands::find_verdict(&host, &question).await);
+            let lines = explain::explain(&host, &data_dir, &question).await?;
+            let lines = lines.iter().map(|line| format!("{}\n", printable(line)));
+            return print_text(&lines.collect::<Vec<_>>().concat()).map(|()| exit::OK);
         }
         if options.forget {
             let existed = commands::forget(&host, &data_dir, &question).await?;
             let text = if existed { "retracted\n" } else { "there was no answer\n" };
             return print_text(text).map(|()| exit::OK);
         }
-        let on_wait = if is_verbose { print_waiting } else { || () };
-        match commands::run(&host, &data_dir, question, policy, on_wait).await {
-            Ok(outcome) => {
-                if is_verbose {
-                    // The stored record of the answer adds details to the summary.
-                    let record = match outcome.id {
-                        Some(id) => client.explain(id).await.ok(),
-                        None => None,
-                    };
-                    note!("evalmesh: {}", printable(&summary(&outcome, record.as_ref())));
-                }
-                if let Some(signal) = outcome.signal {
-                    observe::end_with_signal(signal);
-                }
-                Ok(outcome.status)
+        let on_wait = |runner: &str| {
+            if is_verbose {
+                note!("evalmesh: waiting for the same command in {}", printable(runner));
             }
-            Err(RunError::Node(_) | RunError::Unobservable) if policy != Policy::Replay => {
-                unobserved()
+        };
+        match commands::run(&host, &data_dir, &question, policy, &on_wait).await {
+            Ok(outcome) => report(&outcome, &client, is_verbose).await,
+            Err(error @ (RunError::Node(_) | RunError::Unobservable(_))) if !must_not_run => {
+                uncached(&error.to_string())
             }
-            Err(RunError::Node(error)) => Err(lookup_failure(error)),
+            Err(RunError::Node(error)) => Err(error.into()),
+            Err(RunError::Missing) => {
+                let reasons = explain::explain(&host, &data_dir, &question).await?.join(", ");
+                Err(Failure::new(exit::NOT_HELD, reasons, "run it without --cached-only"))
+            }
             Err(RunError::Start(error)) => Err(Failure::no_program(Path::new(&argv[0]), &error)),
             Err(error) => Err(Failure::new(exit::FAILED, error.to_string(), None)),
         }
     })
+}
+
+/// Says what happened, and returns the exit status. What the user has to act on is said even
+/// without `--verbose`.
+async fn report(outcome: &Outcome, client: &Client, is_verbose: bool) -> Result<u8, Failure> {
+    if let Some(doubt @ Doubt::OtherCheckout(_)) = &outcome.doubt {
+        note!("evalmesh: warning: {}", printable(&doubt.to_string()));
+    }
+    let (record, is_urgent) = match &outcome.provenance {
+        Provenance::Replayed { id, .. } if is_verbose => (client.explain(*id).await.ok(), false),
+        Provenance::Ran(Err(why)) => {
+            (None, why.is_due_to_observation() || matches!(why, Unrecordable::UnmatchedInput(_)))
+        }
+        _ => (None, false),
+    };
+    if is_verbose || is_urgent {
+        note!("evalmesh: {}", printable(&summary(outcome, record.as_ref())));
+    }
+    if let Some(signal) = outcome.signal {
+        observe::end_with_signal(signal);
+    }
+    match outcome.output_error {
+        // The command wrote to a pipe of ours, and could not see the error.
+        Some(error) if outcome.status == 0 && error != io::ErrorKind::BrokenPipe => {
+            Err(Failure::new(exit::FAILED, format!("cannot write its output: {error}"), None))
+        }
+        _ => Ok(outcome.status),
+    }
 }
 
 /// Connects to the node. Starts one if there is none, unless `--no-daemon` was given.
@@ -172,10 +204,6 @@ fn local_scope(data_dir: &Path) -> Result<Name, Failure> {
         crate::node::secret(data_dir).map_err(|error| Failure::unreadable(data_dir, &error))?;
     let secret = Digest::from_bytes(blake3::derive_key(context, &key));
     Ok(format!("local-{secret}").parse().map_err(EvalError::from)?)
-}
-
-fn print_waiting() {
-    note!("evalmesh: looking for the answer, or waiting for another run of this command");
 }
 
 /// Returns `true` with this probability.
@@ -203,31 +231,14 @@ fn parse_question(argv: &[OsString]) -> Result<Option<Question>, Failure> {
             "it is not on the PATH; name its file, as in `./program`",
         )
     };
-    let question = Question::new(text, dir)
-        .map_err(|error| Failure::unreadable(Path::new("evalmesh.toml"), &error))?;
+    let question = Question::new(text, dir).map_err(|error| match error {
+        SettingsError::Unreadable(path, error) => Failure::unreadable(&path, &error),
+        SettingsError::Invalid { path, line, cause } => {
+            let message = format!("{}, line {line}: {cause}", path.display());
+            Failure::new(exit::INPUT, message, "docs/commands.md describes the settings")
+        }
+    })?;
     question.ok_or_else(missing).map(Some)
-}
-
-fn lookup_failure(error: NoAnswer) -> Failure {
-    match error {
-        NoAnswer::Node(error) => error.into(),
-        NoAnswer::Missing(_) => Failure::new(
-            exit::NOT_HELD,
-            miss_reasons(&error).join(", "),
-            "run it without --cached-only",
-        ),
-    }
-}
-
-/// `--explain`: prints the id of the cached output if the inputs are unchanged, and otherwise what
-/// differs. A [`Verdict`] is the stored exit status and output id of a run.
-fn explain(found: Result<(Verdict, ContentId), NoAnswer>) -> Result<u8, Failure> {
-    let lines = match found {
-        Ok((verdict, _)) => vec![format!("its inputs are the same as for {}", verdict.output)],
-        Err(NoAnswer::Node(error)) => return Err(error.into()),
-        Err(error) => miss_reasons(&error),
-    };
-    print_text(&(lines.join("\n") + "\n")).map(|()| exit::OK)
 }
 
 /// Replaces this process with the command, uncached. Returns only on failure.

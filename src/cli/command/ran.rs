@@ -11,17 +11,18 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::text::{age_and_node, miss_reasons};
+use super::text::age_and_node;
 use super::{DEFAULT_MAX_AGE, connect, local_scope, parse_question};
 use crate::cli::command_node::NodeArgs;
-use crate::cli::{Failure, exit, print_text, runtime};
-use crate::commands;
+use crate::cli::{Failure, exit, print_text, printable, runtime};
+use crate::commands::explain::{self, Ran};
+use crate::record::Record;
 use crate::request::Accept;
-use crate::tools::{Host, NoAnswer};
+use crate::tools::Host;
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exit status: 0 if it was green, 1 if it was red or never ran on these files."
+    after_help = "Exit status: 0 if it was green on these files with these variables, otherwise 1."
 )]
 pub(in crate::cli) struct Args {
     /// The command, as it was run.
@@ -60,45 +61,48 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
         let host = if let Some(accept) = accept { host.accept(accept) } else { host };
         // `run --local` stores verdicts in a namespace (scope) that only this machine can compute.
         let host = if args.local { host.scope(local_scope(&data_dir)?) } else { host };
-        Ok::<_, Failure>(match commands::find_verdict(&host, &question).await {
+        Ok::<_, Failure>(match explain::ran(&host, &data_dir, &question).await? {
             // `explain` fetches the record.
-            Ok((verdict, verdict_id)) => Ok((verdict, client.explain(verdict_id).await?)),
-            Err(NoAnswer::Node(error)) => return Err(error.into()),
-            Err(missing) => Err(miss_reasons(&missing)),
+            Ok(ran) => Ok((client.explain(ran.id).await?, ran)),
+            Err(reasons) => Err(reasons),
         })
     })?;
-    let is_green = found.as_ref().is_ok_and(|(verdict, _)| verdict.status == 0);
-    if args.json {
-        let object = match &found {
-            Ok((verdict, record)) => json!({
-                "green": is_green,
-                "status": verdict.status,
-                "output": verdict.output,
-                "producer": record.producer.to_string(),
-                "observed_at_us": record.observed_at,
-                "same_variables": verdict.has_same_environment(&question),
-            }),
-            Err(reasons) => json!({ "green": false, "differs": reasons }),
-        };
-        print_text(&format!("{object}\n"))?;
-    } else {
-        print_text(&match &found {
-            Ok((verdict, record)) => {
-                let colour = if is_green { "green" } else { "red" };
-                // A verdict also counts if the command ran with other environment variables.
-                let caveat = if verdict.has_same_environment(&question) {
-                    ""
-                } else {
-                    ", with other variables"
-                };
-                format!(
-                    "{colour}, {}{caveat}; its output: evalmesh get {}\n",
-                    age_and_node(record),
-                    verdict.output
-                )
-            }
-            Err(reasons) => format!("never on these files: {}\n", reasons.join(", ")),
-        })?;
-    }
+    let (is_green, object, line) = match &found {
+        Ok((record, ran)) => describe(record, ran),
+        Err(reasons) => {
+            let line = format!("never on these files: {}", reasons.join(", "));
+            (false, json!({ "green": false, "differs": reasons }), line)
+        }
+    };
+    let text = if args.json { object.to_string() } else { printable(&line).to_string() };
+    print_text(&format!("{text}\n"))?;
     Ok(if is_green { exit::OK } else { exit::FAILED })
+}
+
+/// Whether a verdict is green, and how it is printed as JSON and as text.
+fn describe(record: &Record, ran: &Ran) -> (bool, serde_json::Value, String) {
+    let Ran { verdict, other_variables, .. } = ran;
+    let variables = other_variables.as_deref().map(explain::describe_variables);
+    let caveats: Vec<_> =
+        variables.into_iter().chain(verdict.doubt.iter().map(ToString::to_string)).collect();
+    let is_green = verdict.status == 0 && caveats.is_empty();
+    let mut object = json!({
+        "green": is_green,
+        "status": verdict.status,
+        "output": verdict.output.to_string(),
+        "producer": record.producer.to_string(),
+        "observed_at_us": record.observed_at,
+        "same_variables": other_variables.is_none(),
+    });
+    let colour = match verdict.status {
+        0 if is_green => "green",
+        0 => "not green: it passed",
+        _ => "red",
+    };
+    let mut line = format!("{colour}, {}", age_and_node(record));
+    if !caveats.is_empty() {
+        line = format!("{line}, but {}", caveats.join("; "));
+        object["differs"] = json!(caveats);
+    }
+    (is_green, object, format!("{line}; its output: evalmesh get {}", verdict.output))
 }

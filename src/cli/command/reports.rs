@@ -9,10 +9,10 @@ use super::text::{age_and_node, format_duration};
 use crate::cassette::Selection;
 use crate::cli::command_node::NodeArgs;
 use crate::cli::{Failure, exit, print_text, runtime};
-use crate::commands::{self, saved};
+use crate::commands::{explain, saved};
 use crate::error::EvalError;
+use crate::memo::FLAKY;
 use crate::record::{Record, RootKind};
-use crate::tools::FLAKY;
 
 /// Maximum number of entries that `flaky` lists.
 const MAX_FLAKY: usize = 100;
@@ -52,7 +52,7 @@ pub(in crate::cli) fn flaky(args: &Args) -> Result<u8, Failure> {
         // key.
         let mut roots = record.trace.iter().flat_map(|trace| &trace.roots);
         let title = roots.find(|root| root.kind == RootKind::Question);
-        let title = title.map_or(String::new(), |root| commands::display_command(&root.name));
+        let title = title.map_or(String::new(), |root| explain::display_command(&root.name));
         format!("{}  {title}\n    evalmesh get {}\n", age_and_node(record), record.request)
     };
     // Each repetition of a conflict has a record of its own.

@@ -1,31 +1,10 @@
-//! Messages about cached commands: why the cache missed, and what a run did.
+//! Messages about cached commands: what a run did, and when.
 
 use std::time::Duration;
 
 use crate::commands::{Outcome, Provenance};
 use crate::node::unix_micros;
 use crate::record::Record;
-use crate::tools::{Miss, NoAnswer, state};
-
-/// Maximum number of changed inputs that a message names.
-const MAX_LISTED_INPUTS: usize = 5;
-
-/// The reasons for a cache miss, for example `src/lib.rs differs`.
-pub(super) fn miss_reasons(error: &NoAnswer) -> Vec<String> {
-    match error {
-        NoAnswer::Missing(Miss::NeverSeen(_)) => {
-            vec!["it never ran with these arguments and variables".to_owned()]
-        }
-        // Roots are the inputs of an earlier run, and `nearest` compares them with the present.
-        NoAnswer::Missing(Miss::RootsDiffer(nearest)) => {
-            let differs = |name: &String| format!("{} differs", state::display_path(name));
-            let more = nearest.differs.len().saturating_sub(MAX_LISTED_INPUTS);
-            let more = (more > 0).then(|| format!("and {more} more"));
-            nearest.differs.iter().take(MAX_LISTED_INPUTS).map(differs).chain(more).collect()
-        }
-        error => vec![error.to_string()],
-    }
-}
 
 /// Formats a duration in whole seconds, or in milliseconds if it is below a second.
 pub(super) fn format_duration(time: Duration) -> String {
@@ -45,11 +24,14 @@ pub(super) fn age_and_node(record: &Record) -> String {
 /// much time a cache hit saved.
 pub(super) fn summary(outcome: &Outcome, record: Option<&Record>) -> String {
     match &outcome.provenance {
-        Provenance::Ran(Ok(())) => format!("ran, {}, kept", format_duration(outcome.took)),
+        Provenance::Ran(Ok(())) => {
+            let only = outcome.doubt.as_ref().map(|why| format!(" for this folder only: {why}"));
+            format!("ran, {}, kept{}", format_duration(outcome.took), only.unwrap_or_default())
+        }
         Provenance::Ran(Err(why)) => {
             format!("ran, {}, not kept: {why}", format_duration(outcome.took))
         }
-        Provenance::Replayed { original_duration } => {
+        Provenance::Replayed { original_duration, .. } => {
             let age_and_node =
                 record.map_or_else(String::new, |record| format!(", {}", age_and_node(record)));
             let saved = format_duration(original_duration.saturating_sub(outcome.took));

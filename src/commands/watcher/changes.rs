@@ -1,13 +1,7 @@
-//! Tracks the changes that a command makes to the file system, as reported by the tracer of its
-//! system calls. This is the part of `Watcher` that handles writes; the parent module handles
-//! reads.
+//! Tracks the changes that a command makes to the file system.
 //!
-//! A change has two consequences. Whatever it reveals about the old state (its [`Exposure`]:
-//! nothing, existence, metadata or content) becomes an *input*, which must match for the command's
-//! result to be reused from the cache. And the path is marked as changed: it is an output now, and
-//! later reads of it are not inputs. `track_access` makes a path an input, and `track_listing` the
-//! names in a directory. `resolve` resolves the symlinks in a path, and returns `None` if the
-//! kernel will fail to.
+//! Whatever a change reveals about the old state, its [`Exposure`], becomes an input. The path is
+//! an output from then on, and later reads of it are not inputs.
 //!
 //! Changes are reported before the kernel performs them, and the tracer never learns whether they
 //! succeeded. Failures must therefore be predicted: marking an untouched path as changed would hide
@@ -17,11 +11,11 @@ use std::fs;
 use std::path::Path;
 
 use super::{ChangedPath, Exposure, Watcher, exists};
+use crate::commands::input::{self, Kind};
 use crate::commands::rules::PathKind;
-use crate::commands::unrecordable::Unrecordable;
+use crate::commands::unrecordable::{MAX_INPUTS, Unrecordable};
 use crate::id::Digest;
 use crate::observe::Change;
-use crate::tools::state;
 
 impl Watcher<'_> {
     /// Handles a change that the command is about to attempt.
@@ -40,6 +34,13 @@ impl Watcher<'_> {
             return;
         }
         self.invalidate_non_symlinks(&resolved);
+        // A replay does not restore extended attributes, nor their removal.
+        if change == Change::SetAttributes
+            && self.rules.is_restored(&resolved)
+            && !input::attributes(&resolved).is_empty()
+        {
+            self.mark_unrecordable(Unrecordable::UnrestorableChange(resolved.clone()));
+        }
         if matches!(change, Change::Truncate | Change::Write) {
             self.reject_foreign_fifo(&resolved);
         }
@@ -80,7 +81,41 @@ impl Watcher<'_> {
                 }
             }
         }
+        self.track_writer(&resolved, change);
         self.mark_changed(&resolved);
+    }
+
+    /// Notes whose work will be in a file. One that is changed in place gets no writer, because
+    /// what it held before stays in it.
+    fn track_writer(&mut self, path: &Path, change: Change<'_>) {
+        if self.kind(path) == PathKind::Ignored {
+            return;
+        }
+        let unit = self.processes.add_write(path);
+        let mut writers = self.writers.remove(path);
+        let is_dated = self.dated.remove(path);
+        let mut path = path.to_owned();
+        match change {
+            Change::Remove | Change::RemoveDir => return,
+            Change::Truncate | Change::CreateNew | Change::CreateDir | Change::Link { .. } => {
+                writers = Some(Vec::new());
+            }
+            Change::Write if !exists(&path) => writers = Some(Vec::new()),
+            Change::Write | Change::SetAttributes | Change::SetTimes => {}
+            Change::Rename { to } => {
+                let Some(to) = self.resolve(to, false) else { return };
+                self.writers.remove(&to);
+                path = to;
+            }
+        }
+        let keeps_time = matches!(change, Change::SetAttributes | Change::Rename { .. });
+        if change == Change::SetTimes || is_dated && keeps_time {
+            self.dated.insert(path.clone());
+        }
+        if let Some(mut writers) = writers {
+            writers.extend((!writers.contains(&unit)).then_some(unit));
+            self.writers.insert(path, writers);
+        }
     }
 
     /// Returns `true` if the kernel will reject a change. The cause then becomes an input, because
@@ -101,9 +136,6 @@ impl Watcher<'_> {
                 self.track_access(path, Exposure::Existence);
                 true
             }
-            // `ENOENT`, but not an input: build tools such as `make` delete their old output first,
-            // and produce the same new one whether or not it existed.
-            Change::Remove | Change::RemoveDir if !exists && self.rules.is_build_tool => true,
             Change::Remove
             | Change::RemoveDir
             | Change::Rename { .. }
@@ -185,21 +217,28 @@ impl Watcher<'_> {
         if self.is_changed(path) || kind == PathKind::Ignored {
             return;
         }
-        let changed = match self.accessed_index.get(path).map(|&index| &self.accessed[index]) {
+        let changed = match self.accessed.get(path) {
             // The command accessed the path earlier, and it was fingerprinted then.
-            Some(input) => ChangedPath { before: input.fingerprint, exposure: input.exposure },
-            // In a tool's cache, such as `target/`, it matters only that the file existed, so a
-            // placeholder saves hashing it.
-            None if kind == PathKind::Cache && path.is_file() => {
+            Some(it) if it.kind == Kind::State => {
+                ChangedPath { before: it.fingerprint, exposure: it.exposure }
+            }
+            // In a tool's cache it matters only that the file existed, which saves hashing it.
+            None if matches!(kind, PathKind::Cache(_)) && path.is_file() => {
                 ChangedPath { before: Digest::of(b"a file"), exposure: Exposure::Nothing }
             }
-            None => ChangedPath { before: state::of_path(path), exposure: Exposure::Nothing },
+            known => ChangedPath {
+                before: input::of_state(path),
+                exposure: known.map_or(Exposure::Nothing, |it| it.exposure),
+            },
         };
         // This is the last chance to notice that another process edited what the command read.
-        if changed.exposure == Exposure::Content && state::of_path(path) != changed.before {
+        if changed.exposure == Exposure::Content && input::of_state(path) != changed.before {
             self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
         }
         self.changed.insert(path.to_owned(), changed);
+        if self.changed.len() > MAX_INPUTS {
+            self.mark_unrecordable(Unrecordable::TooManyFiles);
+        }
     }
 
     /// Like [`Self::track_access`], but skips tool caches and temporary directories, where commands

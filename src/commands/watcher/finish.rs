@@ -1,80 +1,145 @@
-//! Turns the file accesses of an exited command into its inputs and outputs.
+//! Turns the events of an exited command into its inputs and outputs.
 //!
-//! `evalmesh run` caches a command's *answer*: what it printed, its exit status and the files that
-//! it changed. While its *inputs* are unchanged, the answer is *replayed* in place of a new run. A
-//! [`Watcher`] has collected the accesses. Each submodule derives one part of the result:
-//!
-//! - `written`: the files that the command changed;
-//! - `accessed`: an input for each path that it read or examined;
-//! - `listings`: an input for each directory that it listed, and each entry that it then created
-//!   or removed there;
-//! - `inherited`: the sources of generated files that it used, such as those of a test binary. They
-//!   come from the *history*, a local file that says which earlier command wrote which file.
-//!
-//! A *tool cache* is a directory such as `target/`, which its tool keeps up to date. A replay does
-//! not restore it, so an answer may require that files in there are unchanged.
+//! - `written` finds the files that the command changed;
+//! - `accessed` and `listings` make an input of each path that it examined or listed;
+//! - `derived` adds the sources of the generated files that it used, or finds that they are
+//!   unknown;
+//! - `recipes` says what its own generated files were made from.
 
 mod accessed;
-mod inherited;
+mod derived;
 mod listings;
+mod recipes;
 mod written;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use self::written::Written;
-use super::{Observed, Watcher, exists};
+pub(in crate::commands) use self::written::Changed;
+use super::{Exposure, Watcher, exists};
+use crate::commands::doubt::Doubt;
+use crate::commands::git;
+use crate::commands::input::{Input, Inputs, Kind};
+use crate::commands::locations::Location;
+use crate::commands::origins::Generated;
+use crate::commands::output::Output;
+use crate::commands::profile::Contents;
 use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::Unrecordable;
+use crate::observe::Untracked;
+
+/// What a command did.
+#[derive(Default)]
+pub(in crate::commands) struct Observed {
+    /// Everything that its answer depends on.
+    pub(in crate::commands) inputs: Inputs,
+    /// Why the answer says nothing about other checkouts with the same inputs.
+    pub(in crate::commands) doubt: Option<Doubt>,
+    /// What a replay does not restore, and what must therefore be as the command left it.
+    pub(in crate::commands) left: Inputs,
+    /// The files of the workspace whose content counts, each with whether it is installed there.
+    pub(in crate::commands) read: Vec<(PathBuf, bool)>,
+    /// The paths that a replay must restore.
+    pub(in crate::commands) changes: Vec<Changed>,
+    /// Files in caches that tell later runs how this one ended.
+    pub(in crate::commands) last_run_files: Vec<PathBuf>,
+    pub(in crate::commands) generated: Generated,
+    /// The argument that forbids a replay.
+    pub(in crate::commands) always_runs: Option<String>,
+}
 
 impl Watcher<'_> {
+    /// Takes what the command printed.
+    pub(in crate::commands) fn take_output(&mut self) -> Output {
+        std::mem::take(&mut self.output)
+    }
+
+    /// Why the answer of the exited command cannot be recorded, as far as the events show it.
+    pub(in crate::commands) fn objection(&self, is_success: bool) -> Option<Unrecordable> {
+        let io_uring = Unrecordable::Untracked(Untracked::IoUring);
+        let io_uring = (self.lacked_io_uring && !is_success).then_some(io_uring);
+        let reasons = [io_uring, self.unrecordable.clone(), self.untracked.clone()];
+        reasons.into_iter().flatten().max_by_key(Unrecordable::urgency)
+    }
+
+    /// Whether all accesses to files were tracked.
+    pub(in crate::commands) fn has_seen_all(&self) -> bool {
+        self.unrecordable.is_none()
+    }
+
     /// Returns the inputs and outputs of the exited command, or why its answer cannot be recorded.
     pub(in crate::commands) fn finish(mut self) -> Result<Observed, Unrecordable> {
-        if let Some(reason) = self.unrecordable.take() {
-            return Err(reason);
+        let dirs = &self.question.dirs;
+        let (written, changes) = self.written_or_removed()?;
+        let (mut inputs, listings) = (self.accessed_inputs()?, self.listing_inputs()?);
+        inputs.extend(listings.values().cloned());
+        self.add_listed_changes(&mut inputs);
+        inputs.extend(self.other_inputs.clone());
+        if self.follows_absolute_symlink {
+            inputs.extend([Input::location(Location::Workspace).now(dirs)]);
         }
-        let Written { files: written, changes } = self.written_or_removed()?;
-        let mut inputs = self.accessed_inputs()?;
-        self.add_listings(&mut inputs)?;
-        self.add_listed_changes(&mut inputs)?;
-        self.add_inherited_inputs(&mut inputs)?;
-        // The history needs this order: a generated file depends only on the inputs that were
-        // accessed before it was written.
-        inputs.sort_by_key(|input| input.accessed_at);
-        let required_files = self.required_files(&written);
-        let follows_absolute_symlink = self.follows_absolute_symlink;
-        Ok(Observed { inputs, changes, written, required_files, follows_absolute_symlink })
+        let was_read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
+        let mut read: BTreeSet<_> = was_read.map(|(path, _)| path.clone()).collect();
+        let doubt = self.add_sources(&mut inputs, &mut read);
+        let outside = read.iter().filter(|it| !it.starts_with(&dirs.workspace));
+        let code = outside.filter(|path| !self.rules.is_installed(path) && path.is_file());
+        let foreign = git::in_other_checkout(&dirs.workspace, code);
+        let doubt = foreign.map(|path| Doubt::OtherCheckout(path.display().to_string())).or(doubt);
+        let left = self.left_behind(&written, doubt.is_some());
+        if doubt.is_some() {
+            self.add_times(&mut inputs);
+        }
+        let inside = read.into_iter().filter(|path| path.starts_with(&dirs.workspace));
+        let read = inside.map(|path| (path.clone(), self.rules.is_installed(&path))).collect();
+        let profiles = self.question.project.profiles();
+        let in_caches = self.cache_files.iter().chain(&written);
+        let last_run = in_caches.filter(|path| {
+            profiles.describes_last_run(path) && matches!(self.rules.kind(path), PathKind::Cache(_))
+        });
+        Ok(Observed {
+            inputs,
+            doubt,
+            left,
+            read,
+            changes,
+            last_run_files: last_run.cloned().collect(),
+            generated: self.generated(written, &listings),
+            always_runs: self.processes.always_runs.take(),
+        })
     }
 
-    /// The paths that a replay does not restore, and that must therefore still be as the command
-    /// left them. `written` has the files that it wrote and everything that it removed.
-    fn required_files(&self, written: &[PathBuf]) -> BTreeSet<PathBuf> {
-        let left_behind = written.iter().chain(self.changed.keys().filter(|path| exists(path)));
-        let left_behind = left_behind.filter(|path| !self.is_restored_on_replay(path));
-        if !self.rules.is_check {
+    /// The stamps of the paths that a replay does not restore, and that must therefore still be as
+    /// the command left them. `written` has the files that it wrote and all that it removed.
+    fn left_behind(&self, written: &[PathBuf], has_doubt: bool) -> Inputs {
+        let left = written.iter().chain(self.changed.keys().filter(|path| exists(path)));
+        let left = left.filter(|path| !self.rules.is_restored(path));
+        let used = self.cache_files.iter().filter(|path| !self.rules.is_installed(path));
+        let paths: Vec<_> = if self.question.is_check {
+            // A check needs only the reports that it was asked to write, and the files in doubt.
+            let is_named = |path: &&PathBuf| {
+                let path = path.to_string_lossy();
+                self.question.argv.iter().any(|arg| arg.contains(&*path))
+            };
+            let is_doubted = |path: &&PathBuf| {
+                let kind = self.rules.kind(path);
+                has_doubt && kind != PathKind::Cache(Contents::Validated) && path.is_file()
+            };
+            left.filter(is_named).chain(used.filter(is_doubted)).collect()
+        } else {
             // A replay cannot bring back `target/debug/app`, so `cargo build` is replayed only
             // while all is unchanged that it used in tool caches, or left behind.
-            return self.cache_files.iter().chain(left_behind).cloned().collect();
-        }
-        // A test or linter needs only the cache files whose sources are not among its inputs (the
-        // history does not know them, and it did not rebuild them), and the reports that it was
-        // asked to write.
-        let unknown = self.unattributed_cache_files.iter().filter(|path| !self.is_changed(path));
-        let reports = left_behind.filter(|path| self.rules.is_in_arguments(path));
-        unknown.chain(reports).cloned().collect()
+            left.chain(used).collect()
+        };
+        let dirs = &self.question.dirs;
+        paths.into_iter().map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)).collect()
     }
 
-    /// Whether a replay restores this path. It does not restore tool caches, temporary files, or
-    /// download caches in the home directory, such as `~/.cargo/registry`.
-    fn is_restored_on_replay(&self, path: &Path) -> bool {
-        // `programs` are those that the command ran: `target/` is a cache only if cargo was one.
-        self.rules.kind(path, &self.programs) == PathKind::Ordinary
-            && !self.rules.is_home_cache(path)
-    }
-
-    /// The machine-independent name under which a path is recorded, such as `src/lib.rs` or
-    /// `~/.cargo/config.toml`.
-    fn portable_name(&self, path: &Path) -> Result<String, Unrecordable> {
-        self.dirs.portable_name(path).ok_or_else(|| Unrecordable::NonUtf8Path(path.to_owned()))
+    /// Adds the times of the files that the command found. They decided which generated files its
+    /// tools took for current, so `touch` must lead to a new run.
+    fn add_times(&self, inputs: &mut Inputs) {
+        let dirs = &self.question.dirs;
+        let counts = |path: &&PathBuf| !self.is_changed(path) && path.is_file();
+        let files = self.accessed.keys().filter(counts);
+        inputs.extend(files.map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)));
     }
 }

@@ -87,7 +87,7 @@ fn what_a_script_finds_of_its_last_run_counts() {
     let step = |script: &str, then| project.step(script, &["sh", "-c", script], then);
     let script = "mkdir made && echo made";
     assert_eq!(step(script, Runs), "made\n");
-    assert_eq!(step(script, IsNotKept), "");
+    assert_eq!(project.step_to(1, script, &["sh", "-c", script], IsNotKept), "");
     let script = "[ -e mark ] || echo first; : > mark";
     assert_eq!(step(script, Runs), "first\n");
     assert_eq!(step(script, Runs), "");

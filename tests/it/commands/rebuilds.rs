@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
 
 use super::Project;
-use super::Then::{IsNotKept, Remembered, Runs};
+use super::Then::{Remembered, Runs, RunsInDoubt};
 
 /// The fixed second, long ago, within which these tests date their files.
 const SECOND: u64 = 1_600_000_000;
@@ -30,7 +30,7 @@ fn built_project(recipe: &str) -> Project {
 fn make_notices_an_edit_within_the_same_second() {
     let project = built_project("cat in > out");
     write_at(&project, "in", "two", 150);
-    project.step("the source is older than its output", &["make"], IsNotKept);
+    project.step("the source is older than its output", &["make"], RunsInDoubt);
     write_at(&project, "in", "two", 300);
     project.step("the source is newer", &["make"], Runs);
     write_at(&project, "in", "one", 400);
@@ -39,17 +39,10 @@ fn make_notices_an_edit_within_the_same_second() {
 }
 
 #[test]
-fn python_may_miss_an_edit_within_the_same_second() {
-    let project = built_project("python3 -c 0; cat in > out");
-    write_at(&project, "in", "two", 300);
-    project.step("the same second", &["make"], IsNotKept);
-}
-
-#[test]
 fn a_recipe_that_does_not_read_an_edited_source_may_have_missed_the_edit() {
     let project = built_project("test -e out || cat in > out");
     write_at(&project, "in", "two", 300);
-    project.step("the same second", &["make"], IsNotKept);
+    project.step("the same second", &["make"], RunsInDoubt);
 }
 
 /// A recipe can tell the two apart, for example by `$?`.

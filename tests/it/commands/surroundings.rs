@@ -5,14 +5,6 @@ use std::os::unix::fs::PermissionsExt;
 
 use super::*;
 
-impl Project {
-    /// Runs a line of shell in the project without evalmesh.
-    fn by_hand(&self, line: &str) {
-        let status = self.command("sh", &self.path("")).args(["-c", line]).status();
-        assert!(status.expect("it runs").success(), "{line}");
-    }
-}
-
 #[test]
 fn a_clone_with_another_neighbour_gets_another_answer() {
     let project = Project::new();

@@ -1,43 +1,40 @@
-//! Finds the files that an exited command has written or removed, so that a *replay* of its cached
-//! result can restore them.
-//!
-//! `Watcher::changed` has each path that the command tried to change, with its *fingerprint* (a
-//! hash of type, mode and content) from before. `state::of_path` computes the current one, and
-//! `absent()` is that of a missing path.
+//! Finds the files that an exited command has written or removed.
 
 use std::path::PathBuf;
 
 use walkdir::WalkDir;
 
+use crate::commands::input::{self, is_absent};
 use crate::commands::unrecordable::Unrecordable;
 use crate::commands::watcher::{Exposure, Watcher, exists};
 use crate::id::Digest;
-use crate::tools::state::{self, absent};
+use crate::memo::state::absent;
 
-/// What a command changed.
-pub(super) struct Written {
-    /// The files that it wrote, and everything that it removed.
-    pub(super) files: Vec<PathBuf>,
-    /// The paths that a replay must restore, each with its fingerprint before the command.
-    pub(super) changes: Vec<(PathBuf, Digest)>,
+/// A path that a replay must restore.
+pub(in crate::commands) struct Changed {
+    pub(in crate::commands) path: PathBuf,
+    /// Its fingerprint before the command.
+    pub(in crate::commands) before: Digest,
+    /// Whether the command gave it a time.
+    pub(in crate::commands) is_dated: bool,
 }
 
 impl Watcher<'_> {
-    /// Finds what the command wrote or removed, by comparing each path that it changed with the
-    /// fingerprint from `before` the change.
-    pub(super) fn written_or_removed(&self) -> Result<Written, Unrecordable> {
+    /// Returns the files that the command wrote together with all that it removed, and the paths
+    /// that a replay must restore.
+    pub(super) fn written_or_removed(&self) -> Result<(Vec<PathBuf>, Vec<Changed>), Unrecordable> {
         let (mut files, mut changes) = (Vec::new(), Vec::new());
         for (path, changed) in &self.changed {
             // A directory that the command created or moved here has only new contents, so walk all
             // of it. Otherwise, depth 0 visits just `path` itself.
-            let is_all_new = changed.before == absent() || self.moved_dirs.contains(path);
+            let is_all_new = is_absent(changed.before) || self.moved_dirs.contains(path);
             let depth = if is_all_new { usize::MAX } else { 0 };
             let entries = WalkDir::new(path).follow_root_links(false).max_depth(depth);
             for entry in entries {
                 let entry = match entry {
                     Ok(entry) => entry,
                     // A removed path is handled after this loop.
-                    Err(_) if !exists(path) || !self.is_restored_on_replay(path) => continue,
+                    Err(_) if !exists(path) || !self.rules.is_restored(path) => continue,
                     // A replay would lack the contents of an unreadable directory.
                     Err(_) => return Err(Unrecordable::UnrestorableChange(path.clone())),
                 };
@@ -50,22 +47,29 @@ impl Watcher<'_> {
                 if entry.file_type().is_file() {
                     files.push(entry.path().to_owned());
                 }
-                // A file that was overwritten with the same bytes is an output all the same.
-                let is_overwritten =
-                    changed.exposure < Exposure::Content && !entry.file_type().is_dir();
-                if self.is_restored_on_replay(entry.path())
-                    && (is_overwritten || state::of_path(entry.path()) != before)
+                // A file that was overwritten with the same bytes, or touched, is an output too.
+                let is_dated = self.dated.contains(entry.path());
+                let is_written = changed.exposure < Exposure::Content
+                    || is_dated
+                    || self.writers.contains_key(entry.path());
+                let is_different = || {
+                    input::of_state(entry.path()) != before
+                        || !input::attributes(entry.path()).is_empty()
+                };
+                if self.rules.is_restored(entry.path())
+                    && (is_written && !entry.file_type().is_dir() || is_different())
                 {
-                    changes.push((entry.into_path(), before));
+                    changes.push(Changed { path: entry.into_path(), before, is_dated });
                 }
             }
-            if !exists(path) && changed.before != absent() {
+            if !exists(path) && !is_absent(changed.before) {
                 files.push(path.clone());
-                if self.is_restored_on_replay(path) {
-                    changes.push((path.clone(), changed.before));
+                if self.rules.is_restored(path) {
+                    let (path, before) = (path.clone(), changed.before);
+                    changes.push(Changed { path, before, is_dated: false });
                 }
             }
         }
-        Ok(Written { files, changes })
+        Ok((files, changes))
     }
 }

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use crate::id::{ContentId, Digest};
 use crate::node::control::{Client, ClientError};
 use crate::node::{CostlyCallGuard, CostlyCalls, Forget, Node, Selection, StartError};
 use crate::record::Record;
-use crate::request::{Accept, AnswerFrom, Class, Name, Request};
+use crate::request::{Accept, AnswerFrom, Name, Request};
 
 /// Limit on polls, ten seconds in total, for the data directory's lock or for a record to be
 /// written.
@@ -115,19 +115,12 @@ impl From<Node> for Host {
     }
 }
 
-/// A request to another process's node. Dropping it cancels the request, unless a tool that must
-/// finish has started for it.
-struct PendingRequest {
-    task: JoinHandle<Result<Answer, EvalError>>,
-    /// Set when a tool that must finish has started.
-    guard: Arc<OnceLock<CostlyCallGuard>>,
-}
+/// A request to another process's node. Dropping it cancels the request.
+struct PendingRequest(JoinHandle<Result<Answer, EvalError>>);
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
-        if self.guard.get().is_none() {
-            self.task.abort();
-        }
+        self.0.abort();
     }
 }
 
@@ -179,7 +172,7 @@ impl Host {
     }
 
     /// The namespace that was set with `scope`.
-    pub(super) fn scope_of_questions(&self) -> Option<Name> {
+    pub(crate) fn scope_of_questions(&self) -> Option<Name> {
         self.settings.scope.clone()
     }
 
@@ -213,7 +206,7 @@ impl Host {
 
     /// Decides from the policy whether a call reads the cache, runs the tool and records the
     /// result. [`Policy::Once`] needs to know whether any answer is recorded.
-    pub(super) async fn plan(&self) -> Plan {
+    pub(crate) async fn plan(&self) -> Plan {
         let status = self.with_failover(async |backend| match backend {
             Backend::InProcess(node) => Ok(node.status().await),
             Backend::OtherProcess(client) => Ok(client.status().await?),
@@ -225,7 +218,7 @@ impl Host {
     }
 
     /// Whether the answer with this digest to question `id` is within [`Self::max_age`].
-    pub(super) async fn is_fresh(&self, id: ContentId, answer: Digest) -> Result<bool, EvalError> {
+    pub(crate) async fn is_fresh(&self, id: ContentId, answer: Digest) -> Result<bool, EvalError> {
         let Some(max_age) = self.settings.max_age else { return Ok(true) };
         let now = match self.backend() {
             Backend::InProcess(node) => node.unix_micros(),
@@ -243,7 +236,7 @@ impl Host {
     }
 
     /// The newest records that match a filter.
-    pub(super) async fn select(&self, selection: Selection) -> Result<Vec<Record>, EvalError> {
+    pub(crate) async fn select(&self, selection: Selection) -> Result<Vec<Record>, EvalError> {
         self.with_failover(async |backend| match backend {
             Backend::InProcess(node) => node.select(selection.clone(), MAX_SELECTED).await,
             Backend::OtherProcess(client) => {
@@ -255,7 +248,7 @@ impl Host {
 
     /// The newest record for `id`. If `id` names just a tool and its arguments, this is the call's
     /// newest result, for whatever state of its files.
-    pub(super) async fn newest(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
+    pub(crate) async fn newest(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
         if let Some(record) = self.select(Selection::Of(id)).await?.into_iter().next() {
             return Ok(Some(record));
         }
@@ -264,20 +257,34 @@ impl Host {
 
     /// The record that answers exactly this question, if there is one.
     async fn record_of(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
-        let record = self
-            .with_failover(async |backend| match backend {
-                Backend::InProcess(node) => node.explain(id).await,
-                Backend::OtherProcess(client) => client.explain(id).await.map_err(EvalError::from),
-            })
-            .await;
-        match record {
+        match self.explain(id).await {
             Err(EvalError::NotHeld { .. }) => Ok(None),
             record => record.map(Some),
         }
     }
 
+    /// Why this node has no record for a question. `None` if it has one.
+    #[cfg(all(unix, feature = "cli"))]
+    pub(crate) async fn why_missing(
+        &self,
+        id: ContentId,
+    ) -> Result<Option<crate::error::NotHeld>, EvalError> {
+        match self.explain(id).await {
+            Err(EvalError::NotHeld { why, .. }) => Ok(Some(why)),
+            record => record.map(|_| None),
+        }
+    }
+
+    async fn explain(&self, id: ContentId) -> Result<Record, EvalError> {
+        self.with_failover(async |backend| match backend {
+            Backend::InProcess(node) => node.explain(id).await,
+            Backend::OtherProcess(client) => client.explain(id).await.map_err(EvalError::from),
+        })
+        .await
+    }
+
     /// The recorded answer to question `id`. Fails with `EvalError::NotHeld` on a miss.
-    pub(super) async fn get(&self, id: ContentId) -> Result<Answer, EvalError> {
+    pub(crate) async fn get(&self, id: ContentId) -> Result<Answer, EvalError> {
         self.with_failover(async |backend| match backend {
             Backend::InProcess(node) => node.get(id).await,
             Backend::OtherProcess(client) => Ok(client.get(id).await?),
@@ -286,7 +293,7 @@ impl Host {
     }
 
     /// Returns a guard that delays the node's shutdown, up to a timeout, while a tool finishes.
-    pub(super) fn delay_shutdown(&self) -> CostlyCallGuard {
+    pub(crate) fn delay_shutdown(&self) -> CostlyCallGuard {
         self.inner.costly_calls.begin()
     }
 
@@ -338,7 +345,11 @@ impl Host {
         let generation = *self.inner.generation.lock().await;
         let answer = match self.backend() {
             Backend::InProcess(node) => node.eval_by(request, run).await,
-            Backend::OtherProcess(client) => self.eval_via_client(client, request, run).await,
+            Backend::OtherProcess(client) => {
+                let asking = async move { client.eval_by(request, run).await };
+                let mut pending = PendingRequest(self.runtime().spawn(asking));
+                (&mut pending.0).await.unwrap_or(Err(EvalError::Closed))
+            }
         };
         match answer {
             // The caller retries after `Cancelled`, and then reaches the new node.
@@ -347,33 +358,12 @@ impl Host {
         }
     }
 
-    /// Sends the request to another process's node. Once `run` has started a tool whose result is
-    /// recorded but not reproducible (`Class::Observed`), the request continues until its answer is
-    /// recorded, even if this future is dropped.
-    async fn eval_via_client(
-        &self,
-        client: Arc<Client>,
-        request: Request,
-        run: impl FnOnce(Bytes, Done) + Send + 'static,
-    ) -> Result<Answer, EvalError> {
-        let guard = Arc::<OnceLock<CostlyCallGuard>>::default();
-        let guard_slot =
-            (request.class == Class::Observed).then(|| (Arc::clone(&guard), self.clone()));
-        let run = move |input, done| {
-            if let Some((guard, host)) = guard_slot {
-                guard.get_or_init(|| host.delay_shutdown());
-            }
-            run(input, done);
-        };
-        // The task keeps the guard alive after the caller has gone.
-        let until_recorded = Arc::clone(&guard);
-        let task = self.runtime().spawn(async move {
-            let answer = client.eval_by(request, run).await;
-            drop(until_recorded);
-            answer
-        });
-        let mut pending = PendingRequest { task, guard };
-        (&mut pending.task).await.unwrap_or(Err(EvalError::Cancelled))
+    /// The same node, for values that need no trust because a caller checks them.
+    #[cfg(all(unix, feature = "cli"))]
+    pub(super) fn for_hints(&self) -> Self {
+        let mut host = self.clone();
+        host.settings.accept = host.settings.accept.map(|_| Accept::Members);
+        host
     }
 
     /// Applies [`Self::accept`] to a request.
@@ -385,7 +375,7 @@ impl Host {
     }
 
     /// The recorded answer of this node or another one. Nothing is computed.
-    pub(super) async fn lookup(&self, request: Request) -> Result<Answer, EvalError> {
+    pub(crate) async fn lookup(&self, request: Request) -> Result<Answer, EvalError> {
         let request = self.apply_accept(request).answer_from(AnswerFrom::HeldOnly);
         self.with_failover(async |backend| match backend {
             Backend::InProcess(node) => node.eval(request.clone()).await,
@@ -395,7 +385,7 @@ impl Host {
     }
 
     /// The digest of the answer to a question, if it is recorded and not retracted.
-    pub(super) async fn answer_of(&self, id: ContentId) -> Result<Option<Digest>, EvalError> {
+    pub(crate) async fn answer_of(&self, id: ContentId) -> Result<Option<Digest>, EvalError> {
         match self.get(id).await {
             Ok(answer) => Ok(Some(answer.reply.answer())),
             Err(EvalError::NotHeld { .. }) => Ok(None),
@@ -404,7 +394,7 @@ impl Host {
     }
 
     /// Stops the node from serving the answer with this digest to question `id`.
-    pub(super) async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), EvalError> {
+    pub(crate) async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), EvalError> {
         self.with_failover(async |backend| match backend {
             Backend::InProcess(node) => node.retract(id, answer).await,
             Backend::OtherProcess(client) => Ok(client.retract(id, answer).await?),
@@ -413,7 +403,7 @@ impl Host {
     }
 
     /// Stores a result that the caller computed as the answer to `request`.
-    pub(super) async fn record(
+    pub(crate) async fn record(
         &self,
         request: Request,
         evaluated: Evaluated,
@@ -430,7 +420,7 @@ impl Host {
     }
 
     /// Runs work that may wait for the disk.
-    pub(super) async fn blocking<T: Send + 'static>(
+    pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, EvalError> {
@@ -441,7 +431,7 @@ impl Host {
     }
 
     /// The async runtime of the caller, because its tools may need it, else that of the node.
-    pub(super) fn runtime(&self) -> Handle {
+    pub(crate) fn runtime(&self) -> Handle {
         Handle::try_current().unwrap_or_else(|_| self.inner.runtime.clone())
     }
 }

@@ -24,18 +24,18 @@ pub enum Policy {
     Replay,
     /// Records one session and replays it afterwards: `Normal` if the node has no answers at the
     /// first call, otherwise `Replay`. Decided once per [`Host::with`](super::Host::with) or
-    /// [`Tool::with`](super::Tool::with).
+    /// [`Tool::with`](crate::tools::Tool::with).
     Once,
 }
 
 /// What a policy means for a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Plan {
+pub(crate) struct Plan {
     /// Whether a recorded answer is returned.
-    pub(super) reads_cache: bool,
+    pub(crate) reads_cache: bool,
     /// Whether the tool runs if there is none.
-    pub(super) runs: bool,
-    pub(super) records: bool,
+    pub(crate) runs: bool,
+    pub(crate) records: bool,
 }
 
 impl Policy {
@@ -54,25 +54,25 @@ impl Policy {
 
 /// The policy of a node or tool, and which recorded answers it accepts.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Settings {
+pub(crate) struct Settings {
     policy: Policy,
     /// For [`Policy::Once`]: whether the node had no answers at the first call. Shared by clones.
     was_empty: Arc<OnceCell<bool>>,
     /// Older answers are not used.
-    pub(super) max_age: Option<Duration>,
+    pub(crate) max_age: Option<Duration>,
     /// The nodes whose answers are trusted. `None` uses the node's default.
-    pub(super) accept: Option<Accept>,
+    pub(crate) accept: Option<Accept>,
     /// A namespace that becomes part of every cache key.
-    pub(super) scope: Option<Name>,
+    pub(crate) scope: Option<Name>,
 }
 
 impl Settings {
-    pub(super) fn with(self, policy: Policy) -> Self {
+    pub(crate) fn with(self, policy: Policy) -> Self {
         Self { policy, was_empty: Arc::default(), ..self }
     }
 
     /// Resolves the policy for a call. `is_empty` is awaited only at the first call with `Once`.
-    pub(super) async fn plan(&self, is_empty: impl Future<Output = bool>) -> Plan {
+    pub(crate) async fn plan(&self, is_empty: impl Future<Output = bool>) -> Plan {
         let was_empty =
             self.policy == Policy::Once && *self.was_empty.get_or_init(|| is_empty).await;
         self.policy.plan(was_empty)

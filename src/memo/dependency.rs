@@ -1,7 +1,7 @@
-//! [`Dependency`] names something that a tool (a memoized function) or a system command read.
+//! [`Dependency`] names something that a tool read.
 //!
 //! Lists of dependencies are recorded as ordinary replies. A lookup that finds such a list
-//! fingerprints its entries to compute the next cache key; see [`super::question`].
+//! fingerprints its entries to compute the next cache key.
 
 use std::collections::BTreeMap;
 
@@ -30,17 +30,11 @@ pub(crate) struct Dependency {
 }
 
 /// Dependencies, each with a hash of what was read.
-pub(super) type Fingerprints = BTreeMap<Dependency, Digest>;
+pub(crate) type Fingerprints = BTreeMap<Dependency, Digest>;
 
 impl Dependency {
-    /// The dependency on the workspace's absolute path.
-    #[cfg(all(unix, feature = "cli"))]
-    pub(crate) fn workspace_location() -> Self {
-        Self { kind: RootKind::External, name: WORKSPACE_LOCATION.to_owned() }
-    }
-
     /// Encodes a dependency list as a reply. Unlike a tool's reply, it has no stdout.
-    pub(super) fn encode_list(dependencies: &[Self]) -> Result<Reply, EvalError> {
+    pub(crate) fn encode_list(dependencies: &[Self]) -> Result<Reply, EvalError> {
         let bytes = postcard::to_stdvec(dependencies)
             .map_err(|error| EvalError::Failed(format!("cannot encode dependencies: {error}")))?;
         let data = Payload::Inline(bytes.into());
@@ -49,7 +43,7 @@ impl Dependency {
     }
 
     /// Decodes a dependency list. Returns `None` for a tool's own reply.
-    pub(super) fn decode_list(reply: &Reply) -> Option<Vec<Self>> {
+    pub(crate) fn decode_list(reply: &Reply) -> Option<Vec<Self>> {
         match (&reply.stdout, &reply.files[..]) {
             (None, [file]) if file.path.as_str() == LIST_FILE => {
                 postcard::from_bytes(file.data.bytes()?).ok()

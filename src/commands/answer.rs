@@ -1,0 +1,225 @@
+//! The answer of a command as a [`Reply`]: how a run becomes one, and how one is replayed.
+//!
+//! The reply has the exit status, standard output and error, and two files: the [`Manifest`], and
+//! the data of all files that the command wrote.
+
+use std::collections::HashMap;
+use std::fs;
+use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::doubt::Doubt;
+use super::files::{self, Change, Entry};
+use super::history::History;
+use super::input::{self, Input, Inputs, Kind};
+use super::mentions;
+use super::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
+use super::output::{Output, Piece, Printed};
+use super::question::Question;
+use super::restore::{self, Plan};
+use super::settings::{Environment, Settings};
+use super::unrecordable::Unrecordable;
+use super::watcher::Observed;
+use crate::id::Digest;
+use crate::reply::{Facts, OutputFile, Payload, Reply, Status};
+
+/// The names of the reply's files, in sort order.
+const FILE_NAMES: [&str; 2] = ["files", "manifest"];
+
+/// The answer of a run, ready to be recorded.
+pub(super) struct Answer {
+    pub(super) reply: Reply,
+    /// What its exit status depends on.
+    pub(super) inputs: Inputs,
+    /// What a replay depends on besides.
+    pub(super) for_replay: Inputs,
+    pub(super) doubt: Option<Doubt>,
+    /// The argument that forbids a replay. The answer is then recorded only for `evalmesh ran`.
+    pub(super) always_runs: Option<String>,
+}
+
+/// The instructions for replaying a reply.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    pieces: Vec<Piece>,
+    changes: Vec<Change>,
+    /// What the changed files were made from.
+    recipes: Recipes,
+    /// Files in caches that tell later runs how this one ended, each with its fingerprint.
+    last_run_files: Vec<(Bytes, Digest)>,
+    pub(super) doubt: Option<Doubt>,
+    is_replayable: bool,
+    /// Makes each run's answer a new one, which a retraction of an earlier one does not affect.
+    ended_at: SystemTime,
+}
+
+/// Why a replay failed after it had begun.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReplayError {
+    #[error("cannot write its files: {0}")]
+    Restore(io::Error),
+    #[error("cannot write its output: {0}")]
+    Print(io::Error),
+}
+
+impl Answer {
+    /// Builds the answer of a command that ran during `run` and exited with `code`.
+    pub(super) fn new(
+        question: &Question,
+        code: i32,
+        run: &Range<SystemTime>,
+        output: Output,
+        observed: Observed,
+    ) -> Result<Self, Unrecordable> {
+        let dirs = &question.dirs;
+        let printed = output.finish(dirs);
+        let (mut changes, data) = files::pack(&observed, dirs, run)?;
+        let mut names = Vec::new();
+        for change in &changes {
+            let target = if let Entry::Symlink(target) = &change.entry { &target[..] } else { &[] };
+            names.extend([&change.name, &b"\0"[..], target, b"\0"].concat());
+        }
+        let mentions = mentions::find(question, &observed.read, &printed, &[&data, &names])?;
+        let mut inputs = with_relative_aliases(observed.inputs, question);
+        inputs.extend(mentions.inputs);
+        let mut for_replay = observed.left;
+        for_replay.extend(mentions.for_replay);
+
+        // Only the recipes of files that a replay restores are worth sending along.
+        let (mut recipes, mut copied) = (RecipesBuilder::default(), HashMap::new());
+        for change in &mut changes {
+            if let Entry::File(file) = &mut change.entry
+                && let Some(Origin::Built(recipe)) = &mut file.origin
+            {
+                *recipe = recipes.copy(&observed.generated.recipes, *recipe, &mut copied);
+            }
+        }
+        let with_state = |path: &PathBuf| (dirs.portable_name(path).into(), input::of_state(path));
+        let manifest = Manifest {
+            pieces: printed.pieces,
+            changes,
+            recipes: recipes.built,
+            last_run_files: observed.last_run_files.iter().map(with_state).collect(),
+            doubt: observed.doubt.clone(),
+            is_replayable: observed.always_runs.is_none(),
+            ended_at: run.end,
+        };
+        // This fails for a time before 1970.
+        let manifest =
+            postcard::to_stdvec(&manifest).map_err(|it| Unrecordable::Node(it.to_string()))?;
+        let file = |(name, data): (&str, Vec<u8>)| OutputFile {
+            path: name.parse().expect("a plain name"),
+            executable: false,
+            data: Payload::Inline(data.into()),
+        };
+        let [stdout, stderr] = printed.streams.map(|bytes| Some(Payload::Inline(bytes)));
+        let reply = Reply {
+            status: Status::Exit(code),
+            stdout,
+            stderr,
+            files: FILE_NAMES.into_iter().zip([data, manifest]).map(file).collect(),
+            facts: Facts::default(),
+        };
+        let Observed { doubt, always_runs, .. } = observed;
+        Ok(Self { reply, inputs, for_replay, doubt, always_runs })
+    }
+}
+
+/// Lists each input near the workspace a second time, under a name such as `../lib`, unless the
+/// `PATH` leads to it and so fixes its place.
+fn with_relative_aliases(mut inputs: Inputs, question: &Question) -> Inputs {
+    let (dirs, install_dirs) = (&question.dirs, question.install_dirs());
+    let alias = |(input, fingerprint): (&Input, &Digest)| {
+        let alias = input.is_path().then(|| input.relative_alias(dirs))??;
+        let path = dirs.path(&input.name);
+        (!install_dirs.iter().any(|dir| path.starts_with(dir))).then_some((alias, *fingerprint))
+    };
+    let aliases: Vec<_> = inputs.iter().filter_map(alias).collect();
+    inputs.extend(aliases);
+    inputs
+}
+
+impl Manifest {
+    /// Returns `None` if the reply has no valid manifest, or must not be replayed.
+    pub(super) fn of(reply: &Reply) -> Option<Self> {
+        let [_, manifest] = &reply.files[..] else { return None };
+        postcard::from_bytes(manifest.data.bytes()?).ok().filter(|it: &Self| it.is_replayable)
+    }
+
+    /// Plans the restoration of the files. `None` if they cannot be restored safely.
+    pub(super) fn plan<'a>(
+        &'a self,
+        question: &'a Question,
+        history: &History,
+    ) -> Option<Plan<'a>> {
+        let origins = if self.changes.is_empty() { Origins::default() } else { history.origins() };
+        Plan::new(&self.changes, &question.dirs.workspace, &origins, question.project.profiles())
+    }
+
+    /// Restores the files and prints the output.
+    pub(super) fn replay(
+        &self,
+        reply: &Reply,
+        plan: &Plan<'_>,
+        question: &Question,
+        history: &History,
+    ) -> Result<(), ReplayError> {
+        let dirs = &question.dirs;
+        let bytes = |payload: Option<&Payload>| {
+            payload.and_then(Payload::bytes).cloned().unwrap_or_default()
+        };
+        if !(plan.is_done() && self.is_up_to_date(plan, question)) {
+            let data = bytes(reply.files.first().map(|file| &file.data));
+            plan.apply(&data).map_err(ReplayError::Restore)?;
+            history.add_origins(&self.generated(plan, question));
+        }
+        // Such a file would describe another run than the last one. Without it, all tests run.
+        for (name, fingerprint) in &self.last_run_files {
+            let path = restore::path_in(&dirs.workspace, name);
+            let name_counts = |path: &PathBuf| question.project.profiles().describes_last_run(path);
+            if let Some(path) =
+                path.filter(|it| name_counts(it) && input::of_state(it) != *fingerprint)
+            {
+                let _ = fs::remove_file(path);
+            }
+        }
+        let streams = [reply.stdout.as_ref(), reply.stderr.as_ref()].map(bytes);
+        match (Printed { streams, pieces: self.pieces.clone() }).print(dirs) {
+            // Whoever reads the output has closed the pipe, and wants no more.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            printed => printed.map_err(ReplayError::Print),
+        }
+    }
+
+    /// Whether a build tool made all files, and would leave them alone: none is older than one of
+    /// its sources.
+    fn is_up_to_date(&self, plan: &Plan<'_>, question: &Question) -> bool {
+        let modified = |path| fs::metadata(path).and_then(|it| it.modified()).ok();
+        let time_of = |(input, _): &(Input, Digest)| {
+            (input.kind == Kind::State).then(|| modified(question.dirs.path(&input.name)))?
+        };
+        let times: Vec<_> = self.recipes.sources.iter().map(time_of).collect();
+        plan.files.iter().all(|(path, file)| {
+            let (Some(Origin::Built(recipe)), built) = (file.origin, modified(path.clone())) else {
+                return false;
+            };
+            self.recipes.sources_of(recipe).all(|(index, _)| times[index as usize] <= built)
+        })
+    }
+
+    /// The origins of the restored files.
+    fn generated(&self, plan: &Plan<'_>, question: &Question) -> Generated {
+        let files = plan.files.iter().filter_map(|(path, file)| Some((path.clone(), file.origin?)));
+        let env = Environment::new(&question.env, &question.argv);
+        let mut settings = Settings::new(question);
+        let recipes = (0..).zip(&self.recipes.recipes);
+        let settings =
+            recipes.map(|(recipe, _)| settings.of(&self.recipes, recipe, &env)).collect();
+        Generated { files: files.collect(), recipes: self.recipes.clone(), settings }
+    }
+}

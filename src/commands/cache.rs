@@ -1,0 +1,326 @@
+//! The entries of one command in the memo table: looking them up, and recording them.
+//!
+//! A *state* is the hash of a key, a list of inputs, and their fingerprints in this workspace.
+//! Under a state stand the answer, the verdict for `evalmesh ran`, and markers of failures.
+//!
+//! There are two keys. The shared one is the same in every checkout. Answers that are in doubt, or
+//! that need what the command left in caches, stand under a key that only this folder has.
+//!
+//! Invariant: a success is recorded unless the command has failed in the same state, and a failure
+//! only when it has happened twice in the same way. Otherwise the command is *flaky* in that state,
+//! and nothing is recorded for it any more.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::answer::Answer;
+use super::flaky::is_same_failure;
+use super::input::{self, Input, Inputs, Kind};
+use super::question::Question;
+use super::unrecordable::Unrecordable;
+use super::verdict::{self, Verdict};
+use crate::error::EvalError;
+use crate::id::{ContentId, Digest};
+use crate::limits::MAX_RECORD;
+use crate::memo::entry::{self, Entry, Key};
+use crate::memo::lists::Lists;
+use crate::memo::{FLAKY, Host};
+use crate::record::{Evaluated, Root, RootKind, Trace};
+use crate::reply::Reply;
+
+/// The kind of the records of answers.
+const ANSWER_KIND: &str = "command";
+/// The kind of the marker for a command's first failure in a state.
+const FAILED_ONCE: &str = "command-failed";
+/// Limit on the lists of one key whose inputs a lookup fingerprints.
+const MAX_LISTS_TRIED: usize = 16;
+/// How many files describe a list.
+const WITNESS_COUNT: usize = 4;
+/// The approximate encoded size of a [`Root`], excluding its name.
+const ROOT_OVERHEAD_BYTES: usize = 40;
+/// How many characters of the command line a record keeps.
+const TITLE_CHARS: usize = 200;
+
+/// Which of the two keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Scope {
+    Shared,
+    Folder,
+}
+
+/// A list of inputs under one of the keys.
+pub(super) type ListId = (Scope, Digest);
+
+/// The state of one list of inputs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct State {
+    pub(super) scope: Scope,
+    digest: Digest,
+}
+
+/// One command's view of the memo table.
+pub(super) struct Cache<'a> {
+    pub(super) host: &'a Host,
+    pub(super) question: &'a Question,
+    /// The shared key, and that of this folder.
+    keys: [Digest; 2],
+    /// The lists that the present lookup has not tried yet.
+    untried: VecDeque<ListId>,
+    /// The states that it has found so far. They are those from before the command's run.
+    pub(super) states: Vec<State>,
+    /// The fingerprints that it has taken. Lists overlap for the most part.
+    fingerprints: HashMap<Input, Digest>,
+    /// How long the command took when the newest of its lists was recorded.
+    pub(super) took_before: Option<Duration>,
+}
+
+impl<'a> Cache<'a> {
+    pub(super) fn new(host: &'a Host, question: &'a Question) -> Self {
+        let (key, workspace) = (question.key(), &question.dirs.workspace);
+        let machine = input::machine_property(input::HOST_NAME, &question.dirs);
+        let folder = Key::new("folder").and(key).with(machine);
+        Self {
+            host,
+            question,
+            keys: [key, folder.with(workspace.as_os_str().as_encoded_bytes()).finish()],
+            untried: VecDeque::new(),
+            states: Vec::new(),
+            fingerprints: HashMap::new(),
+            took_before: None,
+        }
+    }
+
+    /// Begins a lookup. `first` is tried before the lists that the keys lead to.
+    pub(super) async fn begin(&mut self, first: Option<ListId>) -> Result<(), EvalError> {
+        (self.untried, self.states, self.fingerprints) = Default::default();
+        self.untried.extend(first);
+        for scope in [Scope::Shared, Scope::Folder] {
+            let mut summaries = self.lists(scope).summaries().await?;
+            let exists = |name: &Vec<u8>| self.question.dirs.path(name).symlink_metadata().is_ok();
+            summaries.retain(|summary| summary.witnesses.iter().all(exists));
+            self.took_before = self.took_before.or(summaries.first().map(|it| it.took));
+            for summary in summaries.iter().take(MAX_LISTS_TRIED) {
+                if !self.untried.contains(&(scope, summary.list)) {
+                    self.untried.push_back((scope, summary.list));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The state of the next list, newest first.
+    pub(super) async fn next_state(&mut self) -> Result<Option<State>, EvalError> {
+        while let Some((scope, list)) = self.untried.pop_front() {
+            let Some(inputs) = self.lists(scope).get::<Input>(list).await? else { continue };
+            let (key, dirs) = (self.key(scope), &self.question.dirs);
+            let fingerprinted = inputs.iter().map(|input| {
+                let known = self.fingerprints.entry(input.clone());
+                (input, *known.or_insert_with(|| input.fingerprint(dirs)))
+            });
+            let state = State { scope, digest: state_of(key, fingerprinted) };
+            self.states.push(state);
+            return Ok(Some(state));
+        }
+        Ok(None)
+    }
+
+    /// The next recorded answer that holds for the inputs as they are.
+    pub(super) async fn next_answer(&mut self) -> Result<Option<(ContentId, Reply)>, EvalError> {
+        while let Some(state) = self.next_state().await? {
+            let entry = self.entry(ANSWER_KIND, state)?;
+            if let Some(reply) = entry.get_fresh().await? {
+                return Ok(Some((entry.id, reply)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Finds the states of all lists that were not tried yet.
+    pub(super) async fn find_all_states(&mut self) -> Result<(), EvalError> {
+        while self.next_state().await?.is_some() {}
+        self.fingerprints = HashMap::new();
+        Ok(())
+    }
+
+    /// Records the answer of a run, if the module's invariant allows it.
+    pub(super) async fn commit(&self, answer: Answer) -> Result<ListId, Unrecordable> {
+        let Answer { reply, inputs, for_replay, doubt, .. } = answer;
+        let needs_folder = doubt.is_some() || for_replay.keys().any(|it| it.kind == Kind::Stamp);
+        let scope_of = |is_local: bool| if is_local { Scope::Folder } else { Scope::Shared };
+        let mut all_inputs = inputs.clone();
+        all_inputs.extend(for_replay);
+        let took = reply.facts.duration;
+        // The exit status holds in every checkout, even if the files are valid only in this one.
+        let is_same = doubt.is_some() || all_inputs.len() == inputs.len();
+        let of_verdict =
+            if is_same { None } else { Some(self.add(Scope::Shared, &inputs, took).await?) };
+        let (state, list) = self.add(scope_of(needs_folder), &all_inputs, took).await?;
+
+        // What a build with files of unknown origin does says nothing about a clean one.
+        let is_comparable =
+            |it: &State| *it != state && (doubt.is_none() || it.scope == Scope::Folder);
+        let states: Vec<_> =
+            self.states.iter().copied().filter(is_comparable).chain([state]).collect();
+        if let Some((marker, reason)) = self.objection(&states, &reply).await? {
+            let trace = Some(Trace { roots: vec![self.title()] });
+            let value = Evaluated {
+                reply: Reply { files: Vec::new(), ..reply },
+                trace,
+                upstream: Vec::new(),
+            };
+            self.entry(marker, state)?.put(value).await?;
+            self.retract(states.into_iter().chain(of_verdict.map(|(state, _)| state))).await?;
+            return Err(reason);
+        }
+        let entry = self.entry(ANSWER_KIND, state)?;
+        let verdict = entry::encode(&Verdict::new(self.question, reply.status, entry.id, doubt));
+        let (verdict_state, verdict_inputs) =
+            of_verdict.map_or((state, &all_inputs), |it| (it.0, &inputs));
+        let [exact, latest] = self.verdicts(verdict_state)?;
+        entry.put(self.traced(reply, &all_inputs)).await?;
+        tokio::try_join!(
+            exact.put(self.traced(verdict.clone(), verdict_inputs)),
+            latest.put(verdict)
+        )?;
+        Ok((state.scope, list))
+    }
+
+    /// Retracts the answers and verdicts of these states, with whatever variables they were
+    /// recorded last. Returns whether there was an answer.
+    pub(super) async fn retract(
+        &self,
+        states: impl Iterator<Item = State>,
+    ) -> Result<bool, EvalError> {
+        let mut existed = false;
+        for state in states {
+            existed |= self.entry(ANSWER_KIND, state)?.retract().await?;
+            let [exact, _] = self.verdicts(state)?;
+            // The last run may have had another kind of terminal, and so another entry.
+            if let Some(verdict) = exact.get().await?.as_ref().and_then(entry::decode::<Verdict>) {
+                existed |= !self
+                    .host
+                    .forget(crate::node::Forget::Answer(verdict.output))
+                    .await?
+                    .is_empty();
+            }
+            exact.retract().await?;
+        }
+        Ok(existed)
+    }
+
+    /// The verdict of the last run with the same variables, and that of the last run with any.
+    pub(super) fn verdicts(&self, state: State) -> Result<[Entry<'a>; 2], EvalError> {
+        let key = || Key::new("verdict").and(state.digest);
+        let exact = key().and(self.question.variables.digest());
+        Ok([
+            self.host.entry(verdict::KIND, exact.finish())?,
+            self.host.entry(verdict::KIND, key().finish())?,
+        ])
+    }
+
+    pub(super) fn key(&self, scope: Scope) -> Digest {
+        self.keys[usize::from(scope == Scope::Folder)]
+    }
+
+    /// Why a reply must not be recorded in view of earlier runs, and the marker that it leaves.
+    async fn objection(
+        &self,
+        states: &[State],
+        reply: &Reply,
+    ) -> Result<Option<(&'static str, Unrecordable)>, EvalError> {
+        let mut is_repeated = false;
+        for state in states {
+            let get = async |kind| self.entry(kind, *state)?.get().await;
+            let (flaky, earlier, failure) =
+                tokio::try_join!(get(FLAKY), get(ANSWER_KIND), get(FAILED_ONCE))?;
+            if flaky.is_some()
+                || earlier.is_some_and(|earlier| earlier.status != reply.status)
+                || failure.as_ref().is_some_and(|failure| !is_same_failure(failure, reply))
+            {
+                return Ok(Some((FLAKY, Unrecordable::Flaky)));
+            }
+            is_repeated |= failure.is_some();
+        }
+        Ok((!reply.status.is_ok() && !is_repeated)
+            .then_some((FAILED_ONCE, Unrecordable::FirstFailure)))
+    }
+
+    /// Makes a key lead to these inputs. Returns their state, and the hash of their list.
+    async fn add(
+        &self,
+        scope: Scope,
+        inputs: &Inputs,
+        took: Duration,
+    ) -> Result<(State, Digest), EvalError> {
+        let list: Vec<_> = inputs.keys().collect();
+        let is_own_file = |input: &&&Input| {
+            input.kind == Kind::State
+                && !matches!(input.name.first(), None | Some(b'/' | b'~' | b'.'))
+        };
+        let files: Vec<_> = list.iter().filter(is_own_file).map(|it| it.name.to_vec()).collect();
+        let step = files.len().div_ceil(WITNESS_COUNT).max(1);
+        let witnesses = files.into_iter().rev().step_by(step).collect();
+        let list = self.lists(scope).add(&list, witnesses, took).await?;
+        let digest = state_of(self.key(scope), inputs.iter().map(|(input, it)| (input, *it)));
+        Ok((State { scope, digest }, list))
+    }
+
+    fn entry(&self, kind: &str, state: State) -> Result<Entry<'a>, EvalError> {
+        let key = Key::new("answer").and(state.digest).and(self.question.surroundings());
+        self.host.entry(kind, key.finish())
+    }
+
+    fn lists(&self, scope: Scope) -> Lists {
+        Lists::new(self.host, self.key(scope))
+    }
+
+    /// A reply with the trace by which its record is explained, and retracted for one of its files.
+    fn traced(&self, reply: Reply, inputs: &Inputs) -> Evaluated {
+        let mut roots = vec![self.title()];
+        // If not all fit, the project's own files matter most.
+        let is_outside = |input: &Input| matches!(input.name.first(), Some(b'/' | b'~'));
+        let inside = inputs.iter().filter(|(input, _)| !is_outside(input));
+        // Half of a record is left for its other fields.
+        let mut bytes_left = MAX_RECORD / 2;
+        for (input, fingerprint) in inside.chain(inputs.iter().filter(|(it, _)| is_outside(it))) {
+            let root = input.to_root(*fingerprint);
+            let Some(rest) = bytes_left.checked_sub(root.name.len() + ROOT_OVERHEAD_BYTES) else {
+                // A root for the whole workspace stands for the omitted ones.
+                roots.push(Root {
+                    kind: RootKind::Tree,
+                    name: String::new(),
+                    fingerprint: Digest::of(b""),
+                });
+                break;
+            };
+            bytes_left = rest;
+            roots.push(root);
+        }
+        Evaluated { reply, trace: Some(Trace { roots }), upstream: Vec::new() }
+    }
+
+    /// The root by which all records of this command are found.
+    fn title(&self) -> Root {
+        let name = self.question.line().chars().take(TITLE_CHARS).collect();
+        Root { kind: RootKind::Question, name, fingerprint: self.key(Scope::Shared) }
+    }
+}
+
+/// Hashes a key with the kind, name and fingerprint of each input.
+fn state_of<'a>(key: Digest, inputs: impl Iterator<Item = (&'a Input, Digest)>) -> Digest {
+    let mut state = Key::new("state").and(key);
+    for (input, fingerprint) in inputs {
+        state.add([input.kind as u8]);
+        state.add(&input.name);
+        state.add(fingerprint.as_bytes());
+    }
+    state.finish()
+}
+
+impl From<EvalError> for Unrecordable {
+    fn from(error: EvalError) -> Self {
+        Self::Node(error.to_string())
+    }
+}

@@ -1,0 +1,37 @@
+//! Why an answer holds only for the folder in which the command ran.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The command used something that may not correspond to the project's files. Its answer is
+/// replayed only in the same folder while nothing was touched, and is not green for `evalmesh ran`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Doubt {
+    /// It used this generated file, and evalmesh has not seen it being made.
+    UnknownOrigin(String),
+    /// It used this generated file, although what that was made from has changed.
+    Outdated { file: String, source: String },
+    /// A build tool went by the time of this file, and nothing is known to be made from it.
+    UnreadSource(String),
+    /// It read this file of the project from another checkout.
+    OtherCheckout(String),
+}
+
+impl fmt::Display for Doubt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let cure = "clean and build once with evalmesh to share it";
+        match self {
+            Self::UnknownOrigin(file) => write!(f, "the origin of {file} is unknown; {cure}"),
+            Self::Outdated { file, source } => {
+                write!(f, "{file} was built before {source} changed; {cure}")
+            }
+            Self::UnreadSource(file) => {
+                write!(f, "the build went by the time of {file}, and was not seen to read it")
+            }
+            Self::OtherCheckout(file) => {
+                write!(f, "it read {file}, which is in another checkout of this repository")
+            }
+        }
+    }
+}

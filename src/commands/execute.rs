@@ -1,0 +1,74 @@
+//! Runs a command under observation, and classifies the run: an answer, or why there is none.
+
+use std::io;
+use std::process::ExitStatus;
+use std::time::{Duration, SystemTime};
+
+use super::answer::Answer;
+use super::declared;
+use super::history::History;
+use super::question::Question;
+use super::timer::Timer;
+use super::unrecordable::Unrecordable;
+use super::watcher::Watcher;
+use crate::observe;
+
+/// File times come from a coarse clock, which lags the system clock by up to one kernel tick.
+const FILE_CLOCK_LAG: Duration = Duration::from_millis(10);
+
+/// A run that has ended.
+pub(super) struct Execution {
+    pub(super) status: ExitStatus,
+    pub(super) timed_out: bool,
+    pub(super) took: Duration,
+    /// The first error in passing its output on.
+    pub(super) output_error: Option<io::ErrorKind>,
+    pub(super) answer: Result<Answer, Unrecordable>,
+}
+
+/// Blocks until the command has exited. Fails if it could not be started.
+pub(super) fn execute(question: &Question, history: &History) -> io::Result<Execution> {
+    // Declared inputs are fingerprinted before the run, so that a change during it is detected.
+    let declared = question.declared_inputs().map(|globs| declared::inputs(question, globs));
+    let origins = history.origins();
+    let mut watcher = Watcher::new(question, &origins);
+    let (started, timer) = (now(), question.timeout.map(Timer::start));
+    let ended = observe::run(&question.command(), &mut watcher)?;
+    let (timed_out, run) = (timer.is_some_and(Timer::stop), started..now());
+    let took = run.end.duration_since(started).unwrap_or_default();
+
+    let (output, objection) = (watcher.take_output(), watcher.objection(ended.status.success()));
+    let classify = || {
+        let code = match (ended.status.code(), objection) {
+            _ if timed_out => Err(Unrecordable::TimedOut),
+            (None, _) => Err(Unrecordable::Signal),
+            (_, Some(objection)) => Err(objection),
+            // A background process of the command may still read or write files.
+            _ if ended.left_running => Err(Unrecordable::LeftRunning),
+            (Some(code), None) => Ok(code),
+        };
+        let observed = match declared {
+            Some(inputs) => inputs.and_then(|inputs| declared::verify(question, inputs)),
+            None if !ended.is_observed => Err(Unrecordable::NotObserved),
+            // What its jobs built has a known origin, even if a test then used the network.
+            None if code.is_ok() || watcher.has_seen_all() && !ended.left_running => {
+                watcher.finish()
+            }
+            None => code.clone().and(Err(Unrecordable::NotObserved)),
+        };
+        if let Ok(observed) = &observed {
+            history.add_origins(&observed.generated);
+        }
+        let run = run.start - FILE_CLOCK_LAG..run.end;
+        let mut answer = Answer::new(question, code?, &run, output, observed?)?;
+        answer.reply.facts.duration = took;
+        Ok(answer)
+    };
+    let (status, output_error) = (ended.status, ended.output_error);
+    Ok(Execution { status, timed_out, took, output_error, answer: classify() })
+}
+
+#[expect(clippy::disallowed_methods, reason = "compared with the times of files")]
+fn now() -> SystemTime {
+    SystemTime::now()
+}

@@ -1,0 +1,299 @@
+//! Inputs: what an answer of a command depends on besides its key, and their fingerprints.
+//!
+//! A *fingerprint* is a hash of the present state of an input. An answer is recorded under the
+//! fingerprints of all its inputs, so it is found exactly where all of them are the same.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use walkdir::WalkDir;
+
+use super::locations::Location;
+use super::patterns::Glob;
+use super::question::MAX_HASHED_BYTES;
+use super::variables;
+use crate::id::Digest;
+use crate::memo::contents::Stamp;
+use crate::memo::entry::Key;
+use crate::memo::state::{self, BaseDirs, SEPARATOR};
+use crate::record::{Root, RootKind};
+
+/// Inputs with their fingerprints.
+pub(super) type Inputs = BTreeMap<Input, Digest>;
+
+/// Something that a command's answer depends on.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(super) struct Input {
+    pub(super) kind: Kind,
+    /// For the kinds up to `Attributes`, the portable name of a path.
+    pub(super) name: Bytes,
+}
+
+/// What the fingerprint of an input covers. The numbers are part of keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(super) enum Kind {
+    /// A path's type, mode, and content or symlink target.
+    State = 0,
+    /// Whether there is something at a path.
+    Existence = 1,
+    /// Whether a path is a file, a directory or something else.
+    Type = 2,
+    /// The names and types in a directory; see [`BaseDirs::of_listing`].
+    Listing = 3,
+    /// A path's inode, size and times, which no other checkout has.
+    Stamp = 4,
+    /// A path's extended attributes.
+    Attributes = 5,
+    /// The names that match a pattern of `evalmesh.toml`.
+    Glob = 6,
+    /// An ambient variable.
+    Variable = 7,
+    /// One of the properties of the machine that are named below.
+    Machine = 8,
+}
+
+pub(super) const HOST_NAME: &str = "the host name";
+pub(super) const KERNEL: &str = "the kernel's release";
+pub(super) const PROCESSOR: &str = "the kind of processor";
+const WORKSPACE: &str = "the project's folder";
+const HOME: &str = "the home folder";
+
+impl Input {
+    pub(super) fn new(kind: Kind, name: impl AsRef<[u8]>) -> Self {
+        Self { kind, name: Bytes::copy_from_slice(name.as_ref()) }
+    }
+
+    pub(super) fn at(kind: Kind, path: &Path, dirs: &BaseDirs) -> Self {
+        Self { kind, name: dirs.portable_name(path).into() }
+    }
+
+    /// The input that ties an answer to where a directory is.
+    pub(super) fn location(location: Location) -> Self {
+        Self::new(Kind::Machine, if location == Location::Home { HOME } else { WORKSPACE })
+    }
+
+    pub(super) fn is_path(&self) -> bool {
+        self.kind <= Kind::Attributes
+    }
+
+    /// The input together with its present fingerprint.
+    pub(super) fn now(self, dirs: &BaseDirs) -> (Self, Digest) {
+        let fingerprint = self.fingerprint(dirs);
+        (self, fingerprint)
+    }
+
+    pub(super) fn fingerprint(&self, dirs: &BaseDirs) -> Digest {
+        let (path, text) = (|| dirs.path(&self.name), || String::from_utf8_lossy(&self.name));
+        match self.kind {
+            Kind::State => of_state(&path()),
+            Kind::Existence => state::of_existence(&path()),
+            Kind::Type => of_type(&path()),
+            Kind::Listing => dirs.of_listing(&self.name),
+            Kind::Stamp => of_stamp(&path()),
+            Kind::Attributes => {
+                attributes(&path()).iter().fold(Key::new("attributes"), Key::with).finish()
+            }
+            Kind::Glob => {
+                let found = Glob::try_from(format!("./{}", text())).map(|it| matching(&it, dirs));
+                found.unwrap_or_default().iter().fold(Key::new("names"), Key::with).finish()
+            }
+            Kind::Variable => variables::fingerprint(std::env::var_os(&*text()).as_ref(), dirs),
+            Kind::Machine => Key::new("machine").with(machine_property(&text(), dirs)).finish(),
+        }
+    }
+
+    /// A second name for an input near the workspace, such as `../lib/x.h`. `None` for others.
+    ///
+    /// The observer sees absolute paths, so it cannot know whether the command found such an input
+    /// at a fixed place or next to the workspace. In another clone these are different files, and
+    /// both must match. An input is *near* if it shares a directory other than `/` with the
+    /// workspace. The workspace's ancestors are not near, though their listings are. Nor are hidden
+    /// entries of the home directory, where tools keep their files.
+    pub(super) fn relative_alias(&self, dirs: &BaseDirs) -> Option<Self> {
+        let len = self.name.iter().position(|byte| *byte == SEPARATOR).unwrap_or(self.name.len());
+        let (name, exclusions) = self.name.split_at(len);
+        let path = dirs.path(name);
+        let (levels, shared) =
+            dirs.workspace.ancestors().enumerate().find(|(_, dir)| path.starts_with(dir))?;
+        let below = path.strip_prefix(shared).ok()?.as_os_str().as_encoded_bytes();
+        let is_ancestor = below.is_empty() && self.kind != Kind::Listing;
+        // The workspace itself may be in such an entry, as in `~/.agent/worktrees`.
+        let is_hidden_in_home = name.starts_with(b"~/.")
+            && dirs.home.as_ref().is_some_and(|home| home.starts_with(shared));
+        if levels == 0 || shared.parent().is_none() || is_ancestor || is_hidden_in_home {
+            return None;
+        }
+        Some(Self::new(self.kind, [&b"../".repeat(levels), below, exclusions].concat()))
+    }
+
+    /// The input as it stands in the trace of a record, by which answers are explained and
+    /// retracted. The fingerprint of a variable is left out, because records are shared.
+    pub(super) fn to_root(&self, fingerprint: Digest) -> Root {
+        let name = String::from_utf8_lossy(&self.name);
+        let (kind, name) = match self.kind {
+            Kind::State => (RootKind::State, name.into_owned()),
+            Kind::Existence => (RootKind::Absent, name.into_owned()),
+            Kind::Type => (RootKind::Type, name.into_owned()),
+            Kind::Listing => (RootKind::Names, name.into_owned()),
+            Kind::Glob => (RootKind::Glob, name.into_owned()),
+            kind => {
+                let prefix =
+                    PREFIXES.iter().find(|(other, _)| *other == kind).map_or("", |it| it.1);
+                (RootKind::External, format!("{prefix}{name}"))
+            }
+        };
+        let fingerprint = if self.kind == Kind::Variable { Digest::of(b"") } else { fingerprint };
+        Root { kind, name, fingerprint }
+    }
+
+    /// The reverse of [`Self::to_root`]. `None` for a root that cannot be compared.
+    pub(super) fn from_root(root: &Root) -> Option<Self> {
+        let kind = match root.kind {
+            _ if root.name.contains(char::REPLACEMENT_CHARACTER) => return None,
+            RootKind::State => Kind::State,
+            RootKind::Absent => Kind::Existence,
+            RootKind::Type => Kind::Type,
+            RootKind::Names => Kind::Listing,
+            RootKind::Glob => Kind::Glob,
+            RootKind::External => {
+                let strip = |(kind, prefix)| Some(Self::new(kind, root.name.strip_prefix(prefix)?));
+                return PREFIXES.into_iter().find_map(strip);
+            }
+            _ => return None,
+        };
+        Some(Self::new(kind, &root.name))
+    }
+}
+
+/// How the inputs that have no kind of root are named, in traces and for people.
+const PREFIXES: [(Kind, &str); 4] = [
+    (Kind::Stamp, "the time of "),
+    (Kind::Attributes, "the extended attributes of "),
+    (Kind::Variable, "variable "),
+    (Kind::Machine, ""),
+];
+
+/// Fingerprints the state of a path. A huge file is identified by its stamp.
+pub(super) fn of_state(path: &Path) -> Digest {
+    match fs::symlink_metadata(path) {
+        Ok(metadata) if metadata.len() > MAX_HASHED_BYTES => of_stamp(path),
+        Ok(_) => state::of_path(path),
+        Err(error) => state::of_failure(&error),
+    }
+}
+
+pub(super) fn of_stamp(path: &Path) -> Digest {
+    match fs::symlink_metadata(path) {
+        Ok(metadata) => {
+            let stamp = postcard::to_stdvec(&Stamp::of(&metadata)).unwrap_or_default();
+            Key::new("stamp").with(stamp).finish()
+        }
+        Err(error) => state::of_failure(&error),
+    }
+}
+
+pub(super) fn of_type(path: &Path) -> Digest {
+    match fs::symlink_metadata(path) {
+        Ok(it) => Key::new("type").with([it.is_file(), it.is_dir()].map(u8::from)).finish(),
+        Err(error) => state::of_failure(&error),
+    }
+}
+
+/// Whether a fingerprint is that of a path at which there is nothing.
+pub(super) fn is_absent(fingerprint: Digest) -> bool {
+    fingerprint == state::absent() || fingerprint == state::blocked()
+}
+
+/// Reduces the fingerprint of a path to that of its existence.
+pub(super) fn existence(fingerprint: Digest) -> Digest {
+    if is_absent(fingerprint) { fingerprint } else { state::present() }
+}
+
+/// The extended attributes of a path, each as its name, a NUL and its value. The label of SELinux
+/// is left out, because the system gives one to every file.
+#[cfg(any(target_os = "linux", target_vendor = "apple"))]
+pub(super) fn attributes(path: &Path) -> BTreeSet<Vec<u8>> {
+    let read = |call: &dyn Fn(&mut [u8]) -> rustix::io::Result<usize>| {
+        // Nearly all paths have no attributes. The larger size is the system's limit.
+        let fill = |len| {
+            let mut bytes = vec![0; len];
+            let len = call(&mut bytes).ok()?;
+            bytes.truncate(len);
+            Some(bytes)
+        };
+        fill(256).or_else(|| fill(64 * 1024)).unwrap_or_default()
+    };
+    let names = read(&|buffer| rustix::fs::llistxattr(path, buffer));
+    let names = names.split(|byte| *byte == 0);
+    let with_value = |name: &[u8]| {
+        [name, &[0], &read(&|buffer| rustix::fs::lgetxattr(path, name, buffer))].concat()
+    };
+    names.filter(|name| !name.is_empty() && *name != b"security.selinux").map(with_value).collect()
+}
+
+#[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
+pub(super) fn attributes(_: &Path) -> BTreeSet<Vec<u8>> {
+    BTreeSet::new()
+}
+
+/// The sorted portable names of what matches a glob.
+pub(super) fn matching(glob: &Glob, dirs: &BaseDirs) -> Vec<Vec<u8>> {
+    let set = Glob::set(std::slice::from_ref(glob), true);
+    // Walk only the directory that the pattern's literal prefix names.
+    let literal =
+        glob.as_str().split('/').take_while(|it| !it.contains(['*', '?', '[', '{', '\\']));
+    let start = literal.fold(dirs.workspace.clone(), |path, name| path.join(name));
+    let entries = WalkDir::new(start).follow_links(true).sort_by_file_name().into_iter().flatten();
+    let is_match =
+        |path: &Path| path.strip_prefix(&dirs.workspace).is_ok_and(|it| set.is_match(it));
+    entries.filter(|it| is_match(it.path())).map(|it| dirs.portable_name(it.path())).collect()
+}
+
+pub(super) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
+    match name {
+        HOST_NAME => rustix::system::uname().nodename().to_bytes().to_owned(),
+        KERNEL => rustix::system::uname().release().to_bytes().to_owned(),
+        WORKSPACE => Location::Workspace.path(dirs).unwrap_or_default().to_owned(),
+        HOME => Location::Home.path(dirs).unwrap_or_default().to_owned(),
+        PROCESSOR => {
+            let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+            let fields = ["vendor_id", "cpu family", "model", "flags", "Features", "CPU "];
+            let lines = info.lines().filter(|line| fields.iter().any(|it| line.starts_with(it)));
+            lines.collect::<BTreeSet<_>>().into_iter().flat_map(str::bytes).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_inputs_near_the_workspace_have_a_relative_alias() {
+        let dirs = BaseDirs { workspace: "/home/me/src/app".into(), home: Some("/home/me".into()) };
+        let alias =
+            |kind, name: &str| Input::new(kind, name).relative_alias(&dirs).map(|it| it.name);
+        assert_eq!(alias(Kind::State, "~/src/lib/x.h").unwrap(), "../lib/x.h");
+        assert_eq!(alias(Kind::State, "~/src/.cargo").unwrap(), "../.cargo");
+        assert_eq!(alias(Kind::Existence, "/home/Cargo.toml").unwrap(), "../../../Cargo.toml");
+        assert_eq!(alias(Kind::Listing, "~/src\0target").unwrap(), "../\0target");
+        for name in ["", "a.rs", "~/src", "~/.cargo/config.toml", "/usr/bin/cc"] {
+            assert_eq!(alias(Kind::State, name), None, "{name}");
+        }
+        let hidden = BaseDirs { workspace: "/home/me/.agent/app".into(), ..dirs.clone() };
+        let neighbour = Input::new(Kind::State, "~/.agent/lib");
+        assert_eq!(neighbour.relative_alias(&hidden).unwrap().name, "../lib");
+    }
+
+    #[test]
+    fn a_trace_has_no_hash_of_a_variable() {
+        let input = Input::new(Kind::Variable, "USER");
+        let root = input.to_root(Digest::of(b"alice"));
+        assert_eq!(root, input.to_root(Digest::of(b"bob")));
+        assert_eq!(Input::from_root(&root), Some(input));
+    }
+}

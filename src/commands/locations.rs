@@ -1,0 +1,109 @@
+//! Finds the paths of the workspace and the home directory in text. They differ between machines
+//! and checkouts, so keys and recorded output refer to them by name.
+
+use std::ops::Range;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::memo::state::BaseDirs;
+
+/// A directory whose path differs between checkouts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Location {
+    Workspace,
+    Home,
+}
+
+impl Location {
+    pub(super) fn path(self, dirs: &BaseDirs) -> Option<&[u8]> {
+        let path: &Path = match self {
+            Self::Workspace => &dirs.workspace,
+            Self::Home => dirs.home.as_ref()?,
+        };
+        Some(path.as_os_str().as_encoded_bytes())
+    }
+}
+
+/// Splits text into the paths of locations and the pieces between them. A path is not found within
+/// another one: `/app` matches neither in `/apple` nor in `src/app`.
+pub(super) fn split(text: &[u8], dirs: &BaseDirs) -> Vec<(Range<usize>, Option<Location>)> {
+    let mut found = Vec::new();
+    for location in [Location::Workspace, Location::Home] {
+        let Some(path) = location.path(dirs) else { continue };
+        let ranges = memchr::memmem::find_iter(text, path).map(|start| start..start + path.len());
+        let is_whole = |range: &Range<usize>| {
+            !ends_with_file_name(&text[..range.start]) && !continues_file_name(&text[range.end..])
+        };
+        found.extend(ranges.filter(is_whole).map(|range| (range, location)));
+    }
+    // The workspace goes first, because it is often inside the home directory.
+    found.sort_by_key(|(range, location)| (range.start, *location));
+    let (mut pieces, mut end) = (Vec::new(), 0);
+    for (range, location) in found {
+        if range.start >= end {
+            pieces.push((end..range.start, None));
+            end = range.end;
+            pieces.push((range, Some(location)));
+        }
+    }
+    pieces.push((end..text.len(), None));
+    pieces
+}
+
+/// An argument or the value of a variable, as it enters keys: `\0w` stands for the workspace, and
+/// `\0h` for the home directory. Neither can contain a NUL of its own.
+pub(super) fn portable_text(text: &[u8], dirs: &BaseDirs) -> Vec<u8> {
+    let piece = |(range, location)| match location {
+        None => &text[range],
+        Some(Location::Workspace) => &b"\0w"[..],
+        Some(Location::Home) => &b"\0h"[..],
+    };
+    split(text, dirs).into_iter().map(piece).collect::<Vec<_>>().concat()
+}
+
+/// Whether the last word is a file name, and not an option (`-I`), an escape (`\n`), or the end of
+/// a terminal's colour or cursor code (`ESC[1;31m`). An absolute path may follow each of those.
+fn ends_with_file_name(text: &[u8]) -> bool {
+    let start = text.iter().rposition(|byte| !is_name_byte(*byte)).map_or(0, |index| index + 1);
+    match text.split_at(start) {
+        (_, [] | [b'-', ..]) | ([.., b'\\'], [_]) => false,
+        ([.., b'[' | b';'], [code @ .., b'm' | b'A'..=b'K']) => {
+            !code.iter().all(u8::is_ascii_digit)
+        }
+        _ => true,
+    }
+}
+
+/// Whether `text` starts with more of a file name. Dots alone are punctuation: `Built in /app.`
+fn continues_file_name(text: &[u8]) -> bool {
+    text.iter().copied().find(|byte| *byte != b'.').is_some_and(is_name_byte)
+}
+
+fn is_name_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn marked(text: &str) -> String {
+        let dirs = BaseDirs { workspace: "/me/app".into(), home: Some("/me".into()) };
+        String::from_utf8(portable_text(text.as_bytes(), &dirs)).unwrap().replace('\0', "$")
+    }
+
+    #[test]
+    fn a_directory_is_not_found_within_another_path() {
+        assert_eq!(
+            marked("/me/app/a /me/app-2 /men src/me ./me"),
+            "$w/a $h/app-2 /men src/me ./me"
+        );
+        assert_eq!(
+            marked("-I/me \x1b[1;31m/me \\n/me file:///me"),
+            "-I$h \x1b[1;31m$h \\n$h file://$h"
+        );
+        assert_eq!(marked("\x1b[1G/me [a/me"), "\x1b[1G$h [a/me");
+        assert_eq!(marked("/me.old /me... /me."), "/me.old $h... $h.");
+    }
+}

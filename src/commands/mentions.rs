@@ -1,0 +1,155 @@
+//! Finds inputs that no system call shows, by searching what a command read and produced.
+//!
+//! Reads of variables, of the host name and of the working directory cannot be observed. They count
+//! for an answer where its text betrays them.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+
+use memchr::memmem;
+
+use super::input::{self, HOST_NAME, Input, Inputs, KERNEL, Kind};
+use super::locations::{self, Location};
+use super::output::Printed;
+use super::question::Question;
+use super::unrecordable::Unrecordable;
+use super::variables;
+
+/// Any text may contain a shorter value by chance.
+const MIN_VALUE_LEN: usize = 6;
+/// Larger input files are not searched.
+const MAX_SEARCHED_BYTES: u64 = 8 * 1024 * 1024;
+/// Variables whose values count as whole words, however short they are.
+const USER_NAMES: [&str; 2] = ["USER", "LOGNAME"];
+
+/// The inputs that follow from mentions.
+pub(super) struct Mentions {
+    pub(super) inputs: Inputs,
+    /// The locations that must be the same for a replay, although the exit status is valid without.
+    pub(super) for_replay: Inputs,
+}
+
+/// `read` has the workspace's files that the command read, each with whether it is installed there.
+/// `written` has the contents of its files, and their names and link targets.
+pub(super) fn find(
+    question: &Question,
+    read: &[(PathBuf, bool)],
+    printed: &Printed,
+    written: &[&[u8]],
+) -> Result<Mentions, Unrecordable> {
+    let (dirs, line) = (&question.dirs, question.line());
+    let pieces: Vec<_> = printed.iter().filter(|(piece, _)| piece.location.is_none()).collect();
+    let mut produced: Vec<&[u8]> = pieces.iter().map(|(_, bytes)| &bytes[..]).collect();
+    let (mut found, mut for_replay) = (BTreeSet::new(), BTreeSet::new());
+    // Only in the messages of a check or a build is a path known to be that of the checkout.
+    let profiles = question.project.profiles().of_line(&question.argv);
+    let is_message = (question.is_check || profiles.iter().any(|(it, _)| it.build.is_some()))
+        && printed.streams.iter().all(|stream| memchr::memchr(0, stream).is_none());
+    let printed_locations: BTreeSet<_> =
+        printed.pieces.iter().filter_map(|it| it.location).collect();
+    for_replay.extend(printed_locations.iter().filter(|_| !is_message).copied());
+    for text in written {
+        for (range, location) in locations::split(text, dirs) {
+            for_replay.extend(location);
+            produced.extend(location.is_none().then(|| &text[range]));
+        }
+        // Binary files need not set a path apart from what precedes it.
+        let contains =
+            |it: &Location| it.path(dirs).is_some_and(|it| memmem::find(text, it).is_some());
+        for_replay.extend([Location::Workspace, Location::Home].into_iter().filter(contains));
+    }
+    let streams = printed.streams.iter().map(|stream| &stream[..]);
+    reject_secrets(question, streams.chain(written.iter().copied()).chain([line.as_bytes()]))?;
+
+    let mut names = Names { question, seen: BTreeSet::new() };
+    names.add(line.as_bytes());
+    // `env` prints the names of variables whose values are too short to be found.
+    for text in &printed.streams {
+        text.split(|byte| *byte == b'\n').for_each(|line| names.add_assigned(line));
+    }
+    for (path, is_installed) in read {
+        let is_small =
+            fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= MAX_SEARCHED_BYTES);
+        let text = if is_small { fs::read(path).unwrap_or_default() } else { continue };
+        for location in locations::split(&text, dirs).into_iter().filter_map(|(_, it)| it) {
+            // In a copy of the workspace, the file still leads to the original, and is data there.
+            if location == Location::Workspace || printed_locations.contains(&location) {
+                found.insert(Input::location(location));
+            }
+        }
+        if !is_installed {
+            names.add(&text);
+        }
+    }
+    found.extend(names.seen.iter().map(|name| Input::new(Kind::Variable, name)));
+    found.extend(values_in(question, &produced));
+    Ok(Mentions {
+        inputs: found.into_iter().map(|input| input.now(dirs)).collect(),
+        for_replay: for_replay.into_iter().map(|it| Input::location(it).now(dirs)).collect(),
+    })
+}
+
+/// Collects the names of ambient variables.
+struct Names<'a> {
+    question: &'a Question,
+    seen: BTreeSet<String>,
+}
+
+impl Names<'_> {
+    fn add(&mut self, text: &[u8]) {
+        let profiles = self.question.project.profiles();
+        let is_upper_case = |word: &&str| !word.bytes().any(|byte| byte.is_ascii_lowercase());
+        let words: BTreeSet<_> = variables::words(text).filter(is_upper_case).collect();
+        self.seen.extend(words.into_iter().filter(|it| profiles.is_ambient(it)).map(str::to_owned));
+    }
+
+    fn add_assigned(&mut self, line: &[u8]) {
+        if let Some(end) = memchr::memchr(b'=', line) {
+            self.add(&line[..end]);
+        }
+    }
+}
+
+/// The ambient variables and properties of the machine whose values occur in these texts.
+fn values_in(question: &Question, texts: &[&[u8]]) -> Vec<Input> {
+    let occurs = |value: &[u8], may_be_short: bool| {
+        let finder = memmem::Finder::new(value);
+        let occurs_in = |text: &&[u8]| {
+            let is_edge = |at: Option<&u8>| at.is_none_or(|byte| !byte.is_ascii_alphanumeric());
+            let is_word =
+                |at: usize| is_edge(text[..at].last()) && is_edge(text.get(at + value.len()));
+            finder.find_iter(text).any(|at| value.len() >= MIN_VALUE_LEN || is_word(at))
+        };
+        (value.len() >= MIN_VALUE_LEN || may_be_short && !value.is_empty())
+            && texts.iter().any(occurs_in)
+    };
+    let mut found = Vec::new();
+    for (name, value) in &question.env {
+        let name = name.to_str().filter(|name| question.project.profiles().is_ambient(name));
+        let name = name.filter(|it| occurs(value.as_encoded_bytes(), USER_NAMES.contains(it)));
+        found.extend(name.map(|name| Input::new(Kind::Variable, name)));
+    }
+    for name in [HOST_NAME, KERNEL] {
+        let value = input::machine_property(name, &question.dirs);
+        // `hostname -s` and prompts leave the domain out.
+        let short = value.split(|byte| *byte == b'.').next().filter(|_| name == HOST_NAME);
+        found
+            .extend(occurs(short.unwrap_or(&value), true).then(|| Input::new(Kind::Machine, name)));
+    }
+    found
+}
+
+/// Answers are shared with other machines, so they must not contain the value of a variable such as
+/// `API_TOKEN`.
+fn reject_secrets<'a>(
+    question: &Question,
+    texts: impl Iterator<Item = &'a [u8]> + Clone,
+) -> Result<(), Unrecordable> {
+    let mut secrets = question.env.iter().filter(|(name, _)| variables::is_secret(name));
+    let leaked = secrets.find(|(_, value)| {
+        let finder = memmem::Finder::new(value.as_encoded_bytes());
+        value.len() >= MIN_VALUE_LEN && texts.clone().any(|text| finder.find(text).is_some())
+    });
+    leaked.map_or(Ok(()), |(name, _)| Err(Unrecordable::Secret(name.display().to_string())))
+}

@@ -1,0 +1,160 @@
+//! The origins of a workspace's generated files, kept in one file on this machine.
+//!
+//! A build tool that finds an up-to-date object file never opens the headers behind it, yet its
+//! result depends on them. It also goes by file times, and is wrong after an older file was moved
+//! in. So for each file that a job of a build tool wrote, the *recipe* is kept: what that job read.
+//!
+//! Invariant: an origin is valid only while its file has the same inode, size and modification
+//! time. Losing origins costs sharing, but causes no wrong answer.
+
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::input::Input;
+use crate::id::Digest;
+use crate::memo::contents::Stamp;
+
+/// Limit on the files with an origin. Exceeding it forgets the older ones.
+const MAX_FILES: usize = 500_000;
+
+/// What one job of a build tool made its files from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Recipe {
+    /// The name of the build tool's profile.
+    pub(super) tool: String,
+    /// Indices into a table of sources, which many recipes share.
+    pub(super) sources: Vec<u32>,
+}
+
+/// Recipes with their table of sources.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Recipes {
+    pub(super) sources: Vec<(Input, Digest)>,
+    pub(super) recipes: Vec<Recipe>,
+}
+
+/// How a file was generated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Origin {
+    /// A command wrote it from scratch, outside of any build tool.
+    Written,
+    /// A job wrote it, by the recipe with this index.
+    Built(u32),
+}
+
+/// The files that one run generated.
+#[derive(Debug, Default)]
+pub(super) struct Generated {
+    pub(super) files: Vec<(PathBuf, Origin)>,
+    pub(super) recipes: Recipes,
+    /// For each recipe, the hash of the variables that affected it.
+    pub(super) settings: Vec<Digest>,
+}
+
+/// The generated files of one workspace.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Origins {
+    files: HashMap<OsString, (Stamp, Origin)>,
+    pub(super) recipes: Recipes,
+    /// See [`Generated::settings`].
+    pub(super) settings: Vec<Digest>,
+}
+
+impl Recipes {
+    /// The sources of a recipe. An index that leads nowhere has none.
+    pub(super) fn sources_of(&self, recipe: u32) -> impl Iterator<Item = (u32, &(Input, Digest))> {
+        let indices = self.recipes.get(recipe as usize).into_iter().flat_map(|it| &it.sources);
+        indices.filter_map(|index| Some((*index, self.sources.get(*index as usize)?)))
+    }
+}
+
+/// Builds [`Recipes`] in which each source occurs once.
+#[derive(Default)]
+pub(super) struct RecipesBuilder {
+    pub(super) built: Recipes,
+    indices: HashMap<(Input, Digest), u32>,
+}
+
+impl RecipesBuilder {
+    /// Adds a recipe, and returns its index.
+    pub(super) fn add(
+        &mut self,
+        tool: &str,
+        sources: impl Iterator<Item = (Input, Digest)>,
+    ) -> u32 {
+        let table = &mut self.built.sources;
+        let intern = |source| {
+            *self.indices.entry(source).or_insert_with_key(|source| {
+                table.push(source.clone());
+                index(table.len() - 1)
+            })
+        };
+        let mut sources: Vec<_> = sources.map(intern).collect();
+        sources.sort_unstable();
+        sources.dedup();
+        self.built.recipes.push(Recipe { tool: tool.to_owned(), sources });
+        index(self.built.recipes.len() - 1)
+    }
+
+    /// Adds a recipe from another set, unless `copied` shows that this has been done.
+    pub(super) fn copy(
+        &mut self,
+        from: &Recipes,
+        recipe: u32,
+        copied: &mut HashMap<u32, u32>,
+    ) -> u32 {
+        *copied.entry(recipe).or_insert_with(|| {
+            let tool = from.recipes.get(recipe as usize).map_or("", |it| &it.tool);
+            self.add(tool, from.sources_of(recipe).map(|(_, source)| source.clone()))
+        })
+    }
+}
+
+impl Origins {
+    /// How a file was generated. `None` if that is unknown, or the file has changed since.
+    pub(super) fn of(&self, path: &Path) -> Option<Origin> {
+        let (known, origin) = self.files.get(path.as_os_str())?;
+        (stamp(path) == Some(*known)).then_some(*origin)
+    }
+
+    /// Adds the files of a run, and drops the files and recipes that are outdated.
+    pub(super) fn add(&mut self, new: &Generated) {
+        let mut old = std::mem::take(self);
+        old.files.retain(|path, (known, _)| stamp(Path::new(path)) == Some(*known));
+        if old.files.len() + new.files.len() > MAX_FILES {
+            old.files.clear();
+        }
+        let stamped = |(path, origin): &(PathBuf, Origin)| {
+            Some((path.as_os_str().to_owned(), (stamp(path)?, *origin)))
+        };
+        let new_files = new.files.iter().filter_map(stamped).collect();
+        let mut builder = RecipesBuilder::default();
+        for (files, recipes, settings) in
+            [(old.files, &old.recipes, &old.settings), (new_files, &new.recipes, &new.settings)]
+        {
+            let mut copied = HashMap::new();
+            for (path, (stamp, mut origin)) in files {
+                if let Origin::Built(recipe) = origin {
+                    let Some(settings) = settings.get(recipe as usize) else { continue };
+                    origin = Origin::Built(builder.copy(recipes, recipe, &mut copied));
+                    self.settings.resize(builder.built.recipes.len(), *settings);
+                }
+                self.files.insert(path, (stamp, origin));
+            }
+        }
+        self.recipes = builder.built;
+    }
+}
+
+/// The stamp of a path, without its ctime, so that a new hard link does not invalidate it.
+fn stamp(path: &Path) -> Option<Stamp> {
+    Stamp::of(&fs::symlink_metadata(path).ok()?).map(Stamp::without_ctime)
+}
+
+fn index(position: usize) -> u32 {
+    u32::try_from(position).expect("the limits on inputs and files are far lower")
+}

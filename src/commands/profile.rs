@@ -1,0 +1,339 @@
+//! Profiles: all that evalmesh knows about particular tools, as data.
+//!
+//! The built-in ones are the files in `profiles/`, and a project can add more in `evalmesh.toml`. A
+//! profile applies from the moment at which one of its programs starts, anywhere in the process
+//! tree. `docs/profiles.md` explains each field to users.
+//!
+//! Invariant: every profile is part of the key of an answer, so a corrected rule retires the
+//! answers that were recorded under the old one.
+
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+use std::sync::LazyLock;
+
+use serde::{Deserialize, Serialize};
+
+use super::patterns::any_matches;
+use crate::id::Digest;
+use crate::memo::entry::Key;
+
+/// What is known about one tool. Names and arguments may contain one `*`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Profile {
+    /// The file names of its programs.
+    pub(super) programs: Vec<String>,
+    /// Whether its first operand names a script or module, whose profile applies too.
+    pub(super) interprets: bool,
+    /// Options that take the next argument as their value, which is thus no subcommand.
+    pub(super) value_options: Vec<String>,
+    /// The subcommands that are *checks*: run only for their output and exit status.
+    pub(super) checks: Vec<String>,
+    /// Arguments with which a check is run for what it leaves in caches, after all.
+    pub(super) not_checks: Vec<String>,
+    /// Arguments that forbid a replay.
+    pub(super) always_runs: Vec<String>,
+    /// Variables that hold further arguments.
+    pub(super) option_variables: Vec<String>,
+    /// Names of settings files that hold further arguments, under `option_key`.
+    pub(super) option_files: Vec<String>,
+    pub(super) option_key: String,
+    /// Variables that are in the key only where a command mentions them.
+    pub(super) ambient: Vec<String>,
+    /// Those of `ambient` for which being set is always in the key.
+    pub(super) ambient_if_set: Vec<String>,
+    /// Paths that are not tracked at all, such as locks and usage logs.
+    pub(super) ignored: Vec<String>,
+    /// Folders whose contents can be inputs, but are not restored.
+    pub(super) temporary: Vec<String>,
+    /// Download caches. Their files are inputs, and writing there does not cost the answer.
+    pub(super) downloads: Vec<String>,
+    /// Folders of installed packages, which are not the project's own files.
+    pub(super) installed: Vec<String>,
+    pub(super) caches: Vec<Cache>,
+    /// Names of files that it generates if they are missing, and that a replay never replaces.
+    pub(super) lock_files: Vec<String>,
+    /// Whether its outputs are the same whatever older outputs it finds.
+    pub(super) overwrites_outputs: bool,
+    /// Whether it works the same if `io_uring` is refused.
+    pub(super) probes_io_uring: bool,
+    /// Whether it reads `/proc/cpuinfo` only for the number of processors.
+    pub(super) counts_processors: bool,
+    pub(super) git: GitUse,
+    /// Arguments with which `git` does not apply.
+    pub(super) git_matters: Vec<String>,
+    pub(super) build: Option<Build>,
+}
+
+/// A folder that a tool keeps for itself. Its files are not inputs, and are not restored.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Cache {
+    pub(super) paths: Vec<String>,
+    pub(super) contents: Contents,
+    /// A folder that is found by its name is a cache only if one of these paths exists from there.
+    pub(super) markers: Vec<String>,
+    /// Any folder in which the tool looks for a file of this name is such a cache.
+    pub(super) found_by: Option<String>,
+    /// Names of files and folders in it that are [`Contents::Validated`] in any case.
+    pub(super) validated: Vec<String>,
+    /// Names of files that tell later runs how the last one ended.
+    pub(super) last_run: Vec<String>,
+}
+
+/// How it can be known that the files in a cache are current.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Contents {
+    /// The tool checks them reliably.
+    #[default]
+    Validated,
+    /// The tool goes by file times, so evalmesh must have seen what they were made from.
+    Built,
+    /// Each file has one source, whose time and size are in its header.
+    PythonBytecode,
+}
+
+/// Which of a program's accesses to `.git` only serve its search for source files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum GitUse {
+    /// None.
+    #[default]
+    Input,
+    /// Listings, and a `stat` of what they show.
+    Walked,
+    /// All.
+    ListedFiles,
+}
+
+/// A build tool: a program that decides by file times which *jobs* (child processes) to run.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Build {
+    pub(super) targets: Targets,
+    /// Whether it runs a job again when the job's command line changes.
+    pub(super) tracks_commands: bool,
+    /// A variable of a job that names a folder. The tool stores the job's output beside it.
+    pub(super) job_folder: Option<String>,
+    /// Programs that have `overwrites_outputs` when a job runs them.
+    pub(super) helpers: Vec<String>,
+    /// Names of the files that describe the build. Variables that they name affect what is built.
+    pub(super) scripts: Vec<String>,
+    /// Further variables that affect what is built.
+    pub(super) variables: Vec<String>,
+}
+
+/// Where a build tool's outputs are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Targets {
+    /// Any file whose time it asks for may be one.
+    #[default]
+    Anywhere,
+    /// In its caches. Of other files, a `stat` tells it only the type and the time.
+    Caches,
+}
+
+/// The built-in profiles and those of a project.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Profiles<'a>(pub(super) &'a [Profile]);
+
+impl<'a> Profiles<'a> {
+    /// All of them. The first one applies to every command.
+    pub(super) fn iter(self) -> impl Iterator<Item = &'a Profile> {
+        PARSED.iter().chain(self.0)
+    }
+
+    /// The profiles of a program that has these names and arguments, each with its own arguments.
+    pub(super) fn of<'b>(
+        self,
+        names: &[&str],
+        args: &'b [String],
+    ) -> Vec<(&'a Profile, &'b [String])> {
+        let has_name = |profile: &&Profile| {
+            names.iter().any(|name| any_matches(&profile.programs, file_name(name)))
+        };
+        let mut found: Vec<_> = self.iter().filter(has_name).map(|it| (it, args)).collect();
+        let interpreter = found.iter().find(|(profile, _)| profile.interprets);
+        if let Some([script, args @ ..]) = interpreter.map(|(it, _)| it.operands(args)) {
+            let is_script = |it: &&Profile| any_matches(&it.programs, file_name(script));
+            found.extend(self.iter().filter(is_script).map(|profile| (profile, args)));
+        }
+        found
+    }
+
+    /// The profiles of a command line.
+    pub(super) fn of_line(self, argv: &[String]) -> Vec<(&'a Profile, &[String])> {
+        argv.split_first().map(|(program, args)| self.of(&[program], args)).unwrap_or_default()
+    }
+
+    /// Whether a command line has the subcommand of a test or linter.
+    pub(super) fn is_check(self, argv: &[String]) -> bool {
+        self.of_line(argv).iter().any(|(profile, args)| {
+            any_matches(&profile.checks, profile.operands(args).first().map_or("", String::as_str))
+        })
+    }
+
+    /// Whether a command line has an argument with which it is run for the files that it leaves.
+    pub(super) fn leaves_files(self, argv: &[String]) -> bool {
+        self.of_line(argv).iter().any(|(it, args)| find_option(&it.not_checks, args).is_some())
+    }
+
+    pub(super) fn is_ambient(self, variable: &str) -> bool {
+        self.iter().any(|profile| any_matches(&profile.ambient, variable))
+    }
+
+    /// Whether a file has the name of one that tells later runs how the last one ended.
+    pub(super) fn describes_last_run(self, path: &Path) -> bool {
+        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        self.iter().flat_map(|it| &it.caches).any(|cache| any_matches(&cache.last_run, name))
+    }
+
+    pub(super) fn is_lock_file(self, name: &OsStr) -> bool {
+        self.iter().any(|profile| any_matches(&profile.lock_files, name.as_encoded_bytes()))
+    }
+}
+
+impl Profile {
+    /// The name under which the origins of built files refer to this tool.
+    pub(super) fn name(&self) -> &str {
+        self.programs.first().map_or("", String::as_str)
+    }
+
+    /// The arguments from the first one on that is no option, number or assignment.
+    fn operands<'b>(&self, mut args: &'b [String]) -> &'b [String] {
+        while let [arg, rest @ ..] = args {
+            let is_number = arg.bytes().all(|byte| byte.is_ascii_digit());
+            args = match rest {
+                [_, rest @ ..] if self.value_options.contains(arg) => rest,
+                _ if arg.starts_with(['-', '+']) || arg.contains('=') || is_number => rest,
+                _ => break,
+            };
+        }
+        args
+    }
+
+    /// The argument or the part of a variable that forbids a replay.
+    pub(super) fn always_runs_with<'b>(
+        &self,
+        args: &[String],
+        variable: &dyn Fn(&str) -> Option<&'b OsString>,
+    ) -> Option<String> {
+        let mut values = self.option_variables.iter().filter_map(|name| variable(name));
+        find_option(&self.always_runs, args)
+            .or_else(|| values.find_map(|value| self.always_runs_in(&value.to_string_lossy())))
+    }
+
+    /// The argument in the text of a variable or settings entry that forbids a replay.
+    pub(super) fn always_runs_in(&self, text: &str) -> Option<String> {
+        let words = text.split(|c: char| c.is_whitespace() || "\"',[]".contains(c));
+        find_option(&self.always_runs, &words.map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    /// The value of `option_key` in an INI or TOML file, with its continuation lines.
+    pub(super) fn options_in_file(&self, text: &str) -> String {
+        let mut indent = None;
+        let is_part = |line: &&str| {
+            let depth = line.len() - line.trim_start().len();
+            let line = line.trim();
+            let key = line.split(['=', ':']).next().unwrap_or_default().trim();
+            if key.rsplit('.').next() == Some(&self.option_key) {
+                indent = Some(depth);
+            } else if !line.is_empty() && !line.starts_with(['#', ';', '"', '\'', '-']) {
+                indent = indent.filter(|indent| depth > *indent);
+            }
+            indent.is_some() && !line.starts_with(['#', ';'])
+        };
+        text.lines().filter(is_part).collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// The first argument that matches a pattern, alone, with its value (`--a=b` for `--a b`), or as
+/// the value of another (`addopts=--a`).
+pub(super) fn find_option(patterns: &[String], args: &[String]) -> Option<String> {
+    let alone = args.iter().cloned();
+    let values = args.iter().filter_map(|arg| Some(arg.split_once('=')?.1.to_owned()));
+    let joined = args.windows(2).map(|pair| pair.join("="));
+    let mut forms = alone.chain(values.filter(|value| value.starts_with('-'))).chain(joined);
+    if patterns.is_empty() { None } else { forms.find(|form| any_matches(patterns, form)) }
+}
+
+/// The hash of the built-in profiles.
+pub(super) fn digest() -> Digest {
+    BUILT_IN.iter().fold(Key::new("profiles"), Key::with).finish()
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+static PARSED: LazyLock<Vec<Profile>> = LazyLock::new(|| {
+    BUILT_IN.iter().map(|text| toml::from_str(text).expect("a test parses them")).collect()
+});
+
+const BUILT_IN: [&str; 14] = [
+    include_str!("profiles/system.toml"),
+    include_str!("profiles/rust.toml"),
+    include_str!("profiles/cmake.toml"),
+    include_str!("profiles/compilers.toml"),
+    include_str!("profiles/ctest.toml"),
+    include_str!("profiles/go.toml"),
+    include_str!("profiles/js-tests.toml"),
+    include_str!("profiles/linters.toml"),
+    include_str!("profiles/make.toml"),
+    include_str!("profiles/ninja.toml"),
+    include_str!("profiles/node.toml"),
+    include_str!("profiles/npm.toml"),
+    include_str!("profiles/pytest.toml"),
+    include_str!("profiles/python.toml"),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_check(line: &str) -> bool {
+        let argv: Vec<_> = line.split(' ').map(str::to_owned).collect();
+        Profiles(&[]).is_check(&argv) && !Profiles(&[]).leaves_files(&argv)
+    }
+
+    #[test]
+    fn checks_are_known_by_their_subcommands() {
+        for line in [
+            "cargo test",
+            "cargo +nightly -q test x",
+            "/usr/bin/pytest -x",
+            "make -j 4 -C dir CC=gcc check",
+            "python3 -W error -m pytest",
+        ] {
+            assert!(is_check(line), "{line}");
+        }
+        for line in [
+            "cargo build",
+            "cargo test --no-run",
+            "cargo check --message-format json",
+            "make",
+            "make -C test",
+            "python3 -m build",
+            "sh test",
+        ] {
+            assert!(!is_check(line), "{line}");
+        }
+    }
+
+    #[test]
+    fn options_are_found_under_their_key_only() {
+        let pytest = Profiles(&[]).iter().find(|profile| profile.name() == "pytest").unwrap();
+        let found = |text| pytest.always_runs_in(&pytest.options_in_file(text));
+        for text in [
+            "[pytest]\naddopts=--lf",
+            "[pytest]\r\naddopts = -q\r\n  # why\r\n  --lf\r\n",
+            "[tool.pytest.ini_options]\naddopts = [\n\"-q\",\n\"--lf\",\n]",
+            "[tool.pytest]\nini_options.addopts = '-q --lf'",
+        ] {
+            assert_eq!(found(text).as_deref(), Some("--lf"), "{text}");
+        }
+        assert_eq!(found("addopts = -q\n# --lf\n[testenv]\ncommands = pytest --lf"), None);
+    }
+}

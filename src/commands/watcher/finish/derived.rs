@@ -1,0 +1,157 @@
+//! Checks the generated files that a build tool took for up to date.
+//!
+//! Such a file is *current* if its origin is known and all that it was made from is unchanged. Its
+//! sources then become inputs. If one is not current, the tool may have been misled by file times,
+//! and the answer is in [`Doubt`].
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use crate::commands::doubt::Doubt;
+use crate::commands::git;
+use crate::commands::input::{Inputs, Kind};
+use crate::commands::origins::Origin;
+use crate::commands::patterns::any_matches;
+use crate::commands::settings::{Environment, Settings};
+use crate::commands::watcher::{Derived, Watcher};
+
+impl Watcher<'_> {
+    /// Adds the sources of the generated files that the command used to `inputs` and `read`.
+    /// Returns the first doubt about these files.
+    pub(super) fn add_sources(
+        &self,
+        inputs: &mut Inputs,
+        read: &mut BTreeSet<PathBuf>,
+    ) -> Option<Doubt> {
+        if let Some(file) = &self.doubted_bytecode {
+            return Some(Doubt::UnknownOrigin(self.display(file)));
+        }
+        let (dirs, recipes) = (&self.question.dirs, &self.origins.recipes);
+        let own_env = Environment::new(&self.question.env, &self.question.argv);
+        let mut settings = Settings::new(self.question);
+        let (mut checked_recipes, mut checked_sources) = (HashSet::new(), HashSet::new());
+        let used: Vec<_> =
+            self.derived.iter().filter(|(path, it)| self.is_used(path, it)).collect();
+        for (path, derived) in &used {
+            let outdated = |source| Some(Doubt::Outdated { file: self.display(path), source });
+            let recipe = match derived.origin {
+                Some(Origin::Built(recipe)) => recipe,
+                _ if derived.is_in_cache => return Some(Doubt::UnknownOrigin(self.display(path))),
+                _ => continue,
+            };
+            if derived.is_in_cache && !self.is_made_by_owner(recipe) {
+                return Some(Doubt::UnknownOrigin(self.display(path)));
+            }
+            if !checked_recipes.insert(recipe) {
+                continue;
+            }
+            let sources = recipes.sources_of(recipe);
+            for (_, (source, then)) in sources.filter(|(index, _)| checked_sources.insert(*index)) {
+                if source.fingerprint(dirs) != *then {
+                    return outdated(source.to_root(*then).name.replace('\0', " without "));
+                }
+                let path = dirs.path(&source.name);
+                if !source.is_path() || !self.is_own_change(&path) {
+                    inputs.insert(source.clone(), *then);
+                }
+                read.extend((source.kind == Kind::State).then_some(path));
+            }
+            let env = self.processes.tools(derived.unit).last().map_or(&own_env, |tool| &tool.env);
+            let then = self.origins.settings.get(recipe as usize);
+            if then != Some(&settings.of(recipes, recipe, env)) {
+                return outdated("a variable of the build".to_owned());
+            }
+        }
+        let timed = used.into_iter().filter(|(_, derived)| !derived.is_in_cache);
+        self.doubt_about_targets(&timed.collect::<Vec<_>>(), read)
+    }
+
+    /// Whether the old content of a file had a part in the answer. It had none if the file was made
+    /// anew, and no job but its writer read it before.
+    fn is_used(&self, path: &Path, derived: &Derived) -> bool {
+        let writers = self.writers.get(path).map_or(&[][..], Vec::as_slice);
+        !self.is_own_change(path) || derived.readers.iter().any(|unit| !writers.contains(unit))
+    }
+
+    /// Whether a recipe is of a tool that builds into its own cache. A copy of `target` that a
+    /// makefile has made says nothing about the sources here.
+    fn is_made_by_owner(&self, recipe: u32) -> bool {
+        let recipe = self.origins.recipes.recipes.get(recipe as usize);
+        let mut profiles = self.question.project.profiles().iter();
+        recipe.is_some_and(|recipe| {
+            profiles.any(|it| it.name() == recipe.tool && !it.caches.is_empty())
+        })
+    }
+
+    /// `make` does not say which of the files whose times it compares are its targets. A file that
+    /// git tracks is taken for a source. Of the others, this looks for signs that one was built
+    /// unobserved: it is object code, git ignores it, a rule names it, or there is a source that
+    /// nothing has read.
+    fn doubt_about_targets(
+        &self,
+        timed: &[(&PathBuf, &Derived)],
+        read: &BTreeSet<PathBuf>,
+    ) -> Option<Doubt> {
+        let workspace = &self.question.dirs.workspace;
+        let timed = timed.iter().filter(|(path, _)| !self.rules.is_installed(path));
+        let timed: Vec<_> = timed.filter(|(path, _)| path.starts_with(workspace)).collect();
+        let is_built = |derived: &Derived| matches!(derived.origin, Some(Origin::Built(_)));
+        let mut unknown: Vec<_> = timed.iter().filter(|(_, it)| !is_built(it)).collect();
+        let by_git = if unknown.is_empty() { None } else { git::files(workspace) };
+        let unread = unknown.iter().find(|(path, it)| it.origin.is_none() && !read.contains(*path));
+        let unread = unread.map(|(path, _)| *path);
+        unknown.retain(|(path, _)| by_git.as_ref().is_none_or(|it| it.get(*path) != Some(&true)));
+        let in_rules = if unknown.is_empty() { HashSet::new() } else { self.named_targets(read) };
+        let looks_built = |(path, derived): &&&&(&PathBuf, &Derived)| {
+            let is_ignored = by_git.as_ref().is_some_and(|files| !files.contains_key(*path));
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let by_pattern = name.rsplit_once('.').map(|(_, extension)| format!("%.{extension}"));
+            let is_named =
+                in_rules.contains(&*name) || by_pattern.is_some_and(|it| in_rules.contains(&it));
+            is_ignored && derived.origin.is_none() || is_named || is_object_code(path)
+        };
+        if let Some((path, _)) = unknown.iter().find(looks_built) {
+            return Some(Doubt::UnknownOrigin(self.display(path)));
+        }
+        let may_have_skipped = !unknown.is_empty() || timed.iter().any(|(_, it)| is_built(it));
+        unread.filter(|_| may_have_skipped).map(|path| Doubt::UnreadSource(self.display(path)))
+    }
+
+    /// The file names and patterns that the build scripts name as targets of rules with recipes.
+    fn named_targets(&self, read: &BTreeSet<PathBuf>) -> HashSet<String> {
+        let tools = self.processes.units.iter().filter_map(|unit| unit.tool.as_ref());
+        let scripts: HashMap<_, _> =
+            tools.map(|it| (it.profile.name(), &it.build.scripts)).collect();
+        let is_script = |path: &&PathBuf| {
+            let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+            scripts.values().any(|patterns| any_matches(patterns, name))
+        };
+        let mut targets = HashSet::new();
+        for text in read.iter().filter(is_script).filter_map(|path| fs::read(path).ok()) {
+            let text = String::from_utf8_lossy(&text).replace("\\\n", " ");
+            for (line, next) in text.lines().zip(text.lines().skip(1).chain([""])) {
+                let has_recipe = next.starts_with(['\t', ' ']) || line.contains(';');
+                if let Some((names, _)) = line.split_once(':').filter(|_| has_recipe)
+                    && !line.starts_with(['\t', '#'])
+                {
+                    let names = names.split_whitespace().filter_map(|it| it.rsplit('/').next());
+                    targets.extend(names.map(str::to_owned));
+                }
+            }
+        }
+        targets
+    }
+
+    fn display(&self, path: &Path) -> String {
+        String::from_utf8_lossy(&self.question.dirs.portable_name(path)).into_owned()
+    }
+}
+
+/// Whether a file is an ELF object or an archive of them.
+fn is_object_code(path: &Path) -> bool {
+    let mut magic = [0; 4];
+    let read = File::open(path).and_then(|mut file| file.read_exact(&mut magic));
+    read.is_ok() && matches!(&magic, b"\x7fELF" | b"!<ar")
+}

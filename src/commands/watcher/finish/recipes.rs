@@ -1,0 +1,115 @@
+//! Says what the files that a command generated were made from.
+
+use std::collections::{BTreeSet, HashMap};
+use std::path::PathBuf;
+
+use super::listings::Listings;
+use crate::commands::input::{Input, Kind, PROCESSOR};
+use crate::commands::origins::{Generated, Origin, RecipesBuilder};
+use crate::commands::profile::Contents;
+use crate::commands::rules::PathKind;
+use crate::commands::settings::Settings;
+use crate::commands::watcher::Watcher;
+use crate::commands::watcher::processes::{UnitId, Use};
+use crate::id::Digest;
+
+impl Watcher<'_> {
+    /// The origins of the written files that a later command may ask for.
+    pub(super) fn generated(&self, written: Vec<PathBuf>, listings: &Listings) -> Generated {
+        let (mut generated, mut builder) = (Generated::default(), RecipesBuilder::default());
+        let (mut recipes, mut settings) = (HashMap::new(), Settings::new(self.question));
+        for path in written {
+            let kind = self.rules.kind(&path);
+            let counts = matches!(kind, PathKind::Ordinary | PathKind::Cache(Contents::Built));
+            let Some(writers) = self.writers.get(&path).filter(|_| counts) else { continue };
+            let innermost = writers.first().and_then(|unit| self.processes.tools(*unit).next());
+            let Some(tool) = innermost else {
+                generated.files.push((path, Origin::Written));
+                continue;
+            };
+            let units = &self.processes.units;
+            if writers.iter().any(|unit| units[*unit].is_tainted && units[*unit].tool.is_none()) {
+                continue;
+            }
+            let recipe = *recipes.entry(writers).or_insert_with(|| {
+                let sources = writers.iter().flat_map(|unit| self.sources_of(*unit, listings));
+                let recipe = builder.add(tool.profile.name(), sources);
+                let outermost = self.processes.tools(writers[0]).last().unwrap_or(tool);
+                generated.settings.push(settings.of(&builder.built, recipe, &outermost.env));
+                recipe
+            });
+            generated.files.push((path, Origin::Built(recipe)));
+        }
+        Generated { recipes: builder.built, ..generated }
+    }
+
+    /// What the files of a unit were made from.
+    fn sources_of(&self, unit: UnitId, listings: &Listings) -> Vec<(Input, Digest)> {
+        let units = &self.processes.units;
+        // What a build tool writes itself is its own bookkeeping.
+        let own = if units[unit].tool.is_some() { BTreeSet::new() } else { self.subtree(unit) };
+        let uses = own.iter().flat_map(|unit| &units[*unit].uses);
+        let mut sources: Vec<_> =
+            uses.filter_map(|it| self.source(it, Some(&own), listings)).collect();
+        // A tool that does not track commands leaves a file as it is when its command line changes.
+        // So the file also depends on the makefile, and on what `$(shell ..)` read.
+        let mut child = unit;
+        for parent in self.processes.ancestors(unit).skip(1).filter(|_| !own.is_empty()) {
+            let outer = &units[parent];
+            if outer.tool.as_ref().is_some_and(|tool| tool.build.tracks_commands) {
+                break;
+            }
+            let is_query = |job: &&UnitId| **job < child && !units[**job].has_written;
+            let queries = outer.children.iter().take_while(is_query).take(MAX_QUERIES);
+            let queries = queries.flat_map(|job| self.subtree(*job)).flat_map(|it| &units[it].uses);
+            let uses = outer.uses[..units[child].began_after].iter().chain(queries);
+            sources.extend(uses.filter_map(|used| self.source(used, None, listings)));
+            child = parent;
+        }
+        sources
+    }
+
+    /// The source for something that the units of a `job` used, or else the tool around it.
+    fn source(
+        &self,
+        used: &Use,
+        job: Option<&BTreeSet<UnitId>>,
+        listings: &Listings,
+    ) -> Option<(Input, Digest)> {
+        let dirs = &self.question.dirs;
+        match used {
+            Use::Processor => {
+                let input = Input::new(Kind::Machine, PROCESSOR);
+                self.other_inputs.get(&input).map(|fingerprint| (input, *fingerprint))
+            }
+            Use::Listing(dir) => listings.get(&**dir).filter(|_| !self.is_changed(dir)).cloned(),
+            // The output of another job counts as the command left it.
+            Use::Path(path) if self.is_own_change(path) => {
+                let (job, writers) = (job?, self.writers.get(&**path));
+                let is_own = writers.is_some_and(|it| it.iter().any(|unit| job.contains(unit)));
+                let counts = !is_own && path.is_file() && self.rules.is_restored(path);
+                counts.then(|| Input::at(Kind::State, path, dirs).now(dirs))
+            }
+            Use::Path(path) => {
+                // Lists of dependencies, which `make` includes, change with each build of one file.
+                let origin = self.derived.get(&**path).and_then(|derived| derived.origin);
+                let is_list = job.is_none() && matches!(origin, Some(Origin::Built(_)));
+                self.input_for(path, self.accessed.get(&**path).filter(|_| !is_list)?)
+            }
+        }
+    }
+
+    /// A unit and all units below it.
+    fn subtree(&self, unit: UnitId) -> BTreeSet<UnitId> {
+        let (mut found, mut pending) = (BTreeSet::new(), vec![unit]);
+        while let Some(unit) = pending.pop() {
+            found.insert(unit);
+            pending.extend(&self.processes.units[unit].children);
+        }
+        found
+    }
+}
+
+/// Limit on the jobs before the first writing one that count for all later jobs. It keeps the cost
+/// linear for a makefile that runs thousands of checks first.
+const MAX_QUERIES: usize = 256;

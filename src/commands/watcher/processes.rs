@@ -1,0 +1,199 @@
+//! The processes of a command: which profiles apply to each, and to which unit of work it belongs.
+//!
+//! A *build tool* is a program whose profile has a `build` section. Each process that it starts is
+//! a *job*, together with all descendants. A file that a job writes is made from what that job
+//! read, not from everything that the command read.
+
+use std::collections::{HashMap, HashSet};
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use crate::commands::patterns::any_matches;
+use crate::commands::profile::{Build, GitUse, Profile, Profiles, find_option};
+use crate::commands::settings::Environment;
+use crate::observe::{Process, Program};
+
+/// An index into [`Processes::units`].
+pub(super) type UnitId = usize;
+
+/// The unit of all processes that no build tool started.
+pub(super) const ROOT: UnitId = 0;
+
+/// What the profiles say about a running program.
+#[derive(Default)]
+pub(super) struct Traits<'a> {
+    pub(super) profiles: Vec<&'a Profile>,
+    pub(super) overwrites_outputs: bool,
+    pub(super) git: GitUse,
+}
+
+/// A build tool, one of its jobs, or the rest of the command.
+#[derive(Default)]
+pub(super) struct Unit<'a> {
+    pub(super) parent: Option<UnitId>,
+    pub(super) children: Vec<UnitId>,
+    /// Set if the unit is the process of a build tool.
+    pub(super) tool: Option<Tool<'a>>,
+    /// What its own processes used, in order.
+    pub(super) uses: Vec<Use>,
+    known_uses: HashSet<Use>,
+    /// How many uses its parent had when it began.
+    pub(super) began_after: usize,
+    /// Whether it or a unit below it has changed a file.
+    pub(super) has_written: bool,
+    /// Whether it or a unit below it has used something that cannot be tracked.
+    pub(super) is_tainted: bool,
+}
+
+pub(super) struct Tool<'a> {
+    pub(super) profile: &'a Profile,
+    pub(super) build: &'a Build,
+    pub(super) env: Environment,
+}
+
+/// Something that a unit used.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) enum Use {
+    Path(Rc<Path>),
+    Listing(Rc<Path>),
+    Processor,
+}
+
+pub(super) struct Processes<'a> {
+    profiles: Profiles<'a>,
+    /// By the number under which the observer announced each process.
+    all: Vec<(Rc<Traits<'a>>, UnitId)>,
+    current: (Rc<Traits<'a>>, UnitId),
+    pub(super) units: Vec<Unit<'a>>,
+    /// The newest job for each folder in which its tool stores its output; see `job_folder`.
+    job_folders: HashMap<PathBuf, UnitId>,
+    /// The first argument that forbids a replay.
+    pub(super) always_runs: Option<String>,
+}
+
+impl<'a> Processes<'a> {
+    pub(super) fn new(profiles: Profiles<'a>) -> Self {
+        Self {
+            profiles,
+            all: Vec::new(),
+            current: (Rc::default(), ROOT),
+            units: vec![Unit::default()],
+            job_folders: HashMap::new(),
+            always_runs: None,
+        }
+    }
+
+    /// Adds a process and makes it the current one.
+    pub(super) fn add(&mut self, process: &Process) {
+        let parent = process.parent.and_then(|parent| self.all.get(parent));
+        let (traits, unit) = parent.cloned().unwrap_or((Rc::default(), ROOT));
+        let is_tool = self.units[unit].tool.is_some();
+        self.current = match &process.program {
+            None if is_tool => (traits, self.add_unit(unit, None)),
+            None => (traits, unit),
+            // A build tool that executes another program is none any more.
+            Some(program) if is_tool => {
+                self.start(program, self.units[unit].parent.unwrap_or(ROOT))
+            }
+            Some(program) => self.start(program, unit),
+        };
+        self.all.push(self.current.clone());
+    }
+
+    pub(super) fn set_current(&mut self, number: usize) {
+        self.current = self.all.get(number).cloned().unwrap_or((Rc::default(), ROOT));
+    }
+
+    pub(super) fn traits(&self) -> Rc<Traits<'a>> {
+        Rc::clone(&self.current.0)
+    }
+
+    pub(super) fn unit(&self) -> UnitId {
+        self.current.1
+    }
+
+    /// The build tool that the current process is.
+    pub(super) fn tool(&self) -> Option<&Tool<'a>> {
+        self.units[self.unit()].tool.as_ref()
+    }
+
+    /// A unit and its ancestors, innermost first.
+    pub(super) fn ancestors(&self, unit: UnitId) -> impl Iterator<Item = UnitId> {
+        std::iter::successors(Some(unit), |unit| self.units[*unit].parent)
+    }
+
+    /// The build tools that a unit is or runs under, innermost first.
+    pub(super) fn tools(&self, unit: UnitId) -> impl Iterator<Item = &Tool<'a>> {
+        self.ancestors(unit).filter_map(|unit| self.units[unit].tool.as_ref())
+    }
+
+    /// Notes a use by the current process. Outside of builds, nothing asks for them.
+    pub(super) fn add_use(&mut self, used: impl FnOnce() -> Use) {
+        if self.unit() != ROOT {
+            let (used, unit) = (used(), &mut self.units[self.current.1]);
+            if unit.known_uses.insert(used.clone()) {
+                unit.uses.push(used);
+            }
+        }
+    }
+
+    pub(super) fn has_build_tool(&self) -> bool {
+        self.units.len() > 1
+    }
+
+    /// Notes that the current process has used something that cannot be tracked.
+    pub(super) fn taint(&mut self) {
+        for unit in self.ancestors(self.unit()).collect::<Vec<_>>() {
+            self.units[unit].is_tainted = true;
+        }
+    }
+
+    /// Notes that the current process writes a file. Returns the unit whose output that is.
+    pub(super) fn add_write(&mut self, path: &Path) -> UnitId {
+        for unit in self.ancestors(self.unit()).collect::<Vec<_>>() {
+            self.units[unit].has_written = true;
+        }
+        let job = path.parent().and_then(|dir| self.job_folders.get(dir));
+        job.filter(|_| self.tool().is_some()).copied().unwrap_or(self.unit())
+    }
+
+    /// The traits and unit of a program that starts within `unit`.
+    fn start(&mut self, program: &Program, mut unit: UnitId) -> (Rc<Traits<'a>>, UnitId) {
+        let text = |text: &OsString| text.to_string_lossy().into_owned();
+        let argv: Vec<_> = program.args.iter().map(text).collect();
+        let args = argv.get(1..).unwrap_or_default();
+        // `cargo` is often a symlink to `rustup`, and `sh` one to `dash`.
+        let names = [&program.path, &program.executable].map(|it| it.to_string_lossy());
+        let variable = |name: &str| program.env.iter().find(|(it, _)| it == name).map(|it| &it.1);
+        let mut traits = Traits::default();
+        if let Some(tool) = self.units[unit].parent.and_then(|it| self.units[it].tool.as_ref()) {
+            let folder = tool.build.job_folder.as_deref().and_then(variable);
+            let folder = folder.and_then(|it| Path::new(it).parent()?.canonicalize().ok());
+            self.job_folders.extend(folder.map(|folder| (folder, unit)));
+        }
+        let name = program.path.file_name().unwrap_or_default().as_encoded_bytes();
+        traits.overwrites_outputs = self.tools(unit).any(|it| any_matches(&it.build.helpers, name));
+        for (profile, own_args) in self.profiles.of(&[&names[0], &names[1]], args) {
+            let found = profile.always_runs_with(own_args, &variable);
+            self.always_runs = self.always_runs.take().or(found);
+            traits.overwrites_outputs |= profile.overwrites_outputs;
+            if find_option(&profile.git_matters, own_args).is_none() {
+                traits.git = traits.git.max(profile.git);
+            }
+            if let (Some(build), None) = (&profile.build, &self.units[unit].tool) {
+                let env = Environment::new(&program.env, args);
+                unit = self.add_unit(unit, Some(Tool { profile, build, env }));
+            }
+            traits.profiles.push(profile);
+        }
+        (Rc::new(traits), unit)
+    }
+
+    fn add_unit(&mut self, parent: UnitId, tool: Option<Tool<'a>>) -> UnitId {
+        let (id, began_after) = (self.units.len(), self.units[parent].uses.len());
+        self.units[parent].children.push(id);
+        self.units.push(Unit { parent: Some(parent), tool, began_after, ..Unit::default() });
+        id
+    }
+}

@@ -1,0 +1,56 @@
+//! Resolves paths as the kernel does, and makes inputs of what the lookup passes through.
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Component, Path, PathBuf};
+
+use super::{Exposure, Watcher};
+
+/// Linux's limit on symlinks followed in one path.
+const MAX_SYMLINKS: usize = 40;
+
+impl Watcher<'_> {
+    /// Resolves the symlinks in an absolute path and makes each one an input. A symlink in the last
+    /// component is followed only if `follows_last_symlink` is set. Returns `None` if the kernel's
+    /// lookup will fail on the way.
+    pub(super) fn resolve(&mut self, path: &Path, follows_last_symlink: bool) -> Option<PathBuf> {
+        let parts = |path: &Path| -> Vec<OsString> {
+            path.components().rev().map(|part| part.as_os_str().to_owned()).collect()
+        };
+        // `rest` is a stack with the next component on top.
+        let (mut resolved, mut rest, mut symlink_count) = (PathBuf::from("/"), parts(path), 0);
+        while let Some(part) = rest.pop() {
+            match Path::new(&part).components().next() {
+                Some(Component::RootDir) => resolved = PathBuf::from("/"),
+                Some(Component::ParentDir) => {
+                    // `a/../b` resolves only while `a` is a directory.
+                    self.track_access(&resolved, Exposure::Metadata);
+                    if !resolved.is_dir() {
+                        return None;
+                    }
+                    resolved.pop();
+                }
+                Some(Component::Normal(name)) => resolved.push(name),
+                _ => {}
+            }
+            if rest.is_empty() && !follows_last_symlink || self.non_symlinks.contains(&resolved) {
+                continue;
+            }
+            if let Ok(target) = fs::read_link(&resolved) {
+                symlink_count += 1;
+                if symlink_count > MAX_SYMLINKS {
+                    return None;
+                }
+                self.track_access(&resolved, Exposure::Content);
+                self.follows_absolute_symlink |= target.starts_with(&self.question.dirs.workspace)
+                    && !self.is_changed(&resolved);
+                resolved.pop();
+                rest.extend(parts(&target));
+            } else if !rest.is_empty() {
+                // Remember only ancestors, which many paths share.
+                self.non_symlinks.insert(resolved.clone());
+            }
+        }
+        Some(resolved)
+    }
+}

@@ -1,0 +1,119 @@
+//! Entries of the memo table, named by a kind and a [`Key`].
+//!
+//! An entry is an ordinary answer of the class `Observed`, so nodes store and share it like any
+//! other, and the one that was recorded last wins.
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::host::Host;
+use crate::error::EvalError;
+use crate::evaluator::Evaluated;
+use crate::id::{ContentId, Digest};
+use crate::reply::{Payload, Reply};
+use crate::request::{Class, Code, Engine, Program, Request};
+
+/// Builds the key of an entry from a sequence of byte strings.
+///
+/// The key is the BLAKE3 hash, derived with [`KEY_CONTEXT`], of each string preceded by its length
+/// as eight little-endian bytes. The first string says what the key is for.
+pub(crate) struct Key(blake3::Hasher);
+
+impl Key {
+    pub(crate) fn new(purpose: &str) -> Self {
+        Self(blake3::Hasher::new_derive_key(KEY_CONTEXT)).with(purpose)
+    }
+
+    pub(crate) fn add(&mut self, bytes: impl AsRef<[u8]>) {
+        let bytes = bytes.as_ref();
+        self.0.update(&(bytes.len() as u64).to_le_bytes()).update(bytes);
+    }
+
+    pub(crate) fn with(mut self, bytes: impl AsRef<[u8]>) -> Self {
+        self.add(bytes);
+        self
+    }
+
+    pub(crate) fn and(self, digest: Digest) -> Self {
+        self.with(digest.as_bytes())
+    }
+
+    pub(crate) fn finish(&self) -> Digest {
+        Digest::from_bytes(*self.0.finalize().as_bytes())
+    }
+}
+
+/// One entry, which may or may not have a value.
+#[derive(Clone)]
+pub(crate) struct Entry<'a> {
+    host: &'a Host,
+    pub(crate) request: Request,
+    pub(crate) id: ContentId,
+}
+
+impl Host {
+    /// The entry of this kind and key, in the host's scope.
+    pub(crate) fn entry(&self, kind: &str, key: Digest) -> Result<Entry<'_>, EvalError> {
+        let key = Bytes::copy_from_slice(key.as_bytes());
+        let code = Code::Opaque { key, kind: kind.parse()?, version: VERSION };
+        let program = Program { engine: Engine::Tool, abi: 1, code, entry: ENTRY_POINT.to_owned() };
+        let mut request = Request::new(program).class(Class::Observed);
+        request.scope = self.scope_of_questions();
+        Ok(Entry { host: self, id: request.id()?, request })
+    }
+}
+
+impl Entry<'_> {
+    /// The value on this node or another one, whatever its age.
+    pub(crate) async fn get(&self) -> Result<Option<Reply>, EvalError> {
+        match self.host.lookup(self.request.clone()).await {
+            Ok(answer) => Ok(Some(answer.reply)),
+            Err(EvalError::NotHeld { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// As [`Self::get`], but only within the host's maximum age.
+    pub(crate) async fn get_fresh(&self) -> Result<Option<Reply>, EvalError> {
+        let Some(reply) = self.get().await? else { return Ok(None) };
+        Ok(self.host.is_fresh(self.id, reply.answer()).await?.then_some(reply))
+    }
+
+    /// Replaces the value.
+    pub(crate) async fn put(&self, value: impl Into<Evaluated>) -> Result<(), EvalError> {
+        self.host.record(self.request.clone(), value.into()).await.map(drop)
+    }
+
+    /// Retracts all values. Returns whether there was one.
+    pub(crate) async fn retract(&self) -> Result<bool, EvalError> {
+        let mut existed = false;
+        // Retracting one value may uncover an older one on another node.
+        for _ in 0..MAX_RETRACTIONS {
+            let Some(reply) = self.get().await? else { break };
+            existed = true;
+            if self.host.forget(crate::node::Forget::Answer(self.id)).await?.is_empty() {
+                // It came from a peer, and its record is not written yet.
+                self.host.retract(self.id, reply.answer()).await?;
+            }
+        }
+        Ok(existed)
+    }
+}
+
+/// A reply whose standard output is this value.
+pub(crate) fn encode(value: &impl Serialize) -> Reply {
+    Reply::ok(postcard::to_stdvec(value).expect("plain values encode into memory"))
+}
+
+/// The value in a reply from [`encode`]. `None` if the reply has another form.
+pub(crate) fn decode<T: DeserializeOwned>(reply: &Reply) -> Option<T> {
+    postcard::from_bytes(reply.stdout.as_ref().and_then(Payload::bytes)?).ok()
+}
+
+const KEY_CONTEXT: &str = "evalmesh 2026-12-26 a key of the memo table v1";
+/// No Rust function has this path, so entries never collide with tools.
+const ENTRY_POINT: &str = "evalmesh run";
+/// Raised when the values of entries change their form or meaning, which retires all older ones.
+const VERSION: u32 = 2;
+const MAX_RETRACTIONS: usize = 32;

@@ -1,0 +1,29 @@
+//! The memo table under tools and commands: values whose inputs are known only once they are made.
+//!
+//! [`Host::lookup_or_claim`] gives a hit or a [`Claim`]. While a caller holds the claim, other
+//! callers of the same request wait, on this node and on others. The holder then commits the claim
+//! with its result, or abandons it with a reason.
+//!
+//! The other modules name and fingerprint inputs. This layer does not know what computes a value.
+
+mod claim;
+pub(crate) mod contents;
+pub(crate) mod dependency;
+#[cfg(all(unix, feature = "cli"))]
+pub(crate) mod entry;
+pub(crate) mod fingerprint;
+mod host;
+#[cfg(all(unix, feature = "cli"))]
+pub(crate) mod lists;
+mod policy;
+#[cfg(unix)]
+pub(crate) mod state;
+
+pub(crate) use self::claim::{Claim, Lookup};
+pub use self::host::Host;
+pub use self::policy::Policy;
+
+/// The kind of the records that mark a command as flaky, or a key of the build cache as having got
+/// two values.
+#[cfg(any(all(unix, feature = "cli"), feature = "build-cache"))]
+pub(crate) const FLAKY: &str = "command-flaky";
