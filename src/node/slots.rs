@@ -29,6 +29,8 @@ use crate::request::Name;
 
 /// The first byte of a file: the version of its format.
 const SLOT_V2: u8 = 2;
+/// The format before, which is only read.
+const SLOT_V1: u8 = 1;
 /// The file extension. A file that is being written has another one.
 const EXTENSION: &str = "slot";
 
@@ -144,8 +146,17 @@ fn decode(bytes: &[u8]) -> io::Result<SlotFile> {
     }
     match body.split_first() {
         Some((&SLOT_V2, stored)) => postcard::from_bytes(stored).map_err(io::Error::other),
+        Some((&SLOT_V1, stored)) => decode_v1(stored).map_err(io::Error::other),
         _ => Err(bad("of another version")),
     }
+}
+
+/// Format 1 has a fuel limit before the other limits. Wasm programs have no fuel, so it is dropped.
+fn decode_v1(stored: &[u8]) -> postcard::Result<SlotFile> {
+    let ((name, kind, code), rest) = postcard::take_from_bytes(stored)?;
+    let (_fuel, rest) = postcard::take_from_bytes::<Option<u64>>(rest)?;
+    let (limits, probe, number) = postcard::from_bytes(rest)?;
+    Ok(SlotFile { registration: Registration { name, kind, code, limits, probe }, number })
 }
 
 impl From<&Version> for SlotStatus {
