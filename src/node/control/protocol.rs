@@ -321,4 +321,6 @@ pub(super) async fn accept(
 }
 
 #[cfg(test)]
+mod golden;
+#[cfg(test)]
 mod tests;

@@ -10,6 +10,8 @@ use std::fmt::Write;
 use std::path::Path;
 
 pub(crate) use self::samples::samples;
+#[cfg(feature = "node")]
+pub(crate) use self::samples::samples_without;
 use super::{decode, decode_extended, encode, encode_extension, errors};
 use crate::id::{Digest, EpochId};
 use crate::identity::{Identity, Signature, Signer};

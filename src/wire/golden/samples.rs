@@ -16,10 +16,21 @@ use serde::de::{
 /// Values of `T`, each with the name of the variant or flag that it is there for. In the first
 /// value, named `root`, every enum has its first variant and every flag is `false`.
 pub(crate) fn samples<T: DeserializeOwned>(root: &str) -> Vec<(String, T)> {
+    samples_without(root, &[])
+}
+
+/// As [`samples`], as if the variants with these names did not exist.
+pub(crate) fn samples_without<T: DeserializeOwned>(
+    root: &str,
+    left_out: &[&str],
+) -> Vec<(String, T)> {
     let mut search = Search::default();
     search.pending.push_back((root.to_owned(), Vec::new()));
     let mut found = Vec::new();
     while let Some((name, choices)) = search.pending.pop_front() {
+        if left_out.contains(&name.as_str()) {
+            continue;
+        }
         (search.choices, search.made) = (choices, 0);
         let value = T::deserialize(Sample { search: &mut search, place: root.to_owned() });
         let value = value.unwrap_or_else(|error| panic!("no sample for {name}: {error}"));

@@ -1,0 +1,69 @@
+//! Holds the bytes of every message, with every variant of every enum in it, for each version.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::wire::golden::{check, line, samples_without};
+
+/// The variants that came after the oldest version, each with the version that added it.
+const ADDED: &[(&str, u8)] = &[("Call::Commit", 12), ("Response::Commit", 12)];
+
+/// The messages of type `T` that a version has, by name.
+fn messages<T: DeserializeOwned>(root: &str, version: u8) -> Vec<(String, T)> {
+    let later = ADDED.iter().filter(|(_, since)| *since > version).map(|(name, _)| *name);
+    samples_without(root, &later.collect::<Vec<_>>())
+}
+
+fn framed<T: Serialize + DeserializeOwned>(root: &str, version: u8) -> Vec<String> {
+    let frame = |(name, message): (String, T)| {
+        let (message, mut frame) = (encode(300, &message).unwrap(), bytes::BytesMut::new());
+        let (number, decoded) = decode::<T>(&message).expect(&name);
+        assert_eq!(encode(number, &decoded).unwrap(), message, "{name}");
+        tokio_util::codec::Encoder::encode(&mut codec(), message, &mut frame).unwrap();
+        line(&format!("{root}/{name}"), &frame)
+    };
+    messages(root, version).into_iter().map(frame).collect()
+}
+
+fn lines(version: u8) -> BTreeSet<String> {
+    // What a client sends as `Data` after `Evaluate`.
+    let outcomes = messages::<Result<Evaluated, EvalError>>("Outcome", version).into_iter();
+    let outcomes = outcomes.map(|(name, outcome)| {
+        line(&format!("Outcome/{name}"), &postcard::to_stdvec(&outcome).unwrap())
+    });
+    let (to_node, to_client) =
+        (framed::<ToNode>("ToNode", version), framed::<ToClient>("ToClient", version));
+    outcomes.chain(to_node).chain(to_client).collect()
+}
+
+#[test]
+fn every_message_has_the_bytes_of_its_version() {
+    let mut earlier = BTreeSet::new();
+    for version in OLDEST_VERSION..=VERSION {
+        let all = lines(version);
+        check(&[&format!("control-{version}.txt")], all.difference(&earlier).cloned());
+        earlier = all;
+    }
+}
+
+#[test]
+fn a_version_adds_only_calls_and_responses() {
+    for (name, since) in ADDED {
+        let is_call = name.starts_with("Call::") || name.starts_with("Response::");
+        assert!(is_call, "an old client could not read {name}");
+        assert!((OLDEST_VERSION + 1..=VERSION).contains(since), "{name}");
+    }
+}
+
+#[test]
+fn every_call_knows_the_version_that_added_it() {
+    let mut earlier = Vec::new();
+    for version in OLDEST_VERSION..=VERSION {
+        let calls = messages::<Call>("Call", version);
+        for (name, call) in &calls {
+            let is_new = !earlier.contains(&std::mem::discriminant(call));
+            assert!(!is_new || call.since() == version, "{name} came with version {version}");
+        }
+        earlier = calls.iter().map(|(_, call)| std::mem::discriminant(call)).collect();
+    }
+}
