@@ -17,7 +17,7 @@ use super::files::Mounts;
 use super::{Failure, exit, note, print_bytes, printable, runtime};
 use crate::eval::{Answer, Origin};
 use crate::id::ContentId;
-use crate::reply::{Payload, Status};
+use crate::reply::{Payload, Reply, Status};
 
 /// The options that control how an answer is printed.
 #[derive(Debug, clap::Args)]
@@ -36,11 +36,11 @@ pub(super) struct PrintArgs {
 #[derive(Debug, clap::Args)]
 pub(super) struct GetArgs {
     /// The id, as `run --verbose` prints it: 64 hexadecimal digits.
-    id: ContentId,
+    pub(super) id: ContentId,
     #[command(flatten)]
     printing: PrintArgs,
     #[command(flatten)]
-    node: NodeArgs,
+    pub(super) node: NodeArgs,
 }
 
 /// `evalmesh get`: prints the stored answer with this id. Never runs a program.
@@ -89,27 +89,34 @@ impl PrintArgs {
             // There is nowhere to report a failure to write to stderr.
             let _ = io::Write::write_all(&mut io::stderr().lock(), stderr);
         }
-        // GPU programs have no stdout. If there is only one output buffer, it is printed instead.
-        let sole_file = match &reply.files[..] {
-            [file] if reply.stdout.is_none() => Some(&file.data),
-            _ => None,
-        };
-        if let Some(bytes) = reply.stdout.as_ref().or(sole_file).and_then(Payload::bytes) {
-            print_bytes(bytes)?;
-        }
+        print_data(reply)?;
         if self.is_verbose() {
-            note!("{}", printable(&summary(answer, took)));
+            print_summary(answer, took);
         }
         // A file that was printed does not count as skipped.
-        if unwritten > 0 && sole_file.is_none() {
+        if unwritten > 0 && sole_file(reply).is_none() {
             note!("evalmesh: {unwritten} files are not written, see --output-dir");
         }
         Ok(())
     }
 }
 
-/// The line for `--verbose`.
-fn summary(answer: &Answer, took: Duration) -> String {
+/// Prints a program's stdout, or else its only file.
+pub(super) fn print_data(reply: &Reply) -> Result<(), Failure> {
+    let data = reply.stdout.as_ref().or(sole_file(reply)).and_then(Payload::bytes);
+    data.map_or(Ok(()), |bytes| print_bytes(bytes))
+}
+
+/// GPU programs have no stdout. If there is only one output buffer, it is printed instead.
+fn sole_file(reply: &Reply) -> Option<&Payload> {
+    match &reply.files[..] {
+        [file] if reply.stdout.is_none() => Some(&file.data),
+        _ => None,
+    }
+}
+
+/// Prints the line for `--verbose`.
+pub(super) fn print_summary(answer: &Answer, took: Duration) {
     let mut text = answer.origin.to_string();
     // Writing to a string cannot fail.
     if !answer.reply.status.is_ok() {
@@ -119,8 +126,7 @@ fn summary(answer: &Answer, took: Duration) -> String {
     if !answer.recorded {
         text += " [not recorded]";
     }
-    let _ = write!(text, " {} in {:.1} ms", answer.id, took.as_secs_f64() * 1e3);
-    text
+    note!("{} {} in {:.1} ms", printable(&text), answer.id, took.as_secs_f64() * 1e3);
 }
 
 fn answer_json(answer: &Answer, took: Duration) -> Value {

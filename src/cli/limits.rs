@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::parse_size;
+use super::{note, parse_size};
 
 /// The heading of these options in the help. clap needs it at each of them, or it would also apply
 /// to the options that follow.
@@ -22,4 +22,11 @@ pub(super) struct Limits {
     /// example `1MiB` [default: 256MiB].
     #[arg(long, help_heading = LIMITS, value_name = "SIZE", value_parser = parse_size)]
     pub(super) output: Option<u64>,
+}
+
+/// Says that the hidden option `--fuel`, if it was given, limits nothing.
+pub(super) fn warn_of_fuel(fuel: Option<u64>) {
+    if fuel.is_some() {
+        note!("evalmesh: --fuel is ignored; limit a wasm program with --cpu or --timeout");
+    }
 }

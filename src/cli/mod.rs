@@ -29,6 +29,7 @@ mod gpu;
 #[cfg(feature = "wasm")]
 mod inspect;
 mod ledger;
+mod legacy;
 mod limits;
 mod output;
 mod paths;
@@ -86,13 +87,23 @@ enum Command {
     #[cfg(unix)]
     Flaky(command::reports::Args),
     /// Print the answer with this id.
-    Get(answer::GetArgs),
+    Get {
+        #[command(flatten)]
+        args: answer::GetArgs,
+        #[command(flatten)]
+        former: legacy::FormerGetArgs,
+    },
     /// Say who gave an answer, when, and what it was made from.
     Explain(explain::Args),
     /// Retract an answer, or all answers derived from it or from a file.
     Forget(forget::Args),
     /// Run a node in the foreground. Ctrl-C stops it. Other commands start one in the background.
-    Up(up::Args),
+    Up {
+        #[command(flatten)]
+        args: up::Args,
+        #[command(flatten)]
+        former: legacy::SecretArgs,
+    },
     /// Stop the background node. It also exits by itself when it is idle.
     ///
     /// A command that is still waiting for an answer starts another node.
@@ -143,6 +154,9 @@ enum Command {
     #[cfg(feature = "sim")]
     #[command(subcommand)]
     Sim(sim::Command),
+    /// The former spelling of `run`.
+    #[command(hide = true)]
+    Eval(Box<legacy::EvalArgs>),
 }
 
 /// An output format.
@@ -177,7 +191,15 @@ pub fn main() -> ExitCode {
     if let Some(result) = wrap::run_as_shim() {
         return exit_code(result);
     }
-    let cli = match Cli::try_parse() {
+    let parsed = Cli::try_parse();
+    #[cfg(feature = "wasm")]
+    if let Some(args) = legacy::call::Args::recognize(match &parsed {
+        Ok(Cli { command: Command::Call(args) }) => Some(args),
+        _ => None,
+    }) {
+        return exit_code(legacy::call::run(args));
+    }
+    let cli = match parsed {
         Ok(cli) => cli,
         // `run` and `call` exit with the status of the program that they run. Wrong usage must not
         // look like such a status.
@@ -209,10 +231,12 @@ fn dispatch(command: Command) -> Result<u8, Failure> {
         Command::Saved(args) => command::reports::saved(&args),
         #[cfg(unix)]
         Command::Flaky(args) => command::reports::flaky(&args),
-        Command::Get(args) => answer::get(&args),
+        Command::Get { args, former } => {
+            legacy::get(&former, args.id, &args.node.data).unwrap_or_else(|| answer::get(&args))
+        }
         Command::Explain(args) => explain::run(&args),
         Command::Forget(args) => forget::run(&args),
-        Command::Up(args) => up::run(&args),
+        Command::Up { args, .. } => up::run(&args),
         Command::Stop(args) => background::stop(&args),
         Command::Invite(args) => fleet::invite(&args),
         Command::Join(args) => fleet::join(&args),
@@ -237,6 +261,7 @@ fn dispatch(command: Command) -> Result<u8, Failure> {
         Command::Demo(args) => demo::run(&args),
         #[cfg(feature = "sim")]
         Command::Sim(command) => sim::run(&command),
+        Command::Eval(args) => legacy::eval(&args),
     }
 }
 

@@ -236,7 +236,7 @@ pub(super) async fn eval_with_lazy_stdin(
     Ok((with_progress(evaluate(Some(input.into()))).await?, start.elapsed()))
 }
 
-fn read_stdin() -> Result<Vec<u8>, Failure> {
+pub(super) fn read_stdin() -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     match io::stdin().lock().read_to_end(&mut bytes) {
         Ok(_) => Ok(bytes),

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use super::answer::PrintArgs;
 use super::command_node::{CommandNode, NodeArgs};
 use super::files::{self, read};
-use super::limits::Limits;
+use super::limits::{Limits, warn_of_fuel};
 use super::run::eval_with_lazy_stdin;
-use crate::cli::{Failure, Format, exit, note, print_text, runtime};
+use crate::cli::{DataDir, Failure, Format, exit, note, print_text, runtime};
 use crate::error::EvalError;
 use crate::node::control::{Call, Response};
 use crate::node::status::SlotStatus;
@@ -28,6 +28,7 @@ pub(super) enum Command {
     /// List the slots.
     List(ListArgs),
     /// Remove a slot.
+    #[command(alias = "evict")]
     Remove(RemoveArgs),
 }
 
@@ -49,6 +50,8 @@ pub(super) struct SetArgs {
     timeout: Option<Duration>,
     #[command(flatten)]
     limits: Limits,
+    #[arg(long, hide = true, value_name = "N")]
+    fuel: Option<u64>,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -84,6 +87,16 @@ pub(super) struct CallArgs {
     node: NodeArgs,
 }
 
+impl CallArgs {
+    pub(super) fn has_program_args(&self) -> bool {
+        self.command.len() > 1
+    }
+
+    pub(super) fn data(&self) -> &DataDir {
+        &self.node.data
+    }
+}
+
 /// `evalmesh slot`. Returns the exit status for this process.
 pub(super) fn run(command: Command) -> Result<u8, Failure> {
     match command {
@@ -94,6 +107,7 @@ pub(super) fn run(command: Command) -> Result<u8, Failure> {
 }
 
 fn set(args: SetArgs) -> Result<u8, Failure> {
+    warn_of_fuel(args.fuel);
     let Limits { cpu, memory, output } = args.limits;
     let limits = SlotLimits { memory, output, time: args.timeout, cpu };
     let probe = args.probe.as_deref().map(read).transpose()?.map(Into::into);

@@ -18,6 +18,7 @@ mod ledger;
 #[cfg(unix)]
 mod ledger_disk;
 mod ledger_model;
+mod legacy_cli;
 mod network;
 #[cfg(feature = "remote-api")]
 mod remote_api;

@@ -19,10 +19,10 @@ pub(in crate::cli) struct Args {
     data: DataDir,
     /// Also drop answers until the ledger has at most this size, for example `20GiB`: first those
     /// that can be computed again. Pinned ones stay (see `pin`).
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    #[arg(long, alias = "budget", value_name = "SIZE", value_parser = parse_size)]
     disk_budget: Option<u64>,
     /// Also drop all segments that end before this entry. Pinned answers stay (see `pin`).
-    #[arg(long, value_name = "SEQ")]
+    #[arg(long, alias = "drop-below", value_name = "SEQ")]
     drop_segments: Option<u64>,
 }
 
