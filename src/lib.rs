@@ -63,6 +63,7 @@ pub mod cli;
 mod commands;
 pub mod evaluator;
 pub mod fabric;
+mod former_methods;
 #[cfg(test)]
 mod interleavings;
 pub mod ledger;

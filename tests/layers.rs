@@ -54,6 +54,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("node", &["thread_pool", "wire", "ledger", "evaluator", "fabric", "cassette", "net"]),
     ("memo", &["evaluator", "node"]),
     ("tools", &["evaluator", "node", "memo"]),
+    ("former_methods", &["ledger", "fabric", "cassette", "net", "sim"]),
     ("observe", &[]),
     ("commands", &["node", "observe", "memo"]),
     ("build_cache", &["node", "memo", "tools"]),
@@ -306,6 +307,8 @@ fn module_path(file: &Path) -> Vec<String> {
 fn used_paths(module: &[String], file: &Path) -> Vec<Vec<String>> {
     let lines = code_lines(file).into_iter().map(|(_, line)| line);
     let code = lines.take_while(|line| line != "mod tests {").collect::<Vec<_>>().join(" ");
+    // A hidden alias under a former path is no dependency.
+    let code = code.replace("#[doc(hidden)] pub use crate::", "");
     let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
     let mut paths = Vec::new();
     for (start, _) in starts.filter(|(start, _)| !code[..*start].ends_with("::")) {

@@ -49,3 +49,13 @@ pub const MIN_GROUP_TO_WAIT: usize = 4;
 pub const GROUP_IDLE_TIMEOUT: Duration = Duration::from_micros(60);
 /// The longest wait for more operations.
 pub const MAX_GROUP_WAIT: Duration = Duration::from_millis(1);
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::{
+    BATCHED_SYNC_DELAY as BATCHED, BUDGET_CHECK_BYTES as BUDGET_EVERY,
+    CACHED_REPLY_OVERHEAD as RAM_OVERHEAD, GROUP_IDLE_TIMEOUT as COMPANY_SILENCE,
+    MAX_CACHED_QUESTIONS as EXACT_QUESTIONS, MAX_GROUP_OPS as RECORDER_GROUP,
+    MAX_GROUP_WAIT as COMPANY_WAIT, MAX_QUEUED_OPS as RECORDER_QUEUE, MAX_RECENTLY_USED as SERVED,
+    MIN_CACHED_REPLIES as RAM_SHARE, MIN_GROUP_TO_WAIT as COMPANY,
+};

@@ -58,3 +58,7 @@ pub use selection::Selection;
 pub use sharing::ProvenReply;
 pub use stats::Stats;
 pub use writer::{CassetteWriter, Recorded, Ticket};
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::{FoundReply as Held, ProvenReply as Proven};

@@ -90,3 +90,10 @@ Exit codes:
   `run` and `call` exit with the status of the program; 134 if it trapped,
   127 if there is none, 126 if it cannot be run, 124 if a command ran longer than
   --timeout, 125 for all failures above";
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::NO_FLEET as SECRET;
+/// No command exits with this code any more.
+#[doc(hidden)]
+pub const OTHER_FLEET: u8 = 23;

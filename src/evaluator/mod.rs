@@ -237,3 +237,16 @@ impl<E: Evaluator> Eval for E {
         })
     }
 }
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub mod pool {
+    pub use crate::thread_pool::{
+        MAX_BLOCKED_TASKS as BLOCKED, MAX_QUEUED_TASKS as QUEUE, ThreadPool as Pool,
+    };
+}
+#[cfg(feature = "wasm")]
+#[doc(hidden)]
+pub mod artifacts {
+    pub use crate::evaluator::wasm::{AotConfig, ArtifactReport, Layer, Miss};
+}

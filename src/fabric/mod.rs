@@ -512,3 +512,7 @@ impl Fabric {
         CallerId(u64::MAX - self.fresh_id())
     }
 }
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::{CallerId as JobId, CallerQuestion as Ask, SignatureCheck as Verdict};

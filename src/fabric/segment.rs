@@ -274,6 +274,10 @@ impl BitReader<'_> {
     }
 }
 
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::complete_manifest as complete;
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -53,3 +53,14 @@ pub const STREAM_PIECE: usize = 1024 * 1024;
 /// A run whose frames have at most this length may be merged with the next one, so that frequent
 /// restarts do not leave many tiny index blocks.
 pub const MAX_MERGED_RUN_BYTES: u32 = 256 * 1024;
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::{
+    FS_PAGE as PAGE, MAX_CACHED_PAGES as PAGES_KEPT, MAX_INLINE_PAYLOAD as INLINE_PAYLOAD,
+    MAX_INLINE_TOTAL as INLINE_TOTAL, MAX_MERGED_RUN_BYTES as SMALL_RUN,
+    MAX_SMALL_SYNC_BYTES as LITTLE, MIN_OUTBOARD_PAYLOAD as OUTBOARD_FROM,
+    PREALLOCATE_AFTER_SYNCS as ROOM_AFTER_SYNCS, PREALLOCATED_MAX as ROOM_STEP,
+    PREALLOCATED_MIN as LEAST_ROOM, PREALLOCATED_WRITES as ROOM_AHEAD,
+    WRITEBACK_STEP as HASTEN_STEP,
+};

@@ -85,3 +85,10 @@ pub use storage::{
 };
 pub use stored::StoredEntry;
 pub use writer::{Ledger, OpenParams};
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::{
+    EncodedEntry as Draft, Inspector as Survey, LedgerTotals as Sums, OpenParams as Opening,
+    PayloadWriter as Intake, StoredEntry as Stored, Visit as Sight,
+};

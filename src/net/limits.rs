@@ -166,3 +166,10 @@ pub(super) const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Distinct causes that are warned about per [`WARNING_INTERVAL`].
 pub(super) const MAX_WARNING_CAUSES: usize = 16;
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::{
+    MAX_BULK_CONNECTIONS as MAX_BULK, MAX_LEARNED_ADDRS as MAX_LEARNED,
+    SHUTDOWN_TIMEOUT as SHUTDOWN_WAIT,
+};

@@ -303,3 +303,7 @@ impl Drop for Net {
         self.shutdown();
     }
 }
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::{DialFailure as Refusal, TransportKind as Carrier};

@@ -396,3 +396,10 @@ pub fn delivered_digest(reply: &Reply) -> Digest {
     let inline = reply.payloads().all(|payload| matches!(payload, Payload::Inline(_)));
     if inline { reply.answer() } else { Digest::from_bytes([0; 32]) }
 }
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::{
+    Accusation as Accused, FinalState as Final, NodeHistory as Story, Outcome as End,
+    delivered_digest as delivered,
+};

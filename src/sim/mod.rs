@@ -81,3 +81,10 @@ const MAX_EVENTS: u64 = 200_000_000;
 pub fn run(scenario: &Scenario) -> Result<Report, ScenarioError> {
     Ok(Simulation::new(scenario.clone()).run()?.report)
 }
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::{
+    FaultKind as Kind, NodeIndex as Place, Propagation as Spread, SentFrame as Hop,
+    format_time as moment,
+};

@@ -73,3 +73,10 @@ pub(crate) fn leaf_value(offset: u64, bytes: &[u8]) -> ChainingValue {
     hasher.set_input_offset(offset).update(bytes);
     hasher.finalize_non_root()
 }
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::{
+    InvalidChunk as Unproven, ProvenPrefix as ProvenStart, hash_with_outboard as of,
+    round_to_leaves as leaves,
+};

@@ -167,3 +167,7 @@ impl VerifiedReply {
         (self.record, self.payloads, self.evidence)
     }
 }
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::InvalidReply as Disbelief;

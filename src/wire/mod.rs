@@ -174,6 +174,10 @@ fn check_lengths(message: &Message) -> Result<(), WireError> {
     }
 }
 
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::decode as take;
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

@@ -118,3 +118,7 @@ pub struct Violation {
     /// What is wrong.
     pub what: String,
 }
+
+// The names of release da30a29.
+#[doc(hidden)]
+pub use self::find_violations as judge;

@@ -246,3 +246,7 @@ fn limit_from_signal(status: ExitStatus) -> Option<ExceededLimit> {
 fn limit_from_signal(_: ExitStatus) -> Option<ExceededLimit> {
     None
 }
+
+// The path of release da30a29.
+#[doc(hidden)]
+pub use crate::evaluator::worker::enter_worker_role;
