@@ -110,7 +110,8 @@ fn inherited_descriptors_cost_the_answer_only_if_they_are_used() {
     }
     project.compare("run ls /proc/self/fd 7< input");
     project.assert_kept("run sh -c 'cat input' 3> ../f 4< input");
-    project.assert_kept("run bash -c 'exec 3>&-; exec 3< input; cat <&3' 3> ../f");
+    // The number is reused for another file.
+    project.assert_kept("run perl -MPOSIX -e 'POSIX::close 3; open F, q(input); print <F>' 3>../f");
     project.assert_kept("echo + | MAKEFLAGS=--jobserver-auth=3,4 run sh -c 'cat <&3' 3<&0 <input");
 }
 
