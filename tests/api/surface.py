@@ -122,7 +122,7 @@ class Surface:
                 raise ValueError(f"unknown kind of item: {kind}")
 
     def fields(self, prefix: str, item: Json, shape: Json) -> Iterator[str]:
-        kind, inner = variant(shape)
+        _, inner = variant(shape)
         if isinstance(inner, dict):
             ids, has_private, marks = inner["fields"], inner["has_stripped_fields"], "{}"
         else:
