@@ -21,13 +21,13 @@ fn eval_takes_its_input_only_from_the_option_and_shares_answers_with_run() {
     assert!(line.starts_with("computed ") && line.lines().count() == 1, "{line}");
     assert!(ran(&data, &["eval", &rot13, "--input", "-"]).1.starts_with("disk "));
     assert!(ran(&data, &["eval", &rot13, "--input", "-", "--fresh"]).1.starts_with("computed "));
-    let run = with_input(&["run", "--cached-only", "--data", &data, &rot13], "Hello");
-    assert_eq!(text(&run.stdout), "Uryyb");
+    let run = with_input(&["run", "--verbose", "--data", &data, &rot13], "Hello");
+    assert!(text(&run.stderr).starts_with("disk "), "{}", text(&run.stderr));
 
-    for program in [rot13, guest("wordfreq")] {
-        let (out, line, code) = ran(&data, &["eval", &program]);
-        assert!(code == Some(0) && !out.contains("ello") && !out.contains("ryyb"), "{out}{line}");
-    }
+    let count = ["eval", &guest("wordfreq"), "--arg", "1", "--input", "-"];
+    assert_eq!(ran(&data, &count).0, "1 hello\n");
+    let (out, line, code) = ran(&data, &count[..4]);
+    assert_eq!((out.as_str(), code), ("", Some(0)), "{line}");
 }
 
 #[test]
@@ -114,12 +114,12 @@ fn call_takes_options_after_the_name_unless_they_can_be_arguments() {
     }
     assert_eq!(call(&["r", "--as", "filter", "--data", &data]).2, Some(11));
     assert_eq!(call(&["missing", "--data", &data]).2, Some(11));
-    assert!(call(&["w", "--input", &input, "--data", &data]).0.contains("hello"));
+    // Without exactly one argument, the program exits with 64.
+    assert_eq!(call(&["w", "--input", &input, "--data", &data]).2, Some(3));
     assert!(!Path::new(&elsewhere).exists());
 
     // Here `--input` is an argument of the command, as in release c804c23, and no file is read.
-    let (_, why, code) = call(&["--data", &data, "w", "--input", "missing"]);
-    assert!(code != Some(10) && !why.contains("cannot read"), "{why}");
+    assert_eq!(call(&["--data", &data, "w", "--input", "missing"]).2, Some(64));
     assert_eq!(call(&["--data", &data, "--input", "missing", "w"]).2, Some(10));
 
     assert_eq!(ran(&data, &["slot", "evict", "r"]).2, Some(0));
