@@ -189,11 +189,7 @@ impl Manifest {
             }
         }
         let streams = [reply.stdout.as_ref(), reply.stderr.as_ref()].map(bytes);
-        match (Printed { streams, pieces: self.pieces.clone() }).print(dirs) {
-            // Whoever reads the output has closed the pipe, and wants no more.
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            printed => printed.map_err(ReplayError::Print),
-        }
+        Printed { streams, pieces: self.pieces.clone() }.print(dirs).map_err(ReplayError::Print)
     }
 
     /// Whether a build tool made all files, and would leave them alone: none is older than one of

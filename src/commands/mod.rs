@@ -262,10 +262,17 @@ async fn replay(
             continue;
         };
         let Some(plan) = manifest.plan(cache.question, history) else { continue };
-        manifest.replay(&reply, &plan, cache.question, history)?;
+        let status = match manifest.replay(&reply, &plan, cache.question, history) {
+            Ok(()) => ExitStatus::from_raw((code & 0xff) << 8),
+            // Whoever reads the output has closed the pipe, which would have ended the command.
+            Err(ReplayError::Print(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+                ExitStatus::from_raw(libc::SIGPIPE)
+            }
+            Err(error) => return Err(error.into()),
+        };
         return Ok(Some(Outcome {
-            status: u8::try_from(code).unwrap_or(u8::MAX),
-            signal: None,
+            status: shell_status(status),
+            signal: status.signal(),
             took: started.elapsed(),
             provenance: Provenance::Replayed { id, original_duration: reply.facts.duration },
             doubt: manifest.doubt.clone(),

@@ -71,3 +71,12 @@ fn a_descriptor_that_an_argument_names_is_passed_on_and_its_answer_is_not_kept()
     assert_eq!(project.shell(or_nothing).0, "", "it is not open");
     project.assert_prints_input(&format!("{or_nothing} 77< input"));
 }
+
+#[test]
+fn a_replay_whose_reader_has_gone_ends_as_the_command_would() {
+    let project = Project::new();
+    project.shell("run seq 100000 | cat");
+    let (out, told) = project.shell("run seq 100000 | head -1; echo ${PIPESTATUS[0]}");
+    assert_eq!(out, "1\n141\n", "{told}");
+    assert!(told.contains("same inputs"), "{told}");
+}
