@@ -212,7 +212,7 @@ pub(super) fn existence(fingerprint: Digest) -> Digest {
     if is_absent(fingerprint) { fingerprint } else { state::present() }
 }
 
-/// The extended attributes of a path, each as its name, a NUL and its value. The label of SELinux
+/// The extended attributes of a path, each as its name, a NUL and its value. The security label
 /// is left out, because the system gives one to every file.
 #[cfg(any(target_os = "linux", target_vendor = "apple"))]
 pub(super) fn attributes(path: &Path) -> BTreeSet<Vec<u8>> {

@@ -60,7 +60,8 @@ pub(super) fn find(
         for_replay.extend([Location::Workspace, Location::Home].into_iter().filter(contains));
     }
     let streams = printed.streams.iter().map(|stream| &stream[..]);
-    reject_secrets(question, streams.chain(written.iter().copied()).chain([line.as_bytes()]))?;
+    let shared: Vec<_> = streams.chain(written.iter().copied()).chain([line.as_bytes()]).collect();
+    reject_secrets(question, &shared)?;
 
     let mut names = Names { question, seen: BTreeSet::new() };
     names.add(line.as_bytes());
@@ -142,14 +143,11 @@ fn values_in(question: &Question, texts: &[&[u8]]) -> Vec<Input> {
 
 /// Answers are shared with other machines, so they must not contain the value of a variable such as
 /// `API_TOKEN`.
-fn reject_secrets<'a>(
-    question: &Question,
-    texts: impl Iterator<Item = &'a [u8]> + Clone,
-) -> Result<(), Unrecordable> {
+fn reject_secrets(question: &Question, texts: &[&[u8]]) -> Result<(), Unrecordable> {
     let mut secrets = question.env.iter().filter(|(name, _)| variables::is_secret(name));
     let leaked = secrets.find(|(_, value)| {
         let finder = memmem::Finder::new(value.as_encoded_bytes());
-        value.len() >= MIN_VALUE_LEN && texts.clone().any(|text| finder.find(text).is_some())
+        value.len() >= MIN_VALUE_LEN && texts.iter().any(|text| finder.find(text).is_some())
     });
     leaked.map_or(Ok(()), |(name, _)| Err(Unrecordable::Secret(name.display().to_string())))
 }

@@ -10,6 +10,7 @@ use crate::evaluator::{Done, Evaluated};
 use crate::request::Request;
 
 /// The result of [`Host::lookup_or_claim`].
+#[expect(clippy::large_enum_variant, reason = "a box would cost every hit an allocation")]
 pub(crate) enum Lookup {
     /// A recorded answer, or the one that the holder of the claim has just committed.
     Hit(Answer),

@@ -74,7 +74,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
             (false, json!({ "green": false, "differs": reasons }), line)
         }
     };
-    let text = if args.json { object.to_string() } else { printable(&line).to_string() };
+    let text = if args.json { object.to_string() } else { printable(&line) };
     print_text(&format!("{text}\n"))?;
     Ok(if is_green { exit::OK } else { exit::FAILED })
 }

@@ -161,8 +161,8 @@ impl<'a> Processes<'a> {
     /// The traits and unit of a program that starts within `unit`.
     fn start(&mut self, program: &Program, mut unit: UnitId) -> (Rc<Traits<'a>>, UnitId) {
         let text = |text: &OsString| text.to_string_lossy().into_owned();
-        let argv: Vec<_> = program.args.iter().map(text).collect();
-        let args = argv.get(1..).unwrap_or_default();
+        let line: Vec<_> = program.args.iter().map(text).collect();
+        let args = line.get(1..).unwrap_or_default();
         // `cargo` is often a symlink to `rustup`, and `sh` one to `dash`.
         let names = [&program.path, &program.executable].map(|it| it.to_string_lossy());
         let variable = |name: &str| program.env.iter().find(|(it, _)| it == name).map(|it| &it.1);

@@ -35,6 +35,7 @@ impl Extension {
 
 /// What a frame from a peer contains.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "nearly all are released messages")]
 pub(crate) enum Frame {
     /// A message of protocol 9.
     Message(Message),
