@@ -33,8 +33,6 @@ const WITH_UNSAFE: &[&str] = &[
     "src/evaluator/subprocess/confine.rs",
     "src/evaluator/wasm/native_code.rs",
     "src/observe/linux/sys.rs",
-    "src/observe/linux/sys/ptrace.rs",
-    "src/observe/linux/sys/startup.rs",
     "src/sys.rs",
 ];
 

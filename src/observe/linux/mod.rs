@@ -19,6 +19,7 @@ mod output;
 mod paths;
 mod process;
 mod programs;
+mod signal_set;
 mod signals;
 mod sockets;
 mod supervisor;

@@ -530,8 +530,7 @@ fn what_cannot_be_followed_is_noticed() {
     let python = |line: &str| test.sh(&format!("exec python3 -c 'import ctypes as c; {line}'"));
     let status = fs::read_to_string("/proc/self/status").unwrap();
     if !status.contains("\nSeccomp:\t0\n") || !test.sh("python3 -c 0").ended.status.success() {
-        eprintln!("a container refuses these calls itself, or there is no python3 to make them");
-        return;
+        return skip("a container refuses these calls itself, or there is no python3 to make them");
     }
     let call = |number: libc::c_long, rest: &str| {
         python(&format!("c.CDLL(None).syscall({number}, {rest}); exit(0)"))
@@ -570,4 +569,10 @@ fn by_hand() {
         log.events.iter().for_each(|line| eprintln!("{line}"));
     }
     eprintln!("{ended:?} in {took:?}, {} lines, {:?}", log.events.len(), log.untracked);
+}
+
+/// Reports that this machine lacks what a test needs. That is a failure in CI.
+fn skip(why: &str) {
+    assert!(std::env::var_os("EVALMESH_NO_SKIP").is_none(), "this test must not be skipped: {why}");
+    eprintln!("skipped: {why}");
 }

@@ -19,7 +19,7 @@ use std::{fs, io};
 
 use super::filter::Filter;
 use super::process::status_field;
-use super::signals::Signals;
+use super::signal_set::Signals;
 use super::sys::Notification;
 use super::sys::ptrace::{self, Cause, StoppedCall};
 

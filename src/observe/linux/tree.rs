@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::process::{MemoryReader, Stat, read_proc, read_proc_link, status_field};
-use super::signals::Handlers;
+use super::signal_set::Handlers;
 use crate::observe::{EventSink, Process, Program};
 
 /// The kernel hands out ids in a cycle, which takes far longer than this. An id that has been

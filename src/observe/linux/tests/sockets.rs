@@ -12,8 +12,7 @@ fn loopback_between_its_own_processes_is_no_network() {
     let test = Test::new();
     let python = |line: &str| test.sh(&format!("exec python3 -c '{line}'"));
     if !test.sh("python3 -c 0").ended.status.success() {
-        eprintln!("there is no python3: sockets are not tested");
-        return;
+        return super::skip("there is no python3");
     }
     let own = python(
         "import socket as s
