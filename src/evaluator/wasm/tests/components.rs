@@ -202,7 +202,7 @@ fn unknown_imports_and_too_many_parts_are_refused() {
     );
     assert_eq!(rule(format!("(component {})", "(type string)".repeat(1_001))), "number of types");
     let loops =
-        format!("(component (core module (func {} {})))", "loop ".repeat(25), "end ".repeat(25));
+        format!("(component (core module (func {} {})))", "loop ".repeat(65), "end ".repeat(65));
     assert_eq!(
         rule(loops),
         "depth of nested loops",
