@@ -6,6 +6,11 @@
 //! Invariants: a fabric from [`Fabric::new`] speaks protocol 9 and has only public outputs. No peer
 //! is sent an [`Extension`] that its protocol lacks.
 
+#![cfg_attr(
+    not(any(feature = "node", feature = "sim")),
+    expect(dead_code, reason = "only nodes use it")
+)]
+
 use std::fmt::Display;
 
 use super::effects::perform_one;

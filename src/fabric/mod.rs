@@ -65,6 +65,10 @@ use std::time::Duration;
 use self::discovery::PeerDiscovery;
 pub use self::effects::{Delivery, Disconnect, Effects, Output, perform};
 use self::extension::PrivateOutput;
+#[cfg_attr(
+    not(any(feature = "node", feature = "sim")),
+    expect(unused_imports, reason = "only nodes use it")
+)]
 pub(crate) use self::extension::{ExtendedEffects, ExtendedInput, Outputs};
 use self::flight::ask::AskFailure;
 use self::flight::followers::Followers;

@@ -3,6 +3,11 @@
 //! That encoding begins with the number of the variant, so a receiver can skip a message that it
 //! does not know without reading the rest.
 
+#![cfg_attr(
+    not(any(feature = "node", feature = "sim")),
+    expect(dead_code, reason = "only nodes use it")
+)]
+
 use bytes::Bytes;
 
 use super::{MAX_FRAME, WireError, decode, decode_body, encode_frame};

@@ -18,6 +18,10 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+#[cfg_attr(
+    not(any(feature = "node", feature = "sim")),
+    expect(unused_imports, reason = "only nodes use it")
+)]
 pub(crate) use self::extension::{decode_extended, encode_extension};
 use crate::bao::LEAF;
 use crate::limits::{

@@ -36,7 +36,7 @@ pub(in crate::evaluator) const ROLE: &str = "__evalmesh-wasm-compiler";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerConfig {
     /// An executable whose `main` first calls
-    /// [`enter_worker_role`](crate::evaluator::worker::enter_worker_role). Usually the current one.
+    /// [`crate::evaluator::worker::enter_worker_role`]. Usually the current one.
     pub exe: PathBuf,
     /// The CPU time limit for compiling the largest programs. Smaller ones get less.
     pub time: Duration,
