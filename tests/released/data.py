@@ -117,7 +117,9 @@ class C804c23(EveryRelease, unittest.TestCase):
 
         with self.up(), self.up("c", 7003), self.up("b", 7002):
             wait_for("the member", lambda: roles().get(fleet["member"]) == "member")
-            self.assertEqual(roles("--all"), {fleet["member"]: "member"})
+            # A node that is being refused is listed for a moment, without a role.
+            admitted = {node: role for node, role in roles("--all").items() if role != "none"}
+            self.assertEqual(admitted, {fleet["member"]: "member"})
 
 
 if __name__ == "__main__":
