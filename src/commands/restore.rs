@@ -47,12 +47,15 @@ impl<'a> Plan<'a> {
             // A lock file is generated too, but holds a choice of versions that must be preserved.
             let is_lock_file = path.file_name().is_some_and(|name| profiles.is_lock_file(name));
             let is_generated = || !is_lock_file && is_generated(&path, &change.entry, origins);
+            // A replay cannot know whether the command would keep other links and attributes.
+            let is_special = fs::symlink_metadata(&path).is_ok_and(|it| {
+                it.is_file() && it.nlink() > 1 || !input::attributes(&path).is_empty()
+            });
+            if is_special {
+                return None;
+            }
             if !is(change.after) {
-                // The command may write through a hard link, or keep attributes, unlike a replay.
-                let is_special = fs::symlink_metadata(&path).is_ok_and(|it| {
-                    it.is_file() && it.nlink() > 1 || !input::attributes(&path).is_empty()
-                });
-                let is_replaceable = !is_special && (is(change.before) || is_generated());
+                let is_replaceable = is(change.before) || is_generated();
                 if !is_replaceable || plan.pending.insert(path.clone(), change).is_some() {
                     return None;
                 }
