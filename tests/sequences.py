@@ -227,6 +227,8 @@ def is_there(tool):
 
 def main():
     wanted = sys.argv[1:] or list(TOOLS)
+    # Each clone needs a `target` of its own.
+    os.environ.pop("CARGO_TARGET_DIR", None)
     with tempfile.TemporaryDirectory() as temporary:
         folder = pathlib.Path(temporary)
         machines = [folder / "data", folder / "other-data"]
