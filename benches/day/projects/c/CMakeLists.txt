@@ -1,0 +1,7 @@
+cmake_minimum_required(VERSION 3.20)
+project(gcd C)
+add_library(gcd lib/gcd.c)
+add_executable(check lib/check.c)
+target_link_libraries(check gcd)
+enable_testing()
+add_test(NAME check COMMAND check)

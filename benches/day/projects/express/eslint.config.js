@@ -1,0 +1,1 @@
+module.exports = [{ rules: { eqeqeq: "error", "no-unused-vars": "error" } }];

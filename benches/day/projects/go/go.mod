@@ -1,0 +1,3 @@
+module example.invalid/stats
+
+go 1.19
