@@ -41,6 +41,10 @@ class User:
         pair, downloads, home = self.pair, self.downloads, self.home
         if pair.installer in ("pip", "uv pip", "uv sync"):
             wheels = downloads.wheels(pair)
+            # A tool may depend on another version of the project itself.
+            pins = CONSTRAINTS.read_text().splitlines(keepends=True)
+            own = f"{pair.source.name}=="
+            write(home / "pins.txt", "".join(pin for pin in pins if not pin.startswith(own)))
             write(home / ".config/pip/pip.conf", f"[global]\nno-index = 1\nfind-links = {wheels}\n")
             write(home / ".config/uv/uv.toml", f'no-index = true\nfind-links = ["{wheels}"]\n')
         elif pair.installer == "cargo":
@@ -101,7 +105,7 @@ class Checkout:
 
     def install(self) -> None:
         pair, downloads = self.user.pair, self.user.downloads
-        packages: Command = ["-c", CONSTRAINTS, "-e", ".", *pair.packages.split()]
+        packages: Command = ["-c", self.user.home / "pins.txt", "-e", ".", *pair.packages.split()]
         if pair.installer == "pip":
             self.call([sys.executable, "-m", "venv", "--without-pip", ".venv"])
             self.call([downloads.python_tool("pip"), "--python", ".venv", "install", *packages])

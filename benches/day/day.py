@@ -4,7 +4,7 @@ import difflib
 import shlex
 from pathlib import Path
 
-from answers import Answer, answer_of, last_report, screen
+from answers import Answer, answer_of, last_report
 from checkouts import Checkout, User
 from downloads import Downloads
 from pairs import Pair
@@ -12,6 +12,7 @@ from process import Broken, Finished
 from results import SAME, SHELL, USER, WORKTREE, Result, Step
 from sandbox import fleet
 from shells import AT_TERMINALS, COLLEAGUE, LOGIN, WITH_PIPES, Shell
+from terminal import screen
 
 # The cost is the least of so many runs.
 COST_RUNS = 2

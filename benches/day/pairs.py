@@ -110,7 +110,7 @@ PAIRS = [
     Pair("uv-pytest", UV, "uv sync", "uv run pytest", Edit("src/initials.py", ".upper()", ""),
          packages="pytest"),
     Pair("semver-test", SEMVER, "cargo", "cargo test",
-         Edit("src/display.rs", 'Op::Tilde => "~"', 'Op::Tilde => "~>"'), unordered=True),
+         Edit("src/display.rs", 'Op::Less => "<"', 'Op::Less => "<<"'), unordered=True),
     Pair("heck-clippy", HECK, "cargo", "cargo clippy",
          Edit("src/lib.rs", "let mut first_word = true;", "let mut first_word = s == s;"),
          needs="cargo-clippy"),

@@ -33,6 +33,7 @@ class Finished:
     stderr: str
     cpu: float
     wall: float
+    width: int
 
 
 def call(command: Command, folder: Path, variables: Variables | None = None) -> str:
@@ -67,7 +68,8 @@ def measure(command: Command, folder: Path, variables: Variables, width: int = 0
         raise
     finally:
         status = child.wait()
-    return Finished(status, stdout, "".join(stderr), children_cpu() - cpu, time.monotonic() - start)
+    wall = time.monotonic() - start
+    return Finished(status, stdout, "".join(stderr), children_cpu() - cpu, wall, width)
 
 
 def drain(descriptors: list[int], deadline: float) -> list[str]:
