@@ -20,6 +20,10 @@ const LIST_FILE: &str = "look";
 /// variables, and the `=` keeps it from colliding with one.
 pub(crate) const WORKSPACE_LOCATION: &str = "=folder";
 
+/// The name of the dependency of results that c804c23 cannot decode. That version takes it for a
+/// variable that is not set, and so misses them.
+pub(crate) const RESULT_ENCODING: &str = "=encoding";
+
 /// Something that a tool or command read, such as a file's content or a directory listing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Dependency {

@@ -219,20 +219,31 @@ impl Host {
 
     /// Whether the answer with this digest to question `id` is within [`Self::max_age`].
     pub(crate) async fn is_fresh(&self, id: ContentId, answer: Digest) -> Result<bool, EvalError> {
-        let Some(max_age) = self.settings.max_age else { return Ok(true) };
-        let now = match self.backend() {
-            Backend::InProcess(node) => node.unix_micros(),
-            Backend::OtherProcess(_) => crate::node::unix_micros(),
-        };
+        if self.settings.max_age.is_none() {
+            return Ok(true);
+        }
         for _ in 0..MAX_POLLS {
             if let Some(record) = self.record_of(id).await? {
-                let age = Duration::from_micros(now.saturating_sub(record.observed_at));
-                return Ok(age <= max_age && record.answer() == answer);
+                return Ok(self.is_recent(&record) && record.answer() == answer);
             }
             // The answer came from a peer, and its record is not yet written locally.
             self.blocking(|| std::thread::sleep(POLL_INTERVAL)).await?;
         }
         Ok(false)
+    }
+
+    /// Whether this node has an answer to question `id` that is within [`Self::max_age`].
+    pub(crate) async fn has_fresh(&self, id: ContentId) -> Result<bool, EvalError> {
+        Ok(self.record_of(id).await?.is_some_and(|record| self.is_recent(&record)))
+    }
+
+    fn is_recent(&self, record: &Record) -> bool {
+        let now = match self.backend() {
+            Backend::InProcess(node) => node.unix_micros(),
+            Backend::OtherProcess(_) => crate::node::unix_micros(),
+        };
+        let age = Duration::from_micros(now.saturating_sub(record.observed_at));
+        self.settings.max_age.is_none_or(|max_age| age <= max_age)
     }
 
     /// The newest records that match a filter.

@@ -18,10 +18,12 @@ pub(crate) mod lists;
 mod policy;
 #[cfg(unix)]
 pub(crate) mod state;
+mod warning;
 
 pub(crate) use self::claim::{Claim, Lookup};
 pub use self::host::Host;
 pub use self::policy::Policy;
+pub(crate) use self::warning::warn_user;
 
 /// The kind of the records that mark a command as flaky, or a key of the build cache as having got
 /// two values.

@@ -1,6 +1,6 @@
-//! Erases the types of a user's tool function, so that the rest of the module handles only JSON
-//! arguments and a [`Reply`]. The JSON result is the reply's stdout, and its status tells `Ok` from
-//! `Err`.
+//! Erases the types of a user's tool function, so that the rest of the module handles only encoded
+//! arguments and a [`Reply`]. The encoded result is the reply's stdout, and its status tells `Ok`
+//! from `Err`.
 
 use std::panic::resume_unwind;
 use std::pin::Pin;
@@ -14,19 +14,19 @@ use tokio::runtime::Handle;
 use tracing::Span;
 
 use super::call::Call;
-use super::encode;
+use super::encoding::{Encoded, decode};
 use crate::error::EvalError;
 use crate::reply::{Reply, Status};
 
 /// The exit status of a reply that is the tool's own error.
 const TOOL_ERROR_STATUS: i32 = 1;
 
-/// A tool's function, from the JSON form of its arguments to a reply.
+/// A tool's function, from its encoded arguments to a reply.
 pub(super) type Function = Arc<dyn Fn(Call, Bytes) -> Running + Send + Sync>;
 type Running = Pin<Box<dyn Future<Output = Result<Reply, EvalError>> + Send>>;
 
-/// Wraps a function with typed arguments and results, which become JSON.
-pub(super) fn with_json<A, T, E, F, R>(function: F) -> Function
+/// Wraps a function with typed arguments and results.
+pub(super) fn with_encoding<A, T, E, F, R>(function: F) -> Function
 where
     A: DeserializeOwned + Send + 'static,
     T: Serialize + Send + 'static,
@@ -38,11 +38,11 @@ where
     Arc::new(move |call, arguments| {
         let function = Arc::clone(&function);
         Box::pin(async move {
-            let arguments = serde_json::from_slice(&arguments)
+            let arguments = decode(&arguments)
                 .map_err(|error| EvalError::Failed(format!("the tool's arguments: {error}")))?;
             let (status, value) = match function(call, arguments).await {
-                Ok(value) => (Status::Exit(0), encode(&value)?),
-                Err(error) => (Status::Exit(TOOL_ERROR_STATUS), encode(&error)?),
+                Ok(value) => (Status::Exit(0), Encoded::new(&value)?.bytes),
+                Err(error) => (Status::Exit(TOOL_ERROR_STATUS), Encoded::new(&error)?.bytes),
             };
             Ok(Reply { status, ..Reply::ok(value) })
         })

@@ -12,109 +12,214 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use serde::Serialize;
 use tracing::Instrument;
 
+use super::encoding::Encoded;
+use super::identity::{ASKS_AGAIN, Identity};
 use super::question::{MAX_CHAIN_LEN, Question};
 use super::run::Run;
-use super::{NoAnswer, Tool, encode};
+use super::{NoAnswer, Tool};
 use crate::error::{EvalError, LimitHit, NotHeld};
 use crate::eval::{Answer, Origin};
-use crate::id::Digest;
+use crate::id::{ContentId, Digest};
 use crate::memo::Lookup;
 use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::record::RootKind;
 use crate::reply::Reply;
-use crate::request::{Class, Name};
+use crate::request::{AnswerFrom, Class};
 
 /// How often a caller tries to share a run with concurrent callers before it runs the tool alone.
 const MAX_SHARING_ATTEMPTS: usize = 2;
 
+/// A call of a tool.
+pub(super) struct Asked {
+    /// The first question of its chain.
+    first: Question,
+    arguments: Encoded,
+}
+
+/// A recorded reply of a tool.
+pub(super) struct Hit {
+    pub(super) question: Question,
+    answer: Answer,
+}
+
+/// A reply, its origin (computed, memory, disk or a peer), and the question under which it is
+/// recorded, if any.
+type Answered = (Reply, Origin, Option<Question>);
+
+impl Hit {
+    /// The question's id and the reply's digest.
+    fn key(&self) -> (ContentId, Digest) {
+        (self.question.id, self.answer.reply.answer())
+    }
+
+    fn answered(self) -> Answered {
+        (self.answer.reply, self.answer.origin, Some(self.question))
+    }
+}
+
 impl<A: Serialize, T, E> Tool<A, T, E> {
-    /// Looks up or computes the reply, as the policy allows. Also returns its origin (computed,
-    /// memory, disk or a peer), and the question under which it is recorded, if any.
-    pub(super) async fn answer(
-        &self,
-        arguments: &A,
-    ) -> Result<(Reply, Origin, Option<Question>), NoAnswer> {
-        let span = tracing::debug_span!("tool", name = self.name.as_ref().map_or("", Name::as_str));
-        let arguments = encode(arguments)?;
+    /// Looks up or computes the reply, as the policy allows.
+    pub(super) async fn answer(&self, arguments: &A) -> Result<Answered, NoAnswer> {
+        let span =
+            tracing::debug_span!("tool", name = self.checked_identity().map(Identity::name)?);
+        let arguments = Encoded::new(arguments)?;
         async {
             // What the cache policy permits for this call.
             let plan = self.host.plan().await;
             // False for volatile and effectful tools, whose replies are never reused.
             let is_memoised = self.class.is_memoised();
+            let asked = self.asked(arguments, is_memoised && plan.records).await?;
             if is_memoised && plan.reads_cache && plan.runs && plan.records {
-                return Ok(self.shared_answer(&arguments).await?);
+                return Ok(self.shared_answer(&asked).await?);
             }
             // Even a write-only call walks the chain, to find the answer that it replaces.
             let (question, recorded) = if is_memoised && (plan.reads_cache || plan.records) {
-                self.walk(&arguments).await?
+                self.find(&asked).await?
             } else {
-                (Question::first(self, &arguments)?, Err(NotHeld::NeverSeen))
+                (asked.first, Err(NotHeld::NeverSeen))
             };
-            if plan.reads_cache
-                && let Ok(Answer { reply, origin, .. }) = &recorded
-                && self.host.is_fresh(question.id, reply.answer()).await?
-            {
-                return Ok((reply.clone(), *origin, Some(question)));
-            }
+            let recorded = match recorded {
+                Ok(hit) if plan.reads_cache && self.is_fresh(&hit).await? => {
+                    return Ok(hit.answered());
+                }
+                recorded => recorded,
+            };
             if !plan.runs {
-                return Err(self.explain_miss(&question, recorded.err()).await?.into());
+                let miss = match recorded {
+                    Ok(too_old) => self.explain_miss(&too_old.question, None).await?,
+                    Err(why) => self.explain_miss(&question, Some(why)).await?,
+                };
+                return Err(miss.into());
             }
             // An effectful tool's reply is still recorded, as history. A volatile tool's is not.
             let records = plan.records && self.class != Class::Volatile;
-            let replaced_digest = recorded.ok().map(|answer| answer.reply.answer());
+            let replaced = recorded.ok().map(|hit| hit.key());
             let (reply, question) =
-                Run::new(self, question, arguments).alone(records, replaced_digest).await?;
+                Run::new(self, question, &asked.arguments, replaced).alone(records).await?;
             Ok((reply, Origin::Computed, question))
         }
         .instrument(span)
         .await
     }
 
+    /// A call with these arguments. `may_record` allows writing to the node.
+    pub(super) async fn asked(
+        &self,
+        arguments: Encoded,
+        may_record: bool,
+    ) -> Result<Asked, EvalError> {
+        let request = self.checked_identity()?.request(&self.host, may_record).await?;
+        Ok(Asked { first: Question::first(self, request, arguments.bytes.clone())?, arguments })
+    }
+
     /// The default policy: returns the recorded reply, or runs the tool once for all concurrent
     /// callers.
-    async fn shared_answer(
-        &self,
-        arguments: &Bytes,
-    ) -> Result<(Reply, Origin, Option<Question>), EvalError> {
-        let mut expired = None;
+    async fn shared_answer(&self, asked: &Asked) -> Result<Answered, EvalError> {
+        // The question that has no fresh answer, and the answer that is too old.
+        let (mut missed, mut replaced) = (asked.first.clone(), None);
         for _ in 0..MAX_SHARING_ATTEMPTS {
-            match self.walk_to_claim(arguments).await {
-                Ok((question, Lookup::Claim(claim))) => {
-                    let run = Run::new(self, question, arguments.clone());
-                    if let Some((reply, question)) = run.with_claim(claim).await? {
-                        return Ok((reply, Origin::Computed, question));
-                    }
-                }
-                Ok((question, Lookup::Hit(Answer { reply, origin, .. }))) => {
-                    if origin == Origin::Computed
-                        || self.host.is_fresh(question.id, reply.answer()).await?
-                    {
-                        return Ok((reply, origin, Some(question)));
-                    }
-                    // The answer is older than the host's `max_age`. Retract it, so that the next
-                    // attempt runs.
-                    self.host.retract(question.id, reply.answer()).await?;
-                    expired = Some(question);
-                }
-                Ok((_, Lookup::Abandoned)) => {}
+            let (question, found) = match self.walk_to_claim(asked.first.clone()).await {
                 // Joining would deadlock: the other run is waiting for this caller.
                 Err(EvalError::Limit(LimitHit::Depth { .. })) => break,
-                Err(error) => return Err(error),
+                found => found?,
+            };
+            let (mut claim, hit) = match found {
+                Lookup::Hit(answer) => (None, Some(Hit { question: question.clone(), answer })),
+                Lookup::Claim(claim) => (Some(claim), self.find_former(asked).await?.ok()),
+                Lookup::Abandoned => (None, self.find_former(asked).await?.ok()),
+            };
+            let hit = match hit {
+                Some(hit) if self.is_fresh(&hit).await? => return Ok(hit.answered()),
+                too_old => too_old,
+            };
+            replaced = hit.map(|hit| hit.key());
+            if replaced.is_some_and(|(id, _)| id == question.id) {
+                // The old answer stays in use until there is a new one.
+                let anew = question.request.clone().answer_from(AnswerFrom::ComputedOnly);
+                match Box::pin(self.host.lookup_or_claim(anew)).await? {
+                    Lookup::Hit(answer) if Dependency::decode_list(&answer.reply).is_none() => {
+                        return Ok(Hit { question, answer }.answered());
+                    }
+                    Lookup::Claim(granted) => {
+                        // Another caller may have replaced it since the lookup.
+                        let is_replaced = self.host.has_fresh(question.id).await?;
+                        claim = (!is_replaced).then_some(granted);
+                    }
+                    _ => {}
+                }
+            }
+            if let Some(claim) = claim {
+                let run = Run::new(self, question.clone(), &asked.arguments, replaced);
+                if let Some((reply, question)) = run.with_claim(claim).await? {
+                    return Ok((reply, Origin::Computed, question));
+                }
+            }
+            if replaced.is_some() {
+                missed = question;
             }
         }
-        let question = expired.map_or_else(|| Question::first(self, arguments), Ok)?;
         let (reply, question) =
-            Run::new(self, question, arguments.clone()).alone(true, None).await?;
+            Run::new(self, missed, &asked.arguments, replaced).alone(true).await?;
         Ok((reply, Origin::Computed, question))
     }
 
+    async fn is_fresh(&self, Hit { question, answer }: &Hit) -> Result<bool, EvalError> {
+        Ok(answer.origin == Origin::Computed
+            || self.host.is_fresh(question.id, answer.reply.answer()).await?)
+    }
+
+    /// Looks for the reply without claiming anything. Also returns the last question of the call's
+    /// own chain.
+    pub(super) async fn find(
+        &self,
+        asked: &Asked,
+    ) -> Result<(Question, Result<Hit, NotHeld>), EvalError> {
+        let (question, recorded) = self.walk(asked.first.clone()).await?;
+        let found = match recorded {
+            Ok(answer) => Ok(Hit { question: question.clone(), answer }),
+            Err(NotHeld::NeverSeen) => self.find_former(asked).await?,
+            Err(why) => self.find_former(asked).await?.map_err(|_| why),
+        };
+        Ok((question, found))
+    }
+
+    /// Looks for the reply under the question that c804c23 asked, if that is another one.
+    async fn find_former(&self, asked: &Asked) -> Result<Result<Hit, NotHeld>, EvalError> {
+        let identity = self.checked_identity()?;
+        let is_shared = identity.is_path_shared().await;
+        // Only an observation is worth a lookup for the sake of a warning.
+        let is_wanted = !is_shared || self.class == Class::Observed;
+        let Some(arguments) = is_wanted.then(|| asked.arguments.former()).flatten() else {
+            return Ok(Err(NotHeld::NeverSeen));
+        };
+        let walk = async {
+            let first = Question::first(self, identity.plain_request(), arguments)?;
+            if first.id == asked.first.id {
+                return Ok((first, Err(NotHeld::NeverSeen)));
+            }
+            self.walk(first).await
+        };
+        Ok(match Box::pin(walk).await {
+            Ok((_, recorded)) if is_shared => {
+                if recorded.is_ok() {
+                    identity.warn_once(ASKS_AGAIN);
+                }
+                Err(NotHeld::NeverSeen)
+            }
+            Ok((question, recorded)) => recorded.map(|answer| Hit { question, answer }),
+            // A tool with that question encloses this call, or has given up.
+            Err(EvalError::Limit(LimitHit::Depth { .. }) | EvalError::Cancelled) => {
+                Err(NotHeld::NeverSeen)
+            }
+            Err(error) => return Err(error),
+        })
+    }
+
     /// Follows the chain of questions to the tool's reply, or to the claim to compute it.
-    async fn walk_to_claim(&self, arguments: &Bytes) -> Result<(Question, Lookup), EvalError> {
-        let mut question = Question::first(self, arguments)?;
+    async fn walk_to_claim(&self, mut question: Question) -> Result<(Question, Lookup), EvalError> {
         for _ in 0..MAX_CHAIN_LEN {
             let found = self.host.lookup_or_claim(question.request.clone()).await?;
             let Lookup::Hit(answer) = &found else { return Ok((question, found)) };
@@ -130,9 +235,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     /// tool's reply or the reason for the miss.
     pub(super) async fn walk(
         &self,
-        arguments: &Bytes,
+        mut question: Question,
     ) -> Result<(Question, Result<Answer, NotHeld>), EvalError> {
-        let mut question = Question::first(self, arguments)?;
         for _ in 0..MAX_CHAIN_LEN {
             let answer = match self.host.lookup(question.request.clone()).await {
                 Err(EvalError::NotHeld { why, .. }) => return Ok((question, Err(why))),

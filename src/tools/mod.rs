@@ -19,7 +19,10 @@
 //! Invariant: an answer is recorded only under a key that covers everything the tool read.
 
 mod call;
+mod closures;
+mod encoding;
 mod function;
+mod identity;
 mod lookup;
 mod miss;
 mod notes;
@@ -34,21 +37,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::call::Call;
+use self::encoding::Encoded;
 use self::function::Function;
+use self::identity::Identity;
+use self::lookup::Hit;
 #[cfg(feature = "cli")]
 pub(crate) use self::miss::{Compared, compare};
 pub use self::miss::{Miss, Nearest, NoAnswer};
 pub use self::notes::{Notes, Sources};
 use self::question::{CallStack, MAX_CHAIN_LEN};
 use self::workspace::Workspace;
-use crate::error::{EvalError, RequestError};
+use crate::error::EvalError;
 use crate::eval::Origin;
-use crate::id::ContentId;
+use crate::id::{ContentId, Digest};
 pub use crate::memo::contents::file_hash;
 pub use crate::memo::{Host, Policy};
 pub use crate::node::Forget;
@@ -59,12 +64,8 @@ use crate::request::{Accept, Class, Name};
 /// A memoized function from arguments `A` to `Result<T, E>`; see [`Node::tool`].
 pub struct Tool<A, T, E> {
     host: Host,
-    /// An invalid name is reported when the tool is called.
-    name: Result<Name, RequestError>,
-    version: u32,
-    /// The Rust path of the function. It is part of the key, because other projects may give the
-    /// same `name` to a different function.
-    entry: &'static str,
+    /// An error if a key cannot be encoded, which is reported when the tool is called.
+    identity: Result<Identity, EvalError>,
     /// Whether and how answers may be reused. The default, `Portable`, means that every machine
     /// computes the same answer. Set by [`Self::pure`], [`Self::observed`] and so on.
     class: Class,
@@ -74,7 +75,7 @@ pub struct Tool<A, T, E> {
     records_without_dependencies: bool,
     /// The directory against which the tool's relative paths are resolved.
     workspace: Arc<Workspace>,
-    /// The user's function, wrapped to take and return JSON.
+    /// The user's function, wrapped to take and return encoded values.
     function: Function,
     /// The enclosing tools, if this one is called through [`Call::ask`]. They serve to detect
     /// cycles.
@@ -86,9 +87,7 @@ impl<A, T, E> Clone for Tool<A, T, E> {
     fn clone(&self) -> Self {
         Self {
             host: self.host.clone(),
-            name: self.name.clone(),
-            version: self.version,
-            entry: self.entry,
+            identity: self.identity.clone(),
             class: self.class.clone(),
             records_without_dependencies: self.records_without_dependencies,
             workspace: Arc::clone(&self.workspace),
@@ -157,7 +156,11 @@ impl Node {
     /// answer depends on. A tool that never uses its `Call` is run each time, unless it is declared
     /// [`pure`](Tool::pure) or [`observed`](Tool::observed). It runs on the caller's async runtime,
     /// or on the node's if there is none. Relative paths start at the current directory.
+    ///
+    /// Different functions share no answers, whatever their names. Values that a closure captures
+    /// must be given to [`key`](Tool::key).
     #[must_use]
+    #[track_caller]
     pub fn tool<A, T, E, F, R>(&self, name: &str, version: u32, function: F) -> Tool<A, T, E>
     where
         A: Serialize + DeserializeOwned + Send + 'static,
@@ -172,6 +175,7 @@ impl Node {
     /// A tool whose function is not async. It runs on a thread of its own, so it may block. It uses
     /// [`Call::wait`] in place of `.await` on the async methods of its [`Call`].
     #[must_use]
+    #[track_caller]
     pub fn blocking_tool<A, T, E, F>(&self, name: &str, version: u32, function: F) -> Tool<A, T, E>
     where
         A: Serialize + DeserializeOwned + Send + 'static,
@@ -186,6 +190,7 @@ impl Node {
 impl Host {
     /// As [`Node::tool`].
     #[must_use]
+    #[track_caller]
     pub fn tool<A, T, E, F, R>(&self, name: &str, version: u32, function: F) -> Tool<A, T, E>
     where
         A: Serialize + DeserializeOwned + Send + 'static,
@@ -194,22 +199,12 @@ impl Host {
         F: Fn(Call, A) -> R + Send + Sync + 'static,
         R: Future<Output = Result<T, E>> + Send + 'static,
     {
-        Tool {
-            host: self.clone(),
-            name: name.parse(),
-            version,
-            entry: std::any::type_name::<F>(),
-            class: Class::Portable,
-            records_without_dependencies: false,
-            workspace: Arc::new(Workspace::new(PathBuf::from("."))),
-            function: function::with_json(function),
-            callers: CallStack::default(),
-            types: PhantomData,
-        }
+        Tool::new(self, Identity::of::<F>(name, version), function::with_encoding(function))
     }
 
     /// As [`Node::blocking_tool`].
     #[must_use]
+    #[track_caller]
     pub fn blocking_tool<A, T, E, F>(&self, name: &str, version: u32, function: F) -> Tool<A, T, E>
     where
         A: Serialize + DeserializeOwned + Send + 'static,
@@ -217,9 +212,27 @@ impl Host {
         E: Serialize + DeserializeOwned + Send + 'static,
         F: Fn(&Call, A) -> Result<T, E> + Send + Sync + 'static,
     {
-        // Use the path of the user's function, not that of the async wrapper.
-        let entry = std::any::type_name::<F>();
-        Tool { entry, ..self.tool(name, version, function::on_a_thread(function)) }
+        let function = function::with_encoding(function::on_a_thread(function));
+        Tool::new(self, Identity::of::<F>(name, version), function)
+    }
+}
+
+impl<A, T, E> Tool<A, T, E> {
+    fn new(host: &Host, identity: Identity, function: Function) -> Self {
+        Self {
+            host: host.clone(),
+            identity: Ok(identity),
+            class: Class::Portable,
+            records_without_dependencies: false,
+            workspace: Arc::new(Workspace::new(PathBuf::from("."))),
+            function,
+            callers: CallStack::default(),
+            types: PhantomData,
+        }
+    }
+
+    fn checked_identity(&self) -> Result<&Identity, EvalError> {
+        self.identity.as_ref().map_err(Clone::clone)
     }
 }
 
@@ -250,6 +263,33 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     #[must_use]
     pub fn effectful(self) -> Self {
         Self { class: Class::Effectful, records_without_dependencies: true, ..self }
+    }
+
+    /// Adds a value that the answers depend on and that is not an argument, such as the name of a
+    /// model that the closure has captured. Tools with different keys share no answers.
+    ///
+    /// A closure that captures something and has no key causes a warning. `key(&())` says that
+    /// nothing it has captured affects its answers.
+    #[must_use]
+    pub fn key<K: Serialize + ?Sized>(mut self, value: &K) -> Self {
+        self.identity = self.identity.and_then(|mut identity| {
+            let bytes = Encoded::new(&value)?.bytes;
+            let is_unit = size_of_val(value) == 0 && bytes == "null";
+            identity.add_key((!is_unit).then(|| Digest::of(&bytes)));
+            Ok(identity)
+        });
+        self
+    }
+
+    /// Identifies the function by this text, such as `example.com/review`, instead of by its place
+    /// in the code. All tools with the same name, version and identity share their answers, in any
+    /// program and build.
+    #[must_use]
+    pub fn identity(mut self, identity: &str) -> Self {
+        if let Ok(known) = &mut self.identity {
+            known.set_explicit(identity);
+        }
+        self
     }
 
     /// The same tool with another working directory.
@@ -307,13 +347,13 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     /// Retracts the answer for these arguments and the current files, so that the next call runs
     /// the tool. Returns whether there was one.
     pub async fn forget(&self, arguments: &A) -> Result<bool, EvalError> {
-        let (arguments, mut retracted_any) = (encode(arguments)?, false);
+        let asked = self.asked(Encoded::new(arguments)?, false).await?;
+        let mut retracted_any = false;
         // Retracting one answer may uncover an older one, on this node or another. The limit on the
         // length of a chain only serves to bound the loop.
         for _ in 0..MAX_CHAIN_LEN {
-            let (question, recorded) = self.walk(&arguments).await?;
-            if recorded.is_err() || self.host.forget(Forget::Answer(question.id)).await?.is_empty()
-            {
+            let (_, Ok(Hit { question, .. })) = self.find(&asked).await? else { break };
+            if self.host.forget(Forget::Answer(question.id)).await?.is_empty() {
                 break;
             }
             retracted_any = true;
@@ -347,28 +387,22 @@ impl Forget {
     }
 }
 
-/// Serializes to JSON. Going through `Value` sorts map keys, so equal arguments get equal bytes.
-fn encode(value: &impl Serialize) -> Result<Bytes, EvalError> {
-    let json = serde_json::to_value(value).and_then(|value| serde_json::to_vec(&value));
-    json.map(Into::into).map_err(|error| EvalError::Failed(format!("cannot encode JSON: {error}")))
-}
-
 /// Converts a reply to the tool's result. A `Reply` is shaped like the result of a process: its
-/// stdout has the JSON of a `T` if the exit status is 0, and otherwise that of an `E`.
+/// stdout is an encoded `T` if the exit status is 0, and otherwise an `E`.
 fn decode<T: DeserializeOwned, E: DeserializeOwned>(
     reply: &Reply,
     origin: Origin,
     id: Option<ContentId>,
 ) -> Result<Called<T>, ToolFailure<E>> {
-    let bytes = reply.stdout.as_ref().and_then(Payload::bytes).map_or(&[][..], |bytes| bytes);
+    let bytes = reply.stdout.as_ref().and_then(Payload::bytes).cloned().unwrap_or_default();
     let wrong_type = |error: serde_json::Error| {
         let why = format!("a tool of this name and version returned another type: {error}");
         ToolFailure::Node(EvalError::Failed(why))
     };
     match reply.status {
         Status::Exit(0) => {
-            Ok(Called { value: serde_json::from_slice(bytes).map_err(wrong_type)?, origin, id })
+            Ok(Called { value: encoding::decode(&bytes).map_err(wrong_type)?, origin, id })
         }
-        _ => Err(ToolFailure::Tool(serde_json::from_slice(bytes).map_err(wrong_type)?)),
+        _ => Err(ToolFailure::Tool(encoding::decode(&bytes).map_err(wrong_type)?)),
     }
 }

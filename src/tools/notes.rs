@@ -8,13 +8,15 @@
 //! dependencies, and the key with their *fingerprints* (hashes of their current state) leads to the
 //! value or to a further list. To *retract* an answer is to withdraw it, so that lookups miss it.
 //!
-//! Invariant: notes never collide with tools, because only notes have an empty `Tool::entry`, the
-//! entry point name that is part of each question.
+//! Invariant: notes never collide with tools, because only their questions have an empty entry
+//! point.
 
 use std::path::PathBuf;
 
 use bytes::Bytes;
 
+use super::function::with_encoding;
+use super::identity::Identity;
 use super::question::{MAX_CHAIN_LEN, Question};
 use super::run::record;
 use super::{Host, NoAnswer, Tool, Workspace};
@@ -82,8 +84,9 @@ impl Host {
     #[must_use]
     pub fn notes(&self, kind: &str) -> Notes {
         let never_called = |_, ()| std::future::ready(Ok::<(), ()>(()));
-        // `Observed`: a note can be reused but not recomputed. The 0 is the tool's version.
-        Notes(Tool { entry: "", class: Class::Observed, ..self.tool(kind, 0, never_called) })
+        let tool = Tool::new(self, Identity::of_notes(kind), with_encoding(never_called));
+        // A note can be reused but not recomputed.
+        Notes(Tool { class: Class::Observed, ..tool })
     }
 }
 
@@ -145,7 +148,7 @@ impl Notes {
     /// The note with this key, if what it was made from is the same. Otherwise the error says what
     /// differs, that there never was a note, or that it was retracted.
     pub async fn lookup(&self, key: impl AsRef<[u8]>) -> Result<Bytes, NoAnswer> {
-        let (question, recorded) = self.0.walk(&Bytes::copy_from_slice(key.as_ref())).await?;
+        let (question, recorded) = self.0.walk(self.first_question(key.as_ref())?).await?;
         match recorded {
             Ok(answer) => Ok(value_of(&answer.reply)),
             Err(why) => Err(self.0.explain_miss(&question, Some(why)).await?.into()),
@@ -161,7 +164,8 @@ impl Notes {
 
     /// The question that contains only the key.
     fn first_question(&self, key: &[u8]) -> Result<Question, EvalError> {
-        Question::first(&self.0, &Bytes::copy_from_slice(key))
+        let request = self.0.checked_identity()?.plain_request();
+        Question::first(&self.0, request, Bytes::copy_from_slice(key))
     }
 
     /// Fingerprints all sources, including the dependencies of the answers among them.

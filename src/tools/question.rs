@@ -22,7 +22,7 @@ use crate::limits::MAX_GRAPH_DEPTH;
 use crate::memo::dependency::Fingerprints;
 use crate::record::{Root, RootKind};
 use crate::reply::Payload;
-use crate::request::{Code, Engine, Program, Request, Slot, Source};
+use crate::request::{Code, Request, Slot, Source};
 
 /// Limit on the questions in a chain. Only a tool whose dependencies keep changing reaches it.
 pub(super) const MAX_CHAIN_LEN: usize = 32;
@@ -43,17 +43,14 @@ pub(super) struct Question {
 }
 
 impl Question {
-    /// The first question of a chain: a tool and its arguments.
+    /// The first question of a chain: a tool and its arguments. `request` is that of the tool's
+    /// identity.
     pub(super) fn first<A, T, E>(
         tool: &Tool<A, T, E>,
-        arguments: &Bytes,
+        request: Request,
+        arguments: Bytes,
     ) -> Result<Self, EvalError> {
-        // An invalid tool name is reported only now, when the tool is called.
-        let kind = tool.name.clone()?;
-        // The node treats the code as opaque. `key` will accumulate the fingerprints.
-        let code = Code::Opaque { key: Bytes::new(), kind, version: tool.version };
-        let program = Program { engine: Engine::Tool, abi: 1, code, entry: tool.entry.to_owned() };
-        let mut request = Request::new(program).class(tool.class.clone()).stdin(arguments.clone());
+        let mut request = request.class(tool.class.clone()).stdin(arguments);
         request.scope = tool.host.scope_of_questions();
         let id = request.id()?;
         // Naming the enclosing question lets the node detect deadlocks between callers.

@@ -24,18 +24,19 @@ use tracing::{Instrument, Span};
 
 use super::Tool;
 use super::call::{Call, Tracked};
+use super::encoding::{Encoded, is_cbor};
 use super::function::Function;
 use super::question::{CallStack, Question};
 use super::workspace::Workspace;
 use crate::error::EvalError;
 use crate::evaluator::Evaluated;
-use crate::id::Digest;
+use crate::id::{ContentId, Digest};
 use crate::limits::MAX_RECORD;
-use crate::memo::dependency::{Dependency, Fingerprints};
+use crate::memo::dependency::{Dependency, Fingerprints, RESULT_ENCODING};
 use crate::memo::{Claim, Host};
 use crate::node::unix_micros;
 use crate::record::{Root, RootKind, Trace, Upstream};
-use crate::reply::{Facts, Reply};
+use crate::reply::{Facts, Payload, Reply};
 use crate::request::Class;
 
 /// The approximate encoded size of a [`Root`] (a dependency in a record), excluding its name.
@@ -53,6 +54,8 @@ pub(super) struct Run {
     records_without_dependencies: bool,
     question: Question,
     arguments: Bytes,
+    /// The question and digest of an answer that is retracted once there is a new one.
+    replaced: Option<(ContentId, Digest)>,
 }
 
 /// A tool's reply, and the full question if the reply is recorded.
@@ -62,7 +65,12 @@ pub(super) type Returned = (Reply, Option<Question>);
 type Recording = Result<(Evaluated, Question), &'static str>;
 
 impl Run {
-    pub(super) fn new<A, T, E>(tool: &Tool<A, T, E>, question: Question, arguments: Bytes) -> Self {
+    pub(super) fn new<A, T, E>(
+        tool: &Tool<A, T, E>,
+        question: Question,
+        arguments: &Encoded,
+        replaced: Option<(ContentId, Digest)>,
+    ) -> Self {
         Self {
             host: tool.host.clone(),
             function: Arc::clone(&tool.function),
@@ -70,7 +78,8 @@ impl Run {
             callers: tool.callers.clone(),
             records_without_dependencies: tool.records_without_dependencies,
             question,
-            arguments,
+            arguments: arguments.bytes.clone(),
+            replaced,
         }
     }
 
@@ -86,6 +95,9 @@ impl Run {
             };
             match result {
                 Ok((reply, Ok((answer, full_question)))) => {
+                    if run.retract_replaced().await.is_err() {
+                        return Ok(Some((reply, None)));
+                    }
                     // With a list of dependencies as the answer, the reply is recorded already.
                     let is_recorded =
                         claim.commit(answer).await.is_ok() || full_question.id != run.question.id;
@@ -104,18 +116,13 @@ impl Run {
         .await
     }
 
-    /// Runs the tool for this caller alone, and records its reply if `records` is set. `old_answer`
-    /// is the digest of the recorded answer to the question, which the new one replaces.
-    pub(super) async fn alone(
-        self,
-        records: bool,
-        old_answer: Option<Digest>,
-    ) -> Result<Returned, EvalError> {
+    /// Runs the tool for this caller alone, and records its reply if `records` is set.
+    pub(super) async fn alone(self, records: bool) -> Result<Returned, EvalError> {
         self.spawn(async move |run| {
             let (reply, recording) = run.evaluate(records).await?;
             let Ok((answer, full_question)) = recording else { return Ok((reply, None)) };
             // The caller gets the reply even if recording it fails.
-            let is_recorded = run.replace(old_answer, answer).await.is_ok();
+            let is_recorded = run.replace(answer).await.is_ok();
             Ok((reply, is_recorded.then_some(full_question)))
         })
         .await
@@ -156,8 +163,9 @@ impl Run {
         let mut reply = running.catch_unwind().await.unwrap_or_else(panicked)?;
         let took = Duration::from_micros(unix_micros().saturating_sub(began_micros));
         reply.facts = Facts { duration: took, ..Facts::default() };
-        let tracked = std::mem::take(&mut *tracked.lock().unwrap_or_else(PoisonError::into_inner));
-        let recording = match self.classify(&reply, &tracked) {
+        let mut tracked =
+            std::mem::take(&mut *tracked.lock().unwrap_or_else(PoisonError::into_inner));
+        let recording = match self.classify(&reply, &mut tracked) {
             _ if !records => Err("the policy forbids recording"),
             Err(reason) => Err(reason),
             Ok(new) => record(&self.host, &self.question, new, tracked.all, reply.clone())
@@ -168,7 +176,7 @@ impl Run {
     }
 
     /// The dependencies that the question lacks, or why the reply must not be recorded.
-    fn classify(&self, reply: &Reply, tracked: &Tracked) -> Result<Fingerprints, &'static str> {
+    fn classify(&self, reply: &Reply, tracked: &mut Tracked) -> Result<Fingerprints, &'static str> {
         let class = &self.question.request.class;
         // The records of effectful tools are never reused.
         if tracked.is_volatile && *class != Class::Effectful {
@@ -180,14 +188,22 @@ impl Run {
         if !self.records_without_dependencies && tracked.all.is_empty() {
             return Err("the tool read nothing through its call");
         }
+        if reply.stdout.as_ref().and_then(Payload::bytes).is_some_and(|result| is_cbor(result)) {
+            let encoding = Dependency { kind: RootKind::External, name: RESULT_ENCODING.into() };
+            let fingerprint = self.workspace.fingerprint(&encoding);
+            tracked.all.insert(encoding, fingerprint);
+        }
         new_dependencies(&self.question, &tracked.all).ok_or("an input changed after the lookup")
     }
 
-    /// Records `answer` for the question in place of the one with the digest `old`.
-    async fn replace(&self, old: Option<Digest>, answer: Evaluated) -> Result<(), EvalError> {
-        if let Some(old) = old {
-            self.host.retract(self.question.id, old).await?;
-        }
+    async fn retract_replaced(&self) -> Result<(), EvalError> {
+        let Some((id, answer)) = self.replaced else { return Ok(()) };
+        self.host.retract(id, answer).await
+    }
+
+    /// Records `answer` for the question in place of the old one.
+    async fn replace(&self, answer: Evaluated) -> Result<(), EvalError> {
+        self.retract_replaced().await?;
         // A list of dependencies would lead lookups to the reply of an effectful tool.
         let request = &self.question.request;
         if request.class.is_memoised() || Dependency::decode_list(&answer.reply).is_none() {

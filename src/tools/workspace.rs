@@ -14,7 +14,7 @@ use walkdir::WalkDir;
 
 use crate::id::Digest;
 use crate::memo::contents::file_hash;
-use crate::memo::dependency::{Dependency, WORKSPACE_LOCATION};
+use crate::memo::dependency::{Dependency, RESULT_ENCODING, WORKSPACE_LOCATION};
 use crate::memo::fingerprint::{of_bytes, of_names, of_type, of_variable};
 #[cfg(unix)]
 use crate::memo::state::BaseDirs;
@@ -125,6 +125,7 @@ impl Workspace {
             RootKind::External if dependency.name == WORKSPACE_LOCATION => {
                 of_variable(self.root.to_str())
             }
+            RootKind::External if dependency.name == RESULT_ENCODING => of_variable(Some("cbor")),
             RootKind::External => of_variable(std::env::var(&dependency.name).ok().as_deref()),
             // What a traced command saw: all of a path's state, a listing, or whether it exists.
             #[cfg(unix)]

@@ -1,18 +1,23 @@
 //! Tools are remembered as long as what they read is the same, and never longer.
 
 mod forget;
+mod identity;
 mod notes;
 mod paid;
 mod policies;
 mod spans;
 mod stale;
+mod values;
 
-use std::fs;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{fs, io};
 
 use evalmesh::eval::Origin;
+use evalmesh::id::ContentId;
+use evalmesh::reply::Reply;
+use evalmesh::request::{Class, Code, Engine, Program, Request};
 use evalmesh::tools::{Called, Host, Policy, Tool, ToolFailure};
 use evalmesh::{Call, Node, ToolError};
 use tempfile::TempDir;
@@ -86,6 +91,51 @@ impl Fixture {
 
 async fn call(tool: &Script, steps: &[&str]) -> Result<Called<Vec<String>>, ToolFailure> {
     tool.call(&steps.iter().map(|step| (*step).to_owned()).collect()).await
+}
+
+/// What this thread logs.
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl Log {
+    fn start() -> (Self, tracing::subscriber::DefaultGuard) {
+        let log = Self::default();
+        let writer = log.clone();
+        let subscriber = tracing_subscriber::fmt()
+            .with_max_level(tracing::Level::DEBUG)
+            .with_ansi(false)
+            .with_writer(move || writer.clone())
+            .finish();
+        (log, tracing::subscriber::set_default(subscriber))
+    }
+
+    fn text(&self) -> String {
+        String::from_utf8(self.0.lock().expect("nobody panics").clone()).expect("text")
+    }
+}
+
+impl io::Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().expect("nobody panics").write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Records an observation of version 1 of a tool in the form of c804c23. `path` is the function's.
+async fn record_as_released(
+    node: &Node,
+    (name, path): (&str, &str),
+    arguments: &str,
+    value: &str,
+) -> ContentId {
+    let kind = name.parse().expect("a name");
+    let code = Code::Opaque { key: bytes::Bytes::new(), kind, version: 1 };
+    let program = Program { engine: Engine::Tool, abi: 1, code, entry: path.to_owned() };
+    let request = Request::new(program).class(Class::Observed).stdin(arguments.to_owned());
+    node.record(request, Reply::ok(value.to_owned())).await.expect("recorded")
 }
 
 fn ran(text: &str) -> (String, bool) {
@@ -317,8 +367,6 @@ async fn bad_tools_and_paths_are_errors_and_the_node_lives() {
         let failed = at.call(&[outside]).await.expect_err("it is outside");
         assert!(failed.to_string().contains("is outside of"), "{failed}");
     }
-    let misnamed = at.node.tool("No Name", 1, async |_: Call, (): ()| Ok::<_, ToolError>(()));
-    assert!(misnamed.call(&()).await.is_err());
     at.write("a", "text");
     assert_eq!(at.sees(&["read a"]).await, ran("text"));
 }

@@ -113,7 +113,7 @@ async fn questions_that_ask_each_other_on_two_nodes_are_refused() {
     let nodes = joined().await;
     let tools = nodes.each_ref().map(circle);
     for n in 0..8 {
-        let both = async { tokio::join!(tools[0][0].call(&n), tools[1][1].call(&n)) };
+        let both = Box::pin(async { tokio::join!(tools[0][0].call(&n), tools[1][1].call(&n)) });
         let (left, right) =
             tokio::time::timeout(Duration::from_secs(10), both).await.expect("nobody waits");
         for failed in [left, right].map(|answer| answer.expect_err("there is none")) {

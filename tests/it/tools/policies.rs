@@ -173,3 +173,44 @@ async fn what_has_effects_is_finished_although_its_caller_gave_up_and_other_tool
     tokio::time::timeout(Duration::from_secs(20), pure.closed()).await.expect("it is aborted");
     effectful.send(()).expect("it still runs");
 }
+
+#[tokio::test]
+async fn an_old_answer_stays_until_a_new_call_succeeds_which_all_callers_share() {
+    let node = Node::builder().start().expect("a node in memory");
+    let runs = Arc::<AtomicU64>::default();
+    let counted = Arc::clone(&runs);
+    let tool = node.tool("flaky", 1, move |_: Call, (): ()| {
+        let run = counted.fetch_add(1, Ordering::SeqCst) + 1;
+        async move {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            if run == 2 { Err(ToolError("offline".to_owned())) } else { Ok(run.min(3)) }
+        }
+    });
+    let tool = tool.observed();
+    let recent = tool.max_age(Duration::from_hours(1));
+    tool.call(&()).await.expect("an answer");
+    node.advance_clock(Duration::from_hours(2));
+    assert!(recent.call(&()).await.is_err());
+    assert_eq!(tool.lookup(&()).await.expect("it is still there").value, 1);
+    // The second time, the new answer equals the old one.
+    for runs_after in [3, 4] {
+        for called in futures::future::join_all((0..10).map(|_| recent.call(&()))).await {
+            assert_eq!(called.expect("an answer").value, 3);
+        }
+        assert_eq!(recent.lookup(&()).await.expect("it is fresh").value, 3);
+        assert_eq!(runs.load(Ordering::SeqCst), runs_after);
+        node.advance_clock(Duration::from_hours(2));
+    }
+}
+
+#[tokio::test]
+async fn any_text_names_a_tool() {
+    let node = Node::builder().start().expect("a node in memory");
+    let long = "é".repeat(300);
+    for name in ["readFile", "readfile", "ReadFile", "No Name", "", &long] {
+        let tool = node.tool(name, 1, async |_: Call, (): ()| Ok::<_, ToolError>(())).pure();
+        for origin in [Origin::Computed, Origin::Ram] {
+            assert_eq!(tool.call(&()).await.expect("an answer").origin, origin, "{name}");
+        }
+    }
+}

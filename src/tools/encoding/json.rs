@@ -1,0 +1,126 @@
+//! Writes a [`Value`] as compact JSON.
+
+use serde::Serialize;
+
+use super::value::Value;
+
+/// A longer sequence of `u8` is kept as bytes.
+const MAX_OCTETS: usize = 1024;
+/// `serde_json` reads no deeper.
+const MAX_DEPTH: usize = 127;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Style {
+    /// Maps and sets are sorted.
+    Canonical,
+    /// As c804c23: bytes are lists of numbers, and sets are not sorted.
+    Former { sorts_maps: bool },
+}
+
+impl Style {
+    /// The style of c804c23 in this build, where a crate may have turned on `preserve_order`.
+    pub(super) fn former() -> Self {
+        let probe = serde_json::Map::from_iter(["b", "a"].map(|key| (key.to_owned(), 0.into())));
+        Self::Former { sorts_maps: probe.keys().is_sorted() }
+    }
+}
+
+/// `None` if this style cannot express the value.
+pub(super) fn write(value: &Value, style: Style) -> Option<Vec<u8>> {
+    let mut writer = Writer { out: Vec::new(), style, depth: 0 };
+    writer.value(value)?;
+    Some(writer.out)
+}
+
+struct Writer {
+    out: Vec<u8>,
+    style: Style,
+    depth: usize,
+}
+
+impl Writer {
+    fn value(&mut self, value: &Value) -> Option<()> {
+        let is_canonical = self.style == Style::Canonical;
+        match value {
+            Value::Null => self.plain(&()),
+            Value::Bool(value) => self.plain(value),
+            Value::Unsigned(value) => self.plain(&u64::try_from(*value).ok()?),
+            Value::Negative(value) => self.plain(&i64::try_from(*value).ok()?),
+            Value::Float(value) if value.is_finite() => self.plain(value),
+            Value::Text(text) => self.plain(text),
+            Value::Json(text) => self.raw(text.as_bytes()),
+            Value::Float(_) | Value::Some(_) => None,
+            Value::Bytes(_) if is_canonical => None,
+            Value::Octets(octets) if is_canonical && octets.len() > MAX_OCTETS => None,
+            Value::Bytes(bytes) | Value::Octets(bytes) => {
+                self.enclosed(*b"[]", &bytes[..], Self::plain)
+            }
+            Value::Set(items) if is_canonical => {
+                let apart = |item| {
+                    let mut writer = Self { out: Vec::new(), depth: self.depth + 1, ..*self };
+                    writer.value(item).map(|()| writer.out)
+                };
+                let mut items = items.iter().map(apart).collect::<Option<Vec<_>>>()?;
+                items.sort();
+                self.enclosed(*b"[]", &items, |writer, item| writer.raw(item))
+            }
+            Value::List(items) | Value::Set(items) => self.enclosed(*b"[]", items, Self::value),
+            Value::Map(entries) => self.map(entries),
+        }
+    }
+
+    fn map(&mut self, entries: &[(Value, Value)]) -> Option<()> {
+        let entries = entries.iter().map(|(key, value)| Some((key_text(key)?, value)));
+        let mut entries = entries.collect::<Option<Vec<_>>>()?;
+        if self.style != (Style::Former { sorts_maps: false }) {
+            entries.sort_by(|(one, _), (other, _)| one.cmp(other));
+        }
+        self.enclosed(*b"{}", &entries, |writer, (key, value)| {
+            writer.plain(key)?;
+            writer.out.push(b':');
+            writer.value(value)
+        })
+    }
+
+    /// Writes items between brackets, with commas.
+    fn enclosed<T>(
+        &mut self,
+        [open, close]: [u8; 2],
+        items: &[T],
+        write: impl Fn(&mut Self, &T) -> Option<()>,
+    ) -> Option<()> {
+        if self.depth >= MAX_DEPTH {
+            return None;
+        }
+        self.depth += 1;
+        self.out.push(open);
+        for (index, item) in items.iter().enumerate() {
+            if index > 0 {
+                self.out.push(b',');
+            }
+            write(self, item)?;
+        }
+        self.out.push(close);
+        self.depth -= 1;
+        Some(())
+    }
+
+    fn plain<T: Serialize>(&mut self, value: &T) -> Option<()> {
+        serde_json::to_writer(&mut self.out, value).ok()
+    }
+
+    fn raw(&mut self, json: &[u8]) -> Option<()> {
+        std::io::Write::write_all(&mut self.out, json).ok()
+    }
+}
+
+/// A key of a map as a string, from which `serde_json` reads it back.
+fn key_text(key: &Value) -> Option<String> {
+    match key {
+        Value::Text(text) => Some(text.clone()),
+        Value::Bool(_) | Value::Unsigned(_) | Value::Negative(_) | Value::Float(_) => {
+            String::from_utf8(write(key, Style::Canonical)?).ok()
+        }
+        _ => None,
+    }
+}

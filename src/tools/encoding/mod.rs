@@ -1,0 +1,60 @@
+//! The exact and canonical encoding of the arguments, keys and results of tools.
+//!
+//! A value is compact JSON with sorted keys if that loses nothing and has no long run of bytes.
+//! That is the form of c804c23, so such questions have kept their ids. Any other value is CBOR.
+//!
+//! Invariant: decoding gives back what was encoded, and equal values have equal bytes. Neither
+//! depends on the features that other crates turn on in `serde_json`.
+
+mod cbor;
+mod deserialize;
+mod json;
+mod serialize;
+mod value;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use self::json::Style;
+use self::value::{Error, Value};
+use crate::error::EvalError;
+
+/// Longer arguments are not looked for in their former encoding, which is four times as long.
+const MAX_FORMER_BYTES: usize = 16 * 1024 * 1024;
+
+/// A value with its encoding.
+pub(super) struct Encoded {
+    value: Value,
+    pub(super) bytes: Bytes,
+}
+
+impl Encoded {
+    pub(super) fn new(value: &impl Serialize) -> Result<Self, EvalError> {
+        let value = serialize::to_value(value)
+            .map_err(|error| EvalError::Failed(format!("cannot encode a value: {error}")))?;
+        let bytes = json::write(&value, Style::Canonical).unwrap_or_else(|| cbor::write(&value));
+        Ok(Self { value, bytes: bytes.into() })
+    }
+
+    /// How c804c23 encoded the value. `None` if it could not, or confused it with another one.
+    pub(super) fn former(&self) -> Option<Bytes> {
+        if is_cbor(&self.bytes) && self.bytes.len() > MAX_FORMER_BYTES {
+            return None;
+        }
+        json::write(&self.value, Style::former()).map(Into::into)
+    }
+}
+
+/// Whether an encoded value is CBOR, which c804c23 cannot read.
+pub(super) fn is_cbor(encoded: &[u8]) -> bool {
+    encoded.starts_with(&cbor::MAGIC)
+}
+
+pub(super) fn decode<T: DeserializeOwned>(encoded: &Bytes) -> Result<T, Error> {
+    if is_cbor(encoded) {
+        T::deserialize(cbor::read(encoded.clone())?)
+    } else {
+        Ok(serde_json::from_slice(encoded)?)
+    }
+}
