@@ -17,7 +17,7 @@ use crate::cassette::Selection;
 use crate::commands;
 use crate::id::ContentId;
 use crate::node::control::{Call, Response};
-use crate::node::unix_micros;
+use crate::node::{ArgumentCopies, unix_micros};
 use crate::record::{Record, RootKind};
 use crate::tools;
 
@@ -53,7 +53,14 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
         return Err(Failure::unexpected(&dependants));
     };
     let dependants: Vec<_> = dependants.iter().map(|record| record.request.to_string()).collect();
-    let inputs = compare(&record, &args.dir);
+    let mut inputs = compare(&record, &args.dir);
+    // The record of a tool does not have its arguments.
+    if let Some(call) = inputs.iter_mut().find(|input| input.kind == RootKind::Question)
+        && let Some(copy) =
+            ArgumentCopies::in_directory(&args.node.data.resolve()?).of(record.request)
+    {
+        call.name = copy;
+    }
     print_text(&match args.format {
         Format::Text => record_text(&record, &inputs, &dependants),
         Format::Json => format!("{:#}\n", record_json(&record, &inputs, &dependants)),
@@ -101,6 +108,7 @@ fn record_text(record: &Record, inputs: &[tools::Compared], dependants: &[String
     for input in inputs {
         let remark = match input.is_same {
             Some(true) => "",
+            None if input.kind == RootKind::Question && input.name.is_empty() => "(not kept here)",
             // The arguments cannot change, so there is nothing to compare.
             None if input.kind == RootKind::Question => "",
             Some(false) => "  (differs now)",

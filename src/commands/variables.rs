@@ -15,6 +15,7 @@ use super::locations::portable_text;
 use super::patterns::any_matches;
 use super::profile::Profiles;
 use crate::id::Digest;
+use crate::memo::Redaction;
 use crate::memo::entry::Key;
 use crate::memo::state::BaseDirs;
 
@@ -68,10 +69,7 @@ pub(super) fn fingerprint(value: Option<&OsString>, dirs: &BaseDirs) -> Digest {
 
 /// Whether a variable's name says that its value is secret.
 pub(super) fn is_secret(name: &OsStr) -> bool {
-    let name = name.to_string_lossy().to_uppercase();
-    ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "API_KEY", "PRIVATE", "CREDENTIAL"]
-        .iter()
-        .any(|part| name.contains(part))
+    Redaction::default().is_secret_name(&name.to_string_lossy())
 }
 
 /// The words of a text that could be names of variables.

@@ -18,12 +18,15 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use super::policy::{Plan, Policy, Settings};
+use super::redaction::Redaction;
 use crate::error::EvalError;
 use crate::eval::{Answer, Eval};
 use crate::evaluator::{Done, Evaluated};
 use crate::id::{ContentId, Digest};
 use crate::node::control::{Client, ClientError};
-use crate::node::{CostlyCallGuard, CostlyCalls, Forget, Node, Selection, StartError};
+use crate::node::{
+    ArgumentCopies, CostlyCallGuard, CostlyCalls, Forget, Node, Selection, StartError,
+};
 use crate::record::Record;
 use crate::request::{Accept, AnswerFrom, Name, Request};
 
@@ -171,6 +174,29 @@ impl Host {
         host
     }
 
+    /// The same node, whose tools and notes keep copies of their arguments with this redaction.
+    #[must_use]
+    pub fn redaction(&self, redaction: Redaction) -> Self {
+        let mut host = self.clone();
+        host.settings.redaction = Some(Arc::new(redaction));
+        host
+    }
+
+    /// Applies [`Self::redaction`].
+    pub(crate) fn redact(&self, text: &str) -> String {
+        self.settings.redaction.as_deref().unwrap_or(&Redaction::default()).redact(text)
+    }
+
+    /// The redacted arguments of the calls that were made on this machine.
+    pub(crate) fn argument_copies(&self) -> ArgumentCopies {
+        match (&self.inner.directory, self.backend()) {
+            (Some(directory), _) => ArgumentCopies::in_directory(directory),
+            (None, Backend::InProcess(node)) => node.argument_copies(),
+            // Only commands have such a host.
+            (None, Backend::OtherProcess(_)) => ArgumentCopies::default(),
+        }
+    }
+
     /// The namespace that was set with `scope`.
     pub(crate) fn scope_of_questions(&self) -> Option<Name> {
         self.settings.scope.clone()
@@ -267,7 +293,7 @@ impl Host {
     }
 
     /// The record that answers exactly this question, if there is one.
-    async fn record_of(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
+    pub(crate) async fn record_of(&self, id: ContentId) -> Result<Option<Record>, EvalError> {
         match self.explain(id).await {
             Err(EvalError::NotHeld { .. }) => Ok(None),
             record => record.map(Some),
@@ -439,6 +465,14 @@ impl Host {
             .spawn_blocking(work)
             .await
             .map_err(|error| EvalError::Failed(error.to_string()))
+    }
+
+    /// Waits, whatever the caller's runtime is. Never ends if the node's runtime has no timers.
+    pub(crate) async fn sleep(&self, duration: Duration) {
+        let sleep = async move { tokio::time::sleep(duration).await };
+        if self.inner.runtime.spawn(sleep).await.is_err() {
+            std::future::pending::<()>().await;
+        }
     }
 
     /// The async runtime of the caller, because its tools may need it, else that of the node.

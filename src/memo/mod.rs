@@ -16,6 +16,7 @@ mod host;
 #[cfg(all(unix, feature = "cli"))]
 pub(crate) mod lists;
 mod policy;
+mod redaction;
 #[cfg(unix)]
 pub(crate) mod state;
 mod warning;
@@ -23,6 +24,7 @@ mod warning;
 pub(crate) use self::claim::{Claim, Lookup};
 pub use self::host::Host;
 pub use self::policy::Policy;
+pub use self::redaction::Redaction;
 pub(crate) use self::warning::warn_user;
 
 /// The kind of the records that mark a command as flaky, or a key of the build cache as having got

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::OnceCell;
 
+use super::redaction::Redaction;
 use crate::request::{Accept, Name};
 
 /// How calls use recorded results. `docs/agents.md` compares the policies in a table.
@@ -64,6 +65,8 @@ pub(crate) struct Settings {
     pub(crate) accept: Option<Accept>,
     /// A namespace that becomes part of every cache key.
     pub(crate) scope: Option<Name>,
+    /// For the copies of arguments. `None` is the default.
+    pub(crate) redaction: Option<Arc<Redaction>>,
 }
 
 impl Settings {

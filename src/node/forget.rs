@@ -110,8 +110,18 @@ impl Node {
     /// Peers retract their copies of the answers that this node produced. A disconnected peer gets
     /// the latest retractions when it reconnects, unless this node has restarted in between.
     pub async fn forget(&self, what: Forget) -> Result<Vec<ContentId>, EvalError> {
-        let cassette = self.cassette().clone();
-        let find = move || what.find(&cassette).map_err(ledger_error);
+        let (cassette, copies) = (self.cassette().clone(), self.argument_copies());
+        let find = move || {
+            let found = what.find(&cassette).map_err(ledger_error)?;
+            for (id, _) in &found {
+                copies.remove(*id);
+            }
+            // The result of a tool with side effects is never found, but has a copy too.
+            if let Forget::Answer(id) | Forget::AnswerAndDependants(id) = what {
+                copies.remove(id);
+            }
+            Ok(found)
+        };
         let found: Vec<_> = self.run_blocking(find).await?.into_iter().collect();
         let ids = found.iter().map(|(id, _)| *id).collect();
         for batch in found.chunks(RETRACTION_BATCH) {

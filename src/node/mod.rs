@@ -10,6 +10,7 @@
 //!
 //! Other processes on this machine use the node as *clients* of its control socket (`control`).
 
+mod argument_copies;
 mod blocking;
 mod builder;
 mod clock;
@@ -57,6 +58,7 @@ use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::mpsc;
 
+pub(crate) use self::argument_copies::ArgumentCopies;
 pub(crate) use self::blocking::block_on;
 pub use self::builder::{DISK_BUDGET, NodeBuilder, StartError};
 #[cfg(feature = "net")]

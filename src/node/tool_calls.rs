@@ -12,6 +12,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::Node;
+use super::argument_copies::ArgumentCopies;
 use super::limits::SHUTDOWN_GRACE_PERIOD;
 use crate::error::EvalError;
 use crate::eval::{Answer, Eval};
@@ -56,6 +57,8 @@ impl Drop for CostlyCallGuard {
 pub(super) struct ToolCalls {
     offers: Arc<Mutex<Offers>>,
     pub(super) costly_calls: CostlyCalls,
+    /// Used by a node without a data directory.
+    argument_copies: ArgumentCopies,
 }
 
 #[derive(Default)]
@@ -150,6 +153,14 @@ impl Node {
     /// The counter of the tool calls that a shutdown waits for.
     pub(crate) fn costly_calls(&self) -> CostlyCalls {
         self.inner.evaluators.tools.costly_calls.clone()
+    }
+
+    /// The redacted arguments of the tool calls that were made on this machine.
+    pub(crate) fn argument_copies(&self) -> ArgumentCopies {
+        match &self.inner.data_dir {
+            Some(directory) => ArgumentCopies::in_directory(directory),
+            None => self.inner.evaluators.tools.argument_copies.clone(),
+        }
     }
 
     /// As [`Eval::eval`]. If no answer is recorded or being computed, `run` is called with the

@@ -88,9 +88,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 recorded => recorded,
             };
             if !plan.runs {
+                let arguments = asked.arguments.preview();
                 let miss = match recorded {
-                    Ok(too_old) => self.explain_miss(&too_old.question, None).await?,
-                    Err(why) => self.explain_miss(&question, Some(why)).await?,
+                    Ok(too_old) => self.explain_miss(&too_old.question, arguments, None).await?,
+                    Err(why) => self.explain_miss(&question, arguments, Some(why)).await?,
                 };
                 return Err(miss.into());
             }

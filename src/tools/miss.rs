@@ -3,19 +3,25 @@
 //!
 //! A *question* is a call's cache key, and an *answer* its result. The record of an answer lists
 //! its *roots*: the files and environment variables that the tool read, with their fingerprints
-//! (hashes) at the time. One extra root, of kind `Question`, has the beginning of the arguments as
-//! its name. The *kind* of a record, unlike that of a root, is the name of the tool.
+//! (hashes) at the time. One extra root, of kind `Question`, identifies the call. The *kind* of a
+//! record, unlike that of a root, is the name of the tool. The arguments are in no record; this
+//! machine has redacted copies of those that it gave.
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::question::Question;
 use super::{Tool, Workspace};
 use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
 use crate::memo::dependency::Dependency;
-use crate::node::Selection;
+use crate::node::{ArgumentCopies, Selection};
 use crate::record::{Record, Root, RootKind};
+use crate::request::Name;
+
+/// How long a miss waits for the index of records, which a node builds when it is first needed.
+const INDEX_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Why a call of a tool has no recorded answer, or why there is no note (a result that the caller
 /// stores explicitly) under a key.
@@ -37,7 +43,7 @@ pub enum Miss {
 pub struct Nearest {
     /// Its id.
     pub id: ContentId,
-    /// The beginning of its arguments, as JSON.
+    /// The beginning of its arguments, as redacted JSON. Empty if this machine has no copy.
     pub arguments: String,
     /// What differs: for example a path, `variable HOME`, `its age` or `arguments`.
     pub differs: Vec<String>,
@@ -47,8 +53,9 @@ pub struct Nearest {
 fn describe(nearest: Option<&Nearest>) -> impl fmt::Display {
     nearest.map_or_else(String::new, |Nearest { id, arguments, differs }| {
         let differs = differs.join(", ");
+        let with = if arguments.is_empty() { "" } else { " with " };
         format!(
-            "; the nearest recorded question is {} with {arguments}, where this differs: {differs}",
+            "; the nearest recorded question is {}{with}{arguments}, where this differs: {differs}",
             id.short()
         )
     })
@@ -73,63 +80,95 @@ impl From<crate::error::RequestError> for NoAnswer {
 
 impl<A, T, E> Tool<A, T, E> {
     /// Explains a miss. `why` is the reason that the lookup gave, or `None` if there is an answer
-    /// that is too old.
+    /// that is too old. `arguments` is their preview.
     pub(super) async fn explain_miss(
         &self,
         question: &Question,
+        arguments: String,
         why: Option<NotHeld>,
     ) -> Result<Miss, EvalError> {
         if why == Some(NotHeld::Retracted) {
             return Ok(Miss::Retracted);
         }
-        // Prefer the call with the same arguments and the fewest changed roots. `question.first` is
-        // the id of the tool and arguments alone, without any roots.
-        let same_arguments = self.host.select(Selection::Of(question.first)).await?;
-        let (workspace, kind) = (Arc::clone(&self.workspace), question.request.kind());
-        let find_nearest = move || {
-            let records = same_arguments.into_iter().filter(|record| record.kind == kind);
-            let candidates = records.map(|record| {
-                let roots = compare_in(&record, &workspace);
-                let differs = roots.into_iter().filter(|root| root.is_same == Some(false));
-                let label = |root: Compared| match root.kind {
-                    RootKind::External => format!("variable {}", root.name),
-                    _ => root.name,
-                };
-                let mut differs: Vec<_> = differs.map(label).collect();
-                if differs.is_empty() {
-                    // All roots match, so the answer of a nested tool was retracted or replaced.
-                    let upstream = record.upstream.iter();
-                    differs.extend(upstream.map(|it| format!("answer {}", it.request)));
-                }
-                if differs.is_empty() {
-                    differs.push(why.map_or("its age".to_owned(), |why| why.to_string()));
-                }
-                Nearest { id: record.request, arguments: arguments(&record), differs }
-            });
-            candidates.min_by_key(|nearest| nearest.differs.len())
-        };
-        if let Some(nearest) = self.host.blocking(find_nearest).await? {
+        let arguments = self.host.redact(&arguments);
+        // `question.first` is the id of the tool and arguments alone, without any roots.
+        let is_new = question.id == question.first && why == Some(NotHeld::NeverSeen);
+        if !is_new && let Some(nearest) = self.with_other_roots(question, &arguments, why).await? {
             return Ok(Miss::RootsDiffer(nearest));
         }
-        // Otherwise take the call of the same tool with the most similar arguments.
-        let wanted = question.root().name;
-        let others = self.host.select(Selection::Kind(question.request.kind())).await?;
-        let nearest =
-            others.into_iter().max_by_key(|record| similarity(&arguments(record), &wanted));
-        Ok(Miss::NeverSeen(nearest.map(|record| Nearest {
-            id: record.request,
-            arguments: arguments(&record),
-            differs: vec!["arguments".to_owned()],
-        })))
+        Ok(Miss::NeverSeen(self.with_other_arguments(question, &arguments).await?))
+    }
+
+    /// The call with the same arguments and the fewest changed roots.
+    async fn with_other_roots(
+        &self,
+        question: &Question,
+        arguments: &str,
+        why: Option<NotHeld>,
+    ) -> Result<Option<Nearest>, EvalError> {
+        let arguments = arguments.to_owned();
+        let reason = why.map_or("its age".to_owned(), |why| why.to_string());
+        let records = tokio::select! {
+            biased;
+            records = self.host.select(Selection::Of(question.first)) => records?,
+            () = self.host.sleep(INDEX_PATIENCE) => {
+                let roots = question.fingerprints.keys().map(|root| label(root.kind, &root.name));
+                let roots = roots.collect::<Vec<_>>().join(" or ");
+                let is_known = why != Some(NotHeld::NeverSeen);
+                let differs = vec![if is_known { reason } else { roots }];
+                return Ok(Some(Nearest { id: question.first, arguments, differs }));
+            }
+        };
+        let (workspace, kind) = (Arc::clone(&self.workspace), question.request.kind());
+        let candidate = move |record: Record| {
+            let roots = compare_in(&record, &workspace);
+            let differs = roots.into_iter().filter(|root| root.is_same == Some(false));
+            let mut differs: Vec<_> = differs.map(|root| label(root.kind, &root.name)).collect();
+            if differs.is_empty() {
+                // All roots match, so the answer of a nested tool was retracted or replaced.
+                differs.extend(record.upstream.iter().map(|it| format!("answer {}", it.request)));
+            }
+            if differs.is_empty() {
+                differs.push(reason.clone());
+            }
+            Nearest { id: record.request, arguments: arguments.clone(), differs }
+        };
+        let find_nearest = move || {
+            let records = records.into_iter().filter(|record| record.kind == kind);
+            records.map(candidate).min_by_key(|nearest| nearest.differs.len())
+        };
+        self.host.blocking(find_nearest).await
+    }
+
+    /// Of this machine's recent calls of the same tool, the one with the most similar arguments.
+    async fn with_other_arguments(
+        &self,
+        question: &Question,
+        wanted: &str,
+    ) -> Result<Option<Nearest>, EvalError> {
+        let (copies, kind) = (self.host.argument_copies(), question.request.kind());
+        let mut recent = self.host.blocking(move || recent_calls(&copies, &kind)).await?;
+        recent.sort_by_key(|(_, arguments)| std::cmp::Reverse(similarity(arguments, wanted)));
+        for (id, arguments) in recent {
+            if self.host.record_of(id).await?.is_some() {
+                return Ok(Some(Nearest { id, arguments, differs: vec!["arguments".to_owned()] }));
+            }
+        }
+        Ok(None)
     }
 }
 
-/// The arguments in the record of a tool's answer.
-fn arguments(record: &Record) -> String {
-    let mut roots = record.trace.iter().flat_map(|trace| &trace.roots);
-    roots
-        .find(|root| root.kind == RootKind::Question)
-        .map_or_else(String::new, |it| it.name.clone())
+fn recent_calls(copies: &ArgumentCopies, kind: &Name) -> Vec<(ContentId, String)> {
+    copies.recent(kind).into_iter().filter_map(|id| Some((id, copies.of(id)?))).collect()
+}
+
+/// What a miss calls a root.
+fn label(kind: RootKind, name: &str) -> String {
+    match kind {
+        RootKind::External => format!("variable {name}"),
+        RootKind::Reply => format!("answer {name}"),
+        _ => name.to_owned(),
+    }
 }
 
 /// The length of the common prefix plus that of the common suffix.

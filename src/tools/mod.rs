@@ -55,7 +55,7 @@ use crate::error::EvalError;
 use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
 pub use crate::memo::contents::file_hash;
-pub use crate::memo::{Host, Policy};
+pub use crate::memo::{Host, Policy, Redaction};
 pub use crate::node::Forget;
 use crate::node::Node;
 use crate::reply::{Payload, Reply, Status};
@@ -329,6 +329,12 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     #[must_use]
     pub fn scope(&self, scope: Name) -> Self {
         Self { host: self.host.scope(scope), ..self.clone() }
+    }
+
+    /// The same tool with other rules for the local copy of its arguments, which explains misses.
+    #[must_use]
+    pub fn redaction(&self, redaction: Redaction) -> Self {
+        Self { host: self.host.redaction(redaction), ..self.clone() }
     }
 
     /// Calls the tool, or returns what it returned earlier for equal arguments and equal files.

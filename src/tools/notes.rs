@@ -15,6 +15,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
+use super::encoding::preview;
 use super::function::with_encoding;
 use super::identity::Identity;
 use super::question::{MAX_CHAIN_LEN, Question};
@@ -139,8 +140,15 @@ impl Notes {
             .map(|(dependency, fingerprint)| (dependency.clone(), *fingerprint))
             .collect();
         // Store the value under the question with all sources, and link the chain's end to it.
-        let (end_answer, full_question) =
-            record(host, &question, unlisted, fingerprints, Reply::ok(value)).await?;
+        let (end_answer, full_question) = record(
+            host,
+            &question,
+            preview(key.as_ref()),
+            unlisted,
+            fingerprints,
+            Reply::ok(value),
+        )
+        .await?;
         host.record(question.request, end_answer).await?;
         Ok(full_question.id)
     }
@@ -151,7 +159,9 @@ impl Notes {
         let (question, recorded) = self.0.walk(self.first_question(key.as_ref())?).await?;
         match recorded {
             Ok(answer) => Ok(value_of(&answer.reply)),
-            Err(why) => Err(self.0.explain_miss(&question, Some(why)).await?.into()),
+            Err(why) => {
+                Err(self.0.explain_miss(&question, preview(key.as_ref()), Some(why)).await?.into())
+            }
         }
     }
 
@@ -206,7 +216,7 @@ impl Notes {
 /// it used (its upstream), and the answer itself.
 fn dependencies_of(record: &Record) -> Fingerprints {
     let roots = record.trace.iter().flat_map(|trace| &trace.roots);
-    // Roots are the entries of the trace. The `Question` root only holds the call's arguments.
+    // Roots are the entries of the trace. The `Question` root only identifies the call.
     let roots = roots.filter(|root| root.kind != RootKind::Question);
     let roots = roots
         .map(|root| (Dependency { kind: root.kind, name: root.name.clone() }, root.fingerprint));

@@ -21,14 +21,10 @@ use crate::id::{ContentId, Digest};
 use crate::limits::MAX_GRAPH_DEPTH;
 use crate::memo::dependency::Fingerprints;
 use crate::record::{Root, RootKind};
-use crate::reply::Payload;
-use crate::request::{Code, Request, Slot, Source};
+use crate::request::{Code, Request};
 
 /// Limit on the questions in a chain. Only a tool whose dependencies keep changing reaches it.
 pub(super) const MAX_CHAIN_LEN: usize = 32;
-
-/// How many characters of the arguments a record keeps for display.
-const ARGUMENT_PREVIEW_CHARS: usize = 200;
 
 /// A cache key: a tool, its arguments, and zero or more dependencies with their fingerprints.
 #[derive(Clone)]
@@ -58,21 +54,12 @@ impl Question {
         Ok(Self { id, first: id, request, fingerprints: Arc::default() })
     }
 
-    /// The entry of a record's trace that identifies the call: the start of the arguments, and the
-    /// id of the first question. After a cache miss, it finds the records of the same call that
-    /// were made with other file contents.
+    /// The entry of a record's trace that identifies the call: the id of the first question. After
+    /// a cache miss, it finds the records of the same call that were made with other file contents.
+    /// It has no name, because records reach other machines and arguments must not.
     pub(super) fn root(&self) -> Root {
-        let arguments = match self.request.inputs.get(&Slot::Stdin) {
-            // A character has at most four bytes.
-            Some(Source::Payload(Payload::Inline(bytes))) => {
-                &bytes[..bytes.len().min(4 * ARGUMENT_PREVIEW_CHARS)]
-            }
-            _ => &[],
-        };
-        let name =
-            String::from_utf8_lossy(arguments).chars().take(ARGUMENT_PREVIEW_CHARS).collect();
         let fingerprint = Digest::from_bytes(*self.first.as_bytes());
-        Root { kind: RootKind::Question, name, fingerprint }
+        Root { kind: RootKind::Question, name: String::new(), fingerprint }
     }
 
     /// The next question of the chain, whose key is the hash of this one's key and `added`.

@@ -54,6 +54,8 @@ pub(super) struct Run {
     records_without_dependencies: bool,
     question: Question,
     arguments: Bytes,
+    /// The start of the arguments as text, not yet redacted.
+    preview: String,
     /// The question and digest of an answer that is retracted once there is a new one.
     replaced: Option<(ContentId, Digest)>,
 }
@@ -79,6 +81,7 @@ impl Run {
             records_without_dependencies: tool.records_without_dependencies,
             question,
             arguments: arguments.bytes.clone(),
+            preview: arguments.preview(),
             replaced,
         }
     }
@@ -168,9 +171,16 @@ impl Run {
         let recording = match self.classify(&reply, &mut tracked) {
             _ if !records => Err("the policy forbids recording"),
             Err(reason) => Err(reason),
-            Ok(new) => record(&self.host, &self.question, new, tracked.all, reply.clone())
-                .await
-                .map_err(|_| "the node failed to record the reply"),
+            Ok(new) => record(
+                &self.host,
+                &self.question,
+                self.preview.clone(),
+                new,
+                tracked.all,
+                reply.clone(),
+            )
+            .await
+            .map_err(|_| "the node failed to record the reply"),
         };
         Ok((reply, recording))
     }
@@ -237,7 +247,7 @@ fn new_dependencies(question: &Question, all_deps: &Fingerprints) -> Option<Fing
 }
 
 /// Records a reply under the full question, which is `question` plus `new_deps`. `all_deps` has
-/// every dependency that the tool read.
+/// every dependency that the tool read. A redacted copy of `arguments` stays on this machine.
 ///
 /// Returns the answer that the caller still has to record for `question`, and the full question.
 /// That answer is the list of new dependencies. If there are none, it is the reply itself, and
@@ -245,17 +255,21 @@ fn new_dependencies(question: &Question, all_deps: &Fingerprints) -> Option<Fing
 pub(super) async fn record(
     host: &Host,
     question: &Question,
+    arguments: String,
     new_deps: Fingerprints,
     all_deps: Fingerprints,
     reply: Reply,
 ) -> Result<(Evaluated, Question), EvalError> {
     let (trace, upstream) = provenance(question, all_deps);
     let evaluated = Evaluated { reply, trace: Some(trace), upstream };
-    if new_deps.is_empty() {
-        return Ok((evaluated, question.clone()));
-    }
     let dependencies: Vec<Dependency> = new_deps.keys().cloned().collect();
     let full_question = question.extended(new_deps)?;
+    let (local, kind, id) = (host.clone(), question.request.kind(), full_question.id);
+    let keep = move || local.argument_copies().add(&kind, id, &local.redact(&arguments));
+    drop(host.blocking(keep).await);
+    if dependencies.is_empty() {
+        return Ok((evaluated, full_question));
+    }
     host.record(full_question.request.clone(), evaluated).await?;
     Ok((Dependency::encode_list(&dependencies)?.into(), full_question))
 }

@@ -1,5 +1,6 @@
 //! Tools are remembered as long as what they read is the same, and never longer.
 
+mod arguments;
 mod forget;
 mod identity;
 mod notes;

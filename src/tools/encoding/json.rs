@@ -8,6 +8,10 @@ use super::value::Value;
 const MAX_OCTETS: usize = 1024;
 /// `serde_json` reads no deeper.
 const MAX_DEPTH: usize = 127;
+/// How much of a value a preview shows.
+pub(super) const PREVIEW_BYTES: usize = 1024;
+/// A preview shows a longer sequence of `u8` by its length.
+const PREVIEW_OCTETS: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Style {
@@ -15,6 +19,8 @@ pub(super) enum Style {
     Canonical,
     /// As c804c23: bytes are lists of numbers, and sets are not sorted.
     Former { sorts_maps: bool },
+    /// For people. It expresses any value, but may end after [`PREVIEW_BYTES`].
+    Preview,
 }
 
 impl Style {
@@ -28,8 +34,7 @@ impl Style {
 /// `None` if this style cannot express the value.
 pub(super) fn write(value: &Value, style: Style) -> Option<Vec<u8>> {
     let mut writer = Writer { out: Vec::new(), style, depth: 0 };
-    writer.value(value)?;
-    Some(writer.out)
+    (writer.value(value).is_some() || style == Style::Preview).then_some(writer.out)
 }
 
 struct Writer {
@@ -40,6 +45,14 @@ struct Writer {
 
 impl Writer {
     fn value(&mut self, value: &Value) -> Option<()> {
+        if self.style == Style::Preview {
+            if self.out.len() > PREVIEW_BYTES {
+                return None;
+            }
+            if let Some(text) = previewed(value) {
+                return self.raw(text.as_bytes());
+            }
+        }
         let is_canonical = self.style == Style::Canonical;
         match value {
             Value::Null => self.plain(&()),
@@ -70,7 +83,7 @@ impl Writer {
     }
 
     fn map(&mut self, entries: &[(Value, Value)]) -> Option<()> {
-        let entries = entries.iter().map(|(key, value)| Some((key_text(key)?, value)));
+        let entries = entries.iter().map(|(key, value)| Some((key_text(key, self.style)?, value)));
         let mut entries = entries.collect::<Option<Vec<_>>>()?;
         if self.style != (Style::Former { sorts_maps: false }) {
             entries.sort_by(|(one, _), (other, _)| one.cmp(other));
@@ -114,10 +127,27 @@ impl Writer {
     }
 }
 
+/// The preview of a value, where it differs from JSON.
+fn previewed(value: &Value) -> Option<String> {
+    Some(match value {
+        Value::Some(_) => "Some(..)".to_owned(),
+        Value::Unsigned(number) => number.to_string(),
+        Value::Negative(number) => number.to_string(),
+        Value::Float(number) if !number.is_finite() => number.to_string(),
+        Value::Octets(octets) if octets.len() <= PREVIEW_OCTETS => return None,
+        Value::Bytes(bytes) | Value::Octets(bytes) => format!("<{} bytes>", bytes.len()),
+        Value::Text(text) if text.len() > PREVIEW_BYTES => {
+            serde_json::to_string(&text[..text.ceil_char_boundary(PREVIEW_BYTES)]).ok()?
+        }
+        _ => return None,
+    })
+}
+
 /// A key of a map as a string, from which `serde_json` reads it back.
-fn key_text(key: &Value) -> Option<String> {
+fn key_text(key: &Value, style: Style) -> Option<String> {
     match key {
         Value::Text(text) => Some(text.clone()),
+        _ if style == Style::Preview => String::from_utf8(write(key, style)?).ok(),
         Value::Bool(_) | Value::Unsigned(_) | Value::Negative(_) | Value::Float(_) => {
             String::from_utf8(write(key, Style::Canonical)?).ok()
         }

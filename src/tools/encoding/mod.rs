@@ -16,7 +16,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::json::Style;
+use self::json::{PREVIEW_BYTES, Style};
 use self::value::{Error, Value};
 use crate::error::EvalError;
 
@@ -37,6 +37,11 @@ impl Encoded {
         Ok(Self { value, bytes: bytes.into() })
     }
 
+    /// The start of the value as text, without its bytes.
+    pub(super) fn preview(&self) -> String {
+        preview(&json::write(&self.value, Style::Preview).unwrap_or_default())
+    }
+
     /// How c804c23 encoded the value. `None` if it could not, or confused it with another one.
     pub(super) fn former(&self) -> Option<Bytes> {
         if is_cbor(&self.bytes) && self.bytes.len() > MAX_FORMER_BYTES {
@@ -44,6 +49,16 @@ impl Encoded {
         }
         json::write(&self.value, Style::former()).map(Into::into)
     }
+}
+
+/// The start of a text. A word that is cut is left out, since it may be a secret that would not be
+/// recognized.
+pub(super) fn preview(text: &[u8]) -> String {
+    let start = String::from_utf8_lossy(&text[..text.len().min(PREVIEW_BYTES)]);
+    if text.len() <= PREVIEW_BYTES {
+        return start.into_owned();
+    }
+    format!("{}..", start.trim_end_matches(|c: char| c.is_ascii_graphic() && !"\",".contains(c)))
 }
 
 /// Whether an encoded value is CBOR, which c804c23 cannot read.
