@@ -1,13 +1,22 @@
 //! Claims: the right to compute a missing answer while all other callers wait for it.
+//!
+//! A claim outlives the node that granted it. When that node's process ends, the holder claims the
+//! answer from the next node at once, while those who only wait ask a moment later.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::sync::oneshot;
+use tokio::sync::Notify;
 
 use super::host::Host;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::{Done, Evaluated};
 use crate::request::Request;
+
+/// How long the holder of a claim has to renew it after a failover.
+const HEAD_START: Duration = Duration::from_secs(1);
 
 /// The result of [`Host::lookup_or_claim`].
 #[expect(clippy::large_enum_variant, reason = "a box would cost every hit an allocation")]
@@ -16,35 +25,75 @@ pub(crate) enum Lookup {
     Hit(Answer),
     /// There is no answer, and nobody else computes it.
     Claim(Claim),
-    /// The holder of the claim abandoned it, or the node was replaced. The caller may ask again.
+    /// The holder of the claim abandoned it. The caller may ask again.
     Abandoned,
 }
 
 /// The right to compute an answer. Dropping it abandons it.
 pub(crate) struct Claim {
-    /// Hands the result to the node. `None` once that has happened.
-    done: Option<Done>,
+    handover: Arc<Handover>,
     /// The caller's request, which ends when the node has recorded the result.
     request: BoxFuture<'static, Result<Answer, EvalError>>,
+}
+
+/// Where the caller's result meets the callback of a node, whichever comes first.
+#[derive(Default)]
+struct Handover {
+    state: Mutex<HandoverState>,
+    granted: Notify,
+}
+
+#[derive(Default)]
+struct HandoverState {
+    was_granted: bool,
+    /// The callback of the node that granted the claim last.
+    done: Option<Done>,
+    result: Option<Result<Evaluated, EvalError>>,
+}
+
+impl Handover {
+    fn state(&self) -> MutexGuard<'_, HandoverState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn grant(&self, done: Done) {
+        let mut state = self.state();
+        state.was_granted = true;
+        match state.result.clone() {
+            Some(result) => done(result),
+            None => state.done = Some(done),
+        }
+        self.granted.notify_one();
+    }
+
+    /// Only the first result counts.
+    fn finish(&self, result: Result<Evaluated, EvalError>) {
+        let mut state = self.state();
+        let done = state.done.take();
+        let result = state.result.get_or_insert(result);
+        if let Some(done) = done {
+            done(result.clone());
+        }
+    }
 }
 
 impl Host {
     /// Looks an answer up. If another caller holds the claim to it, waits for that caller.
     pub(crate) async fn lookup_or_claim(&self, request: Request) -> Result<Lookup, EvalError> {
-        let (host, (grant, granted)) = (self.clone(), oneshot::channel());
-        let on_miss = move |_, done: Done| {
-            if let Err(done) = grant.send(done) {
-                done(Err(EvalError::Cancelled));
-            }
-        };
-        let mut request = Box::pin(async move { host.eval_by(request, on_miss).await });
+        let (host, handover) = (self.clone(), Arc::<Handover>::default());
+        let (granting, asking) = (Arc::clone(&handover), Arc::clone(&handover));
+        let on_miss = move |done| granting.grant(done);
+        let delay = move || if asking.state().was_granted { Duration::ZERO } else { HEAD_START };
+        let mut request = Box::pin(async move { host.eval_by(request, on_miss, delay).await });
         tokio::select! {
             biased;
             answer = &mut request => match answer {
                 Err(EvalError::Cancelled) => Ok(Lookup::Abandoned),
                 answer => answer.map(Lookup::Hit),
             },
-            Ok(done) = granted => Ok(Lookup::Claim(Claim { done: Some(done), request })),
+            () = handover.granted.notified() => {
+                Ok(Lookup::Claim(Claim { handover: Arc::clone(&handover), request }))
+            }
         }
     }
 }
@@ -67,23 +116,22 @@ impl Claim {
     }
 
     /// Completes if the request ends while the claim is held: a slow peer had the answer after all,
-    /// or the node failed. The claim must then be dropped. Cancel-safe.
+    /// or the node failed and has no successor. The claim must then be dropped.
+    ///
+    /// The claim is renewed after a failover only while this is polled. Other calls of the host
+    /// may wait for that, so once it was polled, the claim must be ended before they are awaited.
     pub(crate) async fn superseded(&mut self) -> Result<Answer, EvalError> {
         (&mut self.request).await
     }
 
     async fn end(mut self, result: Result<Evaluated, EvalError>) -> Result<Answer, EvalError> {
-        if let Some(done) = self.done.take() {
-            done(result);
-        }
+        self.handover.finish(result);
         (&mut self.request).await
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        if let Some(done) = self.done.take() {
-            done(Err(EvalError::Cancelled));
-        }
+        self.handover.finish(Err(EvalError::Cancelled));
     }
 }

@@ -10,15 +10,16 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use super::policy::{Plan, Policy, Settings};
 use super::redaction::Redaction;
+use super::silence;
 use crate::error::EvalError;
 use crate::eval::{Answer, Eval};
 use crate::evaluator::{Done, Evaluated};
@@ -34,6 +35,11 @@ use crate::request::{Accept, AnswerFrom, Name, Request};
 /// written.
 const MAX_POLLS: u32 = 2000;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// How often one operation goes on to a new node. One that is stopping may be reached repeatedly.
+const MAX_FAILOVERS: u32 = 16;
+/// The pause before a failover, times the number of those before it.
+const FAILOVER_PAUSE: Duration = Duration::from_millis(50);
 
 /// How many recent records are examined to explain a cache miss.
 const MAX_SELECTED: usize = 32;
@@ -57,6 +63,8 @@ struct Inner {
     /// Counts the running tools that must finish even if their callers are cancelled, such as a
     /// paid model call. Shutdown waits for them.
     costly_calls: CostlyCalls,
+    /// Each operation that waits for the node of another process holds a clone.
+    waiting: Arc<()>,
 }
 
 /// Where the node runs.
@@ -81,7 +89,7 @@ impl Node {
 async fn connect_or_start(directory: &Path) -> Result<Backend, StartError> {
     let mut polls = 0;
     loop {
-        match Client::connect(directory).await {
+        match silence::connect(directory).await {
             Ok(client) => return Ok(Backend::OtherProcess(Arc::new(client))),
             Err(ClientError::NotRunning(_)) => {}
             Err(error) => {
@@ -139,7 +147,14 @@ impl Host {
             backend: Mutex::new(backend),
             generation: tokio::sync::Mutex::default(),
             costly_calls,
+            waiting: Arc::default(),
         };
+        if let Some(directory) = inner.directory.clone() {
+            let waiting = Arc::downgrade(&inner.waiting);
+            let is_waiting =
+                move || (waiting.strong_count() > 0).then(|| waiting.strong_count() > 1);
+            drop(inner.runtime.spawn(async move { silence::watch(&directory, is_waiting).await }));
+        }
         Self { inner: Arc::new(inner), settings: Settings::default() }
     }
 
@@ -343,14 +358,24 @@ impl Host {
     where
         F: Future<Output = Result<T, EvalError>>,
     {
-        let generation = *self.inner.generation.lock().await;
-        let backend = self.backend();
-        let is_other_process = matches!(backend, Backend::OtherProcess(_));
-        match operation(backend).await {
-            Err(EvalError::Closed) if is_other_process && self.fail_over(generation).await => {
-                operation(self.backend()).await
+        let mut failovers = 0;
+        loop {
+            let generation = *self.inner.generation.lock().await;
+            let backend = self.backend();
+            let is_other_process = matches!(backend, Backend::OtherProcess(_));
+            let _waiting = is_other_process.then(|| Arc::clone(&self.inner.waiting));
+            let result = operation(backend).await;
+            let is_closed = is_other_process && matches!(result, Err(EvalError::Closed));
+            if !is_closed || failovers == MAX_FAILOVERS {
+                return result;
             }
-            result => result,
+            if failovers > 0 {
+                self.sleep(FAILOVER_PAUSE * failovers).await;
+            }
+            if !self.fail_over(generation).await {
+                return result;
+            }
+            failovers += 1;
         }
     }
 
@@ -371,28 +396,32 @@ impl Host {
         true
     }
 
-    /// Like [`Eval::eval`], but on a miss the node calls `run` with the request's input and a
-    /// completion callback. Concurrent callers share one run.
+    /// Like [`Eval::eval`], but on a miss the node calls `on_miss` with a completion callback.
+    /// Concurrent callers share one run. After a failover the request is made again, after the time
+    /// that `delay` returns, so `on_miss` may be called once by each node.
     pub(super) async fn eval_by(
         &self,
         request: Request,
-        run: impl FnOnce(Bytes, Done) + Send + 'static,
+        on_miss: impl Fn(Done) + Clone + Send + Sync + 'static,
+        delay: impl Fn() -> Duration,
     ) -> Result<Answer, EvalError> {
-        let request = self.apply_accept(request);
-        let generation = *self.inner.generation.lock().await;
-        let answer = match self.backend() {
-            Backend::InProcess(node) => node.eval_by(request, run).await,
-            Backend::OtherProcess(client) => {
-                let asking = async move { client.eval_by(request, run).await };
-                let mut pending = PendingRequest(self.runtime().spawn(asking));
-                (&mut pending.0).await.unwrap_or(Err(EvalError::Closed))
+        let (request, was_made) = (self.apply_accept(request), AtomicBool::new(false));
+        self.with_failover(async |backend| {
+            if was_made.swap(true, Ordering::Relaxed) {
+                self.sleep(delay()).await;
             }
-        };
-        match answer {
-            // The caller retries after `Cancelled`, and then reaches the new node.
-            Err(EvalError::Closed) if self.fail_over(generation).await => Err(EvalError::Cancelled),
-            answer => answer,
-        }
+            let (request, on_miss) = (request.clone(), on_miss.clone());
+            let run = move |_, done| on_miss(done);
+            match backend {
+                Backend::InProcess(node) => node.eval_by(request, run).await,
+                Backend::OtherProcess(client) => {
+                    let asking = async move { client.eval_by(request, run).await };
+                    let mut pending = PendingRequest(self.runtime().spawn(asking));
+                    (&mut pending.0).await.unwrap_or(Err(EvalError::Closed))
+                }
+            }
+        })
+        .await
     }
 
     /// The same node, for values that need no trust because a caller checks them.
@@ -467,12 +496,9 @@ impl Host {
             .map_err(|error| EvalError::Failed(error.to_string()))
     }
 
-    /// Waits, whatever the caller's runtime is. Never ends if the node's runtime has no timers.
-    pub(crate) async fn sleep(&self, duration: Duration) {
-        let sleep = async move { tokio::time::sleep(duration).await };
-        if self.inner.runtime.spawn(sleep).await.is_err() {
-            std::future::pending::<()>().await;
-        }
+    /// Waits, whatever the caller's runtime is. Returns `false` at once if that is not possible.
+    pub(crate) async fn sleep(&self, duration: Duration) -> bool {
+        silence::sleep(&self.inner.runtime, duration).await
     }
 
     /// The async runtime of the caller, because its tools may need it, else that of the node.

@@ -17,6 +17,7 @@ mod host;
 pub(crate) mod lists;
 mod policy;
 mod redaction;
+mod silence;
 #[cfg(unix)]
 pub(crate) mod state;
 mod warning;

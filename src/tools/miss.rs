@@ -111,7 +111,7 @@ impl<A, T, E> Tool<A, T, E> {
         let records = tokio::select! {
             biased;
             records = self.host.select(Selection::Of(question.first)) => records?,
-            () = self.host.sleep(INDEX_PATIENCE) => {
+            true = self.host.sleep(INDEX_PATIENCE) => {
                 let roots = question.fingerprints.keys().map(|root| label(root.kind, &root.name));
                 let roots = roots.collect::<Vec<_>>().join(" or ");
                 let is_known = why != Some(NotHeld::NeverSeen);

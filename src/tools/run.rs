@@ -14,6 +14,7 @@
 //! Invariant: a reply is recorded only under its full question.
 
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -91,16 +92,29 @@ impl Run {
     pub(super) async fn with_claim(self, mut claim: Claim) -> Result<Option<Returned>, EvalError> {
         let may_give_up = !self.must_finish();
         self.spawn(async move |run| {
+            let mut running = pin!(run.evaluate(true));
             let result = tokio::select! {
                 biased;
-                result = run.evaluate(true) => result,
-                _ = claim.superseded(), if may_give_up => return Ok(None),
+                result = &mut running => result,
+                ended = claim.superseded() => {
+                    drop(claim);
+                    if may_give_up && ended.is_ok() {
+                        return Ok(None);
+                    }
+                    let (reply, recording) = running.await?;
+                    let recorded = match ended {
+                        // Only a reply with further dependencies is recorded by now.
+                        Ok(_) => {
+                            let full_question = recording.ok().map(|(_, question)| question);
+                            full_question.filter(|full| full.id != run.question.id)
+                        }
+                        Err(_) => run.record_unclaimed(recording).await,
+                    };
+                    return Ok(Some((reply, recorded)));
+                }
             };
             match result {
                 Ok((reply, Ok((answer, full_question)))) => {
-                    if run.retract_replaced().await.is_err() {
-                        return Ok(Some((reply, None)));
-                    }
                     // With a list of dependencies as the answer, the reply is recorded already.
                     let is_recorded =
                         claim.commit(answer).await.is_ok() || full_question.id != run.question.id;
@@ -123,10 +137,7 @@ impl Run {
     pub(super) async fn alone(self, records: bool) -> Result<Returned, EvalError> {
         self.spawn(async move |run| {
             let (reply, recording) = run.evaluate(records).await?;
-            let Ok((answer, full_question)) = recording else { return Ok((reply, None)) };
-            // The caller gets the reply even if recording it fails.
-            let is_recorded = run.replace(answer).await.is_ok();
-            Ok((reply, is_recorded.then_some(full_question)))
+            Ok((reply, run.record_unclaimed(recording).await))
         })
         .await
     }
@@ -154,7 +165,7 @@ impl Run {
     }
 
     /// Calls the function, and records its reply under the full question if that has further
-    /// dependencies.
+    /// dependencies. Retracts the answer that it replaces.
     async fn evaluate(&self, records: bool) -> Result<(Reply, Recording), EvalError> {
         let began_micros = unix_micros();
         let tracked = Arc::<Mutex<Tracked>>::default();
@@ -182,6 +193,12 @@ impl Run {
             .await
             .map_err(|_| "the node failed to record the reply"),
         };
+        if recording.is_ok()
+            && let Some((id, answer)) = self.replaced
+            && self.host.retract(id, answer).await.is_err()
+        {
+            return Ok((reply, Err("the node failed to retract the old answer")));
+        }
         Ok((reply, recording))
     }
 
@@ -206,20 +223,16 @@ impl Run {
         new_dependencies(&self.question, &tracked.all).ok_or("an input changed after the lookup")
     }
 
-    async fn retract_replaced(&self) -> Result<(), EvalError> {
-        let Some((id, answer)) = self.replaced else { return Ok(()) };
-        self.host.retract(id, answer).await
-    }
-
-    /// Records `answer` for the question in place of the old one.
-    async fn replace(&self, answer: Evaluated) -> Result<(), EvalError> {
-        self.retract_replaced().await?;
+    /// Records the answer to the question without a claim. Returns the full question if that
+    /// succeeds; the caller gets the reply in any case.
+    async fn record_unclaimed(&self, recording: Recording) -> Option<Question> {
+        let (answer, full_question) = recording.ok()?;
         // A list of dependencies would lead lookups to the reply of an effectful tool.
         let request = &self.question.request;
         if request.class.is_memoised() || Dependency::decode_list(&answer.reply).is_none() {
-            self.host.record(request.clone(), answer).await?;
+            self.host.record(request.clone(), answer).await.ok()?;
         }
-        Ok(())
+        Some(full_question)
     }
 }
 

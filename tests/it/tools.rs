@@ -4,6 +4,8 @@ mod arguments;
 mod forget;
 mod identity;
 mod notes;
+#[cfg(unix)]
+mod owners;
 mod paid;
 mod policies;
 mod spans;
