@@ -29,6 +29,8 @@ pub(super) struct Identity {
     keys: Vec<Digest>,
     /// Whether the user has said which of the captured values matter.
     is_capture_declared: bool,
+    /// The number of the sample; 0 for the tool itself.
+    pub(super) sample: u32,
 }
 
 /// What all copies of a tool have in common.
@@ -92,6 +94,7 @@ impl Identity {
             explicit: None,
             keys: Vec::new(),
             is_capture_declared: false,
+            sample: 0,
         }
     }
 
@@ -132,6 +135,7 @@ impl Identity {
         };
         let mut request = self.with_entry(entry);
         request.args.extend(self.keys.iter().map(|key| format!("key={key}")));
+        request.args.extend((self.sample > 0).then(|| format!("sample={}", self.sample)));
         Ok(request)
     }
 

@@ -192,7 +192,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let identity = self.checked_identity()?;
         let is_shared = identity.is_path_shared().await;
         // Only an observation is worth a lookup for the sake of a warning.
-        let is_wanted = !is_shared || self.class == Class::Observed;
+        let is_wanted = identity.sample == 0 && (!is_shared || self.class == Class::Observed);
         let Some(arguments) = is_wanted.then(|| asked.arguments.former()).flatten() else {
             return Ok(Err(NotHeld::NeverSeen));
         };

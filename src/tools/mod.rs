@@ -292,6 +292,17 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         self
     }
 
+    /// The same tool with answers of its own for each number, for several observations of one
+    /// question. Sample 0 is the tool itself.
+    #[must_use]
+    pub fn sample(&self, number: u32) -> Self {
+        let mut tool = self.clone();
+        if let Ok(identity) = &mut tool.identity {
+            identity.sample = number;
+        }
+        tool
+    }
+
     /// The same tool with another working directory.
     #[must_use]
     pub fn in_dir(&self, dir: impl Into<PathBuf>) -> Self {

@@ -214,3 +214,15 @@ async fn any_text_names_a_tool() {
         }
     }
 }
+
+#[tokio::test]
+async fn samples_are_separate_observations_of_one_question() {
+    let tool = counter(&Node::builder().start().expect("a node in memory").into()).observed();
+    let value = async |number| tool.sample(number).call(&0).await.expect("an answer").value;
+    assert_eq!(tool.call(&0).await.expect("an answer").value, 1);
+    for _ in 0..2 {
+        assert_eq!([value(0).await, value(2).await, value(1).await], [1, 2, 3]);
+    }
+    assert!(tool.sample(2).forget(&0).await.expect("retracted"));
+    assert_eq!([value(0).await, value(2).await, value(1).await], [1, 4, 3]);
+}
