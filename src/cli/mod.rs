@@ -76,13 +76,16 @@ enum Command {
     /// Report whether a command has succeeded on the files as they are now. Runs nothing.
     #[cfg(unix)]
     Ran(command::ran::Args),
+    /// Write an `evalmesh.toml` with which a team shares answers, whatever its shells export.
+    #[cfg(unix)]
+    Init,
     /// Install shims for tools such as `cargo`, so that their tests are cached without
     /// `evalmesh run`.
     #[cfg(unix)]
     Wrap(wrap::Args),
     /// Show how much time cached commands have saved.
     #[cfg(unix)]
-    Saved(command::reports::Args),
+    Saved(command::reports::SavedArgs),
     /// List commands that ended differently with the same inputs.
     #[cfg(unix)]
     Flaky(command::reports::Args),
@@ -225,6 +228,8 @@ fn dispatch(command: Command) -> Result<u8, Failure> {
         Command::Run(args) => run::run(&args).map_err(Failure::with_reserved_code),
         #[cfg(unix)]
         Command::Ran(args) => command::ran::run(&args),
+        #[cfg(unix)]
+        Command::Init => command::init::run(),
         #[cfg(unix)]
         Command::Wrap(args) => wrap::wrap(&args),
         #[cfg(unix)]

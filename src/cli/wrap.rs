@@ -2,9 +2,11 @@
 //! executable with the name of a tool such as `cargo`, in a directory that comes first on the
 //! `PATH`.
 //!
-//! When started through a shim, [`run_as_shim`] treats commands that only check something, such as
-//! `cargo test`, like `evalmesh run` does: their results are cached. For all others it executes the
-//! real tool.
+//! When started through a shim, [`run_as_shim`] treats checks such as `cargo test` as `evalmesh
+//! run` does. It observes builds without caching them, and executes the real tool for all else.
+//!
+//! Activating a virtual environment puts its folder before the shims. So shells also get a function
+//! for each tool, which leads to the shim whatever the `PATH` is.
 
 use std::ffi::OsString;
 use std::fs;
@@ -14,15 +16,21 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
-use super::{DataDir, Failure, command, exit, note, print_text, run};
-use crate::commands::{NESTED_RUN_VAR, Project, WRAPPER_DIR_MARKER, find_program};
+use super::{DataDir, Failure, command, exit, note, print_text, printable, run};
+use crate::commands::{NESTED_RUN_VAR, Project, WRAPPER_DIR_MARKER, find_program, is_program};
+
+/// The file with the shell functions, beside the shims.
+const FUNCTIONS_FILE: &str = ".functions.sh";
+/// The variables in which it names the folder of the shims, and the tools that have functions.
+const DIR_VAR: &str = "EVALMESH_SHIMS";
+const FUNCTIONS_VAR: &str = "EVALMESH_WRAPPED";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// Tools, for example `cargo pytest npm make`.
     #[arg(value_name = "TOOL", required_unless_present = "list")]
     tools: Vec<String>,
-    /// List the wrapped tools.
+    /// List the wrapped tools, and say on standard error which are in effect in this shell.
     #[arg(long, conflicts_with = "remove")]
     list: bool,
     /// Remove the shims of these tools.
@@ -46,7 +54,11 @@ pub(super) fn wrap(args: &Args) -> Result<u8, Failure> {
     if args.list {
         let names = list(&dir).map_err(failed)?;
         let lines: Vec<&str> = names.iter().flat_map(|name| [name, "\n"]).collect();
-        return print_text(&lines.concat()).map(|()| exit::OK);
+        print_text(&lines.concat())?;
+        for name in &names {
+            note!("{}", printable(&describe(&dir, name)));
+        }
+        return Ok(exit::OK);
     }
     for tool in &args.tools {
         if tool.contains('/') || tool.starts_with('.') || tool == "evalmesh" {
@@ -61,16 +73,90 @@ pub(super) fn wrap(args: &Args) -> Result<u8, Failure> {
                 removed => removed.map_err(failed)?,
             }
         }
+        if dir.exists() {
+            write_functions(&dir).map_err(failed)?;
+        }
         return Ok(exit::OK);
     }
-    create_shims(&dir, &args.tools).map_err(failed)?;
-    let is_first_on_path = std::env::var_os("PATH")
-        .is_some_and(|path| std::env::split_paths(&path).next().is_some_and(|first| first == dir));
-    if !is_first_on_path {
-        note!("Put this line into your shell's profile, after others that change the PATH:");
-        print_text(&format!("export PATH=\"{}:$PATH\"\n", dir.display()))?;
+    create_shims(&dir, &args.tools).and_then(|()| write_functions(&dir)).map_err(failed)?;
+    let is_first_on_path = search_path().first() == Some(&dir);
+    let quoted = dir.display().to_string().replace('\\', "\\\\").replace('"', "\\\"");
+    let quoted = quoted.replace('$', "\\$").replace('`', "\\`");
+    let mut lines = Vec::new();
+    lines.extend((!is_first_on_path).then(|| format!("export PATH=\"{quoted}:$PATH\"\n")));
+    if is_called_from_posix_shell()
+        && !args.tools.iter().all(|it| !can_be_function(it) || has_function(it))
+    {
+        let file = format!("\"{quoted}/{FUNCTIONS_FILE}\"");
+        lines.push(format!("if [ -r {file} ]; then . {file}; fi\n"));
+    }
+    if !lines.is_empty() {
+        note!("Put this into your shell's profile, after lines that change the PATH:");
+        print_text(&lines.concat())?;
     }
     Ok(exit::OK)
+}
+
+fn search_path() -> Vec<PathBuf> {
+    std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect()
+}
+
+/// Says whether a tool's shim is in effect for the caller.
+fn describe(dir: &Path, tool: &str) -> String {
+    let first = search_path().into_iter().map(|dir| dir.join(tool)).find(|path| is_program(path));
+    match first {
+        _ if find_program(Path::new(tool)).is_none() => {
+            format!("{tool}: the tool is not installed")
+        }
+        Some(path)
+            if path.parent().and_then(|it| it.canonicalize().ok()) == dir.canonicalize().ok() =>
+        {
+            format!("{tool}: in effect")
+        }
+        _ if has_function(tool) => format!("{tool}: in effect in this shell, but not in scripts"),
+        _ => {
+            let first = first.unwrap_or_default();
+            format!(
+                "{tool}: not in effect, because {} comes first; see `evalmesh wrap {tool}`",
+                first.display()
+            )
+        }
+    }
+}
+
+/// Writes the file that defines a shell function for each shim. An alias of the user's stays.
+fn write_functions(dir: &Path) -> io::Result<()> {
+    let mut tools = list(dir)?;
+    tools.retain(|tool| can_be_function(tool));
+    let quoted = dir.display().to_string().replace('\'', r"'\''");
+    let define = |tool: &String| {
+        let shim = format!("\"${DIR_VAR}/{tool}\"");
+        let body = format!(r#"if [ -x {shim} ]; then {shim} "$@"; else command {tool} "$@"; fi"#);
+        format!("alias {tool} >/dev/null 2>&1 || eval '{tool}() {{ {body}; }}'\n")
+    };
+    let head = format!("export {DIR_VAR}='{quoted}' {FUNCTIONS_VAR}='{}'\n", tools.join(" "));
+    let text: String = [head].into_iter().chain(tools.iter().map(define)).collect();
+    crate::private_files::replace(&dir.join(FUNCTIONS_FILE), text.as_bytes())
+}
+
+fn can_be_function(tool: &str) -> bool {
+    tool.starts_with(|c: char| c.is_ascii_alphabetic())
+        && tool.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+}
+
+/// Whether the caller's shell has read the function for a tool.
+fn has_function(tool: &str) -> bool {
+    std::env::var(FUNCTIONS_VAR).is_ok_and(|tools| tools.split(' ').any(|it| it == tool))
+}
+
+/// Whether the caller understands the functions. fish, for one, does not.
+fn is_called_from_posix_shell() -> bool {
+    let parent = std::os::unix::process::parent_id();
+    let shell = fs::read_link(format!("/proc/{parent}/exe")).ok();
+    let shell = shell.or_else(|| std::env::var_os("SHELL").map(PathBuf::from));
+    shell.is_some_and(|shell| {
+        ["bash", "dash", "ksh", "sh", "zsh"].iter().any(|it| shell.ends_with(it))
+    })
 }
 
 /// Creates the shims, and the marker file [`WRAPPER_DIR_MARKER`] that makes [`find_program`] skip
@@ -96,21 +182,28 @@ fn list(dir: &Path) -> io::Result<Vec<String>> {
         entries => entries?,
     };
     let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let mut names: Vec<String> = names.filter(|name| name != WRAPPER_DIR_MARKER).collect();
+    let mut names: Vec<String> = names.filter(|name| !name.starts_with('.')).collect();
     names.sort();
     Ok(names)
 }
 
 /// Runs the tool through whose shim this process was started, and returns the exit code. `None` if
-/// no shim was used, or the real tool is not on the `PATH`.
+/// no shim was used.
 pub(super) fn run_as_shim() -> Option<Result<u8, Failure>> {
     let mut command_line: Vec<OsString> = std::env::args_os().collect();
     let name = PathBuf::from(command_line.first()?).file_name()?.to_owned();
     if name.to_str().is_none_or(|name| name.starts_with("evalmesh")) {
         return None;
     }
-    command_line[0] = name;
-    let tool = find_program(Path::new(&command_line[0]))?;
+    let called = PathBuf::from(std::mem::replace(&mut command_line[0], name.clone()));
+    let Some(tool) = find_program(Path::new(&name)) else {
+        let mut dirs = called.parent().map(Path::to_owned).into_iter().chain(search_path());
+        let is_shim =
+            dirs.any(|it| it.join(WRAPPER_DIR_MARKER).exists() && it.join(&name).exists());
+        let message = format!("there is no program {}", name.display());
+        let hint = "evalmesh wraps this name, but the tool is not on the PATH";
+        return is_shim.then(|| Err(Failure::new(exit::NO_PROGRAM, message, hint)));
+    };
     // If the real tool is this very program, somebody has only renamed it.
     if fs::canonicalize(&tool).ok() == std::env::current_exe().and_then(fs::canonicalize).ok() {
         return None;
@@ -121,10 +214,18 @@ pub(super) fn run_as_shim() -> Option<Result<u8, Failure>> {
     // A mistake in the settings is reported when a check runs.
     let project = Project::find(&cwd).map(|(_, project)| project).unwrap_or_default();
     // An outer `evalmesh run` sets this variable, and caches this command as part of its own.
-    let use_cache = words.is_some_and(|words| project.is_check(&words))
-        && std::env::var_os(NESTED_RUN_VAR).is_none();
-    if !use_cache {
-        return Some(command::exec(&tool, &command_line));
+    let words = words.filter(|_| std::env::var_os(NESTED_RUN_VAR).is_none()).unwrap_or_default();
+    let is_check = project.is_check(&words);
+    if !is_check && !project.is_build(&words) {
+        return Some(command::exec(&tool, &command_line, &[]));
+    }
+    if !is_check {
+        let data_dir =
+            DataArgs::try_parse_from(["wrap"]).ok().and_then(|it| it.data.resolve().ok());
+        let observed =
+            data_dir.and_then(|data_dir| command::observe_build(&command_line, &data_dir));
+        let ended = observed.unwrap_or_else(|| command::exec(&tool, &command_line, &[]));
+        return Some(ended.map_err(Failure::with_reserved_code));
     }
     // The parser skips the first word, which is the name of a program.
     let args = RunArgs::try_parse_from(std::iter::once(OsString::from("run")).chain(command_line));
@@ -141,4 +242,11 @@ pub(super) fn run_as_shim() -> Option<Result<u8, Failure>> {
 struct RunArgs {
     #[command(flatten)]
     args: run::Args,
+}
+
+/// The data directory, as the environment names it.
+#[derive(Parser)]
+struct DataArgs {
+    #[command(flatten)]
+    data: DataDir,
 }

@@ -7,12 +7,13 @@ use std::collections::HashMap;
 use std::fs;
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::cost::Cost;
 use super::doubt::Doubt;
 use super::files::{self, Change, Entry};
 use super::history::History;
@@ -23,9 +24,11 @@ use super::output::{Output, Piece, Printed};
 use super::question::Question;
 use super::restore::{self, Plan};
 use super::settings::{Environment, Settings};
+use super::terminal;
 use super::unrecordable::Unrecordable;
 use super::watcher::Observed;
 use crate::id::Digest;
+use crate::memo::state::BaseDirs;
 use crate::reply::{Facts, OutputFile, Payload, Reply, Status};
 
 /// The names of the reply's files, in sort order.
@@ -53,6 +56,7 @@ pub(super) struct Manifest {
     /// Files in caches that tell later runs how this one ended, each with its fingerprint.
     last_run_files: Vec<(Bytes, Digest)>,
     pub(super) doubt: Option<Doubt>,
+    pub(super) cost: Cost,
     is_replayable: bool,
     /// Makes each run's answer a new one, which a retraction of an earlier one does not affect.
     ended_at: SystemTime,
@@ -73,22 +77,28 @@ impl Answer {
         question: &Question,
         code: i32,
         run: &Range<SystemTime>,
+        cost: Cost,
         output: Output,
         observed: Observed,
     ) -> Result<Self, Unrecordable> {
         let dirs = &question.dirs;
-        let printed = output.finish(dirs);
+        let printed = output.finish(dirs, question.terminals().map(|it| it && question.is_check));
         let (mut changes, data) = files::pack(&observed, dirs, run)?;
         let mut names = Vec::new();
         for change in &changes {
             let target = if let Entry::Symlink(target) = &change.entry { &target[..] } else { &[] };
             names.extend([&change.name, &b"\0"[..], target, b"\0"].concat());
         }
-        let mentions = mentions::find(question, &observed.read, &printed, &[&data, &names])?;
+        let mentions = mentions::find(question, &observed, &printed, &[&data, &names])?;
         let mut inputs = with_relative_aliases(observed.inputs, question);
         inputs.extend(mentions.inputs);
+        mentions.only_probed.iter().for_each(|path| reduce_to_type(&mut inputs, path, dirs));
         let mut for_replay = observed.left;
         for_replay.extend(mentions.for_replay);
+        let mut streams = printed.streams.iter().zip(input::output_widths());
+        if streams.any(|(text, width)| width > 0 && terminal::needs_width(text, width.into())) {
+            for_replay.extend([Input::new(Kind::Machine, input::OUTPUT_WIDTH).now(dirs)]);
+        }
 
         // Only the recipes of files that a replay restores are worth sending along.
         let (mut recipes, mut copied) = (RecipesBuilder::default(), HashMap::new());
@@ -106,6 +116,7 @@ impl Answer {
             recipes: recipes.built,
             last_run_files: observed.last_run_files.iter().map(with_state).collect(),
             doubt: observed.doubt.clone(),
+            cost,
             is_replayable: observed.always_runs.is_none(),
             ended_at: run.end,
         };
@@ -130,6 +141,16 @@ impl Answer {
     }
 }
 
+/// Replaces the input for a file with one for its type, or for the existence of `.git`.
+fn reduce_to_type(inputs: &mut Inputs, path: &Path, dirs: &BaseDirs) {
+    let kinds = [Kind::State, Kind::Stamp, Kind::Type];
+    let removed = kinds.map(|kind| inputs.remove(&Input::at(kind, path, dirs)));
+    let kind = if path.ends_with(".git") { Kind::Existence } else { Kind::Type };
+    if removed.iter().any(Option::is_some) {
+        inputs.extend([Input::at(kind, path, dirs).now(dirs)]);
+    }
+}
+
 /// Lists each input near the workspace a second time, under a name such as `../lib`, unless the
 /// `PATH` leads to it and so fixes its place.
 fn with_relative_aliases(mut inputs: Inputs, question: &Question) -> Inputs {
@@ -137,7 +158,15 @@ fn with_relative_aliases(mut inputs: Inputs, question: &Question) -> Inputs {
     let alias = |(input, fingerprint): (&Input, &Digest)| {
         let alias = input.is_path().then(|| input.relative_alias(dirs))??;
         let path = dirs.path(&input.name);
-        (!install_dirs.iter().any(|dir| path.starts_with(dir))).then_some((alias, *fingerprint))
+        // A search through all parents has an input of its own, which holds at any depth.
+        let mut name = &alias.name[..];
+        while let Some(rest) = name.strip_prefix(b"../") {
+            name = rest;
+        }
+        let is_searched =
+            input::is_absent(*fingerprint) && inputs.contains_key(&Input::new(Kind::Above, name));
+        let is_installed = install_dirs.iter().any(|dir| path.starts_with(dir));
+        (!is_searched && !is_installed).then_some((alias, *fingerprint))
     };
     let aliases: Vec<_> = inputs.iter().filter_map(alias).collect();
     inputs.extend(aliases);

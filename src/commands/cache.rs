@@ -27,13 +27,15 @@ use crate::limits::MAX_RECORD;
 use crate::memo::entry::{self, Entry, Key};
 use crate::memo::lists::Lists;
 use crate::memo::{FLAKY, Host};
-use crate::record::{Evaluated, Root, RootKind, Trace};
+use crate::record::{Evaluated, Record, Root, RootKind, Trace};
 use crate::reply::Reply;
 
 /// The kind of the records of answers.
 const ANSWER_KIND: &str = "command";
 /// The kind of the marker for a command's first failure in a state.
 const FAILED_ONCE: &str = "command-failed";
+/// The kind of the entry that leads from a key to its newest answer, to explain misses.
+const NEWEST_KIND: &str = "command-newest";
 /// Limit on the lists of one key whose inputs a lookup fingerprints.
 const MAX_LISTS_TRIED: usize = 16;
 /// How many files describe a list.
@@ -71,7 +73,7 @@ pub(super) struct Cache<'a> {
     /// The states that it has found so far. They are those from before the command's run.
     pub(super) states: Vec<State>,
     /// The fingerprints that it has taken. Lists overlap for the most part.
-    fingerprints: HashMap<Input, Digest>,
+    fingerprints: HashMap<Input, Digest, foldhash::fast::RandomState>,
     /// How long the command took when the newest of its lists was recorded.
     pub(super) took_before: Option<Duration>,
 }
@@ -87,7 +89,7 @@ impl<'a> Cache<'a> {
             keys: [key, folder.with(workspace.as_os_str().as_encoded_bytes()).finish()],
             untried: VecDeque::new(),
             states: Vec::new(),
-            fingerprints: HashMap::new(),
+            fingerprints: HashMap::default(),
             took_before: None,
         }
     }
@@ -115,10 +117,11 @@ impl<'a> Cache<'a> {
         while let Some((scope, list)) = self.untried.pop_front() {
             let Some(inputs) = self.lists(scope).get::<Input>(list).await? else { continue };
             let (key, dirs) = (self.key(scope), &self.question.dirs);
-            let fingerprinted = inputs.iter().map(|input| {
-                let known = self.fingerprints.entry(input.clone());
-                (input, *known.or_insert_with(|| input.fingerprint(dirs)))
-            });
+            let new: Vec<_> =
+                inputs.iter().filter(|it| !self.fingerprints.contains_key(it)).collect();
+            self.fingerprints
+                .extend(new.iter().copied().cloned().zip(input::fingerprints(&new, dirs)));
+            let fingerprinted = inputs.iter().map(|input| (input, self.fingerprints[input]));
             let state = State { scope, digest: state_of(key, fingerprinted) };
             self.states.push(state);
             return Ok(Some(state));
@@ -140,7 +143,7 @@ impl<'a> Cache<'a> {
     /// Finds the states of all lists that were not tried yet.
     pub(super) async fn find_all_states(&mut self) -> Result<(), EvalError> {
         while self.next_state().await?.is_some() {}
-        self.fingerprints = HashMap::new();
+        self.fingerprints = HashMap::default();
         Ok(())
     }
 
@@ -180,11 +183,25 @@ impl<'a> Cache<'a> {
             of_verdict.map_or((state, &all_inputs), |it| (it.0, &inputs));
         let [exact, latest] = self.verdicts(verdict_state)?;
         entry.put(self.traced(reply, &all_inputs)).await?;
+        let newest = self.host.entry(NEWEST_KIND, self.key(Scope::Shared))?;
         tokio::try_join!(
+            newest.put(entry::encode(&(self.entry_key(state), crate::node::unix_micros()))),
             exact.put(self.traced(verdict.clone(), verdict_inputs)),
             latest.put(verdict)
         )?;
         Ok((state.scope, list))
+    }
+
+    /// Fetches the record of the newest answer, if that is on another node.
+    pub(super) async fn fetch_newest(&self) -> Result<Option<Record>, EvalError> {
+        let newest = self.host.entry(NEWEST_KIND, self.key(Scope::Shared))?.get().await?;
+        let Some((key, _)) = newest.as_ref().and_then(entry::decode::<(Digest, u64)>) else {
+            return Ok(None);
+        };
+        let entry = self.host.entry(ANSWER_KIND, key)?;
+        // This also waits for the record of an answer that has come from a peer.
+        entry.get_fresh().await?;
+        self.host.record_of(entry.id).await
     }
 
     /// Retracts the answers and verdicts of these states, with whatever variables they were
@@ -268,8 +285,11 @@ impl<'a> Cache<'a> {
     }
 
     fn entry(&self, kind: &str, state: State) -> Result<Entry<'a>, EvalError> {
-        let key = Key::new("answer").and(state.digest).and(self.question.surroundings());
-        self.host.entry(kind, key.finish())
+        self.host.entry(kind, self.entry_key(state))
+    }
+
+    fn entry_key(&self, state: State) -> Digest {
+        Key::new("answer").and(state.digest).and(self.question.surroundings()).finish()
     }
 
     fn lists(&self, scope: Scope) -> Lists {
@@ -280,11 +300,10 @@ impl<'a> Cache<'a> {
     fn traced(&self, reply: Reply, inputs: &Inputs) -> Evaluated {
         let mut roots = vec![self.title()];
         // If not all fit, the project's own files matter most.
-        let is_outside = |input: &Input| matches!(input.name.first(), Some(b'/' | b'~'));
-        let inside = inputs.iter().filter(|(input, _)| !is_outside(input));
+        let inside = inputs.iter().filter(|(input, _)| !input.is_outside());
         // Half of a record is left for its other fields.
         let mut bytes_left = MAX_RECORD / 2;
-        for (input, fingerprint) in inside.chain(inputs.iter().filter(|(it, _)| is_outside(it))) {
+        for (input, fingerprint) in inside.chain(inputs.iter().filter(|(it, _)| it.is_outside())) {
             let root = input.to_root(*fingerprint);
             let Some(rest) = bytes_left.checked_sub(root.name.len() + ROOT_OVERHEAD_BYTES) else {
                 // A root for the whole workspace stands for the omitted ones.

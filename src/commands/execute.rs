@@ -37,6 +37,7 @@ pub(super) fn execute(question: &Question, history: &History) -> io::Result<Exec
     let (timed_out, run) = (timer.is_some_and(Timer::stop), started..now());
     let took = run.end.duration_since(started).unwrap_or_default();
 
+    let cost = watcher.cost();
     let (output, objection) = (watcher.take_output(), watcher.objection(ended.status.success()));
     let classify = || {
         let code = match (ended.status.code(), objection) {
@@ -60,7 +61,7 @@ pub(super) fn execute(question: &Question, history: &History) -> io::Result<Exec
             history.add_origins(&observed.generated);
         }
         let run = run.start - FILE_CLOCK_LAG..run.end;
-        let mut answer = Answer::new(question, code?, &run, output, observed?)?;
+        let mut answer = Answer::new(question, code?, &run, cost, output, observed?)?;
         answer.reply.facts.duration = took;
         Ok(answer)
     };

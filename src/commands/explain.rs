@@ -7,12 +7,13 @@ use serde::Deserialize;
 
 use super::answer::Manifest;
 use super::cache::{Cache, Scope};
+use super::clues::Clues;
 use super::history::History;
 use super::input::{Input, Kind};
 use super::question::Question;
-use super::verdict::Verdict;
+use super::verdict::{self, Verdict};
 use crate::error::{EvalError, NotHeld};
-use crate::id::ContentId;
+use crate::id::{ContentId, Digest};
 use crate::memo::Host;
 use crate::memo::entry::decode;
 use crate::memo::state::BaseDirs;
@@ -21,6 +22,8 @@ use crate::record::{Record, Root, RootKind};
 
 /// Limit on the differences that a message names.
 const MAX_LISTED: usize = 5;
+const OTHER_STREAMS: &str = "its standard streams differ: which are terminals, whether stdout and \
+                             stderr are merged, or the kind of standard input";
 
 /// How a command last ended on the files as they are.
 pub(crate) struct Ran {
@@ -41,7 +44,7 @@ pub(crate) async fn ran(
     let mut cache = Cache::new(host, question);
     let found = match find_verdict(&mut cache, &history).await? {
         Some(ran) => Ok(ran),
-        None => Err(differences(&cache).await?),
+        None => Err(or_else_unknown(differences(&cache, &history, true).await?)),
     };
     history.save_hashes();
     Ok(found)
@@ -71,13 +74,24 @@ pub(crate) async fn explain(
     }
     let last = history.last_run(question).and_then(|run| run.not_kept);
     let not_kept = last.map(|why| format!("its last run was not kept: {why}"));
-    reasons = match find_verdict(&mut cache, &history).await? {
-        Some(Ran { other_variables: Some(names), .. }) => vec![describe_variables(&names)],
-        Some(_) => vec![
-            "its terminal or standard input, its folder, or what it left in caches differs"
-                .to_owned(),
-        ],
-        None => differences(&cache).await?,
+    let verdict = find_verdict(&mut cache, &history).await?;
+    let differing = differences(&cache, &history, verdict.is_none()).await?;
+    reasons = match (verdict, differing) {
+        (Some(Ran { other_variables: Some(names), .. }), _) => {
+            let hint = if question.project.variables.is_some() {
+                "hint: if they cannot matter, take them out of `variables` in evalmesh.toml"
+            } else {
+                "hint: `evalmesh init` withholds the variables that the project does not need"
+            };
+            vec![describe_variables(&names), hint.to_owned()]
+        }
+        (_, Some(mut reasons)) if !reasons.is_empty() => {
+            let hint = "hint: `ignore` in evalmesh.toml names files that cannot matter";
+            reasons.push(hint.to_owned());
+            reasons
+        }
+        (Some(_), _) => vec![OTHER_STREAMS.to_owned()],
+        (None, differing) => or_else_unknown(differing),
     };
     Ok(not_kept.into_iter().chain(reasons).collect())
 }
@@ -106,10 +120,10 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
             }
             if nearest.is_none() && verdict.variables != variables.digest() {
                 // The values are known only for runs on this machine.
-                let runs = history.runs();
-                let local = runs.iter().find(|run| run.variables.digest() == verdict.variables);
+                let clues = history.clues();
+                let local = clues.variables(verdict.variables);
                 let by_name = || &variables.names() ^ &verdict.names;
-                let names = local.map_or_else(by_name, |run| variables.differences(&run.variables));
+                let names = local.map_or_else(by_name, |then| variables.differences(then));
                 let other_variables = Some(names.into_iter().collect());
                 nearest = Some(Ran { verdict, id: entry.id, other_variables });
             }
@@ -118,43 +132,79 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
     Ok(nearest)
 }
 
-/// What differs from the most similar run of which this node has a record.
-async fn differences(cache: &Cache<'_>) -> Result<Vec<String>, EvalError> {
-    let id = ContentId::from_bytes(*cache.key(Scope::Shared).as_bytes());
-    let dirs = &cache.question.dirs;
-    let records = cache.host.select(Selection::Of(id)).await?;
+/// What differs from the most similar run of which this node has a record, or `None` without one.
+/// Unless `with_verdicts`, only replayable answers are compared.
+async fn differences(
+    cache: &Cache<'_>,
+    history: &History,
+    with_verdicts: bool,
+) -> Result<Option<Vec<String>>, EvalError> {
+    let key = cache.key(Scope::Shared);
+    let (dirs, clues) = (&cache.question.dirs, history.clues());
+    let mut records =
+        cache.host.select(Selection::Of(ContentId::from_bytes(*key.as_bytes()))).await?;
+    records.extend(cache.fetch_newest().await?);
+    records.retain(|record| with_verdicts || record.kind.as_str() != verdict::KIND);
     let mut known = HashMap::new();
+    let mut differing = |root: &Root| {
+        let input = Input::from_root(root)?;
+        // A record has no hashes of variables. One of another machine's may or may not differ.
+        let is_variable = input.kind == Kind::Variable;
+        let then = if is_variable { clues.mentioned(key, &input) } else { Some(root.fingerprint) };
+        let now = known.entry(input.clone()).or_insert_with_key(|it| it.fingerprint(dirs));
+        (then != Some(*now)).then_some((input, then))
+    };
     let roots = records.iter().filter_map(|record| Some(&record.trace.as_ref()?.roots));
-    let mut differs = |root: &Root| {
-        let input = Input::from_root(root).filter(|input| input.kind != Kind::Variable);
-        input.is_some_and(|it| {
-            *known.entry(it).or_insert_with_key(|it| it.fingerprint(dirs)) != root.fingerprint
-        })
-    };
     // Markers of failures have only their title.
-    let compared = roots
-        .filter(|roots| roots.len() > 1)
-        .map(|roots| (roots, roots.iter().filter(|root| differs(root)).collect::<Vec<_>>()));
-    let Some((roots, differing)) = compared.min_by_key(|(_, differing)| differing.len()) else {
-        return Ok(vec!["it was never kept with these arguments and settings".to_owned()]);
+    let compared = roots.filter(|roots| roots.len() > 1);
+    let compared =
+        compared.map(|roots| roots.iter().filter_map(&mut differing).collect::<Vec<_>>());
+    // The times of files explain less than their contents.
+    let distance = |inputs: &Vec<(Input, Option<Digest>)>| {
+        (
+            inputs.iter().filter(|(it, then)| it.kind != Kind::Stamp && then.is_some()).count(),
+            inputs.len(),
+        )
     };
-    if differing.is_empty() {
-        let is_variable =
-            |root: &&Root| Input::from_root(root).is_some_and(|it| it.kind == Kind::Variable);
-        let named =
-            roots.iter().filter(is_variable).map(|root| format!(", or {} differs", root.name));
-        return Ok(vec![format!(
-            "its answer is too old or not accepted{}",
-            named.collect::<String>()
-        )]);
+    let Some(mut differing) = compared.min_by_key(distance) else { return Ok(None) };
+    if differing.iter().any(|(_, then)| then.is_some()) {
+        differing.retain(|(_, then)| then.is_some());
     }
-    let name = |root: &&Root| match root.name.split('\0').next() {
-        Some("") | None => ". differs".to_owned(),
-        Some(name) => format!("{name} differs"),
-    };
     let more = differing.len().checked_sub(MAX_LISTED).filter(|more| *more > 0);
     let more = more.map(|more| format!("and {more} more"));
-    Ok(differing.iter().take(MAX_LISTED).map(name).chain(more).collect())
+    let listed =
+        differing.iter().take(MAX_LISTED).map(|(it, then)| describe(it, *then, &clues, dirs));
+    Ok(Some(listed.chain(more).collect()))
+}
+
+/// Says how an input differs from the fingerprint that it had, if that is known.
+fn describe(input: &Input, then: Option<Digest>, clues: &Clues, dirs: &BaseDirs) -> String {
+    let root = Input::new(input.kind, input.subject()).to_root(Digest::of(b""));
+    let name = if root.name.is_empty() { "." } else { &root.name };
+    let Some(then) = then else { return format!("{name} may differ") };
+    match input.kind {
+        Kind::Listing => {
+            let names = clues.changed_names(input, then, dirs);
+            let names: Vec<_> =
+                names.iter().take(MAX_LISTED).map(|it| it.to_string_lossy()).collect();
+            let names = if names.is_empty() { "its entries".to_owned() } else { names.join(", ") };
+            format!("{name} differs in {names}")
+        }
+        _ => format!("{name} differs"),
+    }
+}
+
+/// The reasons for a miss, also if no difference was found.
+fn or_else_unknown(differing: Option<Vec<String>>) -> Vec<String> {
+    match differing {
+        None => vec!["it was never kept with these arguments and settings".to_owned()],
+        Some(reasons) if reasons.is_empty() => {
+            let reason = "its answer is too old for --max-age, from a node that is not accepted, \
+                          or for another folder";
+            vec![reason.to_owned()]
+        }
+        Some(reasons) => reasons,
+    }
 }
 
 /// Whether a record is that of a command. A tool may have any name, but has no such roots.

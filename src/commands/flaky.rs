@@ -20,12 +20,18 @@ pub(super) fn is_same_failure(one: &Reply, other: &Reply) -> bool {
 }
 
 /// Whether a word of the output is compared. One with digits is often a time, port or address, and
-/// counts only if it looks like the name of a test: `test_1`, `TestV2` or `net::ipv6`.
+/// counts only if it looks like the name of a test: `test_1`, `TestV2` or `net::ipv6`. Nor do the
+/// words around a time count, or the names of temporary files.
 fn is_significant(word: &[u8]) -> bool {
     let Some(first) = word.first() else { return false };
     let is_path = first.is_ascii_alphabetic() && word.windows(2).any(|pair| pair == b"::");
     let is_test_name = is_path || word.starts_with(b"test") || word.starts_with(b"Test");
-    is_test_name || !word.iter().any(u8::is_ascii_digit)
+    let letters = word.split(|byte| !byte.is_ascii_alphabetic()).filter(|it| !it.is_empty());
+    let is_of_time = matches!(letters.collect::<Vec<_>>()[..], [b"s" | b"ms" | b"estimated"]);
+    let is_temporary = word.windows(5).any(|part| part == b"/tmp/");
+    let is_padded = matches!(word, b"(" | b"[");
+    is_test_name
+        || !(is_padded || is_of_time || is_temporary || word.iter().any(u8::is_ascii_digit))
 }
 
 #[cfg(test)]
@@ -41,6 +47,9 @@ mod tests {
         assert!(is_same("a failed in 0.51s on host:4711", "a failed in 12.07s on host:815"));
         assert!(is_same("a failed     9ms", "a failed    10ms"));
         assert!(is_same("Compiling a\na failed", "a failed"));
+        assert!(is_same("ok ( 9/12) a", "ok (10/12) a"));
+        assert!(is_same("Time: 5.4 s\nok a", "Time: 3.4 s, estimated 4 s\nok a (6 ms)"));
+        assert!(is_same("no file '/tmp/tmpabc'", "no file '/tmp/tmpxyz'"));
         assert!(!is_same("a failed", "b failed"));
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
+use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -12,6 +13,15 @@ pub(super) fn files(dir: &Path) -> Option<HashMap<PathBuf, bool>> {
     let listed = git(dir, &["ls-files", "-z", "-t", "--cached", "--others", "--exclude-standard"])?;
     let file = |line: &[u8]| Some((dir.join(OsStr::from_bytes(line.get(2..)?)), line[0] != b'?'));
     Some(listed.split(|byte| *byte == 0).filter_map(file).collect())
+}
+
+/// The folder in which git keeps the data of a worktree together with that of its main checkout.
+/// `None` unless `.git` is a file.
+pub(super) fn shared_dir(workspace: &Path) -> Option<PathBuf> {
+    let link = fs::read_to_string(workspace.join(".git")).ok()?;
+    let own = workspace.join(link.strip_prefix("gitdir:")?.trim());
+    let common = fs::read_to_string(own.join("commondir")).unwrap_or_default();
+    own.join(common.trim()).canonicalize().ok()
 }
 
 /// Finds one among the files that a command read that is code of the same project, but lies in
@@ -37,7 +47,7 @@ pub(super) fn in_other_checkout<'a>(
 
 /// Tools look for their settings in all parent folders, and a worktree may lie in its main
 /// checkout.
-fn is_setting(file: &Path) -> bool {
+pub(super) fn is_setting(file: &Path) -> bool {
     let extensions = ["cfg", "ini", "json", "lock", "toml", "yaml", "yml"];
     file.file_name().is_some_and(|name| name.as_bytes().starts_with(b"."))
         || file.extension().is_some_and(|found| extensions.iter().any(|it| found == *it))

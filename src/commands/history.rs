@@ -12,6 +12,8 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::clues::Clues;
+use super::input::Inputs;
 use super::origins::{Generated, Origins};
 use super::question::Question;
 use super::unrecordable::Unrecordable;
@@ -52,7 +54,7 @@ impl LastRun {
             key: question.key(),
             variables: question.variables.clone(),
             took,
-            not_kept: not_kept.map(ToString::to_string),
+            not_kept: not_kept.map(|why| format!("{why}{}", why.hint())),
             is_unobservable: not_kept.is_some_and(Unrecordable::is_due_to_observation),
         }
     }
@@ -121,6 +123,21 @@ impl History {
             origins.add(generated);
             let _ = self.write("origins 1", &origins);
         }
+    }
+
+    pub(super) fn clues(&self) -> Clues {
+        self.of_machine().read("clues 1")
+    }
+
+    pub(super) fn add_clues(&self, question: &Question, inputs: &Inputs) {
+        let mut clues = self.clues();
+        clues.add(question, inputs);
+        let _ = self.of_machine().write("clues 1", &clues);
+    }
+
+    /// The files that all workspaces share.
+    fn of_machine(&self) -> Self {
+        Self { dir: self.dir.clone(), workspace: PathBuf::new() }
     }
 
     /// The file with this content and version of its format.

@@ -4,16 +4,22 @@
 //! fingerprints of all its inputs, so it is found exactly where all of them are the same.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use walkdir::WalkDir;
 
-use super::locations::Location;
+use super::locations::{Location, portable_text};
 use super::patterns::Glob;
 use super::question::MAX_HASHED_BYTES;
+use super::search_path::PATH;
 use super::variables;
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
@@ -28,7 +34,7 @@ pub(super) type Inputs = BTreeMap<Input, Digest>;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) struct Input {
     pub(super) kind: Kind,
-    /// For the kinds up to `Attributes`, the portable name of a path.
+    /// For the kinds up to `LockFile`, it begins with the portable name of a path.
     pub(super) name: Bytes,
 }
 
@@ -39,7 +45,7 @@ pub(super) enum Kind {
     State = 0,
     /// Whether there is something at a path.
     Existence = 1,
-    /// Whether a path is a file, a directory or something else.
+    /// A path's type and mode.
     Type = 2,
     /// The names and types in a directory; see [`BaseDirs::of_listing`].
     Listing = 3,
@@ -47,17 +53,28 @@ pub(super) enum Kind {
     Stamp = 4,
     /// A path's extended attributes.
     Attributes = 5,
+    /// The state of a file or symlink in which the paths of the checkout and the home folder do not
+    /// count. Nor do lines that begin with one of the texts after the path in the input's name.
+    Relocatable = 6,
+    /// Whether a file is missing, or has the state that follows the path in the input's name.
+    LockFile = 7,
+    /// The states of all that has this name in a parent folder of the workspace.
+    Above = 8,
+    /// What the `PATH` resolves a name to.
+    Program = 9,
     /// The names that match a pattern of `evalmesh.toml`.
-    Glob = 6,
+    Glob = 10,
     /// An ambient variable.
-    Variable = 7,
+    Variable = 11,
     /// One of the properties of the machine that are named below.
-    Machine = 8,
+    Machine = 12,
 }
 
 pub(super) const HOST_NAME: &str = "the host name";
 pub(super) const KERNEL: &str = "the kernel's release";
 pub(super) const PROCESSOR: &str = "the kind of processor";
+pub(super) const OUTPUT_WIDTH: &str = "the width of the terminal";
+pub(super) const INPUT_WIDTH: &str = "the width of the input's terminal";
 const WORKSPACE: &str = "the project's folder";
 const HOME: &str = "the home folder";
 
@@ -76,7 +93,27 @@ impl Input {
     }
 
     pub(super) fn is_path(&self) -> bool {
-        self.kind <= Kind::Attributes
+        self.kind <= Kind::LockFile
+    }
+
+    /// The input for a lock file that a tool would generate with this state.
+    pub(super) fn lock_file(path: &Path, state: Digest, dirs: &BaseDirs) -> Self {
+        let name = [dirs.portable_name(path), state.to_string().into_bytes()].join(&SEPARATOR);
+        Self::new(Kind::LockFile, name)
+    }
+
+    /// Whether it is a path outside the workspace.
+    pub(super) fn is_outside(&self) -> bool {
+        matches!(self.name.first(), Some(b'/' | b'~'))
+    }
+
+    /// The name without the details that follow it.
+    pub(super) fn subject(&self) -> &[u8] {
+        self.name.split(|byte| *byte == SEPARATOR).next().unwrap_or_default()
+    }
+
+    fn details(&self) -> impl Iterator<Item = &[u8]> {
+        self.name.split(|byte| *byte == SEPARATOR).skip(1)
     }
 
     /// The input together with its present fingerprint.
@@ -96,9 +133,20 @@ impl Input {
             Kind::Attributes => {
                 attributes(&path()).iter().fold(Key::new("attributes"), Key::with).finish()
             }
+            Kind::Relocatable => of_relocatable(&path(), &self.details().collect::<Vec<_>>(), dirs),
+            Kind::LockFile => {
+                let state = of_state(&path());
+                let is_same = self.details().any(|it| it == state.to_string().as_bytes());
+                if is_same { state::absent() } else { state }
+            }
+            Kind::Above => of_parents(OsStr::from_bytes(&self.name), dirs),
+            Kind::Program => PATH.fingerprint(&self.name, dirs),
             Kind::Glob => {
                 let found = Glob::try_from(format!("./{}", text())).map(|it| matching(&it, dirs));
                 found.unwrap_or_default().iter().fold(Key::new("names"), Key::with).finish()
+            }
+            Kind::Variable if self.name == "PATH" => {
+                variables::fingerprint(Some(&PATH.text()), dirs)
             }
             Kind::Variable => variables::fingerprint(std::env::var_os(&*text()).as_ref(), dirs),
             Kind::Machine => Key::new("machine").with(machine_property(&text(), dirs)).finish(),
@@ -113,8 +161,7 @@ impl Input {
     /// workspace. The workspace's ancestors are not near, though their listings are. Nor are hidden
     /// entries of the home directory, where tools keep their files.
     pub(super) fn relative_alias(&self, dirs: &BaseDirs) -> Option<Self> {
-        let len = self.name.iter().position(|byte| *byte == SEPARATOR).unwrap_or(self.name.len());
-        let (name, exclusions) = self.name.split_at(len);
+        let (name, exclusions) = self.name.split_at(self.subject().len());
         let path = dirs.path(name);
         let (levels, shared) =
             dirs.workspace.ancestors().enumerate().find(|(_, dir)| path.starts_with(dir))?;
@@ -169,18 +216,40 @@ impl Input {
 }
 
 /// How the inputs that have no kind of root are named, in traces and for people.
-const PREFIXES: [(Kind, &str); 4] = [
+const PREFIXES: [(Kind, &str); 8] = [
+    (Kind::Relocatable, "the installed file "),
+    (Kind::LockFile, "the lock file "),
+    (Kind::Above, "a parent folder's "),
+    (Kind::Program, "where the PATH finds "),
     (Kind::Stamp, "the time of "),
     (Kind::Attributes, "the extended attributes of "),
     (Kind::Variable, "variable "),
     (Kind::Machine, ""),
 ];
 
+/// Fingerprints many inputs, on several threads if that pays.
+pub(super) fn fingerprints(inputs: &[&Input], dirs: &BaseDirs) -> Vec<Digest> {
+    const MIN_PER_THREAD: usize = 1000;
+    const MAX_THREADS: usize = 4;
+    let of = |inputs: &[&Input]| inputs.iter().map(|it| it.fingerprint(dirs)).collect::<Vec<_>>();
+    let mut parts = inputs.chunks(inputs.len().div_ceil(MAX_THREADS).max(MIN_PER_THREAD));
+    let first = parts.next().unwrap_or_default();
+    std::thread::scope(|scope| {
+        let spawn =
+            |part| (part, std::thread::Builder::new().spawn_scoped(scope, move || of(part)));
+        let threads: Vec<_> = parts.map(spawn).collect();
+        let rest = threads.into_iter().flat_map(|(part, thread)| {
+            thread.ok().and_then(|it| it.join().ok()).unwrap_or_else(|| of(part))
+        });
+        of(first).into_iter().chain(rest).collect()
+    })
+}
+
 /// Fingerprints the state of a path. A huge file is identified by its stamp.
 pub(super) fn of_state(path: &Path) -> Digest {
     match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.len() > MAX_HASHED_BYTES => of_stamp(path),
-        Ok(_) => state::of_path(path),
+        Ok(metadata) => state::of_entry(path, &metadata),
         Err(error) => state::of_failure(&error),
     }
 }
@@ -197,9 +266,34 @@ pub(super) fn of_stamp(path: &Path) -> Digest {
 
 pub(super) fn of_type(path: &Path) -> Digest {
     match fs::symlink_metadata(path) {
-        Ok(it) => Key::new("type").with([it.is_file(), it.is_dir()].map(u8::from)).finish(),
+        Ok(it) => Key::new("type").with(it.mode().to_le_bytes()).finish(),
         Err(error) => state::of_failure(&error),
     }
+}
+
+fn of_relocatable(path: &Path, dropped_lines: &[&[u8]], dirs: &BaseDirs) -> Digest {
+    let text = match fs::read_link(path) {
+        Ok(target) => Some(target.into_os_string().into_encoded_bytes()),
+        Err(_) => path.is_file().then(|| fs::read(path).ok()).flatten(),
+    };
+    // With a NUL, a text could pass for one in which a path was replaced.
+    let Some(text) = text.filter(|text| !text.contains(&0)) else { return of_state(path) };
+    let text = portable_text(&text, dirs);
+    let lines = text.split(|byte| *byte == b'\n');
+    let lines = lines.take_while(|line| !(line.is_empty() && dropped_lines.contains(line)));
+    let is_dropped =
+        |line: &[u8]| dropped_lines.iter().any(|it| !it.is_empty() && line.starts_with(it));
+    let lines = lines.filter(|line| !is_dropped(line));
+    lines.fold(Key::new("relocatable").and(of_type(path)), Key::with).finish()
+}
+
+fn of_parents(name: &OsStr, dirs: &BaseDirs) -> Digest {
+    // A tool reads its hidden files in the home folder wherever the checkout is.
+    let is_hidden = name.as_bytes().starts_with(b".");
+    let parents = dirs.workspace.ancestors().skip(1);
+    let parents = parents.filter(|dir| !is_hidden || dirs.home.as_deref() != Some(dir));
+    let states = parents.map(|dir| of_state(&dir.join(name))).filter(|it| !is_absent(*it));
+    states.fold(Key::new("parents"), Key::and).finish()
 }
 
 /// Whether a fingerprint is that of a path at which there is nothing.
@@ -256,6 +350,8 @@ pub(super) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
     match name {
         HOST_NAME => rustix::system::uname().nodename().to_bytes().to_owned(),
         KERNEL => rustix::system::uname().release().to_bytes().to_owned(),
+        OUTPUT_WIDTH => output_widths().map(u16::to_le_bytes).concat(),
+        INPUT_WIDTH => width(io::stdin().as_fd()).to_le_bytes().to_vec(),
         WORKSPACE => Location::Workspace.path(dirs).unwrap_or_default().to_owned(),
         HOME => Location::Home.path(dirs).unwrap_or_default().to_owned(),
         PROCESSOR => {
@@ -266,6 +362,16 @@ pub(super) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
         }
         _ => Vec::new(),
     }
+}
+
+/// The [`width`] of stdout and stderr.
+pub(super) fn output_widths() -> [u16; 2] {
+    [width(io::stdout().as_fd()), width(io::stderr().as_fd())]
+}
+
+/// The columns of a terminal, or 0 for another stream.
+fn width(stream: BorrowedFd<'_>) -> u16 {
+    rustix::termios::tcgetwinsize(stream).map_or(0, |size| size.ws_col)
 }
 
 #[cfg(test)]

@@ -3,18 +3,21 @@
 //! Reads of variables, of the host name and of the working directory cannot be observed. They count
 //! for an answer where its text betrays them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::path::PathBuf;
 
 use memchr::memmem;
 
+use super::git::is_setting;
 use super::input::{self, HOST_NAME, Input, Inputs, KERNEL, Kind};
 use super::locations::{self, Location};
 use super::output::Printed;
 use super::question::Question;
+use super::search_path::{self, PATH};
 use super::unrecordable::Unrecordable;
 use super::variables;
+use super::watcher::Observed;
 
 /// Any text may contain a shorter value by chance.
 const MIN_VALUE_LEN: usize = 6;
@@ -28,13 +31,14 @@ pub(super) struct Mentions {
     pub(super) inputs: Inputs,
     /// The locations that must be the same for a replay, although the exit status is valid without.
     pub(super) for_replay: Inputs,
+    /// The probed files of which nothing suggests that more than their type was asked for.
+    pub(super) only_probed: Vec<PathBuf>,
 }
 
-/// `read` has the workspace's files that the command read, each with whether it is installed there.
-/// `written` has the contents of its files, and their names and link targets.
+/// `written` has the contents of the command's files, and their names and link targets.
 pub(super) fn find(
     question: &Question,
-    read: &[(PathBuf, bool)],
+    observed: &Observed,
     printed: &Printed,
     written: &[&[u8]],
 ) -> Result<Mentions, Unrecordable> {
@@ -63,13 +67,14 @@ pub(super) fn find(
     let shared: Vec<_> = streams.chain(written.iter().copied()).chain([line.as_bytes()]).collect();
     reject_secrets(question, &shared)?;
 
-    let mut names = Names { question, seen: BTreeSet::new() };
-    names.add(line.as_bytes());
+    let mut names = Names::new(question, observed);
+    names.add_variables(line.as_bytes());
+    names.add_files(line.as_bytes());
     // `env` prints the names of variables whose values are too short to be found.
     for text in &printed.streams {
         text.split(|byte| *byte == b'\n').for_each(|line| names.add_assigned(line));
     }
-    for (path, is_installed) in read {
+    for (path, is_installed) in &observed.read {
         let is_small =
             fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= MAX_SEARCHED_BYTES);
         let text = if is_small { fs::read(path).unwrap_or_default() } else { continue };
@@ -79,37 +84,109 @@ pub(super) fn find(
                 found.insert(Input::location(location));
             }
         }
-        if !is_installed {
-            names.add(&text);
+        if *is_installed {
+            let is_named = |it: &&String| memmem::find(&text, it.as_bytes()).is_some();
+            observed
+                .package_variables
+                .iter()
+                .filter(is_named)
+                .for_each(|it| names.add_variables(it.as_bytes()));
+        } else {
+            names.add_variables(&text);
+            // Settings name a `README.md` without asking for its size.
+            if !is_setting(path) {
+                names.add_files(&text);
+            }
         }
     }
-    found.extend(names.seen.iter().map(|name| Input::new(Kind::Variable, name)));
+    found.extend(names.variables.iter().map(|name| Input::new(Kind::Variable, name)));
     found.extend(values_in(question, &produced));
+    found.extend(search_path_in(&observed.inputs, &shared[..shared.len() - 1]));
     Ok(Mentions {
         inputs: found.into_iter().map(|input| input.now(dirs)).collect(),
         for_replay: for_replay.into_iter().map(|it| Input::location(it).now(dirs)).collect(),
+        only_probed: names.probed.into_values().flatten().collect(),
     })
 }
 
-/// Collects the names of ambient variables.
+/// Finds the names of ambient variables and of probed files.
 struct Names<'a> {
     question: &'a Question,
-    seen: BTreeSet<String>,
+    measuring_words: &'a [String],
+    variables: BTreeSet<String>,
+    /// The probed files that nothing has named so far, by the longest word in their names.
+    probed: HashMap<Vec<u8>, Vec<PathBuf>>,
 }
 
-impl Names<'_> {
-    fn add(&mut self, text: &[u8]) {
-        let profiles = self.question.project.profiles();
+impl<'a> Names<'a> {
+    fn new(question: &'a Question, observed: &'a Observed) -> Self {
+        let mut probed: HashMap<_, Vec<_>> = HashMap::new();
+        for path in &observed.probed {
+            let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+            let word = file_names(name).max_by_key(|word| word.len()).unwrap_or_default();
+            probed.entry(word.to_owned()).or_default().push(path.clone());
+        }
+        let measuring_words = &observed.measuring_words;
+        Self { question, measuring_words, variables: BTreeSet::new(), probed }
+    }
+
+    fn add_variables(&mut self, text: &[u8]) {
+        let project = &self.question.project;
         let is_upper_case = |word: &&str| !word.bytes().any(|byte| byte.is_ascii_lowercase());
         let words: BTreeSet<_> = variables::words(text).filter(is_upper_case).collect();
-        self.seen.extend(words.into_iter().filter(|it| profiles.is_ambient(it)).map(str::to_owned));
+        let counts = |name: &&str| {
+            project.passes(name.as_ref())
+                && (project.profiles().is_ambient(name) || *name == "PATH" && examines_path(text))
+        };
+        self.variables.extend(words.into_iter().filter(counts).map(str::to_owned));
     }
 
     fn add_assigned(&mut self, line: &[u8]) {
         if let Some(end) = memchr::memchr(b'=', line) {
-            self.add(&line[..end]);
+            self.add_variables(&line[..end]);
         }
     }
+
+    fn add_files(&mut self, code: &[u8]) {
+        if self.probed.is_empty() {
+            return;
+        }
+        file_names(code).for_each(|word| drop(self.probed.remove(word)));
+        if variables::words(code).any(|word| self.measuring_words.iter().any(|it| it == word)) {
+            self.probed.retain(|word, _| word == b".git");
+        }
+    }
+}
+
+/// The words of a text that could be names of files.
+fn file_names(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.split(|byte| !byte.is_ascii_alphanumeric() && !b"_.-".contains(byte))
+}
+
+/// Whether code reads the `PATH` for more than to extend it, which names it twice in a line.
+fn examines_path(code: &[u8]) -> bool {
+    String::from_utf8_lossy(code).lines().any(|line| {
+        variables::words(line.as_bytes()).filter(|word| *word == "PATH").count() == 1
+            && variables::read_in(line).any(|name| name == "PATH")
+    })
+}
+
+/// The inputs for what these texts show of the `PATH`: its folders, or where a program was found.
+fn search_path_in(inputs: &Inputs, texts: &[&[u8]]) -> Vec<Input> {
+    let occurs = |path: &[u8], is_whole: bool| {
+        let finder = memmem::Finder::new(path);
+        let goes_on = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-/".contains(byte);
+        let stands_at = |text: &[u8], at: usize| {
+            !(text.get(at + path.len()).is_some_and(goes_on)
+                || is_whole && text[..at].last().is_some_and(goes_on))
+        };
+        texts.iter().any(|text| finder.find_iter(text).any(|at| stands_at(text, at)))
+    };
+    let programs = inputs.keys().filter(|input| input.kind == Kind::Program);
+    let is_shown = |input: &&Input| occurs(&[b"/", input.subject()].concat(), false);
+    let is_exposed = PATH.is_exposed(|dir| occurs(dir.as_os_str().as_encoded_bytes(), true));
+    let text = is_exposed.then(|| Input::new(Kind::Variable, "PATH"));
+    programs.filter(is_shown).map(search_path::as_written).chain(text).collect()
 }
 
 /// The ambient variables and properties of the machine whose values occur in these texts.

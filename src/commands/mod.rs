@@ -13,6 +13,8 @@
 
 mod answer;
 mod cache;
+mod clues;
+mod cost;
 mod declared;
 mod doubt;
 mod execute;
@@ -21,6 +23,7 @@ mod files;
 mod flaky;
 mod git;
 mod history;
+pub(crate) mod init;
 mod input;
 mod locations;
 mod mentions;
@@ -33,7 +36,9 @@ mod question;
 mod restore;
 mod rules;
 pub(crate) mod saved;
+mod search_path;
 mod settings;
+mod terminal;
 mod timer;
 mod turn;
 mod unrecordable;
@@ -56,7 +61,8 @@ pub(crate) use self::doubt::Doubt;
 use self::execute::{Execution, execute};
 use self::history::{History, LastRun};
 pub(crate) use self::project::{Project, SettingsError};
-pub(crate) use self::question::{NESTED_RUN_VAR, Question, WRAPPER_DIR_MARKER, find_program};
+pub(crate) use self::question::{NESTED_RUN_VAR, Question};
+pub(crate) use self::search_path::{WRAPPER_DIR_MARKER, find_program, is_program};
 use self::turn::{Asked, Turn};
 pub(crate) use self::unrecordable::Unrecordable;
 use crate::error::EvalError;
@@ -113,8 +119,8 @@ pub(crate) struct Outcome {
 pub(crate) enum Provenance {
     /// The command ran now. An error says why its answer was not recorded.
     Ran(Result<(), Unrecordable>),
-    /// The answer with this id was replayed.
-    Replayed { id: ContentId, original_duration: Duration },
+    /// The answer with this id was replayed. The command would have taken `bare` here.
+    Replayed { id: ContentId, bare: Duration },
 }
 
 /// What a lookup gives.
@@ -144,8 +150,8 @@ pub(crate) async fn run(
         Found::Miss(turn) => turn,
         Found::Hit(outcome) => {
             history.save_hashes();
-            if let Provenance::Replayed { original_duration, .. } = outcome.provenance {
-                let time = original_duration.saturating_sub(outcome.took);
+            if let Provenance::Replayed { bare, .. } = outcome.provenance {
+                let time = bare.saturating_sub(outcome.took);
                 let _ = saved::add(data_dir, question.line(), time);
             }
             return Ok(outcome);
@@ -160,8 +166,9 @@ pub(crate) async fn run(
     // 4. Commit, or abandon.
     let commit = async {
         let mut answer = answer?;
+        history.add_clues(question, &answer.inputs);
         let always_runs = answer.always_runs.take();
-        let committed = timeout(RECORD_TIMEOUT, cache.commit(answer)).await;
+        let committed = timeout(RECORD_TIMEOUT, Box::pin(cache.commit(answer))).await;
         let silent = || Err(Unrecordable::Node("the node does not respond".to_owned()));
         let committed = committed.unwrap_or_else(|_| silent());
         always_runs.map_or(committed, |option| Err(Unrecordable::AlwaysRuns(option)))
@@ -184,6 +191,27 @@ pub(crate) async fn run(
         doubt,
         output_error,
     })
+}
+
+/// Runs a build without looking for its answer or recording it, so that the files that it makes
+/// have a known origin. It needs no node. An error means that the command has not run.
+pub(crate) fn observe_build(data_dir: &Path, question: &Question) -> Result<Outcome, RunError> {
+    let history = History::open(data_dir, &question.dirs.workspace);
+    if let Some(reason) = history.why_unobservable(question.key()) {
+        return Err(RunError::Unobservable(reason));
+    }
+    let Execution { status, took, output_error, answer, .. } =
+        execute(question, &history).map_err(RunError::Start)?;
+    let kept = answer.map(drop);
+    if let Err(reason) = &kept
+        && reason.is_due_to_observation()
+    {
+        history.add_run(LastRun::new(question, took, Some(reason)));
+    }
+    history.save_hashes();
+    let (signal, status, provenance) =
+        (status.signal(), shell_status(status), Provenance::Ran(kept));
+    Ok(Outcome { status, signal, took, provenance, doubt: None, output_error })
 }
 
 /// Retracts the answers recorded for a command with the current state of its inputs, so that they
@@ -270,11 +298,15 @@ async fn replay(
             }
             Err(error) => return Err(error.into()),
         };
+        // A command that has run in this checkout has left its caches there.
+        let key = cache.question.key();
+        let is_warm = history.runs().iter().any(|run| run.key == key);
+        let bare = if is_warm { manifest.cost.warm } else { manifest.cost.as_found };
         return Ok(Some(Outcome {
             status: shell_status(status),
             signal: status.signal(),
             took: started.elapsed(),
-            provenance: Provenance::Replayed { id, original_duration: reply.facts.duration },
+            provenance: Provenance::Replayed { id, bare },
             doubt: manifest.doubt.clone(),
             output_error: None,
         }));
@@ -308,7 +340,7 @@ async fn end_turn(claim: Claim, kept: &Result<ListId, Unrecordable>) {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "how long a replay takes is shown")]
+#[expect(clippy::disallowed_methods, reason = "how long commands and replays take is shown")]
 fn now() -> Instant {
     Instant::now()
 }

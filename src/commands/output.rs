@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::locations::{self, Location};
+use super::terminal::without_erased;
 use super::unrecordable::MAX_OUTPUT_BYTES;
 use crate::memo::state::BaseDirs;
 use crate::observe::{self, Channel};
@@ -49,10 +50,13 @@ impl Output {
         self.len <= MAX_OUTPUT_BYTES
     }
 
-    pub(super) fn finish(self, dirs: &BaseDirs) -> Printed {
+    /// `is_tidied` says for stdout and stderr whether erased text is left out.
+    pub(super) fn finish(self, dirs: &BaseDirs, is_tidied: [bool; 2]) -> Printed {
         let (mut streams, mut pieces) = ([Vec::new(), Vec::new()], Vec::new());
         for (channel, bytes) in self.chunks {
             let is_error = channel == Channel::Stderr;
+            let bytes =
+                if is_tidied[usize::from(is_error)] { without_erased(bytes) } else { bytes };
             for (range, location) in locations::split(&bytes, dirs) {
                 pieces.push(Piece { is_error, len: range.len(), location });
             }

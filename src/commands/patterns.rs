@@ -83,6 +83,12 @@ impl Place {
         (!holds_project || self.base.is_some() && !path.starts_with(workspace)).then_some(root)
     }
 
+    /// Whether it has a fixed place within `dir`.
+    pub(super) fn lies_below(&self, dir: &Path) -> bool {
+        self.names.is_empty()
+            && self.base.as_ref().is_some_and(|it| it.starts_with(dir) && it != dir)
+    }
+
     /// Whether it is found by its name, in any folder.
     pub(super) fn is_anywhere(&self) -> bool {
         self.base.is_none()

@@ -25,10 +25,15 @@ pub(super) struct Profile {
     pub(super) programs: Vec<String>,
     /// Whether its first operand names a script or module, whose profile applies too.
     pub(super) interprets: bool,
+    /// Subcommands after which the rest is a command line or a script's name. With `""`, so are its
+    /// operands.
+    pub(super) launches: Vec<String>,
     /// Options that take the next argument as their value, which is thus no subcommand.
     pub(super) value_options: Vec<String>,
-    /// The subcommands that are *checks*: run only for their output and exit status.
+    /// The subcommands or options of *checks*, which are run only for their output and exit status.
     pub(super) checks: Vec<String>,
+    /// Those with which it only builds.
+    pub(super) builds: Vec<String>,
     /// Arguments with which a check is run for what it leaves in caches, after all.
     pub(super) not_checks: Vec<String>,
     /// Arguments that forbid a replay.
@@ -42,12 +47,32 @@ pub(super) struct Profile {
     pub(super) ambient: Vec<String>,
     /// Those of `ambient` for which being set is always in the key.
     pub(super) ambient_if_set: Vec<String>,
+    /// Those of `ambient` that count also if an installed package names them.
+    pub(super) ambient_in_packages: Vec<String>,
+    /// Names of files that show that a project uses the tool.
+    pub(super) signs: Vec<String>,
+    /// The variables that `evalmesh init` proposes for such a project, or for all without `signs`.
+    pub(super) variables: Vec<String>,
+    /// Names of the project's files of which a `stat` asks only for the type.
+    pub(super) probes: Vec<String>,
+    /// Words in the project's code with which `probes` does not apply.
+    pub(super) probes_unless: Vec<String>,
+    /// A variable that names a folder which it examines once, to validate the variable.
+    pub(super) probes_at_start: Option<String>,
+    pub(super) relocatable: Vec<Relocatable>,
+    /// Folders in which it chooses files by the checkout's path.
+    pub(super) per_checkout: Vec<String>,
+    /// Files that only tell a build tool which jobs to run. They are outputs, but no inputs.
+    pub(super) bookkeeping: Vec<String>,
     /// Paths that are not tracked at all, such as locks and usage logs.
     pub(super) ignored: Vec<String>,
     /// Folders whose contents can be inputs, but are not restored.
     pub(super) temporary: Vec<String>,
     /// Download caches. Their files are inputs, and writing there does not cost the answer.
     pub(super) downloads: Vec<String>,
+    /// Folders into which it installs the project anew in each run. Only the files that it leaves
+    /// as they are can be inputs, and none is restored.
+    pub(super) reinstalled: Vec<String>,
     /// Folders of installed packages, which are not the project's own files.
     pub(super) installed: Vec<String>,
     pub(super) caches: Vec<Cache>,
@@ -55,8 +80,14 @@ pub(super) struct Profile {
     pub(super) lock_files: Vec<String>,
     /// Whether its outputs are the same whatever older outputs it finds.
     pub(super) overwrites_outputs: bool,
+    /// Whether its time is spent only while there is something to build.
+    pub(super) compiles: bool,
     /// Whether it works the same if `io_uring` is refused.
     pub(super) probes_io_uring: bool,
+    /// Whether it sets up its terminal in every run, and reads it only after `epoll`.
+    pub(super) polls_terminal: bool,
+    /// Whether it reads a terminal only for keys that show its progress.
+    pub(super) reads_keys: bool,
     /// Whether it reads `/proc/cpuinfo` only for the number of processors.
     pub(super) counts_processors: bool,
     pub(super) git: GitUse,
@@ -81,6 +112,16 @@ pub(super) struct Cache {
     pub(super) last_run: Vec<String>,
 }
 
+/// Installed files that contain the checkout's path only to lead to other files in it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Relocatable {
+    pub(super) paths: Vec<String>,
+    /// The beginnings of lines that do not count. An empty one stands for all lines from the first
+    /// empty line on.
+    pub(super) without_lines: Vec<String>,
+}
+
 /// How it can be known that the files in a cache are current.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -101,6 +142,8 @@ pub(super) enum GitUse {
     /// None.
     #[default]
     Input,
+    /// A `stat` of `.git` itself, which is a file in a worktree.
+    Probed,
     /// Listings, and a `stat` of what they show.
     Walked,
     /// All.
@@ -163,21 +206,17 @@ impl<'a> Profiles<'a> {
         found
     }
 
-    /// The profiles of a command line.
-    pub(super) fn of_line(self, argv: &[String]) -> Vec<(&'a Profile, &[String])> {
-        argv.split_first().map(|(program, args)| self.of(&[program], args)).unwrap_or_default()
-    }
-
-    /// Whether a command line has the subcommand of a test or linter.
-    pub(super) fn is_check(self, argv: &[String]) -> bool {
-        self.of_line(argv).iter().any(|(profile, args)| {
-            any_matches(&profile.checks, profile.operands(args).first().map_or("", String::as_str))
-        })
-    }
-
-    /// Whether a command line has an argument with which it is run for the files that it leaves.
-    pub(super) fn leaves_files(self, argv: &[String]) -> bool {
-        self.of_line(argv).iter().any(|(it, args)| find_option(&it.not_checks, args).is_some())
+    /// The profiles of a command line, and of what it launches.
+    pub(super) fn of_line(self, mut argv: &[String]) -> Vec<(&'a Profile, &[String])> {
+        let mut found = Vec::new();
+        while let Some((program, args)) = argv.split_first() {
+            let own = self.of(&[program], args);
+            let launched = own.iter().find_map(|(it, args)| Some((*it, it.launched(args)?)));
+            // In `npm run test`, the script's name is a subcommand.
+            found.extend(own.into_iter().chain(launched));
+            argv = launched.map_or(&[], |(_, line)| line);
+        }
+        found
     }
 
     pub(super) fn is_ambient(self, variable: &str) -> bool {
@@ -199,6 +238,26 @@ impl Profile {
     /// The name under which the origins of built files refer to this tool.
     pub(super) fn name(&self) -> &str {
         self.programs.first().map_or("", String::as_str)
+    }
+
+    pub(super) fn is_build(&self, args: &[String]) -> bool {
+        let leaves_files = self.build.is_some() && find_option(&self.not_checks, args).is_some();
+        self.has_any(&self.builds, args) || leaves_files && self.has_any(&self.checks, args)
+    }
+
+    /// Whether the arguments have one of these subcommands or options.
+    fn has_any(&self, patterns: &[String], args: &[String]) -> bool {
+        any_matches(patterns, self.operands(args).first().map_or("", String::as_str))
+            || args.iter().any(|arg| arg.starts_with('-') && patterns.contains(arg))
+    }
+
+    /// The command line that these arguments launch.
+    fn launched<'b>(&self, args: &'b [String]) -> Option<&'b [String]> {
+        let operands = self.operands(args);
+        match operands.split_first()? {
+            (first, rest) if self.launches.contains(first) => Some(self.operands(rest)),
+            _ => self.launches.iter().any(String::is_empty).then_some(operands),
+        }
     }
 
     /// The arguments from the first one on that is no option, number or assignment.
@@ -249,6 +308,13 @@ impl Profile {
     }
 }
 
+/// Whether a program with these profiles and arguments is a check. With `is_listed`, it is one
+/// unless an argument says that it is run for the files that it leaves.
+pub(super) fn is_check(profiles: &[(&Profile, &[String])], is_listed: bool) -> bool {
+    (is_listed || profiles.iter().any(|(it, args)| it.has_any(&it.checks, args)))
+        && profiles.iter().all(|(it, args)| find_option(&it.not_checks, args).is_none())
+}
+
 /// The first argument that matches a pattern, alone, with its value (`--a=b` for `--a b`), or as
 /// the value of another (`addopts=--a`).
 pub(super) fn find_option(patterns: &[String], args: &[String]) -> Option<String> {
@@ -272,21 +338,35 @@ static PARSED: LazyLock<Vec<Profile>> = LazyLock::new(|| {
     BUILT_IN.iter().map(|text| toml::from_str(text).expect("a test parses them")).collect()
 });
 
-const BUILT_IN: [&str; 14] = [
+const BUILT_IN: &[&str] = &[
     include_str!("profiles/system.toml"),
-    include_str!("profiles/rust.toml"),
+    include_str!("profiles/bash.toml"),
     include_str!("profiles/cmake.toml"),
     include_str!("profiles/compilers.toml"),
+    include_str!("profiles/coverage.toml"),
     include_str!("profiles/ctest.toml"),
+    include_str!("profiles/eslint.toml"),
     include_str!("profiles/go.toml"),
     include_str!("profiles/js-tests.toml"),
+    include_str!("profiles/just.toml"),
+    include_str!("profiles/jvm.toml"),
+    include_str!("profiles/launchers.toml"),
     include_str!("profiles/linters.toml"),
     include_str!("profiles/make.toml"),
+    include_str!("profiles/maven.toml"),
+    include_str!("profiles/nextest.toml"),
     include_str!("profiles/ninja.toml"),
     include_str!("profiles/node.toml"),
     include_str!("profiles/npm.toml"),
+    include_str!("profiles/pnpm.toml"),
+    include_str!("profiles/poetry.toml"),
     include_str!("profiles/pytest.toml"),
     include_str!("profiles/python.toml"),
+    include_str!("profiles/python-tests.toml"),
+    include_str!("profiles/rust.toml"),
+    include_str!("profiles/tox.toml"),
+    include_str!("profiles/tsc.toml"),
+    include_str!("profiles/uv.toml"),
 ];
 
 #[cfg(test)]
@@ -295,7 +375,7 @@ mod tests {
 
     fn is_check(line: &str) -> bool {
         let argv: Vec<_> = line.split(' ').map(str::to_owned).collect();
-        Profiles(&[]).is_check(&argv) && !Profiles(&[]).leaves_files(&argv)
+        super::is_check(&Profiles(&[]).of_line(&argv), false)
     }
 
     #[test]
@@ -306,6 +386,12 @@ mod tests {
             "/usr/bin/pytest -x",
             "make -j 4 -C dir CC=gcc check",
             "python3 -W error -m pytest",
+            "uv run --with rich python -m pytest",
+            "poetry run coverage run -m pytest",
+            "npm run lint",
+            "pnpm vitest run",
+            "npx -y tsc --noEmit",
+            "env A=1 timeout 60 just test",
         ] {
             assert!(is_check(line), "{line}");
         }
@@ -317,6 +403,12 @@ mod tests {
             "make -C test",
             "python3 -m build",
             "sh test",
+            "uv run serve.py test",
+            "uv add pytest",
+            "npm install jest",
+            "npm run build",
+            "npx tsc",
+            "uv run cargo test --no-run",
         ] {
             assert!(!is_check(line), "{line}");
         }
@@ -324,7 +416,7 @@ mod tests {
 
     #[test]
     fn options_are_found_under_their_key_only() {
-        let pytest = Profiles(&[]).iter().find(|profile| profile.name() == "pytest").unwrap();
+        let pytest = Profiles(&[]).iter().find(|it| it.option_key == "addopts").unwrap();
         let found = |text| pytest.always_runs_in(&pytest.options_in_file(text));
         for text in [
             "[pytest]\naddopts=--lf",

@@ -4,17 +4,18 @@
 //! projects that relax the same rules.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::patterns::Glob;
-use super::profile::{Profile, Profiles};
+use super::patterns::{Glob, any_matches};
+use super::profile::{Profile, Profiles, is_check};
 
 /// The name of the settings file in the workspace root.
-const FILE: &str = "evalmesh.toml";
+pub(super) const FILE: &str = "evalmesh.toml";
 
 /// The settings of a project.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -24,6 +25,8 @@ pub(crate) struct Project {
     pub(super) scratch: Vec<String>,
     /// Files that are not tracked at all.
     pub(super) ignore: Vec<Glob>,
+    /// The only environment variables that commands get. `None` means all.
+    pub(super) variables: Option<Vec<String>>,
     /// Environment variables that are withheld from commands.
     pub(super) without_variables: Vec<String>,
     /// Command prefixes, such as `just test`, of further checks.
@@ -69,11 +72,24 @@ impl Project {
         Profiles(&self.profile)
     }
 
+    /// Whether commands get this variable.
+    pub(super) fn passes(&self, name: &OsStr) -> bool {
+        let bytes = name.as_encoded_bytes();
+        let is_listed = self.variables.as_ref().is_none_or(|listed| any_matches(listed, bytes));
+        (is_listed || bytes.starts_with(b"EVALMESH_"))
+            && !self.without_variables.iter().any(|other| name == other.as_str())
+    }
+
+    /// Whether a command only builds, so that observing it does not get in its way.
+    pub(crate) fn is_build(&self, argv: &[String]) -> bool {
+        let profiles = self.profiles().of_line(argv);
+        profiles.iter().any(|(profile, args)| profile.is_build(args))
+    }
+
     /// Whether a command is a *check*: a test or linter, run only for its output and exit status.
     pub(crate) fn is_check(&self, argv: &[String]) -> bool {
-        let profiles = self.profiles();
         let is_listed = self.checks.iter().any(|check| begins_with(argv, check));
-        (is_listed || profiles.is_check(argv)) && !profiles.leaves_files(argv)
+        is_check(&self.profiles().of_line(argv), is_listed)
     }
 
     /// The input patterns for the longest matching command prefix, which is the last one in sort

@@ -19,6 +19,7 @@ use super::locations::portable_text;
 use super::patterns::Glob;
 use super::profile;
 use super::project::{Project, SettingsError};
+use super::search_path::PATH;
 use super::variables::Variables;
 use crate::id::Digest;
 use crate::memo::contents::file_hash;
@@ -65,15 +66,14 @@ impl Question {
     pub(crate) fn new(argv: Vec<String>, cwd: PathBuf) -> Result<Option<Self>, SettingsError> {
         let (workspace, project) = Project::find(&cwd)?;
         let dirs = BaseDirs::new(workspace);
-        let located = argv.first().and_then(|program| locate(Path::new(program), &cwd));
+        let located = argv.first().and_then(|program| PATH.locate(Path::new(program), &cwd));
         let Some((program, path_misses)) = located else { return Ok(None) };
-        let is_withheld =
-            |name: &OsString| project.without_variables.iter().any(|it| *name == **it);
-        let mut env: Vec<_> = std::env::vars_os().filter(|(name, _)| !is_withheld(name)).collect();
+        let mut env: Vec<_> =
+            std::env::vars_os().filter(|(name, _)| project.passes(name)).collect();
         env.push((NESTED_RUN_VAR.into(), "1".into()));
-        // Remove evalmesh's wrapper directories from the `PATH`; see `WRAPPER_DIR_MARKER`.
+        // The command's `PATH` has no wrapper directories.
         if let Some((_, value)) = env.iter_mut().find(|(name, _)| name == "PATH") {
-            *value = std::env::join_paths(search_path()).unwrap_or_default();
+            *value = PATH.text();
         }
         let mut variables = Variables::new(&env, project.profiles(), &dirs);
         variables.add_setting("umask", &umask().bits().to_le_bytes());
@@ -108,9 +108,28 @@ impl Question {
     pub(super) fn surroundings(&self) -> Digest {
         let key = Key::new("surroundings").and(self.variables.digest());
         let is_terminal = self.streams.terminals.contains(&true);
-        let terminal = self.variable("TERM").filter(|_| is_terminal);
-        let terminal = terminal.map_or(&[][..], |it| it.as_encoded_bytes());
-        key.with(self.streams.to_bytes()).with(terminal).finish()
+        let has_colours = is_terminal && self.variable("TERM").is_some_and(|it| it != "dumb");
+        key.with(self.streams.to_bytes()).with([u8::from(has_colours)]).finish()
+    }
+
+    /// The variables of this process that `evalmesh.toml` keeps from the command.
+    pub(crate) fn withheld_variables(&self) -> Vec<OsString> {
+        let names = std::env::vars_os().map(|(name, _)| name);
+        names.filter(|name| !self.project.passes(name)).collect()
+    }
+
+    /// Those of them that a failure may be due to, and that were not withheld by name.
+    pub(crate) fn unlisted_variables(&self) -> Vec<String> {
+        let names = self.withheld_variables().into_iter().map(|it| it.display().to_string());
+        let mut names: Vec<_> =
+            names.filter(|name| !self.project.without_variables.contains(name)).collect();
+        names.sort_by_cached_key(|name| (self.project.profiles().is_ambient(name), name.clone()));
+        names
+    }
+
+    /// Whether stdout and stderr are terminals.
+    pub(super) fn terminals(&self) -> [bool; 2] {
+        self.streams.terminals
     }
 
     /// The command line, for people.
@@ -148,16 +167,26 @@ impl Question {
     }
 
     /// The directories that hold installed programs: for `~/venv/bin` on the `PATH`, all of
-    /// `~/venv`. None of them contains the workspace.
+    /// `~/venv`, and those in variables such as `RUSTUP_HOME`. None of them contains the workspace.
     pub(super) fn install_dirs(&self) -> Vec<PathBuf> {
         let entries = self.variable("PATH").into_iter().flat_map(std::env::split_paths);
         let install_dir = |entry: PathBuf| {
             let entry = entry.canonicalize().ok().filter(|_| entry.is_absolute())?;
+            let is_hidden = |dir: &&Path| {
+                dir.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"."))
+            };
             let prefix = entry.parent().filter(|_| entry.ends_with("bin"));
-            let mut candidates = prefix.into_iter().chain([entry.as_path()]);
+            let mut candidates = entry
+                .ancestors()
+                .find(is_hidden)
+                .into_iter()
+                .chain(prefix)
+                .chain([entry.as_path()]);
             candidates.find(|dir| !self.dirs.workspace.starts_with(dir)).map(Path::to_owned)
         };
-        entries.filter_map(install_dir).collect()
+        let is_root = |name: &[u8]| name.ends_with(b"_HOME") || name.ends_with(b"ROOT");
+        let roots = self.env.iter().filter(|(name, _)| is_root(name.as_encoded_bytes()));
+        entries.chain(roots.map(|(_, dir)| dir.into())).filter_map(install_dir).collect()
     }
 }
 
@@ -190,7 +219,7 @@ fn file_on_stdin() -> Option<Digest> {
 }
 
 /// What a command can find out about its standard streams. It is part of the key because programs
-/// adapt to it, for example with colours and line wrapping.
+/// adapt to it, for example with colours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Streams {
     /// The file type bits of standard input (pipe, file, device), or 0 if they are unknown.
@@ -201,8 +230,6 @@ struct Streams {
     is_merged: bool,
     /// Whether stdout and stderr are terminals.
     terminals: [bool; 2],
-    /// The terminal widths of stdout and stderr, or 0 for a stream that is not a terminal.
-    columns: [u16; 2],
 }
 
 impl Streams {
@@ -210,7 +237,6 @@ impl Streams {
         let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
         let [stdin, stdout, stderr] = [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()];
         let file_id = |fd| rustix::fs::fstat(fd).map_or((0, 0), |stat| (stat.st_dev, stat.st_ino));
-        let columns = |fd| rustix::termios::tcgetwinsize(fd).map_or(0, |size| size.ws_col);
         Self {
             stdin_type: stdin
                 .try_clone_to_owned()
@@ -219,14 +245,12 @@ impl Streams {
             has_empty_stdin: observe::is_empty_input(stdin),
             is_merged: file_id(stdout) == file_id(stderr),
             terminals: [stdout, stderr].map(rustix::termios::isatty),
-            columns: [columns(stdout), columns(stderr)],
         }
     }
 
     fn to_bytes(self) -> Vec<u8> {
         let flags = [self.has_empty_stdin, self.is_merged, self.terminals[0], self.terminals[1]];
-        let numbers = [self.stdin_type, self.columns[0].into(), self.columns[1].into()];
-        numbers.iter().flat_map(|number| number.to_le_bytes()).chain(flags.map(u8::from)).collect()
+        [self.stdin_type.to_le_bytes(), flags.map(u8::from)].concat()
     }
 }
 
@@ -238,41 +262,6 @@ fn umask() -> Mode {
     let current = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     rustix::process::umask(current);
     current
-}
-
-/// The name of the file that marks a *wrapper directory*, in which `evalmesh wrap` has put symlinks
-/// to evalmesh under the names of programs, so that a plain `cargo test` goes through evalmesh.
-pub(crate) const WRAPPER_DIR_MARKER: &str = ".evalmesh-wrap";
-
-/// The directories on the `PATH`, except wrapper directories, which would lead back to evalmesh.
-fn search_path() -> Vec<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).filter(|dir| !dir.join(WRAPPER_DIR_MARKER).exists()).collect()
-}
-
-/// Looks a program up on the `PATH`, skipping wrappers.
-pub(crate) fn find_program(program: &Path) -> Option<PathBuf> {
-    locate(program, Path::new(".")).map(|(path, _)| path)
-}
-
-/// Looks a program up as a shell does. Returns the executable and the candidates tried before it.
-fn locate(program: &Path, cwd: &Path) -> Option<(PathBuf, Vec<PathBuf>)> {
-    let is_program = |path: &Path| {
-        path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
-    };
-    if program.components().count() > 1 || program.is_absolute() {
-        let path = cwd.join(program);
-        return is_program(&path).then_some((path, Vec::new()));
-    }
-    let mut path_misses = Vec::new();
-    for dir in search_path() {
-        let path = cwd.join(dir).join(program);
-        if is_program(&path) {
-            return Some((path, path_misses));
-        }
-        path_misses.push(path);
-    }
-    None
 }
 
 #[cfg(test)]
@@ -300,8 +289,7 @@ mod tests {
             has_empty_stdin: true,
             is_merged: false,
             terminals: [true, false],
-            columns: [80, 0],
         };
-        assert_eq!(streams.to_bytes(), [0, 32, 0, 0, 80, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1, 0]);
+        assert_eq!(streams.to_bytes(), [0, 32, 0, 0, 1, 0, 1, 0]);
     }
 }

@@ -40,7 +40,11 @@ pub(super) struct Rules<'a> {
     temporary: Vec<Place>,
     downloads: Vec<Place>,
     installed: Vec<Place>,
+    per_checkout: Vec<Place>,
+    bookkeeping: Vec<Place>,
+    reinstalled: Vec<Place>,
     caches: Vec<(Place, &'a Cache)>,
+    relocatable: Vec<(Place, &'a [String])>,
 }
 
 impl<'a> Rules<'a> {
@@ -58,7 +62,11 @@ impl<'a> Rules<'a> {
             temporary: Vec::new(),
             downloads: Vec::new(),
             installed: Vec::new(),
+            per_checkout: Vec::new(),
+            bookkeeping: Vec::new(),
+            reinstalled: Vec::new(),
             caches: Vec::new(),
+            relocatable: Vec::new(),
         };
         for (profile, _) in project.profiles().of(&[""], &[]) {
             rules.apply(profile);
@@ -84,6 +92,13 @@ impl<'a> Rules<'a> {
         self.temporary.extend(places(&profile.temporary));
         self.downloads.extend(places(&profile.downloads));
         self.installed.extend(places(&profile.installed));
+        self.per_checkout.extend(places(&profile.per_checkout));
+        self.bookkeeping.extend(places(&profile.bookkeeping));
+        self.reinstalled.extend(places(&profile.reinstalled));
+        for files in &profile.relocatable {
+            let lines = &files.without_lines[..];
+            self.relocatable.extend(places(&files.paths).into_iter().map(|place| (place, lines)));
+        }
         for cache in &profile.caches {
             self.caches.extend(places(&cache.paths).into_iter().map(|place| (place, cache)));
         }
@@ -138,12 +153,48 @@ impl<'a> Rules<'a> {
 
     /// Whether a replay restores this path.
     pub(super) fn is_restored(&self, path: &Path) -> bool {
-        self.kind(path) == PathKind::Ordinary && !self.is_in(&self.downloads, path)
+        self.kind(path) == PathKind::Ordinary
+            && !self.is_in(&self.downloads, path)
+            && !self.is_disposable(path)
+    }
+
+    /// Whether it does not matter what was at a path that the command changes: it is reinstalled in
+    /// each run, or is a folder such as `~/.config` that was made only to hold a cache.
+    pub(super) fn is_disposable(&self, path: &Path) -> bool {
+        let mut places =
+            self.caches.iter().map(|it| &it.0).chain(&self.ignored).chain(&self.downloads);
+        self.is_in(&self.reinstalled, path)
+            || !path.starts_with(self.workspace())
+                && places.any(|it| it.lies_below(path))
+                && path.is_dir()
     }
 
     /// Whether `path` belongs to an installed package.
     pub(super) fn is_installed(&self, path: &Path) -> bool {
         self.is_in(&self.installed, path)
+    }
+
+    /// Whether `path` only tells a build tool which jobs to run.
+    pub(super) fn is_bookkeeping(&self, path: &Path) -> bool {
+        self.is_in(&self.bookkeeping, path)
+    }
+
+    /// Whether a tool has chosen `path` by the checkout's path.
+    pub(super) fn is_per_checkout(&self, path: &Path) -> bool {
+        self.is_in(&self.per_checkout, path)
+    }
+
+    /// If the checkout's path does not count in this file, the beginnings of the lines that do not
+    /// count either.
+    pub(super) fn relocatable(&self, path: &Path) -> Option<&'a [String]> {
+        path.strip_prefix(self.workspace()).ok()?;
+        let has_path = |place: &Place| place.root_of(path, self.workspace()).is_some();
+        self.relocatable.iter().find(|(place, _)| has_path(place)).map(|(_, lines)| *lines)
+    }
+
+    /// The entries of one list in all profiles that apply.
+    pub(super) fn all(&self, list: fn(&Profile) -> &Vec<String>) -> Vec<String> {
+        self.applied.iter().flat_map(|profile| list(profile).clone()).collect()
     }
 
     /// The cache that contains `path`, and the path within it.

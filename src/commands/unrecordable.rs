@@ -74,6 +74,18 @@ impl Unrecordable {
         matches!(self, Self::Signal | Self::TimedOut | Self::Untracked(Signal | OutputFailed))
     }
 
+    /// The setting that may help, as the end of a sentence.
+    pub(super) fn hint(&self) -> &'static str {
+        match self {
+            Self::ChangedDuringRun(_) | Self::UnrestorableChange(_) | Self::MovedDirectory(_) => {
+                " (if that is a cache or a log, add it to `scratch` in evalmesh.toml)"
+            }
+            Self::Untracked(Untracked::StandardInput) => " (add `< /dev/null` if it needs none)",
+            Self::Secret(_) => " (`without_variables` in evalmesh.toml withholds a variable)",
+            _ => "",
+        }
+    }
+
     /// Of several reasons, the most urgent one is reported. It is at least 1.
     pub(super) fn urgency(&self) -> u8 {
         1 + u8::from(self.is_due_to_observation()) + 2 * u8::from(self.is_disturbance())

@@ -1,7 +1,8 @@
 //! Which environment variables an answer depends on.
 //!
 //! A command gets all variables, and its reads of them cannot be observed. So all of them are in
-//! the key, except the *ambient* ones of the profiles, which `mentions` makes inputs where needed.
+//! the key, except the *ambient* ones of the profiles, which `mentions` makes inputs where needed,
+//! and the `PATH`, which counts by what it resolves to.
 //!
 //! Invariant: the hash of a single variable never leaves the machine, because a weak password could
 //! be guessed from it.
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::locations::portable_text;
 use super::patterns::any_matches;
 use super::profile::Profiles;
+use super::search_path::PATH;
 use crate::id::Digest;
 use crate::memo::Redaction;
 use crate::memo::entry::Key;
@@ -32,6 +34,9 @@ impl Variables {
     ) -> Self {
         let keyed = |(name, value): &(OsString, OsString)| {
             let name = name.as_encoded_bytes().escape_ascii().to_string();
+            if name == "PATH" && PATH.is_plain() {
+                return None;
+            }
             if !profiles.is_ambient(&name) {
                 return Some((name, fingerprint(Some(value), dirs)));
             }
@@ -76,4 +81,49 @@ pub(super) fn is_secret(name: &OsStr) -> bool {
 pub(super) fn words(text: &[u8]) -> impl Iterator<Item = &str> {
     let words = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
     words.filter(|word| word.len() > 1).filter_map(|word| str::from_utf8(word).ok())
+}
+
+/// The names of the variables that a line of code seems to read, as in `$NAME`, `getenv("NAME")` or
+/// `process.env.NAME`.
+pub(super) fn read_in(line: &str) -> impl Iterator<Item = &str> {
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let is_read = move |name: &&str| {
+        let before = &line[..name.as_ptr().addr() - line.as_ptr().addr()];
+        let call = before.trim_end_matches(['"', '\'', '(', '[', '{', '!', '.', ' ']);
+        let callee = call.rsplit(|c| !is_name_char(c) && !".:".contains(c)).next().unwrap_or(call);
+        let is_argument = before[call.len()..].contains(['"', '\'', '.']);
+        let is_expanded = ["$", "${", "$("].iter().any(|start| before.ends_with(start));
+        is_expanded || is_argument && callee.to_ascii_lowercase().contains("env")
+    };
+    let is_name = |word: &&str| {
+        word.starts_with(|c: char| c.is_ascii_uppercase())
+            && !word.contains(|c: char| c.is_ascii_lowercase())
+    };
+    line.split(move |c| !is_name_char(c))
+        .filter(|word| word.len() > 1)
+        .filter(is_name)
+        .filter(is_read)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_of_variables_are_told_from_other_words() {
+        for line in [
+            "echo $NAME",
+            "x = ${NAME:-1} OTHER",
+            "cc $(NAME)",
+            "os.environ.get('NAME', OTHER)",
+            "os.environ[\"NAME\"]",
+            "std::env::var_os(\"NAME\")",
+            "option_env!(\"NAME\")",
+            "if (process.env.NAME) throw 'OTHER'",
+            "os.Getenv(\"NAME\")",
+        ] {
+            assert_eq!(read_in(line).collect::<Vec<_>>(), ["NAME"], "{line}");
+        }
+        assert_eq!(read_in("metavar='PATH', env PATH, é$é").count(), 0);
+    }
 }

@@ -12,24 +12,29 @@
 mod bytecode;
 mod changes;
 mod finish;
+mod probes;
 mod processes;
 mod resolve;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs;
+use std::io::{IsTerminal, stdin};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use self::bytecode::Bytecode;
 pub(super) use self::finish::{Changed, Observed};
 use self::processes::{Processes, UnitId, Use};
-use super::input::{self, Input, Inputs, Kind, PROCESSOR};
+use super::cost::{Cost, Stopwatch};
+use super::git;
+use super::input::{self, INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH, PROCESSOR};
 use super::origins::{Origin, Origins};
 use super::output::Output;
 use super::patterns::any_matches;
-use super::profile::{Contents, GitUse, Targets};
+use super::profile::{Contents, GitUse, Profile, Targets};
 use super::question::Question;
 use super::rules::{PathKind, Rules};
+use super::search_path::{PATH, Searches};
 use super::unrecordable::{MAX_INPUTS, Unrecordable};
 use crate::id::Digest;
 use crate::memo::state::{self, ListedEntry};
@@ -65,6 +70,9 @@ pub(super) struct Watcher<'a> {
     listed: BTreeMap<PathBuf, Listing>,
     /// Inputs of other kinds.
     other_inputs: Inputs,
+    /// What it has asked about its terminal.
+    terminal_inputs: Inputs,
+    searches: Searches,
     /// The paths that it changed. A newly created directory stands for everything below it.
     changed: BTreeMap<PathBuf, ChangedPath>,
     /// The destinations of renamed directories, whose contents have no entries in `changed`.
@@ -76,12 +84,17 @@ pub(super) struct Watcher<'a> {
     /// The paths in tool caches that it accessed. Directories and missing paths count too, which
     /// keeps `cargo clean` from being replayed after a build.
     cache_files: BTreeSet<PathBuf>,
+    /// The paths in tool caches that it accessed or changed for more than a check.
+    needed_cache_files: HashSet<PathBuf>,
     /// The existing files that a build tool may have taken for up to date.
     derived: BTreeMap<PathBuf, Derived>,
     /// Bytecode that was used, and that may have been made from other text than its source has.
     doubted_bytecode: Option<PathBuf>,
     /// The directories in `.git` that a program has listed; see [`Self::is_source_search`].
     walked_git_dirs: HashSet<PathBuf>,
+    /// See [`git::shared_dir`].
+    shared_git_dir: Option<PathBuf>,
+    stopwatch: Stopwatch,
     /// Whether it followed a symlink to an absolute path in the workspace. In a copy of the
     /// workspace, that link still leads to the original.
     follows_absolute_symlink: bool,
@@ -102,6 +115,8 @@ struct AccessedPath {
     exposure: Exposure,
     /// Whether all programs that accessed it overwrite their outputs whatever they find.
     is_lenient: bool,
+    /// Whether all accesses were probes; see [`Watcher::is_probe`].
+    is_probed: bool,
 }
 
 /// How much of a path's original state the command has seen, in increasing order.
@@ -122,6 +137,8 @@ struct Listing {
     entries: Vec<ListedEntry>,
     /// See [`AccessedPath::is_lenient`].
     is_lenient: bool,
+    /// Whether the type of its entry `.git` counts for one of the programs that listed it.
+    tells_git: bool,
 }
 
 /// A path that the command changed.
@@ -173,12 +190,29 @@ impl EventSink for Watcher<'_> {
         }
     }
 
+    fn on_terminal_size(&mut self, is_output: bool) {
+        if !self.is_in_check() {
+            let width =
+                Input::new(Kind::Machine, if is_output { OUTPUT_WIDTH } else { INPUT_WIDTH });
+            self.terminal_inputs
+                .entry(width)
+                .or_insert_with_key(|it| it.fingerprint(&self.question.dirs));
+        }
+    }
+
     fn on_access(&mut self, path: &Path, access: Access) {
+        self.stopwatch.on_event(self.processes.traits().compiles);
+        if access == Access::Stat && self.is_first_probe(path) {
+            return;
+        }
         let handled = self.handled_accesses.entry((self.current_process, access)).or_default();
         if self.unrecordable.is_some() || handled.contains(path) {
             return;
         }
         handled.insert(path.to_owned());
+        if let Some(name) = PATH.note(path, &mut self.searches) {
+            self.processes.add_use(|| Use::Program(name.into()));
+        }
         let follows_last_symlink =
             !matches!(access, Access::LinkStat | Access::ReadLink | Access::LinkAttributes);
         let Some(resolved) = self.resolve(path, follows_last_symlink) else { return };
@@ -199,6 +233,7 @@ impl EventSink for Watcher<'_> {
     }
 
     fn on_change(&mut self, path: &Path, change: Change<'_>) {
+        self.stopwatch.on_event(self.processes.traits().compiles);
         if self.unrecordable.is_none() {
             self.track_change(path, change);
         }
@@ -206,8 +241,18 @@ impl EventSink for Watcher<'_> {
 
     fn on_untracked(&mut self, action: Untracked) {
         let reason = Unrecordable::Untracked(action);
+        let profiles = &self.processes.traits().profiles;
+        let is_tolerated = |it: &&Profile| match action {
+            Untracked::TerminalSetup => it.polls_terminal || it.reads_keys,
+            Untracked::Terminal | Untracked::StandardInput => {
+                it.reads_keys && stdin().is_terminal()
+            }
+            _ => false,
+        };
+        if profiles.iter().any(is_tolerated) {
+            return;
+        }
         if action == Untracked::IoUring {
-            let profiles = &self.processes.traits().profiles;
             self.lacked_io_uring |= !profiles.iter().any(|profile| profile.probes_io_uring);
             return;
         }
@@ -252,14 +297,19 @@ impl<'a> Watcher<'a> {
             hashed_unread_bytes: 0,
             listed: BTreeMap::new(),
             other_inputs: Inputs::new(),
+            terminal_inputs: Inputs::new(),
+            searches: Searches::new(),
             changed: BTreeMap::new(),
             moved_dirs: HashSet::new(),
             writers: HashMap::new(),
             dated: HashSet::new(),
             cache_files: BTreeSet::new(),
+            needed_cache_files: HashSet::new(),
             derived: BTreeMap::new(),
             doubted_bytecode: None,
             walked_git_dirs: HashSet::new(),
+            shared_git_dir: git::shared_dir(&question.dirs.workspace),
+            stopwatch: Stopwatch::start(),
             follows_absolute_symlink: false,
             non_symlinks: HashSet::new(),
             kinds: HashMap::new(),
@@ -269,6 +319,11 @@ impl<'a> Watcher<'a> {
         question.path_misses.iter().for_each(|path| watcher.on_access(path, Access::Stat));
         watcher.on_access(&question.program, Access::Execute);
         watcher
+    }
+
+    /// What the exited command would have cost unobserved.
+    pub(super) fn cost(&self) -> Cost {
+        self.stopwatch.cost()
     }
 
     /// Keeps only the first reason, because later ones are often its consequences.
@@ -289,6 +344,12 @@ impl<'a> Watcher<'a> {
                     profile.always_runs_in(&profile.options_in_file(&text));
             }
         }
+        // The file is chosen by this variable.
+        if !self.is_in_check() && path.ancestors().nth(2).is_some_and(|it| it.ends_with("terminfo"))
+        {
+            self.terminal_inputs
+                .extend([Input::new(Kind::Variable, "TERM").now(&self.question.dirs)]);
+        }
         self.track_access(path, Exposure::Content);
     }
 
@@ -298,6 +359,7 @@ impl<'a> Watcher<'a> {
         match self.kind(path) {
             PathKind::Ignored => {}
             PathKind::Cache(contents) => self.track_cache_file(path, contents, exposure),
+            PathKind::Ordinary if self.rules.is_bookkeeping(path) => {}
             PathKind::Ordinary | PathKind::Temporary => {
                 let targets = self.processes.tool().map(|tool| tool.build.targets);
                 // A build tool asks for the time of every file, which says nothing about one job.
@@ -329,19 +391,22 @@ impl<'a> Watcher<'a> {
             let len = fs::symlink_metadata(path).map_or(0, |it| it.len());
             if len > SMALL_FILE_BYTES { len } else { 0 }
         };
-        let mut exposure = exposure;
+        let (mut exposure, mut is_probed) = (exposure, !is_read && self.is_probe(path));
         if let Some(known) = self.accessed.get_mut(path) {
             if is_read && known.exposure < exposure && known.kind == Kind::State {
                 self.hashed_unread_bytes = self.hashed_unread_bytes.saturating_sub(large_len());
             }
             known.exposure = known.exposure.max(exposure);
             known.is_lenient &= is_lenient;
+            known.is_probed &= is_probed || sees_only_type;
             if known.kind == Kind::State || sees_only_type || known.kind == Kind::Stamp && !is_read
             {
                 return;
             }
             (exposure, is_lenient) = (known.exposure, known.is_lenient);
-            if fingerprint(known.kind, path) != known.fingerprint {
+            is_probed &= known.kind == Kind::Type || known.is_probed;
+            if fingerprint(known.kind, path) != known.fingerprint && !self.rules.is_disposable(path)
+            {
                 return self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
             }
         }
@@ -355,13 +420,17 @@ impl<'a> Watcher<'a> {
             Kind::State
         };
         let fingerprint = fingerprint(kind, path);
-        self.accessed
-            .insert(path.to_owned(), AccessedPath { kind, fingerprint, exposure, is_lenient });
+        let accessed = AccessedPath { kind, fingerprint, exposure, is_lenient, is_probed };
+        self.accessed.insert(path.to_owned(), accessed);
     }
 
     fn track_cache_file(&mut self, path: &Path, contents: Contents, exposure: Exposure) {
         if !self.cache_files.contains(path) {
             self.cache_files.insert(path.to_owned());
+        }
+        self.note_need(path);
+        if contents == Contents::PythonBytecode {
+            self.stopwatch.on_compiled();
         }
         match contents {
             _ if self.is_changed(path) => {}
@@ -381,6 +450,13 @@ impl<'a> Watcher<'a> {
                 self.on_access(&source, Access::Read);
             }
             Contents::PythonBytecode | Contents::Validated => {}
+        }
+    }
+
+    /// Notes that the current process uses or changes a path in a cache.
+    fn note_need(&mut self, path: &Path) {
+        if !self.is_in_check() && !self.needed_cache_files.contains(path) {
+            self.needed_cache_files.insert(path.to_owned());
         }
     }
 
@@ -409,11 +485,17 @@ impl<'a> Watcher<'a> {
         if self.processes.tool().is_none() {
             self.processes.add_use(|| Use::Listing(dir.into()));
         }
-        let is_lenient = self.processes.traits().overwrites_outputs;
+        let traits = self.processes.traits();
+        let (is_lenient, tells_git) = (traits.overwrites_outputs, traits.git == GitUse::Input);
         if let Some(listed) = self.listed.get_mut(dir) {
             listed.is_lenient &= is_lenient;
+            listed.tells_git |= tells_git;
         } else if let Ok(entries) = state::list(dir) {
-            self.listed.insert(dir.to_owned(), Listing { entries, is_lenient });
+            self.listed.insert(dir.to_owned(), Listing { entries, is_lenient, tells_git });
+        }
+        // It is left out of the listing, and counts as if it was probed.
+        if !tells_git && dir == self.question.dirs.workspace {
+            self.add_candidate(&dir.join(".git"), Exposure::Metadata, true);
         }
     }
 
@@ -451,28 +533,6 @@ impl<'a> Watcher<'a> {
         let kind = self.rules.kind(path);
         self.kinds.insert(path.to_owned(), kind);
         kind
-    }
-
-    /// Whether an access is to `.git` and only part of a search for source files, as the program's
-    /// profile says. The files that it finds become inputs anyway.
-    fn is_source_search(&mut self, path: &Path, access: Access) -> bool {
-        let workspace = &self.question.dirs.workspace;
-        let is_in_git = || path.strip_prefix(workspace).is_ok_and(|it| it.starts_with(".git"));
-        match (self.processes.traits().git, access) {
-            (GitUse::Input, _) => false,
-            _ if !is_in_git() => false,
-            (GitUse::ListedFiles, _) => true,
-            (GitUse::Walked, Access::List) => {
-                self.walked_git_dirs.insert(path.to_owned());
-                true
-            }
-            // A walk examines only what it has found in a listing.
-            (GitUse::Walked, Access::Stat | Access::LinkStat | Access::ReadLink) => {
-                let is_walked = |dir| dir == workspace || self.walked_git_dirs.contains(dir);
-                path.parent().is_some_and(is_walked) && exists(path)
-            }
-            (GitUse::Walked, _) => false,
-        }
     }
 
     /// A FIFO has no content to compare, so a command that opens one is cached only if it made it.

@@ -117,6 +117,13 @@ pub fn file_hash(path: impl AsRef<Path>) -> Digest {
     hash
 }
 
+/// As [`file_hash`], for a file whose metadata has just been read. That saves a `stat` on a hit.
+#[cfg(unix)]
+pub(super) fn hash_with(path: &Path, metadata: &Metadata) -> Digest {
+    let known = Stamp::of(metadata).and_then(|stamp| cache().files.get(&stamp).copied());
+    known.unwrap_or_else(|| file_hash(path))
+}
+
 /// Loads the cache that an earlier process saved. A missing or corrupt file is ignored.
 #[cfg(feature = "cli")]
 pub(crate) fn load(path: &Path) {

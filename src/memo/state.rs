@@ -15,7 +15,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use super::contents::file_hash;
+use super::contents::hash_with;
 use super::dependency::Dependency;
 use super::fingerprint::{of_error, tagged};
 use crate::id::Digest;
@@ -84,10 +84,11 @@ impl BaseDirs {
 
 /// Fingerprints the state of a path, without following a final symlink.
 pub(crate) fn of_path(path: &Path) -> Digest {
-    let metadata = match fs::symlink_metadata(path) {
-        Ok(metadata) => metadata,
-        Err(error) => return of_failure(&error),
-    };
+    fs::symlink_metadata(path).map_or_else(|error| of_failure(&error), |it| of_entry(path, &it))
+}
+
+/// As [`of_path`], with the result of its `lstat`.
+pub(crate) fn of_entry(path: &Path, metadata: &fs::Metadata) -> Digest {
     let (kind, mode) = (metadata.file_type(), metadata.permissions().mode() & 0o7777);
     // `tagged` hashes bytes together with a tag, so that different file types never collide.
     let with_mode =
@@ -100,7 +101,7 @@ pub(crate) fn of_path(path: &Path) -> Digest {
     } else if kind.is_dir() {
         with_mode(b"folder", b"")
     } else if kind.is_file() {
-        with_mode(b"file", file_hash(path).as_bytes())
+        with_mode(b"file", hash_with(path, metadata).as_bytes())
     } else if kind.is_block_device() || kind.is_char_device() {
         with_mode(b"device", &metadata.rdev().to_le_bytes())
     } else {

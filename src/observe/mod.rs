@@ -143,8 +143,12 @@ pub(crate) enum Untracked {
     SharedMemory,
     /// Namespaces, mounts or `chroot`, after which paths no longer mean what they mean to us.
     Namespaces,
-    /// The terminal was opened directly, or its settings were changed.
+    /// The terminal was opened directly.
     Terminal,
+    /// The name of standard input was asked for, its terminal was opened by that name, or the
+    /// output's terminal was configured. Reads of the new descriptor are reported only if the
+    /// process waits for them with `epoll`.
+    TerminalSetup,
     /// Standard input was read, or it changed while the command ran.
     StandardInput,
     /// An inherited descriptor other than the standard streams was used or named, as with `>&3`
@@ -210,6 +214,8 @@ pub(crate) trait EventSink {
     fn on_untracked(&mut self, what: Untracked);
     /// A process is about to open `/proc/cpuinfo`.
     fn on_processor_info(&mut self);
+    /// A process asks for the size of a terminal: that of its output, or else that of its input.
+    fn on_terminal_size(&mut self, _is_output: bool) {}
     /// Receives a copy of the command's output, which needs no forwarding. What went to a regular
     /// file arrives after the command has exited. Returns `false` if no more is wanted.
     fn on_output(&mut self, channel: Channel, bytes: &[u8]) -> bool;
@@ -263,6 +269,7 @@ impl std::fmt::Display for Untracked {
             Self::SharedMemory => "it used memory that is shared with other processes",
             Self::Namespaces => "it changed namespaces or mounts",
             Self::Terminal => "it opened the terminal",
+            Self::TerminalSetup => "it set up the terminal",
             Self::StandardInput => "it may have read standard input",
             Self::Descriptor => "it used open files beside the standard streams",
             Self::SharedOutput => "its output was added to a file",

@@ -2,14 +2,19 @@
 //! and its output is compared with that of the same command without evalmesh.
 
 mod changes;
+mod checkouts;
 mod descriptors;
+mod explanations;
 mod origins;
 mod rebuilds;
 mod settings;
+mod shells;
 mod surroundings;
+mod team;
 mod undisturbed;
 mod unseen;
 mod waiting;
+mod wrapping;
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -8,11 +8,13 @@
 //! The node is the local evalmesh daemon. If it is unavailable or the command cannot be observed,
 //! the command runs uncached.
 
+pub(super) mod init;
 pub(super) mod ran;
 pub(super) mod reports;
 mod text;
 
 use std::ffi::OsString;
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,12 +31,16 @@ use crate::error::EvalError;
 use crate::id::Digest;
 use crate::node::control::Client;
 use crate::observe;
+use crate::record::Record;
 use crate::request::{Accept, Name};
 use crate::tools::{Host, Policy};
 
 /// Older answers are not used by default. A command may depend on the date or on file times, which
 /// are not observed.
 const DEFAULT_MAX_AGE: Duration = Duration::from_hours(7 * 24);
+
+/// A file in the data directory. It exists once the user was told that the node cannot be reached.
+const UNREACHABLE_MARKER: &str = "unreachable";
 
 /// The options of `evalmesh run` that apply only to native commands.
 #[derive(Debug, Clone, clap::Args)]
@@ -90,14 +96,15 @@ pub(super) struct Invocation<'a> {
 /// Runs a command or replays its cached answer. Returns the command's exit status.
 pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     let Invocation { argv, mut policy, accept, timeout, options, node, is_verbose } = invocation;
-    let unobserved = || run_unobserved(argv, timeout);
-    let uncached = |reason: &str| {
-        if is_verbose {
+    let question = parse_question(argv)?;
+    let withheld = question.as_ref().map(Question::withheld_variables).unwrap_or_default();
+    let unobserved = || run_unobserved(argv, timeout, &withheld);
+    let uncached = |reason: &str, is_news: bool| {
+        if is_verbose || is_news {
             note!("evalmesh: not cached: {}", printable(reason.trim_start_matches("evalmesh: ")));
         }
         unobserved()
     };
-    let question = parse_question(argv)?;
     // If an outer `evalmesh run` observes this process, it caches this command as part of its own.
     let is_nested = std::env::var_os(NESTED_RUN_VAR).is_some();
     let must_not_run = policy == Policy::Replay || options.explain || options.forget;
@@ -120,8 +127,12 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         let client = match connect(node, &data_dir).await {
             Ok(client) => Arc::new(client),
             Err(error) if must_not_run => return Err(error),
-            Err(error) => return uncached(error.to_string().lines().next().unwrap_or_default()),
+            Err(error) => {
+                let reason = error.to_string();
+                return uncached(reason.lines().next().unwrap_or_default(), is_news(&data_dir));
+            }
         };
+        let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
         // The `Host` looks up and records answers through the node.
         let host =
             Host::from(Arc::clone(&client)).max_age(options.max_age.unwrap_or(DEFAULT_MAX_AGE));
@@ -142,10 +153,16 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
                 note!("evalmesh: waiting for the same command in {}", printable(runner));
             }
         };
-        match commands::run(&host, &data_dir, &question, policy, &on_wait).await {
-            Ok(outcome) => report(&outcome, &client, is_verbose).await,
+        match Box::pin(commands::run(&host, &data_dir, &question, policy, &on_wait)).await {
+            Ok(outcome) => {
+                let record = match outcome.provenance {
+                    Provenance::Replayed { id, .. } if is_verbose => client.explain(id).await.ok(),
+                    _ => None,
+                };
+                report(&outcome, &question, record.as_ref(), is_verbose)
+            }
             Err(error @ (RunError::Node(_) | RunError::Unobservable(_))) if !must_not_run => {
-                uncached(&error.to_string())
+                uncached(&error.to_string(), false)
             }
             Err(RunError::Node(error)) => Err(error.into()),
             Err(RunError::Missing) => {
@@ -160,19 +177,25 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
 
 /// Says what happened, and returns the exit status. What the user has to act on is said even
 /// without `--verbose`.
-async fn report(outcome: &Outcome, client: &Client, is_verbose: bool) -> Result<u8, Failure> {
+fn report(
+    outcome: &Outcome,
+    question: &Question,
+    record: Option<&Record>,
+    is_verbose: bool,
+) -> Result<u8, Failure> {
+    if outcome.status != 0 && outcome.signal.is_none() {
+        let names = question.unlisted_variables();
+        if !names.is_empty() {
+            note!("evalmesh: {}", printable(&text::withheld(&names)));
+        }
+    }
     if let Some(doubt @ Doubt::OtherCheckout(_)) = &outcome.doubt {
         note!("evalmesh: warning: {}", printable(&doubt.to_string()));
     }
-    let (record, is_urgent) = match &outcome.provenance {
-        Provenance::Replayed { id, .. } if is_verbose => (client.explain(*id).await.ok(), false),
-        Provenance::Ran(Err(why)) => {
-            (None, why.is_due_to_observation() || matches!(why, Unrecordable::UnmatchedInput(_)))
-        }
-        _ => (None, false),
-    };
+    let is_urgent = matches!(&outcome.provenance, Provenance::Ran(Err(why))
+        if why.is_due_to_observation() || matches!(why, Unrecordable::UnmatchedInput(_)));
     if is_verbose || is_urgent {
-        note!("evalmesh: {}", printable(&summary(outcome, record.as_ref())));
+        note!("evalmesh: {}", printable(&summary(outcome, record)));
     }
     if let Some(signal) = outcome.signal {
         observe::end_with_signal(signal);
@@ -184,6 +207,21 @@ async fn report(outcome: &Outcome, client: &Client, is_verbose: bool) -> Result<
         }
         _ => Ok(outcome.status),
     }
+}
+
+/// Runs a build for a shim: observed, but neither looked up nor recorded. Returns `None` if it has
+/// not run, because it cannot be observed.
+pub(super) fn observe_build(argv: &[OsString], data_dir: &Path) -> Option<Result<u8, Failure>> {
+    let question =
+        parse_question(argv).ok()?.filter(|_| observe::IS_POSSIBLE && observe::is_allowed())?;
+    let outcome = commands::observe_build(data_dir, &question).ok()?;
+    Some(report(&outcome, &question, None, false))
+}
+
+/// Whether the user has not been told yet, since its last answer, that the node cannot be reached.
+fn is_news(data_dir: &Path) -> bool {
+    let marker = fs::File::create_new(data_dir.join(UNREACHABLE_MARKER));
+    !marker.is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
 }
 
 /// Connects to the node. Starts one if there is none, unless `--no-daemon` was given.
@@ -214,8 +252,6 @@ fn with_probability(percent: f64) -> bool {
 
 /// The question that a command line asks. `None` if the line is not UTF-8.
 fn parse_question(argv: &[OsString]) -> Result<Option<Question>, Failure> {
-    let dir = std::env::current_dir()
-        .map_err(|error| Failure::unreadable(Path::new("the current directory"), &error))?;
     let text = argv.iter().map(|arg| arg.to_str().map(str::to_owned)).collect::<Option<Vec<_>>>();
     let Some(text) = text else { return Ok(None) };
     let missing = || {
@@ -231,35 +267,54 @@ fn parse_question(argv: &[OsString]) -> Result<Option<Question>, Failure> {
             "it is not on the PATH; name its file, as in `./program`",
         )
     };
-    let question = Question::new(text, dir).map_err(|error| match error {
+    Question::new(text, current_dir()?).map_err(settings_failure)?.ok_or_else(missing).map(Some)
+}
+
+fn current_dir() -> Result<PathBuf, Failure> {
+    std::env::current_dir()
+        .map_err(|error| Failure::unreadable(Path::new("the current directory"), &error))
+}
+
+fn settings_failure(error: SettingsError) -> Failure {
+    match error {
         SettingsError::Unreadable(path, error) => Failure::unreadable(&path, &error),
         SettingsError::Invalid { path, line, cause } => {
             let message = format!("{}, line {line}: {cause}", path.display());
             Failure::new(exit::INPUT, message, "docs/commands.md describes the settings")
         }
-    })?;
-    question.ok_or_else(missing).map(Some)
+    }
 }
 
 /// Replaces this process with the command, uncached. Returns only on failure.
-fn run_unobserved(argv: &[OsString], timeout: Option<Duration>) -> Result<u8, Failure> {
+fn run_unobserved(
+    argv: &[OsString],
+    timeout: Option<Duration>,
+    withheld: &[OsString],
+) -> Result<u8, Failure> {
     if let Some(timeout) = timeout {
         // After `exec` nothing of evalmesh is left to enforce the timeout, so `timeout(1)` does.
         let time = format!("{}s", timeout.as_secs_f64());
         let argv: Vec<_> =
             ["timeout".into(), time.into()].into_iter().chain(argv.to_vec()).collect();
-        return run_unobserved(&argv, None);
+        return run_unobserved(&argv, None, withheld);
     }
     let program = find_program(Path::new(&argv[0])).unwrap_or_else(|| PathBuf::from(&argv[0]));
-    exec(&program, argv)
+    exec(&program, argv, withheld)
 }
 
 /// Replaces this process with `program`. Returns only on failure.
-pub(super) fn exec(program: &Path, argv: &[OsString]) -> Result<u8, Failure> {
+pub(super) fn exec(
+    program: &Path,
+    argv: &[OsString],
+    withheld: &[OsString],
+) -> Result<u8, Failure> {
     use std::os::unix::process::CommandExt;
 
     let mut command = std::process::Command::new(program);
     observe::restore_startup_state(&mut command);
+    for name in withheld {
+        command.env_remove(name);
+    }
     let error = command.arg0(&argv[0]).args(&argv[1..]).exec();
     Err(Failure::no_program(program, &error))
 }

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde_json::json;
+
 use super::connect;
 use super::text::{age_and_node, format_duration};
 use crate::cassette::Selection;
 use crate::cli::command_node::NodeArgs;
-use crate::cli::{Failure, exit, print_text, runtime};
+use crate::cli::{Failure, exit, print_text, printable, runtime};
 use crate::commands::{explain, saved};
 use crate::error::EvalError;
 use crate::memo::FLAKY;
@@ -23,15 +25,34 @@ pub(in crate::cli) struct Args {
     node: NodeArgs,
 }
 
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct SavedArgs {
+    /// Print one JSON object.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
 /// `evalmesh saved`: prints the time saved and the number of cache hits for each command on this
 /// machine.
-pub(in crate::cli) fn saved(args: &Args) -> Result<u8, Failure> {
+pub(in crate::cli) fn saved(args: &SavedArgs) -> Result<u8, Failure> {
     let data_dir: PathBuf = args.node.data.resolve()?;
     let saved = saved::read(&data_dir).map_err(|error| Failure::unreadable(&data_dir, &error))?;
     let mut rows: Vec<_> = saved.into_iter().collect();
     rows.sort_by_key(|(_, saved)| std::cmp::Reverse(saved.time));
     let total: Duration = rows.iter().map(|(_, saved)| saved.time).sum();
+    if args.json {
+        let row = |(command, saved): &(String, saved::Saved)| {
+            let ms = saved.time.as_millis();
+            json!({ "command": command, "hits": saved.answers, "saved_ms": ms })
+        };
+        let commands: Vec<_> = rows.iter().map(row).collect();
+        let object = json!({ "saved_ms": total.as_millis(), "commands": commands });
+        return print_text(&format!("{object}\n")).map(|()| exit::OK);
+    }
     let row = |(command, saved): &(String, saved::Saved)| {
+        let command = printable(command);
         format!("{:>12}  {:>6} x  {command}\n", format_duration(saved.time), saved.answers)
     };
     let rows: String = rows.iter().map(row).collect();

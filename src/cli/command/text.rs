@@ -31,11 +31,20 @@ pub(super) fn summary(outcome: &Outcome, record: Option<&Record>) -> String {
         Provenance::Ran(Err(why)) => {
             format!("ran, {}, not kept: {why}", format_duration(outcome.took))
         }
-        Provenance::Replayed { original_duration, .. } => {
+        Provenance::Replayed { bare, .. } => {
             let age_and_node =
                 record.map_or_else(String::new, |record| format!(", {}", age_and_node(record)));
-            let saved = format_duration(original_duration.saturating_sub(outcome.took));
+            let saved = format_duration(bare.saturating_sub(outcome.took));
             format!("same inputs{age_and_node}; saved {saved}")
         }
     }
+}
+
+/// The note after a failure of a command that did not get these variables.
+pub(super) fn withheld(names: &[String]) -> String {
+    const MAX_NAMED: usize = 8;
+    let more = names.len().checked_sub(MAX_NAMED).filter(|more| *more > 0);
+    let more = more.map_or_else(String::new, |more| format!(" and {more} more"));
+    let names = names[..names.len().min(MAX_NAMED)].join(", ");
+    format!("variables were withheld, because evalmesh.toml does not list them: {names}{more}")
 }

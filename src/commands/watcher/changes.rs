@@ -194,7 +194,9 @@ impl Watcher<'_> {
         self.track_access(from, Exposure::Content);
         // The contents of a pre-existing directory would become outputs without being inputs, so
         // the result of the command must not be cached.
-        if moves_dir && !self.is_changed(from) && self.kind(from) != PathKind::Ignored {
+        if moves_dir && self.rules.is_disposable(from) && self.rules.is_disposable(to) {
+            self.moved_dirs.insert(from.to_owned());
+        } else if moves_dir && !self.is_changed(from) && self.kind(from) != PathKind::Ignored {
             self.mark_unrecordable(Unrecordable::MovedDirectory(from.to_owned()));
         }
         self.invalidate_non_symlinks(to);
@@ -214,6 +216,9 @@ impl Watcher<'_> {
     /// Marks a path as changed, and saves the fingerprint (hash) of its original state.
     fn mark_changed(&mut self, path: &Path) {
         let kind = self.kind(path);
+        if matches!(kind, PathKind::Cache(_)) {
+            self.note_need(path);
+        }
         if self.is_changed(path) || kind == PathKind::Ignored {
             return;
         }
@@ -232,7 +237,10 @@ impl Watcher<'_> {
             },
         };
         // This is the last chance to notice that another process edited what the command read.
-        if changed.exposure == Exposure::Content && input::of_state(path) != changed.before {
+        if changed.exposure == Exposure::Content
+            && input::of_state(path) != changed.before
+            && !self.rules.is_disposable(path)
+        {
             self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
         }
         self.changed.insert(path.to_owned(), changed);

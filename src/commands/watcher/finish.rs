@@ -4,11 +4,14 @@
 //! - `accessed` and `listings` make an input of each path that it examined or listed;
 //! - `derived` adds the sources of the generated files that it used, or finds that they are
 //!   unknown;
+//! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
 //! - `recipes` says what its own generated files were made from.
 
 mod accessed;
 mod derived;
 mod listings;
+mod lock_files;
+mod portable;
 mod recipes;
 mod written;
 
@@ -20,7 +23,6 @@ use super::{Exposure, Watcher, exists};
 use crate::commands::doubt::Doubt;
 use crate::commands::git;
 use crate::commands::input::{Input, Inputs, Kind};
-use crate::commands::locations::Location;
 use crate::commands::origins::Generated;
 use crate::commands::output::Output;
 use crate::commands::profile::Contents;
@@ -39,6 +41,12 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) left: Inputs,
     /// The files of the workspace whose content counts, each with whether it is installed there.
     pub(in crate::commands) read: Vec<(PathBuf, bool)>,
+    /// Those of which only the type counts, unless the project's code names them or has one of the
+    /// `measuring_words`.
+    pub(in crate::commands) probed: Vec<PathBuf>,
+    pub(in crate::commands) measuring_words: Vec<String>,
+    /// The ambient variables that count if an installed file among those read names them.
+    pub(in crate::commands) package_variables: Vec<String>,
     /// The paths that a replay must restore.
     pub(in crate::commands) changes: Vec<Changed>,
     /// Files in caches that tell later runs how this one ended.
@@ -70,14 +78,13 @@ impl Watcher<'_> {
     /// Returns the inputs and outputs of the exited command, or why its answer cannot be recorded.
     pub(in crate::commands) fn finish(mut self) -> Result<Observed, Unrecordable> {
         let dirs = &self.question.dirs;
-        let (written, changes) = self.written_or_removed()?;
+        let (written, mut changes) = self.written_or_removed()?;
         let (mut inputs, listings) = (self.accessed_inputs()?, self.listing_inputs()?);
         inputs.extend(listings.values().cloned());
         self.add_listed_changes(&mut inputs);
         inputs.extend(self.other_inputs.clone());
-        if self.follows_absolute_symlink {
-            inputs.extend([Input::location(Location::Workspace).now(dirs)]);
-        }
+        self.add_surroundings(&mut inputs);
+        self.loosen_lock_files(&mut inputs, &mut changes);
         let was_read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
         let mut read: BTreeSet<_> = was_read.map(|(path, _)| path.clone()).collect();
         let doubt = self.add_sources(&mut inputs, &mut read);
@@ -85,11 +92,13 @@ impl Watcher<'_> {
         let code = outside.filter(|path| !self.rules.is_installed(path) && path.is_file());
         let foreign = git::in_other_checkout(&dirs.workspace, code);
         let doubt = foreign.map(|path| Doubt::OtherCheckout(path.display().to_string())).or(doubt);
-        let left = self.left_behind(&written, doubt.is_some());
+        let mut left = self.left_behind(&written, doubt.is_some());
+        left.extend(self.terminal_inputs.clone());
         if doubt.is_some() {
             self.add_times(&mut inputs);
         }
         let inside = read.into_iter().filter(|path| path.starts_with(&dirs.workspace));
+        let inside = inside.filter(|path| self.relocated(path).is_none());
         let read = inside.map(|path| (path.clone(), self.rules.is_installed(&path))).collect();
         let profiles = self.question.project.profiles();
         let in_caches = self.cache_files.iter().chain(&written);
@@ -101,6 +110,9 @@ impl Watcher<'_> {
             doubt,
             left,
             read,
+            probed: self.probed_files(),
+            measuring_words: self.rules.all(|profile| &profile.probes_unless),
+            package_variables: self.rules.all(|profile| &profile.ambient_in_packages),
             changes,
             last_run_files: last_run.cloned().collect(),
             generated: self.generated(written, &listings),
@@ -114,24 +126,26 @@ impl Watcher<'_> {
         let left = written.iter().chain(self.changed.keys().filter(|path| exists(path)));
         let left = left.filter(|path| !self.rules.is_restored(path));
         let used = self.cache_files.iter().filter(|path| !self.rules.is_installed(path));
-        let paths: Vec<_> = if self.question.is_check {
-            // A check needs only the reports that it was asked to write, and the files in doubt.
-            let is_named = |path: &&PathBuf| {
-                let path = path.to_string_lossy();
-                self.question.argv.iter().any(|arg| arg.contains(&*path))
-            };
-            let is_doubted = |path: &&PathBuf| {
-                let kind = self.rules.kind(path);
-                has_doubt && kind != PathKind::Cache(Contents::Validated) && path.is_file()
-            };
-            left.filter(is_named).chain(used.filter(is_doubted)).collect()
-        } else {
-            // A replay cannot bring back `target/debug/app`, so `cargo build` is replayed only
-            // while all is unchanged that it used in tool caches, or left behind.
-            left.chain(used).collect()
+        // A replay cannot bring back `target/debug/app`, so `cargo build` is replayed only while
+        // all is unchanged that it used in tool caches, or left behind. A check needs only the
+        // reports that it was asked to write, and the files in doubt.
+        let is_needed = |path: &PathBuf| {
+            let is_cached = || matches!(self.rules.kind(path), PathKind::Cache(_));
+            !self.question.is_check && (self.needed_cache_files.contains(path) || !is_cached())
         };
+        let is_named = |path: &PathBuf| {
+            let path = path.to_string_lossy();
+            self.question.argv.iter().any(|arg| arg.contains(&*path))
+        };
+        let is_doubted = |path: &PathBuf| {
+            has_doubt
+                && self.rules.kind(path) != PathKind::Cache(Contents::Validated)
+                && path.is_file()
+        };
+        let left = left.filter(|path| is_needed(path) || is_named(path));
+        let used = used.filter(|path| is_needed(path) || is_doubted(path));
         let dirs = &self.question.dirs;
-        paths.into_iter().map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)).collect()
+        left.chain(used).map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)).collect()
     }
 
     /// Adds the times of the files that the command found. They decided which generated files its
@@ -139,7 +153,8 @@ impl Watcher<'_> {
     fn add_times(&self, inputs: &mut Inputs) {
         let dirs = &self.question.dirs;
         let counts = |path: &&PathBuf| !self.is_changed(path) && path.is_file();
-        let files = self.accessed.keys().filter(counts);
+        let files = self.accessed.iter().filter(|(_, it)| !it.is_probed).map(|(path, _)| path);
+        let files = files.filter(counts);
         inputs.extend(files.map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)));
     }
 }

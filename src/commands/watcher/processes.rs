@@ -4,13 +4,14 @@
 //! a *job*, together with all descendants. A file that a job writes is made from what that job
 //! read, not from everything that the command read.
 
+use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use crate::commands::patterns::any_matches;
-use crate::commands::profile::{Build, GitUse, Profile, Profiles, find_option};
+use crate::commands::profile::{Build, GitUse, Profile, Profiles, find_option, is_check};
 use crate::commands::settings::Environment;
 use crate::observe::{Process, Program};
 
@@ -26,6 +27,11 @@ pub(super) struct Traits<'a> {
     pub(super) profiles: Vec<&'a Profile>,
     pub(super) overwrites_outputs: bool,
     pub(super) git: GitUse,
+    /// Whether it is a check, or was started by one.
+    pub(super) is_in_check: bool,
+    pub(super) compiles: bool,
+    /// The folder of `probes_at_start`, until it has been examined.
+    pub(super) first_probe: RefCell<Option<PathBuf>>,
 }
 
 /// A build tool, one of its jobs, or the rest of the command.
@@ -57,6 +63,7 @@ pub(super) struct Tool<'a> {
 pub(super) enum Use {
     Path(Rc<Path>),
     Listing(Rc<Path>),
+    Program(Rc<OsStr>),
     Processor,
 }
 
@@ -94,9 +101,9 @@ impl<'a> Processes<'a> {
             None => (traits, unit),
             // A build tool that executes another program is none any more.
             Some(program) if is_tool => {
-                self.start(program, self.units[unit].parent.unwrap_or(ROOT))
+                self.start(program, &traits, self.units[unit].parent.unwrap_or(ROOT))
             }
-            Some(program) => self.start(program, unit),
+            Some(program) => self.start(program, &traits, unit),
         };
         self.all.push(self.current.clone());
     }
@@ -159,7 +166,12 @@ impl<'a> Processes<'a> {
     }
 
     /// The traits and unit of a program that starts within `unit`.
-    fn start(&mut self, program: &Program, mut unit: UnitId) -> (Rc<Traits<'a>>, UnitId) {
+    fn start(
+        &mut self,
+        program: &Program,
+        parent: &Traits<'a>,
+        mut unit: UnitId,
+    ) -> (Rc<Traits<'a>>, UnitId) {
         let text = |text: &OsString| text.to_string_lossy().into_owned();
         let line: Vec<_> = program.args.iter().map(text).collect();
         let args = line.get(1..).unwrap_or_default();
@@ -174,7 +186,13 @@ impl<'a> Processes<'a> {
         }
         let name = program.path.file_name().unwrap_or_default().as_encoded_bytes();
         traits.overwrites_outputs = self.tools(unit).any(|it| any_matches(&it.build.helpers, name));
-        for (profile, own_args) in self.profiles.of(&[&names[0], &names[1]], args) {
+        let profiles = self.profiles.of(&[&names[0], &names[1]], args);
+        traits.is_in_check = parent.is_in_check || is_check(&profiles, false);
+        for (profile, own_args) in profiles {
+            if let Some(folder) = profile.probes_at_start.as_deref().and_then(variable) {
+                traits.first_probe = RefCell::new(Some(folder.into()));
+            }
+            traits.compiles |= profile.compiles;
             let found = profile.always_runs_with(own_args, &variable);
             self.always_runs = self.always_runs.take().or(found);
             traits.overwrites_outputs |= profile.overwrites_outputs;

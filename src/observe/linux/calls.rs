@@ -71,10 +71,12 @@ pub(super) enum Syscall {
     /// Starts a thread or process. The first argument points to the flags, so only the observer,
     /// not the filter, can tell whether they make a namespace.
     Clone3,
-    /// Changes how a terminal behaves.
-    SetTerminal { terminal: ArgIndex },
+    /// Changes how a terminal behaves, or asks for its size.
+    ControlTerminal { terminal: ArgIndex, request: ArgIndex },
     /// Reads from a descriptor that may be 0.
     ReadStdin { fd: ArgIndex },
+    /// Adds a descriptor to an `epoll` set.
+    Poll { fd: ArgIndex },
     /// Moves or asks for the offset of a descriptor that may be 0.
     SeekStdin,
     /// Copies the descriptor in the first argument.
@@ -117,6 +119,8 @@ pub(super) enum When {
     NonZero(ArgIndex),
     /// If this argument is descriptor 0, unless the command's standard input is `/dev/null`.
     Stdin(ArgIndex),
+    /// If this argument is `EPOLL_CTL_ADD`, with the same exception.
+    Polls(ArgIndex),
     /// If one of these bits is set in this argument.
     AnyBit(ArgIndex, i32),
     /// If this argument is one of these values.
@@ -143,8 +147,11 @@ const FATAL: &[u32] = &[libc::SIGKILL.cast_unsigned(), libc::SIGTERM.cast_unsign
 /// The descriptors above 2 that any shell can name in a redirection.
 const REDIRECTABLE: &[u32] = &[3, 4, 5, 6, 7, 8, 9];
 
-/// `TCSETS`, `TCSETSW`, `TCSETSF` and their `termios2` variants, on both x86-64 and ARM64.
-const SET_TERMINAL: &[u32] = &[0x5402, 0x5403, 0x5404, 0x402c_542b, 0x402c_542c, 0x402c_542d];
+/// `TIOCGWINSZ`, on both x86-64 and ARM64.
+pub(super) const TERMINAL_SIZE: u32 = 0x5413;
+/// That, and `TCSETS`, `TCSETSW`, `TCSETSF` with their `termios2` variants.
+const TERMINAL: &[u32] =
+    &[TERMINAL_SIZE, 0x5402, 0x5403, 0x5404, 0x402c_542b, 0x402c_542c, 0x402c_542d];
 
 /// Whether flags of `clone` make a namespace.
 pub(super) fn makes_namespace(flags: u64) -> bool {
@@ -241,6 +248,7 @@ const STDIN_READS: &[Row] = &[
     (libc::SYS_copy_file_range, When::Stdin(0), Syscall::ReadStdin { fd: 0 }),
     (libc::SYS_sendfile, When::Stdin(1), Syscall::ReadStdin { fd: 1 }),
     (libc::SYS_lseek, When::Stdin(0), Syscall::SeekStdin),
+    (libc::SYS_epoll_ctl, When::Polls(1), Syscall::Poll { fd: 2 }),
 ];
 
 /// Calls that ARM64 has only in their `*at` or 64-bit form.
@@ -375,6 +383,10 @@ const EXTERNAL: &[Row] = &[
     always(libc::SYS_process_vm_readv, Syscall::Process { pid: 0 }),
     always(libc::SYS_process_vm_writev, Syscall::Process { pid: 0 }),
     (libc::SYS_ptrace, When::OneOf(0, ATTACH), Syscall::Trace),
-    (libc::SYS_ioctl, When::OneOf(1, SET_TERMINAL), Syscall::SetTerminal { terminal: 0 }),
+    (
+        libc::SYS_ioctl,
+        When::OneOf(1, TERMINAL),
+        Syscall::ControlTerminal { terminal: 0, request: 1 },
+    ),
     always(libc::SYS_io_uring_setup, Syscall::IoUring),
 ];

@@ -106,7 +106,7 @@ fn program(intercept_stdin: bool, descriptors: &[RawFd]) -> Vec<sock_filter> {
         }
     }
     for (call, when, _) in table() {
-        if matches!(when, When::Stdin(_)) && !intercept_stdin {
+        if matches!(when, When::Stdin(_) | When::Polls(_)) && !intercept_stdin {
             continue;
         }
         let block = compile_condition(*when);
@@ -138,6 +138,10 @@ fn compile_condition(when: When) -> Vec<sock_filter> {
         When::Stdin(index) => {
             // Notify if the argument is descriptor 0.
             vec![load_argument(index, LOW_HALF), jump(BPF_JEQ, 0, 0, 1), NOTIFY, ALLOW]
+        }
+        When::Polls(index) => {
+            let add = libc::EPOLL_CTL_ADD.cast_unsigned();
+            vec![load_argument(index, LOW_HALF), jump(BPF_JEQ, add, 0, 1), NOTIFY, ALLOW]
         }
         When::NonZero(index) => vec![
             load_argument(index, LOW_HALF),

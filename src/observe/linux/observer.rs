@@ -316,6 +316,9 @@ impl Observer {
             Target::Device(_) => sink.on_untracked(Untracked::Device),
             // A mere `stat` of the terminal reads nothing from it.
             Target::Untracked(Untracked::Terminal) if !is_opened => {}
+            Target::Untracked(Untracked::StandardInput) if how == Access::ReadLink => {
+                sink.on_untracked(Untracked::TerminalSetup);
+            }
             // `/proc` itself reveals other processes only when it is listed.
             Target::ProcRoot if how != Access::List => {}
             Target::ProcRoot => sink.on_untracked(Untracked::Processes),
@@ -339,6 +342,9 @@ impl Observer {
             }
         };
         let Some(raw) = self.read_path(notification, arg, sink) else { return };
+        if has_flag(flags, libc::O_NOCTTY | libc::O_RDWR) && self.inherited.is_stdin(&raw.bytes) {
+            return sink.on_untracked(Untracked::TerminalSetup);
+        }
         match self.resolve(notification, raw, sink) {
             // At startup, bash opens `/dev/tty` with `O_NONBLOCK` just to see whether it exists.
             Target::Untracked(Untracked::Terminal) if has_flag(flags, libc::O_NONBLOCK) => {}

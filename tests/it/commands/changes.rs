@@ -288,3 +288,13 @@ fn a_replay_does_not_undo_what_another_command_did_to_its_output() {
     let mode = fs::metadata(project.path("out")).expect("a file").permissions();
     assert_eq!(std::os::unix::fs::PermissionsExt::mode(&mode) & 0o777, 0o600);
 }
+
+#[test]
+fn a_file_that_is_overwritten_and_removed_does_not_survive_a_replay() {
+    let (project, line) = (Project::new(), ["sh", "-c", "echo > scratch; rm scratch"]);
+    project.step("first", &line, Runs);
+    project.step("again", &line, Remembered);
+    project.write("scratch", "old");
+    project.step("it is there", &line, Runs);
+    project.by_hand("test ! -e scratch");
+}

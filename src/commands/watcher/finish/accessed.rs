@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use crate::commands::input::{self, Input, Inputs, Kind};
+use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::Unrecordable;
 use crate::commands::watcher::{AccessedPath, Exposure, Watcher, exists, fingerprint};
 use crate::id::Digest;
@@ -22,12 +23,33 @@ impl Watcher<'_> {
             }
             inputs.extend(self.input_for(path, accessed));
         }
+        // The command wrote a file blindly and removed it, so it would remove one that is there.
+        for (path, changed) in
+            self.changed.iter().filter(|(_, it)| it.exposure == Exposure::Nothing)
+        {
+            if input::is_absent(changed.before) && !exists(path) && self.rules.is_restored(path) {
+                inputs
+                    .insert(Input::at(Kind::Existence, path, &self.question.dirs), changed.before);
+            }
+        }
         Ok(inputs)
     }
 
     /// Returns `None` if the answer does not depend on the path after all.
     pub(super) fn input_for(&self, path: &Path, it: &AccessedPath) -> Option<(Input, Digest)> {
         let is_output = self.is_own_change(path);
+        let dirs = &self.question.dirs;
+        // A parent folder has another name for each checkout, and exists for each.
+        if it.is_probed && !is_output && !path.starts_with(&dirs.workspace) {
+            return None;
+        }
+        if !is_output
+            && it.kind == Kind::State
+            && it.exposure >= Exposure::Metadata
+            && let Some(relocated) = self.relocated(path)
+        {
+            return Some(relocated);
+        }
         let (kind, fingerprint) =
             match if is_output { self.exposure_of_output(path, it) } else { it.exposure } {
                 Exposure::Nothing => return None,
@@ -36,7 +58,7 @@ impl Watcher<'_> {
                 _ if input::is_absent(it.fingerprint) => (Kind::Existence, it.fingerprint),
                 Exposure::Metadata | Exposure::Content => (it.kind, it.fingerprint),
             };
-        Some((Input::at(kind, path, &self.question.dirs), fingerprint))
+        Some((Input::at(kind, path, dirs), fingerprint))
     }
 
     /// Whether the command changed this path. Moving a directory changes all paths below it, too.
@@ -53,14 +75,29 @@ impl Watcher<'_> {
         let (existed, exists) = (!input::is_absent(accessed.fingerprint), exists(path));
         // Created and removed again, probably under a random name.
         let is_scratch_file = exposure == Exposure::Existence && !existed && !exists;
+        // A check looked whether a name was free in the temporary folder, and took it.
+        let is_scratch_file = is_scratch_file
+            || !existed
+                && self.question.is_check
+                && self.rules.kind(path) == PathKind::Temporary
+                && is_random(path);
         let is_rebuilt = exposure < Exposure::Content && exists && accessed.is_lenient;
         // The answer stays valid for the next run, although the file exists by then.
         let is_new_lock_file = !existed && exists && self.rules.is_lock_file(path);
         match exposure {
+            _ if self.rules.is_disposable(path) => Exposure::Nothing,
             _ if is_scratch_file || is_rebuilt || is_new_lock_file => Exposure::Nothing,
             // A test or linter overwrote its last report without reading it.
             Exposure::Metadata if exists && self.question.is_check => Exposure::Existence,
             _ => exposure,
         }
     }
+}
+
+/// Whether a file's name seems to have a time, a process id or random letters in it.
+fn is_random(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+    let count = |is_of_class: fn(&u8) -> bool| name.iter().filter(|it| is_of_class(it)).count();
+    count(u8::is_ascii_digit) >= 3
+        || name.len() >= 16 && count(u8::is_ascii_uppercase).min(count(u8::is_ascii_lowercase)) >= 3
 }

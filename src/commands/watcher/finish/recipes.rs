@@ -1,7 +1,7 @@
 //! Says what the files that a command generated were made from.
 
 use std::collections::{BTreeSet, HashMap};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::listings::Listings;
 use crate::commands::input::{Input, Kind, PROCESSOR};
@@ -31,8 +31,15 @@ impl Watcher<'_> {
             if writers.iter().any(|unit| units[*unit].is_tainted && units[*unit].tool.is_none()) {
                 continue;
             }
-            let recipe = *recipes.entry(writers).or_insert_with(|| {
-                let sources = writers.iter().flat_map(|unit| self.sources_of(*unit, listings));
+            let is_lock_file = self.rules.is_lock_file(&path);
+            let recipe = *recipes.entry((writers, is_lock_file)).or_insert_with(|| {
+                let sources = writers.iter().flat_map(|unit| {
+                    if is_lock_file {
+                        self.sources_of_lock(&path, *unit)
+                    } else {
+                        self.sources_of(*unit, listings)
+                    }
+                });
                 let recipe = builder.add(tool.profile.name(), sources);
                 let outermost = self.processes.tools(writers[0]).last().unwrap_or(tool);
                 generated.settings.push(settings.of(&builder.built, recipe, &outermost.env));
@@ -41,6 +48,20 @@ impl Watcher<'_> {
             generated.files.push((path, Origin::Built(recipe)));
         }
         Generated { recipes: builder.built, ..generated }
+    }
+
+    /// What a tool made a lock file from: all that it read. Nothing if that includes an older lock
+    /// file or the network.
+    fn sources_of_lock(&self, path: &Path, unit: UnitId) -> Vec<(Input, Digest)> {
+        let unit = &self.processes.units[unit];
+        let read = unit.uses.iter().filter(|_| self.is_new(path) && !unit.is_tainted);
+        let source = |used: &Use| match used {
+            Use::Path(read) if !self.is_own_change(read) => {
+                self.input_for(read, self.accessed.get(&**read)?)
+            }
+            _ => None,
+        };
+        read.filter_map(source).collect()
     }
 
     /// What the files of a unit were made from.
@@ -82,6 +103,7 @@ impl Watcher<'_> {
                 let input = Input::new(Kind::Machine, PROCESSOR);
                 self.other_inputs.get(&input).map(|fingerprint| (input, *fingerprint))
             }
+            Use::Program(name) => self.program(name),
             Use::Listing(dir) => listings.get(&**dir).filter(|_| !self.is_changed(dir)).cloned(),
             // The output of another job counts as the command left it.
             Use::Path(path) if self.is_own_change(path) => {

@@ -1,7 +1,7 @@
 //! Decodes the calls that may use a file which was open before the command started.
 
 use super::Observer;
-use crate::observe::system::calls::{Syscall, descriptor_args, int_arg};
+use crate::observe::system::calls::{Syscall, TERMINAL_SIZE, descriptor_args, int_arg};
 use crate::observe::system::process::read_proc_link;
 use crate::observe::system::sys::Notification;
 use crate::observe::{EventSink, Untracked};
@@ -36,14 +36,23 @@ impl Observer {
         let name = |arg| read_proc_link(notification.pid, &format!("fd/{}", fd(arg)));
         let is_stdin = |arg| fd(arg) == 0 && name(arg).is_ok_and(|it| self.inherited.is_stdin(&it));
         let what = match call {
+            Syscall::ControlTerminal { terminal, request }
+                if fd(request).cast_unsigned() == TERMINAL_SIZE =>
+            {
+                let is_output = name(terminal).is_ok_and(|it| self.inherited.is_output(&it));
+                return sink.on_terminal_size(is_output || fd(terminal) != 0);
+            }
             // An interactive program, such as an editor. Its settings apply only to the
             // pseudoterminal that captures its output, not to the user's terminal.
-            Syscall::SetTerminal { terminal }
+            Syscall::ControlTerminal { terminal, .. }
                 if name(terminal).is_ok_and(|name| self.inherited.is_output(&name)) =>
             {
-                Untracked::Terminal
+                Untracked::TerminalSetup
             }
             Syscall::ReadStdin { fd } if is_stdin(fd) => Untracked::StandardInput,
+            Syscall::Poll { fd } if name(fd).is_ok_and(|it| self.inherited.is_terminal(&it)) => {
+                Untracked::StandardInput
+            }
             Syscall::SeekStdin if self.inherited.has_stdin_offset() && is_stdin(0) => {
                 Untracked::StandardInput
             }

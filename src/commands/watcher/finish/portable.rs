@@ -1,0 +1,91 @@
+//! Keeps what differs between equal checkouts out of the inputs: their paths in installed files,
+//! the names of their parent folders, and the text of the `PATH`.
+
+use std::collections::HashSet;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use crate::commands::input::{Input, Inputs, Kind};
+use crate::commands::locations::{self, Location};
+use crate::commands::search_path::PATH;
+use crate::commands::watcher::{AccessedPath, Exposure, Watcher};
+use crate::id::Digest;
+use crate::memo::state::SEPARATOR;
+
+/// Larger files are programs, whose paths cannot be exchanged.
+const MAX_RELOCATED_BYTES: u64 = 1024 * 1024;
+
+impl Watcher<'_> {
+    /// The input for an unchanged file that an installer has written the checkout's path into.
+    pub(super) fn relocated(&self, path: &Path) -> Option<(Input, Digest)> {
+        let dirs = &self.question.dirs;
+        let dropped_lines = self.rules.relocatable(path)?;
+        let metadata = fs::symlink_metadata(path).ok()?;
+        let is_text = metadata.is_file() && metadata.len() <= MAX_RELOCATED_BYTES;
+        let names_location = || {
+            let text = fs::read(path).unwrap_or_default();
+            !text.contains(&0) && locations::split(&text, dirs).iter().any(|it| it.1.is_some())
+        };
+        if !(metadata.is_symlink() || is_text && (!dropped_lines.is_empty() || names_location())) {
+            return None;
+        }
+        let mut name = dirs.portable_name(path);
+        for line in dropped_lines {
+            name.push(SEPARATOR);
+            name.extend(line.as_bytes());
+        }
+        Some(Input::new(Kind::Relocatable, name).now(dirs))
+    }
+
+    /// The files of which programs asked, as far as their profiles say, only whether they exist.
+    pub(super) fn probed_files(&self) -> Vec<PathBuf> {
+        let is_probed = |(path, it): &(&PathBuf, &AccessedPath)| {
+            it.is_probed
+                && it.exposure == Exposure::Metadata
+                && path.starts_with(&self.question.dirs.workspace)
+                && !self.is_own_change(path)
+        };
+        self.accessed.iter().filter(is_probed).map(|(path, _)| path.clone()).collect()
+    }
+
+    /// Adds the inputs that depend on where the checkout and the programs are.
+    pub(super) fn add_surroundings(&self, inputs: &mut Inputs) {
+        let dirs = &self.question.dirs;
+        if self.follows_absolute_symlink
+            || self.accessed.keys().any(|it| self.rules.is_per_checkout(it))
+        {
+            inputs.extend([Input::location(Location::Workspace).now(dirs)]);
+        }
+        inputs.extend(self.searches.keys().filter_map(|name| self.program(name)));
+        let is_changed = |name| PATH.real_folders().any(|it| self.is_own_change(&it.join(name)));
+        if PATH.is_exposed(|dir| self.listed.contains_key(dir))
+            || self.searches.keys().any(is_changed)
+        {
+            inputs.extend([Input::new(Kind::Variable, "PATH").now(dirs)]);
+        }
+        inputs.extend(self.upward_searches().map(|name| Input::new(Kind::Above, name).now(dirs)));
+    }
+
+    /// The input for a search on the `PATH`.
+    pub(super) fn program(&self, name: &OsStr) -> Option<(Input, Digest)> {
+        Some(PATH.input(name, *self.searches.get(name)?)?.now(&self.question.dirs))
+    }
+
+    /// The names that the command looked for in every parent folder. A deeper checkout has more.
+    fn upward_searches(&self) -> impl Iterator<Item = &[u8]> {
+        let workspace = &self.question.dirs.workspace;
+        let parents: Vec<_> = workspace.ancestors().skip(1).collect();
+        let outside = self.accessed.keys().filter(|path| !path.starts_with(workspace));
+        let outside: HashSet<_> = outside.map(PathBuf::as_path).collect();
+        let names = outside.iter().filter_map(|path| path.strip_prefix(parents.first()?).ok());
+        let is_searched = |name: &&Path| {
+            parents.len() > 1
+                && name.file_name().is_some()
+                && parents.iter().all(|parent| outside.contains(&*parent.join(name)))
+        };
+        let names: Vec<_> = names.filter(is_searched).map(|it| it.as_os_str().as_bytes()).collect();
+        names.into_iter()
+    }
+}

@@ -1,0 +1,68 @@
+//! Recognizes accesses that, as a program's profile says, tell it less than they could.
+
+use std::path::Path;
+
+use super::{Watcher, exists};
+use crate::commands::patterns::any_matches;
+use crate::commands::profile::GitUse;
+use crate::observe::Access;
+
+impl Watcher<'_> {
+    /// Whether the current process is running for a check.
+    pub(super) fn is_in_check(&self) -> bool {
+        self.question.is_check || self.processes.traits().is_in_check
+    }
+
+    /// Whether a `stat` is the one with which the current program validates a variable.
+    pub(super) fn is_first_probe(&self, path: &Path) -> bool {
+        self.processes.traits().first_probe.borrow_mut().take_if(|it| it == path).is_some()
+    }
+
+    /// Whether a `stat` of this path by the current process only asks what kind of thing is there.
+    pub(super) fn is_probe(&self, path: &Path) -> bool {
+        let (workspace, traits) = (&self.question.dirs.workspace, self.processes.traits());
+        match path.strip_prefix(workspace) {
+            // Tools examine each parent folder to resolve a path.
+            Err(_) => {
+                workspace.starts_with(path) && (self.is_in_check() || traits.overwrites_outputs)
+            }
+            Ok(below) if below == ".git" => traits.git > GitUse::Input,
+            Ok(below) => {
+                let name = below.file_name().unwrap_or_default().as_encoded_bytes();
+                traits.profiles.iter().any(|profile| any_matches(&profile.probes, name))
+                    && !self.rules.is_installed(path)
+            }
+        }
+    }
+
+    /// Whether an access is to git's data and only part of a search for source files. The files
+    /// that it finds become inputs anyway.
+    pub(super) fn is_source_search(&mut self, path: &Path, access: Access) -> bool {
+        let workspace = &self.question.dirs.workspace;
+        let is_in_git = || path.strip_prefix(workspace).is_ok_and(|it| it.starts_with(".git"));
+        let is_of_worktree = || {
+            let leads_there = |dir: &Path| dir.starts_with(path) && !workspace.starts_with(path);
+            self.shared_git_dir.as_deref().is_some_and(|it| path.starts_with(it) || leads_there(it))
+        };
+        // They are read for the name of the user's list of ignored files.
+        let is_setting = || {
+            let below = self.question.dirs.home.as_ref().and_then(|it| path.strip_prefix(it).ok());
+            below.is_some_and(|it| it == ".gitconfig" || it == ".config/git/config")
+        };
+        match (self.processes.traits().git, access) {
+            (GitUse::Input | GitUse::Probed, _) => false,
+            (GitUse::ListedFiles, _) => is_in_git() || is_of_worktree() || is_setting(),
+            _ if !is_in_git() => false,
+            (GitUse::Walked, Access::List) => {
+                self.walked_git_dirs.insert(path.to_owned());
+                true
+            }
+            // A walk examines only what it has found in a listing.
+            (GitUse::Walked, Access::Stat | Access::LinkStat | Access::ReadLink) => {
+                let is_walked = |dir| dir == workspace || self.walked_git_dirs.contains(dir);
+                path.parent().is_some_and(is_walked) && exists(path)
+            }
+            (GitUse::Walked, _) => false,
+        }
+    }
+}
