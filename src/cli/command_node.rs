@@ -11,15 +11,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{DataDir, Failure, background};
-use crate::error::EvalError;
+use crate::error::{EvalError, Refusal};
 use crate::eval::{Answer, Eval};
 #[cfg(feature = "gpu")]
 use crate::evaluator::gpu::Devices;
 use crate::id::ContentId;
+use crate::node::config::Config;
 use crate::node::control::{self, Call, CallError, Client, ClientError, Response};
 use crate::node::{Node, NodeBuilder};
 use crate::record::Record;
-use crate::request::{Name, Request};
+use crate::request::{Engine, Name, Request};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct NodeArgs {
@@ -61,6 +62,26 @@ fn node_exited(error: &ClientError) -> bool {
         || matches!(error, ClientError::Call(error) if *error == closed)
 }
 
+/// Asks the node of another process. That may be a program that embeds evalmesh without the
+/// feature `wasm`: then this process runs the program, and that node records the answer.
+async fn ask(client: &Client, request: Request) -> Result<Answer, ClientError> {
+    let answer = client.ask(request.clone()).await;
+    let no_wasm = CallError::Eval(Refusal::NoEvaluator(Engine::Wasm).into());
+    if !matches!(&answer, Err(ClientError::Call(error)) if *error == no_wasm) {
+        return answer;
+    }
+    // The other node has granted these, or it would have refused the request for that.
+    let granted = request.capabilities.iter().cloned();
+    let node = granted.fold(Node::builder(), NodeBuilder::grant).start();
+    let node = node.map_err(|error| CallError::Eval(EvalError::Failed(error.to_string())))?;
+    let answer = node.eval(request.clone()).await.map_err(CallError::Eval)?;
+    let must_record = request.options.must_record;
+    match client.record(request, answer.reply.clone()).await {
+        Err(error) if must_record => Err(error),
+        recorded => Ok(Answer { recorded: recorded.is_ok(), ..answer }),
+    }
+}
+
 impl CommandNode {
     /// Finds the node, or starts one. `capabilities` are permissions for programs, such as making
     /// nested requests. They are granted only if the node is started in this process.
@@ -75,7 +96,7 @@ impl CommandNode {
         }
         match Client::connect(&directory).await {
             Err(ClientError::NotRunning(_)) => {
-                let builder = Node::builder().data_dir(directory);
+                let builder = Node::builder().configured(Config::load(&directory)?);
                 let granted = capabilities.iter().cloned();
                 Ok(Self::InProcess(granted.fold(builder, NodeBuilder::grant).start()?))
             }
@@ -86,15 +107,15 @@ impl CommandNode {
     /// Returns the answer to a request, from a cache or by running its program.
     pub(super) async fn eval(&self, request: Request) -> Result<Answer, Failure> {
         match self {
-            Self::Running(client) => Ok(client.ask(request).await?),
+            Self::Running(client) => Ok(ask(client, request).await?),
             Self::Background(client, directory) => {
-                let mut answer = client.ask(request.clone()).await;
+                let mut answer = ask(client, request.clone()).await;
                 for _ in 0..MAX_RETRIES {
                     if !answer.as_ref().is_err_and(node_exited) {
                         break;
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
-                    answer = background::connect(directory).await?.ask(request.clone()).await;
+                    answer = ask(&background::connect(directory).await?, request.clone()).await;
                 }
                 Ok(answer?)
             }

@@ -124,7 +124,7 @@ impl From<StartError> for Failure {
     fn from(error: StartError) -> Self {
         let code = match &error {
             StartError::Open(OpenError::Locked { .. }) => exit::LOCKED,
-            StartError::Open(_) | StartError::Key(_) => exit::DATA_DIR,
+            StartError::Open(_) | StartError::Key(_) | StartError::Config(_) => exit::DATA_DIR,
             StartError::Fleet(_) => exit::NO_FLEET,
             StartError::Net(NetError::AddressInUse { .. } | NetError::Bind { .. }) => exit::ADDRESS,
             _ => exit::FAILED,

@@ -13,6 +13,7 @@ use crate::cli::command_node::NodeArgs;
 use crate::cli::{Failure, background, exit, note, print_text, runtime};
 use crate::ledger::OpenError;
 use crate::membership::Role;
+use crate::node::config::Config;
 use crate::node::control::{Client, ClientError};
 use crate::node::status::{PeerState, Status};
 use crate::node::{Invitation, Network, Node, StartError};
@@ -115,7 +116,8 @@ async fn join_fleet(
             // A temporary node that only dials out. The membership is saved in the data directory.
             // `control` opens the local socket to which `Client` connects.
             let network = Network { listen: Vec::new(), mdns: false, ..Network::default() };
-            match Node::builder().data_dir(directory).control().network(network).start() {
+            let builder = Node::builder().configured(Config::load(directory)?);
+            match builder.control().network(network).start() {
                 Ok(node) => (Client::connect(directory).await?, Some(node)),
                 // Another process is starting a node.
                 Err(StartError::Open(OpenError::Locked { .. })) => {

@@ -16,6 +16,7 @@ mod cache;
 #[cfg(unix)]
 mod command;
 mod command_node;
+mod config;
 pub mod demo;
 mod escape;
 pub mod exit;
@@ -111,6 +112,8 @@ enum Command {
     ///
     /// A command that is still waiting for an answer starts another node.
     Stop(background::StopArgs),
+    /// Show the settings of the node, and where each comes from.
+    Config(config::Args),
     /// Print an invitation with which another machine can join this one's fleet.
     Invite(fleet::InviteArgs),
     /// Join another machine's fleet. Reads the invitation from standard input.
@@ -243,6 +246,7 @@ fn dispatch(command: Command) -> Result<u8, Failure> {
         Command::Forget(args) => forget::run(&args),
         Command::Up { args, .. } => up::run(&args),
         Command::Stop(args) => background::stop(&args),
+        Command::Config(args) => config::run(&args),
         Command::Invite(args) => fleet::invite(&args),
         Command::Join(args) => fleet::join(&args),
         Command::Cache(args) => cache::run(&args),

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use etcetera::BaseStrategy;
 
 use crate::cli::{DataDir, Failure, exit};
+use crate::node::config::host_name;
 
 impl DataDir {
     /// The value of `--data`, or else the default directory. If the home directory is on a network
@@ -44,16 +45,6 @@ fn is_on_network(dir: &Path) -> bool {
 #[cfg(not(target_os = "linux"))]
 fn is_on_network(_: &Path) -> bool {
     false
-}
-
-#[cfg(unix)]
-fn host_name() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
-}
-
-#[cfg(not(unix))]
-fn host_name() -> String {
-    String::new()
 }
 
 fn base_dirs() -> Result<impl BaseStrategy, Failure> {

@@ -71,14 +71,15 @@ pub(super) fn peers(args: &PeersArgs) -> Result<u8, Failure> {
         return expel(args);
     }
     let directory = args.data.resolve()?;
-    let (status, absent) = runtime()?.block_on(async {
+    let (status, absent, names) = runtime()?.block_on(async {
         let client = Client::connect(&directory).await?;
         let absent = if args.all { client.absent().await? } else { Vec::new() };
-        Ok::<_, ClientError>((client.status().await?, absent))
+        Ok::<_, ClientError>((client.status().await?, absent, client.names().await?))
     })?;
     let text = match args.format {
         Format::Json => {
-            json_lines(status.peers.iter().map(peer_json).chain(absent.iter().map(absent_json)))
+            let peers = status.peers.iter().map(|peer| peer_json(peer, names.get(&peer.node)));
+            json_lines(peers.chain(absent.iter().map(absent_json)))
         }
         Format::Text => {
             let mut table = new_table([
@@ -92,6 +93,7 @@ pub(super) fn peers(args: &PeersArgs) -> Result<u8, Failure> {
                 "served",
                 "log known",
                 "lag",
+                "name",
             ]);
             for peer in &status.peers {
                 let PeerStatus { node, address, state, .. } = peer;
@@ -110,6 +112,7 @@ pub(super) fn peers(args: &PeersArgs) -> Result<u8, Failure> {
                     percent(peer.hit_ratio),
                     known,
                     lag,
+                    names.get(&peer.node).cloned().unwrap_or_default(),
                 ]);
             }
             for absent in &absent {
@@ -216,9 +219,10 @@ fn seconds(time: Option<Duration>) -> Value {
     time.map(|time| time.as_secs_f64()).into()
 }
 
-fn peer_json(peer: &PeerStatus) -> Value {
+fn peer_json(peer: &PeerStatus, name: Option<&String>) -> Value {
     json!({
         "node": peer.node.to_string(),
+        "name": name,
         "address": peer.address.to_string(),
         "role": role_name(peer.role),
         "invited_by": peer.invited_by.map(|by| by.to_string()),

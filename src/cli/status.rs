@@ -3,9 +3,11 @@
 //! A node stores answers (results of programs) in its ledger, a log on disk, and shares them with
 //! the other nodes of its fleet.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::cli::{DataDir, Failure, Format, exit, print_text, runtime};
+use crate::id::NodeId;
 use crate::membership::Role;
 use crate::node::control::{Call, Client, ClientError, Response};
 use crate::node::status::{
@@ -23,13 +25,13 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
-    let (status, commit) = runtime()?.block_on(async {
+    let (status, commit, names) = runtime()?.block_on(async {
         let client = Client::connect(&directory).await?;
-        Ok::<_, Failure>((client.status().await?, commit(&client).await?))
+        Ok::<_, Failure>((client.status().await?, commit(&client).await?, client.names().await?))
     })?;
     let text = match args.format {
-        Format::Text => text(&status, &commit),
-        Format::Json => json(&status, &commit)?,
+        Format::Text => text(&status, &commit, &names),
+        Format::Json => json(&status, &commit, &names)?,
     };
     print_text(&text)?;
     Ok(exit::OK)
@@ -52,7 +54,11 @@ async fn commit(client: &Client) -> Result<Commit, Failure> {
     }
 }
 
-fn json(status: &Status, commit: &Commit) -> Result<String, Failure> {
+fn json(
+    status: &Status,
+    commit: &Commit,
+    names: &BTreeMap<NodeId, String>,
+) -> Result<String, Failure> {
     let mut value = serde_json::to_value(status).map_err(|error| {
         Failure::new(exit::FAILED, format!("cannot print the status: {error}"), None)
     })?;
@@ -62,10 +68,12 @@ fn json(status: &Status, commit: &Commit) -> Result<String, Failure> {
     };
     // People and scripts know an id as hexadecimal digits, not as a list of bytes.
     value["node"] = status.node.to_string().into();
+    value["name"] = names.get(&status.node).cloned().into();
     for (peer, object) in
         status.peers.iter().zip(value["peers"].as_array_mut().into_iter().flatten())
     {
         object["node"] = peer.node.to_string().into();
+        object["name"] = names.get(&peer.node).cloned().into();
         object["invited_by"] = peer.invited_by.map(|by| by.to_string()).into();
     }
     if let Some(fleet) = &status.fleet {
@@ -89,13 +97,16 @@ fn fleet_summary(fleet: Option<&FleetStatus>) -> String {
 }
 
 /// One line for each figure: its name and its value.
-fn text(status: &Status, commit: &Commit) -> String {
+fn text(status: &Status, commit: &Commit, names: &BTreeMap<NodeId, String>) -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: String| {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{name:<11}{value}");
     };
     line("node", format!("{} (pid {}, {})", status.node, status.pid, status.version));
+    if let Some(name) = names.get(&status.node) {
+        line("name", name.clone());
+    }
     let commit = match commit {
         Commit::Known(commit) => commit,
         Commit::Unknown => "unknown",
@@ -151,10 +162,11 @@ fn text(status: &Status, commit: &Commit) -> String {
         let round_trip = peer
             .round_trip
             .map_or_else(|| "?".to_owned(), |trip| format!("{:.2} ms", trip.as_secs_f64() * 1e3));
+        let name = names.get(&peer.node).map(|name| format!(" ({name})")).unwrap_or_default();
         line(
             "peer",
             format!(
-                "{} at {}, {round_trip}, log known to {}",
+                "{}{name} at {}, {round_trip}, log known to {}",
                 peer.node.short(),
                 peer.address,
                 peer.log_known

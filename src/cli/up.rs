@@ -10,14 +10,13 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 #[cfg(feature = "wasm")]
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tracing::{error, info, warn};
 use tracing_subscriber::EnvFilter;
 
@@ -29,10 +28,10 @@ use crate::evaluator::wasm::{Fetch, Folder, RemoteConfig};
 #[cfg(feature = "wasm")]
 use crate::id::NodeId;
 use crate::ledger::{DirLock, OpenError};
-use crate::net::{PeerAddr, TransportKind};
+use crate::net::PeerAddr;
+use crate::node::config::{Config, Source, accept_text, parse_budget, parse_name, size_text};
 use crate::node::control::{Client, ClientError};
-use crate::node::{Network, Node, NodeBuilder};
-use crate::private_files;
+use crate::node::{Node, NodeBuilder};
 use crate::request::{Accept, Name};
 
 /// Where a node finds its fleet.
@@ -74,46 +73,10 @@ impl PeerArgs {
     }
 }
 
-/// Who can reach the node, and whom it trusts. These options are saved, and the background node
-/// uses those of the last `up`. Otherwise it would be more open than its owner allowed.
-#[derive(Debug, Clone, Default, clap::Args, Serialize, Deserialize)]
-struct Exposure {
-    /// Where to listen for peers, once the node is in a fleet. Port 0 takes a free one. May be
-    /// repeated [default: 0.0.0.0:7117, or a free port if that one is taken].
-    #[arg(long, value_name = "IP:PORT")]
-    listen: Vec<SocketAddr>,
-    /// Do not look for peers on the local network.
-    #[arg(long)]
-    no_mdns: bool,
-    /// Whose recorded answers to accept: `own`, `members` of the fleet, or the ids of some nodes
-    /// with commas between them. `run --accept` overrides this.
-    #[arg(long, value_name = "WHOSE", default_value = "members")]
-    accept: Accept,
-}
-
-impl Exposure {
-    const FILE: &str = "up.json";
-
-    fn load(directory: &Path) -> Result<Self, Failure> {
-        let path = directory.join(Self::FILE);
-        let saved = match std::fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
-            bytes => bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)),
-        };
-        saved.map_err(|error| {
-            let message = format!("cannot read {}: {error}", path.display());
-            Failure::new(exit::DATA_DIR, message, "`evalmesh up` writes it anew")
-        })
-    }
-
-    fn save(&self, directory: &Path) -> io::Result<()> {
-        private_files::replace_durably(&directory.join(Self::FILE), &serde_json::to_vec(self)?)
-    }
-}
-
 #[derive(Debug, clap::Args)]
-#[command(after_help = "A node that is later started in the background keeps --listen, --no-mdns \
-                        and --accept as they were given here.")]
+#[command(after_help = "The options are saved in config.toml in the data directory, and hold for \
+                        every later node there; `evalmesh config` shows them. --peers-file, \
+                        --grant and the options for artifacts are not saved.")]
 pub(super) struct Args {
     #[command(flatten)]
     data: DataDir,
@@ -122,8 +85,20 @@ pub(super) struct Args {
     background: bool,
     #[command(flatten)]
     peers: PeerArgs,
-    #[command(flatten)]
-    exposure: Exposure,
+    /// The name under which peers show this machine [default: the host name].
+    #[arg(long, value_name = "NAME", value_parser = check_name)]
+    name: Option<String>,
+    /// Where to listen for peers, once the node is in a fleet. Port 0 takes a free one. May be
+    /// repeated [default: 0.0.0.0:7117, or a free port if that one is taken].
+    #[arg(long, value_name = "IP:PORT")]
+    listen: Vec<SocketAddr>,
+    /// Do not look for peers on the local network.
+    #[arg(long)]
+    no_mdns: bool,
+    /// Whose recorded answers to accept: `own`, `members` of the fleet, or the ids of some nodes
+    /// with commas between them. `run --accept` overrides this [default: members].
+    #[arg(long, value_name = "WHOSE")]
+    accept: Option<Accept>,
     /// Use QUIC with peers that support it.
     #[cfg(feature = "quic")]
     #[arg(long)]
@@ -175,62 +150,62 @@ fn init_logging() {
         .init();
 }
 
-/// Parses a disk budget: a size, or `unlimited`.
-fn parse_budget(text: &str) -> Result<u64, String> {
-    if text == "unlimited" { Ok(u64::MAX) } else { parse_size(text) }
+fn check_name(name: &str) -> Result<String, String> {
+    parse_name(name).map(|_| name.to_owned())
 }
 
-/// Translates the options into the configuration of a node.
-fn configure(args: &Args, directory: &Path, peers: Vec<PeerAddr>) -> Result<NodeBuilder, Failure> {
-    #[cfg(feature = "wasm")]
-    let artifact_sources =
-        artifact_sources(&args.artifacts, &args.artifact_signers, args.artifact_source.as_ref())?;
-    let transport = TransportKind::default();
-    #[cfg(feature = "quic")]
-    let transport = if args.quic { TransportKind::Quic } else { transport };
-    let Exposure { listen, no_mdns, accept } =
-        if args.background { Exposure::load(directory)? } else { args.exposure.clone() };
-    let mut network = Network { peers, mdns: !no_mdns, transport, ..Network::default() };
-    if !listen.is_empty() {
-        network.listen = listen;
-        // An explicit address must not fall back to another port. But commands need the background
-        // node, so it starts even if the port is taken or this machine has lost the address.
-        network.any_port = args.background;
-        network.listen.retain(|address| !args.background || is_local(address.ip()));
+impl Args {
+    /// The options that are keys of the configuration. One that was not given has no words.
+    fn settings(&self) -> Vec<(&'static str, Vec<String>)> {
+        fn words<T: ToString>(values: impl IntoIterator<Item = T>) -> Vec<String> {
+            values.into_iter().map(|value| value.to_string()).collect()
+        }
+        vec![
+            ("name", words(&self.name)),
+            ("listen", words(&self.listen)),
+            ("mdns", words(self.no_mdns.then_some(false))),
+            ("peers", words(&self.peers.peers)),
+            #[cfg(feature = "quic")]
+            ("quic", words(self.quic.then_some(true))),
+            ("accept", words(self.accept.as_ref().map(accept_text))),
+            ("patience", words(self.patience.map(humantime::format_duration))),
+            ("disk_budget", words(self.disk_budget.map(size_text))),
+            ("memory", words(self.memory.map(size_text))),
+            #[cfg(feature = "gpu")]
+            ("gpu", words(self.no_gpu.then_some(false))),
+        ]
     }
+}
+
+/// Combines the options with the configuration of the directory. Also returns whether the node is
+/// given peers.
+fn configure(args: &Args, directory: &Path) -> Result<(NodeBuilder, bool), Failure> {
+    let mut config = Config::load(directory)?;
+    for (key, words) in args.settings().into_iter().filter(|(_, words)| !words.is_empty()) {
+        config.set_and_keep(key, &words, Source::Flag)?;
+    }
+    let mut network = config.network();
+    if !args.listen.is_empty() {
+        // An address that was given just now is used, or the node does not start.
+        (network.listen, network.any_port) = (args.listen.clone(), false);
+    }
+    network.peers = PeerArgs { peers: network.peers, ..args.peers.clone() }.all_peers()?;
+    let has_peers = !network.peers.is_empty();
     // `control` opens the local socket through which other subcommands reach the node.
-    let mut builder = Node::builder().data_dir(directory).control().network(network).accept(accept);
+    let mut builder = Node::builder().configured(config).control().network(network);
     builder = args.grants.iter().cloned().fold(builder, NodeBuilder::grant);
     #[cfg(feature = "wasm")]
     {
-        builder = artifact_sources.into_iter().fold(builder, NodeBuilder::artifacts);
-    }
-    #[cfg(feature = "gpu")]
-    if args.no_gpu {
-        builder = builder.without_gpu();
-    }
-    if let Some(patience) = args.patience {
-        builder = builder.patience(patience);
-    }
-    if let Some(bytes) = args.disk_budget {
-        builder = builder.disk_budget(bytes);
-    }
-    if let Some(bytes) = args.memory {
-        builder = builder.memory_budget(usize::try_from(bytes).unwrap_or(usize::MAX));
+        let label = args.artifact_source.as_ref();
+        let sources = artifact_sources(&args.artifacts, &args.artifact_signers, label)?;
+        builder = sources.into_iter().fold(builder, NodeBuilder::artifacts);
     }
     if args.background {
         // Nobody can pass `--grant` to a background node, so it always lets programs run other
         // programs.
         builder = builder.in_background().grant(NESTING.parse().map_err(EvalError::from)?);
     }
-
-    Ok(builder)
-}
-
-/// Whether this machine has the address. Warns if not.
-fn is_local(ip: IpAddr) -> bool {
-    let bound = UdpSocket::bind((ip, 0));
-    bound.inspect_err(|error| warn!(%ip, %error, "cannot listen where `evalmesh up` did")).is_ok()
+    Ok((builder, has_peers))
 }
 
 /// Runs the node until it stops, and returns the exit code.
@@ -240,9 +215,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     }
     init_logging();
     let directory = args.data.resolve()?;
-    let peers = args.peers.all_peers()?;
-    let has_peers = !peers.is_empty();
-    let builder = configure(args, &directory, peers)?;
+    let (builder, has_peers) = configure(args, &directory)?;
     let runtime = runtime()?;
     let in_foreground = !args.background;
     // Until this node has started, no command may start another one.
@@ -251,9 +224,6 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     // Later commands read this to decide whether to replace a background node.
     background::write_launch_info(&directory, args.background);
     let node = builder.start()?;
-    if in_foreground && let Err(error) = args.exposure.save(&directory) {
-        warn!(%error, "a background node will not have these --listen, --no-mdns and --accept");
-    }
     drop(start_lock);
     #[cfg(feature = "gpu")]
     if !args.background {

@@ -121,7 +121,7 @@ impl Fabric {
             let address = peer.address;
             self.send_offer(step, sender);
             self.discovery.on_up(sender, address, step.out);
-            self.send_build(step, sender);
+            self.introduce(step, sender);
         }
         if was_dead {
             // After a long silence, catch up with the peer's log, from the peer itself.

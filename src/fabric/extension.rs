@@ -103,6 +103,26 @@ impl Fabric {
         Self { build: Some(build), ..Self::new(config) }
     }
 
+    /// The same fabric, which tells its peers the name of its machine.
+    #[cfg_attr(
+        all(feature = "sim", not(feature = "node"), not(test)),
+        expect(dead_code, reason = "simulated machines have no names")
+    )]
+    pub(crate) fn named(self, name: String) -> Self {
+        Self { name: Some(name), ..self }
+    }
+
+    /// The names of this machine and of the connected peers that have told theirs.
+    #[cfg_attr(
+        all(feature = "sim", not(feature = "node"), not(test)),
+        expect(dead_code, reason = "simulated machines have no names")
+    )]
+    pub(crate) fn names(&self) -> std::collections::BTreeMap<NodeId, String> {
+        let peers = self.peers.iter().map(|(node, peer)| (*node, &peer.name));
+        let all = peers.chain([(self.config.me, &self.name)]);
+        all.filter_map(|(node, name)| Some((node, name.clone()?))).collect()
+    }
+
     /// Like [`Self::handle`], with the private inputs and outputs.
     pub(crate) fn handle_extended(&mut self, now: Time, input: ExtendedInput, out: &mut Outputs) {
         let step = &mut Step { now, out: &mut out.public, private: &mut out.private };
@@ -125,9 +145,13 @@ impl Fabric {
         }
     }
 
-    pub(super) fn send_build(&self, step: &mut Step<'_>, to: NodeId) {
+    /// Tells a new peer the version of this program and the name of this machine.
+    pub(super) fn introduce(&self, step: &mut Step<'_>, to: NodeId) {
         if let Some(build) = &self.build {
             self.send_extension(step, to, Extension::Build(build.clone()));
+        }
+        if let Some(name) = &self.name {
+            self.send_extension(step, to, Extension::Name(name.clone()));
         }
     }
 
@@ -145,6 +169,8 @@ impl Fabric {
                     step.push_private(PrivateOutput::PeerBuild(from, peer.protocol, build));
                 }
             }
+            // A line break would let a peer add rows to a table.
+            Extension::Name(name) => peer.name = Some(name.replace(char::is_control, "?")),
         }
     }
 }

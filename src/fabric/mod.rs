@@ -177,6 +177,8 @@ pub struct Fabric {
     config: Config,
     /// The version of this program, as told to peers. `None` if only protocol 9 is spoken.
     build: Option<String>,
+    /// The name of this machine, as told to peers.
+    name: Option<String>,
     /// Connected peers.
     peers: BTreeMap<NodeId, Peer>,
     /// Who is in the fleet now; `config.members` is the initial value.
@@ -251,6 +253,7 @@ impl Fabric {
         timers.set(Time::default() + HEARTBEAT, Timer::Tick);
         Self {
             build: None,
+            name: None,
             own_log: OwnLog::new(&config),
             log_sync: LogSync::default(),
             log_progress: LogProgress::default(),

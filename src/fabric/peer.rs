@@ -47,6 +47,8 @@ pub(super) struct Peer {
     pub(super) protocol: u16,
     /// Whether it has told the version of its program.
     pub(super) has_sent_build: bool,
+    /// The name that it gives its machine. Nothing vouches for it, and others may have the same.
+    pub(super) name: Option<String>,
     /// Whether the peer has accepted this node's hello, as implied by a message that follows the
     /// handshake.
     pub(super) hello_acked: bool,
@@ -100,6 +102,7 @@ impl Peer {
             role: None,
             protocol: OLDEST_PROTOCOL,
             has_sent_build: false,
+            name: None,
             hello_acked: false,
             grant_exchange: GrantExchange::default(),
             last_received_at: now,

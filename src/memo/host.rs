@@ -97,10 +97,7 @@ async fn connect_or_start(directory: &Path) -> Result<Backend, StartError> {
                 return Err(StartError::System { what: "the node of another process", source });
             }
         }
-        let builder = Node::builder().data_dir(directory).control();
-        #[cfg(feature = "net")]
-        let builder = builder.network(crate::node::Network::default());
-        match builder.start() {
+        match Node::builder().start_shared(directory) {
             Ok(node) => return Ok(Backend::InProcess(node)),
             // Another process holds the lock but is not listening: it is starting or stopping.
             Err(error) if error.is_locked() && polls < MAX_POLLS => {

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use super::fleet_file::FleetFileError;
 use super::node_key::KeyError;
-use crate::cassette::CassetteOptions;
 use crate::error::EvalError;
 use crate::evaluator::Evaluator;
 use crate::ledger::OpenError;
@@ -48,6 +47,9 @@ pub enum StartError {
         /// The operating system's error.
         source: io::Error,
     },
+    /// The configuration file, or a variable that overrides it, is wrong. The text says where.
+    #[error("{0}")]
+    Config(String),
 }
 
 impl StartError {
@@ -75,6 +77,7 @@ impl StartError {
             Self::Net(error) => error.hint(),
             Self::Evaluator(_) => "this build or machine lacks what the evaluator needs",
             Self::System { .. } => "check permissions and limits of this process",
+            Self::Config(_) => "`evalmesh config --default` explains the settings",
         }
     }
 }
@@ -84,15 +87,20 @@ pub const DISK_BUDGET: u64 = 20 * 1024 * 1024 * 1024;
 
 /// Settings of a node. The default keeps everything in memory, talks to nobody, and runs wasm and
 /// GPU programs if this build can. Each field is explained at the method that sets it.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct NodeBuilder {
     pub(super) data_dir: Option<PathBuf>,
     pub(super) control: bool,
     pub(super) in_background: bool,
-    pub(super) cassette: CassetteOptions,
+    /// Called when the node has locked its directory and started, before it answers anybody.
+    pub(super) on_start: Option<Arc<dyn Fn() + Send + Sync>>,
+    /// The name of this machine, if it is not the host name.
+    pub(super) name: Option<String>,
+    pub(super) disk_budget: Option<u64>,
+    pub(super) memory_budget: Option<usize>,
     pub(super) fallback_delay: Option<Duration>,
     pub(super) granted_capabilities: Vec<Name>,
-    pub(super) accept: Accept,
+    pub(super) accept: Option<Accept>,
     pub(super) evaluators: Vec<Arc<dyn Evaluator>>,
     #[cfg(feature = "wasm")]
     pub(super) compilation: Option<crate::evaluator::wasm::Compilation>,
@@ -109,7 +117,7 @@ pub struct NodeBuilder {
 
 /// Whether and how a node uses GPUs.
 #[cfg(feature = "gpu")]
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) enum GpuUse {
     /// It uses every GPU that passes the self-tests.
     #[default]
@@ -186,7 +194,7 @@ impl NodeBuilder {
     /// deleted. A node without a data directory has no budget by default.
     #[must_use]
     pub fn disk_budget(mut self, bytes: u64) -> Self {
-        self.cassette.disk_bytes = Some(bytes);
+        self.disk_budget = Some(bytes);
         self
     }
 
@@ -194,7 +202,7 @@ impl NodeBuilder {
     /// by default.
     #[must_use]
     pub fn memory_budget(mut self, bytes: usize) -> Self {
-        self.cassette.ram_bytes = bytes;
+        self.memory_budget = Some(bytes);
         self
     }
 
@@ -227,7 +235,7 @@ impl NodeBuilder {
     /// request can override this.
     #[must_use]
     pub fn accept(mut self, accept: Accept) -> Self {
-        self.accept = accept;
+        self.accept = Some(accept);
         self
     }
 

@@ -14,6 +14,7 @@ mod argument_copies;
 mod blocking;
 mod builder;
 mod clock;
+pub(crate) mod config;
 pub mod control;
 mod driver;
 mod eval;

@@ -25,7 +25,7 @@ use super::limits::{BLOCKING_THREADS, EVENT_QUEUE_CAPACITY};
 #[cfg(feature = "wasm")]
 use super::slots::NodeSlots;
 use super::{Inner, Node, Running, StopOnDrop, node_key};
-use crate::cassette::{CassetteWriter, Recorder, RecorderHandle};
+use crate::cassette::{CassetteOptions, CassetteWriter, Recorder, RecorderHandle};
 #[cfg(feature = "gpu")]
 use crate::fabric::Input;
 use crate::fabric::{Config, Fabric};
@@ -109,7 +109,7 @@ impl NodeBuilder {
             #[cfg(feature = "net")]
             network: self.network.take().map(|network| (identity.clone(), network)),
             granted_capabilities: std::mem::take(&mut self.granted_capabilities),
-            accept: std::mem::take(&mut self.accept),
+            accept: self.accept.take().unwrap_or_default(),
             recorder,
             events,
             runtime,
@@ -137,6 +137,9 @@ impl NodeBuilder {
             ),
             _ => None,
         };
+        if let Some(on_start) = &self.on_start {
+            on_start();
+        }
         Ok((inner, NodeThreadState { driver, control }))
     }
 
@@ -150,7 +153,9 @@ impl NodeBuilder {
         // The entries written between two starts form an *epoch*, which has a random id.
         let epoch = random().map_err(system_error("randomness"))?;
         let mut open_params = OpenParams::new(node, EpochId::from_bytes(epoch), unix_micros());
-        let mut options = self.cassette;
+        let mut options =
+            CassetteOptions { disk_bytes: self.disk_budget, ..CassetteOptions::default() };
+        options.ram_bytes = self.memory_budget.unwrap_or(options.ram_bytes);
         if let Some(directory) = &self.data_dir {
             let budget = disk_budget(directory, &*storage, options.disk_bytes);
             options.disk_bytes = Some(budget);
@@ -190,8 +195,9 @@ impl NodeBuilder {
             ..Config::new(me, ledger.lineage(), ledger.durable_entries())
         };
         let effects = NodeEffects::new(node, Arc::new(identity));
+        let name = self.name.take().unwrap_or_else(super::config::default_name);
+        let fabric = Fabric::extended(config, env!("CARGO_PKG_VERSION")).named(name);
         #[cfg_attr(not(feature = "net"), expect(unused_mut, reason = "there is no network"))]
-        let fabric = Fabric::extended(config, env!("CARGO_PKG_VERSION"));
         let mut driver = Driver::new(fabric, effects, queue, durable);
         // `None`: there is no inviter to dial, as there would be when joining a fleet.
         #[cfg(feature = "net")]

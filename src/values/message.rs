@@ -28,7 +28,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::extension::{EXTENDED_PROTOCOL, Extension, Frame, MAX_BUILD};
+pub(crate) use self::extension::{
+    EXTENDED_PROTOCOL, Extension, Frame, MAX_BUILD, MAX_MACHINE_NAME,
+};
 pub use self::lease::Lease;
 pub use self::log::{
     Announcement, Batch, BatchDigest, EpochStart, LogItem, Manifest, Row, SegmentName, chain_start,

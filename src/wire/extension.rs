@@ -11,7 +11,7 @@
 use bytes::Bytes;
 
 use super::{MAX_FRAME, WireError, decode, decode_body, encode_frame};
-use crate::message::{Extension, Frame, MAX_BUILD};
+use crate::message::{Extension, Frame, MAX_BUILD, MAX_MACHINE_NAME};
 
 /// The first byte of an extension frame.
 const FRAME_EXTENSION: u8 = 2;
@@ -33,6 +33,7 @@ pub(crate) fn decode_extended(frame: &[u8]) -> Result<Frame, WireError> {
     let extension = decode_body(body)?;
     let (what, found, bound) = match &extension {
         Extension::Build(build) => ("build", build.len(), MAX_BUILD),
+        Extension::Name(name) => ("name", name.len(), MAX_MACHINE_NAME),
     };
     if found > bound {
         return Err(WireError::Bound { what, found, bound });
@@ -56,6 +57,8 @@ mod tests {
         let build = |len| encode_extension(&Extension::Build("x".repeat(len))).unwrap();
         assert!(matches!(decode_extended(&build(MAX_BUILD)), Ok(Frame::Extension(_))));
         assert!(matches!(decode_extended(&build(MAX_BUILD + 1)), Err(WireError::Bound { .. })));
+        let name = encode_extension(&Extension::Name("x".repeat(MAX_MACHINE_NAME + 1))).unwrap();
+        assert!(matches!(decode_extended(&name), Err(WireError::Bound { .. })));
         assert_eq!(decode(&build(1)), Err(WireError::Version(2)));
     }
 }

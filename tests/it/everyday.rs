@@ -225,7 +225,7 @@ fn the_background_node_listens_where_the_last_up_did() {
     assert!(!listening.ends_with(":7117"), "the default port");
 
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let saved = format!("{}/up.json", home.data);
+    let saved = format!("{}/config.toml", home.data);
     let options = fs::read_to_string(&saved).expect("they were saved");
     // The second address is reserved for documentation, so no machine has it.
     for address in [&taken.local_addr().expect("an address").to_string(), "192.0.2.1:7117"] {

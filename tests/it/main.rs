@@ -5,6 +5,8 @@ mod cache;
 mod cli;
 #[cfg(target_os = "linux")]
 mod commands;
+#[cfg(unix)]
+mod config;
 mod conformance;
 mod everyday;
 #[cfg(unix)]

@@ -21,6 +21,7 @@ use super::{DataDir, Failure, exit, runtime};
 use crate::eval::Answer;
 use crate::id::ContentId;
 use crate::net::PeerAddr;
+use crate::node::config::Config;
 use crate::node::control::{Client, ClientError};
 use crate::node::{Network, Node, NodeBuilder};
 use crate::reply::{Payload, Status, TrapCode};
@@ -208,7 +209,7 @@ fn with_node<T>(
     runtime()?.block_on(async {
         let node = match Client::connect(&directory).await {
             Err(ClientError::NotRunning(_)) => {
-                let builder = Node::builder().data_dir(directory);
+                let builder = Node::builder().configured(Config::load(&directory)?);
                 let builder = capabilities.iter().cloned().fold(builder, NodeBuilder::grant);
                 CommandNode::InProcess(start_node(builder, &peers.all_peers()?).await?)
             }

@@ -43,3 +43,18 @@ fn the_extension_with_the_build_is_reported_once_and_only_after_admission() {
     assert_eq!(give(&mut fabric, build()), [reported]);
     assert_eq!(give(&mut fabric, build()), []);
 }
+
+#[test]
+fn the_name_of_a_peer_is_one_line_and_known_while_it_is_connected() {
+    let peer = Remote::new(1);
+    let mut fabric = Fabric::extended(config(), "mine").named("desk".to_owned());
+    let name = || ExtendedInput::Extension(peer.node(), Extension::Name("a\nb".to_owned()));
+    give(&mut fabric, Input::PeerUp(peer.node(), address()));
+    give(&mut fabric, name());
+    assert_eq!(fabric.names().get(&peer.node()), None, "it is not admitted yet");
+    give(&mut fabric, hello(&peer, u16::MAX));
+    give(&mut fabric, name());
+    assert_eq!(fabric.names()[&peer.node()], "a?b");
+    give(&mut fabric, Input::PeerDown(peer.node()));
+    assert_eq!(fabric.names().into_values().collect::<Vec<_>>(), ["desk"]);
+}

@@ -136,6 +136,18 @@ impl Client {
         }
     }
 
+    /// The names of the node's machine and of those of its connected peers. Older versions have
+    /// none.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn names(&self) -> Result<BTreeMap<crate::id::NodeId, String>, ClientError> {
+        match self.call(Call::Names).await {
+            Ok(Response::Names(names)) => Ok(names),
+            Ok(other) => Err(self.unexpected(&other)),
+            Err(ClientError::OtherVersion { .. }) => Ok(BTreeMap::new()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Answers a request, like [`Eval::eval`] but with a more detailed error.
     ///
     /// Large payloads are sent only if the node needs them. The first attempt sends references,

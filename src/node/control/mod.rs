@@ -126,6 +126,7 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         Call::Select(selection, limit) => Response::Records(node.select(selection, limit).await?),
         Call::Kinds => Response::Kinds(node.kinds().await?),
         Call::Commit => Response::Commit(COMMIT.get().cloned()),
+        Call::Names => Response::Names(node.inspect(|driver| driver.fabric.names()).await?),
         Call::Retract(id, answer_digest) => {
             node.retract(id, answer_digest).await?;
             Response::Done

@@ -33,7 +33,7 @@ use crate::cassette::Selection;
 use crate::error::{EvalError, RequestError};
 use crate::eval::Answer;
 use crate::evaluator::gpu::Devices;
-use crate::id::{ContentId, Digest};
+use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::MAX_PAYLOAD;
 use crate::membership::Role;
 use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
@@ -44,7 +44,7 @@ use crate::request::{Name, Request};
 use crate::slot::{Registration, SlotError, SlotKind};
 
 /// The newest version of the protocol; see [`Call::since`].
-pub(super) const VERSION: u8 = 12;
+pub(super) const VERSION: u8 = 13;
 /// The oldest version that nodes and clients speak. It is released, and never raised.
 pub(super) const OLDEST_VERSION: u8 = 11;
 /// The maximum number of calls in flight on one connection.
@@ -101,6 +101,8 @@ pub(crate) enum Call {
     Kinds,
     /// The commit from which the node's executable was built.
     Commit,
+    /// The names of the node's machine and of those of its connected peers.
+    Names,
 }
 
 impl Call {
@@ -108,6 +110,7 @@ impl Call {
     pub(super) fn since(&self) -> u8 {
         match self {
             Self::Commit => 12,
+            Self::Names => 13,
             _ => OLDEST_VERSION,
         }
     }
@@ -134,6 +137,7 @@ pub(crate) enum Response {
     Records(Vec<Record>),
     Kinds(BTreeMap<Name, u64>),
     Commit(Option<String>),
+    Names(BTreeMap<NodeId, String>),
 }
 
 /// Why a node did not do what a client asked.

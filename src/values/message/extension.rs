@@ -12,6 +12,8 @@ use super::Message;
 pub(crate) const EXTENDED_PROTOCOL: u16 = 10;
 /// Bytes of the longest [`Extension::Build`].
 pub(crate) const MAX_BUILD: usize = 128;
+/// Bytes of the longest [`Extension::Name`].
+pub(crate) const MAX_MACHINE_NAME: usize = 64;
 
 /// A message in an extension frame. New ones must be added at the end, and released ones never
 /// change.
@@ -19,16 +21,18 @@ pub(crate) const MAX_BUILD: usize = 128;
 pub(crate) enum Extension {
     /// The version of the sender's program, for the receiver's log. Sent once per connection.
     Build(String),
+    /// The name of the sender's machine, for people. Sent once per connection.
+    Name(String),
 }
 
 impl Extension {
     /// The number of variants. A receiver skips a frame with a later one.
-    pub(crate) const KINDS: u32 = 1;
+    pub(crate) const KINDS: u32 = 2;
 
     /// The first protocol version that has this message.
     pub(crate) fn since(&self) -> u16 {
         match self {
-            Self::Build(_) => 10,
+            Self::Build(_) | Self::Name(_) => 10,
         }
     }
 }
