@@ -67,8 +67,11 @@ where
             let (runtime, span) = (Handle::current(), Span::current());
             let run = move || {
                 let (_runtime, _span) = (runtime.enter(), span.enter());
+                let result = function(&call, arguments);
+                // It holds the node, whose directory the caller may want to open again.
+                drop((call, function));
                 // This fails if the caller gave up.
-                let _ = done.send(function(&call, arguments));
+                let _ = done.send(result);
             };
             let thread = thread::Builder::new().name("evalmesh-tool".to_owned()).spawn(run);
             drop(thread.expect("the system has a thread left"));
