@@ -29,7 +29,8 @@ fn is_significant(word: &[u8]) -> bool {
     let letters = word.split(|byte| !byte.is_ascii_alphabetic()).filter(|it| !it.is_empty());
     let is_of_time = matches!(letters.collect::<Vec<_>>()[..], [b"s" | b"ms" | b"estimated"]);
     let is_temporary = word.windows(5).any(|part| part == b"/tmp/");
-    let is_padded = matches!(word, b"(" | b"[");
+    // A ruler's length, and the space after a bracket, depend on the numbers beside them.
+    let is_padded = b"([=-_".contains(first) && word.iter().all(|byte| byte == first);
     is_test_name
         || !(is_padded || is_of_time || is_temporary || word.iter().any(u8::is_ascii_digit))
 }
@@ -48,6 +49,7 @@ mod tests {
         assert!(is_same("a failed     9ms", "a failed    10ms"));
         assert!(is_same("Compiling a\na failed", "a failed"));
         assert!(is_same("ok ( 9/12) a", "ok (10/12) a"));
+        assert!(is_same("=== 1 failed in 9.9s ===", "== 1 failed in 10.0s ==="));
         assert!(is_same("Time: 5.4 s\nok a", "Time: 3.4 s, estimated 4 s\nok a (6 ms)"));
         assert!(is_same("no file '/tmp/tmpabc'", "no file '/tmp/tmpxyz'"));
         assert!(!is_same("a failed", "b failed"));
