@@ -206,6 +206,9 @@ fn values_in(question: &Question, texts: &[&[u8]]) -> Vec<Input> {
     for (name, value) in &question.env {
         let name = name.to_str().filter(|name| question.project.profiles().is_ambient(name));
         let name = name.filter(|it| occurs(value.as_encoded_bytes(), USER_NAMES.contains(it)));
+        // A prompt may hold the name of the project, which is in its output for other reasons.
+        let is_project = question.dirs.workspace.file_name() == Some(value);
+        let name = name.filter(|name| !is_project || USER_NAMES.contains(name));
         found.extend(name.map(|name| Input::new(Kind::Variable, name)));
     }
     for name in [HOST_NAME, KERNEL] {
