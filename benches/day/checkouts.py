@@ -70,6 +70,9 @@ class Checkout:
         left_out = shutil.ignore_patterns(".cargo-checksum.json", "*.egg-info", "__pycache__")
         shutil.copytree(user.downloads.source(pair.source), folder, ignore=left_out,
                         copy_function=shutil.copy)
+        # The modes that git gives a checkout, in place of those in the package.
+        for path in [folder, *folder.rglob("*")]:
+            path.chmod(0o755 if os.access(path, os.X_OK) else 0o644)
         for name, text in pair.files:
             write(folder / name, text)
         if not (folder / pair.doc).exists():

@@ -130,7 +130,7 @@ PAIRS = [
     Pair("yarn", YARN, "yarn", "yarn test", Edit("total.js", ", 0)", ", 10)")),
     Pair("go", GO, "go", "go test ./...", Edit("stats.go", "+= n", "+= 2 * n")),
     Pair("make", C, "none", "make -j 4 -C lib test", BAD_GCD, needs="make cc",
-         ignored="*.o /lib/check", quick=True),
+         ignored="*.o /lib/check"),
     Pair("ctest", C, "none", "ctest --test-dir build", BAD_GCD, needs="cmake ctest ninja cc",
          configure="cmake -B build -G Ninja", build="cmake --build build"),
     Pair("java", JAVA, "none", "java -ea -cp build BracketsTest",

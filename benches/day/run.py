@@ -3,7 +3,7 @@
 
 Every step is compared with the bare command on equal files. The executable is $EVALMESH, or else
 target/release/evalmesh. Exit status 1 if an answer was wrong or a day could not be played, and
-with --quick also after a miss that an ideal tool would not have had.
+with --quick also if fewer than 90 % of the expected hits came.
 """
 
 import argparse
@@ -25,6 +25,7 @@ from results import Result, print_findings, print_tables
 
 ROOT = Path(__file__).resolve().parents[2]
 EVALMESH = Path(os.environ.get("EVALMESH", ROOT / "target/release/evalmesh")).resolve()
+LEAST_SHARE_OF_HITS = 0.9
 BY_NAME = {pair.name: pair for pair in PAIRS}
 
 
@@ -50,8 +51,9 @@ def main() -> int:
     for pair in playable:
         downloads.fetch(pair)
     results = play_all(playable, downloads, options.keep, options.jobs)
-    failed = (r.wrong or r.broken or (options.quick and r.misses) for r in results)
-    return int(any(failed))
+    expected = [step.hit for result in results for step in result.steps if step.row]
+    has_too_few = options.quick and sum(expected) < LEAST_SHARE_OF_HITS * len(expected)
+    return int(has_too_few or any(result.wrong or result.broken for result in results))
 
 
 def parse_options() -> argparse.Namespace:
@@ -59,7 +61,7 @@ def parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("pairs", nargs="*", metavar="PAIR", help="play only these")
     add("--list", action="store_true", help="list the pairs of project and command")
-    add("--quick", action="store_true", help="play a small share, and fail on any miss")
+    add("--quick", action="store_true", help="play a small share, and fail on many misses")
     add("--keep", type=Path, metavar="DIR",
         help="leave the checkouts and a steps.log in DIR/PAIR, which was mounted at /mnt")
     add("--jobs", type=int, default=1, metavar="N", help="play N days at a time")

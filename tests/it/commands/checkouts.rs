@@ -133,8 +133,8 @@ fn a_script_shares_the_answer_of_its_checks_unless_it_uses_their_files() {
 #[test]
 fn an_environment_that_is_chosen_by_the_checkouts_path_is_not_shared() {
     let project = Project::new();
-    project.write("../home/.cache/pypoetry/virtualenvs/p-1/version", "1");
-    project.write("poetry", "#!/bin/sh\ncat ~/.cache/pypoetry/virtualenvs/p-1/version\n");
+    project.write("../home/.cache/pypoetry/virtualenvs/p-1/lib/version", "1");
+    project.write("poetry", "#!/bin/sh\ncat ~/.cache/pypoetry/virtualenvs/p-1/lib/version\n");
     project.by_hand("chmod +x poetry");
     let tree = project.worktree("tree");
     for (folder, then) in [(&project.path(""), Runs), (&tree, Runs), (&tree, Remembered)] {

@@ -54,7 +54,7 @@ impl Watcher<'_> {
     pub(super) fn add_surroundings(&self, inputs: &mut Inputs) {
         let dirs = &self.question.dirs;
         if self.follows_absolute_symlink
-            || self.accessed.keys().any(|it| self.rules.is_per_checkout(it))
+            || self.accessed.keys().any(|it| self.rules.is_per_checkout(it) && it.is_file())
         {
             inputs.extend([Input::location(Location::Workspace).now(dirs)]);
         }
