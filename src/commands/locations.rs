@@ -33,7 +33,9 @@ pub(super) fn split(text: &[u8], dirs: &BaseDirs) -> Vec<(Range<usize>, Option<L
         let Some(path) = location.path(dirs) else { continue };
         let ranges = memchr::memmem::find_iter(text, path).map(|start| start..start + path.len());
         let is_whole = |range: &Range<usize>| {
-            !ends_with_file_name(&text[..range.start]) && !continues_file_name(&text[range.end..])
+            let before = &text[..range.start];
+            (!ends_with_file_name(before) || is_deep(path) && is_progress(before))
+                && !continues_file_name(&text[range.end..])
         };
         found.extend(ranges.filter(is_whole).map(|range| (range, location)));
     }
@@ -60,6 +62,23 @@ pub(super) fn portable_text(text: &[u8], dirs: &BaseDirs) -> Vec<u8> {
         Some(Location::Home) => &b"\0h"[..],
     };
     split(text, dirs).into_iter().map(piece).collect::<Vec<_>>().concat()
+}
+
+/// Whether text has the workspace's path at the end of another word, where [`split`] leaves it.
+pub(super) fn has_embedded_workspace(piece: &[u8], dirs: &BaseDirs) -> bool {
+    let Some(path) = Location::Workspace.path(dirs).filter(|it| is_deep(it)) else { return false };
+    memchr::memmem::find_iter(piece, path).any(|at| !continues_file_name(&piece[at + path.len()..]))
+}
+
+/// Whether a path has too many parts to be in a text by chance.
+fn is_deep(path: &[u8]) -> bool {
+    memchr::memchr_iter(b'/', path).count() > 1
+}
+
+/// Whether text ends with a line of a test runner's marks, as in `..F./app/a.py: Warning`.
+fn is_progress(text: &[u8]) -> bool {
+    let mut line = text.iter().rev().skip_while(|byte| b".sxEF".contains(byte));
+    line.next() == Some(&b'\n') || text.len() > 2 && text.iter().all(|it| b".sxEF".contains(it))
 }
 
 /// Whether the last word is a file name, and not an option (`-I`), an escape (`\n`), or the end of
@@ -104,6 +123,7 @@ mod tests {
             "-I$h \x1b[1;31m$h \\n$h file://$h"
         );
         assert_eq!(marked("\x1b[1G/me [a/me"), "\x1b[1G$h [a/me");
+        assert_eq!(marked("..F./me/app\n./me/app x/me/app"), "..F.$w\n.$w x/me/app");
         assert_eq!(marked("/me.old /me... /me."), "/me.old $h... $h.");
     }
 }

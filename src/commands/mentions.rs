@@ -53,6 +53,8 @@ pub(super) fn find(
     let printed_locations: BTreeSet<_> =
         printed.pieces.iter().filter_map(|it| it.location).collect();
     for_replay.extend(printed_locations.iter().filter(|_| !is_message).copied());
+    let is_embedded = produced.iter().any(|piece| locations::has_embedded_workspace(piece, dirs));
+    for_replay.extend(is_embedded.then_some(Location::Workspace));
     for text in written {
         for (range, location) in locations::split(text, dirs) {
             for_replay.extend(location);

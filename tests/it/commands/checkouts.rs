@@ -196,3 +196,15 @@ fn a_list_of_headers_is_no_input_but_the_headers_are() {
     project.by_hand("rm out");
     assert_eq!(project.step("another header", &["./cmake"], Runs), "2");
 }
+
+#[test]
+fn no_replay_prints_the_path_of_another_checkout() {
+    let project = Project::new();
+    project.write("evalmesh.toml", "checks = ['sh']");
+    let tree = project.worktree("tree");
+    for (before, then) in [("..F.", Remembered), ("word", Runs)] {
+        let line = ["sh", "-c", &format!("echo {before}$(pwd)/a")];
+        project.step(before, &line, Runs);
+        assert_eq!(project.step_in(&tree, before, &line, then), format!("{before}{tree}/a\n"));
+    }
+}
