@@ -23,7 +23,7 @@ class Day:
         self.pair, self.evalmesh, self.folder = pair, evalmesh, folder
         self.result = Result(pair.name, pair.command)
         self.first, self.second, reference = (
-            User(folder / "home" / name, pair, downloads) for name in ("first", "second", "twin")
+            User(folder / "home" / name, pair, downloads) for name in ("dev1", "dev2", "twin")
         )
         # The twin gives the right answers. It shares no cache and no temporary file with the rest.
         (reference.home / "tmp").mkdir()

@@ -60,7 +60,10 @@ impl<'a> Plan<'a> {
                     return None;
                 }
             }
-            if let Entry::File(file) = &change.entry {
+            // A lock file that is there keeps its time, and thus its origin.
+            if let Entry::File(file) = &change.entry
+                && !(is_lock_file && is(change.after))
+            {
                 plan.files.push((path, file));
             }
         }

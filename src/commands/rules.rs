@@ -161,12 +161,14 @@ impl<'a> Rules<'a> {
     /// Whether it does not matter what was at a path that the command changes: it is reinstalled in
     /// each run, or is a folder such as `~/.config` that was made only to hold a cache.
     pub(super) fn is_disposable(&self, path: &Path) -> bool {
-        let mut places =
-            self.caches.iter().map(|it| &it.0).chain(&self.ignored).chain(&self.downloads);
-        self.is_in(&self.reinstalled, path)
-            || !path.starts_with(self.workspace())
-                && places.any(|it| it.lies_below(path))
-                && path.is_dir()
+        self.is_in(&self.reinstalled, path) || self.holds_cache(path) && path.is_dir()
+    }
+
+    /// Whether `path` is outside the workspace, and a folder above one in which a tool keeps files.
+    pub(super) fn holds_cache(&self, path: &Path) -> bool {
+        let caches = self.caches.iter().map(|(place, _)| place);
+        let mut places = caches.chain(&self.ignored).chain(&self.downloads);
+        !path.starts_with(self.workspace()) && places.any(|place| place.lies_below(path))
     }
 
     /// Whether `path` belongs to an installed package.

@@ -108,6 +108,9 @@ fn a_generated_lock_file_need_not_be_there_but_must_not_differ() {
     project.step("first", &line, Runs);
     project.write("src/lib.rs", "#[test] fn t() {}");
     project.step("an edit", &line, Runs);
+    project.step("again", &line, Remembered);
+    project.write("src/lib.rs", "#[test] fn u() {}");
+    project.step("another edit", &line, Runs);
     let tree = project.worktree("tree");
     project.step_in(&tree, "without the lock file", &line, Remembered);
     project.by_hand("cmp Cargo.lock ../tree/Cargo.lock; echo broken > Cargo.lock");

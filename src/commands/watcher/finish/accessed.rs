@@ -43,6 +43,14 @@ impl Watcher<'_> {
         if it.is_probed && !is_output && !path.starts_with(&dirs.workspace) {
             return None;
         }
+        // The tool makes this folder if it is missing.
+        if it.exposure < Exposure::Content
+            && self.question.is_check
+            && self.rules.holds_cache(path)
+            && path.is_dir()
+        {
+            return None;
+        }
         if !is_output
             && it.kind == Kind::State
             && it.exposure >= Exposure::Metadata
