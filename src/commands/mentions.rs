@@ -188,7 +188,8 @@ fn search_path_in(inputs: &Inputs, texts: &[&[u8]]) -> Vec<Input> {
     let is_shown = |input: &&Input| occurs(&[b"/", input.subject()].concat(), false);
     let is_exposed = PATH.is_exposed(|dir| occurs(dir.as_os_str().as_encoded_bytes(), true));
     let text = is_exposed.then(|| Input::new(Kind::Variable, "PATH"));
-    programs.filter(is_shown).map(search_path::as_written).chain(text).collect()
+    let as_written = |it: &Input| Input::new(Kind::Program, search_path::as_written(&it.name));
+    programs.filter(is_shown).map(as_written).chain(text).collect()
 }
 
 /// The ambient variables and properties of the machine whose values occur in these texts.

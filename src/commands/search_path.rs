@@ -9,7 +9,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::LazyLock;
 
-use super::input::{Input, Kind};
 use super::locations::portable_text;
 use crate::id::Digest;
 use crate::memo::entry::Key;
@@ -99,10 +98,10 @@ impl SearchPath {
         Some(name)
     }
 
-    /// The input for a search: the name, and how many of the folders that have it count. That is
-    /// more than one after `which -a`, or a wrapper that calls the next program of its name.
+    /// Names the input for a search: the program, and how many of the folders that have it count.
+    /// That is more than one after `which -a`, or a wrapper that calls the next one of its name.
     /// `None` if the accesses cannot have been a search.
-    pub(super) fn input(&self, name: &OsStr, search: Search) -> Option<Input> {
+    pub(super) fn input(&self, name: &OsStr, search: Search) -> Option<Vec<u8>> {
         let found: Vec<_> = self.ranks_with(name).collect();
         if search.first == search.last && search.first > 0 && found.first() != Some(&search.first) {
             return None;
@@ -110,7 +109,7 @@ impl SearchPath {
         let passed = found.iter().filter(|rank| **rank < search.last).count();
         let count =
             if search.has_reached_end { "all".to_owned() } else { (passed + 1).to_string() };
-        Some(Input::new(Kind::Program, [name.as_bytes(), count.as_bytes()].join(&SEPARATOR)))
+        Some([name.as_bytes(), count.as_bytes()].join(&SEPARATOR))
     }
 
     /// The fingerprint of such an input.
@@ -146,8 +145,8 @@ impl SearchPath {
 }
 
 /// The stricter form of a program's input, for a command that has printed where it found it.
-pub(super) fn as_written(input: &Input) -> Input {
-    Input::new(Kind::Program, [&input.name, AS_WRITTEN].join(&SEPARATOR))
+pub(super) fn as_written(input: &[u8]) -> Vec<u8> {
+    [input, AS_WRITTEN].join(&SEPARATOR)
 }
 
 /// Looks a program up on the `PATH`, skipping wrappers.

@@ -70,7 +70,10 @@ impl Watcher<'_> {
 
     /// The input for a search on the `PATH`.
     pub(super) fn program(&self, name: &OsStr) -> Option<(Input, Digest)> {
-        Some(PATH.input(name, *self.searches.get(name)?)?.now(&self.question.dirs))
+        Some(
+            Input::new(Kind::Program, PATH.input(name, *self.searches.get(name)?)?)
+                .now(&self.question.dirs),
+        )
     }
 
     /// The names that the command looked for in every parent folder. A deeper checkout has more.
