@@ -51,7 +51,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// from `secret`. A token names the scopes (namespaces such as `main` or `pr-17`) that its owner
 /// may read or write.
 pub async fn serve(node: Node, listener: TcpListener, secret: Secret) {
-    let store = Store::new(node);
+    let store = Store::new(node.into());
     #[cfg(feature = "remote-api")]
     let grpc = Arc::new(GrpcHandler::new(store.clone()));
     let http_handler = Arc::new(HttpHandler { store, secret });

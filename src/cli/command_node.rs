@@ -10,17 +10,19 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
+
 use super::{DataDir, Failure, background};
-use crate::error::{EvalError, Refusal};
-use crate::eval::{Answer, Eval};
+use crate::error::EvalError;
+use crate::eval::Answer;
 #[cfg(feature = "gpu")]
 use crate::evaluator::gpu::Devices;
 use crate::id::ContentId;
 use crate::node::config::Config;
-use crate::node::control::{self, Call, CallError, Client, ClientError, Response};
-use crate::node::{Node, NodeBuilder};
+use crate::node::control::{Call, CallError, Client, ClientError, Response};
+use crate::node::{Connection, Node, NodeBuilder};
 use crate::record::Record;
-use crate::request::{Engine, Name, Request};
+use crate::request::{Name, Request};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct NodeArgs {
@@ -40,14 +42,18 @@ impl NodeArgs {
 }
 
 /// The node that a subcommand uses.
-pub(super) enum CommandNode {
-    /// With `--no-daemon`: a node that was already running. If it exits, the subcommand fails.
-    Running(Client),
-    /// The default: a node in another process, and its data directory. If it exits during
-    /// [`Self::eval`], for example because it is replaced, the request is retried on its successor.
-    Background(Client, PathBuf),
-    /// With `--no-daemon` and no running node: a node in this process.
-    InProcess(Node),
+pub(super) struct CommandNode {
+    connection: Connection,
+    /// The data directory of a background node. If that node exits during [`Self::eval`], for
+    /// example because it is replaced, the request is retried on its successor. `None` with
+    /// `--no-daemon`: then the subcommand fails.
+    background: Option<PathBuf>,
+}
+
+impl From<Connection> for CommandNode {
+    fn from(connection: Connection) -> Self {
+        Self { connection, background: None }
+    }
 }
 
 /// How many times an evaluation is retried because the node exited.
@@ -62,26 +68,6 @@ fn node_exited(error: &ClientError) -> bool {
         || matches!(error, ClientError::Call(error) if *error == closed)
 }
 
-/// Asks the node of another process. That may be a program that embeds evalmesh without the
-/// feature `wasm`: then this process runs the program, and that node records the answer.
-async fn ask(client: &Client, request: Request) -> Result<Answer, ClientError> {
-    let answer = client.ask(request.clone()).await;
-    let no_wasm = CallError::Eval(Refusal::NoEvaluator(Engine::Wasm).into());
-    if !matches!(&answer, Err(ClientError::Call(error)) if *error == no_wasm) {
-        return answer;
-    }
-    // The other node has granted these, or it would have refused the request for that.
-    let granted = request.capabilities.iter().cloned();
-    let node = granted.fold(Node::builder(), NodeBuilder::grant).start();
-    let node = node.map_err(|error| CallError::Eval(EvalError::Failed(error.to_string())))?;
-    let answer = node.eval(request.clone()).await.map_err(CallError::Eval)?;
-    let must_record = request.options.must_record;
-    match client.record(request, answer.reply.clone()).await {
-        Err(error) if must_record => Err(error),
-        recorded => Ok(Answer { recorded: recorded.is_ok(), ..answer }),
-    }
-}
-
 impl CommandNode {
     /// Finds the node, or starts one. `capabilities` are permissions for programs, such as making
     /// nested requests. They are granted only if the node is started in this process.
@@ -92,43 +78,36 @@ impl CommandNode {
         let directory = args.data.resolve()?;
         if args.may_start_daemon() {
             let client = background::connect(&directory).await?;
-            return Ok(Self::Background(client, directory));
+            return Ok(Self { connection: client.into(), background: Some(directory) });
         }
         match Client::connect(&directory).await {
             Err(ClientError::NotRunning(_)) => {
                 let builder = Node::builder().configured(Config::load(&directory)?);
                 let granted = capabilities.iter().cloned();
-                Ok(Self::InProcess(granted.fold(builder, NodeBuilder::grant).start()?))
+                Ok(Connection::InProcess(granted.fold(builder, NodeBuilder::grant).start()?).into())
             }
-            client => Ok(Self::Running(client?)),
+            client => Ok(Connection::from(client?).into()),
         }
     }
 
     /// Returns the answer to a request, from a cache or by running its program.
     pub(super) async fn eval(&self, request: Request) -> Result<Answer, Failure> {
-        match self {
-            Self::Running(client) => Ok(ask(client, request).await?),
-            Self::Background(client, directory) => {
-                let mut answer = ask(client, request.clone()).await;
-                for _ in 0..MAX_RETRIES {
-                    if !answer.as_ref().is_err_and(node_exited) {
-                        break;
-                    }
-                    tokio::time::sleep(RETRY_DELAY).await;
-                    answer = ask(&background::connect(directory).await?, request.clone()).await;
-                }
-                Ok(answer?)
+        let mut answer = self.connection.eval(request.clone(), Handle::current).await;
+        let Some(directory) = &self.background else { return Ok(answer?) };
+        for _ in 0..MAX_RETRIES {
+            if !answer.as_ref().is_err_and(node_exited) {
+                break;
             }
-            Self::InProcess(node) => Ok(node.eval(request).await?),
+            tokio::time::sleep(RETRY_DELAY).await;
+            let successor = Connection::from(background::connect(directory).await?);
+            answer = successor.eval(request.clone(), Handle::current).await;
         }
+        Ok(answer?)
     }
 
     /// Returns the stored answer to the request with this id. Never runs a program.
     pub(super) async fn get(&self, id: ContentId) -> Result<Answer, Failure> {
-        match self {
-            Self::Running(client) | Self::Background(client, _) => Ok(client.get(id).await?),
-            Self::InProcess(node) => Ok(node.get(id).await?),
-        }
+        Ok(self.connection.get(id).await?)
     }
 
     /// Returns the record of an answer: who produced it, when, and from what.
@@ -142,23 +121,20 @@ impl CommandNode {
     /// Lists the node's GPUs.
     #[cfg(feature = "gpu")]
     pub(super) async fn devices(&self) -> Result<Devices, Failure> {
-        match self {
-            Self::Running(client) | Self::Background(client, _) => Ok(client.devices().await?),
-            Self::InProcess(node) => Ok(node.devices().await?),
+        match self.call(Call::Devices).await? {
+            Response::Devices(devices) => Ok(*devices),
+            other => Err(Failure::unexpected(&other)),
         }
     }
 
-    /// Makes any call of the control socket's protocol. An in-process node handles it directly.
+    /// Makes any call of the control socket's protocol.
     pub(super) async fn call(&self, call: Call) -> Result<Response, Failure> {
-        match self {
-            Self::Running(client) | Self::Background(client, _) => Ok(client.call(call).await?),
-            Self::InProcess(node) => Ok(control::handle_call(node, call).await?),
-        }
+        Ok(self.connection.call(call).await?)
     }
 
     /// Shuts an in-process node down, which flushes it to disk. Other nodes keep running.
     pub(super) fn close(self) {
-        if let Self::InProcess(node) = self {
+        if let Connection::InProcess(node) = self.connection {
             node.shutdown();
         }
     }

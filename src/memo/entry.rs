@@ -82,7 +82,7 @@ impl Entry<'_> {
 
     /// Replaces the value.
     pub(crate) async fn put(&self, value: impl Into<Evaluated>) -> Result<(), EvalError> {
-        self.host.record(self.request.clone(), value.into()).await.map(drop)
+        self.host.record_evaluated(self.request.clone(), value.into()).await.map(drop)
     }
 
     /// Retracts all values. Returns whether there was one.

@@ -5,28 +5,29 @@
 //!
 //! Only one process can run the node of a data directory. The first to open it runs the node
 //! in-process, and the others connect to its control socket. When the owner exits, they fail over:
-//! one starts a new node and the rest reconnect. Most methods here just forward to the node,
-//! directly or through the socket.
+//! one starts a new node and the rest reconnect. This file has the failover and what tools need;
+//! `node_methods` has the rest of a node.
 
-use std::collections::BTreeMap;
+mod node_methods;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
 
+use self::node_methods::{eval_error, unexpected};
 use super::policy::{Plan, Policy, Settings};
 use super::redaction::Redaction;
 use super::silence;
 use crate::error::EvalError;
-use crate::eval::{Answer, Eval};
-use crate::evaluator::{Done, Evaluated};
+use crate::eval::Answer;
+use crate::evaluator::Done;
 use crate::id::{ContentId, Digest};
-use crate::node::control::{Client, ClientError};
+use crate::node::control::{Call, ClientError, Response};
 use crate::node::{
-    ArgumentCopies, CostlyCallGuard, CostlyCalls, Forget, Node, Selection, StartError,
+    ArgumentCopies, CostlyCallGuard, CostlyCalls, Connection, Node, NodeBuilder, Selection, StartError,
 };
 use crate::record::Record;
 use crate::request::{Accept, AnswerFrom, Name, Request};
@@ -44,7 +45,10 @@ const FAILOVER_PAUSE: Duration = Duration::from_millis(50);
 /// How many recent records are examined to explain a cache miss.
 const MAX_SELECTED: usize = 32;
 
-/// A node for the tools of this process; see [`Node::open`].
+/// A handle on a node that runs in this process or in another one; see [`Node::open`].
+///
+/// It has the methods of a [`Node`], and settings for tools such as a [`Policy`]. Clones are cheap
+/// and share the node.
 #[derive(Clone)]
 pub struct Host {
     inner: Arc<Inner>,
@@ -56,7 +60,9 @@ struct Inner {
     runtime: Handle,
     /// The data directory, for failover. `None` if the caller supplied a specific node.
     directory: Option<PathBuf>,
-    backend: Mutex<Backend>,
+    /// Starts the node if this process takes the directory over.
+    builder: NodeBuilder,
+    connection: Mutex<Connection>,
     /// The number of failovers so far. Locked during a failover, so that only one caller performs
     /// it.
     generation: tokio::sync::Mutex<u64>,
@@ -67,38 +73,43 @@ struct Inner {
     waiting: Arc<()>,
 }
 
-/// Where the node runs.
-#[derive(Clone)]
-enum Backend {
-    /// A node of this process.
-    InProcess(Node),
-    /// The node of another process.
-    OtherProcess(Arc<Client>),
+impl Node {
+    /// Opens the node of a data directory. Connects to it if another process runs it, and otherwise
+    /// starts it, as the directory's `config.toml` says. If that process exits, one of its clients
+    /// starts a new node.
+    pub async fn open(directory: impl Into<PathBuf>) -> Result<Host, StartError> {
+        Self::builder().open(directory).await
+    }
 }
 
-impl Node {
-    /// Opens the node of a data directory for use by tools. Connects to it if another process runs
-    /// it, and otherwise starts it. If that process exits, one of its clients starts a new node.
-    pub async fn open(directory: impl Into<PathBuf>) -> Result<Host, StartError> {
+impl NodeBuilder {
+    /// As [`Node::open`]. What was set on this builder overrides the directory's configuration
+    /// whenever this process runs the node. [`Self::accept`] also holds for the tools and requests
+    /// of the handle while another process runs it.
+    pub async fn open(self, directory: impl Into<PathBuf>) -> Result<Host, StartError> {
         let (runtime, directory) = (Handle::current(), directory.into());
-        Ok(Host::new(runtime, Some(directory.clone()), connect_or_start(&directory).await?))
+        let connection = connect_or_start(&directory, &self).await?;
+        let accept = self.accepted().cloned();
+        let mut host = Host::new(runtime, Some((directory, self)), connection);
+        host.settings.accept = accept;
+        Ok(host)
     }
 }
 
 /// Connects with the node of a directory, or starts it.
-async fn connect_or_start(directory: &Path) -> Result<Backend, StartError> {
+async fn connect_or_start(directory: &Path, builder: &NodeBuilder) -> Result<Connection, StartError> {
     let mut polls = 0;
     loop {
         match silence::connect(directory).await {
-            Ok(client) => return Ok(Backend::OtherProcess(Arc::new(client))),
+            Ok(client) => return Ok(client.into()),
             Err(ClientError::NotRunning(_)) => {}
             Err(error) => {
                 let source = std::io::Error::other(error.to_string());
                 return Err(StartError::System { what: "the node of another process", source });
             }
         }
-        match Node::builder().start_shared(directory) {
-            Ok(node) => return Ok(Backend::InProcess(node)),
+        match builder.clone().start_shared(directory) {
+            Ok(node) => return Ok(Connection::InProcess(node)),
             // Another process holds the lock but is not listening: it is starting or stopping.
             Err(error) if error.is_locked() && polls < MAX_POLLS => {
                 polls += 1;
@@ -110,38 +121,28 @@ async fn connect_or_start(directory: &Path) -> Result<Backend, StartError> {
 }
 
 #[cfg(all(unix, feature = "cli"))]
-impl From<Arc<Client>> for Host {
+impl From<Arc<crate::node::control::Client>> for Host {
     /// The node of another process. When it has ended, calls fail.
-    fn from(client: Arc<Client>) -> Self {
-        Self::new(Handle::current(), None, Backend::OtherProcess(client))
+    fn from(client: Arc<crate::node::control::Client>) -> Self {
+        Self::new(Handle::current(), None, Connection::OtherProcess(client))
     }
 }
 
 impl From<Node> for Host {
     fn from(node: Node) -> Self {
-        Self::new(node.runtime(), None, Backend::InProcess(node))
-    }
-}
-
-/// A request to another process's node. Dropping it cancels the request.
-struct PendingRequest(JoinHandle<Result<Answer, EvalError>>);
-
-impl Drop for PendingRequest {
-    fn drop(&mut self) {
-        self.0.abort();
+        Self::new(node.runtime(), None, Connection::InProcess(node))
     }
 }
 
 impl Host {
-    fn new(runtime: Handle, directory: Option<PathBuf>, backend: Backend) -> Self {
-        let costly_calls = match &backend {
-            Backend::InProcess(node) => node.costly_calls(),
-            Backend::OtherProcess(_) => CostlyCalls::default(),
-        };
+    fn new(runtime: Handle, opened: Option<(PathBuf, NodeBuilder)>, connection: Connection) -> Self {
+        let costly_calls = connection.local().map(Node::costly_calls).unwrap_or_default();
+        let (directory, builder) = opened.unzip();
         let inner = Inner {
             runtime,
             directory,
-            backend: Mutex::new(backend),
+            builder: builder.unwrap_or_default(),
+            connection: Mutex::new(connection),
             generation: tokio::sync::Mutex::default(),
             costly_calls,
             waiting: Arc::default(),
@@ -169,7 +170,7 @@ impl Host {
         host
     }
 
-    /// The same node, whose tools use only recorded answers of the nodes that `accept` names.
+    /// The same node, whose tools and requests use only answers of the nodes that `accept` names.
     #[must_use]
     pub fn accept(&self, accept: Accept) -> Self {
         let mut host = self.clone();
@@ -201,11 +202,10 @@ impl Host {
 
     /// The redacted arguments of the calls that were made on this machine.
     pub(crate) fn argument_copies(&self) -> ArgumentCopies {
-        match (&self.inner.directory, self.backend()) {
-            (Some(directory), _) => ArgumentCopies::in_directory(directory),
-            (None, Backend::InProcess(node)) => node.argument_copies(),
-            // Only commands have such a host.
-            (None, Backend::OtherProcess(_)) => ArgumentCopies::default(),
+        match &self.inner.directory {
+            Some(directory) => ArgumentCopies::in_directory(directory),
+            // Only commands have a host with neither.
+            None => self.connection().local().map(Node::argument_copies).unwrap_or_default(),
         }
     }
 
@@ -219,38 +219,16 @@ impl Host {
     pub async fn close(self) {
         let (runtime, costly_calls) = (self.runtime(), self.inner.costly_calls.clone());
         drop(runtime.spawn(async move { costly_calls.drain().await }).await);
-        if let Backend::InProcess(node) = self.backend() {
+        if let Connection::InProcess(node) = self.connection() {
             drop(runtime.spawn_blocking(move || node.shutdown_blocking()).await);
         }
-    }
-
-    /// Retracts answers, so that they are no longer served; see [`Node::forget`].
-    pub async fn forget(&self, what: Forget) -> Result<Vec<ContentId>, EvalError> {
-        self.with_failover(async |backend| match backend {
-            Backend::InProcess(node) => node.forget(what.clone()).await,
-            Backend::OtherProcess(client) => Ok(client.forget(what.clone()).await?),
-        })
-        .await
-    }
-
-    /// How many answers there are of each kind (such as a tool's name); see [`Node::kinds`].
-    pub async fn kinds(&self) -> Result<BTreeMap<Name, u64>, EvalError> {
-        self.with_failover(async |backend| match backend {
-            Backend::InProcess(node) => node.kinds().await,
-            Backend::OtherProcess(client) => Ok(client.kinds().await?),
-        })
-        .await
     }
 
     /// Decides from the policy whether a call reads the cache, runs the tool and records the
     /// result. [`Policy::Once`] needs to know whether any answer is recorded.
     pub(crate) async fn plan(&self) -> Plan {
-        let status = self.with_failover(async |backend| match backend {
-            Backend::InProcess(node) => Ok(node.status().await),
-            Backend::OtherProcess(client) => Ok(client.status().await?),
-        });
         // An unreachable node counts as empty.
-        let is_empty = async { !status.await.is_ok_and(|status| status.ledger.answers > 0) };
+        let is_empty = async { !self.status().await.is_ok_and(|status| status.ledger.answers > 0) };
         // Boxed, or the future of every tool call would grow by several kilobytes.
         self.settings.plan(Box::pin(is_empty)).await
     }
@@ -276,23 +254,17 @@ impl Host {
     }
 
     fn is_recent(&self, record: &Record) -> bool {
-        let now = match self.backend() {
-            Backend::InProcess(node) => node.unix_micros(),
-            Backend::OtherProcess(_) => crate::node::unix_micros(),
-        };
+        let now = self.connection().local().map_or_else(crate::node::unix_micros, Node::unix_micros);
         let age = Duration::from_micros(now.saturating_sub(record.observed_at));
         self.settings.max_age.is_none_or(|max_age| age <= max_age)
     }
 
     /// The newest records that match a filter.
     pub(crate) async fn select(&self, selection: Selection) -> Result<Vec<Record>, EvalError> {
-        self.with_failover(async |backend| match backend {
-            Backend::InProcess(node) => node.select(selection.clone(), MAX_SELECTED).await,
-            Backend::OtherProcess(client) => {
-                Ok(client.select(selection.clone(), MAX_SELECTED).await?)
-            }
-        })
-        .await
+        match self.call(Call::Select(selection, MAX_SELECTED)).await.map_err(eval_error)? {
+            Response::Records(records) => Ok(records),
+            other => Err(unexpected(&other)),
+        }
     }
 
     /// The newest record for `id`. If `id` names just a tool and its arguments, this is the call's
@@ -324,21 +296,15 @@ impl Host {
         }
     }
 
-    async fn explain(&self, id: ContentId) -> Result<Record, EvalError> {
-        self.with_failover(async |backend| match backend {
-            Backend::InProcess(node) => node.explain(id).await,
-            Backend::OtherProcess(client) => client.explain(id).await.map_err(EvalError::from),
-        })
-        .await
-    }
-
-    /// The recorded answer to question `id`. Fails with `EvalError::NotHeld` on a miss.
-    pub(crate) async fn get(&self, id: ContentId) -> Result<Answer, EvalError> {
-        self.with_failover(async |backend| match backend {
-            Backend::InProcess(node) => node.get(id).await,
-            Backend::OtherProcess(client) => Ok(client.get(id).await?),
-        })
-        .await
+    /// Whether the node has the bytes of an output of the answer to `id`. Eviction may have deleted
+    /// them and kept the record.
+    #[cfg(feature = "build-cache")]
+    pub(crate) async fn has_output(&self, id: ContentId, digest: Digest) -> Result<bool, EvalError> {
+        let Some(cassette) = self.connection().local().map(|node| node.cassette().clone()) else {
+            return Ok(self.answer_of(id).await?.is_some());
+        };
+        let read = self.blocking(move || cassette.payload_range(id, digest, 0, 1)).await?;
+        Ok(read.map_err(|error| EvalError::Ledger(error.to_string()))?.is_some())
     }
 
     /// Returns a guard that delays the node's shutdown, up to a timeout, while a tool finishes.
@@ -346,22 +312,22 @@ impl Host {
         self.inner.costly_calls.begin()
     }
 
-    fn backend(&self) -> Backend {
-        self.inner.backend.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn connection(&self) -> Connection {
+        self.inner.connection.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Runs an operation on the node, and again on its successor if the node's process has exited.
-    async fn with_failover<T, F>(&self, operation: impl Fn(Backend) -> F) -> Result<T, EvalError>
+    async fn with_failover<T, F>(&self, operation: impl Fn(Connection) -> F) -> Result<T, EvalError>
     where
         F: Future<Output = Result<T, EvalError>>,
     {
         let mut failovers = 0;
         loop {
             let generation = *self.inner.generation.lock().await;
-            let backend = self.backend();
-            let is_other_process = matches!(backend, Backend::OtherProcess(_));
+            let connection = self.connection();
+            let is_other_process = connection.local().is_none();
             let _waiting = is_other_process.then(|| Arc::clone(&self.inner.waiting));
-            let result = operation(backend).await;
+            let result = operation(connection).await;
             let is_closed = is_other_process && matches!(result, Err(EvalError::Closed));
             if !is_closed || failovers == MAX_FAILOVERS {
                 return result;
@@ -386,9 +352,10 @@ impl Host {
             return true;
         }
         // Connecting needs tokio, which the caller's thread may not have.
-        let connecting = self.runtime().spawn(async move { connect_or_start(&directory).await });
+        let builder = self.inner.builder.clone();
+        let connecting = self.runtime().spawn(async move { connect_or_start(&directory, &builder).await });
         let Ok(Ok(next)) = connecting.await else { return false };
-        *self.inner.backend.lock().unwrap_or_else(PoisonError::into_inner) = next;
+        *self.inner.connection.lock().unwrap_or_else(PoisonError::into_inner) = next;
         *generation += 1;
         true
     }
@@ -403,20 +370,12 @@ impl Host {
         delay: impl Fn() -> Duration,
     ) -> Result<Answer, EvalError> {
         let (request, was_made) = (self.apply_accept(request), AtomicBool::new(false));
-        self.with_failover(async |backend| {
+        self.with_failover(async |connection| {
             if was_made.swap(true, Ordering::Relaxed) {
                 self.sleep(delay()).await;
             }
             let (request, on_miss) = (request.clone(), on_miss.clone());
-            let run = move |_, done| on_miss(done);
-            match backend {
-                Backend::InProcess(node) => node.eval_by(request, run).await,
-                Backend::OtherProcess(client) => {
-                    let asking = async move { client.eval_by(request, run).await };
-                    let mut pending = PendingRequest(self.runtime().spawn(asking));
-                    (&mut pending.0).await.unwrap_or(Err(EvalError::Closed))
-                }
-            }
+            connection.eval_by(request, move |_, done| on_miss(done), || self.runtime()).await
         })
         .await
     }
@@ -439,12 +398,11 @@ impl Host {
 
     /// The recorded answer of this node or another one. Nothing is computed.
     pub(crate) async fn lookup(&self, request: Request) -> Result<Answer, EvalError> {
-        let request = self.apply_accept(request).answer_from(AnswerFrom::HeldOnly);
-        self.with_failover(async |backend| match backend {
-            Backend::InProcess(node) => node.eval(request.clone()).await,
-            Backend::OtherProcess(client) => client.eval(request.clone()).await,
-        })
-        .await
+        self.ask(self.apply_accept(request).answer_from(AnswerFrom::HeldOnly)).await
+    }
+
+    async fn ask(&self, request: Request) -> Result<Answer, EvalError> {
+        self.with_failover(async |node| Ok(node.eval(request.clone(), || self.runtime()).await?)).await
     }
 
     /// The digest of the answer to a question, if it is recorded and not retracted.
@@ -454,32 +412,6 @@ impl Host {
             Err(EvalError::NotHeld { .. }) => Ok(None),
             Err(error) => Err(error),
         }
-    }
-
-    /// Stops the node from serving the answer with this digest to question `id`.
-    pub(crate) async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), EvalError> {
-        self.with_failover(async |backend| match backend {
-            Backend::InProcess(node) => node.retract(id, answer).await,
-            Backend::OtherProcess(client) => Ok(client.retract(id, answer).await?),
-        })
-        .await
-    }
-
-    /// Stores a result that the caller computed as the answer to `request`.
-    pub(crate) async fn record(
-        &self,
-        request: Request,
-        evaluated: Evaluated,
-    ) -> Result<ContentId, EvalError> {
-        self.with_failover(async |backend| match backend {
-            Backend::InProcess(node) => {
-                node.record_evaluated(request.clone(), evaluated.clone()).await
-            }
-            Backend::OtherProcess(client) => {
-                Ok(client.record_evaluated(request.clone(), evaluated.clone()).await?)
-            }
-        })
-        .await
     }
 
     /// Runs work that may wait for the disk.

@@ -160,6 +160,11 @@ impl Default for Network {
 }
 
 impl NodeBuilder {
+    /// What [`Self::accept`] has set.
+    pub(crate) fn accepted(&self) -> Option<&Accept> {
+        self.accept.as_ref()
+    }
+
     /// Keeps ledger and key in this directory, which is created if needed. Only one process at a
     /// time can open it.
     #[must_use]

@@ -15,6 +15,8 @@ mod blocking;
 mod builder;
 mod clock;
 pub(crate) mod config;
+mod connection;
+#[cfg_attr(doc, doc(hidden))]
 pub mod control;
 mod driver;
 mod eval;
@@ -66,6 +68,7 @@ pub use self::builder::{DISK_BUDGET, NodeBuilder, StartError};
 pub use self::builder::{Network, PORT};
 use self::clock::Clock;
 pub use self::clock::{random, unix_micros};
+pub(crate) use self::connection::Connection;
 use self::driver::Event;
 use self::evaluators::Evaluators;
 pub use self::fleet_error::FleetError;

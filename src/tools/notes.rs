@@ -149,7 +149,7 @@ impl Notes {
             Reply::ok(value),
         )
         .await?;
-        host.record(question.request, end_answer).await?;
+        host.record_evaluated(question.request, end_answer).await?;
         Ok(full_question.id)
     }
 

@@ -230,7 +230,7 @@ impl Run {
         // A list of dependencies would lead lookups to the reply of an effectful tool.
         let request = &self.question.request;
         if request.class.is_memoised() || Dependency::decode_list(&answer.reply).is_none() {
-            self.host.record(request.clone(), answer).await.ok()?;
+            self.host.record_evaluated(request.clone(), answer).await.ok()?;
         }
         Some(full_question)
     }
@@ -283,7 +283,7 @@ pub(super) async fn record(
     if dependencies.is_empty() {
         return Ok((evaluated, full_question));
     }
-    host.record(full_question.request.clone(), evaluated).await?;
+    host.record_evaluated(full_question.request.clone(), evaluated).await?;
     Ok((Dependency::encode_list(&dependencies)?.into(), full_question))
 }
 

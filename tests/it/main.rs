@@ -8,6 +8,7 @@ mod commands;
 #[cfg(unix)]
 mod config;
 mod conformance;
+mod door;
 mod everyday;
 #[cfg(unix)]
 mod fleet;

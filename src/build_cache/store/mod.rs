@@ -1,5 +1,5 @@
 //! The key-value store behind the remote build cache, whose clients are tools such as Bazel and
-//! ccache. It is built on a [`Node`], this process's member of the peer-to-peer network.
+//! ccache. It is built on a node, which runs in this process or in another one.
 //!
 //! Nodes map questions (a [`Request`], named by its [`ContentId`]) to answers (a [`Reply`]). This
 //! store turns each key into a question and records the value as its answer. Values are therefore
@@ -27,8 +27,8 @@ use super::tokens::Rights;
 use super::value::{Body, CHUNK_BYTES, Value};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
-use crate::memo::FLAKY;
-use crate::node::{Forget, Node};
+use crate::memo::{FLAKY, Host};
+use crate::node::Forget;
 use crate::record::{Evaluated, Root, RootKind, Trace};
 use crate::reply::{Payload, Reply};
 use crate::request::{Code, Engine, Name, Program, Request};
@@ -57,7 +57,7 @@ pub(super) enum WriteOutcome {
 /// The values stored on a node and its peers.
 #[derive(Clone)]
 pub(super) struct Store {
-    node: Node,
+    node: Host,
     write_permits: Arc<Semaphore>,
     /// Makes the writes of one key take turns. A key's lock is chosen by its hash.
     key_locks: Arc<[Mutex<()>]>,
@@ -85,7 +85,7 @@ fn failed(error: impl std::fmt::Display) -> EvalError {
 }
 
 impl Store {
-    pub(super) fn new(node: Node) -> Self {
+    pub(super) fn new(node: Host) -> Self {
         let write_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_WRITES));
         Self { node, write_permits, key_locks: (0..KEY_LOCKS).map(|_| Mutex::new(())).collect() }
     }
@@ -180,22 +180,13 @@ impl Store {
         let Body::Chunked(digests) = &value.body else { return Ok(true) };
         for digest in digests {
             let id = chunk_question(*digest)?.id()?;
-            if !self.has_local_chunk(id, *digest).await?
+            if !self.node.has_output(id, *digest).await?
                 && self.node.holders(id).await?.nodes.is_empty()
             {
                 return Ok(false);
             }
         }
         Ok(true)
-    }
-
-    /// Whether a chunk is in the cassette, the node's local store. Reads the first byte, since
-    /// eviction may have deleted the bytes and kept the record.
-    async fn has_local_chunk(&self, id: ContentId, digest: Digest) -> Result<bool, EvalError> {
-        let cassette = self.node.cassette().clone();
-        let read = move || cassette.payload_range(id, digest, 0, 1);
-        let read = tokio::task::spawn_blocking(read).await.map_err(failed)?;
-        Ok(read.map_err(|error| EvalError::Ledger(error.to_string()))?.is_some())
     }
 
     /// Whether a stored value is still usable: all of its chunks exist and, if it is the result of
@@ -289,7 +280,7 @@ impl Store {
     async fn write_chunk(&self, bytes: Bytes) -> Result<Digest, EvalError> {
         let digest = Digest::of(&bytes);
         let request = chunk_question(digest)?;
-        if !self.has_local_chunk(request.id()?, digest).await? {
+        if !self.node.has_output(request.id()?, digest).await? {
             self.record(request, Reply::ok(bytes)).await?;
         }
         Ok(digest)
@@ -310,8 +301,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_first_result_of_an_action_with_blake3_outputs_wins() {
-        let node = Node::builder().start().expect("a node");
-        let (store, rights) = (Store::new(node.clone()), Rights::new("main", &[]).unwrap());
+        let node = crate::node::Node::builder().start().expect("a node");
+        let (store, rights) = (Store::new(node.clone().into()), Rights::new("main", &[]).unwrap());
         let write = async |key: &Key, text: &str| {
             let mut upload = Upload::new(store.clone(), key);
             upload.add(text.as_bytes()).await.unwrap();

@@ -59,7 +59,7 @@ use super::grpc::GrpcHandler;
 use super::store::Store;
 use super::tokens::Rights;
 use crate::node::{Node, unix_micros};
-use crate::tools::Policy;
+use crate::tools::{Host, Policy};
 
 /// Stdout and stderr up to this length are stored inside the result, longer ones as separate blobs.
 const MAX_INLINE_BYTES: usize = 64 * 1024;
@@ -94,14 +94,22 @@ pub struct TaskHit {
     result: api::ActionResult,
 }
 
+impl Host {
+    /// A cache of tasks in this node and its fleet; see [`TaskCache::new`]. It has its own policy.
+    #[must_use]
+    pub fn task_cache(&self, rights: Rights, workspace: impl Into<PathBuf>) -> TaskCache {
+        // The node's own implementation of Bazel's API is called directly, with no instance name.
+        let grpc = Arc::new(GrpcHandler::new(Store::new(self.clone())));
+        TaskCache::from_connection(Connection::Node(grpc, rights), String::new(), workspace.into())
+    }
+}
+
 impl TaskCache {
     /// A cache in a node and its fleet. `rights` select the namespaces that are written and read.
     /// For a purely local cache, pass a node with a data directory and no network.
     #[must_use]
     pub fn new(node: &Node, rights: Rights, workspace: impl Into<PathBuf>) -> Self {
-        // The node's own implementation of Bazel's API is called directly, with no instance name.
-        let grpc = Arc::new(GrpcHandler::new(Store::new(node.clone())));
-        Self::from_connection(Connection::Node(grpc, rights), String::new(), workspace.into())
+        Host::from(node.clone()).task_cache(rights, workspace)
     }
 
     /// A cache in a server of Bazel's remote API, version 2, such as the one that `evalmesh cache`

@@ -23,7 +23,7 @@ use crate::id::ContentId;
 use crate::net::PeerAddr;
 use crate::node::config::Config;
 use crate::node::control::{Client, ClientError};
-use crate::node::{Network, Node, NodeBuilder};
+use crate::node::{Connection, Network, Node, NodeBuilder};
 use crate::reply::{Payload, Status, TrapCode};
 use crate::request::{AnswerFrom, Name, Program, Request};
 
@@ -211,10 +211,11 @@ fn with_node<T>(
             Err(ClientError::NotRunning(_)) => {
                 let builder = Node::builder().configured(Config::load(&directory)?);
                 let builder = capabilities.iter().cloned().fold(builder, NodeBuilder::grant);
-                CommandNode::InProcess(start_node(builder, &peers.all_peers()?).await?)
+                Connection::InProcess(start_node(builder, &peers.all_peers()?).await?)
             }
-            client => CommandNode::Running(client?),
+            client => client?.into(),
         };
+        let node = CommandNode::from(node);
         let result = work(&node).await;
         node.close();
         result

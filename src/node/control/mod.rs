@@ -4,8 +4,8 @@
 //! `protocol` defines the wire format. Other processes use a [`Client`], whose methods mirror those
 //! of [`Node`].
 //!
-//! [`Client`] sends a `Call`; `server` receives it and passes it to `handle_call`. A CLI command
-//! that runs a node in its own process calls `handle_call` directly.
+//! [`Client`] sends a `Call`; `server` receives it and passes it to `handle_call`. A `Connection`
+//! with a node of the same process calls `handle_call` directly.
 
 mod client;
 mod endpoint;

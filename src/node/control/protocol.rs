@@ -56,7 +56,7 @@ const MAX_FRAME: u64 = MAX_PAYLOAD + 16 * 1024 * 1024;
 
 /// What a client asks of a node, and gets in a single response. A slot is a wasm program that is
 /// registered under a name.
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Call {
     /// The status of the node.
     Status,

@@ -1,0 +1,168 @@
+//! [`Connection`]: a node of this process or of another one, behind one interface.
+//!
+//! Most operations are a [`Call`] of the control socket, which a node of this process handles
+//! directly. Those with a method of their own are frequent, or more than one message.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+use super::Node;
+use super::control::{self, Call, CallError, Client, ClientError, Response};
+use crate::error::{EvalError, Refusal};
+use crate::eval::{Answer, Eval};
+use crate::evaluator::Done;
+use crate::id::ContentId;
+use crate::reply::BlobRef;
+use crate::request::{Engine, Request};
+
+/// Where a node runs. When it has ended, operations fail.
+#[derive(Clone)]
+pub(crate) enum Connection {
+    InProcess(Node),
+    OtherProcess(Arc<Client>),
+}
+
+impl From<Client> for Connection {
+    fn from(client: Client) -> Self {
+        Self::OtherProcess(Arc::new(client))
+    }
+}
+
+impl Connection {
+    /// The node, if it runs in this process.
+    pub(crate) fn local(&self) -> Option<&Node> {
+        match self {
+            Self::InProcess(node) => Some(node),
+            Self::OtherProcess(_) => None,
+        }
+    }
+
+    pub(crate) async fn call(&self, call: Call) -> Result<Response, ClientError> {
+        match self {
+            // Boxed, or the future of each caller would have room for all calls.
+            Self::InProcess(node) => Ok(Box::pin(control::handle_call(node, call)).await?),
+            Self::OtherProcess(client) => client.call(call).await,
+        }
+    }
+
+    /// As [`Node::get`].
+    pub(crate) async fn get(&self, id: ContentId) -> Result<Answer, ClientError> {
+        match self {
+            Self::InProcess(node) => Ok(node.get(id).await.map_err(CallError::Eval)?),
+            Self::OtherProcess(client) => client.get(id).await,
+        }
+    }
+
+    /// As [`Eval::eval`]. `runtime` serves callers that have none.
+    pub(crate) async fn eval(
+        &self,
+        request: Request,
+        runtime: impl FnOnce() -> Handle,
+    ) -> Result<Answer, ClientError> {
+        match self {
+            Self::InProcess(node) => Ok(node.eval(request).await.map_err(CallError::Eval)?),
+            Self::OtherProcess(client) if Handle::try_current().is_ok() => {
+                Box::pin(ask(client, request)).await
+            }
+            Self::OtherProcess(client) => {
+                let client = Arc::clone(client);
+                let asking = runtime().spawn(async move { ask(&client, request).await });
+                Pending(asking).result().await.map_err(CallError::Eval)?
+            }
+        }
+    }
+
+    /// As [`Node::eval_by`].
+    pub(crate) async fn eval_by(
+        &self,
+        request: Request,
+        run: impl FnOnce(Bytes, Done) + Send + 'static,
+        runtime: impl FnOnce() -> Handle,
+    ) -> Result<Answer, EvalError> {
+        match self {
+            Self::InProcess(node) => node.eval_by(request, run).await,
+            Self::OtherProcess(client) => {
+                let client = Arc::clone(client);
+                let asking = runtime().spawn(async move { client.eval_by(request, run).await });
+                Pending(asking).result().await?
+            }
+        }
+    }
+
+    /// As [`Node::write_payload`].
+    pub(crate) async fn write_payload(
+        &self,
+        payload: impl AsyncRead + Unpin + Send,
+    ) -> Result<BlobRef, EvalError> {
+        match self {
+            Self::InProcess(node) => node.write_payload(payload).await,
+            Self::OtherProcess(client) => Ok(client.write_payload(payload).await?),
+        }
+    }
+
+    /// Copies a payload that the node holds into `to`.
+    pub(crate) async fn copy_payload(
+        &self,
+        blob: BlobRef,
+        mut to: impl AsyncWrite + Unpin + Send,
+    ) -> Result<(), EvalError> {
+        let failed = |error| EvalError::Failed(format!("cannot write the payload: {error}"));
+        match self {
+            Self::InProcess(node) => {
+                let mut pieces = node.read_payload(blob);
+                while let Some(piece) = pieces.next().await? {
+                    to.write_all(&piece).await.map_err(failed)?;
+                }
+            }
+            Self::OtherProcess(client) => {
+                let mut pieces = client.read_payload(blob).await?;
+                while let Some(piece) = pieces.next().await? {
+                    to.write_all(&piece).await.map_err(failed)?;
+                }
+            }
+        }
+        to.flush().await.map_err(failed)
+    }
+}
+
+/// A request to the node of another process. Dropping it cancels the request.
+struct Pending<T>(JoinHandle<T>);
+
+impl<T> Pending<T> {
+    async fn result(mut self) -> Result<T, EvalError> {
+        (&mut self.0).await.map_err(|_| EvalError::Closed)
+    }
+}
+
+impl<T> Drop for Pending<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Asks the node of another process. That may be a program that embeds evalmesh without the
+/// feature `wasm`: then this process runs the program, and that node records the answer.
+async fn ask(client: &Client, request: Request) -> Result<Answer, ClientError> {
+    if !cfg!(feature = "wasm") || request.program.engine != Engine::Wasm {
+        return client.ask(request).await;
+    }
+    let answer = client.ask(request.clone()).await;
+    let no_wasm = CallError::Eval(Refusal::NoEvaluator(Engine::Wasm).into());
+    if !matches!(&answer, Err(ClientError::Call(error)) if *error == no_wasm) {
+        return answer;
+    }
+    // The other node has granted these, or it would have refused the request for that.
+    let granted = request.capabilities.iter().cloned();
+    let node = granted.fold(Node::builder(), super::NodeBuilder::grant).start();
+    let node = node.map_err(|error| CallError::Eval(EvalError::Failed(error.to_string())))?;
+    let answer = node.eval(request.clone()).await.map_err(CallError::Eval)?;
+    let must_record = request.options.must_record;
+    match client.record(request, answer.reply.clone()).await {
+        Err(error) if must_record => Err(error),
+        recorded => Ok(Answer { recorded: recorded.is_ok(), ..answer }),
+    }
+}
