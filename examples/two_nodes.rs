@@ -7,10 +7,7 @@
 
 use std::time::Duration;
 
-use evalmesh::eval::{Eval, Origin};
-use evalmesh::membership::Role;
-use evalmesh::node::{Network, Node};
-use evalmesh::request::{Program, Request};
+use evalmesh::{Eval, Network, Node, Origin, Program, Request, Role};
 
 type Failure = Box<dyn std::error::Error>;
 

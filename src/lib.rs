@@ -1,50 +1,80 @@
 //! A peer-to-peer, content-addressed **eval fabric**: a fleet of nodes that behaves like one memo
 //! table that can also compute.
 //!
-//! Ask any node a question: a program with its inputs. The program is a wasm module, a GPU shader
-//! or a function of the host process. The node answers from its own memory or disk, else from
-//! another node that has the answer. Else it computes the answer, records it, and tells the others.
+//! Ask a [`Node`] a question: a program with its inputs, or a function of your own with its
+//! arguments. The node answers from its memory or disk, else from another node that has the answer.
+//! Else it computes the answer, records it, and tells the others. The names at the root of this
+//! crate are enough for the three uses below. The modules have the types of their fields and
+//! results.
+//!
+//! # A node inside an agent
+//!
+//! A [`Tool`] is a function that runs again only when its arguments have changed, or something that
+//! it read through its [`Call`]. All processes that open one directory share one node, and reach it
+//! through a [`Host`]. A [`Policy`] says whether calls reuse and record answers.
 //!
 //! ```
-//! # #[cfg(all(feature = "node", feature = "wasm"))] {
-//! use evalmesh::eval::{Eval, Origin};
-//! use evalmesh::node::Node;
-//! use evalmesh::request::{Program, Request};
+//! # #[cfg(feature = "node")]
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use evalmesh::{Call, Node, Origin, ToolError};
 //!
-//! let node = Node::builder().start().expect("a node in memory");
-//! let rot13 = include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/guests/rot13.wasm"));
-//! let question = Request::new(Program::wasm(&rot13[..])).stdin("Uryyb!");
-//! let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-//! let answer = runtime.block_on(node.eval(question)).expect("an answer");
-//! assert_eq!(answer.origin, Origin::Computed);
-//! assert_eq!(answer.reply.stdout.unwrap().bytes().unwrap(), "Hello!");
+//! # let directory = tempfile::tempdir()?;
+//! let node = Node::open(directory.path()).await?;
+//! let lines = node.tool("lines", 1, async |call: Call, file: String| {
+//!     Ok::<_, ToolError>(call.read_to_string(&file).await?.lines().count())
+//! });
+//! let file = "README.md".to_owned();
+//! assert_eq!(lines.call(&file).await?.origin, Origin::Computed);
+//! assert_ne!(lines.call(&file).await?.origin, Origin::Computed);
+//! node.close().await;
+//! # Ok(()) }
+//! # #[cfg(not(feature = "node"))] fn main() {}
+//! ```
+//!
+//! # A fleet
+//!
+//! Nodes join with an [`Invitation`], and then share their answers. A [`Request`] asks for the
+//! result of a [`Program`]: a wasm module, a GPU shader or a function of the process. Its hash is
+//! its [`ContentId`]. The [`Answer`] has the program's [`Reply`], and the [`Origin`] of that.
+//!
+//! ```
+//! # #[cfg(all(feature = "net", feature = "wasm"))]
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! use std::time::Duration;
+//!
+//! use evalmesh::{Eval, Network, Node, Program, Request, Role};
+//!
+//! // On a LAN, `Network::default()` does.
+//! let listen = vec!["127.0.0.1:0".parse()?];
+//! let network = Network { listen, mdns: false, ..Network::default() };
+//! let a = Node::builder().network(network.clone()).start()?;
+//! let b = Node::builder().network(network).start()?;
+//! b.join(&a.invite(Role::Member, 1, Duration::from_secs(60)).await?).await?;
+//!
+//! let rot13 = std::fs::read("examples/guests/rot13.wasm")?;
+//! let question = Request::new(Program::wasm(rot13)).stdin("Uryyb!");
+//! let (first, second) = (a.eval(question.clone()).await?, b.eval(question).await?);
+//! assert_eq!(first.reply.stdout, second.reply.stdout);
+//! println!("the second answer is from: {}", second.origin);
+//! # Ok(()) }
+//! # #[cfg(not(all(feature = "net", feature = "wasm")))] fn main() {}
+//! ```
+//!
+//! # A simulated fleet
+//!
+//! A [`Simulation`] runs the code of real nodes on a virtual clock, network and disk, with the
+//! faults of a [`Scenario`]. The same seed gives the same run.
+//!
+//! ```
+//! # #[cfg(feature = "sim")] {
+//! use evalmesh::{Scenario, Simulation};
+//!
+//! let run = Simulation::new(Scenario::stormy(7)).run().expect("a valid scenario");
+//! assert_eq!(run.report.violations, []);
 //! # }
 //! ```
-//!
-//! # The main types
-//!
-//! - [`Request`](request::Request): a question. Its canonical bytes hash to its
-//!   [`ContentId`](id::ContentId). Who asks, by when, and whether inputs are given by value or by
-//!   digest does not change this id.
-//! - [`Reply`](reply::Reply): an answer. The parts of it that are reproducible hash to the answer
-//!   digest. Its duration and its producer are not among them.
-//! - [`Record`](record::Record): "this producer saw this request give this reply", covered by the
-//!   producer's signature.
-//! - [`Eval`](eval::Eval): the trait of everything that answers questions: a node, a client of a
-//!   running node, each evaluator, and a cassette in front of any of them.
-//! - [`Evaluator`](evaluator::Evaluator): computes answers that nobody has yet.
-//! - [`Ledger`](ledger::Ledger): the append-only log of records on disk.
-//!   [`Cassette`](cassette::Cassette): finds replies in memory and in the ledger.
-//! - [`Fabric`](fabric::Fabric): knows who has which answer and decides whom to ask, as a state
-//!   machine without I/O, clock or randomness.
-//!
-//! # What happens to a question
-//!
-//! `node` checks what the request may do and hashes it to its id. `cassette` looks the id up. If it
-//! finds nothing, `fabric` waits for an evaluation of the same question that is already running,
-//! asks a node that has the answer, or lets an `evaluator` compute it. The recorder appends the
-//! record to the `ledger`. Once the record is durable, it is announced to other nodes over `net`.
-//! `sim` runs the same code with a virtual clock, network and disk.
 //!
 //! # Features
 //!
@@ -53,23 +83,32 @@
 //! `gpu` the evaluators, `build-cache` and `remote-api` a cache for build tools, `cli` the
 //! `evalmesh` binary, and `sim` the simulator. All of these are in `default`. `component` and
 //! `artifacts-http` extend `wasm`, and `quic` extends `net`.
+//!
+//! The layers below a node, such as `ledger`, `fabric` and `net`, are public and stable, but left
+//! out of this documentation. `ARCHITECTURE.md` in the repository describes them.
 
+// With a plain `doc(hidden)`, the lint for missing documentation would skip a module.
 #[cfg(feature = "build-cache")]
 pub mod build_cache;
+#[cfg_attr(doc, doc(hidden))]
 pub mod cassette;
 #[cfg(feature = "cli")]
+#[cfg_attr(doc, doc(hidden))]
 pub mod cli;
 #[cfg(all(unix, feature = "cli"))]
 mod commands;
 pub mod evaluator;
+#[cfg_attr(doc, doc(hidden))]
 pub mod fabric;
 mod former_methods;
 #[cfg(test)]
 mod interleavings;
+#[cfg_attr(doc, doc(hidden))]
 pub mod ledger;
 #[cfg(feature = "node")]
 mod memo;
 #[cfg(feature = "net")]
+#[cfg_attr(doc, doc(hidden))]
 pub mod net;
 #[cfg(feature = "node")]
 pub mod node;
@@ -79,20 +118,38 @@ mod private_files;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod sys;
+#[cfg_attr(doc, doc(hidden))]
 pub mod thread_pool;
 #[cfg(feature = "node")]
 pub mod tools;
 mod values;
+#[cfg_attr(doc, doc(hidden))]
 pub mod wire;
 
 #[cfg(feature = "node")]
-pub use self::node::Node;
+#[doc(inline)]
+pub use self::node::{FleetError, Node, NodeBuilder, StartError};
+#[cfg(feature = "net")]
+#[doc(inline)]
+pub use self::node::{Invitation, Network};
+#[cfg(feature = "sim")]
+#[doc(inline)]
+pub use self::sim::{Scenario, Simulation};
 #[cfg(feature = "node")]
-pub use self::tools::{Call, ToolError};
+#[doc(inline)]
+pub use self::tools::{Call, Called, Forget, Host, Policy, Sources, Tool, ToolError, ToolFailure};
 use self::values::canonical;
-pub use self::values::{
-    bao, error, eval, id, identity, limits, membership, message, payload, proof, record, reply,
-    request, slot, verified,
+#[cfg_attr(doc, doc(hidden))]
+pub use self::values::{bao, identity, limits, membership, message, proof, verified};
+pub use self::values::{error, eval, id, payload, record, reply, request, slot};
+#[doc(inline)]
+pub use self::{
+    error::EvalError,
+    eval::{Answer, Eval, Origin},
+    id::ContentId,
+    membership::Role,
+    reply::Reply,
+    request::{Accept, Program, Request},
 };
 
 #[cfg(all(doctest, feature = "cli"))]

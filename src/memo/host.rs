@@ -27,7 +27,8 @@ use crate::evaluator::Done;
 use crate::id::{ContentId, Digest};
 use crate::node::control::{Call, ClientError, Response};
 use crate::node::{
-    ArgumentCopies, CostlyCallGuard, CostlyCalls, Connection, Node, NodeBuilder, Selection, StartError,
+    ArgumentCopies, Connection, CostlyCallGuard, CostlyCalls, Node, NodeBuilder, Selection,
+    StartError,
 };
 use crate::record::Record;
 use crate::request::{Accept, AnswerFrom, Name, Request};
@@ -97,7 +98,10 @@ impl NodeBuilder {
 }
 
 /// Connects with the node of a directory, or starts it.
-async fn connect_or_start(directory: &Path, builder: &NodeBuilder) -> Result<Connection, StartError> {
+async fn connect_or_start(
+    directory: &Path,
+    builder: &NodeBuilder,
+) -> Result<Connection, StartError> {
     let mut polls = 0;
     loop {
         match silence::connect(directory).await {
@@ -135,7 +139,11 @@ impl From<Node> for Host {
 }
 
 impl Host {
-    fn new(runtime: Handle, opened: Option<(PathBuf, NodeBuilder)>, connection: Connection) -> Self {
+    fn new(
+        runtime: Handle,
+        opened: Option<(PathBuf, NodeBuilder)>,
+        connection: Connection,
+    ) -> Self {
         let costly_calls = connection.local().map(Node::costly_calls).unwrap_or_default();
         let (directory, builder) = opened.unzip();
         let inner = Inner {
@@ -254,7 +262,8 @@ impl Host {
     }
 
     fn is_recent(&self, record: &Record) -> bool {
-        let now = self.connection().local().map_or_else(crate::node::unix_micros, Node::unix_micros);
+        let now =
+            self.connection().local().map_or_else(crate::node::unix_micros, Node::unix_micros);
         let age = Duration::from_micros(now.saturating_sub(record.observed_at));
         self.settings.max_age.is_none_or(|max_age| age <= max_age)
     }
@@ -299,7 +308,11 @@ impl Host {
     /// Whether the node has the bytes of an output of the answer to `id`. Eviction may have deleted
     /// them and kept the record.
     #[cfg(feature = "build-cache")]
-    pub(crate) async fn has_output(&self, id: ContentId, digest: Digest) -> Result<bool, EvalError> {
+    pub(crate) async fn has_output(
+        &self,
+        id: ContentId,
+        digest: Digest,
+    ) -> Result<bool, EvalError> {
         let Some(cassette) = self.connection().local().map(|node| node.cassette().clone()) else {
             return Ok(self.answer_of(id).await?.is_some());
         };
@@ -353,7 +366,8 @@ impl Host {
         }
         // Connecting needs tokio, which the caller's thread may not have.
         let builder = self.inner.builder.clone();
-        let connecting = self.runtime().spawn(async move { connect_or_start(&directory, &builder).await });
+        let connecting =
+            self.runtime().spawn(async move { connect_or_start(&directory, &builder).await });
         let Ok(Ok(next)) = connecting.await else { return false };
         *self.inner.connection.lock().unwrap_or_else(PoisonError::into_inner) = next;
         *generation += 1;
@@ -402,7 +416,8 @@ impl Host {
     }
 
     async fn ask(&self, request: Request) -> Result<Answer, EvalError> {
-        self.with_failover(async |node| Ok(node.eval(request.clone(), || self.runtime()).await?)).await
+        self.with_failover(async |node| Ok(node.eval(request.clone(), || self.runtime()).await?))
+            .await
     }
 
     /// The digest of the answer to a question, if it is recorded and not retracted.

@@ -65,7 +65,7 @@ pub(super) async fn label(
     if may_record && !is_recorded {
         let list = serde_json::to_vec(&seen).expect("plain values encode into memory");
         // A tool works even if nothing can be recorded.
-        is_recorded = host.record (request, Reply::ok(list)).await.is_ok();
+        is_recorded = host.record(request, Reply::ok(list)).await.is_ok();
     }
     Ok(Labelled { label, has_siblings: seen.has_siblings, is_recorded })
 }

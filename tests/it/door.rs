@@ -6,8 +6,8 @@ use std::time::Duration;
 use evalmesh::request::Name;
 use evalmesh::slot::{Registration, SlotError, SlotKind, SlotLimits};
 use evalmesh::{
-    Call, Eval, EvalError, FleetError, Host, Network, Node, NodeBuilder, Origin, Policy,
-    Program, Reply, Request, Role, ToolError, ToolFailure,
+    Call, Eval, EvalError, FleetError, Host, Network, Node, NodeBuilder, Origin, Policy, Program,
+    Reply, Request, Role, ToolError, ToolFailure,
 };
 use tempfile::TempDir;
 
@@ -103,15 +103,16 @@ async fn clients_invite_join_and_expel() {
 #[tokio::test]
 async fn a_client_that_takes_over_starts_the_node_with_its_builder_and_the_configuration() {
     let directory = tempfile::tempdir().expect("a directory");
-    fs::write(directory.path().join("config.toml"), "grants = ['one']").expect("written");
+    fs::write(directory.path().join("config.toml"), "gpu = false").expect("written");
     let owner = Node::open(directory.path()).await.expect("it opens");
-    let client = builder().grant("two".parse().expect("a name")).open(directory.path());
+    let client = builder().grant("eval".parse().expect("a name")).open(directory.path());
     let client = client.await.expect("it opens");
     let mut request = rot13("a");
-    request.capabilities.extend(["one", "two"].map(|name| name.parse::<Name>().expect("a name")));
+    request.capabilities.insert("eval".parse().expect("a name"));
     assert!(matches!(client.eval(request.clone()).await, Err(EvalError::Refused(_))));
+    let without_gpu = owner.status().await.expect("a status").evaluators;
     owner.close().await;
-    assert_eq!(client.slots().await, Ok(Vec::new()));
+    assert_eq!(client.status().await.expect("a status").evaluators, without_gpu);
     assert_eq!(stdout(&client.eval(request).await.expect("an answer").reply), b"n");
 }
 

@@ -15,13 +15,13 @@ use crate::id::{ContentId, Digest};
 #[cfg(feature = "net")]
 use crate::membership::Role;
 use crate::memo::{Policy, Redaction};
+#[cfg(feature = "net")]
+use crate::node::Invitation;
 use crate::node::control::{Call, CallError, ClientError, Response};
 #[cfg(feature = "net")]
 use crate::node::status::{AbsentNode, Expelled};
 use crate::node::status::{Holders, SlotStatus, Status};
 use crate::node::{Connection, FleetError, Forget, Node, block_on};
-#[cfg(feature = "net")]
-use crate::node::Invitation;
 use crate::record::Record;
 use crate::reply::{BlobRef, Reply};
 use crate::request::{Accept, Name, Request};
