@@ -105,6 +105,8 @@ pub struct NodeBuilder {
     #[cfg(feature = "wasm")]
     pub(super) compilation: Option<crate::evaluator::wasm::Compilation>,
     #[cfg(feature = "wasm")]
+    pub(super) wasm_limits: crate::evaluator::wasm::WasmLimits,
+    #[cfg(feature = "wasm")]
     pub(super) remotes: Vec<crate::evaluator::wasm::RemoteConfig>,
     #[cfg(feature = "gpu")]
     pub(super) gpu: GpuUse,

@@ -106,6 +106,7 @@ fn start_wasm(settings: &NodeBuilder, identity: &Identity) -> Result<WasmEvaluat
         .map_err(|source| StartError::System { what: "compute threads", source })?;
     let mut setup = WasmSetup {
         compilation: settings.compilation.clone().unwrap_or_default(),
+        limits: settings.wasm_limits.clone(),
         // Remote caches of compiled code.
         remotes: settings.remotes.clone(),
         ..WasmSetup::default()

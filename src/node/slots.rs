@@ -106,7 +106,11 @@ impl NodeSlots {
                 _ => {}
             }
         }
-        Ok(self.slots.evict(name))
+        let existed = self.slots.evict(name);
+        if existed {
+            tracing::info!(slot = %name, "slot removed");
+        }
+        Ok(existed)
     }
 
     pub(super) fn list(&self) -> Vec<Arc<Version>> {

@@ -5,10 +5,10 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use evalmesh::Node;
 use evalmesh::error::{EvalError, Refusal};
 use evalmesh::evaluator::{Done, Evaluator, Job};
 use evalmesh::request::{Engine, Request};
+use evalmesh::{Eval, Node, Program};
 use serde_json::{Value, json};
 
 use crate::cli::{Folder, Up, evalmesh, run, text, wait_for};
@@ -157,6 +157,37 @@ fn peers_learn_the_name_of_a_machine() {
         let peers = || rows(&["peers", "--data", &node.data]);
         wait_for("the name", || peers().iter().any(|peer| peer["name"] == other));
         assert!(text(&evalmesh(&["peers", "--data", &node.data]).stdout).contains(other));
+    }
+}
+
+#[test]
+fn the_compiler_has_the_memory_of_the_configuration() {
+    let folder = Folder::new();
+    let data = with_file(&folder, "config.toml", "compile_memory = '1MiB'");
+    let (_, told, code) = run(&data, &[]);
+    assert!(code == Some(125) && told.contains("compil"), "{told}");
+    with_file(&folder, "config.toml", "compile_memory = '8GiB'\ncompile_time = '10m'");
+    assert_eq!(run(&data, &[]).2, Some(0));
+}
+
+#[tokio::test]
+async fn the_pool_has_the_size_of_the_configuration() {
+    let folder = Folder::new();
+    let node = Node::open(with_file(&folder, "config.toml", "wasm_instances = 2")).await;
+    let node = node.expect("it opens");
+    let endless = wat::parse_str(include_str!("../strangers/endless.wat")).expect("a module");
+    let share_in_use = async {
+        loop {
+            let wasm = node.status().await.expect("a status").wasm.expect("an evaluator");
+            if wasm.instances > 0.0 {
+                return wasm.instances;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        ended = node.eval(Request::new(Program::wasm(endless))) => panic!("{ended:?}"),
+        share = share_in_use => assert!((share - 0.5).abs() < 0.01, "{share}"),
     }
 }
 

@@ -48,7 +48,7 @@ pub(crate) struct Config {
 #[derive(Debug, Clone)]
 pub(crate) struct Setting {
     pub(crate) key: &'static str,
-    /// A list, a boolean or a string, like the default of the key.
+    /// A list, a boolean, a number or a string, like the default of the key.
     pub(crate) value: toml::Value,
     pub(crate) source: Source,
 }
@@ -161,6 +161,7 @@ impl Config {
         setting.value = match setting.value {
             toml::Value::Array(_) => words.to_vec().into(),
             toml::Value::Boolean(_) => (values::parse_switch(&words[0]) == Ok(true)).into(),
+            toml::Value::Integer(_) => words[0].trim().parse::<i64>().unwrap_or_default().into(),
             _ => words[0].clone().into(),
         };
         setting.source = source;
@@ -262,6 +263,17 @@ impl NodeBuilder {
         self.memory_budget.get_or_insert(values.memory);
         self.granted_capabilities.extend(values.grants.iter().cloned());
         self.name = Some(values.name.clone());
+        #[cfg(feature = "wasm")]
+        {
+            use crate::evaluator::wasm::Compilation;
+
+            self.wasm_limits.instances = values.wasm_instances;
+            let mut compilation = Compilation::default();
+            if let Compilation::Worker(worker) = &mut compilation {
+                (worker.time, worker.memory) = (values.compile_time, values.compile_memory);
+            }
+            self.compilation.get_or_insert(compilation);
+        }
         #[cfg(feature = "gpu")]
         if !values.gpu && matches!(self.gpu, super::builder::GpuUse::Default) {
             self = self.without_gpu();

@@ -12,6 +12,15 @@ fn the_default_file_has_the_defaults_of_a_builder() {
     let config = load(DEFAULT, &[]).unwrap();
     assert!(config.settings.iter().all(|setting| setting.source == Source::Default));
     assert_eq!(config.values.memory, crate::cassette::limits::RAM_BYTES);
+    #[cfg(feature = "wasm")]
+    {
+        use crate::evaluator::wasm::WasmLimits;
+        use crate::evaluator::wasm::worker::WorkerConfig;
+
+        let (values, worker) = (&config.values, WorkerConfig::new(""));
+        assert_eq!((values.compile_time, values.compile_memory), (worker.time, worker.memory));
+        assert_eq!(values.wasm_instances, WasmLimits::default().instances);
+    }
     #[cfg(feature = "net")]
     assert_eq!(format!("{:?}", config.network()), format!("{:?}", crate::node::Network::default()));
 }
@@ -43,6 +52,7 @@ fn a_mistake_is_named_with_its_line() {
         ("[node]\naccept = 'own'", ":1: `node`: this file has no sections"),
         ("gpu = []", ":1: `gpu`: expected one value"),
         ("memory = -1", ":1: `memory`: expected a size"),
+        ("wasm_instances = 0", ":1: `wasm_instances`: expected 1 to"),
         ("patience = 5", ":1: `patience`: expected a time"),
         ("listen = ['7117']", ":1: `listen`: expected IP:PORT, found \"7117\""),
         ("name = \"a\\nb\"", ":1: `name`: expected one line"),

@@ -10,7 +10,10 @@ use crate::request::{Accept, Name};
 
 /// `default.toml` explains each field. A build checks all of them, also those it has no use for.
 #[derive(Debug, Clone, Default)]
-#[cfg_attr(not(all(feature = "gpu", feature = "net")), expect(dead_code, reason = "only checked"))]
+#[cfg_attr(
+    not(all(feature = "gpu", feature = "net", feature = "wasm")),
+    expect(dead_code, reason = "only checked")
+)]
 pub(super) struct Values {
     pub(super) name: String,
     pub(super) listen: Vec<SocketAddr>,
@@ -24,7 +27,13 @@ pub(super) struct Values {
     pub(super) memory: usize,
     pub(super) gpu: bool,
     pub(super) grants: Vec<Name>,
+    pub(super) wasm_instances: u32,
+    pub(super) compile_time: Duration,
+    pub(super) compile_memory: u64,
 }
+
+/// Each wasm instance reserves more than 4 GiB of address space.
+const MAX_WASM_INSTANCES: u32 = 4096;
 
 impl Values {
     /// Parses the words of a known key.
@@ -44,14 +53,19 @@ impl Values {
             "peers" => {}
             "quic" => self.quic = parse_switch(one()?)?,
             "accept" => self.accept = parse(one()?, "`own`, `members` or ids of nodes")?,
-            "patience" => {
-                let time = unless_auto()?.map(|word| parse(word, "a time such as `5s`"));
-                self.patience = time.transpose()?.map(|time: humantime::Duration| time.into());
-            }
+            "patience" => self.patience = unless_auto()?.map(parse_time).transpose()?,
             "disk_budget" => self.disk_budget = unless_auto()?.map(parse_budget).transpose()?,
             "memory" => self.memory = usize::try_from(parse_budget(one()?)?).unwrap_or(usize::MAX),
             "gpu" => self.gpu = parse_switch(one()?)?,
             "grants" => self.grants = each(words, "the name of a capability")?,
+            "wasm_instances" => {
+                let count = one()?.parse().ok().filter(|it| (1..=MAX_WASM_INSTANCES).contains(it));
+                self.wasm_instances =
+                    count.ok_or_else(|| format!("expected 1 to {MAX_WASM_INSTANCES}"))?;
+            }
+            // The compiler's deadline is a multiple of this, which must not overflow.
+            "compile_time" => self.compile_time = parse_time(one()?)?.min(Duration::from_hours(24)),
+            "compile_memory" => self.compile_memory = parse_budget(one()?)?,
             _ => unreachable!("`{key}` is in default.toml only"),
         }
         Ok(())
@@ -64,6 +78,10 @@ fn parse<T: FromStr>(word: &str, expected: impl Display) -> Result<T, String> {
 
 fn each<T: FromStr>(words: &[String], expected: &str) -> Result<Vec<T>, String> {
     words.iter().map(|word| parse(word, expected)).collect()
+}
+
+fn parse_time(word: &str) -> Result<Duration, String> {
+    parse::<humantime::Duration>(word, "a time such as `5s`").map(Into::into)
 }
 
 pub(super) fn parse_switch(word: &str) -> Result<bool, String> {
