@@ -91,6 +91,8 @@ async fn what_a_task_made_comes_back_as_it_was() {
     here.store(TASK, &run(), OUTPUTS).await.expect("stored");
     let hit = there.find(TASK).await.expect("an answer").expect("a result");
     assert_eq!(hit.run, run());
+    assert_eq!(hit.key(), "b6b217b6d1d959b060b132b748a143e45b38c1dcad69bb3731d65ac300824d1e");
+    assert_eq!(hit.outputs().collect::<Vec<_>>(), ["report", "dist", "latest"]);
     // What is there is replaced, and nothing else.
     fs::create_dir_all(second.path().join("dist/old")).expect("made");
     fs::write(second.path().join("report"), "old").expect("written");

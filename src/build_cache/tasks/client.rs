@@ -126,19 +126,14 @@ async fn receive<T>(
 
 impl Client {
     /// Fails if the server does not answer, or cannot store results with SHA-256 digests.
-    pub(super) async fn health(&self) -> Result<(), TaskError> {
+    pub(super) async fn health(&self, must_write: bool) -> Result<(), TaskError> {
         let mut client = CapabilitiesClient::new(self.connection.clone());
         let instance_name = self.instance.clone();
         let request = client.get_capabilities(api::GetCapabilitiesRequest { instance_name });
         let capabilities = receive(request).await?.cache_capabilities;
         let capabilities =
             capabilities.ok_or_else(|| TaskError::Refused("the server has no cache".to_owned()))?;
-        let is_writable =
-            capabilities.action_cache_update_capabilities.is_some_and(|it| it.update_enabled);
-        if !capabilities.digest_functions.contains(&DigestFunction::Sha256.into()) || !is_writable {
-            return Err(TaskError::Refused("it does not store SHA-256 results".to_owned()));
-        }
-        Ok(())
+        check_capabilities(&capabilities, must_write)
     }
 
     fn action_cache(&self) -> ActionCacheClient<Connection> {
@@ -321,4 +316,19 @@ fn uuid() -> String {
     let random: [u8; 32] = crate::node::random().unwrap_or_default();
     let hex = Digest::from_bytes(random).to_string();
     format!("{}-{}-4{}-8{}-{}", &hex[..8], &hex[8..12], &hex[12..15], &hex[15..18], &hex[18..30])
+}
+
+/// Fails unless a server with these capabilities has what the client needs.
+pub(super) fn check_capabilities(
+    capabilities: &api::CacheCapabilities,
+    must_write: bool,
+) -> Result<(), TaskError> {
+    if !capabilities.digest_functions.contains(&DigestFunction::Sha256.into()) {
+        return Err(TaskError::Refused("it does not store SHA-256 results".to_owned()));
+    }
+    let update = capabilities.action_cache_update_capabilities.as_ref();
+    if must_write && !update.is_some_and(|update| update.update_enabled) {
+        return Err(TaskError::Refused("it is read-only".to_owned()));
+    }
+    Ok(())
 }

@@ -92,6 +92,23 @@ pub struct TaskHit {
     pub run: TaskRun,
     /// The result in Bazel's format, which lists the outputs with their digests.
     result: api::ActionResult,
+    key: String,
+}
+
+impl TaskHit {
+    /// The key under which the result is stored: the SHA-256 hash of the task, in hexadecimal.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
+    /// The paths that [`TaskCache::restore`] writes: files, then directories, then links.
+    pub fn outputs(&self) -> impl Iterator<Item = &str> {
+        let files = self.result.output_files.iter().map(|file| &file.path);
+        let dirs = self.result.output_directories.iter().map(|dir| &dir.path);
+        let links = self.result.output_symlinks.iter().map(|link| &link.path);
+        files.chain(dirs).chain(links).map(String::as_str)
+    }
 }
 
 impl Host {
@@ -143,9 +160,14 @@ impl TaskCache {
         Self { policy, ..self }
     }
 
-    /// Fails if the cache is unreachable, is read-only, or does not support SHA-256 digests.
+    /// Fails if the cache is unreachable or does not support SHA-256 digests, or if it is read-only
+    /// and the policy stores results.
     pub async fn health(&self) -> Result<(), TaskError> {
-        self.client.health().await
+        self.client.health(self.stores()).await
+    }
+
+    fn stores(&self) -> bool {
+        !matches!(self.policy, Policy::ReadOnly | Policy::Disabled | Policy::Replay)
     }
 
     /// The result of a task, with what it printed. `None` if there is none. No file is changed.
@@ -153,7 +175,9 @@ impl TaskCache {
         if matches!(self.policy, Policy::WriteOnly | Policy::Disabled) {
             return Ok(None);
         }
-        let Some(result) = self.client.get_result(outputs::digest(task)).await? else {
+        let digest = outputs::digest(task);
+        let key = digest.hash.clone();
+        let Some(result) = self.client.get_result(digest).await? else {
             return match self.policy {
                 Policy::Replay => Err(TaskError::NotStored),
                 _ => Ok(None),
@@ -163,7 +187,7 @@ impl TaskCache {
         let stderr = self.read_stdio(&result.stderr_raw, result.stderr_digest.as_ref()).await?;
         let duration = super::grpc::duration(&result);
         let run = TaskRun { status: result.exit_code, stdout, stderr, duration };
-        Ok(Some(TaskHit { run, result }))
+        Ok(Some(TaskHit { run, result, key }))
     }
 
     /// The stdout or stderr of a result, which is either inline or a separate blob.
@@ -186,7 +210,7 @@ impl TaskCache {
         run: &TaskRun,
         outputs: &[&str],
     ) -> Result<(), TaskError> {
-        if matches!(self.policy, Policy::ReadOnly | Policy::Disabled | Policy::Replay) {
+        if !self.stores() {
             return Ok(());
         }
         let paths: Vec<_> = outputs.iter().map(|path| (*path).to_owned()).collect();
@@ -220,10 +244,7 @@ impl TaskCache {
     /// failure the old outputs stay.
     pub async fn restore(&self, hit: &TaskHit) -> Result<(), TaskError> {
         let result = &hit.result;
-        let files = result.output_files.iter().map(|file| &file.path);
-        let dirs = result.output_directories.iter().map(|dir| &dir.path);
-        let links = result.output_symlinks.iter().map(|link| &link.path);
-        let paths = files.chain(dirs).chain(links).cloned().collect();
+        let paths = hit.outputs().map(str::to_owned).collect();
         // Files that are here already are not fetched. If they cannot be read, all are fetched.
         let existing = self.scan_outputs(paths).await.unwrap_or_default();
         if outputs::have_same_outputs(&existing.result, result) {

@@ -21,7 +21,7 @@ async fn restored(
         (digest.hash.clone(), (digest, Source::Bytes(Bytes::copy_from_slice(bytes))))
     });
     cache.client.upload_missing(contents.collect()).await.expect("stored");
-    cache.restore(&TaskHit { run: TaskRun::default(), result }).await
+    cache.restore(&TaskHit { run: TaskRun::default(), result, key: String::new() }).await
 }
 
 fn file(path: &str, content: &[u8]) -> api::OutputFile {
@@ -127,4 +127,13 @@ async fn an_output_is_not_restored_through_a_symlink_of_the_same_result() {
     assert!(matches!(outcome, Err(TaskError::Outside(_))), "{outcome:?}");
     assert_eq!(fs::read_dir(&workspace).unwrap().count(), 0);
     node.shutdown();
+}
+
+#[test]
+fn a_read_only_server_is_healthy_for_a_reader_only() {
+    let digest_functions = vec![api::digest_function::Value::Sha256.into()];
+    let read_only = api::CacheCapabilities { digest_functions, ..Default::default() };
+    assert!(super::client::check_capabilities(&read_only, false).is_ok());
+    assert!(super::client::check_capabilities(&read_only, true).is_err());
+    assert!(super::client::check_capabilities(&api::CacheCapabilities::default(), false).is_err());
 }
