@@ -16,7 +16,8 @@ use super::fleet_file::FleetFileError;
 use super::node_key::KeyError;
 use crate::error::EvalError;
 use crate::evaluator::Evaluator;
-use crate::ledger::OpenError;
+use crate::identity::Identity;
+use crate::ledger::{OpenError, Storage};
 use crate::request::{Accept, Name};
 
 /// Why a node did not start.
@@ -47,7 +48,7 @@ pub enum StartError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// The configuration file, or a variable that overrides it, is wrong. The text says where.
+    /// A setting of the configuration file, a variable or the builder is wrong.
     #[error("{0}")]
     Config(String),
 }
@@ -112,9 +113,8 @@ pub struct NodeBuilder {
     pub(super) gpu: GpuUse,
     #[cfg(feature = "net")]
     pub(super) network: Option<Network>,
-    /// Used instead of the data directory.
-    #[cfg(test)]
-    pub(super) storage: Option<Arc<dyn crate::ledger::Storage>>,
+    /// Used instead of a data directory, with the node's key.
+    pub(super) storage: Option<(Arc<dyn Storage>, Identity)>,
 }
 
 /// Whether and how a node uses GPUs.
@@ -172,6 +172,15 @@ impl NodeBuilder {
     #[must_use]
     pub fn data_dir(mut self, directory: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(directory.into());
+        self
+    }
+
+    /// Keeps the ledger in an implementation of `evalmesh::ledger::Storage`, instead of a data
+    /// directory. `key` is the node's secret key: 32 random bytes, and the same at every start.
+    /// Only one node at a time may use the storage. Slots and the fleet's membership are not kept.
+    #[must_use]
+    pub fn storage(mut self, storage: impl Storage + 'static, key: [u8; 32]) -> Self {
+        self.storage = Some((Arc::new(storage), Identity::from_seed(key)));
         self
     }
 

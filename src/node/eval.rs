@@ -18,7 +18,7 @@ use super::blocking::block_on;
 use super::driver::Event;
 use super::limits::{MAX_INLINE_HASH_BYTES, queue_full_error};
 use super::{Node, inputs, records};
-use crate::cassette::{Lookup, Tier};
+use crate::cassette::{Lookup, Memo, Tier};
 use crate::error::{EvalError, NotHeld, Refusal};
 use crate::eval::{Answer, AnswerFuture, Eval, Origin};
 use crate::fabric::{CallerId, CallerQuestion, Delivery};
@@ -47,6 +47,15 @@ impl Node {
     /// in async code, where it blocks other tasks.
     pub fn eval_blocking(&self, request: Request) -> Result<Answer, EvalError> {
         block_on(self.eval(request))
+    }
+
+    /// Puts this node's store in front of anything that answers requests. A request is passed to
+    /// `inner` only if this node holds no answer, and the reply is recorded. Unlike with an
+    /// [evaluator](super::NodeBuilder::evaluator), peers are not asked, and concurrent callers do
+    /// not wait for each other. The result keeps the node running.
+    pub fn cached<E: Eval>(&self, inner: E) -> impl Eval + use<E> {
+        let node = self.clone();
+        Memo::new(inner, self.inner.recorder.clone(), self.id(), move || node.unix_micros())
     }
 
     /// A recorded answer to a question of which only the id is known, from this node or its peers.

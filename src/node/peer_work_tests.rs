@@ -80,9 +80,8 @@ fn pair(slow: &Slow) -> (Node, Node) {
 
 /// Like [`pair`], with the storage of the node that can evaluate.
 fn pair_on_disk(slow: &Slow, disk: impl Storage + 'static) -> (Node, Node) {
-    let mut able = Node::builder().without_gpu().evaluator(slow.clone()).network(network());
-    able.storage = Some(Arc::new(disk));
-    let able = able.start().unwrap();
+    let able = Node::builder().without_gpu().evaluator(slow.clone()).network(network());
+    let able = able.storage(disk, [1; 32]).start().unwrap();
     let unable = Node::builder().without_gpu().network(network()).start().unwrap();
     let invitation = block_on(able.invite(Role::Member, 1, Duration::from_mins(1))).unwrap();
     block_on(unable.join(&invitation)).unwrap();

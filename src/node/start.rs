@@ -92,11 +92,16 @@ impl NodeBuilder {
         queue: mpsc::Receiver<Event>,
     ) -> Result<(Arc<Inner>, NodeThreadState), StartError> {
         let clock = Clock::start();
-        let (storage, identity) = open_directory(self.data_dir.as_deref())?;
+        let (storage, identity) = match (self.storage.take(), self.data_dir.as_deref()) {
+            (Some(_), Some(_)) => {
+                let why = "a node has a storage or a data directory, not both";
+                return Err(StartError::Config(why.to_owned()));
+            }
+            (Some(given), None) => given,
+            (None, directory) => open_directory(directory)?,
+        };
         // The stored membership of the fleet, the group of nodes that share answers.
         let fleet = FleetFile::open(self.data_dir.as_deref())?;
-        #[cfg(test)]
-        let storage = self.storage.take().unwrap_or(storage);
         let (recorder, durable) = self.open_ledger(storage, identity.node())?;
         let evaluators = Evaluators::start(&self, &identity)?;
         #[cfg(feature = "gpu")]

@@ -239,9 +239,7 @@ fn node_with_disk_and(evaluator: impl Evaluator + 'static) -> (Node, FaultyStora
     let builder = Node::builder().evaluator(evaluator).memory_budget(0);
     #[cfg(feature = "gpu")]
     let builder = builder.without_gpu();
-    let mut builder = builder;
-    builder.storage = Some(Arc::new(disk.clone()));
-    (builder.start().unwrap(), disk)
+    (builder.storage(disk.clone(), [1; 32]).start().unwrap(), disk)
 }
 
 #[test]

@@ -148,3 +148,27 @@ async fn a_node_has_policies_and_closes() {
     node.clone().close().await;
     assert_eq!(node.eval(rot13("a")).await, Err(EvalError::Closed));
 }
+
+#[tokio::test]
+async fn a_node_keeps_its_ledger_in_a_storage_of_its_user() {
+    let storage = evalmesh::ledger::MemoryStorage::new();
+    let builder = || Node::builder().storage(storage.clone(), [7; 32]);
+    for expected in [Origin::Computed, Origin::Disk] {
+        let node = builder().start().expect("it starts");
+        assert_eq!(node.eval(rot13("a")).await.expect("an answer").origin, expected);
+        node.close().await;
+    }
+    let directory = tempfile::tempdir().expect("a directory");
+    assert!(builder().data_dir(directory.path()).start().is_err());
+}
+
+#[tokio::test]
+async fn a_node_remembers_for_anything_that_answers() {
+    let [store, inner] = [(); 2].map(|()| Node::builder().start().expect("a node in memory"));
+    let cached = store.cached(inner.clone());
+    drop(store);
+    assert_eq!(cached.eval(rot13("a")).await.expect("an answer").origin, Origin::Computed);
+    inner.close().await;
+    assert_eq!(stdout(&cached.eval(rot13("a")).await.expect("it is remembered").reply), b"n");
+    assert_eq!(cached.eval(rot13("b")).await, Err(EvalError::Closed));
+}
