@@ -20,9 +20,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::text::summary;
+use self::text::{one_line, summary};
 use super::command_node::NodeArgs;
-use super::{Failure, background, exit, note, print_text, printable, runtime};
+use super::{Failure, background, exit, note, print_text, runtime};
 use crate::commands::{
     self, Doubt, NESTED_RUN_VAR, Outcome, Provenance, Question, RunError, SettingsError,
     Unrecordable, explain, find_program,
@@ -101,7 +101,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     let unobserved = || run_unobserved(argv, timeout, &withheld);
     let uncached = |reason: &str, is_news: bool| {
         if is_verbose || is_news {
-            note!("evalmesh: not cached: {}", printable(reason.trim_start_matches("evalmesh: ")));
+            note!("evalmesh: not cached: {}", one_line(reason.trim_start_matches("evalmesh: ")));
         }
         unobserved()
     };
@@ -140,7 +140,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         let host = if options.local { host.scope(local_scope(&data_dir)?) } else { host };
         if options.explain {
             let lines = explain::explain(&host, &data_dir, &question).await?;
-            let lines = lines.iter().map(|line| format!("{}\n", printable(line)));
+            let lines = lines.iter().map(|line| format!("{}\n", one_line(line)));
             return print_text(&lines.collect::<Vec<_>>().concat()).map(|()| exit::OK);
         }
         if options.forget {
@@ -150,7 +150,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         }
         let on_wait = |runner: &str| {
             if is_verbose {
-                note!("evalmesh: waiting for the same command in {}", printable(runner));
+                note!("evalmesh: waiting for the same command in {}", one_line(runner));
             }
         };
         match Box::pin(commands::run(&host, &data_dir, &question, policy, &on_wait)).await {
@@ -186,16 +186,16 @@ fn report(
     if outcome.status != 0 && outcome.signal.is_none() {
         let names = question.unlisted_variables();
         if !names.is_empty() {
-            note!("evalmesh: {}", printable(&text::withheld(&names)));
+            note!("evalmesh: {}", one_line(&text::withheld(&names)));
         }
     }
     if let Some(doubt @ Doubt::OtherCheckout(_)) = &outcome.doubt {
-        note!("evalmesh: warning: {}", printable(&doubt.to_string()));
+        note!("evalmesh: warning: {}", one_line(&doubt.to_string()));
     }
     let is_urgent = matches!(&outcome.provenance, Provenance::Ran(Err(why))
         if why.is_due_to_observation() || matches!(why, Unrecordable::UnmatchedInput(_)));
     if is_verbose || is_urgent {
-        note!("evalmesh: {}", printable(&summary(outcome, record)));
+        note!("evalmesh: {}", one_line(&summary(outcome, record)));
     }
     if let Some(signal) = outcome.signal {
         observe::end_with_signal(signal);

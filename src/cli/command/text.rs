@@ -2,9 +2,15 @@
 
 use std::time::Duration;
 
+use crate::cli::printable;
 use crate::commands::{Outcome, Provenance};
 use crate::node::unix_micros;
 use crate::record::Record;
+
+/// Escapes a message that may hold the names of files, so that it stays one line.
+pub(super) fn one_line(text: &str) -> String {
+    printable(text).replace('\n', "\\u000a")
+}
 
 /// Formats a duration in whole seconds, or in milliseconds if it is below a second.
 pub(super) fn format_duration(time: Duration) -> String {

@@ -81,3 +81,10 @@ fn a_node_that_cannot_be_reached_is_said_once() {
         assert_eq!([told(), told()], [1, 0]);
     }
 }
+
+#[test]
+fn a_line_break_in_a_files_name_does_not_break_the_message() {
+    let project = Project::new();
+    let output = project.evalmesh(&["run", "--verbose", "touch", ".git/a\nb"]);
+    assert!(text(&output.stderr).ends_with(".git/a\\u000ab\n"), "{output:?}");
+}
