@@ -474,7 +474,7 @@ fn programs_with_a_screen_of_their_own_are_noticed() {
         log.untracked
     };
     assert!(run("stty -a <&1").is_empty());
-    let expected = if is_allowed() { vec![Untracked::Terminal] } else { vec![] };
+    let expected = if is_allowed() { vec![Untracked::TerminalSetup] } else { vec![] };
     assert_eq!(Vec::from_iter(run("stty -icanon <&1")), expected);
 }
 
