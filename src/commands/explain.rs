@@ -22,8 +22,8 @@ use crate::record::{Record, Root, RootKind};
 
 /// Limit on the differences that a message names.
 const MAX_LISTED: usize = 5;
-const OTHER_STREAMS: &str = "its standard streams differ: which are terminals, whether stdout and \
-                             stderr are merged, or the kind of standard input";
+const OTHER_STREAMS: &str = "its standard streams differ: which are terminals and how wide, \
+                             whether they are merged, or the kind of standard input";
 
 /// How a command last ended on the files as they are.
 pub(crate) struct Ran {
