@@ -298,3 +298,12 @@ fn a_file_that_is_overwritten_and_removed_does_not_survive_a_replay() {
     project.step("it is there", &line, Runs);
     project.by_hand("test ! -e scratch");
 }
+
+#[test]
+fn a_name_that_is_taken_for_a_while_must_be_free() {
+    let (project, script) = (Project::new(), "ln -s a lock && rm lock && echo free; true");
+    project.script("first", script, Runs);
+    project.script("again", script, Remembered);
+    project.write("lock", "");
+    project.script("it is taken", script, Runs);
+}

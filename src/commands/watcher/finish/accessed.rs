@@ -81,8 +81,9 @@ impl Watcher<'_> {
     fn exposure_of_output(&self, path: &Path, accessed: &AccessedPath) -> Exposure {
         let exposure = accessed.exposure;
         let (existed, exists) = (!input::is_absent(accessed.fingerprint), exists(path));
-        // Created and removed again, probably under a random name.
-        let is_scratch_file = exposure == Exposure::Existence && !existed && !exists;
+        // Created and removed again, under a random name.
+        let is_scratch_file =
+            exposure == Exposure::Existence && !existed && !exists && is_random(path);
         // A check looked whether a name was free in the temporary folder, and took it.
         let is_scratch_file = is_scratch_file
             || !existed
