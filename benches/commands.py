@@ -16,7 +16,10 @@ import time
 
 RUNS = 9
 PROGRAM = os.path.abspath(sys.argv[1] if len(sys.argv) > 1 else "target/release/evalmesh")
-PROJECT = os.path.join(os.path.dirname(__file__), "..", "examples", "project")
+PROJECT = {
+    "Cargo.toml": '[package]\nname = "small"\nedition = "2021"\n',
+    "src/lib.rs": "#[test]\nfn adds() { assert_eq!(1 + 1, 2) }\n",
+}
 
 
 def measure(command, folder, prepare=lambda: None):
@@ -36,11 +39,13 @@ def main():
     with tempfile.TemporaryDirectory() as folder:
         os.environ["EVALMESH_DATA"] = os.path.join(folder, "data")
         os.environ.pop("CARGO_TARGET_DIR", None)
-        first, second = (
-            shutil.copytree(PROJECT, os.path.join(folder, name)) for name in ("a", "b")
-        )
+        first, second = (os.path.join(folder, name) for name in ("a", "b"))
         for clone in (first, second):
             os.makedirs(os.path.join(clone, ".git"))
+            os.makedirs(os.path.join(clone, "src"))
+            for name, text in PROJECT.items():
+                with open(os.path.join(clone, name), "w") as file:
+                    file.write(text)
         test = ["cargo", "test", "--quiet", "--offline"]
         run = [PROGRAM, "run"]
         subprocess.run(
