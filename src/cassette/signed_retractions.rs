@@ -134,9 +134,15 @@ impl Cassette {
     }
 
     fn describe(&self, new: impl Iterator<Item = Retraction>) -> StoredRetractions {
-        let own = new.filter(|it| it.concerns(self.inner.ledger.node()));
-        let own = own.map(|it| (it.id, it.answer)).collect();
-        StoredRetractions { summary: self.inner.retractions.read().summary, own }
+        let summary = self.inner.retractions.read().summary;
+        let mut stored = StoredRetractions { summary, ..StoredRetractions::default() };
+        for retraction in new {
+            stored.questions.push(retraction.id);
+            if retraction.concerns(self.inner.ledger.node()) {
+                stored.own.push((retraction.id, retraction.answer));
+            }
+        }
+        stored
     }
 
     /// The response to a peer that wants the retractions from this number on. Reads no disk.

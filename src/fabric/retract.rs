@@ -104,6 +104,9 @@ impl Fabric {
         if stored.summary.end > self.retractions.summary.end {
             self.retractions.summary = stored.summary;
         }
+        for id in &stored.questions {
+            self.followers.note_retracted(*id);
+        }
         self.on_retracted(step, &stored.own, true);
     }
 

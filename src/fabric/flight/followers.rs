@@ -45,6 +45,11 @@ impl Followers {
         }
     }
 
+    /// A look-up that misses this answer is final: no sync will bring it.
+    pub(in crate::fabric) fn note_retracted(&mut self, id: ContentId) {
+        self.recently_recorded.remove(&id.fingerprint());
+    }
+
     /// Removes the entries whose retry period is over.
     pub(super) fn expire_recently_recorded(&mut self, now: Time) {
         self.recently_recorded.retain(|_, (_, until)| *until > now);

@@ -269,6 +269,23 @@ fn a_peer_that_waits_gets_the_answer_as_soon_as_it_is_durable() {
 }
 
 #[test]
+fn a_peer_does_not_wait_for_an_answer_that_was_retracted() {
+    use crate::fabric::extension::{ExtendedInput, Outputs};
+    use crate::message::StoredRetractions;
+
+    let (mut script, [peer, ..]) = fleet();
+    let (caller, id, flight) = followed(&mut script, &peer, &Class::Portable);
+    script.give(Input::Abandon(caller));
+    script.give(Input::Computed(flight, Ok(Reply::ok("x").into())));
+    script.give(Input::Recorded(flight, true));
+    let stored = StoredRetractions { questions: vec![id], ..StoredRetractions::default() };
+    let (now, input) = (Time(script.now), ExtendedInput::OwnRetractions(stored));
+    script.fabric.handle_extended(now, input, &mut Outputs::default());
+    script.give(Input::FoundAnswer(peer.node(), AskId(9), None));
+    assert!(matches!(script.sent(&peer)[..], [Message::NotHeld { ask: AskId(9) }]));
+}
+
+#[test]
 fn a_node_that_is_followed_by_mistake_hears_that() {
     let (mut script, [owner, busy, _]) = fleet();
     let n = owned_by(&script, owner.node());

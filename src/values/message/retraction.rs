@@ -100,6 +100,8 @@ pub(crate) enum RetractionMessage {
 #[derive(Debug, Default)]
 pub(crate) struct StoredRetractions {
     pub(crate) summary: RetractionSummary,
+    /// The questions of the new ones.
+    pub(crate) questions: Vec<ContentId>,
     /// The new ones that concern this node's own records. Only of those can it tell a peer of
     /// protocol 9.
     pub(crate) own: Vec<(ContentId, Digest)>,
