@@ -224,8 +224,7 @@ impl Members {
     }
 
     /// Whether a node may act for the whole fleet: the founder, and those that it has named.
-    #[must_use]
-    pub fn is_administrator(&self, node: NodeId) -> bool {
+    pub(crate) fn is_administrator(&self, node: NodeId) -> bool {
         node == self.founder || self.appointed.contains(&node)
     }
 
