@@ -72,7 +72,7 @@ impl Server {
     pub(crate) async fn serve(self: &Arc<Self>, listener: TcpListener) {
         let server = Arc::clone(self);
         let handler = move |request| Arc::clone(&server).handle(request);
-        crate::door::serve(listener, MAX_CONNECTIONS, handler).await;
+        crate::door::serve(listener, MAX_CONNECTIONS, Arc::default(), handler).await;
     }
 
     /// Keeps the counts of hits and misses on disk up to date, until the future is dropped.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::command_node::NodeArgs;
-use super::door::{self, Address, Routes, Usage};
+use super::door::{self, Address, Routes};
 use super::{Failure, Format, background, exit, note, print_text, runtime};
-use crate::door::Purpose;
+use crate::door::{Purpose, Requests};
 use crate::memo::Host;
 use crate::node::Node;
 use crate::node::control::Client;
@@ -87,12 +87,13 @@ async fn serve_in_memory(format: Format) -> Result<(), Failure> {
 async fn serve_for_owner(directory: &Path) -> Result<(), Failure> {
     background::detach();
     let client = Arc::new(Client::connect(directory).await?);
-    let (host, usage) = (Host::from(Arc::clone(&client)), Arc::<Usage>::default());
+    let (host, usage) = (Host::from(Arc::clone(&client)), Arc::<Requests>::default());
+    let had_request = usage.watch();
     let pause = async || tokio::time::sleep(POLL_INTERVAL).await;
     let unused = async {
         let mut idle = Duration::ZERO;
         while idle < background::IDLE_TIMEOUT && client.status().await.is_ok() {
-            let is_used = usage.take() || door::is_kept_open(directory);
+            let is_used = had_request() || door::is_kept_open(directory);
             idle = if is_used { Duration::ZERO } else { idle + POLL_INTERVAL };
             pause().await;
         }

@@ -11,10 +11,8 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Request, Response, StatusCode};
 use serde::{Deserialize, Serialize};
@@ -26,7 +24,7 @@ use super::command_node::NodeArgs;
 use super::{Failure, background, exit};
 use crate::api::{self, Api};
 use crate::dashboard::Dashboard;
-use crate::door::{self, Body, Purpose, http};
+use crate::door::{self, Body, Purpose, Requests, http};
 use crate::memo::Host;
 use crate::node::control::{Client, ClientError};
 use crate::node::streams::random_name;
@@ -116,21 +114,6 @@ fn proof(secret: &[u8; 32], challenge: &str) -> String {
     blake3::keyed_hash(secret, format!("hello {challenge}").as_bytes()).to_string()
 }
 
-/// Whether clients use a door, so that its process does not exit as idle.
-#[derive(Default)]
-pub(super) struct Usage {
-    /// Each response holds a clone until it ends.
-    responses: Arc<()>,
-    had_request: AtomicBool,
-}
-
-impl Usage {
-    /// Whether there was a request since the last call, or a response is under way.
-    pub(super) fn take(&self) -> bool {
-        self.had_request.swap(false, Ordering::Relaxed) || Arc::strong_count(&self.responses) > 1
-    }
-}
-
 /// What a door serves.
 pub(super) struct Routes {
     secret: [u8; 32],
@@ -147,22 +130,14 @@ impl Routes {
     }
 
     /// Serves until the future is dropped.
-    pub(super) async fn serve(self, listener: TcpListener, usage: Arc<Usage>) {
+    pub(super) async fn serve(self, listener: TcpListener, usage: Arc<Requests>) {
         raise_limit_of_open_files();
         let routes = Arc::new(self);
         let handler = move |request| {
-            usage.had_request.store(true, Ordering::Relaxed);
-            let (routes, under_way) = (Arc::clone(&routes), Arc::clone(&usage.responses));
-            async move {
-                // The body owns this closure, and with it the clone.
-                let keep = move |error| {
-                    let _ = &under_way;
-                    error
-                };
-                routes.handle(request).await.map(|body| body.map_err(keep).boxed_unsync())
-            }
+            let routes = Arc::clone(&routes);
+            async move { routes.handle(request).await }
         };
-        door::serve(listener, MAX_CONNECTIONS, handler).await;
+        door::serve(listener, MAX_CONNECTIONS, usage, handler).await;
     }
 
     async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
@@ -207,7 +182,7 @@ pub(super) async fn serve_while_open(
     host: Host,
     directory: &Path,
     mut lock: Option<File>,
-    usage: &Arc<Usage>,
+    usage: &Arc<Requests>,
     changed: impl AsyncFn(),
 ) {
     loop {
@@ -244,7 +219,7 @@ pub(super) async fn serve_in(
     node: &Node,
     directory: &Path,
     lock: Option<File>,
-    usage: &Arc<Usage>,
+    usage: &Arc<Requests>,
 ) {
     let changed = async || node.clients_changed().await;
     serve_while_open(node.clone().into(), directory, lock, usage, changed).await;

@@ -256,10 +256,10 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     }
     // A background node does not exit as idle while it serves the build cache (`evalmesh cache`).
     let cache_is_on = AtomicBool::new(false);
-    let door_usage = Arc::<door::Usage>::default();
-    let is_used = || {
-        door_usage.take() || door::is_kept_open(&directory) || cache_is_on.load(Ordering::Relaxed)
-    };
+    let door_usage = Arc::<crate::door::Requests>::default();
+    let had_request = door_usage.watch();
+    let is_used =
+        || had_request() || door::is_kept_open(&directory) || cache_is_on.load(Ordering::Relaxed);
     let code = runtime.block_on(async {
         tokio::select! {
             signal = stop_signal() => signal?,

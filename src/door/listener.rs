@@ -33,9 +33,14 @@ const CROWDED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers requests with `handler` until the future is dropped. Beyond `max_connections`, clients
-/// wait until one closes. hyper closes idle HTTP/1 connections after 30 seconds.
-pub(crate) async fn serve<H, F>(listener: TcpListener, max_connections: usize, handler: H)
-where
+/// wait until one closes. hyper closes idle HTTP/1 connections after 30 seconds. `all` counts the
+/// requests.
+pub(crate) async fn serve<H, F>(
+    listener: TcpListener,
+    max_connections: usize,
+    all: Arc<Requests>,
+    handler: H,
+) where
     H: Fn(Request<Incoming>) -> F + Clone + Send + 'static,
     F: Future<Output = Response<Body>> + Send + 'static,
 {
@@ -60,13 +65,15 @@ where
         };
         // Nagle's algorithm would delay the end of each response.
         let _ = stream.set_nodelay(true);
-        connections.spawn(serve_connection(stream, handler.clone(), is_crowded.subscribe()));
+        let (handler, all) = (handler.clone(), Arc::clone(&all));
+        connections.spawn(serve_connection(stream, handler, all, is_crowded.subscribe()));
     }
 }
 
 async fn serve_connection<H, F>(
     stream: TcpStream,
     handler: H,
+    all: Arc<Requests>,
     mut is_crowded: watch::Receiver<bool>,
 ) where
     H: Fn(Request<Incoming>) -> F + Send + 'static,
@@ -75,7 +82,7 @@ async fn serve_connection<H, F>(
     let requests = Arc::new(Requests::default());
     let counted = Arc::clone(&requests);
     let service = service_fn(move |request| {
-        let in_progress = InProgress::begin(&counted);
+        let in_progress = InProgress::begin([Arc::clone(&counted), Arc::clone(&all)]);
         let response = handler(request);
         async move {
             let (head, body) = response.await.into_parts();
@@ -110,14 +117,24 @@ async fn serve_connection<H, F>(
     }
 }
 
-/// Counts the requests of one connection.
+/// Counts the requests of one connection, or of a listener.
 #[derive(Default)]
-struct Requests {
+pub(crate) struct Requests {
     begun: AtomicU64,
     ended: AtomicU64,
 }
 
 impl Requests {
+    /// Returns a function that tells whether a request was in progress since it was last called.
+    #[cfg(feature = "cli")]
+    pub(crate) fn watch(&self) -> impl Fn() -> bool {
+        let ended = AtomicU64::new(0);
+        move || {
+            let before = ended.swap(self.ended.load(Ordering::Relaxed), Ordering::Relaxed);
+            self.begun.load(Ordering::Relaxed) != before
+        }
+    }
+
     /// Waits for this long. Returns whether no request was in progress meanwhile.
     async fn stay_idle(&self, time: Duration) -> bool {
         let ended = self.ended.load(Ordering::Relaxed);
@@ -127,12 +144,14 @@ impl Requests {
 }
 
 /// A request, which ends when this is dropped.
-struct InProgress(Arc<Requests>);
+struct InProgress([Arc<Requests>; 2]);
 
 impl InProgress {
-    fn begin(requests: &Arc<Requests>) -> Self {
-        requests.begun.fetch_add(1, Ordering::Relaxed);
-        Self(Arc::clone(requests))
+    fn begin(counters: [Arc<Requests>; 2]) -> Self {
+        for requests in &counters {
+            requests.begun.fetch_add(1, Ordering::Relaxed);
+        }
+        Self(counters)
     }
 
     /// The same body, which keeps the request in progress.
@@ -148,6 +167,24 @@ impl InProgress {
 
 impl Drop for InProgress {
     fn drop(&mut self) {
-        self.0.ended.fetch_add(1, Ordering::Relaxed);
+        for requests in &self.0 {
+            requests.ended.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(all(test, feature = "cli"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listener_is_used_until_its_last_response_has_ended() {
+        let all = Arc::<Requests>::default();
+        let was_used = all.watch();
+        assert!(!was_used());
+        let request = InProgress::begin([Arc::default(), Arc::clone(&all)]);
+        assert_eq!([was_used(), was_used()], [true, true]);
+        drop(request);
+        assert_eq!([was_used(), was_used()], [true, false]);
     }
 }

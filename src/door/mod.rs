@@ -14,6 +14,8 @@ mod purpose;
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
 
+#[cfg(feature = "cli")]
+pub(crate) use self::listener::Requests;
 pub(crate) use self::listener::serve;
 #[cfg(feature = "cli")]
 pub(crate) use self::purpose::Purpose;
