@@ -16,6 +16,7 @@ const ACCESSES = {
 };
 const MAX_CLOCK_OFFSET_MS = 30_000;
 const OUTPUT_LINES = 8;
+const RETRY_MS = 2000;
 
 const byId = (id) => document.getElementById(id);
 const dialog = document.querySelector("dialog");
@@ -33,22 +34,26 @@ function takeToken() {
 /** Rejects with the status of the response, or with 0 if there is none. */
 async function get(route) {
   const headers = { authorization: `Bearer ${sessionStorage.getItem("token")}` };
-  const request = fetch(`data/${route}`, { headers, signal: AbortSignal.timeout(15_000) });
+  const signal = route === "flaky" ? null : AbortSignal.timeout(15_000);
+  const request = fetch(`data/${route}`, { headers, signal });
   const response = await request.catch(() => Promise.reject(0));
   return response.ok ? response.json() : Promise.reject(response.status);
 }
 
-/** Asks again and again while the page can be seen. */
-async function poll(route, intervalMs, onFailure) {
+/** Asks again and again while the page can be seen. `pause` gets how long the request took. */
+async function poll(route, pause, onFailure = () => {}) {
   for (;;) {
+    const began = performance.now();
     if (!document.hidden || data[route] === null) {
       await get(route).then((response) => {
         data[route] = response;
         if (route === "overview") showConnection(null);
         if (data.overview) draw();
-      }, onFailure ?? (() => {}));
+      }, onFailure);
     }
-    await new Promise((resolve) => setTimeout(resolve, data[route] === null ? 2000 : intervalMs));
+    const took = performance.now() - began;
+    const isRetry = data[route] === null && took < RETRY_MS;
+    await new Promise((resolve) => setTimeout(resolve, isRetry ? RETRY_MS : pause(took)));
   }
 }
 
@@ -268,6 +273,7 @@ byId("range").addEventListener("change", draw);
 addEventListener("hashchange", takeToken);
 
 takeToken();
-poll("overview", 1500, showConnection);
-poll("machines", 5000);
-poll("flaky", 15_000);
+poll("overview", () => 1500, showConnection);
+poll("machines", () => 5000);
+// A node whose records have outgrown its index reads them all for this.
+poll("flaky", (took) => Math.max(15_000, took > 500 ? 300 * took : 0));
