@@ -84,13 +84,14 @@ fn install(args: &InstallArgs) -> Result<(), Failure> {
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o644))
     };
     write(&text).map_err(|error| unwritable(&path, &error))?;
-    if let Err(failure) = place.enable(&path) {
-        drop(old.map_or_else(|| std::fs::remove_file(&path), |old| write(&old)));
+    if let Err(failure) = place.start(&path) {
+        // Otherwise the manager would try to start it again and again.
+        if let Some(old) = old {
+            drop(write(&old).map(|()| place.start(&path)));
+        } else {
+            drop((place.stop(), std::fs::remove_file(&path), place.reload()));
+        }
         return Err(failure);
-    }
-    if place != Place::Launchd {
-        // This returns when the node is ready.
-        place.systemctl(&["restart", UNIT])?;
     }
     note!("installed {}, and started the node", path.display());
     let lingers = |user| Path::new("/var/lib/systemd/linger").join(user).exists();
@@ -132,14 +133,9 @@ fn uninstall(place: Place) -> Result<(), Failure> {
         note!("no service is installed at {}", path.display());
         return Ok(());
     }
-    match place {
-        Place::Launchd => unload_agent(),
-        _ => place.systemctl(&["disable", "--now", UNIT])?,
-    }
+    place.stop()?;
     std::fs::remove_file(&path).map_err(|error| unwritable(&path, &error))?;
-    if place != Place::Launchd {
-        place.systemctl(&["daemon-reload"])?;
-    }
+    place.reload()?;
     note!("stopped the node, and removed {}", path.display());
     Ok(())
 }
@@ -190,14 +186,36 @@ impl Place {
         })
     }
 
-    /// Makes the manager read the file. launchd also starts the node.
-    fn enable(self, path: &Path) -> Result<(), Failure> {
+    /// Makes the manager read the file and start the node anew. systemd waits until it is ready.
+    fn start(self, path: &Path) -> Result<(), Failure> {
         if self == Self::Launchd {
-            unload_agent();
+            self.stop()?;
             return manage(Process::new("launchctl").args(["bootstrap", &domain()]).arg(path));
         }
-        self.systemctl(&["daemon-reload"])?;
-        self.systemctl(&["enable", UNIT])
+        self.reload()?;
+        self.systemctl(&["enable", UNIT])?;
+        self.systemctl(&["restart", UNIT]).map_err(|_| {
+            let hint = match self {
+                Self::User => "`journalctl --user -e -u evalmesh` says why",
+                _ => "`journalctl -e -u evalmesh` says why",
+            };
+            Failure::new(exit::FAILED, "the node did not start, so nothing was installed", hint)
+        })
+    }
+
+    /// Stops the node, and keeps it from starting at boot.
+    fn stop(self) -> Result<(), Failure> {
+        if self == Self::Launchd {
+            // This fails if it is not loaded.
+            let agent = format!("{}/{LABEL}", domain());
+            drop(manage(Process::new("launchctl").args(["bootout", &agent])));
+            return Ok(());
+        }
+        self.systemctl(&["disable", "--now", UNIT])
+    }
+
+    fn reload(self) -> Result<(), Failure> {
+        if self == Self::Launchd { Ok(()) } else { self.systemctl(&["daemon-reload"]) }
     }
 
     fn systemctl(self, args: &[&str]) -> Result<(), Failure> {
@@ -208,11 +226,6 @@ impl Place {
 /// The name of this user's session in launchd.
 fn domain() -> String {
     format!("gui/{}", rustix::process::getuid().as_raw())
-}
-
-fn unload_agent() {
-    // This fails if it is not loaded.
-    drop(manage(Process::new("launchctl").args(["bootout", &format!("{}/{LABEL}", domain())])));
 }
 
 /// Runs a command of the service manager.
