@@ -4,6 +4,7 @@
     tests/operate.py [unittest's arguments]      tests $EVALMESH, or target/debug/evalmesh
 
 No real service manager is told anything: a script on the PATH takes its place.
+tests/release/systemd.sh uses a real one.
 """
 
 import http.client
@@ -183,6 +184,22 @@ class Service(unittest.TestCase):
             self.assertEqual(self.machine.attempt("service", verb).returncode, 1)
         self.assertEqual(self.unit.read_text(), "by hand")
 
+    def test_a_service_that_does_not_start_is_taken_back(self):
+        systemctl = Path(self.machine.env["PATH"], "systemctl")
+        works = systemctl.read_text()
+        fails = works.replace("exit ", '[ "$2" != restart ] #')
+        systemctl.write_text(fails)
+        done = self.machine.attempt("service", "install")
+        self.assertIn("journalctl --user", done.stderr)
+        self.assertEqual((done.returncode, self.unit.exists()), (1, False))
+        self.assertIn("disable --now", self.calls.read_text())
+        systemctl.write_text(works)
+        self.machine.run("service", "install")
+        installed = self.unit.read_text()
+        systemctl.write_text(fails)
+        self.assertEqual(self.machine.attempt("service", "install", "--data", "/b").returncode, 1)
+        self.assertEqual(self.unit.read_text(), installed)
+
     def test_systemd_reads_the_units_and_their_paths_as_text(self):
         data = '/tmp/a "b" %h $HOME \\n; c'
         for options in ([], ["--system", "--user", "daemon"]):
@@ -287,6 +304,20 @@ class Doctor(unittest.TestCase):
         (machine.home / "file").touch()
         found = machine.complaints(EVALMESH_DATA=str(machine.home / "file/data"))
         self.assertRegex(found["disk"], "^fault: cannot write")
+        self.assertEqual(list(found), ["disk"])
+
+    def test_a_node_that_is_suspended(self):
+        machine = Machine(self)
+        machine.run("run", "true")
+        pid = machine.json("status")["pid"]
+        os.kill(pid, signal.SIGSTOP)
+        with subprocess.Popen([EVALMESH, "status"], env=machine.env, text=True,
+                              stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as status:
+            try:
+                self.assertEqual(machine.complaints()["node"], "fault: the node does not respond")
+                self.assertIn("still waiting", status.stderr.readline())
+            finally:
+                os.kill(pid, signal.SIGCONT)
 
     def test_ports_that_are_taken(self):
         machine = Machine(self)

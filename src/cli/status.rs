@@ -41,6 +41,11 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
     let text = runtime()?.block_on(async {
+        let mut notice = tokio::task::JoinSet::new();
+        notice.spawn(async {
+            tokio::time::sleep(super::doctor::PATIENCE).await;
+            super::note!("evalmesh: still waiting for the node (hint: run `evalmesh doctor`)");
+        });
         let client = Arc::new(Client::connect(&directory).await?);
         let (status, commit) = (client.status().await?, commit(&client).await?);
         let (names, overview) =

@@ -89,7 +89,10 @@ fn check_peers(findings: &mut Findings, Running { status, machines, .. }: &Runni
     let Some((own, peers)) = machines.split_first() else { return };
     let is_alive = |peer: &&Machine| peer.state == PeerState::Alive;
     let alive = peers.iter().filter(is_alive).count();
-    findings.ok("fleet", format!("{alive} of {} other machines respond", peers.len()));
+    match peers.len() {
+        0 => findings.ok("fleet", "no other machine has joined"),
+        all => findings.ok("fleet", format!("{alive} of {all} other machines respond")),
+    }
     let away: Vec<_> = peers.iter().filter(|peer| !is_alive(peer)).map(name).collect();
     if !away.is_empty() {
         let remedy = "start their nodes, and let their ports through the firewall; \

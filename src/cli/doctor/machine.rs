@@ -31,7 +31,10 @@ pub(super) fn check_settings(
             findings.fault("settings", format!("{name} is damaged"), remedy);
         }
     }
-    if let Err(error) = crate::node::check_fleet_file(directory) {
+    // `check_disk` reports a path that is not a directory.
+    if directory.is_dir()
+        && let Err(error) = crate::node::check_fleet_file(directory)
+    {
         let remedy = "restore the file, or delete it and run `evalmesh join` again";
         findings.fault("settings", error.to_string(), remedy);
     }

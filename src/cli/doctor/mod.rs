@@ -22,7 +22,7 @@ use crate::node::control::{Client, ClientError};
 use crate::node::status::Status;
 
 /// How long the node may take to respond.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Exit status: 1 if it finds a fault, otherwise 0, even with warnings.")]
