@@ -11,22 +11,34 @@ import json
 import os
 import shutil
 import socket
+import subprocess
 import time
 import unittest
 import urllib.request
 from pathlib import Path
 
-from operate import QUEENS, Machine, wait_for
+from operate import EVALMESH, QUEENS, Machine, wait_for
 from playwright.sync_api import expect, sync_playwright
 
 HOSTILE = "<script>"
 CHECK = ["run", "sh", "check.sh"]
+# A wasm module whose function `same` returns its argument.
+SAME = bytes.fromhex("0061736d01000000 01060160017f017f 03020100 0708010473616d650000"
+                     "0a06010400 2000 0b")
 expect.set_options(timeout=60_000)
 
 
 def cpu_seconds(pid):
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def fill(machine, answers):
+    program = machine.home / "same.wasm"
+    program.write_bytes(SAME)
+    subprocess.run([EVALMESH, "map", "--entry", "same", program], env=machine.env, check=True,
+                   input="".join(f"{n}\n" for n in range(answers)), text=True,
+                   stdout=subprocess.DEVNULL)
 
 
 class Page(unittest.TestCase):
@@ -111,20 +123,40 @@ class Page(unittest.TestCase):
     @unittest.skipUnless(os.environ.get("FIGURES"), "it only measures")
     def test_figures(self):
         machine = Machine(self)
-        machine.run(*QUEENS, "4")
+        fill(machine, 1_000_000)
+        # A node that has just started has read none of its records.
+        machine.run("stop")
+        self.measure(machine, 1)
+        self.assertIn("\nevalmesh_answers 1000000\n", machine.run("metrics"))
+        for number in range(99):
+            machine.let_in(Machine(self, f"machine-{number}"))
+        wait_for("all", lambda: all(it["summary"] for it in machine.page_data("machines")))
+        self.measure(machine, 100)
+        self.picture("hundred")
+
+    def measure(self, machine, machines):
         url, pid = machine.json("dashboard")["url"], machine.json("status")["pid"]
-        self.page.goto(url)
-        self.has("#machines", "alpha")
-        before = cpu_seconds(pid)
-        self.page.wait_for_timeout(60_000)
-        print(f"idle node: {(cpu_seconds(pid) - before) / 60:.2%} of a core")
-        own = machine.page_data("machines")[0]
-        fleet = [own | {"name": f"machine-{n}", "is_local": n == 0} for n in range(100)]
-        self.page.route("**/data/machines", lambda route: route.fulfill(json=fleet))
-        began = time.monotonic()
-        self.page.reload()
-        self.page.wait_for_selector("text=machine-99")
-        print(f"page with 100 made-up machines: {time.monotonic() - began:.2f} s")
+        times = [self.load(url, machines) for _ in range(5)]
+        print(f"{machines} machines, loads:", *(f"{it:.2f} s" for it in times), flush=True)
+        self.has("#flaky", "No command")
+        for page in ("open", "closed"):
+            self.page.goto(url if page == "open" else "about:blank")
+            self.page.wait_for_timeout(10_000)
+            before = cpu_seconds(pid)
+            self.page.wait_for_timeout(60_000)
+            print(f"page {page}: {(cpu_seconds(pid) - before) / 60:.2%} of a core", flush=True)
+        self.load(url, machines)
+
+    def load(self, url, machines):
+        """The seconds until the page has drawn all machines, by the browser's clock."""
+        self.page.goto("about:blank")
+        self.page.goto(url, wait_until="commit")
+        return self.page.evaluate("""async (machines) => {
+            const frame = () => new Promise(requestAnimationFrame);
+            while (document.querySelectorAll("#machines tbody tr").length < machines) await frame();
+            await frame();
+            return performance.now() / 1000;
+        }""", machines)
 
 
 class Prometheus(unittest.TestCase):

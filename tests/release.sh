@@ -11,14 +11,18 @@
 #             needs root, iproute2 and avahi-daemon
 #   default   runs the tests with the default features; CI runs them with all
 #   monitors  the dashboard in Chromium, and the metrics in Prometheus; both must be on the PATH
-#   binaries  packages a debug build for pip, npm and tar, and installs each package
+#   binaries  packages the binary for pip, npm and tar, and installs each package
+#   systemd   runs the units of `evalmesh service` under systemd; needs root
+#   systems   type-checks for macOS and Windows; needs micromamba
 #   iroh      compiles the benchmark that compares with iroh-blobs
 #
 # All builds are debug builds in one target directory, so they share their dependencies.
+# monitors, binaries and systemd test $EVALMESH instead if that is set, for example to the binary
+# of packaging/build.py.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-steps=(package git fleet default monitors binaries iroh)
+steps=(package git fleet default monitors binaries systemd systems iroh)
 released=c804c23
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 [[ $CARGO_TARGET_DIR == /* ]] || CARGO_TARGET_DIR=$PWD/$CARGO_TARGET_DIR
@@ -89,18 +93,51 @@ step_default() {
     cargo test --locked
 }
 
+# Prints the path of the binary to test.
+binary() {
+    [[ -n ${EVALMESH-} ]] || cargo build --locked --bin evalmesh || return
+    realpath "${EVALMESH:-$CARGO_TARGET_DIR/debug/evalmesh}"
+}
+
 step_monitors() {
-    cargo build --locked --bin evalmesh
+    local program
+    program=$(binary)
     python3 -m venv "$work/monitors"
     "$work/monitors/bin/pip" install --quiet playwright==1.66.1
-    EVALMESH=$CARGO_TARGET_DIR/debug/evalmesh "$work/monitors/bin/python" tests/monitors.py
+    EVALMESH=$program "$work/monitors/bin/python" tests/monitors.py
 }
 
 step_binaries() {
-    cargo build --locked --bin evalmesh
-    strip -o "$work/evalmesh" "$CARGO_TARGET_DIR/debug/evalmesh"
+    local program
+    program=$(binary)
+    strip -o "$work/evalmesh" "$program"
     packaging/build.py --binary "$work/evalmesh" --out "$work/binaries"
     tests/release/packages.py "$work/binaries"
+}
+
+step_systemd() {
+    local program
+    program=$(binary)
+    tests/release/systemd.sh "$program"
+}
+
+step_systems() {
+    local targets=(aarch64-apple-darwin x86_64-pc-windows-msvc) version=1.96.0 target packages=()
+    local directory=$CARGO_TARGET_DIR/systems
+    for target in "${targets[@]}"; do packages+=("rust-std-$target=$version"); done
+    [[ -x $directory/rust-$version/bin/cargo ]] || micromamba create --quiet --yes \
+        --prefix "$directory/rust-$version" --channel conda-forge "rust=$version" "${packages[@]}"
+    # Nothing is linked, so the C code of dependencies need not be compiled, and no SDK is needed.
+    # Their build scripts only expect an archive. The feature `pure` is that of blake3.
+    cat >"$directory/ar" <<'END'
+#!/bin/sh
+for word; do case $word in -out:*) : >"${word#-out:}" ;; *.a) : >"$word" ;; esac; done
+END
+    chmod +x "$directory/ar"
+    for target in "${targets[@]}"; do
+        PATH=$directory/rust-$version/bin:$PATH TARGET_CC=true TARGET_AR=$directory/ar \
+            CARGO_FEATURE_PURE=1 cargo check --locked --target "$target" --target-dir "$directory"
+    done
 }
 
 step_iroh() {
