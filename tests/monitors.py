@@ -12,7 +12,6 @@ import os
 import shutil
 import socket
 import subprocess
-import time
 import unittest
 import urllib.request
 from pathlib import Path

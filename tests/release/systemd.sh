@@ -60,7 +60,7 @@ fails() { ! "$@"; }
 node_pid() { as_ada evalmesh status --json | grep -oP '"pid": ?\K\d+'; }
 is_main() { [[ $(node_pid) == $("${control[@]}" show --value -p MainPID evalmesh) ]]; }
 is_restarted() { is_main && [[ $(node_pid) != "$1" ]]; }
-origin() { as_ada evalmesh run --verbose --entry queens /opt/queens.wasm "$1" 2>&1 >/dev/null; }
+origin() { as_ada evalmesh run --verbose --entry queens /opt/queens.wasm "$1" >/dev/null; } 2>&1
 
 # Uses the arrays `control`, `install` and `uninstall`.
 check_service() {
