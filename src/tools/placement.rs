@@ -19,6 +19,7 @@ use super::{Called, NoAnswer, Tool, ToolFailure, decode};
 use crate::error::{EvalError, Refusal};
 use crate::eval::Origin;
 use crate::id::ContentId;
+use crate::memo::dependency::Dependency;
 use crate::node::Pending;
 use crate::node::activity::Reason;
 use crate::node::stream_reader::Source;
@@ -137,6 +138,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 Ok(StreamResponse::Answer(answer, report)) => {
                     if report.node.is_some() && matches!(answer.origin, Origin::Peer(_)) {
                         asked.missed.get_or_init(|| Reason::New);
+                    }
+                    // Its copy may not be written yet, and a second lookup could start the tool.
+                    let is_reply = Dependency::decode_list(&answer.reply).is_none();
+                    if is_reply && self.host.is_fresh(answer.id, answer.reply.answer()).await? {
+                        return Ok((answer.reply, answer.origin, Some(asked.first.clone())));
                     }
                     Some(answer.origin)
                 }
