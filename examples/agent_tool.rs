@@ -23,7 +23,7 @@ async fn run_test(call: Call, (): ()) -> Result<bool, ToolError> {
 }
 
 /// Repairs the script in a new copy of the project. Returns how often a tool ran.
-async fn session(node: &Host) -> Result<usize, Failure> {
+pub(crate) async fn session(node: &Host) -> Result<usize, Failure> {
     let project = tempfile::tempdir()?;
     std::fs::write(project.path().join("test.sh"), TEST)?;
     let test = node.tool("test", 1, run_test).in_dir(project.path());

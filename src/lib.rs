@@ -67,7 +67,8 @@
 //! # A simulated fleet
 //!
 //! A [`Simulation`] runs the code of real nodes on a virtual clock, network and disk, with the
-//! faults of a [`Scenario`]. The same seed gives the same run.
+//! faults of a [`Scenario`]. The same seed gives the same run. To test your own async code on such
+//! nodes, use [`sim::fleet()`].
 //!
 //! ```
 //! # #[cfg(feature = "sim")] {
@@ -131,6 +132,7 @@ mod private_files;
 mod proxy;
 #[cfg(feature = "sim")]
 pub mod sim;
+mod simulated;
 mod sys;
 #[cfg_attr(doc, doc(hidden))]
 pub mod thread_pool;
@@ -175,4 +177,5 @@ pub use self::{
 #[doc = include_str!("../docs/reference/tapes.md")]
 #[cfg_attr(feature = "remote-api", doc = include_str!("../docs/guides/build-caches.md"))]
 #[doc = include_str!("../docs/guides/map.md")]
+#[cfg_attr(feature = "sim", doc = include_str!("../docs/guides/simulating-agents.md"))]
 struct MarkdownDoctests;

@@ -40,7 +40,7 @@ const WITH_UNSAFE: &[&str] = &[
 ];
 
 /// What every layer may use besides: certificates, private files, system calls, and help for tests.
-const SHARED: &[&str] = &["certificates", "private_files", "sys", "interleavings"];
+const SHARED: &[&str] = &["certificates", "private_files", "simulated", "sys", "interleavings"];
 
 /// A layer and the crate modules that it may name besides the values and itself.
 const MAY_USE: &[(&str, &[&str])] = &[
@@ -51,7 +51,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("fabric", &[]),
     ("cassette", &["ledger"]),
     ("net", &["wire"]),
-    ("sim", &["wire", "ledger", "evaluator", "fabric", "cassette"]),
+    ("sim", &["wire", "ledger", "evaluator", "fabric", "cassette", "node", "memo", "tools"]),
     ("node", &["thread_pool", "wire", "ledger", "evaluator", "fabric", "cassette", "net"]),
     ("memo", &["evaluator", "node"]),
     ("live", &["thread_pool", "evaluator", "node", "memo"]),
@@ -105,6 +105,7 @@ const ONLY_IN: &[(&str, &[&str])] = &[
             "build_cache",
             "api",
             "proxy",
+            "sim",
             "cli",
         ],
     ),

@@ -5,9 +5,8 @@
 use std::time::{Instant, SystemTime};
 
 /// The monotonic time, with which the recorder thread schedules its syncs.
-#[expect(clippy::disallowed_methods, reason = "the delay of a batch is measured in real time")]
 pub(super) fn now() -> Instant {
-    Instant::now()
+    crate::simulated::now()
 }
 
 /// The time in microseconds since 1970, for the entries that the eviction thread writes.

@@ -59,6 +59,8 @@ pub use memo::Memo;
 pub use options::{CassetteOptions, Durability};
 pub use prepared::payloads;
 pub use reader::{Cassette, CassetteError};
+#[cfg(all(feature = "node", feature = "sim"))]
+pub(crate) use recorder::SteppedRecorder;
 pub use recorder::{Done, OnDurable, Recorder, RecorderHandle};
 #[cfg(feature = "cli")]
 pub(crate) use repair::Dropped;

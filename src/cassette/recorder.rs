@@ -138,16 +138,7 @@ impl Recorder {
             let append = move |entries| queue.append_and_wait(entries);
             BudgetThread::start(cassette.clone(), budget, Box::new(append))
         });
-        let worker = Worker {
-            reported: cassette.ledger().durable_entries(),
-            writer,
-            on_durable,
-            queue: queue.clone(),
-            sync_deadline: None,
-            evictor: evictor.transpose()?,
-            last_group_len: 0,
-            sync_time: Duration::ZERO,
-        };
+        let worker = Worker::new(writer, on_durable, queue.clone(), evictor.transpose()?);
         let thread =
             thread::Builder::new().name("recorder".to_owned()).spawn(move || worker.run(&ops))?;
         let thread = Mutex::new(Some(thread));
@@ -157,6 +148,49 @@ impl Recorder {
             #[cfg(feature = "node")]
             disk_budget,
         })
+    }
+}
+
+/// A recorder without a thread and without eviction. The simulator decides when it writes.
+#[cfg(all(feature = "node", feature = "sim"))]
+pub(crate) struct SteppedRecorder {
+    worker: Worker,
+    ops: Receiver<Op>,
+    first: Option<Op>,
+}
+
+#[cfg(all(feature = "node", feature = "sim"))]
+impl SteppedRecorder {
+    pub(crate) fn new(writer: CassetteWriter, on_durable: OnDurable) -> (Self, RecorderHandle) {
+        // The channel allocates all its slots at once, which is most of the cost of a start.
+        let (sender, ops) = sync_channel(MAX_QUEUED_OPS.div_ceil(16));
+        let queue = Arc::new(Queue { ops: RwLock::new(Some(sender)), bytes: AtomicU64::new(0) });
+        let inner = Arc::new(Inner { queue: queue.clone(), thread: Mutex::new(None) });
+        let handle = RecorderHandle { inner, cassette: writer.cassette(), disk_budget: None };
+        let worker = Worker::new(writer, Some(on_durable), queue, None);
+        (Self { worker, ops, first: None }, handle)
+    }
+
+    /// When [`Self::write`] has something to do.
+    pub(crate) fn due(&mut self) -> Option<Instant> {
+        self.first = self.first.take().or_else(|| self.ops.try_iter().next());
+        self.first.as_ref().map(|_| now()).or(self.worker.sync_deadline)
+    }
+
+    /// Writes one group, or else syncs.
+    pub(crate) fn write(&mut self) {
+        match self.first.take() {
+            Some(first) => self.worker.write_group(first, &self.ops),
+            None => drop(self.worker.commit()),
+        }
+    }
+
+    /// Writes and syncs all that is queued, as at a clean stop.
+    pub(crate) fn flush(&mut self) {
+        while self.due().is_some() {
+            self.write();
+        }
+        drop(self.worker.commit());
     }
 }
 
@@ -347,6 +381,24 @@ struct Group {
 }
 
 impl Worker {
+    fn new(
+        writer: CassetteWriter,
+        on_durable: Option<OnDurable>,
+        queue: Arc<Queue>,
+        evictor: Option<BudgetThread>,
+    ) -> Self {
+        Self {
+            reported: writer.cassette().ledger().durable_entries(),
+            writer,
+            on_durable,
+            queue,
+            sync_deadline: None,
+            evictor,
+            last_group_len: 0,
+            sync_time: Duration::ZERO,
+        }
+    }
+
     /// Runs until all senders are gone.
     fn run(mut self, ops: &Receiver<Op>) -> Result<u64, LedgerError> {
         loop {

@@ -8,21 +8,22 @@
     allow(dead_code, reason = "it connects nodes with evaluators")
 )]
 
+use std::convert::Infallible;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_channel::oneshot;
 
-use super::stopwatch::Stopwatch;
 use crate::error::{EvalError, Refusal, RequestError};
+use crate::simulated::{self, lockstep};
 use crate::stream::protocol::{Cursor, Outcome};
 use crate::stream::{Channel, Spool};
 
 #[derive(Debug)]
 pub(crate) struct Live {
     state: Mutex<State>,
-    started: Stopwatch,
+    started: Instant,
     /// The standard input, if the request does not contain it.
     pub(crate) input: Option<Arc<LiveInput>>,
     /// Whether another node has placed the request here, so that it has the lowest priority.
@@ -40,11 +41,11 @@ struct State {
 impl Live {
     pub(crate) fn new(spool: Spool, input: Option<Arc<LiveInput>>, is_for_peer: bool) -> Arc<Self> {
         let state = Mutex::new(State { spool, has_ended: false, waiting: Vec::new() });
-        Arc::new(Self { state, started: Stopwatch::start(), input, is_for_peer })
+        Arc::new(Self { state, started: simulated::now(), input, is_for_peer })
     }
 
     pub(crate) fn elapsed(&self) -> Duration {
-        self.started.elapsed()
+        simulated::now().saturating_duration_since(self.started)
     }
 
     pub(crate) fn write(&self, channel: Channel, bytes: &[u8]) {
@@ -150,6 +151,12 @@ impl LiveInput {
     /// Returns whether that is so.
     pub(crate) fn wait_for(&self, len: usize, timeout: Duration) -> bool {
         let is_short = |it: &mut Received| matches!(it, Received::Open(input) if input.len() < len);
+        if let Some(process) = simulated::current() {
+            if !timeout.is_zero() && is_short(&mut lock(&self.received)) {
+                let Ok(()) = lockstep::block_on(process.sleep(timeout), || Ok::<_, Infallible>(()));
+            }
+            return !is_short(&mut lock(&self.received));
+        }
         let waited = self.changed.wait_timeout_while(lock(&self.received), timeout, is_short);
         !is_short(&mut waited.unwrap_or_else(PoisonError::into_inner).0)
     }

@@ -21,6 +21,7 @@ pub(crate) mod pipelines;
 pub(crate) mod reference;
 #[cfg(feature = "wasm")]
 pub mod slots;
+#[cfg(any(feature = "cli", feature = "gpu", feature = "wasm"))]
 pub(crate) mod stopwatch;
 #[cfg(any(feature = "gpu", feature = "wasm"))]
 mod subprocess;

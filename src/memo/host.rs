@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 
 use self::node_methods::{eval_error, unexpected};
@@ -29,10 +31,11 @@ use crate::node::control::{Call, ClientError, Response};
 use crate::node::stream_reader::Site;
 use crate::node::{
     ArgumentCopies, Connection, CostlyCallGuard, CostlyCalls, Node, NodeBuilder, Selection,
-    StartError,
+    StartError, spawn_blocking,
 };
 use crate::record::Record;
 use crate::request::{Accept, AnswerFrom, Name, Request};
+use crate::simulated;
 
 /// Limit on polls, ten seconds in total, for the data directory's lock or for a record to be
 /// written.
@@ -57,13 +60,16 @@ pub struct Host {
     settings: Settings,
 }
 
+/// Connects with the successor of a node, or starts it.
+pub(crate) type Reconnect = Box<dyn Fn() -> BoxFuture<'static, Option<Connection>> + Send + Sync>;
+
 struct Inner {
     /// The async runtime for callers who have none.
     runtime: Handle,
-    /// The data directory, for failover. `None` if the caller supplied a specific node.
+    /// The data directory. `None` if the caller supplied a specific node.
     directory: Option<PathBuf>,
-    /// Starts the node if this process takes the directory over.
-    builder: NodeBuilder,
+    /// `None` if there is no failover.
+    reconnect: Option<Reconnect>,
     connection: Mutex<Connection>,
     /// The number of failovers so far. Locked during a failover, so that only one caller performs
     /// it.
@@ -98,7 +104,12 @@ impl NodeBuilder {
             source: std::io::Error::other(why),
         })?;
         let connection = connect_or_start(&directory, &self).await?;
-        Ok(Host { settings, ..Host::new(runtime, Some((directory, self)), connection) })
+        let own_directory = directory.clone();
+        let reconnect: Reconnect = Box::new(move || {
+            let (directory, builder) = (own_directory.clone(), self.clone());
+            async move { connect_or_start(&directory, &builder).await.ok() }.boxed()
+        });
+        Ok(Host { settings, ..Host::new(runtime, Some(directory), Some(reconnect), connection) })
     }
 }
 
@@ -133,28 +144,28 @@ async fn connect_or_start(
 impl From<Arc<crate::node::control::Client>> for Host {
     /// The node of another process. When it has ended, calls fail.
     fn from(client: Arc<crate::node::control::Client>) -> Self {
-        Self::new(Handle::current(), None, Connection::OtherProcess(client))
+        Self::new(Handle::current(), None, None, Connection::OtherProcess(client))
     }
 }
 
 impl From<Node> for Host {
     fn from(node: Node) -> Self {
-        Self::new(node.runtime(), None, Connection::InProcess(node))
+        Self::new(node.runtime(), None, None, Connection::InProcess(node))
     }
 }
 
 impl Host {
-    fn new(
+    pub(crate) fn new(
         runtime: Handle,
-        opened: Option<(PathBuf, NodeBuilder)>,
+        directory: Option<PathBuf>,
+        reconnect: Option<Reconnect>,
         connection: Connection,
     ) -> Self {
         let costly_calls = connection.local().map(Node::costly_calls).unwrap_or_default();
-        let (directory, builder) = opened.unzip();
         let inner = Inner {
             runtime,
             directory,
-            builder: builder.unwrap_or_default(),
+            reconnect,
             connection: Mutex::new(connection),
             generation: tokio::sync::Mutex::default(),
             costly_calls,
@@ -264,7 +275,10 @@ impl Host {
         if !self.runs_node() {
             self.send_counts().await;
         }
-        if let Connection::InProcess(node) = self.connection() {
+        // A simulated node runs for as long as its machine.
+        if let Connection::InProcess(node) = self.connection()
+            && simulated::current().is_none()
+        {
             drop(runtime.spawn_blocking(move || node.shutdown_blocking()).await);
         }
     }
@@ -293,7 +307,11 @@ impl Host {
                 return Ok(self.is_recent(&record) && record.answer() == answer);
             }
             // The answer came from a peer, and its record is not yet written locally.
-            self.blocking(|| std::thread::sleep(POLL_INTERVAL)).await?;
+            if simulated::current().is_some() {
+                self.sleep(POLL_INTERVAL).await;
+            } else {
+                self.blocking(|| std::thread::sleep(POLL_INTERVAL)).await?;
+            }
         }
         Ok(false)
     }
@@ -415,17 +433,14 @@ impl Host {
     /// Replaces the closed node of generation `failed_generation`. Returns whether a node is
     /// available.
     async fn fail_over(&self, failed_generation: u64) -> bool {
-        let Some(directory) = self.inner.directory.clone() else { return false };
+        let Some(reconnect) = &self.inner.reconnect else { return false };
         let mut generation = self.inner.generation.lock().await;
         if *generation != failed_generation {
             // Another caller has already failed over.
             return true;
         }
         // Connecting needs tokio, which the caller's thread may not have.
-        let builder = self.inner.builder.clone();
-        let connecting =
-            self.runtime().spawn(async move { connect_or_start(&directory, &builder).await });
-        let Ok(Ok(next)) = connecting.await else { return false };
+        let Ok(Some(next)) = self.runtime().spawn(reconnect()).await else { return false };
         *self.inner.connection.lock().unwrap_or_else(PoisonError::into_inner) = next;
         *generation += 1;
         true
@@ -510,8 +525,7 @@ impl Host {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, EvalError> {
-        self.runtime()
-            .spawn_blocking(work)
+        spawn_blocking(&self.runtime(), work)
             .await
             .map_err(|error| EvalError::Failed(error.to_string()))
     }

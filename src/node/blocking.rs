@@ -1,4 +1,5 @@
-//! Waiting for a future where there may be no async runtime.
+//! Between async and blocking code: running blocking work, and waiting for a future where there may
+//! be no async runtime.
 
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
@@ -11,12 +12,36 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::error::EvalError;
+use crate::simulated::{self, lockstep};
 
 /// How often [`block_on_while`] checks for cancellation.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Runs work that may wait for the disk on a blocking thread. A simulation makes it a task.
+pub(crate) fn spawn_blocking<T: Send + 'static>(
+    runtime: &Handle,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    if simulated::current().is_none() {
+        return runtime.spawn_blocking(work);
+    }
+    spawn_as_task(runtime, Box::new(work))
+}
+
+/// Takes a box, so that it is not compiled once for each closure.
+fn spawn_as_task<T: Send + 'static>(
+    runtime: &Handle,
+    work: Box<dyn FnOnce() -> T + Send>,
+) -> JoinHandle<T> {
+    runtime.spawn(async move { work() })
+}
+
 /// Waits for a future on this thread.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    if simulated::current().is_some() {
+        let Ok(result) = lockstep::block_on(future, || Ok::<_, Infallible>(()));
+        return result;
+    }
     let Ok(result) = poll_until_ready(future, || {
         thread::park();
         Ok::<_, Infallible>(())
@@ -29,6 +54,9 @@ pub(super) fn block_on_while<T>(
     future: impl Future<Output = Result<T, EvalError>>,
     check_cancelled: &dyn Fn() -> Result<(), EvalError>,
 ) -> Result<T, EvalError> {
+    if simulated::current().is_some() {
+        return lockstep::block_on(future, check_cancelled)?;
+    }
     poll_until_ready(future, || {
         check_cancelled()?;
         thread::park_timeout(CANCEL_CHECK_INTERVAL);

@@ -22,9 +22,9 @@ use crate::fabric::{
 };
 use crate::node::clock::Clock;
 use crate::node::limits::SHUTDOWN_GRACE_PERIOD;
-use crate::node::peer_streams::PeerEvents;
 #[cfg(feature = "net")]
 use crate::node::peer_streams::PeerStreams;
+use crate::node::peer_streams::{PeerEvent, PeerEvents};
 use crate::request::AnswerFrom;
 
 /// What a caller gets: the answer and where it came from, or an error.
@@ -99,19 +99,51 @@ impl Driver {
                     Some(Event::Interrupt(work)) => return Some((self, work)),
                     Some(event) => self.on_event(event),
                 },
-                event = self.peer_events.next() => {
-                    if let Some(input) = self.effects.network.on_peer_event(event) {
-                        self.apply(input);
-                    }
-                }
-                Ok(()) = self.durable.changed() => {
-                    let entries = self.effects.node.cassette().ledger().durable_entries();
-                    self.apply(Input::Durable(entries));
-                }
+                event = self.peer_events.next() => self.on_peer_event(event),
+                Ok(()) = self.durable.changed() => self.on_durable(),
                 () = sleep_until(self.clock.instant(wake_at).into()) => self.apply(Input::Wake),
             }
         }
         None
+    }
+
+    /// In place of [`Self::run`], for the simulator: handles all that is ready. Returns when the
+    /// next timer is due.
+    #[cfg(feature = "sim")]
+    pub(super) fn step(&mut self) -> std::time::Instant {
+        if self.durable.has_changed().unwrap_or(false) {
+            self.durable.mark_unchanged();
+            self.on_durable();
+        }
+        while let Ok(event) = self.events.try_recv() {
+            match event {
+                // Nobody can stop such a node or replace its network.
+                Event::Stop { .. } => {}
+                #[cfg(feature = "net")]
+                Event::Interrupt(_) => {}
+                event => self.on_event(event),
+            }
+        }
+        if self.effects.wake_at <= self.clock.now() {
+            self.apply(Input::Wake);
+        }
+        self.clock.instant(self.effects.wake_at)
+    }
+
+    #[cfg(feature = "sim")]
+    pub(super) fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    pub(super) fn on_peer_event(&mut self, event: PeerEvent) {
+        if let Some(input) = self.effects.network.on_peer_event(event) {
+            self.apply(input);
+        }
+    }
+
+    fn on_durable(&mut self) {
+        let entries = self.effects.node.cassette().ledger().durable_entries();
+        self.apply(Input::Durable(entries));
     }
 
     /// During a graceful shutdown the loop continues, up to the deadline, while an answer is being

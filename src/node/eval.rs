@@ -26,6 +26,7 @@ use crate::id::ContentId;
 use crate::record::{Record, Resolved};
 use crate::reply::{BlobRef, Payload};
 use crate::request::{Accept, AnswerFrom, Class, Engine, Request};
+use crate::simulated::{Ended, Operation, Traced};
 
 impl Eval for Node {
     fn admit(&self, request: &Request) -> Result<(), EvalError> {
@@ -74,6 +75,11 @@ impl Node {
         id: ContentId,
         accept: Accept,
     ) -> Result<Answer, EvalError> {
+        let traced = Traced::begin(Operation::Ask(id, None));
+        ended(traced, self.look_up_or_fetch(id, accept).await)
+    }
+
+    async fn look_up_or_fetch(&self, id: ContentId, accept: Accept) -> Result<Answer, EvalError> {
         let miss = match self.look_up(id, &accept).await? {
             Ok(answer) => return Ok(answer),
             Err(miss) => miss,
@@ -121,6 +127,15 @@ impl Node {
 
     /// Answers the result of [`Self::resolve`].
     pub(super) async fn answer_resolved(
+        &self,
+        id: ContentId,
+        resolved: Arc<Resolved>,
+    ) -> Result<Answer, EvalError> {
+        let traced = Traced::begin(Operation::Ask(id, Some(&resolved.request)));
+        ended(traced, self.look_up_or_ask(id, resolved).await)
+    }
+
+    async fn look_up_or_ask(
         &self,
         id: ContentId,
         resolved: Arc<Resolved>,
@@ -287,6 +302,17 @@ impl Node {
             () = events.closed() => Err(EvalError::Closed),
         }
     }
+}
+
+/// Shows the outcome of a caller's request to the simulator.
+fn ended(traced: Traced, outcome: Result<Answer, EvalError>) -> Result<Answer, EvalError> {
+    traced.end(|| match &outcome {
+        Ok(Answer { reply, origin, recorded, .. }) => {
+            Ended::Answered { answer: reply.answer(), origin: *origin, is_recorded: *recorded }
+        }
+        Err(error) => Ended::Failed(error.clone()),
+    });
+    outcome
 }
 
 /// Tells the loop if a caller's future is dropped. Disarmed by setting the id to `None`.

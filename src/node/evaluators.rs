@@ -20,6 +20,11 @@ use crate::evaluator::{Done, Evaluator, Job};
 use crate::identity::Identity;
 use crate::request::{Engine, Request};
 
+/// Evaluates a job on the calling thread.
+#[cfg(feature = "sim")]
+pub(crate) type Evaluate =
+    Arc<dyn Fn(Job) -> Result<crate::evaluator::Evaluated, EvalError> + Send + Sync>;
+
 /// The evaluators of a node. The built-in ones also have fields of their concrete types, for
 /// methods that are not in the `Evaluator` trait.
 pub(super) struct Evaluators {
@@ -66,6 +71,47 @@ impl Evaluators {
             wasm,
             #[cfg(feature = "gpu")]
             gpu,
+        })
+    }
+
+    /// For a simulated node: `adapt` makes each evaluator that uses threads deterministic. All such
+    /// nodes share one wasm engine, so that a program is compiled once. There are no GPUs.
+    #[cfg(feature = "sim")]
+    #[cfg_attr(not(feature = "wasm"), expect(clippy::unnecessary_wraps, reason = "as `start`"))]
+    pub(super) fn simulated(
+        settings: &NodeBuilder,
+        adapt: impl Fn(Arc<dyn Evaluator>, Evaluate) -> Arc<dyn Evaluator>,
+    ) -> Result<Self, StartError> {
+        let tools = ToolCalls::default();
+        let mut all: Vec<Arc<dyn Evaluator>> = vec![Arc::new(tools.clone())];
+        #[cfg(feature = "wasm")]
+        let wasm = {
+            static SHARED: std::sync::Mutex<Option<WasmEvaluator>> = std::sync::Mutex::new(None);
+            let mut shared = SHARED.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let start =
+                || start_wasm(&NodeBuilder::default(), &Identity::from_seed([0; 32]), false);
+            let wasm = shared.clone().map_or_else(start, Ok)?;
+            let own = shared.insert(wasm.clone()).clone();
+            let evaluate = move |job| own.evaluate_with_upstream(&job);
+            all.push(adapt(Arc::new(wasm.clone()), Arc::new(evaluate)));
+            wasm
+        };
+        for evaluator in &settings.evaluators {
+            let own = Arc::clone(evaluator);
+            let evaluate = move |job| {
+                let (done, result) = std::sync::mpsc::sync_channel(1);
+                own.start(job, Box::new(move |it| drop(done.send(it))));
+                result.recv().unwrap_or(Err(EvalError::Cancelled))
+            };
+            all.push(adapt(Arc::clone(evaluator), Arc::new(evaluate)));
+        }
+        Ok(Self {
+            by_engine: all.into_iter().map(|evaluator| (evaluator.engine(), evaluator)).collect(),
+            tools,
+            #[cfg(feature = "wasm")]
+            wasm,
+            #[cfg(feature = "gpu")]
+            gpu: None,
         })
     }
 

@@ -62,7 +62,7 @@ pub(super) struct Fleet {
 
 impl Fleet {
     /// A fleet of which only the founder is known.
-    #[cfg(any(test, feature = "net"))]
+    #[cfg(any(test, feature = "net", feature = "sim"))]
     pub(super) fn new(founder: NodeId, secret: [u8; 32]) -> Self {
         Self {
             founder,
@@ -105,6 +105,12 @@ impl FleetFile {
         let path = data_dir.map(|directory| directory.join(FILE));
         let fleet = path.as_deref().map(load).transpose()?.flatten();
         Ok(Self { path, fleet: Mutex::new(fleet) })
+    }
+
+    /// Without a file.
+    #[cfg(feature = "sim")]
+    pub(super) fn in_memory(fleet: Fleet) -> Self {
+        Self { path: None, fleet: Mutex::new(Some(fleet)) }
     }
 
     /// What is known of the fleet. Waits while the file is written.

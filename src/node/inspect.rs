@@ -71,7 +71,7 @@ impl Snapshot {
             refused: effects.network.not_admitted.map(|why| why.to_string()),
         };
         Self {
-            fleet: effects.peers.is_up().then_some(fleet),
+            fleet: (effects.peers.is_up() || effects.outbox.is_some()).then_some(fleet),
             addresses: effects.network.listening.clone(),
             peers: effects.network.peers.iter().map(peer_status).collect(),
             refused: effects.network.refused.values().cloned().collect(),

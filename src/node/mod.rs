@@ -55,6 +55,8 @@ pub(crate) mod redaction;
 mod slots;
 mod start;
 pub mod status;
+#[cfg(feature = "sim")]
+pub(crate) mod stepped;
 pub(crate) mod stream_reader;
 pub(crate) mod streams;
 #[cfg(test)]
@@ -73,7 +75,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::mpsc;
 
 pub(crate) use self::argument_copies::ArgumentCopies;
-pub(crate) use self::blocking::{Pending, block_on};
+pub(crate) use self::blocking::{Pending, block_on, spawn_blocking};
 pub use self::builder::{DISK_BUDGET, NodeBuilder, StartError};
 #[cfg(feature = "net")]
 pub use self::builder::{Network, PORT};
@@ -295,7 +297,7 @@ impl Node {
         &self,
         work: impl FnOnce() -> Result<T, EvalError> + Send + 'static,
     ) -> Result<T, EvalError> {
-        match self.inner.runtime.spawn_blocking(work).await {
+        match spawn_blocking(&self.inner.runtime, work).await {
             Ok(result) => result,
             Err(error) if error.is_panic() => Err(EvalError::Failed(error.to_string())),
             // The node has stopped.

@@ -14,6 +14,7 @@ use bytes::Bytes;
 pub(super) use self::network::{PeerEvents, PeerStreams};
 #[cfg(not(feature = "net"))]
 pub(super) use self::no_network::{PeerEvents, PeerStreams};
+use crate::fabric::Disconnect;
 use crate::id::NodeId;
 use crate::node::status::RefusedPeer;
 
@@ -34,6 +35,13 @@ pub(super) enum PeerEvent {
     Listening(SocketAddr),
     /// This node no longer listens at this address.
     NotListening(SocketAddr),
+}
+
+/// What a node in a simulated fleet leaves for the simulator's network.
+#[cfg_attr(not(feature = "sim"), expect(dead_code, reason = "only the simulator reads it"))]
+pub(crate) enum Outgoing {
+    Frame(NodeId, Bytes),
+    Disconnect(NodeId, Disconnect),
 }
 
 #[cfg(feature = "net")]

@@ -26,6 +26,7 @@ use crate::ledger::{Blob, LedgerError};
 use crate::record::{Evaluated, Observation, Record};
 use crate::reply::{BlobRef, Payload, Reply};
 use crate::request::{Class, Request};
+use crate::simulated::{Ended, Operation, Traced};
 
 /// The kind of the records that name payloads of [`Node::write_payload`].
 const PAYLOAD_RECORD_KIND: &str = "payload";
@@ -75,9 +76,12 @@ impl Node {
                 Ok((id, record, payloads))
             })
             .await?;
+        let (answer, is_reused) = (record.answer(), record.class.is_memoised());
+        Traced::begin(Operation::Record(id)).end(|| Ended::computed(answer, false));
         // Sent first, so that it cannot cancel a later retraction. Fails only during shutdown.
-        drop(self.tell_fabric(Input::Produced(id, record.answer())).await);
+        drop(self.tell_fabric(Input::Produced(id, answer)).await);
         self.append(record, payloads).await?;
+        Traced::begin(Operation::Record(id)).end(|| Ended::computed(answer, is_reused));
         Ok(id)
     }
 

@@ -28,7 +28,7 @@ use super::placement::Placement;
 use super::slots::NodeSlots;
 use super::streams::Streams;
 use super::{Inner, Node, Running, StopOnDrop, disk, node_key};
-use crate::cassette::{CassetteOptions, CassetteWriter, Recorder, RecorderHandle};
+use crate::cassette::{CassetteOptions, CassetteWriter, OnDurable, Recorder, RecorderHandle};
 #[cfg(feature = "gpu")]
 use crate::fabric::Input;
 use crate::fabric::{Config, ExtendedInput, Fabric};
@@ -69,7 +69,7 @@ impl NodeBuilder {
         let (events, queue) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         // Reserve room for the stop event, so that it can be sent even if the queue is full.
         let stop = events.clone().try_reserve_owned().expect("the queue is new");
-        let (inner, state) = match self.prepare(runtime.handle().clone(), events, queue) {
+        let (inner, state) = match self.prepare(runtime.handle(), events, queue) {
             Ok(prepared) => prepared,
             Err(error) => {
                 // A runtime must not be dropped in async code, from which this may be called.
@@ -88,11 +88,10 @@ impl NodeBuilder {
     /// Starts everything but the loop. `queue` is the loop's end of `events`.
     fn prepare(
         mut self,
-        runtime: Handle,
+        runtime: &Handle,
         events: mpsc::Sender<Event>,
         queue: mpsc::Receiver<Event>,
     ) -> Result<(Arc<Inner>, NodeThreadState), StartError> {
-        let clock = Clock::start();
         let (storage, identity) = match (self.storage.take(), self.data_dir.as_deref()) {
             (Some(_), Some(_)) => {
                 let why = "a node has a storage or a data directory, not both";
@@ -103,49 +102,17 @@ impl NodeBuilder {
         };
         // The stored membership of the fleet, the group of nodes that share answers.
         let fleet = FleetFile::open(self.data_dir.as_deref())?;
-        let (recorder, durable) = self.open_ledger(storage, identity.node())?;
+        let (writer, on_durable, durable) =
+            self.open_ledger(storage, identity.node(), SEGMENT_BYTES)?;
+        let recorder =
+            Recorder::start(writer, Some(on_durable)).map_err(system_error("ledger thread"))?;
         let evaluators = Evaluators::start(&self, &identity)?;
         #[cfg(feature = "gpu")]
         offer_devices(&evaluators, &events);
-        let data_dir = self.data_dir.take();
-        let activity = Activity::open(data_dir.as_deref());
-        runtime.spawn(Arc::clone(&activity).keep_saved());
-        let inner = Arc::new(Inner {
-            activity,
-            waits: Arc::default(),
-            placement: Placement::new(identity.node(), &self),
-            streams: Streams::new(identity.node(), self.stream_limits, self.stream_profiles.take()),
-            me: identity.node(),
-            identity: identity.clone(),
-            machine_secret: node_key::machine_secret(&identity.seed()),
-            fleet,
-            #[cfg(feature = "net")]
-            machines: super::fleet::MachineList::default(),
-            #[cfg(feature = "net")]
-            network: self.network.take().map(|network| (identity.clone(), network)),
-            granted_capabilities: std::mem::take(&mut self.granted_capabilities),
-            accept: self.accept.take().unwrap_or_default(),
-            recorder,
-            events,
-            runtime,
-            clock,
-            clock_offset_micros: AtomicU64::new(0),
-            next_caller_id: AtomicU64::new(1),
-            ram_hits: AtomicU64::new(0),
-            disk_hits: AtomicU64::new(0),
-            #[cfg(feature = "wasm")]
-            slots: NodeSlots::open(
-                evaluators.wasm.clone(),
-                data_dir.as_ref().map(|directory| directory.join("slots")),
-            ),
-            evaluators: Arc::new(evaluators),
-            data_dir,
-            running: Mutex::new(None),
-            clients: super::control::Clients::new(self.in_background),
-        });
-        // The node's own handles do not keep it running.
-        let node = Node { inner: Arc::clone(&inner), _guard: None };
-        let driver = self.build_driver(node.clone(), identity, queue, durable)?;
+        let node = self.assemble(&identity, fleet, recorder, evaluators, runtime.clone(), events);
+        let inner = Arc::clone(&node.inner);
+        runtime.spawn(Arc::clone(&inner.activity).keep_saved());
+        let driver = self.build_driver(node.clone(), Arc::new(identity), queue, durable)?;
         #[cfg(feature = "net")]
         node.start_upkeep();
         let control = match &inner.data_dir {
@@ -160,16 +127,65 @@ impl NodeBuilder {
         Ok((inner, NodeThreadState { driver, control }))
     }
 
-    /// Opens the ledger and starts its writer. The returned channel reports the number of entries
-    /// that are on disk. Sets `disk_budget` to the budget that applies.
-    fn open_ledger(
+    /// A handle that does not keep the node running, as the node's own handles must not.
+    pub(super) fn assemble(
+        &mut self,
+        identity: &Identity,
+        fleet: FleetFile,
+        recorder: RecorderHandle,
+        evaluators: Evaluators,
+        runtime: Handle,
+        events: mpsc::Sender<Event>,
+    ) -> Node {
+        let data_dir = self.data_dir.take();
+        let inner = Arc::new(Inner {
+            activity: Activity::open(data_dir.as_deref()),
+            waits: Arc::default(),
+            placement: Placement::new(identity.node(), self),
+            streams: Streams::new(identity.node(), self.stream_limits, self.stream_profiles.take()),
+            me: identity.node(),
+            identity: identity.clone(),
+            machine_secret: node_key::machine_secret(&identity.seed()),
+            fleet,
+            #[cfg(feature = "net")]
+            machines: super::fleet::MachineList::default(),
+            #[cfg(feature = "net")]
+            network: self.network.take().map(|network| (identity.clone(), network)),
+            granted_capabilities: std::mem::take(&mut self.granted_capabilities),
+            accept: self.accept.take().unwrap_or_default(),
+            recorder,
+            events,
+            runtime,
+            clock: Clock::start(),
+            clock_offset_micros: AtomicU64::new(0),
+            next_caller_id: AtomicU64::new(1),
+            ram_hits: AtomicU64::new(0),
+            disk_hits: AtomicU64::new(0),
+            #[cfg(feature = "wasm")]
+            slots: NodeSlots::open(
+                evaluators.wasm.clone(),
+                data_dir.as_ref().map(|directory| directory.join("slots")),
+            ),
+            evaluators: Arc::new(evaluators),
+            data_dir,
+            running: Mutex::new(None),
+            clients: super::control::Clients::new(self.in_background),
+        });
+        Node { inner, _guard: None }
+    }
+
+    /// Opens the ledger. The returned callback and channel report the number of entries that are on
+    /// disk. Sets `disk_budget` to the budget that applies.
+    pub(super) fn open_ledger(
         &mut self,
         storage: Arc<dyn Storage>,
         node: NodeId,
-    ) -> Result<(RecorderHandle, watch::Receiver<u64>), StartError> {
+        max_segment_bytes: u64,
+    ) -> Result<(CassetteWriter, OnDurable, watch::Receiver<u64>), StartError> {
         // The entries written between two starts form an *epoch*, which has a random id.
         let epoch = random().map_err(system_error("randomness"))?;
         let mut open_params = OpenParams::new(node, EpochId::from_bytes(epoch), unix_micros());
+        open_params.segment_bytes = max_segment_bytes;
         let mut options =
             CassetteOptions { disk_bytes: self.disk_budget, ..CassetteOptions::default() };
         options.ram_bytes = self.memory_budget.unwrap_or(options.ram_bytes);
@@ -177,7 +193,7 @@ impl NodeBuilder {
             let budget = disk::budget(directory, &*storage, options.disk_bytes);
             (options.disk_bytes, self.disk_budget) = (Some(budget), Some(budget));
             open_params.segment_bytes =
-                (budget / MIN_SEGMENTS_IN_BUDGET).clamp(MIN_SEGMENT_BYTES, SEGMENT_BYTES);
+                (budget / MIN_SEGMENTS_IN_BUDGET).clamp(MIN_SEGMENT_BYTES, max_segment_bytes);
         }
         let (writer, recovery) = CassetteWriter::open(storage, &open_params, options)?;
         log_recovery(&recovery);
@@ -185,20 +201,19 @@ impl NodeBuilder {
         let on_durable = move |durable| {
             durable_sender.send_replace(durable);
         };
-        let recorder = Recorder::start(writer, Some(Box::new(on_durable)));
-        Ok((recorder.map_err(system_error("ledger thread"))?, durable))
+        Ok((writer, Box::new(on_durable), durable))
     }
 
     /// Creates the state of the loop and starts the network.
-    fn build_driver(
+    pub(super) fn build_driver(
         &mut self,
         node: Node,
-        identity: Identity,
+        signer: Arc<dyn Signer>,
         queue: mpsc::Receiver<Event>,
         durable: watch::Receiver<u64>,
     ) -> Result<Driver, StartError> {
         let ledger = node.cassette().ledger();
-        let me = identity.node();
+        let me = signer.node();
         let members = node.inner.fleet.read().as_ref().map(|fleet| fleet.members(me));
         // A node that is in no fleet is the only member of its own.
         let members = Arc::new(members.unwrap_or_else(|| Members::new(me)));
@@ -214,7 +229,7 @@ impl NodeBuilder {
         let retractions = ExtendedInput::OwnRetractions(node.cassette().stored_retractions());
         // A ledger whose size is unknown counts as full.
         let used = self.keeps.then(|| Compactor::new(ledger.clone()).disk_bytes());
-        let effects = NodeEffects::new(node, Arc::new(identity));
+        let effects = NodeEffects::new(node, signer);
         let name = self.name.take().unwrap_or_else(super::config::default_name);
         let mut fabric = Fabric::extended(config, env!("CARGO_PKG_VERSION")).named(name);
         if let Some(used) = used {

@@ -13,10 +13,10 @@ use futures::{Stream, stream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use super::clock::Clock;
 use super::streams::{StreamCall, StreamResponse, timeline_id};
 use crate::error::{EvalError, LimitHit};
 use crate::evaluator::live::Live;
-use crate::evaluator::stopwatch::Stopwatch;
 use crate::id::ContentId;
 use crate::node::Pending;
 use crate::node::control::{Call, Response};
@@ -117,7 +117,7 @@ impl<R> Reading<R> {
             reading: self,
             sources,
             stage: Stage::Live(Box::pin(outcome)),
-            started: Stopwatch::start(),
+            clock: Clock::start(),
             next_read: READ_INTERVAL,
             keeps_pace: false,
         };
@@ -131,8 +131,8 @@ struct Reader<R, F> {
     receiver: Receiver<R>,
     sources: watch::Receiver<Source>,
     stage: Stage<R, F>,
-    started: Stopwatch,
-    /// The time since `started` before which no chunks are pulled.
+    clock: Clock,
+    /// The time on `clock` before which no chunks are pulled.
     next_read: Duration,
     /// Whether chunks are held back until their time has come.
     keeps_pace: bool,
@@ -150,7 +150,7 @@ impl<R, F: Future<Output = R>> Reader<R, F> {
         loop {
             if let Some(event) = self.receiver.events.pop_front() {
                 if let (Event::Chunk(chunk), true) = (&event, self.keeps_pace) {
-                    self.reading.site.sleep(chunk.at.saturating_sub(self.started.elapsed())).await;
+                    self.reading.site.sleep(chunk.at.saturating_sub(self.clock.now().0)).await;
                 }
                 return Some(event);
             }
@@ -168,7 +168,7 @@ impl<R, F: Future<Output = R>> Reader<R, F> {
     /// Waits for the next thing to happen while there is no outcome.
     async fn watch(&mut self, outcome: Pin<&mut F>) -> Option<R> {
         let Reading { site, accept, limits, profile, .. } = &self.reading;
-        let (source, now) = (self.sources.borrow_and_update().clone(), self.started.elapsed());
+        let (source, now) = (self.sources.borrow_and_update().clone(), self.clock.now().0);
         let (cursor, pause) = (self.receiver.cursor(), self.next_read.saturating_sub(now));
         let pulling = async {
             site.sleep(pause).await.then_some(())?;
@@ -179,7 +179,7 @@ impl<R, F: Future<Output = R>> Reader<R, F> {
             outcome = outcome => return Some(outcome),
             Ok(()) = self.sources.changed() => {
                 self.receiver.change_source();
-                self.next_read = self.started.elapsed() + READ_INTERVAL;
+                self.next_read = self.clock.now().0 + READ_INTERVAL;
                 return None;
             }
             true = site.sleep(limits.duration.saturating_sub(now)) => {
@@ -191,7 +191,7 @@ impl<R, F: Future<Output = R>> Reader<R, F> {
         };
         // Ever longer pauses keep a program that writes for hours within the limit on chunks.
         let interval = READ_INTERVAL + Duration::from_millis(self.receiver.chunks() >> 14);
-        let now = self.started.elapsed();
+        let now = self.clock.now().0;
         self.next_read = match &pulled {
             Ok(Outcome::Chunks(batch))
                 if !batch.pieces.is_empty()
@@ -225,6 +225,7 @@ impl<R, F: Future<Output = R>> Reader<R, F> {
         let reply = reply.clone();
         let timeline = match id.filter(|_| !reply.is_empty()) {
             Some(id) => tokio::select! {
+                biased;
                 found = timeline(&self.reading.site, timeline_id(id, &reply)) => found,
                 true = self.reading.site.sleep(self.reading.timeline_wait) => None,
             },

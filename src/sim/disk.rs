@@ -76,6 +76,18 @@ impl Disk {
         Ok((Recorder::new(writer, self.mutation, self.settings.keep), recovery))
     }
 
+    /// The storage as a node uses it.
+    #[cfg(feature = "node")]
+    pub(super) fn storage(&self) -> Arc<dyn Storage> {
+        Arc::new(self.faulty.clone())
+    }
+
+    /// A copy of the contents, without faults.
+    #[cfg(feature = "node")]
+    pub(super) fn copy(&self) -> MemoryStorage {
+        self.memory.fork()
+    }
+
     /// Simulates a power failure.
     pub(super) fn crash(&self, surviving: Surviving) {
         match surviving {

@@ -292,7 +292,7 @@ fn steps(
 }
 
 /// Chooses which unsynced data survives a power failure.
-fn random_surviving(rng: &mut Rng) -> Surviving {
+pub(super) fn random_surviving(rng: &mut Rng) -> Surviving {
     match rng.below(3) {
         0 => Surviving::Nothing,
         1 => Surviving::Prefix(rng.index(2048)),

@@ -15,8 +15,10 @@
 //! ```
 //!
 //! [`Simulation`] also accepts your own workloads, evaluators and checks: see
-//! `examples/simulate_my_fleet.rs`. Scenario files are in `simulations/` (see [`library`]). This
-//! module does not use sockets, threads, real clocks or tokio.
+//! `examples/simulate_my_fleet.rs`. Scenario files are in `simulations/` (see [`library`]). A
+//! scenario uses no sockets, threads, real clocks or tokio.
+//!
+//! With the feature `node`, the function `fleet` runs your own async agents on simulated nodes.
 
 mod administration;
 pub mod check;
@@ -27,6 +29,8 @@ mod event;
 mod faults;
 #[cfg(all(test, target_os = "linux"))]
 mod figures;
+#[cfg(feature = "node")]
+mod fleet;
 mod frame_cache;
 pub mod history;
 pub mod html;
@@ -62,6 +66,8 @@ mod world;
 pub use self::check::Violation;
 pub use self::compute::{Evaluation, Evaluator};
 pub use self::faults::{Episode, FaultKind};
+#[cfg(feature = "node")]
+pub use self::fleet::{Agent, Failure, Fleet, FleetTest, fleet, output};
 pub use self::history::History;
 pub use self::mutate::Mutation;
 pub use self::report::{Latency, Outcomes, Propagation, Report};

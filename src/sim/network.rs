@@ -62,7 +62,7 @@ pub(super) struct Arrival {
 
 #[derive(Debug)]
 pub(super) struct Network {
-    settings: scenario::Network,
+    pub(super) settings: scenario::Network,
     seed: u64,
     /// Whether frames may be lost, duplicated and reordered.
     faulty: bool,

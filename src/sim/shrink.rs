@@ -57,32 +57,15 @@ pub fn shrink(
     };
     let all_faults: BTreeSet<usize> =
         faults::plan(scenario, &topology(scenario)).iter().map(|fault| fault.number).collect();
-    let mut skip = BTreeSet::new();
-    let Some(mut report) = failing_report(scenario, &skip, None, all_faults.len())? else {
+    let Some(mut report) = failing_report(scenario, &BTreeSet::new(), None, all_faults.len())?
+    else {
         return Ok(None);
     };
     let check = report.violations[0].check;
-    let mut group_size = all_faults.len().div_ceil(2).max(1);
-    loop {
-        let remaining_faults: Vec<usize> = all_faults.difference(&skip).copied().collect();
-        let mut has_shrunk = false;
-        for group in remaining_faults.chunks(group_size) {
-            let mut larger_skip = skip.clone();
-            larger_skip.extend(group);
-            if let Some(failed) = failing_report(
-                scenario,
-                &larger_skip,
-                Some(check),
-                all_faults.len() - larger_skip.len(),
-            )? {
-                (skip, report, has_shrunk) = (larger_skip, failed, true);
-            }
-        }
-        if group_size == 1 && !has_shrunk {
-            break;
-        }
-        group_size = (group_size / 2).max(1);
-    }
+    let skip = leave_out(&all_faults, |skip| {
+        let failed = failing_report(scenario, skip, Some(check), all_faults.len() - skip.len())?;
+        Ok::<_, ScenarioError>(failed.map(|failed| report = failed).is_some())
+    })?;
     let mut scenario = scenario.clone();
     for simplify in SIMPLIFICATIONS {
         let mut simpler = scenario.clone();
@@ -98,6 +81,30 @@ pub fn shrink(
     }
     let remaining_faults = all_faults.len() - skip.len();
     Ok(Some(Shrunk { scenario, skip, remaining_faults, report, runs }))
+}
+
+/// The most faults that can be left out. `still_fails` runs without the given ones.
+pub(super) fn leave_out<E>(
+    all_faults: &BTreeSet<usize>,
+    mut still_fails: impl FnMut(&BTreeSet<usize>) -> Result<bool, E>,
+) -> Result<BTreeSet<usize>, E> {
+    let mut skip = BTreeSet::new();
+    let mut group_size = all_faults.len().div_ceil(2).max(1);
+    loop {
+        let remaining_faults: Vec<usize> = all_faults.difference(&skip).copied().collect();
+        let mut has_shrunk = false;
+        for group in remaining_faults.chunks(group_size) {
+            let mut larger_skip = skip.clone();
+            larger_skip.extend(group);
+            if still_fails(&larger_skip)? {
+                (skip, has_shrunk) = (larger_skip, true);
+            }
+        }
+        if group_size == 1 && !has_shrunk {
+            return Ok(skip);
+        }
+        group_size = (group_size / 2).max(1);
+    }
 }
 
 /// Steps that make a scenario simpler, tried one after the other. No step changes how faults are

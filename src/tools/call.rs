@@ -155,10 +155,9 @@ impl Call {
 
     /// The time. A tool that asks for it is run each time.
     #[must_use]
-    #[expect(clippy::disallowed_methods, reason = "the time of day for a tool")]
     pub fn now(&self) -> std::time::SystemTime {
         self.tracked().is_volatile = true;
-        std::time::SystemTime::now()
+        std::time::UNIX_EPOCH + std::time::Duration::from_micros(crate::node::unix_micros())
     }
 
     /// Random bytes. A tool that asks for them is run each time.

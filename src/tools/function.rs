@@ -17,6 +17,7 @@ use super::call::Call;
 use super::encoding::{Encoded, decode};
 use crate::error::EvalError;
 use crate::reply::{Reply, Status};
+use crate::simulated::{self, lockstep::Lockstep};
 
 /// The exit status of a reply that is the tool's own error.
 const TOOL_ERROR_STATUS: i32 = 1;
@@ -73,8 +74,12 @@ where
                 // This fails if the caller gave up.
                 let _ = done.send(result);
             };
-            let thread = thread::Builder::new().name("evalmesh-tool".to_owned()).spawn(run);
-            drop(thread.expect("the system has a thread left"));
+            if let Some(process) = simulated::current() {
+                Lockstep::new(process, run).await;
+            } else {
+                let thread = thread::Builder::new().name("evalmesh-tool".to_owned()).spawn(run);
+                drop(thread.expect("the system has a thread left"));
+            }
             // The function panicked, which printed a message. `resume_unwind` prints no second one.
             returned.await.unwrap_or_else(|_| resume_unwind(Box::new("on its thread")))
         })

@@ -68,7 +68,9 @@ impl Identity {
         // Only closures and `fn` items have a type of their own.
         let is_pointer = captures && !path.ends_with("}}");
         let closure = Closure { type_id: TypeId::of::<F>(), site, is_pointer };
-        let mut all = USES.lock().unwrap_or_else(PoisonError::into_inner);
+        let simulated = crate::simulated::current().map(|process| process.statics().get());
+        let all = simulated.as_deref().unwrap_or(&USES);
+        let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
         let uses = Arc::clone(all.entry((name.to_owned(), version, path)).or_default());
         let identity = Self::new(name, version, path, captures, closure, uses);
         identity.uses().functions.insert((TypeId::of::<F>(), is_pointer.then_some(site)));

@@ -36,6 +36,7 @@ use crate::node::unix_micros;
 use crate::placement::Place;
 use crate::record::RootKind;
 use crate::request::{AnswerFrom, Class};
+use crate::simulated::{Ended, Operation, Traced};
 
 /// How often a caller tries to share a run with concurrent callers before it runs the tool alone.
 const MAX_SHARING_ATTEMPTS: usize = 2;
@@ -84,9 +85,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     }
 
     pub(super) async fn answer_encoded(&self, arguments: Encoded) -> Result<Answered, NoAnswer> {
-        let span =
-            tracing::debug_span!("tool", name = self.checked_identity().map(Identity::name)?);
-        async {
+        let name = self.checked_identity().map(Identity::name)?;
+        let span = tracing::debug_span!("tool", name);
+        let traced = Traced::begin(Operation::Call(name, &|| arguments.preview()));
+        let answered: Result<Answered, NoAnswer> = async {
             if let Some(tape) = self.host.tape_path().map(Tape::at) {
                 return Box::pin(self.taped_answer(tape, arguments)).await;
             }
@@ -141,7 +143,16 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             Ok(self.counted((reply, Origin::Computed, question), Some(reason), started))
         }
         .instrument(span)
-        .await
+        .await;
+        traced.end(|| match &answered {
+            Ok((reply, origin, question)) => {
+                let (answer, is_recorded) = (reply.answer(), question.is_some());
+                Ended::Answered { answer, origin: *origin, is_recorded }
+            }
+            Err(NoAnswer::Node(error)) => Ended::Failed(error.clone()),
+            Err(NoAnswer::Missing(_)) => Ended::Failed(EvalError::Failed("a miss".to_owned())),
+        });
+        answered
     }
 
     /// Tells the node of a hit or a miss. `started` is in microseconds since 1970.

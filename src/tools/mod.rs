@@ -49,6 +49,8 @@ use tokio::sync::watch;
 
 pub use self::call::Call;
 pub use self::call::command::Command;
+#[cfg(feature = "sim")]
+pub(crate) use self::call::command::stand_in::{StandIn, StandIns};
 #[cfg(feature = "cli")]
 pub(crate) use self::encoding::Any;
 pub(crate) use self::encoding::Encoded;

@@ -27,6 +27,7 @@ use tracing::{Instrument, Span};
 use super::call::{Call, Tracked};
 use super::encoding::{Encoded, is_cbor};
 use super::function::Function;
+use super::identity::Identity;
 use super::question::{CallStack, Question};
 use super::tape::{Entry, Heading, Tape};
 use super::workspace::Workspace;
@@ -42,6 +43,7 @@ use crate::node::unix_micros;
 use crate::record::{LOCAL_EVALUATOR, Root, RootKind, Trace, Upstream};
 use crate::reply::{Facts, Payload, Reply};
 use crate::request::Class;
+use crate::simulated::{Ended, Operation, Traced};
 use crate::stream::{Spool, add_items};
 
 /// The approximate encoded size of a [`Root`] (a dependency in a record), excluding its name.
@@ -51,6 +53,7 @@ const ROOT_OVERHEAD_BYTES: usize = 40;
 pub(super) struct Run {
     host: Host,
     function: Function,
+    identity: Option<Identity>,
     /// The directory against which the tool's relative paths are resolved.
     workspace: Arc<Workspace>,
     /// The enclosing tools of a nested call.
@@ -87,6 +90,7 @@ impl Run {
         Self {
             host: tool.host.clone(),
             function: Arc::clone(&tool.function),
+            identity: tool.identity.clone().ok(),
             workspace: Arc::clone(&tool.workspace),
             callers: tool.callers.clone(),
             records_without_dependencies: tool.records_without_dependencies,
@@ -228,6 +232,12 @@ impl Run {
             .await
             .map_err(|_| "the node failed to record the reply"),
         };
+        if let Ok((_, full)) = &recording
+            && full.request.class.is_reproducible()
+        {
+            Traced::begin(Operation::PureResult(self.name(), full.id))
+                .end(|| Ended::computed(reply.answer(), false));
+        }
         if recording.is_ok()
             && let Some((id, answer)) = self.replaced
             && self.host.retract(id, answer).await.is_err()
@@ -235,6 +245,10 @@ impl Run {
             return Ok((reply, Err("the node failed to retract the old answer")));
         }
         Ok((reply, recording))
+    }
+
+    fn name(&self) -> &str {
+        self.identity.as_ref().map_or("", Identity::name)
     }
 
     /// Calls the function. Returns its reply, and what it read.
@@ -246,8 +260,15 @@ impl Run {
         let call = Call::new(workspace, self.host.clone(), Arc::clone(&tracked), callers);
         let call = call.of_sample(self.sample);
         let running = AssertUnwindSafe((self.function)(call, self.arguments.clone()));
-        let panicked = |_| Err(EvalError::Failed("the tool panicked".to_owned()));
-        let running = running.catch_unwind().map(|result| result.unwrap_or_else(panicked));
+        let operation = Traced::begin(Operation::Run(self.name()));
+        let running = running.catch_unwind().map(|result| {
+            operation.end(|| match &result {
+                Ok(Ok(reply)) => Ended::computed(reply.answer(), false),
+                Ok(Err(error)) => Ended::Failed(error.clone()),
+                Err(_) => Ended::Panicked,
+            });
+            result.unwrap_or_else(|_| Err(EvalError::Failed("the tool panicked".to_owned())))
+        });
         let mut reply = self.with_items(&tracked, running).await?;
         let took = Duration::from_micros(unix_micros().saturating_sub(began_micros));
         reply.facts = Facts { duration: took, ..Facts::default() };

@@ -60,6 +60,10 @@ impl Variables {
 
 impl Workspace {
     pub(crate) fn new(dir: PathBuf) -> Self {
+        let dir = match crate::simulated::current() {
+            Some(process) => process.working_directory().join(dir),
+            None => dir,
+        };
         // This fails if the current directory was deleted. Later reads then fail too.
         let root = std::path::absolute(&dir).unwrap_or(dir);
         #[cfg(unix)]

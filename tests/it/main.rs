@@ -40,6 +40,7 @@ mod python;
 mod remote_api;
 mod request_id;
 mod sim;
+mod sim_agents;
 #[cfg(unix)]
 mod slots;
 mod streams;

@@ -162,11 +162,16 @@ impl WasmEvaluator {
 
     /// Runs one evaluation on this thread, and waits while the program is compiled.
     pub fn evaluate(&self, job: &Job) -> Result<Reply, EvalError> {
+        Ok(self.evaluate_with_upstream(job)?.reply)
+    }
+
+    /// As [`Self::evaluate`], and also gives the nested answers that the reply rests on.
+    pub(crate) fn evaluate_with_upstream(&self, job: &Job) -> Result<Evaluated, EvalError> {
         Evaluator::admit(self, &job.request)?;
         let mut resumed = None;
         loop {
             match self.shared.attempt(job, resumed)? {
-                Attempt::Finished(evaluated) => return Ok(evaluated.reply),
+                Attempt::Finished(evaluated) => return Ok(evaluated),
                 Attempt::NotCompiled(waiting) => {
                     let should_stop = || self.shared.should_stop(job, waiting.started);
                     // The result is ignored. The next attempt checks the deadline and the outcome

@@ -60,6 +60,7 @@ impl Host {
         let runtime = self.runtime();
         let sending = runtime.spawn(async move { send(&connection, &queue, false).await });
         tokio::select! {
+            biased;
             _ = sending => {}
             true = sleep(&runtime, PATIENCE) => {}
         }

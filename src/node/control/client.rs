@@ -104,8 +104,23 @@ impl Client {
 
     /// Connects as a client whose newest version is `newest`.
     pub(super) async fn connect_as(data_dir: &Path, newest: u8) -> Result<Self, ClientError> {
+        let (stream, secret) = connect(data_dir).await?;
+        Self::greet(data_dir, stream, newest, secret).await
+    }
+
+    /// Connects to a node in a simulated fleet.
+    #[cfg(feature = "sim")]
+    pub(crate) async fn in_memory(stream: tokio::io::DuplexStream) -> Result<Self, ClientError> {
+        Self::greet(Path::new("simulated"), Box::new(stream), VERSION, None).await
+    }
+
+    async fn greet(
+        data_dir: &Path,
+        mut stream: Box<dyn Stream>,
+        newest: u8,
+        secret: Option<[u8; 32]>,
+    ) -> Result<Self, ClientError> {
         let path = data_dir.to_owned();
-        let (mut stream, secret) = connect(data_dir).await?;
         let greeting = protocol::greet(&mut stream, newest, secret).await;
         let version = match greeting.map_err(|source| broken(data_dir, source))? {
             Greeting::Accepted(version) => version,

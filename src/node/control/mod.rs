@@ -27,6 +27,8 @@ pub use self::client::{Client, ClientError, ClientPayloadStream};
 pub use self::protocol::CallError;
 pub(crate) use self::protocol::{Call, Response};
 pub(crate) use self::server::ControlServer;
+#[cfg(feature = "sim")]
+pub(super) use self::server::serve_in_memory;
 use super::Node;
 use crate::eval::Eval;
 

@@ -107,6 +107,12 @@ async fn listen(node: Node, listener: Listener, mut stopped: oneshot::Receiver<(
     }
 }
 
+/// Serves a client in a simulated fleet.
+#[cfg(feature = "sim")]
+pub(in crate::node) async fn serve_in_memory(node: Node, stream: tokio::io::DuplexStream) {
+    drop(serve_client(&node, Box::new(stream), None).await);
+}
+
 /// Serves one connection. The client must present `secret`, which is `None` if file permissions
 /// protect the socket.
 async fn serve_client(
@@ -125,6 +131,7 @@ async fn serve_client(
     let (read, write) = tokio::io::split(stream);
     let (outgoing, queue) = mpsc::channel(OUTGOING_CAPACITY);
     tokio::select! {
+        biased;
         ended = write_frames(write, queue) => ended,
         ended = read_calls(node, read, outgoing) => ended,
     }
@@ -256,11 +263,13 @@ async fn eval_by(
     let (report_miss, mut on_miss) = oneshot::channel();
     let mut answering = pin!(node.eval_by(request, move |_, done| drop(report_miss.send(done))));
     let done = tokio::select! {
+        biased;
         answer = &mut answering => return Ok(Response::Answer(Box::new(answer?))),
         Ok(done) = &mut on_miss => done,
     };
     responder.send(&ToClient::Evaluate).await;
     let outcome = tokio::select! {
+        biased;
         answer = &mut answering => return Ok(Response::Answer(Box::new(answer?))),
         outcome = data.recv() => outcome,
     };

@@ -19,6 +19,7 @@ use super::Event;
 use crate::error::EvalError;
 use crate::fabric::Input;
 use crate::node::limits::{BLOCKING_THREADS, EVENT_QUEUE_CAPACITY, queue_full_error};
+use crate::node::spawn_blocking;
 
 /// Slots in the loop's queue that are never reserved. They are left for the events of callers.
 const NEVER_RESERVED: usize = EVENT_QUEUE_CAPACITY / 8;
@@ -49,7 +50,7 @@ impl BlockingThreads {
         task: impl FnOnce() -> Input + Send + 'static,
     ) {
         if let Some(slot) = self.reserve(on_failure) {
-            self.runtime.spawn_blocking(move || slot.send(task()));
+            spawn_blocking(&self.runtime, move || slot.send(task()));
         }
     }
 
@@ -62,7 +63,7 @@ impl BlockingThreads {
         let Some(slot) = self.reserve_leaving(EVENT_QUEUE_CAPACITY / 2, on_failure) else { return };
         let (runtime, permits) = (self.runtime.clone(), Arc::clone(&self.peer_thread_permits));
         let start = move |permit: OwnedSemaphorePermit| {
-            runtime.spawn_blocking(move || {
+            spawn_blocking(&runtime, move || {
                 slot.send(task());
                 drop(permit);
             });

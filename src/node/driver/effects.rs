@@ -27,6 +27,7 @@ mod serve;
 mod upkeep;
 mod verify;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -55,12 +56,13 @@ use crate::message::{
     Announcement, AskId, Extension, Lease, ListedAnswer, Manifest, Message, Retraction,
     SegmentName, Work,
 };
-use crate::node::Node;
 use crate::node::limits::MAX_INLINE_HASH_BYTES;
 use crate::node::network_status::NetworkStatus;
-use crate::node::peer_streams::PeerStreams;
+use crate::node::peer_streams::{Outgoing, PeerStreams};
+use crate::node::{Node, spawn_blocking};
 use crate::proof::{Evidence, Hash};
 use crate::record::{Evaluated, Observation, Resolved};
+use crate::simulated::{Ended, Operation, Traced};
 use crate::stream::protocol::{Caller, StreamMessage};
 use crate::verified::VerifiedReply;
 use crate::wire::{self, WireError};
@@ -71,16 +73,18 @@ pub(in crate::node) struct NodeEffects {
     /// Signs with this node's key.
     signer: Arc<dyn Signer>,
     /// Verifies signatures of other nodes, and remembers the results.
-    verifier: Arc<MemoVerifier<Ed25519>>,
+    pub(in crate::node) verifier: Arc<MemoVerifier<Ed25519>>,
     /// The connections to peers.
     pub(in crate::node) peers: PeerStreams,
+    /// Takes the place of `peers` in a simulated fleet.
+    pub(in crate::node) outbox: Option<RefCell<Vec<Outgoing>>>,
     /// Connection state and counters for `evalmesh status`.
     pub(in crate::node) network: NetworkStatus,
     pub(super) threads: BlockingThreads,
     /// The callers that wait for answers.
     pub(super) callers: BTreeMap<CallerId, oneshot::Sender<Outcome>>,
     /// Evaluations that run here.
-    evaluations: BTreeMap<FlightId, Cancel>,
+    evaluations: BTreeMap<FlightId, (Cancel, Traced)>,
     /// Tasks that evaluate requests of peers. Each waits for an evaluation like any other caller.
     work_for_peers: BTreeMap<PeerEvalId, AbortHandle>,
     /// The total size of the large replies that wait to be written; see [`Self::write_or_drop`].
@@ -99,6 +103,7 @@ impl NodeEffects {
             signer,
             verifier: Arc::default(),
             peers: PeerStreams::default(),
+            outbox: None,
             network: NetworkStatus::default(),
             threads,
             callers: BTreeMap::new(),
@@ -132,18 +137,36 @@ impl NodeEffects {
     /// Drops the state of the work that `input` ends.
     pub(super) fn forget_ended_work(&mut self, input: &Input) {
         match input {
-            Input::Computed(flight, _) => drop(self.evaluations.remove(flight)),
+            Input::Computed(flight, result) => {
+                let Some((_, traced)) = self.evaluations.remove(flight) else { return };
+                traced.end(|| match result {
+                    Ok(evaluated) => Ended::computed(evaluated.reply.answer(), false),
+                    Err(error) => Ended::Failed(error.clone()),
+                });
+            }
             Input::ComputedForPeer(id, _) => drop(self.work_for_peers.remove(id)),
             Input::PeerDown(peer) => self.node.inner.streams.fail_operations_on(*peer),
             _ => {}
         }
     }
 
+    /// Queues a frame for a peer, or says why that is not possible.
+    pub(in crate::node) fn try_send(
+        &self,
+        to: NodeId,
+        frame: Bytes,
+        is_bulk: bool,
+    ) -> Result<(), String> {
+        let Some(outbox) = &self.outbox else { return self.peers.send(to, frame, is_bulk) };
+        outbox.borrow_mut().push(Outgoing::Frame(to, frame));
+        Ok(())
+    }
+
     /// Queues a frame for a peer. It is dropped if the peer is gone or its queue is full.
     fn send_frame(&mut self, to: NodeId, frame: Result<Bytes, WireError>, is_bulk: bool) {
         match frame {
             Ok(frame) => {
-                if let Err(error) = self.peers.send(to, frame, is_bulk) {
+                if let Err(error) = self.try_send(to, frame, is_bulk) {
                     self.network.dropped += 1;
                     debug!(peer = %to.short(), %error, "a message was not sent");
                 }
@@ -168,7 +191,7 @@ impl NodeEffects {
             debug!(len, "the disk is too slow to record an answer");
             return;
         }
-        self.node.inner.runtime.spawn_blocking(move || {
+        spawn_blocking(&self.node.inner.runtime, move || {
             write();
             pending_write_bytes.fetch_sub(len, Ordering::Relaxed);
         });
@@ -177,7 +200,7 @@ impl NodeEffects {
 
 impl Drop for NodeEffects {
     fn drop(&mut self) {
-        self.evaluations.values().for_each(Cancel::cancel);
+        self.evaluations.values().for_each(|(cancel, _)| cancel.cancel());
         self.work_for_peers.values().for_each(AbortHandle::abort);
     }
 }
@@ -246,6 +269,9 @@ impl Effects for NodeEffects {
             warn!(peer = %peer.short(), %reason, "ending the connection");
         }
         self.peers.disconnect(peer, &reason.to_string());
+        if let Some(outbox) = &mut self.outbox {
+            outbox.get_mut().push(Outgoing::Disconnect(peer, reason));
+        }
     }
 
     /// Gives the transport an address of a node, to dial whenever that node is not connected.
@@ -259,16 +285,17 @@ impl Effects for NodeEffects {
         let on_failure = move |error| Input::Computed(flight, Err(error));
         let Some(slot) = self.threads.reserve(on_failure) else { return };
         let cancel = Cancel::default();
-        self.evaluations.insert(flight, cancel.clone());
+        let traced = Traced::begin(Operation::Evaluation(id, &resolved.request));
+        self.evaluations.insert(flight, (cancel.clone(), traced));
         let (node, evaluation) =
             (self.node.clone(), self.node.begin_evaluation(id, resolved, None));
         let done = move |result| slot.send(Input::Computed(flight, result));
-        self.node.inner.runtime.spawn_blocking(move || node.start_job(evaluation, cancel, done));
+        spawn_blocking(&self.node.inner.runtime, move || node.start_job(evaluation, cancel, done));
     }
 
     /// Cancels an evaluation.
     fn cancel_compute(&mut self, flight: FlightId) {
-        if let Some(cancel) = self.evaluations.remove(&flight) {
+        if let Some((cancel, _)) = self.evaluations.remove(&flight) {
             cancel.cancel();
         }
     }
@@ -451,7 +478,7 @@ impl Effects for NodeEffects {
         self.network.on_members_changed();
         let node = self.node.clone();
         let write_fleet_file = move || node.inner.fleet.update(|| node.cassette().trust());
-        self.node.inner.runtime.spawn_blocking(write_fleet_file);
+        spawn_blocking(&self.node.inner.runtime, write_fleet_file);
     }
 
     /// Notes that a peer does not accept this node as part of its fleet.

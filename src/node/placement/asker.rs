@@ -50,6 +50,7 @@ impl Node {
             self.try_nodes(&opened, self.ticket(id), only, &resolved).await
         };
         tokio::select! {
+            biased;
             placed = placing => placed,
             () = opened.session.cancelled.notified() => Err(EvalError::Cancelled),
         }

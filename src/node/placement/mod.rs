@@ -59,8 +59,8 @@ struct State {
 
 impl Placement {
     pub(super) fn new(me: NodeId, settings: &NodeBuilder) -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        let jobs = settings.jobs.unwrap_or(cores.try_into().unwrap_or(u32::MAX)).max(1);
+        let cores = || std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let jobs = settings.jobs.unwrap_or_else(|| cores().try_into().unwrap_or(u32::MAX)).max(1);
         let defaults = [OPEN, DEVICE].into_iter().filter_map(|name| name.parse().ok());
         let mut capabilities: Vec<_> =
             defaults.chain(settings.granted_capabilities.clone()).collect();

@@ -87,6 +87,7 @@ impl Node {
             let wanted =
                 async { while timeout(IDLE_TIME, session.wanted.notified()).await.is_ok() {} };
             tokio::select! {
+                biased;
                 () = running => {}
                 () = wanted => {}
                 () = session.cancelled.notified() => {}

@@ -15,6 +15,7 @@ use crate::node::redaction::Redaction;
 use crate::record::{Observation, Resolved};
 use crate::reply::{Payload, Reply};
 use crate::request::{Class, Engine};
+use crate::simulated::{Ended, Operation, Traced};
 use crate::stream::protocol::{Caller, RunName};
 use crate::stream::{Diagnostic, Metadata, Spool, Stats};
 
@@ -144,7 +145,10 @@ impl Node {
             trace: None,
             upstream: Vec::new(),
         };
-        self.inner.recorder.observe(metadata, &Reply::ok(bytes), self.id(), drop);
+        let reply = Reply::ok(bytes);
+        Traced::begin(Operation::Record(metadata.request))
+            .end(|| Ended::computed(reply.answer(), false));
+        self.inner.recorder.observe(metadata, &reply, self.id(), drop);
     }
 }
 

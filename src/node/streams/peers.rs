@@ -47,7 +47,7 @@ impl Node {
         let is_sent = self.inspect(move |driver| {
             let is_bulk = frame.len() > MAX_SMALL_FRAME;
             (is_response || driver.fabric.has_streams(peer))
-                && driver.effects.peers.send(peer, frame, is_bulk).is_ok()
+                && driver.effects.try_send(peer, frame, is_bulk).is_ok()
         });
         if is_sent.await == Ok(true) { Ok(()) } else { Err(Outcome::Lost) }
     }

@@ -244,7 +244,9 @@ impl Node {
         let (node, cancel, (done, result)) = (self.clone(), Cancel::default(), oneshot::channel());
         let _cancel = CancelOnDrop(cancel.clone());
         let done = move |result| drop(done.send(result));
-        self.inner.runtime.spawn_blocking(move || node.start_job(evaluation, cancel, done));
+        crate::node::spawn_blocking(&self.inner.runtime, move || {
+            node.start_job(evaluation, cancel, done)
+        });
         let mut evaluated: Evaluated = result.await.map_err(|_| EvalError::Closed)??;
         let request = opened.session.add_input(resolved.request.clone()).await;
         let whole = Arc::new(Resolved { request, upstream: Vec::new() });

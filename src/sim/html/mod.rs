@@ -7,6 +7,8 @@
 //!
 //! Invariant: the page loads no other files, and all text from the run is escaped.
 
+#[cfg(feature = "node")]
+pub(super) mod calls;
 mod curves;
 mod heat;
 mod space_time;
@@ -41,7 +43,7 @@ pub fn page(scenario: &Scenario, run: &Run) -> String {
     );
     add_cards(&mut page, report);
     add_violations(&mut page, report);
-    add_section(&mut page, "Space and time", &space_time::figure(run));
+    add_section(&mut page, "Space and time", &space_time::figure(run, ""));
     add_section(&mut page, "How far honest nodes are behind each other", &curves::convergence(run));
     add_section(&mut page, "Answers that needed no evaluation", &curves::hit_ratio(run));
     add_section(&mut page, "Lag between pairs of nodes", &heat::figure(run));

@@ -24,7 +24,7 @@ const LEFT_MARGIN: f64 = 46.0;
 const RIGHT_MARGIN: f64 = 36.0;
 const TOP_MARGIN: f64 = 20.0;
 /// Nodes beyond this many are not drawn.
-const MAX_ROWS: usize = 60;
+pub(super) const MAX_ROWS: usize = 60;
 
 /// Groups of messages: name, colour, and the values of [`SentFrame::kind`] in the group. All other
 /// messages are orange.
@@ -36,17 +36,18 @@ const MESSAGE_GROUPS: [(&str, &str, &[&str]); 4] = [
 ];
 
 /// The horizontal position of a time.
-fn x(time: Duration) -> f64 {
+pub(super) fn x(time: Duration) -> f64 {
     LEFT_MARGIN + time.as_secs_f64() * PIXELS_PER_SECOND
 }
 
 /// The vertical position of the row of a node.
-fn y(node: usize) -> f64 {
+pub(super) fn y(node: usize) -> f64 {
     TOP_MARGIN + ROW_HEIGHT * (f64::from(u32::try_from(node).unwrap_or(u32::MAX)) + 0.5)
 }
 
-/// Returns the `<svg>` element, followed by a `<figcaption>` with its legend.
-pub(super) fn figure(run: &Run) -> String {
+/// Returns the `<svg>` element, followed by a `<figcaption>` with its legend. `overlay` is SVG
+/// that is drawn on top.
+pub(super) fn figure(run: &Run, overlay: &str) -> String {
     let rows = run.history.nodes.len().min(MAX_ROWS);
     let end = run.history.end.0;
     let (width, bottom) = (x(end) + RIGHT_MARGIN, y(rows));
@@ -81,6 +82,7 @@ pub(super) fn figure(run: &Run) -> String {
         .filter(|frame| frame.between.0 < rows && frame.between.1 < rows)
         .for_each(|frame| draw_frame(&mut svg, frame));
     draw_questions(&mut svg, run, rows);
+    svg.push_str(overlay);
     if let Some(healed_at) = run.history.healed_at {
         let at = x(healed_at.0);
         let _ = write!(

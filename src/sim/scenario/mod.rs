@@ -21,6 +21,8 @@ pub use self::lie::Lie;
 pub use self::sections::{
     Asks, Clock, Compute, Devices, Disk, Faults, Liars, Network, Pattern, Questions, Workspaces,
 };
+#[cfg(feature = "node")]
+pub(super) use self::validate::MAX_FULL_MESH_NODES;
 pub use self::validate::ScenarioError;
 use super::NodeIndex;
 use super::span;

@@ -12,7 +12,7 @@ const MAX_NODES: usize = 10_000;
 
 /// The maximum number of nodes that are all connected with each other. More would be unrealistic:
 /// such scenarios need a `degree`, the number of neighbours of each node.
-const MAX_FULL_MESH_NODES: usize = 256;
+pub(in crate::sim) const MAX_FULL_MESH_NODES: usize = 256;
 
 /// Why a scenario cannot be run.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -5,6 +5,8 @@
 #[cfg(all(unix, feature = "cli"))]
 mod observed;
 mod plain;
+#[cfg(feature = "sim")]
+pub(crate) mod stand_in;
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -70,6 +72,12 @@ impl Command {
     /// Dropping the future kills it.
     pub async fn output(self) -> io::Result<Output> {
         let mut pending = Pending::new(&self.call);
+        #[cfg(feature = "sim")]
+        if let Some(process) = crate::simulated::current() {
+            let output = stand_in::run(&*process, self).await?;
+            pending.is_tracked = output.status.success();
+            return Ok(output);
+        }
         let (done, ended) = tokio::sync::oneshot::channel();
         let plan = self.call.host.plan().await;
         let policy = match (plan.reads_cache, plan.records) {

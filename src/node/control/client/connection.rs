@@ -53,6 +53,7 @@ impl Connection {
         let mut task = JoinSet::new();
         task.spawn(async move {
             let ended = tokio::select! {
+                biased;
                 ended = write_frames(write, queue) => ended,
                 ended = shared.read(read) => ended,
             };

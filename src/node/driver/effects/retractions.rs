@@ -14,12 +14,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::{debug, warn};
 
 use super::NodeEffects;
 use crate::id::{ContentId, Digest, NodeId};
-use crate::node::Node;
+use crate::node::{Node, spawn_blocking};
 
 /// The delay before each search for the answers of one message.
 const SEARCH_DELAYS: [Duration; 4] =
@@ -68,7 +69,7 @@ pub(super) fn apply(effects: &mut NodeEffects, peer: NodeId, answers: Vec<(Conte
             let thread_permit = Arc::clone(&thread_permits).acquire_owned().await;
             let (node, answers) = (node.clone(), Arc::clone(&answers));
             let search = move || retract_copies(&node, peer, &answers);
-            drop(tokio::task::spawn_blocking(search).await);
+            drop(spawn_blocking(&Handle::current(), search).await);
             drop(thread_permit);
             if retry_permit.is_err() {
                 break;

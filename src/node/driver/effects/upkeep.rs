@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use tokio::runtime::Handle;
 use tracing::warn;
 
 use super::NodeEffects;
@@ -12,6 +13,7 @@ use crate::id::NodeId;
 use crate::membership::Members;
 use crate::message::{AskId, CheckedRetractions, ListedAnswer, Retraction};
 use crate::node::driver::Event;
+use crate::node::spawn_blocking;
 
 pub(super) fn check_retractions(
     effects: &NodeEffects,
@@ -50,7 +52,7 @@ fn run<T: Send + 'static>(
         (effects.threads.peer_thread_permits(), effects.node.inner.events.clone());
     effects.node.inner.runtime.spawn(async move {
         let permit = permits.acquire_owned().await;
-        let result = tokio::task::spawn_blocking(task).await.ok().flatten();
+        let result = spawn_blocking(&Handle::current(), task).await.ok().flatten();
         drop(permit);
         // The loop may have ended.
         drop(events.send(Event::Extended(to_input(result))).await);

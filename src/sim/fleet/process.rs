@@ -1,0 +1,193 @@
+//! A simulated process: a tokio runtime whose clock only the simulator moves. Dropping it drops all
+//! its tasks, also those that the user's code has spawned.
+//!
+//! Tokio does not tell when its next timer is due. So a process is run from time to time to see
+//! whether one has fired, and the longer it has been idle, the less often. A timer was set when the
+//! process last ran or earlier, so it is late by a small share of its duration at most.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{self, Poll, Wake, Waker};
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeMetrics};
+use tokio::task::JoinHandle;
+
+use super::trace::Context;
+use crate::simulated::{self, Process as _};
+
+pub(super) struct Process<'a> {
+    context: Arc<Context>,
+    /// `None` only while it is dropped.
+    runtime: Option<Runtime>,
+    handle: Handle,
+    metrics: RuntimeMetrics,
+    /// The tasks that need not be `Send`: agents, or the body of the test.
+    tasks: FuturesUnordered<LocalBoxFuture<'a, ()>>,
+    woken: Arc<Flag>,
+    /// The time on the runtime's clock.
+    clock: Duration,
+    active_at: Duration,
+    /// When to look for timers. `None` without tasks.
+    check_at: Option<Duration>,
+    /// How many more polls may happen before `check_at`.
+    polls_left: u32,
+    /// For how many ticks in a row it has used all its polls.
+    busy_ticks: u32,
+}
+
+/// Set when one of [`Process::tasks`] is woken.
+#[derive(Default)]
+struct Flag(AtomicBool);
+
+impl Wake for Flag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl<'a> Process<'a> {
+    pub(super) fn new(context: Context) -> Self {
+        // The intervals are explained at `run_until_idle`.
+        let mut builder = Builder::new_current_thread();
+        builder.enable_time().start_paused(true).event_interval(1).global_queue_interval(1);
+        let runtime = builder.build().expect("a runtime without I/O needs nothing of the system");
+        Self {
+            active_at: context.trace.now(),
+            context: Arc::new(context),
+            handle: runtime.handle().clone(),
+            metrics: runtime.metrics(),
+            runtime: Some(runtime),
+            tasks: FuturesUnordered::new(),
+            woken: Arc::default(),
+            clock: Duration::ZERO,
+            check_at: None,
+            polls_left: POLLS_PER_TICK,
+            busy_ticks: 0,
+        }
+    }
+
+    pub(super) fn spawn(&mut self, task: LocalBoxFuture<'a, ()>) {
+        self.tasks.push(task);
+        self.woken.0.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether all that was given to [`Self::spawn`] has ended.
+    pub(super) fn is_done(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    /// Calls a function as part of this process.
+    pub(super) fn enter<T>(&mut self, function: impl FnOnce() -> T) -> T {
+        let _process = simulated::enter(self.context.clone());
+        let _runtime = self.handle.enter();
+        let now = self.context.trace.now();
+        if now > self.clock {
+            // The first poll moves the clock.
+            tokio::time::advance(now.saturating_sub(self.clock)).now_or_never();
+            self.clock = now;
+        }
+        function()
+    }
+
+    pub(super) fn check_at(&self) -> Option<Duration> {
+        self.check_at
+    }
+
+    /// Whether [`Self::run`] should be called now.
+    pub(super) fn is_due(&self) -> bool {
+        let is_woken =
+            self.woken.0.load(Ordering::Relaxed) || self.metrics.global_queue_depth() > 0;
+        (is_woken && self.polls_left > 0)
+            || self.check_at.is_some_and(|at| at <= self.context.trace.now())
+    }
+
+    /// Runs all tasks that are ready, and those whose timers are due.
+    pub(super) fn run(&mut self) {
+        let now = self.context.trace.now();
+        if self.check_at.is_none_or(|at| at <= now) {
+            self.busy_ticks = if self.polls_left == 0 { self.busy_ticks + 1 } else { 0 };
+            self.polls_left = POLLS_PER_TICK;
+        }
+        if self.busy_ticks > MAX_BUSY_TICKS {
+            let message = "a task is always ready and never waits for time to pass".to_owned();
+            self.context.fail(BUSY, message);
+        }
+        self.enter(|| ());
+        if self.run_until_idle() {
+            self.active_at = now;
+        }
+        let slack = (now.saturating_sub(self.active_at) / SLACK_DIVISOR).clamp(TICK, MAX_SLACK);
+        let has_tasks = !self.tasks.is_empty() || self.metrics.num_alive_tasks() > 0;
+        self.check_at = (has_tasks || self.polls_left == 0).then(|| whole_ticks(now + slack));
+    }
+
+    /// Returns whether any task ran.
+    ///
+    /// The runtime polls the future of `block_on`, then one task, and then its timers. The task is
+    /// the oldest that is ready. So if a marker task ends in the turn after it was spawned, nothing
+    /// else is ready. The future is always ready, so the runtime never moves its clock by itself.
+    fn run_until_idle(&mut self) -> bool {
+        let Self { runtime: Some(runtime), tasks, woken, polls_left, .. } = self else {
+            return false;
+        };
+        let _process = simulated::enter(self.context.clone());
+        let waker = Waker::from(Arc::clone(woken));
+        let mut has_run = self.metrics.global_queue_depth() > 0;
+        let (mut has_fired_timers, mut is_idle, mut marker) =
+            (false, false, None::<JoinHandle<()>>);
+        runtime.block_on(poll_fn(|context| {
+            if *polls_left == 0 {
+                return Poll::Ready(());
+            }
+            *polls_left -= 1;
+            let is_woken = woken.0.swap(false, Ordering::Relaxed);
+            if is_woken {
+                let context = &mut task::Context::from_waker(&waker);
+                while tasks.poll_next_unpin(context) == Poll::Ready(Some(())) {}
+            }
+            has_run |= is_woken;
+            match &marker {
+                Some(marker) if !marker.is_finished() => (is_idle, has_run) = (false, true),
+                Some(_) if is_idle && !is_woken => return Poll::Ready(()),
+                _ if has_fired_timers => {
+                    (is_idle, marker) = (!is_woken, Some(runtime.spawn(async {})));
+                }
+                _ => has_fired_timers = true,
+            }
+            context.waker().wake_by_ref();
+            Poll::Pending
+        }));
+        has_run
+    }
+}
+
+impl Drop for Process<'_> {
+    fn drop(&mut self) {
+        let (tasks, runtime) = (std::mem::take(&mut self.tasks), self.runtime.take());
+        self.enter(|| {
+            drop(tasks);
+            // A plain drop would wait for threads that the user's code has started.
+            runtime.map(Runtime::shutdown_background)
+        });
+    }
+}
+
+/// Rounds down to the resolution of tokio's timers.
+pub(super) fn whole_ticks(time: Duration) -> Duration {
+    time.saturating_sub(Duration::from_nanos((time.subsec_nanos() % TICK.subsec_nanos()).into()))
+}
+
+pub(super) const TICK: Duration = Duration::from_millis(1);
+/// The cause of the failure when a task never waits.
+pub(super) const BUSY: &str = "busy";
+/// A timer is late by its duration divided by this, at most.
+const SLACK_DIVISOR: u32 = 20;
+const MAX_SLACK: Duration = Duration::from_secs(1);
+/// Time passes after this many polls, so that a task may spin until another one has done its part.
+const POLLS_PER_TICK: u32 = 500;
+const MAX_BUSY_TICKS: u32 = 1000;
