@@ -14,6 +14,7 @@
 #   binaries  packages the binary for pip, npm and tar, and installs each package
 #   systemd   runs the units of `evalmesh service` under systemd; needs root
 #   systems   type-checks for macOS and Windows; needs micromamba
+#   parts     sequences of edits in C, C++ and Rust projects; tests/release/parts.py lists its tools
 #   iroh      compiles the benchmark that compares with iroh-blobs
 #
 # All builds are debug builds in one target directory, so they share their dependencies.
@@ -22,7 +23,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-steps=(package git fleet default monitors binaries systemd systems iroh)
+steps=(package git fleet default monitors binaries systemd systems parts iroh)
 released=c804c23
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 [[ $CARGO_TARGET_DIR == /* ]] || CARGO_TARGET_DIR=$PWD/$CARGO_TARGET_DIR
@@ -138,6 +139,12 @@ END
         PATH=$directory/rust-$version/bin:$PATH TARGET_CC=true TARGET_AR=$directory/ar \
             CARGO_FEATURE_PURE=1 cargo check --locked --target "$target" --target-dir "$directory"
     done
+}
+
+step_parts() {
+    local program
+    program=$(binary)
+    EVALMESH=$program tests/release/parts.py
 }
 
 step_iroh() {

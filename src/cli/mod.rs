@@ -247,6 +247,10 @@ struct DataDir {
 /// Runs the command line of this process.
 #[must_use]
 pub fn main() -> ExitCode {
+    #[cfg(unix)]
+    if let Some(result) = command::stand_in::run_if_redirected() {
+        return exit_code(result);
+    }
     // Nodes start this executable as their compiler and GPU workers. In a worker, this never
     // returns.
     #[cfg(any(feature = "gpu", feature = "wasm"))]
@@ -391,6 +395,12 @@ fn exit_code(result: Result<u8, Failure>) -> ExitCode {
 /// private key from memory.
 #[cfg(target_os = "linux")]
 fn make_undumpable() {
+    // The observer of an outer `evalmesh run` has to read the calls of a nested one.
+    if std::env::var_os(crate::commands::NESTED_RUN_VAR).is_some()
+        && std::env::args_os().nth(1).is_some_and(|verb| verb == "run")
+    {
+        return;
+    }
     // Wasmtime resets wasm memories faster with `/proc/self/pagemap`, which an undumpable process
     // cannot open.
     #[cfg(feature = "wasm")]

@@ -3,7 +3,8 @@
 //! `PATH`.
 //!
 //! When started through a shim, [`run_as_shim`] treats checks such as `cargo test` as `evalmesh
-//! run` does. It observes builds without caching them, and executes the real tool for all else.
+//! run` does. It observes builds and caches only their parts, and executes the real tool for all
+//! else.
 //!
 //! Activating a virtual environment puts its folder before the shims. So shells also get a function
 //! for each tool, which leads to the shim whatever the `PATH` is.
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
+use super::command_node::NodeArgs;
 use super::{DataDir, Failure, command, exit, note, print_text, printable, run};
 use crate::commands::{NESTED_RUN_VAR, Project, WRAPPER_DIR_MARKER, find_program, is_program};
 
@@ -233,10 +235,9 @@ pub(super) fn run_as_shim() -> Option<Result<u8, Failure>> {
         return Some(command::exec(&tool, &command_line, &[]));
     }
     if !is_check {
-        let data_dir =
-            DataArgs::try_parse_from(["wrap"]).ok().and_then(|it| it.data.resolve().ok());
+        let args = BuildArgs::try_parse_from(["wrap"]).ok();
         let observed =
-            data_dir.and_then(|data_dir| command::observe_build(&command_line, &data_dir));
+            args.and_then(|it| command::observe_build(&command_line, &it.options, &it.node));
         let ended = observed.unwrap_or_else(|| command::exec(&tool, &command_line, &[]));
         return Some(ended.map_err(Failure::with_reserved_code));
     }
@@ -257,9 +258,11 @@ struct RunArgs {
     args: run::Args,
 }
 
-/// The data directory, as the environment names it.
+/// The options of a build, as the environment sets them.
 #[derive(Parser)]
-struct DataArgs {
+struct BuildArgs {
     #[command(flatten)]
-    data: DataDir,
+    options: command::Options,
+    #[command(flatten)]
+    node: NodeArgs,
 }

@@ -22,13 +22,14 @@ use super::locations::Location;
 use super::mentions;
 use super::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
 use super::output::{Output, Piece, Printed};
+use super::part::PartKind;
 use super::question::Question;
-use super::restore::{self, Plan};
+use super::restore::{self, Plan, Staged};
 use super::settings::{Environment, Settings};
 use super::terminal;
 use super::unrecordable::Unrecordable;
 use super::watcher::Observed;
-use crate::id::Digest;
+use crate::id::{ContentId, Digest};
 use crate::memo::state::BaseDirs;
 use crate::reply::{Facts, OutputFile, Payload, Reply, Status};
 
@@ -58,6 +59,8 @@ pub(super) struct Manifest {
     last_run_files: Vec<(Bytes, Digest)>,
     pub(super) doubt: Option<Doubt>,
     pub(super) cost: Cost,
+    /// The ids of the answers of its parts.
+    pub(super) parts: Vec<ContentId>,
     is_replayable: bool,
     /// Makes each run's answer a new one, which a retraction of an earlier one does not affect.
     ended_at: SystemTime,
@@ -84,7 +87,7 @@ impl Answer {
     ) -> Result<Self, Unrecordable> {
         let dirs = &question.dirs;
         let printed = output.finish(dirs, question.terminals().map(|it| it && question.is_check));
-        let (mut changes, data) = files::pack(&observed, dirs, run)?;
+        let (mut changes, data) = files::pack(&observed, question, run)?;
         let mut names = Vec::new();
         for change in &changes {
             let target = if let Entry::Symlink(target) = &change.entry { &target[..] } else { &[] };
@@ -99,6 +102,9 @@ impl Answer {
         let mut streams = printed.streams.iter().zip(input::output_widths());
         if streams.any(|(text, width)| width > 0 && terminal::needs_width(text, width.into())) {
             for_replay.extend([Input::new(Kind::Machine, input::OUTPUT_WIDTH).now(dirs)]);
+        }
+        for (input, fingerprint) in inputs.iter_mut().chain(&mut for_replay) {
+            *fingerprint = input.fingerprint_in_part(question).unwrap_or(*fingerprint);
         }
 
         // Only the recipes of files that a replay restores are worth sending along.
@@ -118,6 +124,7 @@ impl Answer {
             last_run_files: observed.last_run_files.iter().map(with_state).collect(),
             doubt: observed.doubt.clone(),
             cost,
+            parts: observed.parts,
             is_replayable: observed.always_runs.is_none(),
             ended_at: run.end,
         };
@@ -188,7 +195,25 @@ impl Manifest {
         history: &History,
     ) -> Option<Plan<'a>> {
         let origins = if self.changes.is_empty() { Origins::default() } else { history.origins() };
-        Plan::new(&self.changes, &question.dirs.workspace, &origins, question.project.profiles())
+        self.plan_with(question, &origins)
+    }
+
+    pub(super) fn plan_with<'a>(
+        &'a self,
+        question: &'a Question,
+        origins: &Origins,
+    ) -> Option<Plan<'a>> {
+        let is_compiled = question.part_kind() == Some(PartKind::Compiler);
+        let (workspace, profiles) = (&question.dirs.workspace, question.project.profiles());
+        Plan::new(&self.changes, workspace, origins, profiles, is_compiled)
+    }
+
+    pub(super) fn stage<'a>(
+        reply: &Reply,
+        plan: &'a Plan<'a>,
+        question: &Question,
+    ) -> io::Result<Staged<'a>> {
+        plan.stage(&bytes(reply.files.first().map(|file| &file.data)), &question.dirs)
     }
 
     /// Restores the files and prints the output.
@@ -199,15 +224,22 @@ impl Manifest {
         question: &Question,
         history: &History,
     ) -> Result<(), ReplayError> {
-        let dirs = &question.dirs;
-        let bytes = |payload: Option<&Payload>| {
-            payload.and_then(Payload::bytes).cloned().unwrap_or_default()
-        };
         if !(plan.is_done() && self.is_up_to_date(plan, question)) {
-            let data = bytes(reply.files.first().map(|file| &file.data));
-            plan.apply(&data).map_err(ReplayError::Restore)?;
+            let staged = Self::stage(reply, plan, question);
+            staged.and_then(|it| it.apply(&mut |_, _| {})).map_err(ReplayError::Restore)?;
             history.add_origins(&self.generated(plan, question));
         }
+        let printed = self.finish(reply, question);
+        if let Some(embedding) = &question.embedding {
+            embedding.output.get_or_init(|| printed.to_streams(&question.dirs));
+            return Ok(());
+        }
+        printed.print(&question.dirs).map_err(ReplayError::Print)
+    }
+
+    /// Ends a replay whose files are restored. Returns what is to be printed.
+    pub(super) fn finish(&self, reply: &Reply, question: &Question) -> Printed {
+        let dirs = &question.dirs;
         // Such a file would describe another run than the last one. Without it, all tests run.
         for (name, fingerprint) in &self.last_run_files {
             let path = restore::path_in(&dirs.workspace, name);
@@ -219,12 +251,7 @@ impl Manifest {
             }
         }
         let streams = [reply.stdout.as_ref(), reply.stderr.as_ref()].map(bytes);
-        let printed = Printed { streams, pieces: self.pieces.clone() };
-        if let Some(embedding) = &question.embedding {
-            embedding.output.get_or_init(|| printed.to_streams(dirs));
-            return Ok(());
-        }
-        printed.print(dirs).map_err(ReplayError::Print)
+        Printed { streams, pieces: self.pieces.clone() }
     }
 
     /// The paths that a replay restores, relative to the workspace, with their fingerprints.
@@ -263,4 +290,8 @@ impl Manifest {
             recipes.map(|(recipe, _)| settings.of(&self.recipes, recipe, &env)).collect();
         Generated { files: files.collect(), recipes: self.recipes.clone(), settings }
     }
+}
+
+fn bytes(payload: Option<&Payload>) -> Bytes {
+    payload.and_then(Payload::bytes).cloned().unwrap_or_default()
 }

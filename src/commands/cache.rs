@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::answer::Answer;
+use super::answer::{Answer, Manifest};
 use super::flaky::is_same_failure;
 use super::input::{self, Input, Inputs, Kind};
 use super::question::Question;
@@ -63,7 +63,7 @@ pub(super) struct State {
     digest: Digest,
 }
 
-/// The recorded answer that an embedded command has replayed or committed.
+/// The recorded answer that an embedded command or a part has replayed or committed.
 pub(super) struct Used {
     pub(super) id: ContentId,
     pub(super) reply: Reply,
@@ -87,7 +87,7 @@ pub(super) struct Cache<'a> {
     pub(super) took_before: Option<Duration>,
     /// The list of the latest state.
     latest: Option<(ListId, Vec<Input>)>,
-    /// The answer that was found or committed last, if the command is embedded.
+    /// The answer that was found or committed last, if the command is embedded or a part.
     pub(super) used: Option<Used>,
     /// The id and origin of the answer that was found or committed last.
     pub(super) answer: Option<(ContentId, Origin)>,
@@ -117,7 +117,8 @@ impl<'a> Cache<'a> {
     pub(super) async fn begin(&mut self, first: Option<ListId>) -> Result<(), EvalError> {
         (self.untried, self.states, self.fingerprints) = Default::default();
         self.untried.extend(first);
-        for scope in [Scope::Shared, Scope::Folder] {
+        let in_folder = self.question.part.is_none().then_some(Scope::Folder);
+        for scope in [Scope::Shared].into_iter().chain(in_folder) {
             let mut summaries = self.lists(scope).summaries().await?;
             let exists = |name: &Vec<u8>| self.question.dirs.path(name).symlink_metadata().is_ok();
             summaries.retain(|summary| summary.witnesses.iter().all(exists));
@@ -138,8 +139,10 @@ impl<'a> Cache<'a> {
             let (key, dirs) = (self.key(scope), &self.question.dirs);
             let new: Vec<_> =
                 inputs.iter().filter(|it| !self.fingerprints.contains_key(it)).collect();
-            self.fingerprints
-                .extend(new.iter().copied().cloned().zip(input::fingerprints(&new, dirs)));
+            for (input, fingerprint) in new.iter().zip(input::fingerprints(&new, dirs)) {
+                let own = input.fingerprint_in_part(self.question);
+                self.fingerprints.insert((*input).clone(), own.unwrap_or(fingerprint));
+            }
             let fingerprinted = inputs.iter().map(|input| (input, self.fingerprints[input]));
             let state = State { scope, digest: state_of(key, fingerprinted) };
             self.states.push(state);
@@ -156,7 +159,7 @@ impl<'a> Cache<'a> {
             if let Some(crate::eval::Answer { reply, origin, .. }) = entry.fresh_answer().await? {
                 self.answer = Some((entry.id, origin));
                 if let Some((list, inputs)) = self.latest.take()
-                    && self.question.embedding.is_some()
+                    && (self.question.embedding.is_some() || self.question.part.is_some())
                 {
                     let known = |input: Input| (input.clone(), self.fingerprints[&input]);
                     let inputs = inputs.into_iter().map(known).collect();
@@ -184,7 +187,8 @@ impl<'a> Cache<'a> {
         all_inputs.extend(for_replay);
         let took = reply.facts.duration;
         // The exit status holds in every checkout, even if the files are valid only in this one.
-        let is_same = doubt.is_some() || all_inputs.len() == inputs.len();
+        let is_part = self.question.part.is_some();
+        let is_same = doubt.is_some() || is_part || all_inputs.len() == inputs.len();
         let of_verdict =
             if is_same { None } else { Some(self.add(Scope::Shared, &inputs, took).await?) };
         let (state, list) = self.add(scope_of(needs_folder), &all_inputs, took).await?;
@@ -210,11 +214,16 @@ impl<'a> Cache<'a> {
             return Err(reason);
         }
         let entry = self.entry(ANSWER_KIND, state)?;
+        entry.put(self.traced(reply.clone(), &all_inputs)).await?;
+        self.answer = Some((entry.id, Origin::Computed));
+        let list = (state.scope, list);
+        if is_part {
+            return Ok(list);
+        }
         let verdict = entry::encode(&Verdict::new(self.question, reply.status, entry.id, doubt));
         let (verdict_state, verdict_inputs) =
             of_verdict.map_or((state, &all_inputs), |it| (it.0, &inputs));
         let [exact, latest] = self.verdicts(verdict_state)?;
-        entry.put(self.traced(reply.clone(), &all_inputs)).await?;
         let newest = self.host.entry(NEWEST_KIND, self.key(Scope::Shared))?;
         tokio::try_join!(
             newest.put(entry::encode(&(self.entry_key(state), crate::node::unix_micros()))),
@@ -222,8 +231,6 @@ impl<'a> Cache<'a> {
             latest.put(verdict)
         )?;
         self.copy_line(&[&entry, &exact]);
-        self.answer = Some((entry.id, Origin::Computed));
-        let list = (state.scope, list);
         if self.question.embedding.is_some() {
             self.used = Some(Used { id: entry.id, reply, list, inputs: all_inputs });
         }
@@ -264,6 +271,17 @@ impl<'a> Cache<'a> {
             exact.retract().await?;
         }
         Ok(retracted)
+    }
+
+    /// Retracts the answers of the parts of these states' answers.
+    pub(super) async fn retract_parts(&self) -> Result<(), EvalError> {
+        for state in &self.states {
+            let answer = self.entry(ANSWER_KIND, *state)?.get().await?;
+            for id in answer.as_ref().and_then(Manifest::of).into_iter().flat_map(|it| it.parts) {
+                self.host.forget(crate::node::Forget::Answer(id)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// The verdict of the last run with the same variables, and that of the last run with any.

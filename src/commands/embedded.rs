@@ -131,7 +131,8 @@ fn replay_or_run(
         }
     };
     runtime.map_err(RunError::Start)?.block_on(async {
-        let running = Box::pin(run_with(cache, data_dir.as_deref(), question, policy, &|_| {}));
+        let running =
+            Box::pin(run_with(cache, data_dir.as_deref(), question, policy, None, &|_| {}));
         tokio::select! {
             biased;
             () = cancelled => Err(RunError::Start(io::ErrorKind::Interrupted.into())),

@@ -2,20 +2,20 @@
 
 use std::io;
 use std::process::ExitStatus;
-use std::time::{Duration, SystemTime};
+use std::sync::Arc;
+use std::time::Duration;
 
 use super::answer::Answer;
 use super::declared;
 use super::history::History;
+use super::parts::{PartCache, Parts, Tally};
 use super::progress::Progress;
 use super::question::Question;
 use super::timer::Timer;
 use super::unrecordable::Unrecordable;
-use super::watcher::Watcher;
+use super::watcher::{Observed, Watcher};
+use super::{FILE_CLOCK_LAG, wall_clock as now};
 use crate::observe;
-
-/// File times come from a coarse clock, which lags the system clock by up to one kernel tick.
-const FILE_CLOCK_LAG: Duration = Duration::from_millis(10);
 
 /// A run that has ended.
 pub(super) struct Execution {
@@ -25,6 +25,7 @@ pub(super) struct Execution {
     /// The first error in passing its output on.
     pub(super) output_error: Option<io::ErrorKind>,
     pub(super) answer: Result<Answer, Unrecordable>,
+    pub(super) parts: Tally,
 }
 
 /// Blocks until the command has exited. Fails if it could not be started.
@@ -32,10 +33,11 @@ pub(super) fn execute(
     question: &Question,
     history: &History,
     progress: Progress,
+    part_cache: Option<PartCache>,
 ) -> io::Result<Execution> {
     // Declared inputs are fingerprinted before the run, so that a change during it is detected.
     let declared = question.declared_inputs().map(|globs| declared::inputs(question, globs));
-    let origins = history.origins();
+    let (origins, mut parts) = (Arc::new(history.origins()), Tally::default());
     let mut watcher = Watcher::new(question, &origins, progress);
     let (started, timer) = (now(), question.timeout.map(Timer::start));
     let ended = if let Some(embedding) = &question.embedding {
@@ -43,6 +45,11 @@ pub(super) fn execute(
             observe::capture(&question.command(), &embedding.is_cancelled, &mut watcher)?;
         embedding.output.get_or_init(|| output);
         ended
+    } else if let Some(cache) = part_cache {
+        let mut sink = Parts::new(question, &mut watcher, Arc::clone(&origins), history, cache);
+        let ended = observe::run(&question.command(), &mut sink);
+        parts = sink.finish();
+        ended?
     } else {
         observe::run(&question.command(), &mut watcher)?
     };
@@ -51,6 +58,7 @@ pub(super) fn execute(
 
     let cost = watcher.cost();
     let (output, objection) = (watcher.take_output(), watcher.objection(ended.status.success()));
+    let ids = std::mem::take(&mut parts.ids);
     let classify = || {
         let code = match (ended.status.code(), objection) {
             _ if timed_out => Err(Unrecordable::TimedOut),
@@ -73,15 +81,12 @@ pub(super) fn execute(
             history.add_origins(&observed.generated);
         }
         let run = run.start - FILE_CLOCK_LAG..run.end;
-        let mut answer = Answer::new(question, code?, &run, cost, output, observed?)?;
+        let code = code?;
+        let observed = Observed { parts: ids, ..observed? };
+        let mut answer = Answer::new(question, code, &run, cost, output, observed)?;
         answer.reply.facts.duration = took;
         Ok(answer)
     };
     let (status, output_error) = (ended.status, ended.output_error);
-    Ok(Execution { status, timed_out, took, output_error, answer: classify() })
-}
-
-#[expect(clippy::disallowed_methods, reason = "compared with the times of files")]
-fn now() -> SystemTime {
-    SystemTime::now()
+    Ok(Execution { status, timed_out, took, output_error, answer: classify(), parts })
 }

@@ -17,7 +17,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::input;
+use super::locations::portable_text;
 use super::origins::Origin;
+use super::question::Question;
 use super::unrecordable::{MAX_WRITTEN_BYTES, MAX_WRITTEN_FILES, Unrecordable};
 use super::watcher::{Changed, Observed};
 use crate::id::Digest;
@@ -66,14 +68,17 @@ pub(super) struct PackedFile {
     /// among the times of the other files is restored.
     pub(super) is_dated: bool,
     pub(super) origin: Option<Origin>,
+    /// Whether its data is [portable text](portable_text).
+    pub(super) is_portable: bool,
 }
 
 /// Packs what a command changed. `run` is the time during which it ran.
 pub(super) fn pack(
     observed: &Observed,
-    dirs: &BaseDirs,
+    question: &Question,
     run: &Range<SystemTime>,
 ) -> Result<(Vec<Change>, Vec<u8>), Unrecordable> {
+    let dirs = &question.dirs;
     let origins: HashMap<_, _> =
         observed.generated.files.iter().map(|(path, origin)| (path, *origin)).collect();
     // `cp -p` copies a time, which is another one in another checkout.
@@ -102,6 +107,9 @@ pub(super) fn pack(
             };
             file.is_dated = *is_dated && !run.contains(&file.modified) && !is_copied();
             file.origin = origins.get(path).copied();
+            if question.part.as_ref().is_some_and(|part| part.rule.is_dependency_file(path)) {
+                make_portable(file, &mut data, dirs);
+            }
             file_count += 1;
         }
         if file_count > MAX_WRITTEN_FILES {
@@ -110,6 +118,22 @@ pub(super) fn pack(
         changes.push(Change { name, before: *before, after: input::of_state(path), entry });
     }
     Ok((changes, data))
+}
+
+/// Replaces the paths in the file that was packed last. Its comments hold the values of variables,
+/// which have had their effect, so a path there stays.
+fn make_portable(file: &mut PackedFile, data: &mut Vec<u8>, dirs: &BaseDirs) {
+    let [(0, range)] = &mut file.extents[..] else { return };
+    if range.len() as u64 == file.len && !data[range.clone()].contains(&0) {
+        for line in data.split_off(range.start).split_inclusive(|byte| *byte == b'\n') {
+            data.extend(if line.starts_with(b"#") {
+                line.to_vec()
+            } else {
+                portable_text(line, dirs)
+            });
+        }
+        (range.end, file.is_portable) = (data.len(), true);
+    }
 }
 
 /// Whether a replay must not write to this workspace-relative path.
@@ -139,7 +163,15 @@ fn pack_entry(path: &Path, data: &mut Vec<u8>) -> Result<Entry, Unrecordable> {
         let extents = pack_data(path, &metadata, data).map_err(|_| unrestorable())?;
         let modified = metadata.modified().map_err(|_| unrestorable())?;
         let len = metadata.len();
-        Ok(Entry::File(PackedFile { mode, len, extents, modified, is_dated: false, origin: None }))
+        Ok(Entry::File(PackedFile {
+            mode,
+            len,
+            extents,
+            modified,
+            is_dated: false,
+            origin: None,
+            is_portable: false,
+        }))
     } else {
         // A socket, FIFO, device or hard link, or a mode with special bits.
         Err(unrestorable())

@@ -3,7 +3,7 @@
 //! Invariant: these files are only caches. If one is lost, damaged or overwritten by a concurrent
 //! run, commands are shared less or waited for in vain, but no answer is wrong.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,6 +21,7 @@ use super::variables::Variables;
 use crate::id::Digest;
 use crate::memo::contents;
 use crate::memo::entry::Key;
+use crate::node::unix_micros;
 use crate::private_files;
 
 /// The subdirectory of the data directory that holds the files.
@@ -31,6 +32,27 @@ const FILE_NAME_LEN: usize = 16;
 const MAX_FILES: usize = 400;
 /// Limit on the runs of a workspace that are remembered.
 const MAX_RUNS: usize = 64;
+/// A cheap part is timed again after so long.
+const CHEAP_FOR: Duration = Duration::from_hours(1);
+
+/// The hashes of the command lines of parts that cost less than their lookup.
+#[derive(Default)]
+pub(super) struct CheapParts {
+    /// Each with the time at which that was found, in microseconds.
+    since: HashMap<Digest, u64>,
+    has_grown: bool,
+}
+
+impl CheapParts {
+    pub(super) fn contains(&self, line: Digest) -> bool {
+        self.since.contains_key(&line)
+    }
+
+    pub(super) fn add(&mut self, line: Digest) {
+        self.since.insert(line, unix_micros());
+        self.has_grown = true;
+    }
+}
 
 /// The last run of a command with the same key and variables.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -130,6 +152,18 @@ impl History {
             let mut origins = self.origins();
             origins.add(generated);
             let _ = self.write("origins 1", &origins);
+        }
+    }
+
+    pub(super) fn cheap_parts(&self) -> CheapParts {
+        let (mut since, now): (HashMap<Digest, u64>, _) = (self.read("cheap 1"), unix_micros());
+        since.retain(|_, since| Duration::from_micros(now.abs_diff(*since)) < CHEAP_FOR);
+        CheapParts { since, has_grown: false }
+    }
+
+    pub(super) fn save_cheap_parts(&self, parts: &CheapParts) {
+        if parts.has_grown {
+            let _ = self.write("cheap 1", &parts.since);
         }
     }
 

@@ -4,7 +4,7 @@
 //! fingerprints of all its inputs, so it is found exactly where all of them are the same.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use walkdir::WalkDir;
 
 use super::locations::{Location, portable_text};
-use super::patterns::Glob;
-use super::question::MAX_HASHED_BYTES;
+use super::patterns::{Glob, any_matches};
+use super::question::{MAX_HASHED_BYTES, Question};
 use super::search_path;
 use super::variables;
 use crate::id::Digest;
@@ -151,6 +151,19 @@ impl Input {
             Kind::Variable => variables::fingerprint(std::env::var_os(&*text()).as_ref(), dirs),
             Kind::Machine => Key::new("machine").with(machine_property(&text(), dirs)).finish(),
         }
+    }
+
+    /// The fingerprint of a variable for a part, which has other ones than this process. The name
+    /// may be a pattern.
+    pub(super) fn fingerprint_in_part(&self, question: &Question) -> Option<Digest> {
+        question.part.as_ref().filter(|_| self.kind == Kind::Variable)?;
+        let pattern = [String::from_utf8_lossy(&self.name).into_owned()];
+        let named = question.env.iter().filter(|(name, _)| any_matches(&pattern, name.as_bytes()));
+        let named: BTreeMap<_, _> = named.map(|(name, value)| (name, value)).collect();
+        let add = |key: Key, (name, value): (&OsString, _)| {
+            key.with(name.as_bytes()).and(variables::fingerprint(Some(value), &question.dirs))
+        };
+        Some(named.into_iter().fold(Key::new("variables"), add).finish())
     }
 
     /// A second name for an input near the workspace, such as `../lib/x.h`. `None` for others.

@@ -64,6 +64,23 @@ pub(super) fn portable_text(text: &[u8], dirs: &BaseDirs) -> Vec<u8> {
     split(text, dirs).into_iter().map(piece).collect::<Vec<_>>().concat()
 }
 
+/// The reverse of [`portable_text`].
+pub(super) fn local_text(text: &[u8], dirs: &BaseDirs) -> Vec<u8> {
+    let mut pieces = text.split(|byte| *byte == 0);
+    let mut local = pieces.next().unwrap_or_default().to_vec();
+    for (letter, rest) in pieces.filter_map(<[u8]>::split_first) {
+        let location = if *letter == b'h' { Location::Home } else { Location::Workspace };
+        local.extend(location.path(dirs).unwrap_or_default());
+        local.extend(rest);
+    }
+    local
+}
+
+/// Whether a path is spelled the same in makefiles, JSON and shells.
+pub(super) fn is_plain(path: &Path) -> bool {
+    path.as_os_str().as_encoded_bytes().iter().all(|it| is_name_byte(*it) || b"/+@".contains(it))
+}
+
 /// Whether text has the workspace's path at the end of another word, where [`split`] leaves it.
 pub(super) fn has_embedded_workspace(piece: &[u8], dirs: &BaseDirs) -> bool {
     let Some(path) = Location::Workspace.path(dirs).filter(|it| is_deep(it)) else { return false };

@@ -3,6 +3,8 @@
 //! Reads of variables, of the host name and of the working directory cannot be observed. They count
 //! for an answer where its text betrays them.
 
+mod built;
+
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::path::PathBuf;
@@ -13,6 +15,7 @@ use super::git::is_setting;
 use super::input::{self, HOST_NAME, Input, Inputs, KERNEL, Kind};
 use super::locations::{self, Location};
 use super::output::Printed;
+use super::part::PartKind;
 use super::question::Question;
 use super::search_path;
 use super::unrecordable::Unrecordable;
@@ -48,7 +51,9 @@ pub(super) fn find(
     let (mut found, mut for_replay) = (BTreeSet::new(), BTreeSet::new());
     // Only in the messages of a check or a build is a path known to be that of the checkout.
     let profiles = question.project.profiles().of_line(&question.argv);
-    let is_message = (question.is_check || profiles.iter().any(|(it, _)| it.build.is_some()))
+    let is_message = (question.is_check
+        || question.is_implicit()
+        || profiles.iter().any(|(it, _)| it.build.is_some()))
         && printed.streams.iter().all(|stream| memchr::memchr(0, stream).is_none());
     let printed_locations: BTreeSet<_> =
         printed.pieces.iter().filter_map(|it| it.location).collect();
@@ -76,30 +81,19 @@ pub(super) fn find(
     for text in &printed.streams {
         text.split(|byte| *byte == b'\n').for_each(|line| names.add_assigned(line));
     }
-    for (path, is_installed) in &observed.read {
-        let is_small =
-            fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= MAX_SEARCHED_BYTES);
-        let text = if is_small { fs::read(path).unwrap_or_default() } else { continue };
-        for location in locations::split(&text, dirs).into_iter().filter_map(|(_, it)| it) {
-            // In a copy of the workspace, the file still leads to the original, and is data there.
-            if location == Location::Workspace || printed_locations.contains(&location) {
-                found.insert(Input::location(location));
+    match &question.part {
+        Some(part) if part.rule.kind == PartKind::Compiler => {
+            let depends = built::depends_on_location(question, &part.rule, observed, written)?;
+            for_replay.extend(depends.then_some(Location::Workspace));
+            // Dependency files name the variables that a compiler has read.
+            let is_list = |path: &&PathBuf| part.rule.is_dependency_file(path);
+            for path in observed.changes.iter().map(|change| &change.path).filter(is_list) {
+                let text = fs::read(path).unwrap_or_default();
+                let comments = text.split(|byte| *byte == b'\n').filter(|it| it.starts_with(b"#"));
+                comments.for_each(|line| names.add_assigned(line));
             }
         }
-        if *is_installed {
-            let is_named = |it: &&String| memmem::find(&text, it.as_bytes()).is_some();
-            observed
-                .package_variables
-                .iter()
-                .filter(is_named)
-                .for_each(|it| names.add_variables(it.as_bytes()));
-        } else {
-            names.add_variables(&text);
-            // Settings name a `README.md` without asking for its size.
-            if !is_setting(path) {
-                names.add_files(&text);
-            }
-        }
+        _ => found.extend(names.add_read_files(observed, &printed_locations)),
     }
     found.extend(names.variables.iter().map(|name| Input::new(Kind::Variable, name)));
     found.extend(values_in(question, &produced));
@@ -130,6 +124,57 @@ impl<'a> Names<'a> {
         }
         let measuring_words = &observed.measuring_words;
         Self { question, measuring_words, variables: BTreeSet::new(), probed }
+    }
+
+    /// Searches the project's files that the command read. Returns the inputs that are no names.
+    fn add_read_files(
+        &mut self,
+        observed: &Observed,
+        printed_locations: &BTreeSet<Location>,
+    ) -> Vec<Input> {
+        let (dirs, mut found) = (&self.question.dirs, Vec::new());
+        // A test may have been built into a folder outside the workspace.
+        let program = &self.question.program.canonicalize().unwrap_or_default();
+        if self.question.is_implicit()
+            && !program.starts_with(&dirs.workspace)
+            && !self.question.install_dirs().iter().any(|dir| program.starts_with(dir))
+        {
+            found.extend(built::in_program(self.question, program));
+        }
+        for (path, is_installed) in &observed.read {
+            if self.question.part.is_some()
+                && !is_installed
+                && path.is_file()
+                && built::is_binary(path)
+            {
+                found.extend(built::in_program(self.question, path));
+                continue;
+            }
+            let is_small =
+                fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= MAX_SEARCHED_BYTES);
+            let text = if is_small { fs::read(path).unwrap_or_default() } else { continue };
+            for location in locations::split(&text, dirs).into_iter().filter_map(|(_, it)| it) {
+                // In a copy of the workspace, the file still leads to the original.
+                if location == Location::Workspace || printed_locations.contains(&location) {
+                    found.push(Input::location(location));
+                }
+            }
+            if *is_installed {
+                let is_named = |it: &&String| memmem::find(&text, it.as_bytes()).is_some();
+                observed
+                    .package_variables
+                    .iter()
+                    .filter(is_named)
+                    .for_each(|it| self.add_variables(it.as_bytes()));
+            } else {
+                self.add_variables(&text);
+                // Settings name a `README.md` without asking for its size.
+                if !is_setting(path) {
+                    self.add_files(&text);
+                }
+            }
+        }
+        found
     }
 
     fn add_variables(&mut self, text: &[u8]) {

@@ -30,6 +30,8 @@ mod locations;
 mod mentions;
 mod origins;
 mod output;
+mod part;
+mod parts;
 mod patterns;
 mod profile;
 mod progress;
@@ -53,7 +55,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use tokio::time::{sleep, timeout};
 
@@ -63,6 +65,7 @@ pub(crate) use self::doubt::Doubt;
 use self::execute::{Execution, execute};
 use self::history::{History, LastRun};
 use self::input::Inputs;
+pub(crate) use self::parts::{PartCache, Tally, stand_in};
 use self::progress::Progress;
 pub(crate) use self::project::{Project, SettingsError};
 pub(crate) use self::question::{NESTED_RUN_VAR, Question};
@@ -76,6 +79,8 @@ use crate::node::ArgumentCopies;
 use crate::node::activity::{self, Reason};
 use crate::reply::Status;
 
+/// File times come from a coarse clock, which lags the system clock by up to one kernel tick.
+const FILE_CLOCK_LAG: Duration = Duration::from_millis(10);
 /// How long a node may take to record an answer after its command has ended.
 const RECORD_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long a miss waits for the record that explains it.
@@ -121,6 +126,7 @@ pub(crate) struct Outcome {
     pub(crate) doubt: Option<Doubt>,
     /// The first error in passing its output on.
     pub(crate) output_error: Option<io::ErrorKind>,
+    pub(crate) parts: Tally,
 }
 
 /// Where the command's answer came from.
@@ -147,12 +153,13 @@ pub(crate) async fn run(
     data_dir: &Path,
     question: &Arc<Question>,
     policy: Policy,
+    parts: Option<PartCache>,
     on_wait: &dyn Fn(&str),
 ) -> Result<Outcome, RunError> {
     // 1. The key.
     let mut cache = Cache::new(host, question);
     cache.copies = ArgumentCopies::in_directory(data_dir);
-    run_with(&mut cache, Some(data_dir), question, policy, on_wait).await
+    run_with(&mut cache, Some(data_dir), question, policy, parts, on_wait).await
 }
 
 /// The rest of [`run`]. A node in memory has no `data_dir`.
@@ -161,10 +168,11 @@ async fn run_with(
     data_dir: Option<&Path>,
     question: &Arc<Question>,
     policy: Policy,
+    parts: Option<PartCache>,
     on_wait: &dyn Fn(&str),
 ) -> Result<Outcome, RunError> {
     let (host, progress) = (cache.host, Progress::default());
-    let steps = Box::pin(steps(cache, data_dir, question, policy, on_wait, &progress));
+    let steps = Box::pin(steps(cache, data_dir, question, policy, parts, on_wait, &progress));
     let (outcome, counted) = progress.during(host, question, steps).await?;
     let is_recorded = !matches!(outcome.provenance, Provenance::Ran(Err(_)));
     let id = cache.answer.filter(|_| is_recorded).map(|(id, _)| id);
@@ -178,6 +186,7 @@ async fn steps(
     data_dir: Option<&Path>,
     question: &Arc<Question>,
     policy: Policy,
+    parts: Option<PartCache>,
     on_wait: &dyn Fn(&str),
     progress: &Progress,
 ) -> Result<(Outcome, activity::Outcome), RunError> {
@@ -207,8 +216,9 @@ async fn steps(
     // 3. Observe and classify.
     progress.set_waits_for(None);
     let own_turn = turn.as_ref().map(|(turn, _)| turn);
-    let execution = observe(question, &history, own_turn, progress.clone()).await?;
-    let Execution { status, timed_out, took, output_error, answer } = execution;
+    let execution = observe(question, &history, own_turn, progress.clone(), parts).await?;
+    let Execution { status, timed_out, took, output_error, answer, parts } = execution;
+    note_saved(cache.host, data_dir, question, &parts);
     let doubt = answer.as_ref().ok().and_then(|answer| answer.doubt.clone());
     let mut why = (Reason::Forced, String::new());
     if let (Ok(answer), Policy::Normal) = (&answer, policy) {
@@ -240,7 +250,7 @@ async fn steps(
         Err(why) => (Reason::Uncacheable, format!("{why}{}", why.hint())),
     };
     let provenance = Provenance::Ran(kept.map(drop));
-    let outcome = Outcome { status, signal, took, provenance, doubt, output_error };
+    let outcome = Outcome { status, signal, took, provenance, doubt, output_error, parts };
     Ok((outcome, activity::Outcome::Miss { reason, detail }))
 }
 
@@ -257,14 +267,20 @@ async fn why_missed(cache: &Cache<'_>, inputs: &Inputs) -> (Reason, String) {
 }
 
 /// Runs a build without looking for its answer or recording it, so that the files that it makes
-/// have a known origin. It needs no node. An error means that the command has not run.
-pub(crate) fn observe_build(data_dir: &Path, question: &Question) -> Result<Outcome, RunError> {
-    let history = History::open(data_dir, &question.dirs.workspace);
+/// have a known origin. Only its parts need a node. An error means that the command has not run.
+pub(crate) async fn observe_build(
+    data_dir: &Path,
+    question: &Arc<Question>,
+    parts: Option<PartCache>,
+) -> Result<Outcome, RunError> {
+    let history = Arc::new(History::open(data_dir, &question.dirs.workspace));
     if let Some(reason) = history.why_unobservable(question.key()) {
         return Err(RunError::Unobservable(reason));
     }
-    let Execution { status, took, output_error, answer, .. } =
-        execute(question, &history, Progress::default()).map_err(RunError::Start)?;
+    let host = parts.as_ref().map(|parts| parts.host.clone());
+    let Execution { status, took, output_error, answer, parts, .. } =
+        observe(question, &history, None, Progress::default(), parts).await?;
+    host.inspect(|host| note_saved(host, Some(data_dir), question, &parts));
     let kept = answer.map(drop);
     if let Err(reason) = &kept
         && reason.is_due_to_observation()
@@ -274,11 +290,18 @@ pub(crate) fn observe_build(data_dir: &Path, question: &Question) -> Result<Outc
     history.save_hashes();
     let (signal, status, provenance) =
         (status.signal(), shell_status(status), Provenance::Ran(kept));
-    Ok(Outcome { status, signal, took, provenance, doubt: None, output_error })
+    Ok(Outcome { status, signal, took, provenance, doubt: None, output_error, parts })
 }
 
-/// Retracts the answers recorded for a command with the current state of its inputs, so that they
-/// are no longer replayed. Returns their ids.
+fn note_saved(host: &Host, data_dir: Option<&Path>, question: &Question, parts: &Tally) {
+    if let Some(data_dir) = data_dir.filter(|_| parts.cached > 0) {
+        let line = format!("parts of {}", host.redact(&question.line()));
+        let _ = saved::add(data_dir, line, parts.saved);
+    }
+}
+
+/// Retracts the answers recorded for a command with the current state of its inputs, and those of
+/// their parts, so that they are no longer replayed. Returns the ids of the former.
 pub(crate) async fn forget(
     host: &Host,
     data_dir: &Path,
@@ -288,6 +311,7 @@ pub(crate) async fn forget(
     let mut cache = Cache::new(host, question);
     cache.begin(None).await?;
     cache.find_all_states().await?;
+    cache.retract_parts().await?;
     cache.retract(cache.states.iter().copied()).await
 }
 
@@ -372,6 +396,7 @@ async fn replay(
             provenance: Provenance::Replayed { id, bare },
             doubt: manifest.doubt.clone(),
             output_error: None,
+            parts: Tally::default(),
         }));
     }
     cache.find_all_states().await?;
@@ -384,9 +409,11 @@ async fn observe(
     history: &Arc<History>,
     turn: Option<&Turn<'_>>,
     progress: Progress,
+    parts: Option<PartCache>,
 ) -> Result<Execution, RunError> {
     let (question, history) = (Arc::clone(question), Arc::clone(history));
-    let running = tokio::task::spawn_blocking(move || execute(&question, &history, progress));
+    let running =
+        tokio::task::spawn_blocking(move || execute(&question, &history, progress, parts));
     let ended = match turn {
         Some(turn) => {
             tokio::select! { ended = running => ended, never = turn.keep_alive() => never }
@@ -409,8 +436,19 @@ fn now() -> Instant {
     Instant::now()
 }
 
+#[expect(clippy::disallowed_methods, reason = "compared with the times of files")]
+fn wall_clock() -> SystemTime {
+    SystemTime::now()
+}
+
+/// Returns `true` with this probability.
+pub(crate) fn with_probability(percent: f64) -> bool {
+    let random = || crate::node::random().map_or(0, u32::from_le_bytes);
+    percent > 0.0 && f64::from(random()) < percent / 100.0 * f64::from(u32::MAX)
+}
+
 /// The exit status as a shell reports it: the exit code, or 128 plus the number of the signal.
-fn shell_status(status: ExitStatus) -> u8 {
+pub(crate) fn shell_status(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }

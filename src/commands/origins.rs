@@ -76,7 +76,7 @@ impl Recipes {
 #[derive(Default)]
 pub(super) struct RecipesBuilder {
     pub(super) built: Recipes,
-    indices: HashMap<(Input, Digest), u32>,
+    indices: HashMap<(Input, Digest), u32, foldhash::fast::RandomState>,
 }
 
 impl RecipesBuilder {

@@ -78,21 +78,22 @@ impl Printed {
 
     /// Prints it to this process's own streams.
     pub(super) fn print(&self, dirs: &BaseDirs) -> io::Result<()> {
-        let chunks = self.relocated(dirs).chunks;
-        chunks.iter().try_for_each(|(channel, bytes)| observe::write_output(*channel, bytes))
+        self.chunks(dirs)
+            .iter()
+            .try_for_each(|(channel, bytes)| observe::write_output(*channel, bytes))
     }
 
     /// What [`Self::print`] would write to standard output and error.
     pub(super) fn to_streams(&self, dirs: &BaseDirs) -> [Vec<u8>; 2] {
         let mut streams = [Vec::new(), Vec::new()];
-        for (channel, bytes) in self.relocated(dirs).chunks {
+        for (channel, bytes) in self.chunks(dirs) {
             streams[usize::from(channel == Channel::Stderr)].extend(bytes);
         }
         streams
     }
 
     /// The output with the paths of these directories.
-    fn relocated(&self, dirs: &BaseDirs) -> Output {
+    pub(super) fn chunks(&self, dirs: &BaseDirs) -> Vec<(Channel, Vec<u8>)> {
         let mut output = Output::default();
         for (piece, bytes) in self.iter() {
             let channel = if piece.is_error { Channel::Stderr } else { Channel::Stdout };
@@ -102,6 +103,6 @@ impl Printed {
                 _ => output.chunks.push((channel, bytes.to_owned())),
             }
         }
-        output
+        output.chunks
     }
 }

@@ -65,7 +65,13 @@ impl Place {
     /// The file or folder that the pattern names, if `path` is that or lies below it. A project is
     /// not part of a place just because it lies in it.
     pub(super) fn root_of<'a>(&self, path: &'a Path, workspace: &Path) -> Option<&'a Path> {
-        if self.base.as_ref().is_some_and(|base| !path.starts_with(base)) {
+        // Comparing bytes is far cheaper than comparing components, and rules out most paths.
+        let bytes = path.as_os_str().as_encoded_bytes();
+        let has = |name: &[u8]| name.is_empty() || memchr::memmem::find(bytes, name).is_some();
+        let last =
+            self.names.last().map(|name| name.split('*').next().unwrap_or_default().as_bytes());
+        let last = last.or_else(|| Some(self.base.as_ref()?.file_name()?.as_encoded_bytes()));
+        if !last.is_none_or(has) || self.base.as_ref().is_some_and(|base| !path.starts_with(base)) {
             return None;
         }
         let is_root = |dir: &&Path| {

@@ -13,6 +13,7 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
+use super::part::PartRule;
 use super::patterns::any_matches;
 use crate::id::Digest;
 use crate::memo::entry::Key;
@@ -94,6 +95,7 @@ pub(super) struct Profile {
     /// Arguments with which `git` does not apply.
     pub(super) git_matters: Vec<String>,
     pub(super) build: Option<Build>,
+    pub(super) parts: Vec<PartRule>,
 }
 
 /// A folder that a tool keeps for itself. Its files are not inputs, and are not restored.
@@ -219,6 +221,19 @@ impl<'a> Profiles<'a> {
         found
     }
 
+    /// The rule by which a program is a part. `launchers` are the profiles of what started it.
+    pub(super) fn part_rule(
+        self,
+        launchers: &[&'a Profile],
+        program: &Path,
+        names: &[&str],
+        args: &[String],
+    ) -> Option<&'a PartRule> {
+        let as_child = launchers.iter().flat_map(|it| &it.parts).filter(|it| it.is_child(program));
+        let own = self.of(names, args).into_iter().flat_map(|(profile, _)| &profile.parts);
+        own.filter(|rule| rule.children.is_empty()).chain(as_child).find(|rule| rule.allows(args))
+    }
+
     pub(super) fn is_ambient(self, variable: &str) -> bool {
         self.iter().any(|profile| any_matches(&profile.ambient, variable))
     }
@@ -341,6 +356,7 @@ static PARSED: LazyLock<Vec<Profile>> = LazyLock::new(|| {
 const BUILT_IN: &[&str] = &[
     include_str!("profiles/system.toml"),
     include_str!("profiles/bash.toml"),
+    include_str!("profiles/cc.toml"),
     include_str!("profiles/cmake.toml"),
     include_str!("profiles/compilers.toml"),
     include_str!("profiles/coverage.toml"),
@@ -364,6 +380,7 @@ const BUILT_IN: &[&str] = &[
     include_str!("profiles/python.toml"),
     include_str!("profiles/python-tests.toml"),
     include_str!("profiles/rust.toml"),
+    include_str!("profiles/rustc.toml"),
     include_str!("profiles/tox.toml"),
     include_str!("profiles/tsc.toml"),
     include_str!("profiles/uv.toml"),

@@ -15,22 +15,24 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use rustix::fs::{Mode, RawMode};
+use rustix::fs::Mode;
+use serde::{Deserialize, Serialize};
 
-use super::locations::portable_text;
-use super::patterns::Glob;
+use super::locations::{is_plain, portable_text};
+use super::part::{Part, PartKind, PartRule};
+use super::patterns::{Glob, any_matches};
 use super::profile;
 use super::project::{Project, SettingsError};
 use super::search_path::{self, SearchPath};
-use super::variables::Variables;
+use super::variables::{self, Variables};
 use crate::id::Digest;
 use crate::memo::contents::file_hash;
 use crate::memo::entry::Key;
 use crate::memo::state::BaseDirs;
 use crate::observe;
 
-/// Set for observed commands. A nested `evalmesh run` sees it and just executes its command, which
-/// the outer one already observes.
+/// Set for observed commands. A nested `evalmesh run` sees it and offers its command to the outer
+/// one as a part.
 pub(crate) const NESTED_RUN_VAR: &str = "EVALMESH_INSIDE";
 
 /// Larger files are identified by their size and times, because hashing them takes too long.
@@ -64,6 +66,8 @@ pub(crate) struct Question {
     pub(crate) timeout: Option<Duration>,
     /// `None` if the command has the standard streams and signals of this process.
     pub(super) embedding: Option<Embedding>,
+    /// Set if it runs within another command.
+    pub(super) part: Option<Part>,
 }
 
 /// What a program that embeds evalmesh says about a command, and where it gets the output.
@@ -127,13 +131,85 @@ impl Question {
             streams: if embedding.is_some() { Streams::CAPTURED } else { Streams::current() },
             timeout: None,
             embedding,
+            part: None,
         }))
+    }
+
+    /// Describes a program within this command. It has the same project, wherever it runs.
+    pub(super) fn of_part(
+        &self,
+        rule: PartRule,
+        (program, argv): (PathBuf, Vec<String>),
+        mut env: Vec<(OsString, OsString)>,
+        cwd: PathBuf,
+        streams: Streams,
+        umask: u32,
+    ) -> Self {
+        let (dirs, mut project) = (self.dirs.clone(), self.project.clone());
+        env.retain(|(name, _)| !any_matches(&rule.ignored_variables, name.as_encoded_bytes()));
+        let mut variables = Variables::new(&env, project.profiles(), &dirs);
+        add_identity(&mut variables, umask);
+        let (program, mut search_path) = (cwd.join(program), Arc::clone(&self.search_path));
+        variables.add_setting("program", &dirs.portable_name(&program));
+        // Searches are fingerprinted with the `PATH` of this process.
+        let path = env.iter().find(|(name, _)| name == "PATH").map(|(_, value)| value);
+        if path != self.variable("PATH") {
+            variables.add_setting("given PATH", variables::fingerprint(path, &dirs).as_bytes());
+            search_path = Arc::new(SearchPath::new(Vec::new()));
+        }
+        // Tools would escape such a path, which then could be neither found nor rewritten.
+        for dir in [Some(&dirs.workspace), dirs.home.as_ref()].into_iter().flatten() {
+            if !is_plain(dir) {
+                variables.add_setting(&dir.to_string_lossy(), dir.as_os_str().as_encoded_bytes());
+            }
+        }
+        let is_check = match rule.kind {
+            PartKind::Command => project.is_check(&argv),
+            kind => {
+                // These settings may cover what the command builds, which parts depend on.
+                (project.scratch, project.ignore) = (Vec::new(), Vec::new());
+                kind == PartKind::Test
+            }
+        };
+        // A build tool gives its own input to any one of its jobs.
+        let without_input = Streams { stdin_type: 0, has_empty_stdin: false, ..streams };
+        let streams = if rule.kind == PartKind::Compiler { without_input } else { streams };
+        let part = Some(Part::new(rule, &argv, &cwd));
+        let (path_misses, timeout, embedding) = (Vec::new(), None, None);
+        Self {
+            program,
+            argv,
+            env,
+            cwd,
+            dirs,
+            path_misses,
+            search_path,
+            project,
+            is_check,
+            variables,
+            streams,
+            timeout,
+            embedding,
+            part,
+        }
+    }
+
+    pub(super) fn part_kind(&self) -> Option<PartKind> {
+        self.part.as_ref().map(|part| part.rule.kind)
+    }
+
+    /// Whether it is a part because of a profile, and not because somebody asked for that.
+    pub(super) fn is_implicit(&self) -> bool {
+        self.part_kind().is_some_and(|kind| kind != PartKind::Command)
     }
 
     /// The key that leads to the command's lists of inputs.
     pub(super) fn key(&self) -> Digest {
-        let observation = if self.declared_inputs().is_some() { "declared" } else { "observed" };
-        let key = system_key().with(observation);
+        let key = match self.part_kind() {
+            Some(kind) => system_key().with("part").with([kind as u8]),
+            None if self.declared_inputs().is_some() => system_key().with("declared"),
+            None => system_key().with("observed"),
+        };
         with_invocation(key, &self.project, &self.dirs, &self.cwd, &self.argv)
     }
 
@@ -241,9 +317,13 @@ fn environment(project: &Project, dirs: &BaseDirs) -> (Vec<(OsString, OsString)>
         *value = search_path::current().text();
     }
     let mut variables = Variables::new(&env, project.profiles(), dirs);
-    variables.add_setting("umask", &umask().bits().to_le_bytes());
-    variables.add_setting("being root", &[rustix::process::geteuid().is_root().into()]);
+    add_identity(&mut variables, umask());
     (env, variables)
+}
+
+fn add_identity(variables: &mut Variables, umask: u32) {
+    variables.add_setting("umask", &umask.to_le_bytes());
+    variables.add_setting("being root", &[rustix::process::geteuid().is_root().into()]);
 }
 
 fn set_variable(env: &mut Vec<(OsString, OsString)>, name: &OsStr, value: &OsStr) {
@@ -286,12 +366,12 @@ fn file_on_stdin() -> Option<Digest> {
 
 /// What a command can find out about its standard streams. It is part of the key because programs
 /// adapt to it, for example with colours.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Streams {
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Streams {
     /// The file type bits of standard input (pipe, file, device), or 0 if they are unknown.
     stdin_type: u32,
     /// Whether standard input will deliver nothing. Only then is a command that reads it cached.
-    has_empty_stdin: bool,
+    pub(super) has_empty_stdin: bool,
     /// Whether stdout and stderr are the same file, as after `2>&1`.
     is_merged: bool,
     /// Whether stdout and stderr are terminals.
@@ -307,7 +387,7 @@ impl Streams {
         terminals: [false; 2],
     };
 
-    fn current() -> Self {
+    pub(super) fn current() -> Self {
         let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
         let [stdin, stdout, stderr] = [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()];
         let file_id = |fd| rustix::fs::fstat(fd).map_or((0, 0), |stat| (stat.st_dev, stat.st_ino));
@@ -334,15 +414,15 @@ const FILE_TYPE_MASK: u32 = 0o170_000;
 const CHARACTER_DEVICE: u32 = 0o20_000;
 
 /// Reads the umask. Only Linux tells it without setting it, which would affect other threads.
-fn umask() -> Mode {
+pub(super) fn umask() -> u32 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let told = status.lines().find_map(|line| line.strip_prefix("Umask:\t"));
-    if let Some(bits) = told.and_then(|bits| RawMode::from_str_radix(bits, 8).ok()) {
-        return Mode::from_raw_mode(bits);
+    if let Some(bits) = told.and_then(|bits| u32::from_str_radix(bits, 8).ok()) {
+        return bits;
     }
     let current = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     rustix::process::umask(current);
-    current
+    u32::try_from(u64::from(current.bits())).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use super::doubt::Doubt;
 use crate::observe::Untracked;
 
 /// Limit on the inputs of a command.
@@ -36,6 +37,10 @@ pub(crate) enum Unrecordable {
     AlwaysRuns(String),
     /// This pattern of its declared inputs matches no file.
     UnmatchedInput(String),
+    /// It is a part, and may have depended on another process of its command.
+    Contact,
+    /// It is a part, and its answer would hold only for this folder.
+    InDoubt(Doubt),
     /// It left processes behind.
     LeftRunning,
     /// A signal ended it.
@@ -107,6 +112,8 @@ impl fmt::Display for Unrecordable {
             Self::UnmatchedInput(pattern) => {
                 write!(f, "`{pattern}` in the inputs of evalmesh.toml matches no file")
             }
+            Self::Contact => write!(f, "it used a socket, or reached another process"),
+            Self::InDoubt(doubt) => write!(f, "{doubt}"),
             Self::LeftRunning => write!(f, "it left processes running"),
             Self::Signal => write!(f, "a signal ended it"),
             Self::TimedOut => write!(f, "it was ended because of --timeout"),

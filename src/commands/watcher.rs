@@ -9,6 +9,7 @@
 //!
 //! Invariant: an answer that could depend on anything but its inputs is [`Unrecordable`].
 
+mod adopt;
 mod bytecode;
 mod changes;
 mod finish;
@@ -21,6 +22,8 @@ use std::fs;
 use std::io::{IsTerminal, stdin};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+
+use foldhash::fast::RandomState;
 
 use self::bytecode::Bytecode;
 pub(super) use self::finish::{Changed, Observed};
@@ -47,6 +50,10 @@ const MAX_HASHED_UNREAD_BYTES: u64 = 128 * 1024 * 1024;
 /// Files up to this size do not count towards that limit.
 const SMALL_FILE_BYTES: u64 = 64 * 1024;
 
+/// The default hash function would take much of the time of each event.
+type FastMap<K, V> = HashMap<K, V, RandomState>;
+type FastSet<T> = HashSet<T, RandomState>;
+
 /// Collects the events of one running command.
 pub(super) struct Watcher<'a> {
     question: &'a Question,
@@ -65,7 +72,7 @@ pub(super) struct Watcher<'a> {
     /// Whether a program that may need `io_uring` was refused it.
     lacked_io_uring: bool,
     /// The candidate inputs. `finish` drops those that turn out not to matter.
-    accessed: HashMap<PathBuf, AccessedPath>,
+    accessed: FastMap<PathBuf, AccessedPath>,
     /// The size of the files in `accessed` that were hashed without being read.
     hashed_unread_bytes: u64,
     /// The directories that the command listed.
@@ -77,6 +84,8 @@ pub(super) struct Watcher<'a> {
     searches: Searches,
     /// The paths that it changed. A newly created directory stands for everything below it.
     changed: BTreeMap<PathBuf, ChangedPath>,
+    /// For each of them, whether it was absent. Comparing paths costs more than hashing them.
+    was_absent: FastMap<PathBuf, bool>,
     /// The destinations of renamed directories, whose contents have no entries in `changed`.
     moved_dirs: HashSet<PathBuf>,
     /// The units whose work is in each file that the command made from scratch.
@@ -101,12 +110,12 @@ pub(super) struct Watcher<'a> {
     /// workspace, that link still leads to the original.
     follows_absolute_symlink: bool,
     /// Paths known not to be symlinks, which saves `readlink` calls in [`Self::resolve`].
-    non_symlinks: HashSet<PathBuf>,
+    non_symlinks: FastSet<PathBuf>,
     /// Memoizes [`Rules::kind`] until the rules change.
-    kinds: HashMap<PathBuf, PathKind>,
+    kinds: FastMap<PathBuf, PathKind>,
     /// The accesses already handled, by process and kind of access: compilers repeat them hundreds
     /// of times. Cleared at each `exec` and whenever a symlink may have changed.
-    handled_accesses: HashMap<(usize, Access), HashSet<PathBuf>>,
+    handled_accesses: FastMap<(usize, Access), FastSet<PathBuf>>,
 }
 
 /// A path as the command first found it.
@@ -297,13 +306,14 @@ impl<'a> Watcher<'a> {
             unrecordable: None,
             untracked: None,
             lacked_io_uring: false,
-            accessed: HashMap::new(),
+            accessed: FastMap::default(),
             hashed_unread_bytes: 0,
             listed: BTreeMap::new(),
             other_inputs: Inputs::new(),
             terminal_inputs: Inputs::new(),
             searches: Searches::new(),
             changed: BTreeMap::new(),
+            was_absent: FastMap::default(),
             moved_dirs: HashSet::new(),
             writers: HashMap::new(),
             dated: HashSet::new(),
@@ -315,9 +325,9 @@ impl<'a> Watcher<'a> {
             shared_git_dir: git::shared_dir(&question.dirs.workspace),
             stopwatch: Stopwatch::start(),
             follows_absolute_symlink: false,
-            non_symlinks: HashSet::new(),
-            kinds: HashMap::new(),
-            handled_accesses: HashMap::new(),
+            non_symlinks: FastSet::default(),
+            kinds: FastMap::default(),
+            handled_accesses: FastMap::default(),
         };
         // The `PATH` was searched on the command's behalf.
         question.path_misses.iter().for_each(|path| watcher.on_access(path, Access::Stat));
@@ -331,7 +341,7 @@ impl<'a> Watcher<'a> {
     }
 
     /// Keeps only the first reason, because later ones are often its consequences.
-    fn mark_unrecordable(&mut self, reason: Unrecordable) {
+    pub(super) fn mark_unrecordable(&mut self, reason: Unrecordable) {
         self.unrecordable.get_or_insert(reason);
     }
 
@@ -483,7 +493,11 @@ impl<'a> Watcher<'a> {
     /// Makes a directory and the names and types of its entries inputs.
     fn track_listing(&mut self, dir: &Path) {
         self.track_access(dir, Exposure::Metadata);
-        if self.is_new(dir) || matches!(self.kind(dir), PathKind::Ignored | PathKind::Cache(_)) {
+        let mut searched = self.question.part.iter().flat_map(|part| &part.searched_dirs);
+        if self.is_new(dir)
+            || searched.any(|it| it == dir)
+            || matches!(self.kind(dir), PathKind::Ignored | PathKind::Cache(_))
+        {
             return;
         }
         if self.processes.tool().is_none() {
@@ -520,14 +534,14 @@ impl<'a> Watcher<'a> {
     }
 
     /// Whether the command has changed or made what is at this path.
-    fn is_changed(&self, path: &Path) -> bool {
-        self.changed.contains_key(path) || self.is_new(path)
+    pub(super) fn is_changed(&self, path: &Path) -> bool {
+        self.was_absent.contains_key(path) || self.is_new(path)
     }
 
     /// Whether the command created this path or one of its ancestors.
     fn is_new(&self, path: &Path) -> bool {
-        let was_absent = |dir| self.changed.get(dir).is_some_and(|it| input::is_absent(it.before));
-        !self.changed.is_empty() && path.ancestors().any(was_absent)
+        let was_absent = |dir| self.was_absent.get(dir) == Some(&true);
+        !self.was_absent.is_empty() && path.ancestors().any(was_absent)
     }
 
     fn kind(&mut self, path: &Path) -> PathKind {

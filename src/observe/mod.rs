@@ -29,10 +29,12 @@ mod streams;
 
 use std::ffi::OsString;
 use std::io;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{BorrowedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::atomic::AtomicBool;
+
+use serde::{Deserialize, Serialize};
 
 pub(crate) use self::streams::write_output;
 
@@ -40,6 +42,9 @@ pub(crate) use self::streams::write_output;
 /// see [`is_allowed`].
 pub(crate) const IS_POSSIBLE: bool =
     cfg!(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")));
+
+/// `argv[0]` of a stand-in. The program's path and its own arguments follow.
+pub(crate) const STAND_IN_NAME: &str = "evalmesh-stand-in";
 
 /// What to run.
 pub(crate) struct Command {
@@ -134,7 +139,7 @@ pub(crate) enum Change<'a> {
 
 /// An action whose influence on the command's result cannot be expressed as accesses to paths.
 /// It keeps the result from being cached. In the `Display` texts, "it" is the command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Untracked {
     /// A connection to another machine, or to a server here that is not part of the command.
     Network,
@@ -179,7 +184,7 @@ pub(crate) enum Untracked {
 }
 
 /// An output stream of the command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Channel {
     /// Standard output. Also standard error, if both lead to the same file, as after `2>&1`.
     Stdout,
@@ -217,6 +222,19 @@ pub(crate) trait EventSink {
     fn on_processor_info(&mut self);
     /// A process asks for the size of a terminal: that of its output, or else that of its input.
     fn on_terminal_size(&mut self, _is_output: bool) {}
+    /// A process signals or inspects the process with this number, or else uses a socket or a
+    /// process group by which it may reach any other process of the command.
+    fn on_contact(&mut self, _other: Option<usize>) {}
+    /// Whether a stand-in should run in place of the program that was just announced. It is not
+    /// asked where that is impossible, and the stand-in may fail to appear.
+    fn wants_stand_in(&mut self) -> bool {
+        false
+    }
+    /// Replies to the current process's [`ask_observer`]. From the `unwatched` descriptors, its
+    /// program could get data without an event.
+    fn on_message(&mut self, _message: &[u8], _unwatched: &[RawFd]) -> Option<Vec<u8>> {
+        None
+    }
     /// Receives a copy of the command's output, which needs no forwarding. What went to a regular
     /// file arrives after the command has exited. Returns `false` if no more is wanted.
     fn on_output(&mut self, channel: Channel, bytes: &[u8]) -> bool;
@@ -248,6 +266,23 @@ pub(crate) fn is_empty_input(input: BorrowedFd<'_>) -> bool {
 /// Runs a command to its end. Fails if it could not be started.
 pub(crate) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<Ended> {
     system::run(command, sink)
+}
+
+/// Makes this process a *stand-in*, if it is observed. Its own calls are then not reported, until
+/// it executes another program.
+pub(crate) fn become_stand_in() {
+    system::become_stand_in();
+}
+
+/// Sends a stand-in's message about its command to the observer's sink, and returns the reply.
+pub(crate) fn ask_observer(command: &Command, message: Vec<u8>) -> Option<Vec<u8>> {
+    system::ask(command, message)
+}
+
+/// Runs the command of a stand-in. Its calls go to the observer of this process, so `sink` gets
+/// only its output, and what is untracked about its standard streams and signals.
+pub(crate) fn stand_in_for(command: &Command, sink: &mut dyn EventSink) -> io::Result<Ended> {
+    system::stand_in_for(command, sink)
 }
 
 /// Runs a command for a program that embeds evalmesh, and returns its standard output and error.

@@ -59,6 +59,17 @@ pub(super) fn run(command: &Command, sink: &mut dyn EventSink) -> io::Result<End
     run_with(command, sink, write_output)
 }
 
+pub(super) fn stand_in_for(command: &Command, sink: &mut dyn EventSink) -> io::Result<Ended> {
+    run(command, sink)
+}
+
+/// No process is observed here.
+pub(super) fn become_stand_in() {}
+
+pub(super) fn ask(_: &Command, _: Vec<u8>) -> Option<Vec<u8>> {
+    None
+}
+
 /// Fails: a command that cannot be observed is captured with the standard library.
 pub(super) fn capture(
     _: &Command,

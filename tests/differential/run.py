@@ -26,7 +26,7 @@ import time
 import builds
 import scripts
 from process import Wrong
-from twins import HIT, KEPT, Setting, Twins
+from twins import HIT, KEPT, PART_HIT, Setting, Twins
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 EVALMESH = os.path.abspath(os.environ.get("EVALMESH", ROOT / "target/debug/evalmesh"))
@@ -160,11 +160,16 @@ def main():
         if "panicked at" in (logged := log.read()) or node.poll() is not None:
             failed += 1
             print(f"FAILED: the node has panicked or ended\n{logged[-4000:]}")
+    part_hits = counts.pop(PART_HIT, 0)
     if counts.total() >= ENOUGH_RUNS and counts[HIT] < LEAST_SHARE_OF_HITS * counts.total():
         failed += 1
         print("FAILED: there are next to no hits")
+    if counts.total() >= ENOUGH_RUNS and not part_hits:
+        failed += 1
+        print("FAILED: no part has hit")
     not_kept = counts.total() - counts[HIT] - counts[KEPT]
     print(f"{counts[HIT]} hits, {counts[KEPT]} cached, {not_kept} not cached")
+    print(f"{part_hits} hits of parts")
     print(f"{passed} passed, {failed} failed")
     return int(failed > 0)
 

@@ -117,6 +117,9 @@ PYTHON_PROGRAMS = [
 STDIN_READS = ["cat", "wc -c", "head -c 2", 'read -r line; echo "$line"', "cat > <f>"]
 ENDINGS = ["exit 0"] * 8 + ["[ -f <f> ]", "grep -qs 1 <f>", "exit 3", "kill -TERM $$"]
 LONG_OUTPUT = "seq 100000"
+# Runs a line as a nested run in the observed twin, and in a shell of its own in both.
+PART = 'part() { ${EVALMESH_INSIDE:+"$EVALMESH" run} sh -c "$1"; }'
+PART_USES = ["{}", "{}", "{}", "{} | cksum", "{} > captured", "{} 2>&1 & wait", "echo 1 | {}"]
 EDITS = [
     "echo <w> > <f>",
     "echo <w> > <f>",
@@ -189,7 +192,7 @@ class ScriptTrial:
                     yield dataclasses.replace(self, **{name: items[:index] + items[index + 1 :]})
 
     def play(self, twins):
-        script = "\n".join(["echo begin", *self.lines, "echo end || exit 9", self.ending])
+        script = "\n".join([PART, "echo begin", *self.lines, "echo end || exit 9", self.ending])
         argv = [self.shell, "script"] if self.is_in_file else [self.shell, "-c", script]
         setup = f"{self.marker}; {SETUP}{SETUP_MANY if 'many/' in script else ''}"
         if self.is_in_file:
@@ -250,7 +253,7 @@ def generate(random, is_disk_temporary):
         steps.append(
             ("ran" if number and is_plain and random.random() < 0.1 else "run", conditions)
         )
-    return ScriptTrial(
+    trial = ScriptTrial(
         place=place,
         project=random.choice(PROJECTS),
         marker=random.choice(MARKERS),
@@ -260,6 +263,18 @@ def generate(random, is_disk_temporary):
         ending=words.fill(ENDINGS),
         steps=steps,
     )
+    if random.random() < 0.4 and not is_long:
+        return dataclasses.replace(trial, lines=[as_part(line, random) for line in lines])
+    return trial
+
+
+def as_part(line, random):
+    """The line in up to two nested runs."""
+    for _ in range(random.choice([0, 1, 1, 1, 2])):
+        line = f"{PART}; {line}" if line.startswith(("part ", "echo 1 | part ")) else line
+        line = random.choice(PART_USES).format(f"part {shlex.quote(line)}")
+        line += "; echo $?"
+    return line
 
 
 def changes(random, words, number):

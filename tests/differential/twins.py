@@ -19,13 +19,14 @@ from process import USUAL, Wrong
 
 BARE, OBSERVED = "bare", "observed"
 HIT, KEPT, NOT_KEPT, NO_REPORT = "hit", "cached", "not cached", "without a report"
+PART_HIT = "cached part"
 
 # The lines of `run --verbose`, and what each says about the run. Any other line is a failure.
 REPORTS = [
     (rb"same inputs", HIT),
     (rb"ran, [^,]*, cached", KEPT),
     (rb"ran, .*not cached", NOT_KEPT),
-    (rb"(looking for the answer|waiting for)", None),
+    (rb"(looking for the answer|waiting for|parts: |part not cached)", None),
 ]
 OWN_LINE = re.compile(rb"evalmesh: ([^\n]*)\n")
 
@@ -52,6 +53,7 @@ class Twins:
             "HOME": str(self.root / "home"),
             "TMPDIR": str(self.root / "tmp"),
             "TREE": str(self.root),
+            "EVALMESH": setting.evalmesh,
             # Part of every key, so that a trial plays alone as it does among others.
             "TRIAL": self.top.name,
         }
@@ -115,6 +117,7 @@ class Twins:
                 raise Wrong("unexpected message", line.decode(errors="replace"))
             source = next(filter(None, meanings), source)
         self.counts[source] += 1
+        self.counts[PART_HIT] += sum(map(int, re.findall(r"parts: \d+ ran, (\d+) cached", said)))
         outcome.stdout = OWN_LINE.sub(b"", outcome.stdout)
         outcome.stderr = OWN_LINE.sub(b"", outcome.stderr)
         return outcome, source

@@ -6,6 +6,7 @@ mod checkouts;
 mod descriptors;
 mod explanations;
 mod origins;
+mod parts;
 mod rebuilds;
 mod settings;
 mod shells;

@@ -11,6 +11,7 @@
 pub(super) mod init;
 pub(super) mod ran;
 pub(super) mod reports;
+pub(super) mod stand_in;
 mod text;
 
 use std::ffi::OsString;
@@ -25,8 +26,8 @@ use super::command_node::NodeArgs;
 use super::names::Names;
 use super::{Failure, background, exit, note, print_text, runtime};
 use crate::commands::{
-    self, Doubt, NESTED_RUN_VAR, Outcome, Provenance, Question, RunError, SettingsError,
-    Unrecordable, explain, find_program,
+    self, Doubt, NESTED_RUN_VAR, Outcome, PartCache, Provenance, Question, RunError, SettingsError,
+    Unrecordable, explain, find_program, with_probability,
 };
 use crate::error::EvalError;
 use crate::id::Digest;
@@ -60,6 +61,10 @@ pub(super) struct Options {
     /// Cache the answer on this machine only.
     #[arg(help_heading = HEADING, long)]
     local: bool,
+    /// Do not cache the compilers, tests and nested runs within the command on their own.
+    #[arg(help_heading = HEADING, long, env = "EVALMESH_NO_PARTS")]
+    #[arg(value_parser = clap::builder::FalseyValueParser::new())]
+    no_parts: bool,
     /// Do not run the command: say whether it would hit, and if not, why.
     #[arg(help_heading = HEADING, long)]
     explain: bool,
@@ -69,12 +74,32 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// The first given option that is an error with a wasm or GPU program. `--max-age` and
-    /// `--verify` are ignored there.
+    /// The first given option that is an error with a wasm or GPU program. `--max-age`,
+    /// `--no-parts` and `--verify` are ignored there.
     pub(super) fn command_only_option(&self) -> Option<&'static str> {
         let given =
             [("--local", self.local), ("--explain", self.explain), ("--forget", self.forget)];
         given.into_iter().find_map(|(name, is_given)| is_given.then_some(name))
+    }
+
+    /// The `Host` that looks up and records answers through a node.
+    fn host(
+        &self,
+        client: Arc<Client>,
+        accept: Option<Accept>,
+        data_dir: &Path,
+    ) -> Result<Host, Failure> {
+        let host = Host::from(client).max_age(self.max_age.unwrap_or(DEFAULT_MAX_AGE));
+        let host = if let Some(accept) = accept { host.accept(accept) } else { host };
+        Ok(if self.local { host.scope(local_scope(data_dir)?) } else { host })
+    }
+
+    fn part_cache(&self, host: &Host, policy: Policy) -> Option<PartCache> {
+        (!self.no_parts).then(|| PartCache {
+            host: host.clone(),
+            is_fresh: policy == Policy::WriteOnly,
+            verified_percent: self.verify.unwrap_or_default(),
+        })
     }
 }
 
@@ -104,6 +129,23 @@ pub(super) struct Invocation<'a> {
 pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     let Invocation { argv, mut policy, accept, timeout, options, node, is_verbose, hit_marker } =
         invocation;
+    // `--verify` skips the lookup at random, so that the command runs again. If its outcome differs
+    // from the cached one, `evalmesh flaky` lists it.
+    if options.verify.is_some_and(with_probability) && policy == Policy::Normal {
+        policy = Policy::WriteOnly;
+    }
+    let is_nested = std::env::var_os(NESTED_RUN_VAR).is_some();
+    let must_not_run = policy == Policy::Replay || options.explain || options.forget;
+    // A part has the trust, scope and limits of the outer command, so it cannot ask for its own.
+    let has_own_terms =
+        accept.is_some() || timeout.is_some() || options.max_age.is_some() || options.local;
+    if is_nested
+        && !must_not_run
+        && !has_own_terms
+        && let Some(ended) = stand_in::run_nested(argv, policy == Policy::WriteOnly)
+    {
+        return ended;
+    }
     let question = parse_question(argv)?;
     let withheld = question.as_ref().map(Question::withheld_variables).unwrap_or_default();
     let unobserved = || run_unobserved(argv, timeout, &withheld);
@@ -113,9 +155,6 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         }
         unobserved()
     };
-    // If an outer `evalmesh run` observes this process, it caches this command as part of its own.
-    let is_nested = std::env::var_os(NESTED_RUN_VAR).is_some();
-    let must_not_run = policy == Policy::Replay || options.explain || options.forget;
     let Some(mut question) = question.filter(|it| !is_nested && it.is_cacheable()) else {
         if must_not_run {
             let message = "this command cannot be cached here, so it has no answer";
@@ -125,11 +164,6 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     };
     question.timeout = timeout;
     let question = Arc::new(question);
-    // `--verify` skips the lookup at random, so that the command runs again. If its outcome differs
-    // from the cached one, `evalmesh flaky` lists it.
-    if options.verify.is_some_and(with_probability) && policy == Policy::Normal {
-        policy = Policy::WriteOnly;
-    }
     let data_dir = node.data.resolve()?;
     runtime()?.block_on(async {
         let client = match connect(node, &data_dir).await {
@@ -141,11 +175,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             }
         };
         let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
-        // The `Host` looks up and records answers through the node.
-        let host =
-            Host::from(Arc::clone(&client)).max_age(options.max_age.unwrap_or(DEFAULT_MAX_AGE));
-        let host = if let Some(accept) = accept { host.accept(accept) } else { host };
-        let host = if options.local { host.scope(local_scope(&data_dir)?) } else { host };
+        let host = options.host(Arc::clone(&client), accept, &data_dir)?;
         if options.explain {
             let lines = explain::explain(&host, &data_dir, &question).await?;
             let lines = lines.iter().map(|line| format!("{}\n", one_line(line)));
@@ -162,7 +192,8 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
                 note!("evalmesh: waiting for the same command in {}", one_line(runner));
             }
         };
-        match Box::pin(commands::run(&host, &data_dir, &question, policy, &on_wait)).await {
+        let parts = options.part_cache(&host, policy);
+        match Box::pin(commands::run(&host, &data_dir, &question, policy, parts, &on_wait)).await {
             Ok(outcome) => {
                 if let (Provenance::Replayed { .. }, Some(marker)) =
                     (&outcome.provenance, hit_marker)
@@ -209,6 +240,9 @@ fn report(
     }
     let is_urgent = matches!(&outcome.provenance, Provenance::Ran(Err(why))
         if why.is_due_to_observation() || matches!(why, Unrecordable::UnmatchedInput(_)));
+    for line in text::parts(&outcome.parts).iter().filter(|_| is_verbose) {
+        note!("evalmesh: {}", one_line(line));
+    }
     if is_verbose || is_urgent {
         note!("evalmesh: {}", one_line(&summary(outcome, record)));
     }
@@ -224,12 +258,22 @@ fn report(
     }
 }
 
-/// Runs a build for a shim: observed, but neither looked up nor recorded. Returns `None` if it has
-/// not run, because it cannot be observed.
-pub(super) fn observe_build(argv: &[OsString], data_dir: &Path) -> Option<Result<u8, Failure>> {
+/// Runs a build for a shim: observed, but only its parts are looked up and recorded. Returns `None`
+/// if it has not run, because it cannot be observed.
+pub(super) fn observe_build(
+    argv: &[OsString],
+    options: &Options,
+    node: &NodeArgs,
+) -> Option<Result<u8, Failure>> {
     let question =
         parse_question(argv).ok()?.filter(|_| observe::IS_POSSIBLE && observe::is_allowed())?;
-    let outcome = commands::observe_build(data_dir, &question).ok()?;
+    let (question, data_dir) = (Arc::new(question), node.data.resolve().ok()?);
+    let outcome = runtime().ok()?.block_on(async {
+        let client = if options.no_parts { None } else { connect(node, &data_dir).await.ok() };
+        let host = client.and_then(|it| options.host(Arc::new(it), None, &data_dir).ok());
+        let parts = host.and_then(|host| options.part_cache(&host, Policy::Normal));
+        commands::observe_build(&data_dir, &question, parts).await.ok()
+    })?;
     Some(report(&outcome, &question, None, false))
 }
 
@@ -257,12 +301,6 @@ fn local_scope(data_dir: &Path) -> Result<Name, Failure> {
         crate::node::secret(data_dir).map_err(|error| Failure::unreadable(data_dir, &error))?;
     let secret = Digest::from_bytes(blake3::derive_key(context, &key));
     Ok(format!("local-{secret}").parse().map_err(EvalError::from)?)
-}
-
-/// Returns `true` with this probability.
-fn with_probability(percent: f64) -> bool {
-    let random = crate::node::random().map_or(0, u32::from_le_bytes);
-    f64::from(random) < percent / 100.0 * f64::from(u32::MAX)
 }
 
 /// The question that a command line asks. `None` if the line is not UTF-8.

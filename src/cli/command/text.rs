@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::cli::names::Names;
 use crate::cli::printable;
-use crate::commands::{Outcome, Provenance};
+use crate::commands::{Outcome, Provenance, Tally};
 use crate::node::unix_micros;
 use crate::record::Record;
 
@@ -50,6 +50,23 @@ pub(super) fn summary(outcome: &Outcome, record: Option<(&Record, &Names)>) -> S
             format!("same inputs{age_and_node}; saved {saved}")
         }
     }
+}
+
+/// The lines for `--verbose` about the parts of a command, if it had any.
+pub(super) fn parts(tally: &Tally) -> Vec<String> {
+    const MAX_NAMED: usize = 3;
+    const MAX_LINE_CHARS: usize = 60;
+    let Tally { ran, cached, saved, uncached, .. } = tally;
+    let describe = |(line, why): &(String, _)| {
+        // Paths make up most of such a line.
+        let words: Vec<_> = line.split(' ').filter_map(|word| word.rsplit('/').next()).collect();
+        let line: String = words.join(" ").chars().take(MAX_LINE_CHARS).collect();
+        format!("part not cached: `{line}`: {why}")
+    };
+    let saved =
+        if *cached > 0 { format!("; saved {}", format_duration(*saved)) } else { String::new() };
+    let sum = (ran + cached > 0).then(|| format!("parts: {ran} ran, {cached} cached{saved}"));
+    uncached.iter().take(MAX_NAMED).map(describe).chain(sum).collect()
 }
 
 /// The note after a failure of a command that did not get these variables.

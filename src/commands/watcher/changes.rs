@@ -243,6 +243,7 @@ impl Watcher<'_> {
         {
             self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
         }
+        self.was_absent.insert(path.to_owned(), input::is_absent(changed.before));
         self.changed.insert(path.to_owned(), changed);
         if self.changed.len() > MAX_INPUTS {
             self.mark_unrecordable(Unrecordable::TooManyFiles);

@@ -28,6 +28,7 @@ use crate::commands::output::Output;
 use crate::commands::profile::Contents;
 use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::Unrecordable;
+use crate::id::ContentId;
 use crate::observe::Untracked;
 
 /// What a command did.
@@ -54,6 +55,8 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) generated: Generated,
     /// The argument that forbids a replay.
     pub(in crate::commands) always_runs: Option<String>,
+    /// The ids of the answers of its parts.
+    pub(in crate::commands) parts: Vec<ContentId>,
 }
 
 impl Watcher<'_> {
@@ -117,6 +120,7 @@ impl Watcher<'_> {
             last_run_files: last_run.cloned().collect(),
             generated: self.generated(written, &listings),
             always_runs: self.processes.always_runs.take(),
+            parts: Vec::new(),
         })
     }
 
@@ -131,7 +135,9 @@ impl Watcher<'_> {
         // reports that it was asked to write, and the files in doubt.
         let is_needed = |path: &PathBuf| {
             let is_cached = || matches!(self.rules.kind(path), PathKind::Cache(_));
-            !self.question.is_check && (self.needed_cache_files.contains(path) || !is_cached())
+            // Another test may expect what a test has left in the temporary folder.
+            (!self.question.is_check || self.question.is_implicit())
+                && (self.needed_cache_files.contains(path) || !is_cached())
         };
         let is_named = |path: &PathBuf| {
             let path = path.to_string_lossy();

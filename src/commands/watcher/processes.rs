@@ -43,7 +43,7 @@ pub(super) struct Unit<'a> {
     pub(super) tool: Option<Tool<'a>>,
     /// What its own processes used, in order.
     pub(super) uses: Vec<Use>,
-    known_uses: HashSet<Use>,
+    known_uses: HashSet<Use, foldhash::fast::RandomState>,
     /// How many uses its parent had when it began.
     pub(super) began_after: usize,
     /// Whether it or a unit below it has changed a file.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::process::read_proc;
-use super::run_in;
+use super::{Mode, run_in};
 use crate::observe::{Command, Ended, EventSink, Untracked};
 
 /// How often the event loop looks for a cancellation while the command is silent.
@@ -35,7 +35,7 @@ pub(in crate::observe) fn capture(
         let ((out_reader, stdout), (err_reader, stderr)) = (io::pipe()?, io::pipe()?);
         let collectors = [collect(out_reader)?, collect(err_reader)?];
         let streams = [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()];
-        let ended = run_in(command, streams, Some(&cancellation), sink)?;
+        let ended = run_in(command, streams, Mode::Embedded(&cancellation), sink)?;
         // As with `Command::output`, the output ends when background processes have closed it too.
         drop((stdout, stderr));
         let [stdout, stderr] =

@@ -154,6 +154,17 @@ pub(super) fn inheritable_fds() -> Vec<RawFd> {
         .collect()
 }
 
+/// The descriptors from which a command of this process may get data, with their names. A file on
+/// standard input has none, because a command can learn its size without being seen to read it.
+pub(super) fn inputs_of(command: &Command) -> Vec<(RawFd, Vec<u8>)> {
+    let stdin = std::io::stdin();
+    let is_file =
+        rustix::fs::fstat(&stdin).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_file());
+    let name = name_of(&stdin).filter(|_| !is_file).unwrap_or_default();
+    let stdin = (!command.has_empty_stdin).then_some((0, name));
+    stdin.into_iter().chain(extra_descriptors(command)).collect()
+}
+
 /// The descriptors above 2 that the command inherits, with their names. Those of a jobserver are
 /// left out: they only limit how many processes run at once.
 fn extra_descriptors(command: &Command) -> BTreeMap<RawFd, Vec<u8>> {

@@ -15,11 +15,13 @@ mod calls;
 mod embedded;
 mod filter;
 mod inherited;
+mod mailbox;
 mod observer;
 mod output;
 mod paths;
 mod process;
 mod programs;
+mod redirect;
 mod signal_set;
 mod signals;
 mod sockets;
@@ -47,6 +49,7 @@ pub(super) use self::embedded::capture;
 use self::filter::Filter;
 pub(super) use self::inherited::is_empty_input;
 use self::inherited::{InheritedFiles, InputPosition};
+pub(super) use self::mailbox::{ask, become_stand_in};
 use self::observer::Observer;
 use self::output::{Captured, Outputs, Streams};
 use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};
@@ -75,22 +78,38 @@ fn run_with(
     streams: Streams<'_>,
     sink: &mut dyn EventSink,
 ) -> io::Result<Ended> {
-    run_in(command, streams, None, sink)
+    run_in(command, streams, Mode::Ordinary, sink)
 }
 
-/// With a `cancellation`, the command is embedded: it takes neither signals nor descriptors from
-/// this process.
+/// See [`super::stand_in_for`].
+pub(super) fn stand_in_for(command: &Command, sink: &mut dyn EventSink) -> io::Result<Ended> {
+    let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
+    run_in(command, [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()], Mode::StandIn, sink)
+}
+
+/// What this process is to the command.
+#[derive(Clone, Copy)]
+enum Mode<'a> {
+    Ordinary,
+    /// The command takes neither signals nor descriptors from this process.
+    Embedded(&'a Cancellation<'a>),
+    /// Another process observes both.
+    StandIn,
+}
+
 fn run_in(
     command: &Command,
     streams: Streams<'_>,
-    cancellation: Option<&Cancellation<'_>>,
+    mode: Mode<'_>,
     sink: &mut dyn EventSink,
 ) -> io::Result<Ended> {
-    let is_embedded = cancellation.is_some();
+    let cancellation = if let Mode::Embedded(it) = mode { Some(it) } else { None };
+    let (is_embedded, is_of_stand_in) = (cancellation.is_some(), matches!(mode, Mode::StandIn));
     // The command writes to `child_fds`. We read pipes and terminals from `captured` while it runs,
     // and regular `files` afterwards. With `relays`, the supervisor takes over the copying if
     // background processes outlive us.
-    let Outputs { captured, relays, child_fds, files, is_lost } = Outputs::open(streams)?;
+    let Outputs { captured, relays, child_fds, files, is_lost } =
+        Outputs::open(streams, is_of_stand_in)?;
     // The control pipe carries signals to the supervisor. The status pipe returns the wait status.
     let (control_reader, control_writer) = pipe_with(PipeFlags::CLOEXEC)?;
     let (status_reader, status_writer) = pipe_with(PipeFlags::CLOEXEC)?;
@@ -113,9 +132,15 @@ fn run_in(
         let (listener_sender, listener_receiver) = sync_channel(1);
         let spawner =
             thread::Builder::new().name("start".into()).spawn_scoped(scope, move || {
-                let listener = install_listener(filter, &listener_sender);
-                let supervisor =
-                    Supervisor { control_reader, status_writer, listener, outputs: relays };
+                let listener =
+                    install_listener((!is_of_stand_in).then_some(filter), &listener_sender);
+                let supervisor = Supervisor {
+                    control_reader,
+                    status_writer,
+                    listener,
+                    outputs: relays,
+                    is_of_stand_in,
+                };
                 let child = spawn(command, streams[0], child_fds, supervisor, is_embedded)?;
                 cancellation.inspect(|it| it.set_supervisor(child.id()));
                 io::Result::Ok(child)
@@ -165,8 +190,9 @@ pub(super) fn is_allowed() -> bool {
     static IS_ALLOWED: LazyLock<bool> = LazyLock::new(|| {
         let (sender, _listener) = sync_channel(1);
         // A filter cannot be removed, so try it on a throwaway thread.
-        let thread =
-            thread::spawn(move || install_listener(&Filter::new(false, &[]), &sender).is_some());
+        let thread = thread::spawn(move || {
+            install_listener(Some(&Filter::new(false, &[])), &sender).is_some()
+        });
         thread.join().unwrap_or(false)
     });
     *IS_ALLOWED
@@ -175,12 +201,13 @@ pub(super) fn is_allowed() -> bool {
 /// Installs the filter on the current thread. Sends the listener to the event loop's thread, and
 /// returns its descriptor for the supervisor. Both get `None` if the installation fails.
 fn install_listener(
-    filter: &Filter,
+    filter: Option<&Filter>,
     sender: &SyncSender<Option<Listener>>,
 ) -> Option<Arc<OwnedFd>> {
     // This fails in some sandboxes, and if this process is itself observed.
-    let listener =
-        is_supported().then(|| sys::install_filter(filter.instructions()).ok()).flatten();
+    let listener = filter
+        .filter(|_| is_supported())
+        .and_then(|it| sys::install_filter(it.instructions()).ok());
     let fd = listener.as_ref().map(|listener| Arc::clone(&listener.fd));
     sender.send(listener).ok()?;
     fd

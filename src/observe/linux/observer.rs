@@ -12,9 +12,11 @@
 mod descriptors;
 mod handlers;
 mod network;
+mod stand_ins;
 
 use std::ffi::{OsString, c_int};
 use std::io;
+use std::ops::ControlFlow;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
@@ -141,6 +143,9 @@ impl Observer {
         let pid = self.tree.enter(notification.pid, sink);
         let is_native = notification.arch == NATIVE_ARCH;
         let call = call.filter(|_| is_native);
+        if let ControlFlow::Break(errno) = self.serve_stand_in(notification, pid, call, sink) {
+            return errno;
+        }
         if let Some(errno) = self.watch_signals(notification, pid, call, sink) {
             return Some(errno);
         }
@@ -160,7 +165,7 @@ impl Observer {
                         return Some(ERESTARTNOINTR);
                     }
                 }
-                None => self.tree.begin_exec(notification.pid, None, sink),
+                None => self.tree.begin_exec(notification.pid, None, false, sink),
             },
             _ if !sink.is_tracking() => {}
             Some(call) => {
@@ -269,6 +274,7 @@ impl Observer {
                 if pid != 0 && !self.tree.contains(pid) {
                     sink.on_untracked(Untracked::Processes);
                 }
+                sink.on_contact(self.tree.number_of(pid));
             }
             // The flags are the first field of `struct clone_args`.
             Syscall::Clone3 => match self.memory.read_u64(notification.pid, args[0]) {
@@ -405,11 +411,11 @@ impl Observer {
         if !path.exists() {
             return false;
         }
-        self.tree.begin_exec(notification.pid, Some(path.to_owned()), sink);
         let cwd = || {
             OsString::from_vec(read_proc_link(notification.pid, "cwd").unwrap_or_default()).into()
         };
         let program = programs::inspect(path, cwd);
+        self.tree.begin_exec(notification.pid, Some(path.to_owned()), program.has_loader(), sink);
         for interpreter in &program.interpreters {
             sink.on_access(interpreter, Access::Execute);
         }

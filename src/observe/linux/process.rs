@@ -100,6 +100,14 @@ pub(super) fn status_field(pid: u32, name: &str) -> Option<String> {
     Some(value.trim().to_owned())
 }
 
+/// A value that the kernel gave to a program at its start; see `getauxval(3)`.
+pub(super) fn auxiliary_value(pid: u32, kind: u64) -> Option<u64> {
+    let vector = read_proc(pid, "auxv").ok()?;
+    let (words, _) = vector.as_chunks::<8>();
+    let entry = words.chunks_exact(2).find(|it| u64::from_ne_bytes(it[0]) == kind)?;
+    Some(u64::from_ne_bytes(entry[1]))
+}
+
 /// Facts from the `stat` file of a thread.
 #[derive(Clone, Copy)]
 pub(super) struct Stat {
@@ -108,6 +116,8 @@ pub(super) struct Stat {
     pub(super) started: u64,
     /// Whether its id is also that of its process.
     pub(super) is_leader: bool,
+    /// The address at which its stack began.
+    pub(super) stack: u64,
 }
 
 impl Stat {
@@ -123,6 +133,7 @@ impl Stat {
             parent: field(4)?.parse().ok()?,
             started: field(22)?.parse().ok()?,
             is_leader: field(38)? != "-1",
+            stack: field(28)?.parse().ok()?,
         })
     }
 }

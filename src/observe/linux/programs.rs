@@ -30,6 +30,16 @@ pub(super) struct Program {
     pub(super) gains_privileges: bool,
 }
 
+impl Program {
+    /// Whether glibc's loader starts it, which makes an intercepted call before the program runs.
+    pub(super) fn has_loader(&self) -> bool {
+        let name = self.interpreters.last().and_then(|path| path.file_name());
+        name.is_some_and(|name| name.as_bytes().starts_with(b"ld-linux"))
+            && !self.is_foreign
+            && !self.gains_privileges
+    }
+}
+
 /// Inspects a file that is about to be executed. `cwd` supplies the base for a relative interpreter
 /// path. An unreadable file yields no interpreters.
 pub(super) fn inspect(file: &Path, cwd: impl Fn() -> PathBuf) -> Program {

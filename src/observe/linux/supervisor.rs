@@ -34,6 +34,8 @@ pub(super) struct Supervisor {
     pub(super) listener: Option<Arc<OwnedFd>>,
     /// Standard output and error of the command. `None` if a stream is not relayed or was closed.
     pub(super) outputs: [Option<Relay>; 2],
+    /// Whether the observer stands in for the command, so that killing it is meant for the command.
+    pub(super) is_of_stand_in: bool,
 }
 
 /// An output stream of the command, which the supervisor copies once the observer has left.
@@ -79,6 +81,9 @@ impl Supervisor {
                 self.handle_signals(signalfd, command_pid);
             }
             if has_message && !self.handle_control_message(command_pid) {
+                if let Some(command_pid) = command_pid.filter(|_| self.is_of_stand_in) {
+                    sys::send_signal(command_pid, libc::SIGKILL);
+                }
                 self.take_over(signalfd);
             }
         }

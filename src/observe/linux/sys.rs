@@ -34,6 +34,8 @@ pub(super) struct Notification {
     /// The calling convention, as an `AUDIT_ARCH_*` value.
     pub(super) arch: u32,
     pub(super) args: [u64; 6],
+    /// Where the thread goes on after the call.
+    pub(super) return_address: u64,
 }
 
 /// The receiving end of an installed filter.
@@ -97,7 +99,8 @@ pub(super) fn receive(listener: BorrowedFd<'_>) -> io::Result<Notification> {
     // SAFETY: the kernel writes one notification, for which there is room.
     check(unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_RECV, to) })?;
     let libc::seccomp_notif { id, pid, data, .. } = padded.known;
-    Ok(Notification { id, pid, number: data.nr, arch: data.arch, args: data.args })
+    let libc::seccomp_data { nr, arch, args, instruction_pointer } = data;
+    Ok(Notification { id, pid, number: nr, arch, args, return_address: instruction_pointer })
 }
 
 /// Whether the thread is still suspended in this call. If not, it may have been killed and its pid

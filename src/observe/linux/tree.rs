@@ -9,7 +9,9 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::process::{MemoryReader, Stat, read_proc, read_proc_link, status_field};
+use super::process::{
+    MemoryReader, Stat, auxiliary_value, read_proc, read_proc_link, status_field,
+};
 use super::signal_set::Handlers;
 use crate::observe::{EventSink, Process, Program};
 
@@ -41,9 +43,22 @@ pub(super) struct Member {
     pub(super) handlers: Handlers,
     /// Whether a thread other than the first has made a call.
     pub(super) has_threads: bool,
+    pub(super) role: Role,
     number: usize,
     started: Option<u64>,
     exec: Option<PendingExec>,
+}
+
+/// How far a process has become a stand-in.
+#[derive(Default)]
+pub(super) enum Role {
+    #[default]
+    Ordinary,
+    /// It has just started this program, for which the sink wants a stand-in.
+    Wanted(Box<Program>),
+    /// Its next call executes the stand-in.
+    Redirected,
+    StandIn,
 }
 
 /// An `exec` whose outcome is not known yet.
@@ -51,6 +66,7 @@ struct PendingExec {
     thread: u32,
     /// `None` for a file without a path.
     path: Option<PathBuf>,
+    has_loader: bool,
     image_before: Option<ImageId>,
 }
 
@@ -99,6 +115,7 @@ impl ProcessTree {
         &mut self,
         thread: u32,
         path: Option<PathBuf>,
+        has_loader: bool,
         sink: &mut dyn EventSink,
     ) {
         let Some(pid) = self.threads.get(&thread).map(|thread| thread.pid) else { return };
@@ -112,23 +129,29 @@ impl ProcessTree {
         }
         let image_before = image_id(&mut self.memory, thread);
         if let Some(member) = self.members.get_mut(&pid) {
-            member.exec = Some(PendingExec { thread, path, image_before });
+            member.exec = Some(PendingExec { thread, path, has_loader, image_before });
             sink.set_current_process(member.number);
         }
     }
 
     /// Whether `pid` or one of its ancestors is a known thread or process of the command.
     pub(super) fn contains(&self, pid: u32) -> bool {
+        self.number_of(pid).is_some()
+    }
+
+    /// The number of that process.
+    pub(super) fn number_of(&self, pid: u32) -> Option<usize> {
         let own_pid = std::process::id();
         let mut next = Some(pid);
         // Stop at init or at this process, which started the command.
         while let Some(pid) = next.filter(|pid| *pid > 1 && *pid != own_pid) {
-            if self.threads.contains_key(&pid) || self.members.contains_key(&pid) {
-                return true;
+            let leader = self.threads.get(&pid).map_or(pid, |thread| thread.pid);
+            if let Some(member) = self.members.get(&leader) {
+                return Some(member.number);
             }
             next = Stat::of(pid).map(|stat| stat.parent);
         }
-        false
+        None
     }
 
     /// Announces a process unless it is known, and before it its unknown ancestors.
@@ -157,8 +180,8 @@ impl ProcessTree {
             sink.on_process(Process { parent: parent_number, program: None });
             let inherited = parent.and_then(|parent| self.members.get(&parent));
             let handlers = inherited.map(|parent| parent.handlers.inherited()).unwrap_or_default();
-            let number = self.announced;
-            let member = Member { handlers, has_threads: false, number, started, exec: None };
+            let (number, role) = (self.announced, Role::Ordinary);
+            let member = Member { handlers, has_threads: false, role, number, started, exec: None };
             self.members.insert(pid, member);
             self.announced += 1;
             parent = Some(pid);
@@ -180,6 +203,10 @@ impl ProcessTree {
             member.exec.take_if(|exec| caller == Some(exec.thread));
         } else if let Some(program) = read_program(pid, exec.path.clone()) {
             sink.on_process(Process { parent: Some(member.number), program: Some(program) });
+            if exec.has_loader && caller == Some(pid) && sink.wants_stand_in() {
+                let program = read_program(pid, exec.path.clone());
+                member.role = program.map(|it| Role::Wanted(Box::new(it))).unwrap_or_default();
+            }
             member.number = self.announced;
             (member.exec, member.handlers, member.has_threads) = (None, Handlers::default(), false);
             self.announced += 1;
@@ -196,11 +223,8 @@ fn is_same(started: Option<u64>, now: Option<Stat>) -> bool {
 
 /// `None` if the process is gone or may not be inspected.
 fn image_id(memory: &mut MemoryReader, thread: u32) -> Option<ImageId> {
-    let vector = read_proc(thread, "auxv").ok()?;
-    let (words, _) = vector.as_chunks::<8>();
-    let entry = words.chunks_exact(2).find(|it| u64::from_ne_bytes(it[0]) == libc::AT_RANDOM)?;
     let mut id = ImageId::default();
-    memory.read(thread, u64::from_ne_bytes(entry[1]), &mut id).ok()?.then_some(id)
+    memory.read(thread, auxiliary_value(thread, libc::AT_RANDOM)?, &mut id).ok()?.then_some(id)
 }
 
 /// `None` if the process is gone, or still in the middle of `exec`.

@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use crate::commands::input::{self, Input, Inputs, Kind};
+use crate::commands::part::PartKind;
 use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::Unrecordable;
 use crate::commands::watcher::{AccessedPath, Exposure, Watcher, exists, fingerprint};
@@ -43,6 +44,10 @@ impl Watcher<'_> {
         if it.is_probed && !is_output && !path.starts_with(&dirs.workspace) {
             return None;
         }
+        // A compiler's temporary files have other names each time.
+        if is_output && self.is_compiler() && input::is_absent(it.fingerprint) && !exists(path) {
+            return None;
+        }
         // The tool makes this folder if it is missing.
         if it.exposure < Exposure::Content
             && self.question.is_check
@@ -69,8 +74,12 @@ impl Watcher<'_> {
         Some((Input::at(kind, path, dirs), fingerprint))
     }
 
+    fn is_compiler(&self) -> bool {
+        self.question.part_kind() == Some(PartKind::Compiler)
+    }
+
     /// Whether the command changed this path. Moving a directory changes all paths below it, too.
-    pub(super) fn is_own_change(&self, path: &Path) -> bool {
+    pub(in crate::commands::watcher) fn is_own_change(&self, path: &Path) -> bool {
         self.is_changed(path)
             || !self.moved_dirs.is_empty()
                 && path.ancestors().any(|it| self.moved_dirs.contains(it))

@@ -43,7 +43,10 @@ impl Observer {
                 }
             }
             Socket::Bind => self.report_bind(notification, sink),
-            Socket::Accept => self.sockets.mark_as_server(),
+            Socket::Accept => {
+                self.sockets.mark_as_server();
+                sink.on_contact(None);
+            }
             Socket::Connect => self.check_peer(notification, args[1], args[2], sink),
             Socket::SendTo => self.check_peer(notification, args[4], args[5], sink),
             Socket::SendMessage => self.check_message(notification, args[1], sink),
@@ -92,6 +95,7 @@ impl Observer {
             Some(Address::Internet(ip, port)) => {
                 // Register the sending socket too: its peer may respond to it.
                 self.sockets.add(pid, fd);
+                sink.on_contact(None);
                 if !self.sockets.is_internal_peer(pid, fd, ip, port) {
                     sink.on_untracked(Untracked::Network);
                 }
@@ -100,7 +104,9 @@ impl Observer {
                 let target = self.resolve(notification, RawPath::from_cwd(path), sink);
                 let Some(path) = target.path_or_report(sink) else { return };
                 match fs::canonicalize(&path) {
-                    Ok(path) if self.sockets.is_internal_name(path.as_os_str().as_bytes()) => {}
+                    Ok(path) if self.sockets.is_internal_name(path.as_os_str().as_bytes()) => {
+                        sink.on_contact(None);
+                    }
                     // glibc asks nscd about users and hosts. It is taken to mirror `/etc`.
                     Ok(path) if path == Path::new("/run/nscd/socket") => {}
                     Ok(_) => sink.on_untracked(Untracked::Socket),
@@ -108,7 +114,9 @@ impl Observer {
                     Err(_) => sink.on_access(&path, Access::Stat),
                 }
             }
-            Some(Address::Abstract(name)) if self.sockets.is_internal_name(&name) => {}
+            Some(Address::Abstract(name)) if self.sockets.is_internal_name(&name) => {
+                sink.on_contact(None);
+            }
             Some(Address::Abstract(_)) => sink.on_untracked(Untracked::Socket),
             Some(Address::Other) => sink.on_untracked(Untracked::Network),
         }
@@ -117,7 +125,12 @@ impl Observer {
     /// Registers a socket and its address as the command's own.
     fn report_bind(&mut self, notification: &Notification, sink: &mut dyn EventSink) {
         self.sockets.add(notification.pid, int_arg(notification.args[0]));
-        match self.read_address(notification, notification.args[1], notification.args[2], sink) {
+        let address =
+            self.read_address(notification, notification.args[1], notification.args[2], sink);
+        if !matches!(address, None | Some(Address::None | Address::Netlink)) {
+            sink.on_contact(None);
+        }
+        match address {
             Some(Address::Path(path)) => {
                 let target = self.resolve(notification, RawPath::from_cwd(path), sink);
                 let Some(path) = target.path_or_report(sink) else { return };

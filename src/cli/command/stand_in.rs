@@ -1,0 +1,42 @@
+//! This executable as a stand-in for a part of an observed command; see `commands::parts`.
+
+use std::ffi::OsString;
+use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
+
+use super::exec;
+use crate::cli::{Failure, exit};
+use crate::{commands, observe};
+
+/// Stands in for the program that this process was redirected from. `None` if it was not.
+pub(in crate::cli) fn run_if_redirected() -> Option<Result<u8, Failure>> {
+    let mut words = std::env::args_os();
+    let program = words.next().filter(|name| name == observe::STAND_IN_NAME).and(words.next())?;
+    let (program, argv) = (Path::new(&program), words.collect::<Vec<_>>());
+    argv.first()?;
+    Some(run(program, &argv, &[], false).unwrap_or_else(|| exec(program, &argv, &[])))
+}
+
+/// Like [`run`], for the command line of a nested `evalmesh run`.
+pub(super) fn run_nested(argv: &[OsString], is_fresh: bool) -> Option<Result<u8, Failure>> {
+    let withheld = commands::embedded::withheld_variables(Path::new(".")).ok()?;
+    run(&commands::find_program(Path::new(argv.first()?))?, argv, &withheld, is_fresh)
+}
+
+/// Replays or runs a part, and returns its exit status. `None` if it is no part, and has not run.
+fn run(
+    program: &Path,
+    argv: &[OsString],
+    withheld: &[OsString],
+    is_fresh: bool,
+) -> Option<Result<u8, Failure>> {
+    Some(match commands::stand_in(program.to_owned(), argv, withheld, is_fresh)? {
+        Ok(status) => {
+            status.signal().inspect(|signal| observe::end_with_signal(*signal));
+            Ok(commands::shell_status(status))
+        }
+        Err(error) => {
+            Err(Failure::new(exit::FAILED, format!("{}: {error}", program.display()), None))
+        }
+    })
+}

@@ -1,0 +1,146 @@
+//! Passes each event to the watchers of the command and of the parts that its process belongs to.
+
+use std::os::fd::RawFd;
+use std::path::Path;
+
+use super::message::Message;
+use super::{Known, Parts};
+use crate::commands::part::PartKind;
+use crate::commands::unrecordable::Unrecordable;
+use crate::commands::watcher::Watcher;
+use crate::memo::entry::Key;
+use crate::observe::{Access, Change, Channel, EventSink, Process, Untracked};
+
+impl EventSink for Parts<'_, '_> {
+    fn on_process(&mut self, process: Process) {
+        let parent = process.parent.and_then(|number| self.processes.get(number));
+        let mut known = parent.cloned().unwrap_or_default();
+        known.parts.retain_mut(|(part, number)| {
+            let process = Process { parent: Some(*number), program: process.program.clone() };
+            self.running.get_mut(part).map(|part| *number = part.announce(process)).is_some()
+        });
+        known.rule = None;
+        if let Some(program) = &process.program
+            && !std::mem::take(&mut known.is_stand_in)
+            && !known.is_in_leaf
+        {
+            self.whole.set_current_process(process.parent.unwrap_or(usize::MAX));
+            let names = [&program.path, &program.executable].map(|it| it.to_string_lossy());
+            let args = program.args.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned());
+            let args: Vec<_> = args.collect();
+            let (profiles, launchers) = (self.question.project.profiles(), self.whole.profiles());
+            let rule =
+                profiles.part_rule(&launchers, &program.path, &[&names[0], &names[1]], &args);
+            let line = || args.iter().fold(Key::new("part").with(&*names[0]), Key::with).finish();
+            known.rule = rule.map(|rule| (rule, line()));
+        }
+        self.whole.on_process(process);
+        known.is_in_leaf |= known.rule.is_some_and(|(rule, _)| rule.kind == PartKind::Test)
+            || self.whole.profiles().iter().any(|profile| profile.compiles);
+        self.current = self.processes.len();
+        self.processes.push(known);
+    }
+
+    fn set_current_process(&mut self, number: usize) {
+        self.current = number;
+        self.whole.set_current_process(number);
+    }
+
+    fn is_tracking(&self) -> bool {
+        self.whole.is_tracking() || !self.running.is_empty()
+    }
+
+    fn on_access(&mut self, path: &Path, how: Access) {
+        self.each_watcher(|watcher| watcher.on_access(path, how));
+    }
+
+    fn on_change(&mut self, path: &Path, how: Change<'_>) {
+        self.check_conflict(path);
+        if let Change::Rename { to } = how {
+            self.check_conflict(to);
+        }
+        self.each_watcher(|watcher| watcher.on_change(path, how));
+    }
+
+    fn on_untracked(&mut self, what: Untracked) {
+        self.each_watcher(|watcher| watcher.on_untracked(what));
+    }
+
+    fn on_processor_info(&mut self) {
+        self.each_watcher(|watcher| watcher.on_processor_info());
+    }
+
+    fn on_terminal_size(&mut self, is_output: bool) {
+        self.each_watcher(|watcher| watcher.on_terminal_size(is_output));
+    }
+
+    fn on_contact(&mut self, other: Option<usize>) {
+        let ends = [Some(self.current), other].map(|it| self.processes.get(it?));
+        for (id, part) in &mut self.running {
+            if belongs_to(ends[0], *id) != belongs_to(ends[1], *id) {
+                part.with(|watcher| watcher.mark_unrecordable(Unrecordable::Contact));
+            }
+        }
+    }
+
+    fn wants_stand_in(&mut self) -> bool {
+        let Some(known) = self.processes.get_mut(self.current) else { return false };
+        // The command itself is cached as a whole.
+        let is_wanted = known.rule.is_some_and(|(_, line)| !self.cheap.contains(line))
+            && self.current > 1
+            && !self.store.is_lost;
+        known.is_stand_in = is_wanted;
+        is_wanted
+    }
+
+    fn on_message(&mut self, message: &[u8], unwatched: &[RawFd]) -> Option<Vec<u8>> {
+        match postcard::from_bytes(message).ok()? {
+            Message::Begin(begin) => postcard::to_stdvec(&self.begin(begin, unwatched)?).ok(),
+            Message::End(end) => self.end(end).and(None),
+        }
+    }
+
+    fn on_output(&mut self, channel: Channel, bytes: &[u8]) -> bool {
+        self.whole.on_output(channel, bytes)
+    }
+}
+
+impl Parts<'_, '_> {
+    pub(super) fn each_watcher(&mut self, mut act: impl FnMut(&mut Watcher<'_>)) {
+        act(self.whole);
+        for (id, number) in self.processes.get(self.current).into_iter().flat_map(|it| &it.parts) {
+            let Some(part) = self.running.get_mut(id) else { continue };
+            part.with(|watcher| {
+                watcher.set_current_process(*number);
+                act(watcher);
+            });
+        }
+    }
+
+    /// If the current process changes the output of a part that it does not belong to, neither that
+    /// part nor its own can tell what it has made.
+    fn check_conflict(&mut self, path: &Path) {
+        let known = self.processes.get(self.current);
+        if self.running.keys().all(|id| belongs_to(known, *id)) {
+            return;
+        }
+        let in_real_dir = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+        let paths = [path.canonicalize().ok(), in_real_dir()];
+        let mut conflicts = Vec::new();
+        for (id, part) in self.running.iter_mut().filter(|(id, _)| !belongs_to(known, **id)) {
+            let is_output =
+                |it: &mut Watcher<'_>| paths.iter().flatten().any(|path| it.is_changed(path));
+            conflicts.extend(part.with(is_output).filter(|is_output| *is_output).map(|_| *id));
+        }
+        for (id, part) in self.running.iter_mut().filter(|_| !conflicts.is_empty()) {
+            if conflicts.contains(id) || belongs_to(known, *id) {
+                let reason = Unrecordable::ChangedDuringRun(path.to_owned());
+                part.with(|watcher| watcher.mark_unrecordable(reason));
+            }
+        }
+    }
+}
+
+fn belongs_to(process: Option<&Known<'_>>, part: usize) -> bool {
+    process.is_some_and(|known| known.parts.iter().any(|(id, _)| *id == part))
+}

@@ -1,0 +1,53 @@
+//! What a stand-in and the observer of its command tell each other.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::commands::question::Streams;
+use crate::observe::{Channel, Untracked};
+
+/// What a program printed, in order.
+pub(super) type Chunks = Vec<(Channel, Vec<u8>)>;
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Message {
+    Begin(Begin),
+    End(End),
+}
+
+/// The program that a stand-in is about to run.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Begin {
+    pub(super) program: PathBuf,
+    pub(super) argv: Vec<String>,
+    pub(super) env: Vec<(OsString, OsString)>,
+    pub(super) cwd: PathBuf,
+    pub(super) streams: Streams,
+    pub(super) umask: u32,
+    /// Whether a cached answer must not be used.
+    pub(super) is_fresh: bool,
+}
+
+/// How it has ended.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct End {
+    /// `None` after a signal.
+    pub(super) code: Option<i32>,
+    pub(super) left_running: bool,
+    pub(super) untracked: Vec<Untracked>,
+    /// `None` if there was too much.
+    pub(super) output: Option<Chunks>,
+}
+
+/// The reply to [`Begin`]. Without one, the stand-in becomes the program.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Order {
+    /// Run it, and report its end.
+    Run,
+    /// Its files are restored. Print this, and succeed.
+    Print(Chunks),
+    /// Some of its files are restored, but not all.
+    Fail(String),
+}

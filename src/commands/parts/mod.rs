@@ -1,0 +1,206 @@
+//! *Parts*: programs within a command that are cached on their own, so that after an edit only what
+//! the edit touched runs again. They are nested `evalmesh run`s, and the compilers, tests and build
+//! scripts that profiles name.
+//!
+//! A part's process is a [stand-in](stand_in()), which asks the observer what to do. On a miss it
+//! runs the program, whose events go to a watcher of the part's own, and to those of the command
+//! and of enclosing parts. On a hit these are told of the recorded inputs and outputs instead.
+//!
+//! Invariant: the command's inputs, outputs and origins are the same whether a part hits or runs.
+//! Only a part that succeeded, and had no contact with the processes around it, is replayed.
+
+mod events;
+mod message;
+mod running;
+mod stand_in;
+mod store;
+
+use std::collections::{BTreeMap, HashSet};
+use std::os::fd::RawFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::message::{Begin, End, Order};
+use self::running::Running;
+pub(crate) use self::stand_in::stand_in;
+pub(crate) use self::store::PartCache;
+use self::store::Store;
+use super::answer::Manifest;
+use super::cache::{Cache, Used};
+use super::history::{CheapParts, History};
+use super::origins::Origins;
+use super::part::{PartKind, PartRule};
+use super::question::Question;
+use super::unrecordable::Unrecordable;
+use super::watcher::Watcher;
+use super::{now, with_probability};
+use crate::id::{ContentId, Digest};
+use crate::observe::{EventSink, Untracked};
+
+/// A test or script that ends sooner costs less than its lookup and its record.
+const MIN_DURATION: Duration = Duration::from_millis(20);
+
+/// What became of the parts of a command.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) ran: usize,
+    pub(crate) cached: usize,
+    /// The time that the cached ones would have taken.
+    pub(crate) saved: Duration,
+    /// The command lines of those that ran and were not recorded, with the reasons.
+    pub(crate) uncached: Vec<(String, Unrecordable)>,
+    /// The ids of their answers.
+    pub(super) ids: Vec<ContentId>,
+}
+
+/// Receives the events of a command that may have parts.
+pub(super) struct Parts<'a, 'w> {
+    question: &'a Question,
+    /// The watcher of the whole command.
+    whole: &'w mut Watcher<'a>,
+    origins: Arc<Origins>,
+    history: &'a History,
+    store: Store,
+    cheap: CheapParts,
+    /// By the observer's numbers.
+    processes: Vec<Known<'a>>,
+    current: usize,
+    /// By the number of the stand-in.
+    running: BTreeMap<usize, Running>,
+    /// The checks that have begun. One that is repeated within a command is meant to run again.
+    checks: HashSet<(Digest, Digest)>,
+    tally: Tally,
+}
+
+/// A process of the command.
+#[derive(Clone, Default)]
+struct Known<'a> {
+    /// The parts that it belongs to, each with the number that it has there.
+    parts: Vec<(usize, usize)>,
+    /// The rule by which its program is a part, and a hash of its command line.
+    rule: Option<(&'a PartRule, Digest)>,
+    /// Whether it is a stand-in or a fork of one, whose next program needs no other.
+    is_stand_in: bool,
+    /// Whether it is a compiler or test, or runs under one.
+    is_in_leaf: bool,
+}
+
+impl<'a, 'w> Parts<'a, 'w> {
+    pub(super) fn new(
+        question: &'a Question,
+        whole: &'w mut Watcher<'a>,
+        origins: Arc<Origins>,
+        history: &'a History,
+        cache: PartCache,
+    ) -> Self {
+        Self {
+            question,
+            whole,
+            origins,
+            history,
+            store: Store::new(cache),
+            cheap: history.cheap_parts(),
+            processes: Vec::new(),
+            current: 0,
+            running: BTreeMap::new(),
+            checks: HashSet::new(),
+            tally: Tally::default(),
+        }
+    }
+
+    /// Waits until the answers of the exited command's parts are recorded.
+    pub(super) fn finish(mut self) -> Tally {
+        self.store.wait_for_all_but(0);
+        self.history.save_cheap_parts(&self.cheap);
+        Tally { ids: self.store.ids, uncached: self.store.uncached, ..self.tally }
+    }
+
+    /// Looks up the part of the current process. `None` if it is no part after all.
+    fn begin(&mut self, begin: Begin, unwatched: &[RawFd]) -> Option<Order> {
+        let Begin { program, argv, env, cwd, streams, umask, is_fresh } = begin;
+        let known = self.processes.get_mut(self.current)?;
+        known.is_stand_in = true;
+        let profiles = self.question.project.profiles();
+        let rule = known.rule.map(|(rule, _)| rule).or_else(|| {
+            profiles.part_rule(&[], &program, &[&program.to_string_lossy()], argv.get(1..)?)
+        });
+        let rule = rule.cloned().unwrap_or_default();
+        if self.store.is_lost || unwatched.iter().any(|fd| *fd == 0 || !rule.ignores_descriptors) {
+            return None;
+        }
+        let question = self.question.of_part(rule, (program, argv), env, cwd, streams, umask);
+        let (question, host) = (Arc::new(question), self.store.cache.host.clone());
+        let is_repeated =
+            question.is_check && !self.checks.insert((question.key(), question.surroundings()));
+        let must_run = is_fresh
+            || is_repeated
+            || self.store.cache.is_fresh
+            || self.whole.always_runs()
+            || with_probability(self.store.cache.verified_percent);
+
+        let (started, mut cache) = (now(), Cache::new(&host, &question));
+        self.store.call(cache.begin(None))?;
+        while !must_run && self.store.call(cache.next_answer())?.is_some() {
+            if let Some((order, bare)) = self.replay(&question, &cache.used.take()?) {
+                self.tally.cached += 1;
+                self.tally.saved += bare.saturating_sub(started.elapsed());
+                return Some(order);
+            }
+        }
+        self.store.call(cache.find_all_states())?;
+        let running = Running::new(Arc::clone(&question), Arc::clone(&self.origins), cache.states);
+        self.running.insert(self.current, running);
+        self.processes[self.current].parts.push((self.current, 0));
+        self.tally.ran += 1;
+        Some(Order::Run)
+    }
+
+    /// Restores the files of an answer, as if the current process had made them. Also returns what
+    /// that would have cost. `None` if the part has to run.
+    fn replay(&mut self, question: &Question, used: &Used) -> Option<(Order, Duration)> {
+        // A test runner that tries again after a failure expects a real run.
+        let manifest = Manifest::of(&used.reply).filter(|_| used.reply.status.is_ok())?;
+        let plan = manifest.plan_with(question, &self.origins)?;
+        let staged = Manifest::stage(&used.reply, &plan, question).ok()?;
+        self.each_watcher(|watcher| watcher.adopt(&used.inputs));
+        let order = match staged.apply(&mut |path, change| self.on_change(path, change)) {
+            Ok(()) => Order::Print(manifest.finish(&used.reply, question).chunks(&question.dirs)),
+            Err(_) if question.part_kind() == Some(PartKind::Compiler) => return None,
+            Err(error) => {
+                self.whole.on_untracked(Untracked::OutputFailed);
+                Order::Fail(error.to_string())
+            }
+        };
+        self.store.ids.push(used.id);
+        self.store.ids.extend(&manifest.parts);
+        Some((order, manifest.cost.as_found))
+    }
+
+    /// Records the part of the current process, if it can be replayed.
+    fn end(&mut self, end: End) -> Option<()> {
+        let mut running = self.running.remove(&self.current)?;
+        // The observer does not follow signals to a stand-in.
+        if end.untracked.contains(&Untracked::Signal) {
+            self.on_untracked(Untracked::Signal);
+        }
+        let question = Arc::clone(running.question());
+        // A failed check is noted, so that a later success is known to be luck.
+        if end.code != Some(0) && !question.is_check {
+            return None;
+        }
+        if let Some((rule, line)) = self.processes[self.current].rule
+            && rule.kind != PartKind::Compiler
+            && end.code == Some(0)
+            && running.states.is_empty()
+            && running.took() < MIN_DURATION
+        {
+            self.cheap.add(line);
+            return None;
+        }
+        match running.finish(end) {
+            Ok(answer) => self.store.record(question, running.states, answer),
+            Err(reason) => self.store.uncached.push((question.line(), reason)),
+        }
+        Some(())
+    }
+}

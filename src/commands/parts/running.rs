@@ -1,0 +1,98 @@
+//! A part that has missed, and is being observed.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use super::message::End;
+use crate::commands::answer::Answer;
+use crate::commands::cache::State;
+use crate::commands::input::Kind;
+use crate::commands::origins::Origins;
+use crate::commands::progress::Progress;
+use crate::commands::question::Question;
+use crate::commands::unrecordable::Unrecordable;
+use crate::commands::watcher::Watcher;
+use crate::commands::{FILE_CLOCK_LAG, wall_clock};
+use crate::observe::{EventSink, Process};
+
+/// `None` once the part has ended.
+type Slot<'a> = Option<Watcher<'a>>;
+
+self_cell::self_cell!(
+    /// A watcher together with what it borrows.
+    struct Owned {
+        owner: (Arc<Question>, Arc<Origins>),
+        #[not_covariant]
+        dependent: Slot,
+    }
+);
+
+pub(super) struct Running {
+    watcher: Owned,
+    /// How many processes its watcher has been told of. The first one is the stand-in.
+    announced: usize,
+    started: SystemTime,
+    /// What its lookup found.
+    pub(super) states: Vec<State>,
+}
+
+impl Running {
+    pub(super) fn new(question: Arc<Question>, origins: Arc<Origins>, states: Vec<State>) -> Self {
+        let watcher = Owned::new((question, origins), |(question, origins)| {
+            Some(Watcher::new(question, origins, Progress::default()))
+        });
+        let mut running = Self { watcher, announced: 0, started: wall_clock(), states };
+        running.announce(Process { parent: None, program: None });
+        running
+    }
+
+    pub(super) fn question(&self) -> &Arc<Question> {
+        &self.watcher.borrow_owner().0
+    }
+
+    pub(super) fn took(&self) -> Duration {
+        wall_clock().duration_since(self.started).unwrap_or_default()
+    }
+
+    /// Returns the number that the process has within this part.
+    pub(super) fn announce(&mut self, process: Process) -> usize {
+        self.with(|watcher| watcher.on_process(process));
+        self.announced += 1;
+        self.announced - 1
+    }
+
+    pub(super) fn with<T>(&mut self, act: impl FnOnce(&mut Watcher<'_>) -> T) -> Option<T> {
+        self.watcher.with_dependent_mut(|_, watcher| watcher.as_mut().map(act))
+    }
+
+    /// The part's answer. Unlike that of a command, it must hold wherever its inputs match.
+    pub(super) fn finish(&mut self, end: End) -> Result<Answer, Unrecordable> {
+        let (run, took) = (self.started - FILE_CLOCK_LAG..wall_clock(), self.took());
+        self.watcher.with_dependent_mut(|(question, _), watcher| {
+            let mut watcher = watcher.take().ok_or(Unrecordable::NotObserved)?;
+            let code = end.code.ok_or(Unrecordable::Signal)?;
+            end.untracked.into_iter().for_each(|what| watcher.on_untracked(what));
+            for (channel, bytes) in end.output.ok_or(Unrecordable::TooMuchOutput)? {
+                watcher.on_output(channel, &bytes);
+            }
+            watcher.objection(code == 0).map_or(Ok(()), Err)?;
+            if end.left_running {
+                return Err(Unrecordable::LeftRunning);
+            }
+            let (cost, output) = (watcher.cost(), watcher.take_output());
+            let observed = watcher.finish()?;
+            if let Some(option) = observed.always_runs {
+                return Err(Unrecordable::AlwaysRuns(option));
+            }
+            if let Some(doubt) = observed.doubt {
+                return Err(Unrecordable::InDoubt(doubt));
+            }
+            if let Some(left) = observed.left.keys().find(|input| input.kind == Kind::Stamp) {
+                return Err(Unrecordable::UnrestorableChange(question.dirs.path(&left.name)));
+            }
+            let mut answer = Answer::new(question, code, &run, cost, output, observed)?;
+            answer.reply.facts.duration = took;
+            Ok(answer)
+        })
+    }
+}

@@ -1,0 +1,101 @@
+//! The process that stands in for a part. It holds the part's place among the command's processes:
+//! its descriptors, signals and exit status. All decisions are the observer's.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+
+use super::message::{Begin, End, Message, Order};
+use crate::commands::question::{self, Streams};
+use crate::commands::unrecordable::MAX_OUTPUT_BYTES;
+use crate::observe::{self, Access, Change, Channel, Command, EventSink, Process, Untracked};
+
+/// Replays or runs a program as a part of the command that observes this process. `None` means that
+/// it has not run, and that the caller should execute it.
+pub(crate) fn stand_in(
+    program: PathBuf,
+    line: &[OsString],
+    withheld: &[OsString],
+    is_fresh: bool,
+) -> Option<io::Result<ExitStatus>> {
+    observe::become_stand_in();
+    let argv = line.iter().map(|arg| arg.to_str().map(str::to_owned)).collect::<Option<_>>()?;
+    let env: Vec<_> = std::env::vars_os().filter(|(name, _)| !withheld.contains(name)).collect();
+    let (cwd, streams) = (std::env::current_dir().ok()?, Streams::current());
+    let command = Command {
+        program: program.clone(),
+        args: line.to_vec(),
+        env: env.clone(),
+        cwd: cwd.clone(),
+        has_empty_stdin: streams.has_empty_stdin,
+    };
+    let ask = |message| observe::ask_observer(&command, postcard::to_stdvec(&message).ok()?);
+    let begin = Begin { program, argv, env, cwd, streams, umask: question::umask(), is_fresh };
+    Some(match postcard::from_bytes(&ask(Message::Begin(begin))?).ok()? {
+        Order::Fail(reason) => Err(io::Error::other(format!("cannot write its files: {reason}"))),
+        Order::Print(chunks) => {
+            match chunks.iter().try_for_each(|(to, bytes)| observe::write_output(*to, bytes)) {
+                Ok(()) => Ok(ExitStatus::default()),
+                // That would have ended the program.
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                    Ok(ExitStatus::from_raw(libc::SIGPIPE))
+                }
+                Err(error) => Err(cannot_print(&error)),
+            }
+        }
+        Order::Run => {
+            let mut recorder = Recorder { end: End::default(), len: 0 };
+            recorder.end.output = Some(Vec::new());
+            let ended = match observe::stand_in_for(&command, &mut recorder) {
+                Ok(ended) => ended,
+                // Only errors of the system come before the program has started.
+                Err(error) => return error.raw_os_error().is_none().then_some(Err(error)),
+            };
+            let (code, left_running) = (ended.status.code(), ended.left_running);
+            ask(Message::End(End { code, left_running, ..recorder.end }));
+            match ended.output_error {
+                // The program wrote to a pipe of ours, and could not see the error.
+                Some(error) if ended.status.success() && error != io::ErrorKind::BrokenPipe => {
+                    Err(cannot_print(&error.into()))
+                }
+                _ => Ok(ended.status),
+            }
+        }
+    })
+}
+
+fn cannot_print(error: &io::Error) -> io::Error {
+    io::Error::other(format!("cannot write its output: {error}"))
+}
+
+/// Collects what the observer cannot see.
+struct Recorder {
+    end: End,
+    len: usize,
+}
+
+impl EventSink for Recorder {
+    fn on_process(&mut self, _: Process) {}
+    fn set_current_process(&mut self, _: usize) {}
+    fn on_access(&mut self, _: &Path, _: Access) {}
+    fn on_change(&mut self, _: &Path, _: Change<'_>) {}
+    fn on_processor_info(&mut self) {}
+
+    fn is_tracking(&self) -> bool {
+        false
+    }
+
+    fn on_untracked(&mut self, what: Untracked) {
+        if !self.end.untracked.contains(&what) {
+            self.end.untracked.push(what);
+        }
+    }
+
+    fn on_output(&mut self, channel: Channel, bytes: &[u8]) -> bool {
+        self.len += bytes.len();
+        self.end.output.take_if(|_| self.len > MAX_OUTPUT_BYTES);
+        self.end.output.as_mut().map(|chunks| chunks.push((channel, bytes.to_owned()))).is_some()
+    }
+}

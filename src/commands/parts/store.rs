@@ -1,0 +1,109 @@
+//! Looks parts up and records them, on behalf of the thread that observes the command.
+//!
+//! A lookup blocks that thread, and so all processes that name a path. Nothing in the command can
+//! thus change an input between the lookup and the replay. Recording happens in the background.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::commands::answer::Answer;
+use crate::commands::cache::{Cache, State};
+use crate::commands::question::Question;
+use crate::commands::unrecordable::Unrecordable;
+use crate::error::EvalError;
+use crate::id::ContentId;
+use crate::memo::Host;
+
+/// After a call that takes longer, the rest of the command has no parts.
+const NODE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Limit on the answers that wait in memory to be recorded.
+const MAX_PENDING: usize = 8;
+
+/// The node of a command's parts, and how they use it.
+#[derive(Clone)]
+pub(crate) struct PartCache {
+    pub(crate) host: Host,
+    /// Whether all parts run.
+    pub(crate) is_fresh: bool,
+    /// The share of them that run although they are cached.
+    pub(crate) verified_percent: f64,
+}
+
+/// Ends with the id of the recorded answer.
+type Commit = JoinHandle<Result<Option<ContentId>, Unrecordable>>;
+
+pub(super) struct Store {
+    pub(super) cache: PartCache,
+    runtime: Handle,
+    /// Whether the node has failed.
+    pub(super) is_lost: bool,
+    pending: VecDeque<(Arc<Question>, Commit)>,
+    /// The ids of the answers that were replayed or recorded.
+    pub(super) ids: Vec<ContentId>,
+    /// The command lines of the parts that were not recorded, with the reasons.
+    pub(super) uncached: Vec<(String, Unrecordable)>,
+}
+
+impl Store {
+    /// Must be called on a blocking thread of the host's runtime.
+    pub(super) fn new(cache: PartCache) -> Self {
+        let (ids, uncached) = Default::default();
+        Self {
+            cache,
+            runtime: Handle::current(),
+            is_lost: false,
+            pending: VecDeque::new(),
+            ids,
+            uncached,
+        }
+    }
+
+    /// Waits for a call of the node. `None` if it fails.
+    pub(super) fn call<T>(
+        &mut self,
+        call: impl Future<Output = Result<T, EvalError>>,
+    ) -> Option<T> {
+        let result = self.runtime.block_on(async { timeout(NODE_TIMEOUT, call).await.ok()?.ok() });
+        self.is_lost |= result.is_none();
+        result
+    }
+
+    /// Begins to record an answer. `states` are those that its lookup found.
+    pub(super) fn record(&mut self, question: Arc<Question>, states: Vec<State>, answer: Answer) {
+        self.wait_for_all_but(MAX_PENDING - 1);
+        if self.is_lost {
+            return;
+        }
+        let (host, runtime, own) =
+            (self.cache.host.clone(), self.runtime.clone(), question.clone());
+        let commit = async move || {
+            let mut cache = Cache::new(&host, &own);
+            cache.states = states;
+            let silent = |_| Unrecordable::Node("the node does not respond".to_owned());
+            timeout(NODE_TIMEOUT, Box::pin(cache.commit(answer))).await.map_err(silent)??;
+            Ok(cache.answer.map(|(id, _)| id))
+        };
+        self.pending
+            .push_back((question, self.runtime.spawn_blocking(move || runtime.block_on(commit()))));
+    }
+
+    /// Waits until no more than `count` answers are still being recorded.
+    pub(super) fn wait_for_all_but(&mut self, count: usize) {
+        let excess = self.pending.len().saturating_sub(count);
+        for (question, commit) in self.pending.drain(..excess) {
+            match self.runtime.block_on(commit) {
+                Ok(Ok(id)) => self.ids.extend(id),
+                Ok(Err(reason)) => {
+                    self.is_lost |= matches!(reason, Unrecordable::Node(_));
+                    self.uncached.push((question.line(), reason));
+                }
+                Err(_) => self.is_lost = true,
+            }
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Handles the calls of *stand-ins*: evalmesh processes within the command that ask for the cached
+//! result of a program, and otherwise run it. Their own calls are not reported.
+
+use std::ffi::c_int;
+use std::ops::ControlFlow;
+
+use super::Observer;
+use crate::observe::EventSink;
+use crate::observe::system::calls::Syscall;
+use crate::observe::system::sys::Notification;
+use crate::observe::system::tree::Role;
+use crate::observe::system::{mailbox, redirect};
+
+impl Observer {
+    /// Breaks if a call of process `pid` is dealt with, with the errno with which it must fail.
+    pub(super) fn serve_stand_in(
+        &mut self,
+        notification: &Notification,
+        pid: u32,
+        call: Option<Syscall>,
+        sink: &mut dyn EventSink,
+    ) -> ControlFlow<Option<c_int>> {
+        let Some(member) = self.tree.member(pid) else { return ControlFlow::Continue(()) };
+        let is_exec = matches!(call, Some(Syscall::Execute(_)));
+        let mut errno = None;
+        member.role = match std::mem::take(&mut member.role) {
+            Role::Wanted(program) if redirect::to_stand_in(notification, &program).is_some() => {
+                errno = Some(libc::ENOSYS);
+                Role::Redirected
+            }
+            _ if mailbox::is_bell(notification) && redirect::shares_surroundings(pid) => {
+                mailbox::serve(notification, &self.inherited, sink);
+                Role::StandIn
+            }
+            Role::Redirected => Role::StandIn,
+            // With another `exec`, it becomes the program after all.
+            Role::StandIn if !is_exec => Role::StandIn,
+            _ => return ControlFlow::Continue(()),
+        };
+        // Its signal handlers restart calls, so it needs no tracer.
+        self.watch_signals(notification, pid, None, sink);
+        ControlFlow::Break(errno)
+    }
+}

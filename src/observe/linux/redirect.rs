@@ -1,0 +1,112 @@
+//! Makes a process that has just started a program execute a *stand-in* instead: this executable,
+//! with the program's path and command line as its arguments.
+//!
+//! Seccomp cannot change the arguments of `execve`, and some sandboxes forbid `ptrace`. So the
+//! `execve` succeeds, and the process is caught at its next intercepted call, in the dynamic
+//! loader. Nothing of the program has run by then, and its memory is its own. A few instructions
+//! are written there that call `execve` again. Build tools thus need no setting, and see none.
+//!
+//! Invariant: whatever fails, the process runs the program that it asked for.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+
+use super::process::{Stat, auxiliary_value, read_proc_link, status_field};
+use super::sys::Notification;
+use crate::observe::{Program, STAND_IN_NAME};
+
+/// No dynamic loader is larger.
+const MAX_LOADER_BYTES: u64 = 512 * 1024;
+/// The smallest page size.
+const PAGE_BYTES: u64 = 4096;
+const WORD_BYTES: u64 = 8;
+/// The shared libraries of this executable.
+const OWN_LIBRARIES: [&str; 6] =
+    ["libc.so.6", "libm.so.6", "libgcc_s.so.1", "libdl.so.2", "libpthread.so.0", "librt.so.1"];
+
+/// Redirects a process that is suspended in its first call after starting `program`. If this
+/// returns `None`, the process is unchanged.
+pub(super) fn to_stand_in(call: &Notification, program: &Program) -> Option<()> {
+    let pid = call.pid;
+    let offset = call.return_address.checked_sub(auxiliary_value(pid, libc::AT_BASE)?)?;
+    // Another program that offers the command line may not know the name of a stand-in.
+    let stand_in = std::env::current_exe().ok().filter(|it| has_name(it, b"evalmesh"))?;
+    let is_possible = cfg!(target_arch = "x86_64")
+        && offset < MAX_LOADER_BYTES
+        && !disturbs_loader(program)
+        && status_field(pid, "TracerPid")? == "0"
+        && shares_surroundings(pid);
+    is_possible.then_some(())?;
+    // For a script, the arguments are already those of its interpreter.
+    let is_script = program.path.canonicalize().ok()? != program.executable;
+    let original = if is_script { &program.executable } else { &program.path };
+
+    // The stack begins with `argc`, and the addresses of the arguments and of the variables.
+    let memory = File::options().read(true).write(true).open(format!("/proc/{pid}/mem")).ok()?;
+    let (stack, count) = (Stat::of(pid)?.stack, program.args.len() as u64);
+    let mut word = [0; 8];
+    memory.read_exact_at(&mut word, stack).ok()?;
+    (u64::from_ne_bytes(word) == count).then_some(())?;
+    let (args, env) = (stack + WORD_BYTES, stack + (count + 2) * WORD_BYTES);
+
+    // Two more arguments go before them, and their texts further down.
+    let texts = [stand_in.as_os_str(), OsStr::new(STAND_IN_NAME), original.as_os_str()];
+    let texts = texts.map(|text| [text.as_bytes(), &[0]].concat());
+    let longer_args = args - 2 * WORD_BYTES;
+    let at = |index| longer_args - texts[index..].iter().map(|it| it.len() as u64).sum::<u64>();
+    let data = [texts.concat(), [at(1), at(2)].map(u64::to_ne_bytes).concat()].concat();
+    let code = [execve(at(0), longer_args, env), execve(at(2), args, env), exit()].concat();
+
+    // The code goes into the other half of the page, which is sure to be executable.
+    let (from, half) = (call.return_address, PAGE_BYTES / 2);
+    let to = ((from / half * half) ^ half) + half / 2;
+    let distance = i32::try_from(to.cast_signed() - (from + 5).cast_signed()).ok()?;
+    // Only the first write can be refused, unless the process has died.
+    memory.write_all_at(&code, to).ok()?;
+    memory.write_all_at(&[&[0xe9][..], &distance.to_le_bytes()].concat(), from).ok()?; // jmp
+    memory.write_all_at(&data, at(0)).ok()
+}
+
+/// Whether paths and permissions mean the same to a process as to this one.
+pub(super) fn shares_surroundings(pid: u32) -> bool {
+    let is_shared = |entry: &str| {
+        read_proc_link(pid, entry).ok() == read_proc_link(std::process::id(), entry).ok()
+    };
+    let owner = fs::metadata(format!("/proc/{pid}")).map(|it| it.uid());
+    ["root", "ns/mnt", "ns/user"].into_iter().all(is_shared)
+        && owner.is_ok_and(|owner| owner == rustix::process::geteuid().as_raw())
+}
+
+/// Whether the program's variables would change which code the stand-in loads.
+fn disturbs_loader(program: &Program) -> bool {
+    program.env.iter().any(|(name, value)| match name.as_bytes() {
+        b"LD_LIBRARY_PATH" => std::env::split_paths(value)
+            .any(|dir| OWN_LIBRARIES.iter().any(|library| dir.join(library).exists())),
+        b"LD_RUN_PATH" => false,
+        name => name.starts_with(b"LD_") && !value.is_empty(),
+    })
+}
+
+fn has_name(path: &Path, name: &[u8]) -> bool {
+    path.file_name().is_some_and(|it| it.as_bytes().starts_with(name))
+}
+
+/// x86-64 code for `execve`, which goes on if that fails.
+fn execve(path: u64, args: u64, env: u64) -> Vec<u8> {
+    system_call(59, [path, args, env])
+}
+
+/// x86-64 code that exits as a shell does when it cannot start a program.
+fn exit() -> Vec<u8> {
+    system_call(231, [127, 0, 0])
+}
+
+fn system_call(number: u64, [first, second, third]: [u64; 3]) -> Vec<u8> {
+    // `mov` to rax, rdi, rsi and rdx, then `syscall`.
+    let moves = [(0xb8, number), (0xbf, first), (0xbe, second), (0xba, third)];
+    let moves = moves.map(|(code, value)| [&[0x48, code][..], &value.to_le_bytes()].concat());
+    [moves.concat(), vec![0x0f, 0x05]].concat()
+}
