@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares a hit of the Python client with one of `joblib.Memory`.
 
-    tests/clients.sh install
+    tests/clients/run.sh install
     target/clients/venv/bin/python benches/python_hit.py target/release/evalmesh [CALLS]
 
 Both caches are in a temporary directory. They take turns, so that they see the same machine.

@@ -14,7 +14,7 @@
 #   binaries  packages the binary for pip, npm and tar, and installs each package
 #   systemd   runs the units of `evalmesh service` under systemd; needs root
 #   systems   type-checks for macOS and Windows; needs micromamba
-#   parts     sequences of edits in C, C++ and Rust projects; tests/release/parts.py lists its tools
+#   parts     sequences of edits in C, C++ and Rust projects: tests/differential/parts.py
 #   iroh      compiles the benchmark that compares with iroh-blobs
 #
 # All builds are debug builds in one target directory, so they share their dependencies.
@@ -74,19 +74,19 @@ step_git() {
 
 step_fleet() {
     local new=$CARGO_TARGET_DIR/debug old
-    old=$CARGO_TARGET_DIR/released/$released-$(git hash-object tests/release/tool.rs)
+    old=$CARGO_TARGET_DIR/released/$released-$(git hash-object tests/compat/tool.rs)
     if [[ ! -d $old ]]; then
         git archive --prefix sources/ --output "$work/released.tar" "$released"
         unpack sources "$work/released.tar"
-        cp tests/release/tool.rs "$work/sources/examples/release_tool.rs"
+        cp tests/compat/tool.rs "$work/sources/examples/release_tool.rs"
         install_as released --path "$work/sources" --bin evalmesh --example release_tool
         mkdir -p "$(dirname "$old")"
         mv "$work/released/bin" "$old"
     fi
     cargo build --locked --bin evalmesh --example release_tool
-    tests/release/mixed_fleet.py "$old/evalmesh" "$new/evalmesh" \
+    tests/compat/mixed_fleet.py "$old/evalmesh" "$new/evalmesh" \
         "$old/release_tool" "$new/examples/release_tool"
-    tests/release/discovery.py "$old/evalmesh" "$new/evalmesh"
+    tests/compat/discovery.py "$old/evalmesh" "$new/evalmesh"
 }
 
 step_default() {
@@ -105,7 +105,7 @@ step_monitors() {
     program=$(binary)
     python3 -m venv "$work/monitors"
     "$work/monitors/bin/pip" install --quiet playwright==1.66.1
-    EVALMESH=$program "$work/monitors/bin/python" tests/monitors.py
+    EVALMESH=$program "$work/monitors/bin/python" tests/operations/monitors.py
 }
 
 step_binaries() {
@@ -113,13 +113,13 @@ step_binaries() {
     program=$(binary)
     strip -o "$work/evalmesh" "$program"
     packaging/build.py --binary "$work/evalmesh" --out "$work/binaries"
-    tests/release/packages.py "$work/binaries"
+    tests/operations/packages.py "$work/binaries"
 }
 
 step_systemd() {
     local program
     program=$(binary)
-    tests/release/systemd.sh "$program"
+    tests/operations/systemd.sh "$program"
 }
 
 step_systems() {
@@ -144,7 +144,7 @@ END
 step_parts() {
     local program
     program=$(binary)
-    EVALMESH=$program tests/release/parts.py
+    EVALMESH=$program tests/differential/parts.py
 }
 
 step_iroh() {

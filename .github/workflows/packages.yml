@@ -25,7 +25,7 @@ jobs:
           node-version: 20
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
       - run: packaging/build.py
-      - run: tests/release/packages.py target/packages
+      - run: tests/operations/packages.py target/packages
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.runner }}

@@ -1,6 +1,6 @@
 //! The top-level `--help`, which lists the subcommands in groups. clap has no such groups.
 //!
-//! After changing any help text, run `tests/docs.py update` to regenerate the reference.
+//! After changing any help text, run `tests/manual/run.py update` to regenerate the reference.
 
 use std::fmt::Write;
 

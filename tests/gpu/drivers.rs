@@ -27,8 +27,8 @@ fn folder() -> PathBuf {
     std::env::var_os("EVALMESH_DRIVERS").map_or(usual, PathBuf::from)
 }
 
-/// Whether the tests use the system's drivers (`tests/real-gpu.sh`). Then every check gets the best
-/// device.
+/// Whether the tests use the system's drivers (`tests/gpu/real-gpu.sh`). Then every check gets the
+/// best device.
 pub(crate) fn is_real() -> bool {
     std::env::var_os("EVALMESH_REAL_GPU").is_some()
 }

@@ -7,9 +7,9 @@
 #![expect(clippy::disallowed_methods, reason = "these tests measure how long killing takes")]
 
 #[cfg(target_os = "linux")]
-#[path = "../attack/mod.rs"]
+#[path = "../support/attack.rs"]
 mod attack;
-#[path = "../conformance/mod.rs"]
+#[path = "../support/conformance.rs"]
 #[expect(dead_code, reason = "only the reader of such programs is used")]
 mod conformance;
 mod drivers;

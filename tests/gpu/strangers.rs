@@ -1,6 +1,6 @@
-//! The programs of `tests/strangers`: each costs its own limits and nothing else. While one runs,
-//! an honest caller is answered as fast as before, and the node needs no more memory than the
-//! limits say.
+//! The programs of `tests/fixtures/strangers`: each costs its own limits and nothing else. While
+//! one runs, an honest caller is answered as fast as before, and the node needs no more memory than
+//! the limits say.
 //!
 //! The first line of each program says how it must end.
 
@@ -56,7 +56,7 @@ fn node() -> Node {
 
 /// All of them, each with how it must end.
 fn programs() -> Vec<(String, Request, String)> {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/strangers");
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/strangers");
     let wasm = guests_in(&folder).into_iter();
     let mut all: Vec<_> = wasm
         .map(|guest| {

@@ -1,4 +1,5 @@
-//! What nodes inside a program count and report. `tests/operate.py` has the command line.
+//! What nodes inside a program count and report. `tests/operations/operate.py` has the command
+//! line.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The JSON API, spoken over plain sockets. `tests/clients.sh` tests it through the clients.
+//! The JSON API, spoken over plain sockets. `tests/clients/run.sh` tests it through the clients.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};

@@ -177,7 +177,8 @@ async fn the_pool_has_the_size_of_the_configuration() {
     let folder = Folder::new();
     let node = Node::open(with_file(&folder, "config.toml", "wasm_instances = 2")).await;
     let node = node.expect("it opens");
-    let endless = wat::parse_str(include_str!("../strangers/endless.wat")).expect("a module");
+    let endless =
+        wat::parse_str(include_str!("../fixtures/strangers/endless.wat")).expect("a module");
     let share_in_use = async {
         loop {
             let wasm = node.status().await.expect("a status").wasm.expect("an evaluator");

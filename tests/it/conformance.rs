@@ -1,11 +1,11 @@
-//! Every guest of `tests/conformance` on two nodes: the same answers, those that are written down,
-//! and nothing recorded of what is no answer.
+//! Every guest of `tests/fixtures/conformance` on two nodes: the same answers, those that are
+//! written down, and nothing recorded of what is no answer.
 
 use evalmesh::eval::Eval;
 use evalmesh::node::Node;
 use evalmesh::request::AnswerFrom;
 
-#[path = "../conformance/mod.rs"]
+#[path = "../support/conformance.rs"]
 mod bodies;
 
 #[test]

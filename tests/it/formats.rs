@@ -70,11 +70,11 @@ fn record() -> Record {
 fn golden_request() {
     assert_eq!(
         hex(&request().canonical().expect("valid")),
-        include_str!("../golden/request-v1.hex").trim()
+        include_str!("../fixtures/golden/request-v1.hex").trim()
     );
     assert_eq!(
         request().id().expect("valid").to_string(),
-        include_str!("../golden/request-v1.id").trim()
+        include_str!("../fixtures/golden/request-v1.id").trim()
     );
 }
 
@@ -149,16 +149,19 @@ fn golden_gpu_request() {
 
 #[test]
 fn golden_reply() {
-    assert_eq!(reply().answer().to_string(), include_str!("../golden/reply-v1.answer").trim());
+    assert_eq!(
+        reply().answer().to_string(),
+        include_str!("../fixtures/golden/reply-v1.answer").trim()
+    );
     assert_eq!(
         hex(&postcard::to_stdvec(&reply()).expect("encodes")),
-        include_str!("../golden/reply-v1.hex").trim()
+        include_str!("../fixtures/golden/reply-v1.hex").trim()
     );
 }
 
 #[test]
 fn golden_record() {
-    let golden = include_str!("../golden/record-v1.hex").trim();
+    let golden = include_str!("../fixtures/golden/record-v1.hex").trim();
     assert_eq!(hex(&record().encode()), golden);
     assert_eq!(Record::decode(&record().encode()), Ok(record()));
     assert_eq!(record().answer(), reply().answer(), "a record certifies the reply that it records");

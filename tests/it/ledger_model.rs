@@ -16,6 +16,7 @@ use evalmesh::record::{Observation, Record};
 use evalmesh::reply::Reply;
 use evalmesh::request::Class;
 use proptest::prelude::*;
+use proptest::test_runner::FileFailurePersistence;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -327,8 +328,15 @@ fn a_segment_that_was_sealed_and_not_followed_keeps_its_entries() {
     assert!(world.model.slots.len() > 10);
 }
 
+/// Cases that once failed, and are tried first.
+const FAILED_SEEDS: &str = "tests/fixtures/ledger-model-seeds.txt";
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 200,
+        failure_persistence: Some(Box::new(FileFailurePersistence::Direct(FAILED_SEEDS))),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn the_ledger_is_a_list_that_survives(steps in proptest::collection::vec(step(), 1..60)) {

@@ -9,7 +9,8 @@ use evalmesh::slot::{Registration, SlotError, SlotKind, SlotLimits};
 use crate::cli::{Folder, Up, evalmesh, guest, text, wait_for, with_input};
 
 fn observer(name: &str) -> Registration {
-    let code = wat::parse_str(include_str!("../conformance/observe.wat")).expect("a module");
+    let code =
+        wat::parse_str(include_str!("../fixtures/conformance/observe.wat")).expect("a module");
     let (name, limits) = (name.parse().expect("a name"), SlotLimits::default());
     Registration { name, kind: SlotKind::Observe, code: code.into(), limits, probe: None }
 }

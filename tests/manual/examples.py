@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from .pages import EVALMESH, ROOT, Block, Page
+from pages import EVALMESH, ROOT, Block, Page
 
 TIMEOUT = 600
 MARK = "\x1e"

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 
-from .pages import ROOT, Page
+from pages import ROOT, Page
 
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 CODE = re.compile(r"`[^`]+`|^    .*", re.MULTILINE)

@@ -1,5 +1,5 @@
-//! The format, frozen: `tests/golden/ledger-v1*` were written once and must be readable for ever,
-//! and be written the same again. To write a new golden ledger for a new format version:
+//! The format, frozen: `tests/fixtures/golden/ledger-v1*` were written once and must be readable
+//! for ever, and be written the same again. To write a new golden ledger for a new format version:
 //! `EVALMESH_WRITE_GOLDEN=1 cargo test golden`.
 
 use std::fs;
@@ -10,7 +10,7 @@ use crate::identity::Ed25519;
 use crate::ledger::storage::{Storage, read_all};
 
 fn root(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/golden").join(name)
 }
 
 /// One of everything, over two epochs and two segments.

@@ -1,7 +1,7 @@
 //! Golden bytes: the tests that hold the encodings of released versions.
 //!
-//! The files in `tests/golden/wire` have one line for each message: a name, and the bytes as
-//! hexadecimal digits. Invariant: a line is never changed or removed.
+//! The files in `tests/fixtures/golden/wire` have one line for each message: a name, and the bytes
+//! as hexadecimal digits. Invariant: a line is never changed or removed.
 
 mod samples;
 
@@ -40,7 +40,8 @@ pub(crate) fn check(files: &[&str], found: impl IntoIterator<Item = String>) {
     };
     assert!(
         golden == found,
-        "the bytes differ from {files:?} in tests/golden/wire; see docs/internals/protocol.md\n\
+        "the bytes differ from {files:?} in tests/fixtures/golden/wire; \
+         see docs/internals/protocol.md\n\
          == released, and no longer produced:\n{}\n== without golden bytes:\n{}\n== end",
         list(&golden, &found),
         list(&found, &golden)
@@ -49,7 +50,7 @@ pub(crate) fn check(files: &[&str], found: impl IntoIterator<Item = String>) {
 
 /// The lines of a golden file.
 fn lines_of(file: &str) -> Vec<String> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/wire").join(file);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/golden/wire").join(file);
     std::fs::read_to_string(path).expect(file).lines().map(str::to_owned).collect()
 }
 

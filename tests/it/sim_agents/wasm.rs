@@ -26,7 +26,8 @@ fn a_program_runs_on_one_node_and_is_fetched_by_another() {
 
 #[test]
 fn a_program_waits_for_its_nested_requests() {
-    let code = wat::parse_str(include_str!("../../conformance/nested-asks-itself-smaller.wat"));
+    let code =
+        wat::parse_str(include_str!("../../fixtures/conformance/nested-asks-itself-smaller.wat"));
     let eval = || "eval".parse().unwrap();
     let request = Request::new(Program::wasm(code.unwrap())).capability(eval());
     fleet(1, 2).configure(move |_, node| node.grant(eval())).run(async |fleet| {

@@ -1,0 +1,283 @@
+#!/usr/bin/env python3
+"""Runs nodes and clients of the released version together with those of a new one.
+
+    tests/compat/mixed_fleet.py OLD_BINARY NEW_BINARY OLD_TOOL NEW_TOOL
+
+The tools are `tests/compat/tool.rs`, built against each version. `tests/release.sh fleet` builds
+all four. The nodes listen on the loopback interface only, without mDNS.
+"""
+
+import contextlib
+import http.client
+import itertools
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+WASM = Path(__file__).resolve().parents[2] / "examples/guests/rot13.wasm"
+PATIENCE = 120
+ENV = {name: value for name, value in os.environ.items() if not name.startswith("EVALMESH_")}
+
+
+class Failed(Exception):
+    pass
+
+
+def expect(what, found, expected):
+    if found != expected:
+        raise Failed(f"{what}: expected {expected!r}, found {found!r}")
+
+
+def run(command, folder, stdin=""):
+    done = subprocess.run(command, cwd=folder, env=ENV, input=stdin, text=True,
+                          capture_output=True, timeout=PATIENCE, check=False)
+    if done.returncode:
+        raise Failed(f"{' '.join(map(str, command))}: status {done.returncode}: {done.stderr}")
+    return done.stdout
+
+
+def eventually(attempt):
+    deadline = time.monotonic() + PATIENCE
+    while True:
+        try:
+            return attempt()
+        except Failed:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.1)
+
+
+class Version:
+    """The command line and the embedding program of one version."""
+
+    def __init__(self, name, binary, tool, work, built):
+        self.name, self.tool = name, Path(tool).resolve()
+        # A background node makes way for an executable with a later modification time.
+        self.binary = shutil.copy(binary, work / f"evalmesh-{name}")
+        os.utime(self.binary, (built, built))
+
+    def cli(self, node, verb, *args, stdin=""):
+        return run([self.binary, verb, "--data", node.data, *args], node.folder, stdin)
+
+    def status(self, node):
+        return json.loads(self.cli(node, "status", "--format", "json"))
+
+    def wasm(self, node, text, *flags):
+        return self.cli(node, "run", *flags, WASM, stdin=text)
+
+    def count_words(self, node, text):
+        """The lines that the tool prints for a file with this text."""
+        (node.folder / "words.txt").write_text(text)
+        return run([self.tool, node.data, "words.txt"], node.folder).split()
+
+    def build_cache(self, node, method, key, body=None):
+        address, token = self.cli(node, "cache").split()[1::2]
+        server = http.client.HTTPConnection(address.removeprefix("http://"), timeout=PATIENCE)
+        with contextlib.closing(server):
+            server.request(method, f"/v1/cache/{key}", body, {"Authorization": f"Bearer {token}"})
+            response = server.getresponse()
+            if response.status >= 300:
+                raise Failed(f"{method} {key} on {node.name}: status {response.status}")
+            return response.read()
+
+
+class Node:
+    """A node in the foreground, where no client replaces it."""
+
+    def __init__(self, name, version, work):
+        self.name, self.version = name, version
+        self.data, self.folder, self.log = (work / f"{name}.{end}" for end in ("d", "w", "log"))
+        self.folder.mkdir()
+        up = [version.binary, "up", "--data", self.data, "--listen", "127.0.0.1:0", "--no-mdns",
+              "--no-gpu", "--patience", "30s", *(["--keep"] if version.name == "new" else [])]
+        with self.log.open("w") as log:
+            self.process = subprocess.Popen(up, env=ENV, stdin=subprocess.DEVNULL, stdout=log,
+                                            stderr=log)
+
+    def stop(self):
+        self.process.terminate()
+        try:
+            self.process.wait(PATIENCE)
+        finally:
+            self.process.kill()
+        # A client may have started another node in the background.
+        self.version.cli(self, "stop")
+
+    def peers(self):
+        return sum(peer["state"] == "alive" for peer in self.version.status(self)["peers"])
+
+
+def form_fleet(nodes):
+    """Each node invites the next one."""
+    for node in nodes:
+        eventually(node.peers)
+    for host, guest in itertools.pairwise(nodes):
+        guest.version.cli(guest, "join", stdin=host.version.cli(host, "invite"))
+    for node in nodes:
+        eventually(lambda node=node: expect(f"peers of {node.name}", node.peers(), len(nodes) - 1))
+
+
+def share(giver, taker):
+    gives, takes, text = giver.version, taker.version, f"{giver.name} to {taker.name}"
+    value = os.urandom(3 << 20)
+    expect("the first call of the tool", gives.count_words(giver, text), ["ran", "3"])
+    gives.build_cache(giver, "PUT", giver.name + taker.name, value)
+    output = gives.wasm(giver, text)
+    # A node announces its answers in order, so whoever knows of the last one knows of all.
+    expect("wasm", eventually(lambda: takes.wasm(taker, text, "--cached-only")), output)
+    expect("the tool on the other node", takes.count_words(taker, text), ["3"])
+    found = takes.build_cache(taker, "GET", giver.name + taker.name)
+    expect("the build cache has the same bytes", found == value, True)
+
+
+def withdraw(producer: Node, holder: Node) -> None:
+    """The other version drops its copy of an answer that the producer retracts."""
+    text = f"{producer.name} withdraws from {holder.name}"
+    answer = json.loads(producer.version.wasm(producer, text, "--json"))["id"]
+    for verb in ("get", "explain"):
+        eventually(lambda verb=verb: holder.version.cli(holder, verb, answer))
+    expect("forget", producer.version.cli(producer, "forget", answer), "1 answer retracted\n")
+
+    def is_served() -> bool:
+        try:
+            return bool(holder.version.cli(holder, "get", answer))
+        except Failed as error:
+            return "status 13" not in str(error)
+
+    eventually(lambda: expect(f"{holder.name} serves it", is_served(), False))
+
+
+def use(client, node):
+    """A client of the other version has its answers recorded, and the node's own finds them."""
+    own, text = node.version, f"{client.name} client of {node.name}"
+    expect("status", client.status(node)["pid"], node.process.pid)
+    large = text * 10_000
+    for stdin in (text, large):
+        output = client.wasm(node, stdin)
+        expect("wasm", own.wasm(node, stdin, "--cached-only") == output, True)
+    expect("the first call of the tool", client.count_words(node, text), ["ran", "4"])
+    expect("the tool of the other version", own.count_words(node, text), ["4"])
+    client.build_cache(node, "PUT", client.name, b"value")
+    expect("the build cache", own.build_cache(node, "GET", client.name), b"value")
+    # The versions do not share answers of system commands, but each finds its own on any node.
+    if sys.platform == "linux":
+        for flags in ([], ["--cached-only"]):
+            expect("a command", client.cli(node, "run", *flags, "cat", "words.txt"), text)
+    client.cli(node, "peers")
+
+
+def commit_of(version):
+    text = run([version.binary, "--version"], "/")
+    found = re.fullmatch(r"evalmesh \S+ \(commit (\w+)\)\n", text)
+    if not found:
+        raise Failed(f"no commit in {text!r}")
+    return found[1]
+
+
+def show_commits(new, old_node, new_node):
+    commit = commit_of(new)
+    expect("the commit of the new node", new.status(new_node)["commit"] or "unknown", commit)
+    expect("the commit of the old node", new.status(old_node)["commit"], None)
+    for node, start in ((new_node, commit), (old_node, "needs a newer node")):
+        line = re.search(r"^commit +(.*)", new.cli(node, "status", "-v"), re.MULTILINE)
+        expect(f"the status of {node.name}", line and line[1][:len(start)], start)
+
+
+def upgrade(old, new, node):
+    """An old node in the background makes way for a new one, which the old client then uses."""
+    node.stop()
+    # The background node keeps the options of `up`.
+    output = old.wasm(node, "before the upgrade")
+    before = old.status(node)["pid"]
+    expect("the old answer", new.wasm(node, "before the upgrade", "--cached-only"), output)
+    after = new.status(node)
+    expect("the node was replaced", after["pid"] != before, True)
+    expect("its commit", after["commit"] or "unknown", commit_of(new))
+    old.wasm(node, "after the upgrade")
+    expect("the node of the old client", old.status(node)["pid"], after["pid"])
+    old.cli(node, "stop")
+
+
+def administer(old, new, work, stack):
+    """New nodes get the notes of others through an old one, which is listed as too old."""
+    founder, administrator, victim = (Node(name, new, work) for name in ("f", "a", "v"))
+    relay = Node("relay", old, work)
+    nodes = [founder, administrator, victim, relay]
+    for node in nodes:
+        stack.callback(node.stop)
+        eventually(node.peers)
+    for guest in nodes[1:]:
+        guest.version.cli(guest, "join", stdin=new.cli(founder, "invite"))
+    for node in nodes:
+        eventually(lambda node=node: expect(f"peers of {node.name}", node.peers(), 3))
+    ids = {node: node.version.status(node)["node"] for node in nodes}
+
+    def peers(*args, on):
+        done = subprocess.run([new.binary, "peers", *args, "--data", on.data], env=ENV, text=True,
+                              capture_output=True, timeout=PATIENCE, check=False)
+        expect(f"the status of peers {args}: {done.stderr}", done.returncode, 0)
+        return done.stdout + done.stderr
+
+    peers("promote", ids[administrator], on=founder)
+    told = eventually(lambda: peers("expel", "--dry-run", ids[victim], on=administrator))
+    expect(f"who is too old in {told!r}", ids[relay][:10] in told.partition("too old")[2], True)
+    founder.stop()
+    peers("expel", ids[victim], on=administrator)
+    # The old node has the ban once it lists a machine that joined later.
+    late = Node("late", new, work)
+    stack.callback(late.stop)
+    eventually(late.peers)
+    new.cli(late, "join", stdin=new.cli(administrator, "invite"))
+    eventually(lambda: expect("peers of the old node", relay.peers(), 3))
+    for node in (administrator, late):
+        node.stop()
+    new.wasm(founder, "starts it")
+    eventually(lambda: expect("the victim is listed",
+                              ids[victim][:10] in peers("--all", on=founder), False))
+
+
+def step(title, function, *args):
+    print(title, flush=True)
+    function(*args)
+
+
+def main():
+    if len(sys.argv) != 5 or not all(Path(path).is_file() for path in sys.argv[1:]):
+        sys.exit(__doc__)
+    old_binary, new_binary, old_tool, new_tool = sys.argv[1:]
+    with contextlib.ExitStack() as stack:
+        work = Path(stack.enter_context(tempfile.TemporaryDirectory())).resolve()
+        old = Version("old", old_binary, old_tool, work, time.time() - 120)
+        new = Version("new", new_binary, new_tool, work, time.time() - 60)
+        nodes = []
+        for name, version in (("old1", old), ("new1", new), ("old2", old)):
+            nodes.append(Node(name, version, work))
+            stack.callback(nodes[-1].stop)
+        old1, new1, old2 = nodes
+        try:
+            step("old1 invites new1, which invites old2", form_fleet, nodes)
+            for giver, taker in ((old1, new1), (new1, old1), (new1, old2), (old2, new1)):
+                title = f"wasm, tool and build-cache answers go from {giver.name} to {taker.name}"
+                step(title, share, giver, taker)
+            for pair in ((new1, old2), (old2, new1)):
+                step(f"{pair[0].name} withdraws an answer", withdraw, *pair)
+            step("an old client uses a new node", use, old, new1)
+            step("a new client uses an old node", use, new, old1)
+            step("status shows the commit, or says why not", show_commits, new, old1, new1)
+            step("an old node forwards an administrator's ban", administer, old, new, work, stack)
+            step("an old background node makes way", upgrade, old, new, old2)
+        except (Failed, subprocess.TimeoutExpired) as error:
+            for node in nodes:
+                print(f"-- the log of {node.name}\n{node.log.read_text()}", file=sys.stderr)
+            sys.exit(f"failed: {error}")
+    print("ok")
+
+
+if __name__ == "__main__":
+    main()
