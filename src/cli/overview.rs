@@ -72,7 +72,7 @@ fn hit_rate(tally: &Tally) -> String {
 pub(super) fn disk(disk: &Disk) -> Option<String> {
     let free = ByteSize(disk.free?);
     let used =
-        disk.used.map_or_else(|| "an unknown part".to_owned(), |it| ByteSize(it).to_string());
+        disk.used.map_or_else(|| "an unknown amount".to_owned(), |it| ByteSize(it).to_string());
     Some(match disk.budget.map(ByteSize) {
         Some(budget) => format!("{used} used of a budget of {budget}; {free} free"),
         None => format!("{used} used, without a budget; {free} free"),

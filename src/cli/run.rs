@@ -212,7 +212,7 @@ pub(super) fn is_native_command(program: &Path) -> bool {
     !program.extension().is_some_and(is_program_extension) && !has_wasm_magic()
 }
 
-/// Runs a native command, or replays its cached answer. For a part of `evalmesh map`, a hit creates
+/// Runs a native command, or replays its cached answer. For a job of `evalmesh map`, a hit creates
 /// the file `hit_marker`.
 #[cfg(unix)]
 pub(super) fn run_native(args: &Args, hit_marker: Option<&Path>) -> Result<u8, Failure> {

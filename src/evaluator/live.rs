@@ -171,7 +171,7 @@ impl LiveInput {
 }
 
 fn check_length(input: &[u8], expected: u64) -> Result<(), Refusal> {
-    let why = "an earlier part of the input is missing";
+    let why = "an earlier chunk of the input is missing";
     if input.len() as u64 == expected { Ok(()) } else { Err(Refusal::Arguments(why.to_owned())) }
 }
 

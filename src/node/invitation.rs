@@ -5,7 +5,7 @@
 //! 10.0.0.5:7117,[fd00::5]:7117/INVITER/FOUNDER/SECRET/TOKEN
 //! ```
 //!
-//! The last four parts are hexadecimal digits: the ids of the node that made the invitation and of
+//! The last four fields are hexadecimal digits: the ids of the node that made the invitation and of
 //! the one that founded the fleet, the secret that the fleet's nodes must know to connect to each
 //! other, and a random token that identifies the invitation. The addresses, where the inviter
 //! listens, may be corrected by hand. Whoever has the line can use it, but only at the inviter,
@@ -84,13 +84,13 @@ impl Invitation {
             return Err(wrong(if text.trim().is_empty() {
                 "the line is empty"
             } else {
-                "it does not have five parts separated by `/`"
+                "it does not have five fields separated by `/`"
             }));
         };
         let address = |text: &str| {
             text.parse().map_err(|_| wrong(&format!("`{text}` is not an address with a port")))
         };
-        let damaged = |_| wrong("a part of it is cut off or changed");
+        let damaged = |_| wrong("a field of it is cut off or changed");
         let secret: Digest = secret.parse().map_err(damaged)?;
         Ok(Self {
             addresses: addresses.split(',').map(address).collect::<Result<_, _>>()?,
@@ -210,8 +210,8 @@ mod tests {
         assert!(!format!("{invitation:?}").contains("0303"));
         for (wrong, why) in [
             (String::new(), "empty"),
-            ("evalmesh invite".to_owned(), "five parts"),
-            (line[..200].to_owned(), "five parts"),
+            ("evalmesh invite".to_owned(), "five fields"),
+            (line[..200].to_owned(), "five fields"),
             (line[..line.len() - 1].to_owned(), "cut off"),
             (line.replace("10.0.0.5:7117", "10.0.0.5"), "`10.0.0.5` is not an address"),
             (line.replace("10.0.0.5:7117,[fd00::5]:7117", ""), "`` is not an address"),

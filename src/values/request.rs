@@ -33,7 +33,7 @@ const CANONICAL_V1: u8 = 1;
 #[non_exhaustive]
 pub enum RequestError {
     /// A path is not a [`RelPath`].
-    #[error("`{0}` is not a relative path without `.`, `..`, empty parts or NUL")]
+    #[error("`{0}` is not a relative path without `.`, `..`, empty components or NUL")]
     Path(String),
     /// A capability, scope or device class is not a [`Name`].
     #[error("`{0}` is not a name of lower-case letters, digits and `-_./:`")]

@@ -33,7 +33,7 @@ fn outputs_come_in_order_and_a_second_run_computes_nothing() {
 }
 
 #[test]
-fn a_part_that_fails_fails_alone_unless_map_halts() {
+fn a_job_that_fails_fails_alone_unless_map_halts() {
     let (home, rot13) = (Home::new(), guest("rot13"));
     for (name, text) in [("a=b c.txt", "abc"), ("-z.txt", "xyz")] {
         fs::write(home.folder.path(name), text).expect("written");
@@ -49,7 +49,7 @@ fn a_part_that_fails_fails_alone_unless_map_halts() {
 }
 
 #[test]
-fn each_part_of_a_command_is_one_argument_and_is_cached_by_itself() {
+fn each_job_of_a_command_is_one_argument_and_is_cached_by_itself() {
     let home = Home::new();
     let names = ["a b", "it's \"{}\"", "line\nbreak", "-n"];
     let write = |name: &str, text: &str| fs::write(home.folder.path(name), text).expect("written");
@@ -60,10 +60,10 @@ fn each_part_of_a_command_is_one_argument_and_is_cached_by_itself() {
         let args = ["map", "-0", "--json", "-j", "2", "cat", "--"];
         let (out, told, code) = with_input(&home, &args, names.join("\0").as_bytes());
         assert_eq!((&*told, code), ("", 0));
-        let part = |line: Value| {
+        let job = |line: Value| {
             (line["stdout"]["text"].as_str().map(str::to_owned), line["cached"] == true)
         };
-        lines(&out).into_iter().map(part).collect::<Vec<_>>()
+        lines(&out).into_iter().map(job).collect::<Vec<_>>()
     };
     assert_eq!(run(), names.map(|name| (Some(name.to_owned()), false)));
     write("-n", "edited");

@@ -1,6 +1,6 @@
-//! The parts of `evalmesh map` for a native command.
+//! The jobs of `evalmesh map` for a native command.
 //!
-//! A process observes one command at a time. So each part is this executable again, with the same
+//! A process observes one command at a time. So each job is this executable again, with the same
 //! options and the hidden one `--part`, and does what `evalmesh run` does.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use serde_json::json;
 
 use super::template::{fill, has_placeholder};
-use super::{MapArgs, Part, Runner};
+use super::{Job, MapArgs, Runner};
 use crate::cli::command_node::CommandNode;
 use crate::cli::{Failure, exit, run};
 
@@ -23,7 +23,7 @@ pub(super) struct Commands {
     options: Vec<OsString>,
     /// The command, with placeholders.
     words: Vec<String>,
-    /// A cached part creates a file in here. In the temporary directory, commands would see it.
+    /// A cached job creates a file in here. In the temporary directory, commands would see it.
     data_dir: PathBuf,
     jobs: usize,
     started: AtomicUsize,
@@ -40,7 +40,7 @@ impl Commands {
         let is_used = words.iter().any(|word| has_placeholder(word));
         words.extend((!is_used).then(|| "{}".to_owned()));
         if args.run.node.may_start_daemon() {
-            // Once, instead of by all parts at the same time. Without a node they run uncached.
+            // Once, instead of by all jobs at the same time. Without a node they run uncached.
             drop(CommandNode::find(&args.run.node, &BTreeSet::new()).await);
         }
         let data_dir = args.run.node.data.resolve()?;
@@ -56,9 +56,9 @@ impl Commands {
     }
 }
 
-/// What the process of a part does.
-pub(super) fn run_part(args: &run::Args, marker: &Path) -> Result<u8, Failure> {
-    // The part ends with `evalmesh map`, also if only that gets the signal.
+/// What the process of a job does.
+pub(super) fn run_job(args: &run::Args, marker: &Path) -> Result<u8, Failure> {
+    // The job ends with `evalmesh map`, also if only that gets the signal.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM));
     run::run_native(args, Some(marker))
@@ -95,7 +95,7 @@ impl Runner for Commands {
         (output.status.success(), *is_cached)
     }
 
-    fn finish(&self, _: &str, (output, is_cached): Self::Done) -> Result<Part, Failure> {
+    fn finish(&self, _: &str, (output, is_cached): Self::Done) -> Result<Job, Failure> {
         let Output { status, stdout, stderr } = output;
         let text =
             |bytes: &[u8]| json!({ "bytes": bytes.len(), "text": str::from_utf8(bytes).ok() });
@@ -104,7 +104,7 @@ impl Runner for Commands {
         let ending =
             || status.code().map_or_else(|| status.to_string(), |code| format!("exit {code}"));
         let failure = (!status.success()).then(ending);
-        Ok(Part { stdout: stdout.into(), stderr: stderr.into(), failure, is_cached, json })
+        Ok(Job { stdout: stdout.into(), stderr: stderr.into(), failure, is_cached, json })
     }
 
     async fn places(&self) -> String {

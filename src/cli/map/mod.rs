@@ -1,7 +1,8 @@
 //! `evalmesh map`: runs a program or command once for each input, and prints the outputs in order.
 //!
-//! The parts of a program are placed on the fleet (`program`). Those of a native command run here,
-//! each in an `evalmesh` process of its own (`command`). This file reads the inputs and prints.
+//! The run for one input is a *job*. The jobs of a program are placed on the fleet (`program`).
+//! Those of a native command run here, each in an `evalmesh` process of its own (`command`). This
+//! file reads the inputs and prints.
 
 mod command;
 mod program;
@@ -32,17 +33,17 @@ use crate::live::MAX_AHEAD;
                   and --output-dir, {} is the input, {.} the input without its extension, {/} its \
                   file name, {/.} both, and {//} its directory. If none of them is used, the input \
                   is the last argument.\n\n\
-                  Exit status: 0 if all parts succeeded, 1 if any failed, 125 if evalmesh failed."
+                  Exit status: 0 if all jobs succeeded, 1 if any failed, 125 if evalmesh failed."
 )]
 pub(super) struct MapArgs {
-    /// How many parts run at once [default: one for each core; for programs, as many as the fleet
+    /// How many jobs run at once [default: one for each core; for programs, as many as the fleet
     /// takes].
     #[arg(short, long, value_name = "N")]
     jobs: Option<NonZero<u16>>,
     /// The inputs on standard input end with NUL instead of a line break.
     #[arg(short = '0', long)]
     null: bool,
-    /// Start no more parts once one has failed.
+    /// Start no more jobs once one has failed.
     #[arg(long)]
     halt: bool,
     /// Where programs run: `anywhere`, `here`, `home`, or the name or id of a member [default:
@@ -52,7 +53,7 @@ pub(super) struct MapArgs {
     /// A file that a program gets as its standard input.
     #[arg(long, value_name = "PATH")]
     stdin: Option<String>,
-    /// Runs one part of a native command, and creates this file if it is cached.
+    /// Runs one job of a native command, and creates this file if it is cached.
     #[arg(long, hide = true)]
     part: Option<PathBuf>,
     #[command(flatten)]
@@ -60,7 +61,7 @@ pub(super) struct MapArgs {
 }
 
 /// The result of one input.
-struct Part {
+struct Job {
     stdout: Bytes,
     stderr: Bytes,
     /// How it ended, unless it succeeded.
@@ -70,24 +71,24 @@ struct Part {
     json: Value,
 }
 
-/// What runs the parts.
+/// What runs the jobs.
 trait Runner {
-    /// What a part leaves to be done in the order of the inputs.
+    /// What a job leaves to be done in the order of the inputs.
     type Done;
 
-    /// How many parts it can have at once.
+    /// How many jobs it can have at once.
     fn capacity(&self) -> usize;
     async fn run(&self, input: &str) -> Result<Self::Done, Failure>;
-    /// Whether a part succeeded, and whether it was cached.
+    /// Whether a job succeeded, and whether it was cached.
     fn judge(done: &Self::Done) -> (bool, bool);
-    fn finish(&self, input: &str, done: Self::Done) -> Result<Part, Failure>;
-    /// Where parts run at the moment, for people.
+    fn finish(&self, input: &str, done: Self::Done) -> Result<Job, Failure>;
+    /// Where jobs run at the moment, for people.
     async fn places(&self) -> String;
 }
 
 pub(super) fn run(args: &MapArgs) -> Result<u8, Failure> {
     if let Some(marker) = &args.part {
-        return command::run_part(&args.run, marker);
+        return command::run_job(&args.run, marker);
     }
     let mut sections = args.run.command.split(|word| word == ":::");
     let (words, listed) = (sections.next().unwrap_or_default(), sections.next());
@@ -170,7 +171,7 @@ async fn run_all<R: Runner>(
         let _permit =
             permits.acquire().await.ok().filter(|_| !is_halted.load(Ordering::Relaxed))?;
         let (input, done) = match input {
-            // Boxed, so that a part that waits is small.
+            // Boxed, so that a job that waits is small.
             Ok(input) => (input.clone(), Box::pin(runner.run(&input)).await),
             Err(failure) => (String::new(), Err(failure)),
         };
@@ -184,14 +185,14 @@ async fn run_all<R: Runner>(
     };
     let printing = async {
         let inputs = inputs(listed, if args.null { 0 } else { b'\n' });
-        let (mut parts, mut has_failed) = (pin!(inputs.map(run).buffered(MAX_AHEAD)), false);
-        while let Some(Some((input, done))) = parts.next().await {
-            let part = match done.and_then(|done| runner.finish(&input, done)) {
+        let (mut jobs, mut has_failed) = (pin!(inputs.map(run).buffered(MAX_AHEAD)), false);
+        while let Some(Some((input, done))) = jobs.next().await {
+            let job = match done.and_then(|done| runner.finish(&input, done)) {
                 Err(failure) if failure.code == exit::NO_NODE => return Err(failure),
-                part => part,
+                job => job,
             };
-            has_failed |= !part.as_ref().is_ok_and(|part| part.failure.is_none());
-            let is_read = bar.suspend(|| print(args, &input, part))?;
+            has_failed |= !job.as_ref().is_ok_and(|job| job.failure.is_none());
+            let is_read = bar.suspend(|| print(args, &input, job))?;
             if !is_read || (args.halt && has_failed) {
                 break;
             }
@@ -222,16 +223,16 @@ fn progress_bar(len: Option<usize>) -> ProgressBar {
     bar.with_style(ProgressStyle::with_template(template).expect("a valid template"))
 }
 
-/// Prints a part. Returns `false` if nobody reads the output any more.
-fn print(args: &MapArgs, input: &str, part: Result<Part, Failure>) -> Result<bool, Failure> {
-    let failure = match &part {
-        Ok(part) => part.failure.clone(),
+/// Prints a job. Returns `false` if nobody reads the output any more.
+fn print(args: &MapArgs, input: &str, job: Result<Job, Failure>) -> Result<bool, Failure> {
+    let failure = match &job {
+        Ok(job) => job.failure.clone(),
         Err(failure) => Some(failure.to_string().trim_start_matches("evalmesh: ").to_owned()),
     };
     if args.run.printing.is_json() {
-        let mut line = part.map_or_else(
+        let mut line = job.map_or_else(
             |_| json!({ "error": failure }),
-            |Part { mut json, is_cached, .. }| {
+            |Job { mut json, is_cached, .. }| {
                 json["cached"] = is_cached.into();
                 json
             },
@@ -240,10 +241,10 @@ fn print(args: &MapArgs, input: &str, part: Result<Part, Failure>) -> Result<boo
         return print_if_open(format!("{line}\n").as_bytes());
     }
     let mut is_read = true;
-    if let Ok(part) = part {
-        is_read = print_if_open(&part.stdout)?;
+    if let Ok(job) = job {
+        is_read = print_if_open(&job.stdout)?;
         // There is nowhere to report a failure to write to stderr.
-        let _ = io::stderr().write_all(&part.stderr);
+        let _ = io::stderr().write_all(&job.stderr);
     }
     if let Some(failure) = &failure {
         note!("evalmesh: {input:?} failed: {}", printable(failure));

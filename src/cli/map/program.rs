@@ -1,4 +1,4 @@
-//! The parts of `evalmesh map` for a wasm or GPU program. The node places each of them.
+//! The jobs of `evalmesh map` for a wasm or GPU program. The node places each of them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::template::{fill, has_placeholder};
-use super::{MapArgs, Part, Runner};
+use super::{Job, MapArgs, Runner};
 use crate::cli::answer::{answer_json, data};
 use crate::cli::command_node::CommandNode;
 use crate::cli::files::{self, Mounts};
@@ -27,12 +27,12 @@ use crate::request::Request;
 
 pub(super) struct Programs<'a> {
     args: &'a MapArgs,
-    /// Connections with the one node, each with the number of its parts.
+    /// Connections with the one node, each with the number of its jobs.
     nodes: Vec<(CommandNode, AtomicUsize)>,
     names: BTreeMap<NodeId, String>,
     capacity: usize,
     place: Place,
-    /// All that the requests of the parts have in common.
+    /// All that the requests of the jobs have in common.
     request: Request,
     mounts: Mounts,
     /// With placeholders: the arguments, and the options `--file` that have any.
@@ -53,7 +53,7 @@ impl<'a> Programs<'a> {
         let node = CommandNode::find(&args.run.node, &request.capabilities).await?;
         let mut request = run::on_device(request, on_best_device, &node).await?;
         for payload in request.payloads_mut().filter(|payload| payload.len() > MAX_INLINE_BYTES) {
-            // Stored once instead of sent with each part, unless the disk is full.
+            // Stored once instead of sent with each job, unless the disk is full.
             if let Some(bytes) = payload.bytes()
                 && let Ok(blob) = node.write_payload(bytes).await
             {
@@ -74,7 +74,7 @@ impl<'a> Programs<'a> {
         let capacity = args.jobs.map_or_else(for_fleet, |jobs| jobs.get().into());
         let mut nodes = vec![node];
         while !nodes[0].is_in_process()
-            && nodes.len() * PARTS_PER_CONNECTION < capacity.min(super::MAX_AHEAD)
+            && nodes.len() * JOBS_PER_CONNECTION < capacity.min(super::MAX_AHEAD)
         {
             nodes.push(CommandNode::find(&args.run.node, &request.capabilities).await?);
         }
@@ -128,11 +128,11 @@ impl Runner for Programs<'_> {
         let (session, request, started) =
             (random_name()?, self.request(input)?.into(), Stopwatch::start());
         let call = StreamCall::Run { session, place: self.place, request, has_input: false };
-        let least_busy = self.nodes.iter().min_by_key(|(_, parts)| parts.load(Ordering::Relaxed));
-        let (node, parts) = least_busy.expect("there is a connection");
-        parts.fetch_add(1, Ordering::Relaxed);
+        let least_busy = self.nodes.iter().min_by_key(|(_, jobs)| jobs.load(Ordering::Relaxed));
+        let (node, jobs) = least_busy.expect("there is a connection");
+        jobs.fetch_add(1, Ordering::Relaxed);
         let response = node.call(Call::Stream(call)).await;
-        parts.fetch_sub(1, Ordering::Relaxed);
+        jobs.fetch_sub(1, Ordering::Relaxed);
         match response? {
             Response::Stream(StreamResponse::Answer(answer, report)) => {
                 Ok((*answer, *report, started.elapsed()))
@@ -145,7 +145,7 @@ impl Runner for Programs<'_> {
         (answer.reply.status.is_ok(), report.node.is_none() && answer.origin != Origin::Computed)
     }
 
-    fn finish(&self, input: &str, done: Self::Done) -> Result<Part, Failure> {
+    fn finish(&self, input: &str, done: Self::Done) -> Result<Job, Failure> {
         let ((is_ok, is_cached), (answer, report, took)) = (Self::judge(&done), done);
         let directory = self.args.run.printing.output_dir().map(|it| match it.to_str() {
             Some(text) => fill(text, input).into(),
@@ -173,7 +173,7 @@ impl Runner for Programs<'_> {
             json["node"] = report.node.map(|node| node.to_string()).into();
             json["refusals"] = report.refusals.iter().map(refusal).collect();
         }
-        Ok(Part {
+        Ok(Job {
             stdout: data(reply).cloned().unwrap_or_default(),
             stderr,
             failure,
@@ -184,10 +184,10 @@ impl Runner for Programs<'_> {
 
     async fn places(&self) -> String {
         let mut text = String::new();
-        for (node, _, parts) in workers(&self.nodes[0].0, false).await.unwrap_or_default() {
-            if parts > 0 {
+        for (node, _, jobs) in workers(&self.nodes[0].0, false).await.unwrap_or_default() {
+            if jobs > 0 {
                 // Writing to a string cannot fail.
-                let _ = write!(text, " {parts} on {}", self.name(node));
+                let _ = write!(text, " {jobs} on {}", self.name(node));
             }
         }
         text
@@ -195,5 +195,5 @@ impl Runner for Programs<'_> {
 }
 
 /// A client may have 64 calls in flight.
-const PARTS_PER_CONNECTION: usize = 60;
+const JOBS_PER_CONNECTION: usize = 60;
 const MAX_INLINE_BYTES: u64 = 16 * 1024;

@@ -4,8 +4,8 @@
 pub(super) fn fill(text: &str, input: &str) -> String {
     let (mut filled, mut rest) = (String::new(), text);
     while let Some(first) = rest.chars().next() {
-        if let Some((name, part)) = PLACEHOLDERS.iter().find(|(name, _)| rest.starts_with(name)) {
-            filled += part(input);
+        if let Some((name, expand)) = PLACEHOLDERS.iter().find(|(name, _)| rest.starts_with(name)) {
+            filled += expand(input);
             rest = &rest[name.len()..];
         } else {
             filled.push(first);
@@ -19,9 +19,9 @@ pub(super) fn has_placeholder(text: &str) -> bool {
     PLACEHOLDERS.iter().any(|(name, _)| text.contains(name))
 }
 
-type Part = fn(&str) -> &str;
+type Expand = fn(&str) -> &str;
 
-const PLACEHOLDERS: [(&str, Part); 5] = [
+const PLACEHOLDERS: [(&str, Expand); 5] = [
     ("{}", |input| input),
     ("{.}", without_extension),
     ("{/}", file_name),
