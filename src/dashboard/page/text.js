@@ -26,8 +26,10 @@ export function table(columns, rows) {
 
 /** What a terminal would show of an output, without colours. */
 export function screen(output) {
+  // eslint-disable-next-line no-control-regex -- escape sequences are what it removes
   const plain = output.replace(/\x1b(\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(\x07|\x1b\\)|\(.)/g, "");
   const lines = plain.split("\n").map((line) => line.split("\r").findLast(Boolean) ?? "");
+  // eslint-disable-next-line no-control-regex -- likewise
   return lines.join("\n").replace(/[\x00-\x08\x0b-\x1f]/g, "").trimEnd();
 }
 
