@@ -2,7 +2,8 @@
 """Builds the packages of a release for this machine's system and processor. Publishes nothing.
 
 All hold the same binary: a wheel with the Python client, an npm package with the TypeScript
-client, and an archive with completions and man pages. Needs Python 3.10 and npm.
+client, and an archive with completions and man pages. The directory `npm` has that npm package in
+two halves, for a registry. Needs Python 3.10 and npm.
 """
 
 import argparse
@@ -17,9 +18,11 @@ import sys
 import tarfile
 import tempfile
 from pathlib import Path
+from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
-TEXTS = ["README.md", "LICENSE-APACHE", "LICENSE-MIT"]
+LICENSES = ["LICENSE-APACHE", "LICENSE-MIT"]
+TEXTS = ["README.md", *LICENSES]
 WHEEL_TOOLS = ["wheel==0.45.1"]
 # Zig links against the symbols of an older C library than that of the machine.
 LINUX_TOOLS = ["cargo-zigbuild==0.24.0", "ziglang==0.15.2"]
@@ -30,6 +33,8 @@ SYSTEM_LIBRARIES = re.compile(r"(lib(c|m|dl|rt|util|pthread|gcc_s)|ld-linux-[\w-
 # The names of each processor for Rust and for npm.
 PROCESSORS = {"x86_64": ("x86_64", "x64"), "aarch64": ("aarch64", "arm64"),
               "arm64": ("aarch64", "arm64")}
+# packaging/launcher.sh has the same list.
+NPM_PLATFORMS = ["darwin-arm64", "darwin-x64", "linux-arm64", "linux-x64"]
 COMPLETIONS = {"bash": "bash-completion/completions/evalmesh",
                "zsh": "zsh/site-functions/_evalmesh",
                "fish": "fish/vendor_completions.d/evalmesh.fish"}
@@ -83,7 +88,7 @@ def wheel_platform(binary: Path) -> str:
 
 
 def place(binary: Path, directory: Path) -> None:
-    directory.mkdir(parents=True)
+    directory.mkdir(parents=True, exist_ok=True)
     shutil.copyfile(binary, directory / "evalmesh")
     (directory / "evalmesh").chmod(0o755)
 
@@ -109,27 +114,55 @@ def build_wheel(binary: Path, version: str, work: Path, out: Path) -> None:
     run(tools / "wheel", "unpack", *work.glob("*.whl"), cwd=work)
     place(binary, work / name / f"{name}.data/scripts")
     info = work / name / f"{name}.dist-info"
-    for text in TEXTS[1:]:
-        shutil.copy(ROOT / text, info)
     (info / "WHEEL").write_text("Wheel-Version: 1.0\nGenerator: evalmesh\nRoot-Is-Purelib: false\n"
                                 f"Tag: py3-none-{wheel_platform(binary)}\n")
     run(tools / "wheel", "pack", work / name, "--dest-dir", out)
 
 
-def build_npm_package(binary: Path, version: str, work: Path, out: Path) -> None:
+def pack_for_npm(directory: Path, manifest: dict[str, Any], file: Path) -> None:
+    (directory / "package.json").write_text(json.dumps(manifest, indent=2) + "\n")
+    file.parent.mkdir(exist_ok=True)
+    shutil.move(directory / run("npm", "pack", "--silent", cwd=directory).strip(), file)
+
+
+def build_platform_package(binary: Path, version: str, npm_platform: str, work: Path,
+                           out: Path) -> None:
+    """It has only the binary. npm installs the one whose `os`, `cpu` and `libc` fit."""
+    name, (system, processor) = f"evalmesh-{npm_platform}", npm_platform.split("-")
+    place(binary, work / name / "bin")
+    for text in LICENSES:
+        shutil.copy(ROOT / text, work / name)
+    client = json.loads((ROOT / "clients/node/package.json").read_text())
+    manifest = {"name": name, "version": version, "license": client["license"],
+                "description": f"The binary of the package evalmesh for {system} on {processor}",
+                "os": [system], "cpu": [processor]}
+    if system == "linux":
+        manifest["libc"] = ["glibc"]
+    pack_for_npm(work / name, manifest, out / f"{name}-{version}.tgz")
+
+
+def build_npm_packages(binary: Path, version: str, work: Path, out: Path) -> None:
     client, processor = copy_client("node", work, version), PROCESSORS[platform.machine()][1]
+    npm_platform = f"{sys.platform}-{processor}"
     run("npm", "ci", "--no-audit", "--no-fund", cwd=client)
     run("npm", "run", "build", cwd=client)
-    place(binary, client / "bin")
-    for text in TEXTS:
-        shutil.copy(ROOT / text, client)
+    shutil.copy(ROOT / "README.md", client)
     manifest = json.loads((client / "package.json").read_text())
     del manifest["scripts"], manifest["devDependencies"]
-    manifest.update(bin={"evalmesh": "bin/evalmesh"}, os=[sys.platform], cpu=[processor],
-                    files=[*manifest["files"], "bin", *TEXTS])
-    (client / "package.json").write_text(json.dumps(manifest, indent=2) + "\n")
-    packed = run("npm", "pack", "--silent", cwd=client).strip()
-    shutil.move(client / packed, out / f"evalmesh-{version}-{sys.platform}-{processor}.tgz")
+    manifest.update(bin={"evalmesh": "bin/evalmesh"}, files=[*manifest["files"], "bin"])
+
+    # For a registry: one package for all platforms, which depends on that of each.
+    place(ROOT / "packaging/launcher.sh", client / "bin")
+    binaries = {f"evalmesh-{name}": version for name in NPM_PLATFORMS}
+    pack_for_npm(client, {**manifest, "optionalDependencies": binaries},
+                 out / f"npm/evalmesh-{version}.tgz")
+    build_platform_package(binary, version, npm_platform, work, out / "npm")
+
+    # For `npm install FILE`: the binary takes the launcher's place. This package is private, since
+    # in a registry it would take the name and version from all other platforms.
+    place(binary, client / "bin")
+    pack_for_npm(client, {**manifest, "private": True, "os": [sys.platform], "cpu": [processor]},
+                 out / f"evalmesh-{version}-{npm_platform}.tgz")
 
 
 def build_archive(binary: Path, version: str, work: Path, out: Path) -> None:
@@ -168,13 +201,14 @@ def main() -> None:
         if not version:
             sys.exit(f"{binary} is not evalmesh")
         packages.mkdir()
-        for build in (build_wheel, build_npm_package, build_archive):
+        for build in (build_wheel, build_npm_packages, build_archive):
             build(binary, version[1], work, packages)
-        args.out.mkdir(parents=True, exist_ok=True)
+        (args.out / "npm").mkdir(parents=True, exist_ok=True)
         sums = ""
-        for package in sorted(packages.iterdir()):
-            sums += f"{hashlib.sha256(package.read_bytes()).hexdigest()}  {package.name}\n"
-            print(shutil.move(package, args.out / package.name))
+        for package in sorted(filter(Path.is_file, packages.rglob("*"))):
+            name = package.relative_to(packages)
+            sums += f"{hashlib.sha256(package.read_bytes()).hexdigest()}  {name}\n"
+            print(shutil.move(package, args.out / name))
         (args.out / f"SHA256SUMS-{rust_target()}").write_text(sums)
 
 

@@ -1,6 +1,6 @@
 # Builds and tests the packages of each platform, and keeps them as artifacts. Publishes nothing.
 #
-# UNTRIED: actionlint accepts this file, but it has never run.
+# UNTRIED: this file has never run.
 name: packages
 
 on: workflow_dispatch
@@ -13,7 +13,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15]
+        # One for each platform that the npm package depends on.
+        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel]
     runs-on: ${{ matrix.runner }}
     steps:
       - uses: actions/checkout@v4
@@ -25,6 +26,9 @@ jobs:
           node-version: 20
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
       - run: packaging/build.py
+      # The test runs its npm registry in a network namespace.
+      - if: runner.os == 'Linux'
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: tests/operations/packages.py target/packages
       - uses: actions/upload-artifact@v4
         with:
