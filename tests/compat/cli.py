@@ -1,29 +1,13 @@
-#!/usr/bin/env python3
-"""Checks that the command line still offers all that was released, as listed in cli.txt.
-
-    tests/compat/cli.py                  checks $EVALMESH, or target/debug/evalmesh
-    tests/compat/cli.py record BINARY    adds what a released binary offers; removes nothing
-
-The lines of the list:
-
-    accepts WORD..       the parser takes this subcommand or flag, even if --help hides it
-    variable NAME WORD.. the subcommand's help names this environment variable
-    documents CODE       --help explains this exit code
-    exit CODE: CASE      the real command ends with this code
-    json CASE: PATH TYPE the real command prints this field; no type if it was null
-"""
+"""Observes the command line for facts.py: its parser, exit codes and JSON fields."""
 
 import json
 import re
 import signal
 import socket
-import sys
-import tempfile
 from pathlib import Path
 
-from harness import GUESTS, HERE, SHADER, Mesh, binary_under_test, driver_variables, wait_for
+from harness import GUESTS, SHADER, Mesh, ask_cache, wait_for
 
-LIST = HERE / "cli.txt"
 UNKNOWN_ID = "1" * 64
 # A valid value for each placeholder of --help. All others take a word.
 SAMPLES = {
@@ -32,8 +16,10 @@ SAMPLES = {
     "all|node=N": "node=1", "N,..": "2,5", "BUG": "skip-sync", "NODE": "58" + "66" * 31,
     **dict.fromkeys(["N", "PERCENT", "PORT", "LINES", "SEQ", "SEED", "SEEDS"], "1"),
     **dict.fromkeys(["NODES", "JOBS", "TOLERANCE"], "1"),
+    "DURATION": "1s", "IP": "127.0.0.1", "POLICY": "replay", "URL": "http://127.0.0.1:1",
+    "WHERE": "here",
 }
-HIDDEN = ["up --background"]
+HIDDEN = ["up --background", "man-pages"]
 # A WASI command whose `_start` is `unreachable`.
 TRAP = (b"\0asm\1\0\0\0\1\4\1\x60\0\0\3\2\1\0\5\3\1\0\1"
         b"\7\x13\2\6_start\0\0\6memory\2\0\x0a\5\1\3\0\0\x0b")
@@ -63,67 +49,30 @@ def offered(words, page):
             yield from (" ".join([*words, name + tail]) for tail in (tails if flag[3] else [""]))
 
 
-def parser_facts(mesh, lines):
+def is_accepted(mesh, *words):
+    # The parser stops at the first word that it does not know, before it comes to --help.
+    return mesh.attempt(*words, "--help").returncode == 0
+
+
+def parser(mesh, lines):
     """Asks the parser about these command lines, and about all that the help promises."""
     lines = {*lines, *HIDDEN}
     for words, page in help_pages(mesh):
-        lines.update(offered(words, page))
+        promised = set(filter(None, offered(words, page)))
         for name in re.findall(r"\[env:\s+(\w+)=", page):
             yield " ".join(["variable", name, *words])
-    for line in filter(None, lines):
-        # The parser stops at the first word that it does not know, before it comes to --help.
-        if mesh.attempt(*line.split(), "--help").returncode == 0:
-            yield f"accepts {line}"
+
+        # The help is made from the parser, so only the sample values need a test. A process for
+        # each line would double the time of all checks, so one tries a value of every long flag.
+        flags = [re.search(r"(--[\w-]+)=.*", line) for line in sorted(promised)]
+        if is_accepted(mesh, *words, *{flag[1]: flag[0] for flag in flags if flag}.values()):
+            yield from (f"accepts {line}" for line in promised)
+            lines -= promised
         else:
-            print(f"refused: evalmesh {line}", file=sys.stderr)
+            lines |= promised
+    yield from (f"accepts {line}" for line in lines if is_accepted(mesh, *line.split()))
     table = mesh.text("--help").partition("Exit codes:")[2]
     yield from (f"documents {code}" for code in re.findall(r"\b\d+\b", table))
-
-
-def fields(value, path=""):
-    if path:
-        yield path
-    if value is not None:
-        kinds = {dict: "object", list: "array", str: "string", bool: "boolean"}
-        yield f"{path or '.'} {kinds.get(type(value), 'number')}"
-    if isinstance(value, dict):
-        for name, inner in value.items():
-            yield from fields(inner, f"{path}.{name}")
-    elif isinstance(value, list):
-        for inner in value:
-            yield from fields(inner, f"{path}[]")
-
-
-class Cases:
-    """Runs real commands, and collects their exit codes and JSON fields."""
-
-    def __init__(self, mesh):
-        self.mesh, self.facts = mesh, set()
-
-    def exit(self, case, *args, **options):
-        done = self.mesh.attempt(*args, **options)
-        self.facts.add(f"exit {done.returncode}: {case}")
-        return done
-
-    def json(self, case, *args, **options):
-        done = self.exit(case, *args, **options)
-        rest, value = done.stdout.decode().strip(), None
-        if not rest:
-            print(f"{case} printed nothing: {done.stderr.decode()}", file=sys.stderr)
-        while rest:
-            value, end = json.JSONDecoder().raw_decode(rest)
-            rest = rest[end:].lstrip()
-            # An entry of the ledger has the fields of its kind.
-            name = f"{case}, {value['kind']}" if args[:2] == ("ledger", "export") else case
-            self.facts.update(f"json {name}: {field}" for field in fields(value))
-        return value
-
-    def formatted(self, case, *args, **options):
-        return self.json(case, *args, "--format", "json", **options)
-
-    def write(self, name, content):
-        (self.mesh.project / name).write_bytes(content)
-        return name
 
 
 def programs(cases):
@@ -135,6 +84,8 @@ def programs(cases):
     cases.json("run wasm that fails", "run", "--json", GUESTS / "compress.wasm")
     trap = cases.json("run wasm that traps", "run", "--json", cases.write("trap.wasm", TRAP))["id"]
     cases.exit("get of a trap", "get", trap)
+    cases.exit("follow", "follow", good)
+    cases.exit("follow of a trap", "follow", trap)
     cases.exit("get of an unknown id", "get", UNKNOWN_ID)
     cases.exit("run --cached-only without an answer", "run", "--cached-only", words, "3")
     cases.exit("run of a missing wasm file", "run", "missing.wasm")
@@ -149,6 +100,7 @@ def programs(cases):
     cases.exit("publish", "publish", words, "--to", "published", "--source", "here")
     for name in ["pin", "unpin"]:
         cases.exit(name, name, good)
+    cases.exit("pin of an unknown id", "pin", UNKNOWN_ID)
     cases.exit("pins", "pins")
     cases.exit("forget", "forget", trap)
     cases.formatted("devices", "devices")
@@ -168,6 +120,10 @@ def slots(cases):
     cases.json("call", "call", "--json", "rot", stdin=b"abc")
     cases.exit("slot remove", "slot", "remove", "rot")
     cases.exit("call of a missing slot", "call", "rot")
+    every_key = (f'[[slot]]\nname = "rot"\nprogram = "{GUESTS}/rot13.wasm"\nkind = "shape"\n'
+                 'probe = "probe"\ntimeout = "1m"\ncpu = "1m"\nmemory = "64MiB"\noutput = "1MiB"\n')
+    cases.exit("slot reconcile", "slot", "reconcile", cases.write("slots.toml", every_key.encode()))
+    cases.exit("slot reconcile of an empty file", "slot", "reconcile", cases.write("none", b""))
 
 
 def commands(cases):
@@ -177,6 +133,9 @@ def commands(cases):
     output = cases.json("ran, green", "ran", "--json", *show).get("output")
     cases.json("get of a command's output", "get", "--json", str(output))
     cases.formatted("explain of a command's output", "explain", str(output))
+    cases.exit("run --explain of a hit", "run", "--explain", *show)
+    cases.exit("run command that is cached", "run", "--cached-only", *show)
+    cases.formatted("saved", "saved")
     cases.write("input", b"two\n")
     cases.json("ran, changed", "ran", "--json", *show)
     cases.exit("run --explain", "run", "--explain", *show)
@@ -186,19 +145,114 @@ def commands(cases):
     cases.exit("run command beyond --timeout", "run", "--timeout", "100ms", "sleep", "600")
     cases.exit("run of a missing command", "run", "no-such-command")
     cases.exit("run of a file that is not executable", "run", "./input")
+    cases.exit("run --forget", "run", "--forget", "sh", "-c", "exit 7")
     cases.exit("forget --path", "forget", "--path", "input")
     for line in ["saved", "flaky", "wrap cat", "wrap --list", "wrap --remove cat"]:
         cases.exit(line, *line.split())
+
+
+def maps(cases):
+    words, files = GUESTS / "wordfreq.wasm", [":::", "input", "probe"]
+    cases.json("map wasm", "map", "--json", "--stdin", "{}", words, "2", *files)
+    cases.json("map wasm without an answer", "map", "--json", "--cached-only", words, ":::", "77")
+    cases.json("map command", "map", "--json", "cat", *files)
+    cases.json("map command that fails", "map", "--json", "--halt", "cat", ":::", "missing")
+    cases.exit("map of lines", "map", "cat", stdin=b"input\n")
+    cases.exit("map of a missing wasm file", "map", "missing.wasm", *files)
+    cases.exit("map on an unknown machine", "map", "--on", "nobody", words, ":::", "78")
+
+
+def tapes(cases):
+    tape = ["tape", "--file", "tape.jsonl", "--policy", "replay"]
+    for line in cases.exit("tape", *tape, "env").stdout.decode().splitlines():
+        if (name := line.partition("=")[0]) not in cases.mesh.options("a")["env"]:
+            cases.facts.add(f"sets {name}: tape")
+    cases.exit("tape of a command that fails", *tape, "--", "sh", "-c", "exit 7")
+    cases.exit("tape of a missing command", *tape, "no-such-command")
+    cases.exit("tape of a file that is not executable", *tape, "./input")
+    cases.exit("tape with an unknown policy", "tape", "--policy", "no-such-policy", "true")
+    cases.formatted("tape without a command", "tape")
+    cases.formatted("api", "api")
+    for name in ["tape", "api"]:
+        for variable in re.findall(r"^export (\w+)=", cases.mesh.text(name), re.MULTILINE):
+            cases.facts.add(f"sets {variable}: eval of {name}")
+    cases.formatted("api --memory", "api", "--memory")
+
+
+def operation(cases):
+    cases.formatted("dashboard", "dashboard")
+    cases.exit("doctor", "doctor")
+    cases.formatted("config", "config")
+    for line in ["config --default", "completions bash", "man-pages man", "metrics", "api --off"]:
+        cases.exit(line, *line.split())
+    (cases.mesh.folder / "broken").mkdir(0o700)
+    (cases.mesh.folder / "broken/config.toml").write_text("no_such_key = 1\n")
+    cases.formatted("doctor with a fault", "doctor", data="broken")
+    for name in ["config", "up"]:
+        cases.exit(f"{name} with an unknown key", name, data="broken")
+    cases.exit("metrics without a node", "metrics", data="unused")
+
+
+def init(cases):
+    cases.exit("init", "init")
+    cases.exit("init of a project with settings", "init")
+    (cases.mesh.project / "evalmesh.toml").unlink(missing_ok=True)
+
+
+def service(cases):
+    """The PATH has only stand-ins, so that no real service manager is told anything."""
+    programs = cases.mesh.folder / "managers"
+    programs.mkdir()
+
+    def run(case, *args, status=0):
+        for name in ["systemctl", "launchctl"]:
+            (programs / name).write_text(f"#!/bin/sh\nexit {status}\n")
+            (programs / name).chmod(0o755)
+        mesh = Mesh(cases.mesh.binary, cases.mesh.folder, {"PATH": str(programs)})
+        done = mesh.attempt("service", *args, data="service")
+        cases.facts.add(f"exit {done.returncode}: {case}")
+
+    home = cases.mesh.folder / "home"
+    for manager, directory in [("systemd", ".config"), ("launchd", "Library/LaunchAgents")]:
+        run(f"service install for {manager}", "install", "--manager", manager)
+        # A later `uninstall` must find the file of an earlier `install`.
+        for file in filter(Path.is_file, (home / directory).rglob("*")):
+            cases.facts.add(f"writes ~/{file.relative_to(home)}: service install")
+        run(f"service uninstall for {manager}", "uninstall", "--manager", manager)
+    run("service install --print", "install", "--print")
+    run("service install that the manager refuses", "install", status=1)
+    run("service uninstall without a service", "uninstall")
+
+
+def administration(cases, member):
+    """Node `a` is the founder, and node `b` the member."""
+    mesh = cases.mesh
+    mesh.run("invite", "--reader")
+    invitation = mesh.text("invite", "--member-for", "1h", "--uses", "2").strip()
+    cases.formatted("invite list", "invite", "list")
+    cases.exit("invite revoke", "invite", "revoke", invitation)
+    cases.exit("invite revoke of an unknown id", "invite", "revoke", "abcdef")
+    cases.exit("peers promote by a member", "peers", "promote", member, data="b")
+    cases.exit("peers expel --dry-run", "peers", "expel", "--dry-run", member)
+    cases.exit("leave by the only administrator", "leave")
+    for verb in ["promote", "demote"]:
+        cases.exit(f"peers {verb}", "peers", verb, member)
+    cases.formatted("saved --fleet", "saved", "--fleet")
+    cases.json("map wasm on a peer", "map", "--json", "--on", member, "--stdin", "input",
+               GUESTS / "wordfreq.wasm", ":::", "79")
 
 
 def fleet(cases):
     mesh, question = cases.mesh, ["run", "--json", GUESTS / "wordfreq.wasm", "5"]
     with mesh.up("b", "--no-gpu"):
         cases.exit("peers expel without a fleet", "peers", "expel", "abcdef", data="b")
-        mesh.join("b")
+        cases.exit("leave without a fleet", "leave", data="b")
+        member = mesh.join("b")
         with mesh.up("c", "--no-gpu"):
             reader = mesh.join("c", "--reader")
             cases.exit("invite by a reader", "invite", data="c")
+            wait_for("the names of both peers",
+                     lambda: sum(bool(peer["name"]) for peer in mesh.rows("peers")) == 2)
         theirs = json.loads(mesh.text(*question, data="b", stdin=b"of a peer"))["id"]
         wait_for("a holder", lambda: mesh.rows("holders", theirs))
         cases.json("run wasm that a peer holds", *question, stdin=b"of a peer")
@@ -206,12 +260,21 @@ def fleet(cases):
         cases.formatted("peers", "peers")
         cases.exit("cache", "cache")
         cases.formatted("status", "status")
+        cases.facts.discard("json status: .commit string")  # a build without git has none
+        administration(cases, member)
+        for method, body in [("GET", None), ("PUT", b"value"), ("GET", None)]:
+            ask_cache(*mesh.cache(), method, "/key", body)
+        wait_for("the counts", lambda: "hits" in mesh.text("cache", "--stats", "--json"))
+        cases.formatted("cache --stats", "cache", "--stats")
         cases.exit("cache --off", "cache", "--off")
         cases.exit("stop without a node", "stop", data="c")
         wait_for("an absent node", lambda: any(
             peer["state"] == "away" for peer in mesh.rows("peers", "--all")))
         cases.formatted("peers --all", "peers", "--all")
         cases.exit("peers expel", "peers", "expel", reader)
+        with mesh.up("d", "--no-gpu"):
+            mesh.join("d")
+            cases.exit("leave", "leave", data="d")
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         cases.exit("up on an address in use", "up", "--no-mdns", "--listen", address, data="b")
@@ -223,13 +286,14 @@ def fleet(cases):
 
 
 def ledger(cases):
-    for line in ["verify", "tail -n 1", "show 1", "compact"]:
+    for line in ["verify", "tail -n 1", "show 1", "compact", "repair"]:
         cases.exit(f"ledger {line}", "ledger", *line.split())
     cases.formatted("ledger stats", "ledger", "stats")
     cases.json("ledger export", "ledger", "export")
     segment = min((cases.mesh.folder / "a").rglob("*.seg"))
     segment.write_bytes(segment.read_bytes().replace(b"2 a\n", b"3 a\n"))
     cases.exit("ledger verify of a damaged ledger", "ledger", "verify")
+    cases.exit("ledger repair of a damaged ledger", "ledger", "repair")
     cases.exit("status without a node", "status")
     cases.exit("an unknown subcommand", "no-such-subcommand")
     cases.exit("a data directory that is a file", "get", UNKNOWN_ID,
@@ -259,41 +323,3 @@ def simulator(cases):
 def catches_interrupt(pid):
     caught = re.search(r"SigCgt:\s+(\w+)", Path(f"/proc/{pid}/status").read_text())[1]
     return int(caught, 16) >> (signal.SIGINT - 1) & 1
-
-
-def observe(binary, listed):
-    with tempfile.TemporaryDirectory() as folder:
-        cases = Cases(Mesh(binary, folder, driver_variables()))
-        lines = [fact.removeprefix("accepts ") for fact in listed if fact.startswith("accepts ")]
-        cases.facts.update(parser_facts(cases.mesh, lines))
-        with cases.mesh.up("a", "--grant", "eval"):
-            for step in [programs, slots, commands, fleet]:
-                step(cases)
-        ledger(cases)
-        simulator(cases)
-        return cases.facts
-
-
-def main():
-    listed = set(LIST.read_text().splitlines())
-    match sys.argv[1:]:
-        case ["record", binary]:
-            facts = listed | observe(binary, listed)
-            # A field with a type needs no line without one.
-            facts -= {fact.rpartition(" ")[0] for fact in facts if fact.startswith("json ")}
-            LIST.write_text("".join(f"{fact}\n" for fact in sorted(facts)))
-        case []:
-            facts = observe(binary_under_test(), listed)
-            for fact in sorted(listed - facts):
-                case = fact.partition(":")[2]
-                now = [f" (now {it})" for it in facts if case and it.endswith(f":{case}")
-                       and fact.startswith("exit ")]
-                print(f"no longer true: {fact}{''.join(now)}")
-            print(f"{len(listed & facts)} of {len(listed)} released facts hold")
-            sys.exit(not listed <= facts)
-        case _:
-            sys.exit(__doc__)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,20 +1,33 @@
-"""Runs an evalmesh binary in a folder of its own, with nodes on the loopback interface."""
+"""Runs an evalmesh binary and its clients in a directory of their own, with nodes on loopback."""
 
 import contextlib
 import hashlib
 import http.client
+import http.server
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
+import threading
 import time
 from pathlib import Path
+from urllib.parse import urlsplit
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 GUESTS = ROOT / "examples/guests"
+# The clients under test, and the tools of `tests/clients/run.sh install`.
+CLIENTS = Path(os.environ.get("EVALMESH_TEST_CLIENTS", ROOT / "clients")).resolve()
+PYTHON = ROOT / "target/clients/venv/bin/python"
+NODE = shutil.which("node") or "node"
+TYPESCRIPT = ROOT / "target/clients/node/node_modules/typescript"
 PATIENCE = 120
+# The URL of a model provider is part of the keys of its answers.
+UPSTREAM = "http://127.0.0.1:7200"
+# What a directory such as data/490660e6 has, beside the tests in `taped.py`.
+PROGRAMS = ["tools.py", "tools.mjs", "models.py"]
 SHADER = """@group(0) @binding(0) var<storage, read_write> squares: array<u32>;
 @compute @workgroup_size(64)
 fn main(@builtin(global_invocation_id) at: vec3<u32>) { squares[at.x] = at.x * at.x; }
@@ -76,6 +89,31 @@ class Mesh:
     def rows(self, *args):
         return [json.loads(line) for line in self.text(*args, "--format", "json").splitlines()]
 
+    def client(self, *command):
+        """Runs a command that uses the clients under test, and returns the lines that it prints."""
+        package = self.folder / "node_modules/evalmesh"
+        if not package.is_symlink():
+            package.parent.mkdir()
+            package.symlink_to(CLIENTS / "node")
+        options = self.options("a")
+        options["env"] |= {"EVALMESH": str(self.binary), "PYTHONPATH": str(CLIENTS / "python/src"),
+                           "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True,
+                              check=False, timeout=5 * PATIENCE, **options)
+        if done.returncode != 0:
+            raise AssertionError(f"{command[-1]} failed:\n{done.stdout}{done.stderr}")
+        return done.stdout.splitlines()
+
+    def program(self, name, place, policy):
+        """Runs one of `PROGRAMS` with the answers of the `node`, or with those on its `tape`."""
+        tape = ["--file", f"{name}.jsonl"] if place == "tape" else []
+        return self.client(self.binary, "tape", *tape, "--policy", policy, "--openai", UPSTREAM,
+                           "--anthropic", UPSTREAM, PYTHON if name.endswith(".py") else NODE, name)
+
+    def pytest(self, *options):
+        self.client(PYTHON, "-m", "pytest", "-p", "evalmesh.pytest_plugin", "-p",
+                    "no:cacheprovider", "--quiet", *options, "taped.py")
+
     def export(self, data="a"):
         return [json.loads(line) for line in self.text("ledger", "export", data=data).splitlines()]
 
@@ -116,11 +154,99 @@ class Mesh:
                 re.search(r"^token +(\S+)", told, re.MULTILINE)[1])
 
 
+class Cases:
+    """Runs real commands, and collects the facts that they show; see facts.py."""
+
+    def __init__(self, mesh):
+        self.mesh, self.facts = mesh, set()
+
+    def exit(self, case, *args, **options):
+        done = self.mesh.attempt(*args, **options)
+        self.facts.add(f"exit {done.returncode}: {case}")
+        return done
+
+    def json(self, case, *args, **options):
+        done = self.exit(case, *args, **options)
+        rest, value = done.stdout.decode().strip(), None
+        if not rest:
+            print(f"{case} printed nothing: {done.stderr.decode()}", file=sys.stderr)
+        while rest:
+            value, end = json.JSONDecoder().raw_decode(rest)
+            rest = rest[end:].lstrip()
+            # An entry of the ledger has the fields of its kind, and a setting the type of its key.
+            name = {"ledger export": "kind", "config": "key"}.get(case)
+            self.fields(f"{case}, {value[name]}" if name else case, value)
+        return value
+
+    def formatted(self, case, *args, **options):
+        return self.json(case, *args, "--format", "json", **options)
+
+    def fields(self, case, value, path=""):
+        if path:
+            self.facts.add(f"json {case}: {path}")
+        if value is not None:
+            kinds = {dict: "object", list: "array", str: "string", bool: "boolean"}
+            self.facts.add(f"json {case}: {path or '.'} {kinds.get(type(value), 'number')}")
+        if isinstance(value, dict):
+            for name, inner in value.items():
+                self.fields(case, inner, f"{path}.{name}")
+        elif isinstance(value, list):
+            for inner in value:
+                self.fields(case, inner, f"{path}[]")
+
+    def write(self, name, content):
+        (self.mesh.project / name).write_bytes(content)
+        return name
+
+
+@contextlib.contextmanager
+def request(method, url, body=None, token=None, headers=None):
+    """The response to an HTTP request, still to be read. A dictionary is sent as JSON."""
+    url, headers = urlsplit(url), dict(headers or {})
+    if token is not None:
+        headers["Authorization"] = f"Bearer {token}"
+    if isinstance(body, dict):
+        body, headers["Content-Type"] = json.dumps(body), "application/json"
+    with contextlib.closing(http.client.HTTPConnection(url.netloc, timeout=PATIENCE)) as connection:
+        connection.request(method, url.path, body, headers)
+        yield connection.getresponse()
+
+
 def ask_cache(port, token, method, path, body=None):
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, PATIENCE)) as connection:
-        connection.request(method, path, body, {"Authorization": f"Bearer {token}"})
-        response = connection.getresponse()
+    with request(method, f"http://127.0.0.1:{port}{path}", body, token) as response:
         return response.status, response.read()
+
+
+class Provider(http.server.BaseHTTPRequestHandler):
+    """Stands in for all model providers. Each answer differs from those before it."""
+
+    def do_POST(self):
+        asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        answer = json.dumps({"id": os.urandom(4).hex(), "choices": [], "output": [], "data": [],
+                             "content": [], "usage": {"input_tokens": 3, "output_tokens": 5}})
+        kind = "application/json"
+        if asked.get("stream"):
+            kind, answer = "text/event-stream", f"data: {answer}\n\ndata: [DONE]\n\n"
+        self.send_response(200)
+        self.send_header("Content-Type", kind)
+        self.send_header("Content-Length", str(len(answer)))
+        self.end_headers()
+        self.wfile.write(answer.encode())
+
+    def log_message(self, *_):
+        pass
+
+
+@contextlib.contextmanager
+def upstream():
+    """Serves a `Provider` at `UPSTREAM`. Needs `enter_namespaces`."""
+    address = urlsplit(UPSTREAM)
+    with http.server.ThreadingHTTPServer((address.hostname, address.port), Provider) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield
+        finally:
+            server.shutdown()
 
 
 def enter_namespaces(*more):
