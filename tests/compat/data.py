@@ -11,7 +11,16 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from harness import HERE, Mesh, ask_cache, binary_under_test, enter_namespaces, outcome, wait_for
+from harness import (
+    HERE,
+    Mesh,
+    ask_cache,
+    binary_under_test,
+    enter_namespaces,
+    outcome,
+    request,
+    wait_for,
+)
 
 
 def within(now, before):
@@ -86,9 +95,7 @@ class Da30a29(EveryRelease, unittest.TestCase):
     release = "da30a29"
 
 
-class C804c23(EveryRelease, unittest.TestCase):
-    release = "c804c23"
-
+class SinceC804c23(EveryRelease):
     # Not for da30a29: `run` asks other questions than its `eval` did.
     def test_wasm_and_gpu_questions_are_answered_without_running(self):
         with self.up():
@@ -98,6 +105,7 @@ class C804c23(EveryRelease, unittest.TestCase):
                     done = self.mesh.run("run", "--cached-only", *question["run"], stdin=stdin)
                     self.assertEqual(outcome(done), question["outcome"])
 
+    # Later versions need not replay it.
     def test_the_output_of_a_command_is_read_by_its_id(self):
         self.assertEqual(self.mesh.text("get", self.expected["command"]), "one line\n")
 
@@ -120,6 +128,70 @@ class C804c23(EveryRelease, unittest.TestCase):
             # A node that is being refused is listed for a moment, without a role.
             admitted = {node: role for node, role in roles("--all").items() if role != "none"}
             self.assertEqual(admitted, {fleet["member"]: "member"})
+
+
+class C804c23(SinceC804c23, unittest.TestCase):
+    release = "c804c23"
+
+
+class Since490660e6(SinceC804c23):
+    def test_the_configuration_and_the_counts_of_what_was_saved_are_read(self):
+        def values(rows):
+            return {row["key"]: row["value"] for row in rows}
+
+        self.assert_has(values(self.mesh.rows("config")), values(self.expected["config"]))
+        self.assert_has(self.mesh.json("saved"), self.expected["saved"])
+        self.assert_has(self.mesh.json("cache", "--stats"), self.expected["cache_stats"])
+        with self.up():
+            self.assert_has(self.mesh.json("saved", "--fleet"), self.expected["saved_fleet"])
+
+    def test_the_port_and_the_tokens_of_the_api_and_the_metrics_stay(self):
+        api, scraper = self.expected["api"], self.expected["scraper"]
+        with self.up():
+            self.assert_has(self.mesh.json("api"), api)
+            with request("GET", f"{api['url']}/metrics", token=scraper) as response:
+                self.assertEqual(response.status, 200)
+
+    def test_a_member_that_was_away_gets_the_signed_retraction(self):
+        def status():
+            return self.mesh.attempt("get", self.expected["retracted"], data="b").returncode
+
+        with self.up("b", 7002):
+            self.assertEqual(status(), 0)
+            with self.up():
+                wait_for("the retraction", lambda: status() == 13)
+
+    def test_invitations_keep_their_terms_and_the_administrator_its_right(self):
+        mesh = self.mesh
+        with self.up(), self.up("b", 7002), self.up("d", 7004):
+            self.assert_has(mesh.rows("invite", "list"), self.expected["invitations"])
+            refused = mesh.attempt("join", data="d", stdin=self.expected["revoked"].encode())
+            self.assertEqual(refused.returncode, 27)
+            mesh.run("join", data="d", stdin=self.expected["invitation"].encode())
+            # Only an administrator can expel a machine that another one has invited.
+            expel = ["peers", "expel", mesh.json("status", data="d")["node"]]
+            wait_for("the expulsion", lambda: mesh.attempt(*expel, data="b").returncode == 0)
+
+    def test_tools_and_model_calls_hit_on_the_node_and_on_tapes(self):
+        with self.up():
+            for place, outputs in self.expected["programs"].items():
+                for program, before in outputs.items():
+                    with self.subTest(program=program, place=place):
+                        self.assertEqual(self.mesh.program(program, place, "replay"), before)
+
+            # The answers still know their inputs.
+            (self.mesh.project / "input").write_text("another line\n")
+            for program in ["tools.py", "tools.mjs"]:
+                lines = self.mesh.program(program, "node", "normal")
+                self.assertEqual([it for it in lines if it.startswith("ran ")],
+                                 ["ran shout", "ran look"])
+
+    def test_pytest_finds_its_tapes(self):
+        self.mesh.pytest()
+
+
+class Release490660e6(Since490660e6, unittest.TestCase):
+    release = "490660e6"
 
 
 if __name__ == "__main__":

@@ -4,7 +4,8 @@
     tests/compat/make_data.py RELEASE BINARY EXAMPLE
 
 To get the two programs, unpack the release with `git archive`, copy data/RELEASE.rs to
-examples/released.rs there, and run `cargo build --bin evalmesh --example released`.
+examples/released.rs there, and run `cargo build --bin evalmesh --example released`. The programs
+in data/RELEASE use the clients of this checkout, or those in $EVALMESH_TEST_CLIENTS.
 
 An archive holds the directories, the programs and inputs in `project`, and `expected.json`: what
 the release itself read back. Its keys and tokens protect nothing. An archive is made once; a
@@ -12,22 +13,26 @@ version that cannot read it has a bug.
 """
 
 import json
+import re
 import shutil
 import socket
 import subprocess
 import sys
 import tarfile
+import time
 from pathlib import Path
 
 from harness import (
     GUESTS,
     HERE,
+    PROGRAMS,
     SHADER,
     Mesh,
     ask_cache,
     driver_variables,
     enter_namespaces,
     outcome,
+    upstream,
     wait_for,
 )
 
@@ -41,6 +46,13 @@ QUESTIONS = [
     (["compress.wasm"], ["pack", "packed"], "input"),
     (["--bind", "0=out:256", "--groups", "1", "squares.wgsl"], [], "empty"),
 ]
+# `up` adds its options to this.
+CONFIG = """name = "desk" # a comment
+keep = true
+memory = "32MiB"
+disk_budget = "1GiB"
+shared_jobs = 0
+"""
 
 
 def fill_project(project):
@@ -69,6 +81,7 @@ def ask_peer(mesh, data, top):
     question = json.loads(asked)["id"]
     wait_for("a holder", lambda: mesh.rows("holders", question))
     mesh.run("get", question)
+    return question
 
 
 def add_features_of_c804c23(mesh):
@@ -90,7 +103,45 @@ def add_features_of_c804c23(mesh):
     return {"command": command, "cache": values, "fleet": {"member": member, "expelled": expelled}}
 
 
+def run_clients(mesh, release):
+    """Records the programs in data/RELEASE on the node and on tapes, and returns their output."""
+    shutil.copytree(HERE / "data" / release, mesh.project, dirs_exist_ok=True)
+    # For a minute after an expulsion, a node trusts no answer that has used another one.
+    time.sleep(61)
+    printed = {"node": {}, "tape": {}}
+    with upstream():
+        for program in PROGRAMS:
+            for place, outputs in printed.items():
+                mesh.program(program, place, "normal")
+                outputs[program] = mesh.program(program, place, "replay")
+        mesh.pytest("--record-mode=once")
+    return printed
+
+
+def add_features_of_490660e6(mesh, fleet):
+    with mesh.up("b", "--no-gpu", port=7002):
+        mesh.run("peers", "promote", fleet["member"])
+        wrong = ask_peer(mesh, "b", "5")
+    # Node `b` is away, so it can only learn of this from the file `retractions` of node `a`.
+    mesh.run("forget", wrong)
+    # Such terms make it version 2 of the file `fleet`.
+    invitation = mesh.text("invite", "--member-for", "7d", "--uses", "2", "--expires", "50years")
+    revoked = mesh.text("invite", "--uses", "2", "--expires", "50years")
+    mesh.run("invite", "revoke", revoked.strip())
+    assert (mesh.folder / "a/fleet").read_bytes()[0] == 2
+
+    for _ in range(2):
+        mesh.run("run", "sleep", "1")
+    ask_cache(*mesh.cache("--scope", "main"), "GET", "/0a/key")
+    scraper = re.search(r"credentials: '(\w+)'", mesh.text("metrics", "--scrape-config"))[1]
+    return {"retracted": wrong, "invitation": invitation, "revoked": revoked,
+            "invitations": mesh.rows("invite", "list"), "api": mesh.json("api"), "scraper": scraper}
+
+
 def write(mesh, release):
+    if release not in ["da30a29", "c804c23"]:
+        (mesh.folder / "a").mkdir(0o700)
+        (mesh.folder / "a/config.toml").write_text(CONFIG)
     with mesh.up("a", port=7001):
         # Only the node needs the drivers. A command's answer would name their folder.
         mesh = Mesh(mesh.binary, mesh.folder)
@@ -98,10 +149,13 @@ def write(mesh, release):
         mesh.run("slot", "set", "rot", "rot13.wasm", "--kind", "shape")
         if release != "da30a29":
             expected |= add_features_of_c804c23(mesh)
+        if release not in ["da30a29", "c804c23"]:
+            expected |= add_features_of_490660e6(mesh, expected["fleet"])
+            expected["programs"] = run_clients(mesh, release)
     return expected
 
 
-def read_back(mesh):
+def read_back(mesh, release):
     entries = mesh.export()
     ids = [entry["record"]["request"] for entry in entries if "record" in entry]
     pins = [entry["record"]["request"] for entry in entries
@@ -113,20 +167,26 @@ def read_back(mesh):
             "answers": {it: outcome(mesh.attempt("get", it)) for it in ids},
             "slots": mesh.json("slot", "list"),
         }
+    if release not in ["da30a29", "c804c23"]:
+        config = [row for row in mesh.rows("config") if row["origin"] != "default"]
+        found |= {"config": config, "saved": mesh.json("saved"),
+                  "cache_stats": mesh.json("cache", "--stats")}
+        with mesh.up("a", "--no-gpu", port=7001):
+            found["saved_fleet"] = mesh.json("saved", "--fleet")
     return found | {"pins": pins, "entries": mesh.export()}
 
 
 def pack(release):
     def anonymous(member):
-        # Compiled wasm code is a cache for one kind of CPU.
-        if member.name.endswith(".aot"):
+        # Compiled wasm code is a cache for one kind of CPU, and that of shaders for one driver.
+        if member.name.endswith((".aot", "/gpu/cache", "/__pycache__")):
             return None
         member.uid, member.gid, member.uname, member.gname = 0, 0, "", ""
         return member
 
     with tarfile.open(HERE / f"data/{release}.tar.gz", "w:gz") as archive:
         for path in sorted(FOLDER.iterdir()):
-            if path.name != "home":
+            if path.name not in ["home", "node_modules"]:
                 archive.add(path, path.name, filter=anonymous)
 
 
@@ -142,7 +202,7 @@ def main():
         fill_project(mesh.project)
         expected = write(mesh, release)
         subprocess.run([Path(example).resolve(), FOLDER / "a"], check=True, **mesh.options("a"))
-        expected |= read_back(mesh)
+        expected |= read_back(mesh, release)
         (FOLDER / "expected.json").write_text(json.dumps(expected, indent=1))
         pack(release)
     finally:
