@@ -24,7 +24,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 steps=(package git fleet default monitors binaries systemd systems parts iroh)
-released=c804c23
+released=(c804c23 490660e6) # the oldest first
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 [[ $CARGO_TARGET_DIR == /* ]] || CARGO_TARGET_DIR=$PWD/$CARGO_TARGET_DIR
 
@@ -73,20 +73,26 @@ step_git() {
 }
 
 step_fleet() {
-    local new=$CARGO_TARGET_DIR/debug old
-    old=$CARGO_TARGET_DIR/released/$released-$(git hash-object tests/compat/tool.rs)
-    if [[ ! -d $old ]]; then
-        git archive --prefix sources/ --output "$work/released.tar" "$released"
-        unpack sources "$work/released.tar"
-        cp tests/compat/tool.rs "$work/sources/examples/release_tool.rs"
-        install_as released --path "$work/sources" --bin evalmesh --example release_tool
-        mkdir -p "$(dirname "$old")"
-        mv "$work/released/bin" "$old"
-    fi
+    local new=$CARGO_TARGET_DIR/debug release old releases=() binaries=()
+    for release in "${released[@]}"; do
+        old=$CARGO_TARGET_DIR/released/$release-$(git hash-object tests/compat/tool.rs)
+        if [[ ! -d $old ]]; then
+            git archive --prefix sources/ --output "$work/$release.tar" "$release"
+            unpack "sources-$release" "$work/$release.tar"
+            # Later releases have this example, at the path that their manifest names.
+            grep -q release_tool "$work/sources-$release/Cargo.toml" ||
+                cp tests/compat/tool.rs "$work/sources-$release/examples/release_tool.rs"
+            install_as "$release" --path "$work/sources-$release" --bin evalmesh \
+                --example release_tool
+            mkdir -p "$(dirname "$old")"
+            mv "$work/$release/bin" "$old"
+        fi
+        releases+=("$release" "$old/evalmesh" "$old/release_tool")
+        binaries+=("$old/evalmesh")
+    done
     cargo build --locked --bin evalmesh --example release_tool
-    tests/compat/mixed_fleet.py "$old/evalmesh" "$new/evalmesh" \
-        "$old/release_tool" "$new/examples/release_tool"
-    tests/compat/discovery.py "$old/evalmesh" "$new/evalmesh"
+    tests/compat/mixed_fleet.py "$new/evalmesh" "$new/examples/release_tool" "${releases[@]}"
+    for old in "${binaries[@]}"; do tests/compat/discovery.py "$old" "$new/evalmesh"; done
 }
 
 step_default() {

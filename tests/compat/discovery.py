@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks discovery on a LAN of network namespaces, beside avahi and a node of the last release.
+"""Checks discovery on a LAN of network namespaces, beside avahi and a node of a release.
 
     tests/compat/discovery.py OLD_BINARY NEW_BINARY
 

@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""Runs nodes and clients of the released version together with those of a new one.
+"""Runs nodes and clients of releases together with those of a new version.
 
-    tests/compat/mixed_fleet.py OLD_BINARY NEW_BINARY OLD_TOOL NEW_TOOL
+    tests/compat/mixed_fleet.py NEW_BINARY NEW_TOOL RELEASE BINARY TOOL [RELEASE BINARY TOOL]..
 
-The tools are `tests/compat/tool.rs`, built against each version. `tests/release.sh fleet` builds
-all four. The nodes listen on the loopback interface only, without mDNS.
+Each release is tried with the new version, and then all versions in one fleet. Name the oldest
+first. The tools are `tests/compat/tool.rs`, built against each version. `tests/release.sh fleet`
+builds all of them. The nodes run without mDNS, in a network namespace.
 """
 
 import contextlib
@@ -20,8 +21,9 @@ import tempfile
 import time
 from pathlib import Path
 
-WASM = Path(__file__).resolve().parents[2] / "examples/guests/rot13.wasm"
-PATIENCE = 120
+from harness import GUESTS, PATIENCE, enter_namespaces
+
+WASM = GUESTS / "rot13.wasm"
 ENV = {name: value for name, value in os.environ.items() if not name.startswith("EVALMESH_")}
 
 
@@ -95,7 +97,7 @@ class Node:
         self.data, self.folder, self.log = (work / f"{name}.{end}" for end in ("d", "w", "log"))
         self.folder.mkdir()
         up = [version.binary, "up", "--data", self.data, "--listen", "127.0.0.1:0", "--no-mdns",
-              "--no-gpu", "--patience", "30s", *(["--keep"] if version.name == "new" else [])]
+              "--no-gpu", "--patience", "30s", *(["--keep"] if version.name != "c804c23" else [])]
         with self.log.open("w") as log:
             self.process = subprocess.Popen(up, env=ENV, stdin=subprocess.DEVNULL, stdout=log,
                                             stderr=log)
@@ -115,8 +117,6 @@ class Node:
 
 def form_fleet(nodes):
     """Each node invites the next one."""
-    for node in nodes:
-        eventually(node.peers)
     for host, guest in itertools.pairwise(nodes):
         guest.version.cli(guest, "join", stdin=host.version.cli(host, "invite"))
     for node in nodes:
@@ -136,21 +136,31 @@ def share(giver, taker):
     expect("the build cache has the same bytes", found == value, True)
 
 
-def withdraw(producer: Node, holder: Node) -> None:
-    """The other version drops its copy of an answer that the producer retracts."""
-    text = f"{producer.name} withdraws from {holder.name}"
+def withdraw(signer: Node, producer: Node, holder: Node) -> None:
+    """Producer and holder drop an answer that the producer or an administrator retracts."""
+    text = f"{signer.name} withdraws from {holder.name}"
     answer = json.loads(producer.version.wasm(producer, text, "--json"))["id"]
     for verb in ("get", "explain"):
         eventually(lambda verb=verb: holder.version.cli(holder, verb, answer))
-    expect("forget", producer.version.cli(producer, "forget", answer), "1 answer retracted\n")
+    eventually(lambda: signer.version.cli(signer, "get", answer))
+    expect("forget", signer.version.cli(signer, "forget", answer), "1 answer retracted\n")
 
-    def is_served() -> bool:
+    def is_served(node: Node) -> bool:
         try:
-            return bool(holder.version.cli(holder, "get", answer))
+            return bool(node.version.cli(node, "get", answer))
         except Failed as error:
             return "status 13" not in str(error)
 
-    eventually(lambda: expect(f"{holder.name} serves it", is_served(), False))
+    for node in (producer, holder):
+        eventually(lambda node=node: expect(f"{node.name} serves it", is_served(node), False))
+
+
+def place(asker, worker):
+    worker_id = worker.version.status(worker)["node"]
+    (asker.folder / "job").write_text(f"a job of {asker.name}")
+    line = asker.version.cli(asker, "map", "--json", "--on", worker_id, "--stdin", "{}", WASM,
+                             ":::", "job")
+    expect("the node that ran it", json.loads(line)["node"], worker_id)
 
 
 def use(client, node):
@@ -183,8 +193,15 @@ def commit_of(version):
 def show_commits(new, old_node, new_node):
     commit = commit_of(new)
     expect("the commit of the new node", new.status(new_node)["commit"] or "unknown", commit)
-    expect("the commit of the old node", new.status(old_node)["commit"], None)
-    for node, start in ((new_node, commit), (old_node, "needs a newer node")):
+    old = old_node.version
+    if old.name == "c804c23":
+        expect("the commit of the old node", new.status(old_node)["commit"], None)
+        old_commit = "needs a newer node"
+    else:
+        old_commit = commit_of(old)
+        found = new.status(old_node)["commit"] or "unknown"
+        expect("the commit of the old node", found, old_commit)
+    for node, start in ((new_node, commit), (old_node, old_commit)):
         line = re.search(r"^commit +(.*)", new.cli(node, "status", "-v"), re.MULTILINE)
         expect(f"the status of {node.name}", line and line[1][:len(start)], start)
 
@@ -204,14 +221,33 @@ def upgrade(old, new, node):
     old.cli(node, "stop")
 
 
-def administer(old, new, work, stack):
-    """New nodes get the notes of others through an old one, which is listed as too old."""
-    founder, administrator, victim = (Node(name, new, work) for name in ("f", "a", "v"))
-    relay = Node("relay", old, work)
-    nodes = [founder, administrator, victim, relay]
+def administer(founders, administrators, start):
+    """A founder of one version promotes a node of the other, and obeys its ban."""
+    founder = start(f"founder-{founders.name}", founders)
+    administrator = start(f"administrator-{administrators.name}", administrators)
+    victim = start(f"victim-{founders.name}", founders)
+    nodes = [founder, administrator, victim]
+    for guest in nodes[1:]:
+        guest.version.cli(guest, "join", stdin=founders.cli(founder, "invite"))
+    ids = {node: node.version.status(node)["node"] for node in nodes}
+    eventually(lambda: expect("peers of the founder", founder.peers(), 2))
+
+    def peers(node, *args):
+        return run([node.version.binary, "peers", *args, "--data", node.data], node.folder)
+
+    peers(founder, "promote", ids[administrator])
+    eventually(lambda: peers(administrator, "expel", ids[victim]))
+    eventually(lambda: expect("the victim is listed", ids[victim][:10] in peers(founder, "--all"),
+                              False))
     for node in nodes:
-        stack.callback(node.stop)
-        eventually(node.peers)
+        node.stop()
+
+
+def forward_ban(old, new, start):
+    """New nodes get the notes of others through an old one, which is listed as too old."""
+    founder, administrator, victim = (start(name, new) for name in ("f", "a", "v"))
+    relay = start("relay", old)
+    nodes = [founder, administrator, victim, relay]
     for guest in nodes[1:]:
         guest.version.cli(guest, "join", stdin=new.cli(founder, "invite"))
     for node in nodes:
@@ -230,9 +266,7 @@ def administer(old, new, work, stack):
     founder.stop()
     peers("expel", ids[victim], on=administrator)
     # The old node has the ban once it lists a machine that joined later.
-    late = Node("late", new, work)
-    stack.callback(late.stop)
-    eventually(late.peers)
+    late = start("late", new)
     new.cli(late, "join", stdin=new.cli(administrator, "invite"))
     eventually(lambda: expect("peers of the old node", relay.peers(), 3))
     for node in (administrator, late):
@@ -247,35 +281,79 @@ def step(title, function, *args):
     function(*args)
 
 
-def main():
-    if len(sys.argv) != 5 or not all(Path(path).is_file() for path in sys.argv[1:]):
-        sys.exit(__doc__)
-    old_binary, new_binary, old_tool, new_tool = sys.argv[1:]
+@contextlib.contextmanager
+def machines(work):
+    """Gives a function that starts a node. Stops them all, and shows their logs after a failure."""
+    work, nodes = Path(tempfile.mkdtemp(dir=work)), []
+
+    def start(name, version):
+        nodes.append(Node(name, version, work))
+        stack.callback(nodes[-1].stop)
+        eventually(nodes[-1].peers)
+        return nodes[-1]
+
     with contextlib.ExitStack() as stack:
-        work = Path(stack.enter_context(tempfile.TemporaryDirectory())).resolve()
-        old = Version("old", old_binary, old_tool, work, time.time() - 120)
-        new = Version("new", new_binary, new_tool, work, time.time() - 60)
-        nodes = []
-        for name, version in (("old1", old), ("new1", new), ("old2", old)):
-            nodes.append(Node(name, version, work))
-            stack.callback(nodes[-1].stop)
-        old1, new1, old2 = nodes
         try:
-            step("old1 invites new1, which invites old2", form_fleet, nodes)
-            for giver, taker in ((old1, new1), (new1, old1), (new1, old2), (old2, new1)):
-                title = f"wasm, tool and build-cache answers go from {giver.name} to {taker.name}"
-                step(title, share, giver, taker)
-            for pair in ((new1, old2), (old2, new1)):
-                step(f"{pair[0].name} withdraws an answer", withdraw, *pair)
-            step("an old client uses a new node", use, old, new1)
-            step("a new client uses an old node", use, new, old1)
-            step("status shows the commit, or says why not", show_commits, new, old1, new1)
-            step("an old node forwards an administrator's ban", administer, old, new, work, stack)
-            step("an old background node makes way", upgrade, old, new, old2)
+            yield start
         except (Failed, subprocess.TimeoutExpired) as error:
             for node in nodes:
                 print(f"-- the log of {node.name}\n{node.log.read_text()}", file=sys.stderr)
             sys.exit(f"failed: {error}")
+
+
+def share_answers(giver, taker):
+    step(f"wasm, tool and build-cache answers go from {giver.name} to {taker.name}", share, giver,
+         taker)
+
+
+def with_one_release(old, new, start):
+    nodes = old1, new1, old2 = start("old1", old), start("new1", new), start("old2", old)
+    step("old1 invites new1, which invites old2", form_fleet, nodes)
+    for giver, taker in ((old1, new1), (new1, old1), (new1, old2), (old2, new1)):
+        share_answers(giver, taker)
+    for pair in ((new1, old2), (old2, new1)):
+        step(f"{pair[0].name} withdraws an answer", withdraw, pair[0], pair[0], pair[1])
+    step("an old client uses a new node", use, old, new1)
+    step("a new client uses an old node", use, new, old1)
+    step("status shows the commit, or says why not", show_commits, new, old1, new1)
+    if old.name == "c804c23":
+        step("an old node forwards an administrator's ban", forward_ban, old, new, start)
+    else:
+        for asker, worker in ((old1, new1), (new1, old2)):
+            step(f"{asker.name} runs a program on {worker.name}", place, asker, worker)
+        step("an old founder withdraws a new node's answer", withdraw, old1, new1, old2)
+        step("a new founder has an old administrator", administer, new, old, start)
+        step("an old founder has a new administrator", administer, old, new, start)
+    step("an old background node makes way", upgrade, old, new, old2)
+
+
+def with_all_versions(new, releases, start):
+    founder, *others = nodes = [start(it.name, it) for it in [new, *releases]]
+    step(" invites ".join(node.name for node in nodes), form_fleet, nodes)
+    for giver, taker in itertools.permutations(nodes, 2):
+        share_answers(giver, taker)
+    for holder in others:
+        step(f"{holder.name} obeys the founder's retraction", withdraw, founder, founder, holder)
+
+
+def main():
+    words = ["new", *sys.argv[1:]]
+    given = list(zip(words[::3], words[1::3], words[2::3], strict=False))
+    if len(words) % 3 or len(given) < 2 or not all(
+            Path(path).is_file() for _, *paths in given for path in paths):
+        sys.exit(__doc__)
+    enter_namespaces()
+    with tempfile.TemporaryDirectory() as folder:
+        work = Path(folder).resolve()
+        new = Version(*given[0], work, time.time() - 60)
+        releases = [Version(*it, work, time.time() - 120) for it in given[1:]]
+        for old in releases:
+            print(f"-- {old.name} and the new version")
+            with machines(work) as start:
+                with_one_release(old, new, start)
+        print("-- all versions")
+        with machines(work) as start:
+            with_all_versions(new, releases, start)
     print("ok")
 
 
