@@ -1,5 +1,6 @@
 //! Measures how long a remembered answer of a tool takes that read some files, beside the time to
-//! ask the system about each of these files.
+//! ask the system about each of these files. Also how long `forget` takes to find one answer among
+//! many by a path that it read.
 //!
 //! ```sh
 //! cargo bench --no-default-features --features node --bench tools
@@ -10,7 +11,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use evalmesh::{Call, Node, ToolError};
+use evalmesh::{Call, Forget, Node, Sources, ToolError};
 
 const ROUNDS: u32 = 2000;
 
@@ -55,5 +56,21 @@ async fn main() {
         };
         println!("{files:>7} {hit:>12.1?} {stat:>12.1?} {:>12.1?}", hit.saturating_sub(stat));
     }
+    forget_one_path(&node).await;
     node.shutdown();
+}
+
+async fn forget_one_path(node: &Node) {
+    const ANSWERS: usize = 2000;
+    let notes = node.notes("many");
+    let hash = evalmesh::tools::file_hash("absent");
+    for n in 0..ANSWERS {
+        let sources = Sources::none().file_as(format!("note-{n}"), hash);
+        notes.record(n.to_string(), "x", sources).await.expect("recorded");
+    }
+    let start = Instant::now();
+    let forgotten = node.forget(Forget::path("note-777").expect("a path")).await;
+    let took = start.elapsed();
+    assert_eq!(forgotten.expect("it is retracted").len(), 1);
+    println!("\nforget by a path, among {ANSWERS} answers: {took:.1?}");
 }

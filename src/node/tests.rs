@@ -322,7 +322,6 @@ fn while_a_slow_disk_is_read_the_callers_other_tasks_go_on() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the disk is slow in real time")]
 fn while_a_slow_disk_is_read_the_loop_goes_on() {
     let (node, disk) = node_with_disk();
     let input = vec![7; 100_000];
@@ -331,22 +330,28 @@ fn while_a_slow_disk_is_read_the_loop_goes_on() {
     let blob = BlobRef { digest: Digest::of(bytes), len: bytes.len() as u64 };
     let echo = Request::new(Program::host("test.echo", 1).unwrap()).class(Class::Portable);
     node.eval_blocking(echo.stdin(input)).unwrap();
-    disk.slow(Op::Read, Duration::from_millis(300));
+
+    // Each read lasts until the loop has handled an event. A read by the loop itself would time out.
+    let loop_went_on = Arc::new(Mutex::new(Vec::new()));
+    let (reader, results) = (node.clone(), Arc::clone(&loop_went_on));
+    disk.set_hook(Some(Arc::new(move |op| {
+        if op == Op::Read {
+            let (done, handled) = mpsc::sync_channel(1);
+            let node = reader.clone();
+            thread::spawn(move || done.send(block_on(node.inspect(|_| ())).is_ok()));
+            let went_on = handled.recv_timeout(Duration::from_mins(1)) == Ok(true);
+            results.lock().unwrap().push(went_on);
+        }
+    })));
     // No evaluator runs it, so the node looks for a peer that does, and needs the input for that.
     let request = Request::new(Program::gpu(vec![1]))
         .input(Slot::Stdin, Source::Payload(Payload::Stored(blob)));
-    thread::scope(|scope| {
-        let caller = scope.spawn(|| node.eval_blocking(request));
-        while !caller.is_finished() {
-            let asked = std::time::Instant::now();
-            block_on(node.inspect(|_| ())).unwrap();
-            assert!(asked.elapsed() < Duration::from_millis(200), "{:?}", asked.elapsed());
-            thread::sleep(Duration::from_millis(5));
-        }
-        let refused = caller.join().unwrap().unwrap_err();
-        assert!(matches!(refused, EvalError::Refused(Refusal::NoEvaluator(_))), "{refused}");
-    });
-    disk.heal();
+    let refused = node.eval_blocking(request).unwrap_err();
+    disk.set_hook(None);
+
+    assert!(matches!(refused, EvalError::Refused(Refusal::NoEvaluator(_))), "{refused}");
+    let reads = loop_went_on.lock().unwrap().clone();
+    assert!(!reads.is_empty() && !reads.contains(&false), "{reads:?}");
     node.shutdown();
 }
 

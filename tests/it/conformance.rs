@@ -1,6 +1,7 @@
 //! Every guest of `tests/fixtures/conformance` on two nodes: the same answers, those that are
 //! written down, and nothing recorded of what is no answer.
 
+use evalmesh::error::EvalError;
 use evalmesh::eval::Eval;
 use evalmesh::node::Node;
 use evalmesh::request::AnswerFrom;
@@ -18,28 +19,25 @@ fn every_guest_ends_as_it_must_on_every_node_and_again() {
             .grant("network".parse().expect("a name"));
         let node = node.start().expect("a node in memory");
         for guest in bodies::guests() {
-            for answer_from in
-                [AnswerFrom::Anywhere, AnswerFrom::ComputedOnly, AnswerFrom::HeldOnly]
-            {
-                // The second time it is run anew, the third time it comes from memory, where
-                // nothing but answers are.
+            let ask = |answer_from| {
                 let asked = guest.request.clone().answer_from(answer_from);
-                let outcome = runtime.block_on(node.eval(asked)).map(|answer| answer.reply);
-                if answer_from == AnswerFrom::HeldOnly && outcome.is_err() {
-                    let fails = guest.check(
-                        &runtime
-                            .block_on(node.eval(guest.request.clone()))
-                            .map(|answer| answer.reply),
-                    );
-                    assert!(fails.is_none(), "{}: held nothing of an answer", guest.name);
-                    continue;
-                }
-                wrong.extend(
-                    guest
-                        .check(&outcome)
-                        .map(|what| format!("round {round}, {answer_from:?}: {what}")),
-                );
+                runtime.block_on(node.eval(asked)).map(|answer| answer.reply)
+            };
+            for answer_from in [AnswerFrom::Anywhere, AnswerFrom::ComputedOnly] {
+                let difference = guest.check(&ask(answer_from));
+                wrong.extend(difference.map(|it| format!("round {round}, {answer_from:?}: {it}")));
             }
+
+            // Every answer is now held, and no error is.
+            let held = ask(AnswerFrom::HeldOnly);
+            let difference = match (guest.get("error"), &held) {
+                (None, _) => guest.check(&held),
+                (Some(_), Err(EvalError::NotHeld { .. })) => None,
+                // Some requests are refused before they are looked up.
+                (Some(_), Err(EvalError::Refused(_))) => guest.check(&held),
+                (Some(_), _) => Some(format!("{}: it has no answer, but {held:?}", guest.name)),
+            };
+            wrong.extend(difference.map(|it| format!("round {round}, HeldOnly: {it}")));
         }
         node.shutdown();
     }

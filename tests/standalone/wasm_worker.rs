@@ -150,9 +150,8 @@ fn a_compilation_beyond_its_time_is_killed() {
     let limit = Err(EvalError::Limit(LimitHit::CompileTime { ms: 1000 }));
     let costly = costly_program();
     assert_eq!(run(&evaluator, costly.clone()), limit);
-    let start = Instant::now();
-    assert_eq!(run(&evaluator, costly), limit, "the error is cached");
-    assert!(start.elapsed() < Duration::from_millis(500), "{:?}", start.elapsed());
+    assert_eq!(run(&evaluator, costly), limit);
+    assert_eq!(evaluator.artifacts().ram_hits, 1, "the error is cached");
     run(&evaluator, call("(module (func (export \"f\")))")).expect("the next program compiles");
 }
 

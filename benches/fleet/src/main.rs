@@ -17,7 +17,6 @@
 #[path = "../../../tests/it/fleet/halves.rs"]
 #[expect(dead_code, reason = "tests use the rest")]
 mod halves;
-#[path = "../../../tests/it/fleet/lost.rs"]
 mod lost;
 #[path = "../../../tests/it/fleet/namespaces.rs"]
 #[expect(dead_code, reason = "tests use the rest")]

@@ -50,6 +50,10 @@ struct BitFlip {
     bit: usize,
 }
 
+/// What a test does at the start of each operation, on the thread that waits for the disk.
+#[cfg(test)]
+type Hook = Arc<dyn Fn(Op) + Send + Sync>;
+
 /// A disk with injected errors. All clones share them.
 #[derive(Clone)]
 pub struct FaultyStorage {
@@ -57,13 +61,22 @@ pub struct FaultyStorage {
     faults: Arc<Mutex<Vec<Fault>>>,
     delays: Arc<Mutex<Vec<(Op, Duration)>>>,
     bit_flip: Arc<Mutex<Option<BitFlip>>>,
+    #[cfg(test)]
+    hook: Arc<Mutex<Option<Hook>>>,
 }
 
 impl FaultyStorage {
     /// Wraps a disk. No errors are injected yet.
     #[must_use]
     pub fn new(inner: MemoryStorage) -> Self {
-        Self { inner, faults: Arc::default(), delays: Arc::default(), bit_flip: Arc::default() }
+        Self {
+            inner,
+            faults: Arc::default(),
+            delays: Arc::default(),
+            bit_flip: Arc::default(),
+            #[cfg(test)]
+            hook: Arc::default(),
+        }
     }
 
     /// Lets `after` operations that match `op` succeed. The next one fails once, with the error
@@ -103,6 +116,12 @@ impl FaultyStorage {
         self.faults.lock().expect("no code panics while it holds the faults").clear();
     }
 
+    /// Sets or removes the hook.
+    #[cfg(all(test, feature = "node"))]
+    pub(crate) fn set_hook(&self, hook: Option<Hook>) {
+        *self.hook.lock().unwrap() = hook;
+    }
+
     fn push(&self, fault: Fault) {
         self.faults.lock().expect("no code panics while it holds the faults").push(fault);
     }
@@ -110,6 +129,13 @@ impl FaultyStorage {
     /// Called at the start of each operation. Sleeps for its delay, counts down the matching
     /// faults, and returns the first one that is due.
     fn next_fault(&self, op: Op) -> Option<Fault> {
+        #[cfg(test)]
+        {
+            let hook = self.hook.lock().unwrap().clone();
+            if let Some(hook) = hook {
+                hook(op);
+            }
+        }
         let delays = self.delays.lock().expect("no code panics while it holds the faults").clone();
         delays
             .iter()

@@ -362,11 +362,12 @@ fn standard_input_is_noticed_when_it_is_read() {
 #[test]
 fn processes_that_stay_behind_go_on() {
     let test = Test::new().file("a", "1\n");
-    let start = Instant::now();
-    let mut outcome = test.sh("(sleep 1; cat a; echo late) & echo early");
-    assert!(start.elapsed() < Duration::from_millis(900), "nobody waits for them");
-    assert_eq!(outcome.stdout(), "early\n");
+    // It waits for the file `go`, but for a minute at most, so that the test cannot hang.
+    let wait = "for _ in $(seq 600); do [ -e go ] && break; sleep 0.1; done";
+    let mut outcome = test.sh(&format!("({wait}; cat a; echo late) & echo early"));
+    assert_eq!(outcome.stdout(), "early\n", "nobody waits for them");
     assert!(outcome.ended.left_running);
+    fs::write(test.folder.path().join("go"), "").unwrap();
     let mut late = String::new();
     outcome.real.read_to_string(&mut late).unwrap();
     assert_eq!(late, "early\n1\nlate\n", "it can still open files, and its output arrives");

@@ -2,6 +2,7 @@
 
 use evalmesh::stream::Event;
 use evalmesh::{Eval, Program, Request};
+use futures::future::try_join_all;
 
 use super::*;
 
@@ -21,6 +22,35 @@ fn a_program_runs_on_one_node_and_is_fetched_by_another() {
         fleet.sleep(2 * SECOND).await;
         let fetched = fleet.spawn(1, run).join().await;
         assert_eq!((stdout(&fetched), fetched.origin), (&b"Hello"[..], Origin::Peer(fleet.id(0))));
+    });
+}
+
+#[test]
+fn what_all_nodes_ask_at_the_same_moment_is_computed_once() {
+    const QUESTIONS: usize = 30;
+    fleet(6, 2).run(async |fleet| {
+        // The nodes measure their round trips.
+        fleet.sleep(3 * SECOND).await;
+        let ask_all = async |node: Host| {
+            let requests = (0..QUESTIONS).map(|number| rot13().stdin(number.to_string()));
+            try_join_all(requests.map(|request| node.eval(request))).await.unwrap();
+        };
+        fleet.spawn_on_all(ask_all).join().await;
+        assert_eq!(fleet.evaluations("wasm"), QUESTIONS);
+    });
+}
+
+#[test]
+fn a_lost_holder_does_not_delay_a_request() {
+    fleet(3, 3).run(async |fleet| {
+        let ask = async |node: Host| node.eval(rot13().stdin("Uryyb")).await.unwrap().origin;
+        fleet.spawn(2, ask).join().await;
+        fleet.sleep(3 * SECOND).await;
+        fleet.partition(&[0, 1], &[2]);
+        let asked_at = fleet.now();
+        assert_eq!(fleet.spawn(0, ask).join().await, Origin::Computed);
+        let waited = fleet.now().saturating_sub(asked_at);
+        assert!(waited < SECOND / 2, "{waited:?} of simulated time");
     });
 }
 

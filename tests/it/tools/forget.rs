@@ -1,7 +1,5 @@
 //! Taking back answers, and what was made from them.
 
-use std::time::Instant;
-
 use evalmesh::id::ContentId;
 use evalmesh::tools::{Forget, Sources};
 
@@ -104,8 +102,9 @@ async fn an_answer_of_a_tool_is_taken_back_with_those_of_tools_that_asked_it() {
     assert_eq!(forget(&at.node, Forget::AnswerAndDependants(inner)).await, 2);
 }
 
+/// `benches/tools.rs` measures how long that takes.
 #[tokio::test]
-async fn one_path_among_many_answers_is_found_at_once() {
+async fn one_path_among_many_answers_is_found() {
     const ANSWERS: usize = 2_000;
     let at = Fixture::new();
     let notes = at.node.notes("n");
@@ -122,9 +121,5 @@ async fn one_path_among_many_answers_is_found_at_once() {
         }
     }
     recorded.join_all().await;
-    #[expect(clippy::disallowed_methods, reason = "it measures time")]
-    let began = Instant::now();
     assert_eq!(forget(&at.node, Forget::path("777").expect("a path")).await, 1);
-    let took = began.elapsed();
-    assert!(took < Duration::from_millis(50), "{took:?}");
 }

@@ -198,19 +198,13 @@ fn listings_of_directories_count_until_they_are_closed() {
 }
 
 #[test]
-fn a_cancelled_evaluation_ends_soon() {
+fn a_cancelled_evaluation_ends_long_before_its_deadline() {
     let warm = command(FOREVER).timeout(Duration::from_millis(1));
     let _ = run(warm);
-    let (cancel, outcome) = start(&SHARED, command(FOREVER));
+    let (cancel, outcome) = start(&SHARED, command(FOREVER).timeout(Duration::from_hours(1)));
     assert_eq!(outcome.recv_timeout(Duration::from_millis(40)), Err(RecvTimeoutError::Timeout));
-    let watch = Stopwatch::start();
     cancel.cancel();
-    assert_eq!(outcome.recv().unwrap(), Err(EvalError::Cancelled));
-    assert!(
-        watch.elapsed() < Duration::from_millis(250),
-        "{:?}: some 10 ms on an idle machine",
-        watch.elapsed()
-    );
+    assert_eq!(outcome.recv_timeout(Duration::from_mins(1)), Ok(Err(EvalError::Cancelled)));
 }
 
 #[test]

@@ -8,7 +8,6 @@ use super::super::validate::validate;
 use super::{SHARED, WasmLimits, call, command, run, stdout, wat};
 use crate::error::{EvalError, LimitHit, Refusal};
 use crate::evaluator::Evaluator;
-use crate::evaluator::stopwatch::Stopwatch;
 use crate::reply::{Status, TrapCode};
 use crate::request::{Class, Engine, Program, Request};
 
@@ -231,17 +230,17 @@ fn a_module_that_needs_more_memory_than_usual_runs_if_the_request_allows_it() {
 }
 
 #[test]
-fn costly_modules_are_refused_quickly() {
+fn costly_modules_are_refused_before_they_reach_the_compiler() {
     let nest = usize::try_from(MAX_BLOCK_DEPTH).unwrap();
     let mut loops = [0x03, 0x40].repeat(9_000);
     loops.extend([0x0b].repeat(9_001));
     let mut switches = [0x02, 0x40].repeat(nest + 1);
     switches.extend([0x0b].repeat(nest + 2));
     for (code, rule) in [(loops, "depth of nested loops"), (switches, "depth of nested blocks")] {
-        let watch = Stopwatch::start();
-        let found = refusal(Request::new(Program::wasm(wasm_with_body(&code)).entry("f")));
-        assert!(matches!(found, Refusal::TooLarge { rule: found, .. } if found == rule));
-        assert!(watch.elapsed().as_millis() < 500, "{:?}", watch.elapsed());
+        let module = wasm_with_body(&code);
+        let by_validation = validate(&module, &WasmLimits::default()).unwrap_err();
+        assert!(matches!(&by_validation, Refusal::TooLarge { rule: found, .. } if found == rule));
+        assert_eq!(refusal(Request::new(Program::wasm(module).entry("f"))), by_validation);
     }
 }
 
