@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks that the public API, with all features and hidden items, still has everything that the
 # lists tests/compat/api-*.txt record. Needs cargo and Python 3.11, and no history of git.
+# A warning of rustdoc, such as a broken link, is also a failure.
 #
 #   tests/compat/api/run.sh          checks; exits with 1 and names each break
 #   tests/compat/api/run.sh list     prints the present API as such a list, for a new release
@@ -23,7 +24,7 @@ chmod +x "$target/api/rustdoc"
 rm -rf "$target/doc/evalmesh" "$target/doc/evalmesh.json"
 # `--examples` turns on the dev-dependencies' features, so that clippy's dependencies are reused.
 RUSTDOC=$target/api/rustdoc \
-    RUSTDOCFLAGS='-Z unstable-options --output-format json --document-hidden-items' \
+    RUSTDOCFLAGS='-D warnings -Z unstable-options --output-format json --document-hidden-items' \
     cargo doc --locked --quiet --no-deps --all-features --lib --examples --target-dir "$target"
 exec python3 -B tests/compat/api/main.py "${1:-check}" "$target/doc/evalmesh.json" Cargo.toml \
     tests/compat/api-*.txt
