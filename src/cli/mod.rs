@@ -48,6 +48,7 @@ mod pins;
 #[cfg(feature = "wasm")]
 mod publish;
 mod run;
+mod runtime;
 #[cfg(unix)]
 mod service;
 #[cfg(feature = "sim")]
@@ -72,6 +73,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use self::escape::printable;
 pub use self::failure::Failure;
 use self::output::{note, print_bytes, print_text};
+use self::runtime::runtime;
 pub use self::version::main_with_commit;
 
 /// A peer-to-peer, content-addressed cache that also computes: for commands, agents' tools, wasm
@@ -407,13 +409,6 @@ fn make_undumpable() {
     crate::evaluator::wasm::open_page_map();
     // This fails only for an invalid argument.
     let _ = rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable);
-}
-
-/// The async runtime of a command.
-fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| {
-        Failure::new(exit::FAILED, format!("cannot start a runtime: {error}"), None)
-    })
 }
 
 /// Parses a size: bytes, or a number with a unit.

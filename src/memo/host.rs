@@ -31,7 +31,7 @@ use crate::node::control::{Call, ClientError, Response};
 use crate::node::stream_reader::Site;
 use crate::node::{
     ArgumentCopies, Connection, CostlyCallGuard, CostlyCalls, Node, NodeBuilder, Selection,
-    StartError, spawn_blocking,
+    StartError, spawn, spawn_blocking,
 };
 use crate::record::Record;
 use crate::request::{Accept, AnswerFrom, Name, Request};
@@ -176,7 +176,10 @@ impl Host {
             let waiting = Arc::downgrade(&inner.waiting);
             let is_waiting =
                 move || (waiting.strong_count() > 0).then(|| waiting.strong_count() > 1);
-            drop(inner.runtime.spawn(async move { silence::watch(&directory, is_waiting).await }));
+            drop(spawn(
+                &inner.runtime,
+                async move { silence::watch(&directory, is_waiting).await },
+            ));
         }
         Self { inner: Arc::new(inner), settings: Settings::default() }
     }
@@ -271,7 +274,7 @@ impl Host {
     /// Running tools that are not reproducible or have side effects get ten seconds to finish.
     pub async fn close(self) {
         let (runtime, costly_calls) = (self.runtime(), self.inner.costly_calls.clone());
-        drop(runtime.spawn(async move { costly_calls.drain().await }).await);
+        drop(spawn(&runtime, async move { costly_calls.drain().await }).await);
         if !self.runs_node() {
             self.send_counts().await;
         }
@@ -440,7 +443,7 @@ impl Host {
             return true;
         }
         // Connecting needs tokio, which the caller's thread may not have.
-        let Ok(Some(next)) = self.runtime().spawn(reconnect()).await else { return false };
+        let Ok(Some(next)) = spawn(&self.runtime(), reconnect()).await else { return false };
         *self.inner.connection.lock().unwrap_or_else(PoisonError::into_inner) = next;
         *generation += 1;
         true

@@ -11,6 +11,7 @@ use tokio::runtime::Handle;
 
 use super::warning::warn_user;
 use crate::node::control::{Client, ClientError};
+use crate::node::spawn;
 
 /// How long a node may take to greet a client before it is reported.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -47,5 +48,5 @@ pub(super) async fn watch(directory: &Path, is_waiting: impl Fn() -> Option<bool
 
 /// Waits on the timers of `runtime`. Returns `false` at once if it has none, or has ended.
 pub(super) async fn sleep(runtime: &Handle, duration: Duration) -> bool {
-    runtime.spawn(async move { tokio::time::sleep(duration).await }).await.is_ok()
+    spawn(runtime, async move { tokio::time::sleep(duration).await }).await.is_ok()
 }

@@ -1,40 +1,17 @@
-//! Between async and blocking code: running blocking work, and waiting for a future where there may
-//! be no async runtime.
+//! Waits for a future where there may be no async runtime.
 
 use std::convert::Infallible;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
-
-use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
 
 use crate::error::EvalError;
 use crate::simulated::{self, lockstep};
 
 /// How often [`block_on_while`] checks for cancellation.
 const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Runs work that may wait for the disk on a blocking thread. A simulation makes it a task.
-pub(crate) fn spawn_blocking<T: Send + 'static>(
-    runtime: &Handle,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> JoinHandle<T> {
-    if simulated::current().is_none() {
-        return runtime.spawn_blocking(work);
-    }
-    spawn_as_task(runtime, Box::new(work))
-}
-
-/// Takes a box, so that it is not compiled once for each closure.
-fn spawn_as_task<T: Send + 'static>(
-    runtime: &Handle,
-    work: Box<dyn FnOnce() -> T + Send>,
-) -> JoinHandle<T> {
-    runtime.spawn(async move { work() })
-}
 
 /// Waits for a future on this thread.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -84,29 +61,5 @@ fn poll_until_ready<T, E>(
             return Ok(result);
         }
         pause()?;
-    }
-}
-
-/// A task that any executor can wait for. Dropping this aborts it. It fails with
-/// [`EvalError::Closed`] if its runtime has ended.
-pub(crate) struct Pending<T>(JoinHandle<T>);
-
-impl<T: Send + 'static> Pending<T> {
-    pub(crate) fn spawn(runtime: &Handle, task: impl Future<Output = T> + Send + 'static) -> Self {
-        Self(runtime.spawn(task))
-    }
-}
-
-impl<T> Future for Pending<T> {
-    type Output = Result<T, EvalError>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context).map_err(|_| EvalError::Closed)
-    }
-}
-
-impl<T> Drop for Pending<T> {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }

@@ -10,8 +10,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
 
 use super::Node;
-use super::blocking::Pending;
 use super::control::{self, Call, CallError, Client, ClientError, Response};
+use super::task::Pending;
 use crate::error::EvalError;
 use crate::eval::{Answer, Eval};
 use crate::evaluator::Done;

@@ -25,7 +25,7 @@ use super::driver::Driver;
 use super::fleet_file::Fleet;
 use super::peer_streams::{PeerEvents, PeerStreams};
 use super::status::AbsentNode;
-use super::{FleetError, Invitation, Node, random, unix_micros};
+use super::{FleetError, Invitation, Node, random, spawn, unix_micros};
 use crate::error::EvalError;
 use crate::fabric::Input;
 use crate::id::Token;
@@ -91,7 +91,7 @@ impl Node {
         // Joining stops and restarts the network. It is a task of its own, so that cancelling the
         // caller cannot leave the network stopped.
         let joining =
-            self.inner.runtime.spawn(async move { node.join_to_completion(invitation).await });
+            spawn(&self.inner.runtime, async move { node.join_to_completion(invitation).await });
         joining.await.map_err(|_| FleetError::Node(EvalError::Closed))?
     }
 

@@ -59,6 +59,7 @@ pub mod status;
 pub(crate) mod stepped;
 pub(crate) mod stream_reader;
 pub(crate) mod streams;
+mod task;
 #[cfg(test)]
 mod tests;
 mod tool_calls;
@@ -75,7 +76,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::mpsc;
 
 pub(crate) use self::argument_copies::ArgumentCopies;
-pub(crate) use self::blocking::{Pending, block_on, spawn_blocking};
+pub(crate) use self::blocking::block_on;
 pub use self::builder::{DISK_BUDGET, NodeBuilder, StartError};
 #[cfg(feature = "net")]
 pub use self::builder::{Network, PORT};
@@ -98,6 +99,7 @@ pub(crate) use self::node_key::machine_secret_in;
 #[cfg(all(unix, feature = "cli"))]
 pub(crate) use self::node_key::secret;
 pub use self::records::PayloadStream;
+pub(crate) use self::task::{Pending, spawn, spawn_blocking};
 pub(crate) use self::tool_calls::{CostlyCallGuard, CostlyCalls};
 pub(crate) use crate::cassette::Selection;
 use crate::cassette::{Cassette, RecorderHandle};
@@ -233,7 +235,7 @@ impl Node {
     pub(crate) fn shutdown_blocking(self) {
         // First wait for running tool calls that may have cost money.
         let costly_calls = self.costly_calls();
-        drop(blocking::block_on(self.runtime().spawn(async move { costly_calls.drain().await })));
+        drop(blocking::block_on(spawn(&self.runtime(), async move { costly_calls.drain().await })));
         self.inner.stop(false);
     }
 

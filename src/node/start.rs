@@ -27,7 +27,7 @@ use super::placement::Placement;
 #[cfg(feature = "wasm")]
 use super::slots::NodeSlots;
 use super::streams::Streams;
-use super::{Inner, Node, Running, StopOnDrop, disk, node_key};
+use super::{Inner, Node, Running, StopOnDrop, disk, node_key, spawn};
 use crate::cassette::{CassetteOptions, CassetteWriter, OnDurable, Recorder, RecorderHandle};
 #[cfg(feature = "gpu")]
 use crate::fabric::Input;
@@ -111,7 +111,7 @@ impl NodeBuilder {
         offer_devices(&evaluators, &events);
         let node = self.assemble(&identity, fleet, recorder, evaluators, runtime.clone(), events);
         let inner = Arc::clone(&node.inner);
-        runtime.spawn(Arc::clone(&inner.activity).keep_saved());
+        spawn(runtime, Arc::clone(&inner.activity).keep_saved());
         let driver = self.build_driver(node.clone(), Arc::new(identity), queue, durable)?;
         #[cfg(feature = "net")]
         node.start_upkeep();

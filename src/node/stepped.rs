@@ -18,7 +18,7 @@ use super::fleet_file::{Fleet, FleetFile};
 use super::limits::EVENT_QUEUE_CAPACITY;
 pub(crate) use super::peer_streams::Outgoing;
 use super::peer_streams::PeerEvent;
-use super::{Node, NodeBuilder, StartError, control};
+use super::{Node, NodeBuilder, StartError, control, spawn};
 use crate::cassette::SteppedRecorder;
 use crate::evaluator::Evaluator;
 use crate::id::NodeId;
@@ -107,6 +107,6 @@ impl SteppedNode {
     /// Serves a client of the control socket.
     pub(crate) fn accept(&self, client: DuplexStream) {
         let node = self.node();
-        node.runtime().spawn(control::serve_in_memory(node.clone(), client));
+        spawn(&node.runtime(), control::serve_in_memory(node.clone(), client));
     }
 }

@@ -331,7 +331,7 @@ fn while_a_slow_disk_is_read_the_loop_goes_on() {
     let echo = Request::new(Program::host("test.echo", 1).unwrap()).class(Class::Portable);
     node.eval_blocking(echo.stdin(input)).unwrap();
 
-    // Each read lasts until the loop has handled an event. A read by the loop itself would time out.
+    // Each read lasts until the loop has handled an event. If the loop reads, that times out.
     let loop_went_on = Arc::new(Mutex::new(Vec::new()));
     let (reader, results) = (node.clone(), Arc::clone(&loop_went_on));
     disk.set_hook(Some(Arc::new(move |op| {

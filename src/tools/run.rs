@@ -39,7 +39,7 @@ use crate::limits::MAX_RECORD;
 use crate::memo::dependency::{Dependency, Fingerprints, RESULT_ENCODING};
 use crate::memo::{Claim, Host, warn_user};
 use crate::node::stream_reader::Source;
-use crate::node::unix_micros;
+use crate::node::{spawn, unix_micros};
 use crate::record::{LOCAL_EVALUATOR, Root, RootKind, Trace, Upstream};
 use crate::reply::{Facts, Payload, Reply};
 use crate::request::Class;
@@ -202,7 +202,7 @@ impl Run {
         let (runtime, must_finish) = (self.host.runtime(), self.must_finish());
         let shutdown_guard = must_finish.then(|| self.host.delay_shutdown());
         let work = work(self).inspect(|_| drop(shutdown_guard));
-        let task = runtime.spawn(work.instrument(Span::current()));
+        let task = spawn(&runtime, work.instrument(Span::current()));
         let _abort = (!must_finish).then(|| AbortOnDrop(task.abort_handle()));
         // Joining fails if the runtime shuts down.
         task.await.unwrap_or(Err(EvalError::Cancelled))

@@ -119,7 +119,7 @@ impl FaultyStorage {
     /// Sets or removes the hook.
     #[cfg(all(test, feature = "node"))]
     pub(crate) fn set_hook(&self, hook: Option<Hook>) {
-        *self.hook.lock().unwrap() = hook;
+        *self.hook.lock().expect("no code panics while it holds the hook") = hook;
     }
 
     fn push(&self, fault: Fault) {

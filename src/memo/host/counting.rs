@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 use super::Host;
 use crate::error::EvalError;
 use crate::memo::silence::sleep;
-use crate::node::Connection;
 use crate::node::activity::{ActivityCall, Lookup};
+use crate::node::{Connection, spawn};
 
 /// The calls that the node of another process has not been told about.
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Host {
         }
         if !std::mem::replace(&mut uncounted.is_sending, true) {
             let (queue, runtime) = (Arc::clone(&self.inner.uncounted), self.inner.runtime.clone());
-            drop(self.inner.runtime.spawn(async move {
+            drop(spawn(&self.inner.runtime, async move {
                 while send(&connection, &queue, true).await {
                     sleep(&runtime, BATCH_INTERVAL).await;
                 }
@@ -58,7 +58,7 @@ impl Host {
     pub(super) async fn send_counts(&self) {
         let (connection, queue) = (self.connection(), Arc::clone(&self.inner.uncounted));
         let runtime = self.runtime();
-        let sending = runtime.spawn(async move { send(&connection, &queue, false).await });
+        let sending = spawn(&runtime, async move { send(&connection, &queue, false).await });
         tokio::select! {
             biased;
             _ = sending => {}

@@ -19,7 +19,7 @@ use super::Event;
 use crate::error::EvalError;
 use crate::fabric::Input;
 use crate::node::limits::{BLOCKING_THREADS, EVENT_QUEUE_CAPACITY, queue_full_error};
-use crate::node::spawn_blocking;
+use crate::node::{spawn, spawn_blocking};
 
 /// Slots in the loop's queue that are never reserved. They are left for the events of callers.
 const NEVER_RESERVED: usize = EVENT_QUEUE_CAPACITY / 8;
@@ -71,7 +71,7 @@ impl BlockingThreads {
         match Arc::clone(&permits).try_acquire_owned() {
             Ok(permit) => start(permit),
             // Wait for a permit in a detached task, so that the loop does not block.
-            Err(_) => drop(self.runtime.spawn(async move {
+            Err(_) => drop(spawn(&self.runtime, async move {
                 let permit = permits.acquire_owned().await.expect("it is never closed");
                 start(permit);
             })),

@@ -59,7 +59,7 @@ use crate::message::{
 use crate::node::limits::MAX_INLINE_HASH_BYTES;
 use crate::node::network_status::NetworkStatus;
 use crate::node::peer_streams::{Outgoing, PeerStreams};
-use crate::node::{Node, spawn_blocking};
+use crate::node::{Node, spawn, spawn_blocking};
 use crate::proof::{Evidence, Hash};
 use crate::record::{Evaluated, Observation, Resolved};
 use crate::simulated::{Ended, Operation, Traced};
@@ -372,7 +372,7 @@ impl Effects for NodeEffects {
             // This answer cannot be recomputed, so it must not be dropped under load: wait for room
             // in the recorder's queue and in the loop's.
             let node = self.node.clone();
-            self.node.inner.runtime.spawn(async move {
+            spawn(&self.node.inner.runtime, async move {
                 let metadata = Observation::of(id, &resolved, &evaluated, node.unix_micros());
                 let recorded = node.record_with_retry(metadata, evaluated.reply).await;
                 // The loop may have ended.

@@ -13,7 +13,7 @@ use crate::node::fleet_calls::{FleetCall, FleetRefusal, FleetResponse, OpenInvit
 use crate::node::fleet_file::Fleet;
 use crate::node::machines::{self, Machine, Standing};
 use crate::node::status::Expelled;
-use crate::node::{FleetError, Invitation, Node, unix_micros};
+use crate::node::{FleetError, Invitation, Node, spawn, unix_micros};
 
 /// How long a node that leaves waits for a member to learn of it.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,7 +43,8 @@ impl Node {
             FleetCall::Leave { is_forced } => {
                 // A task of its own, so that cancelling the caller cannot leave it half done.
                 let node = Node { inner: Arc::clone(&self.inner), _guard: None };
-                let leaving = self.inner.runtime.spawn(async move { node.leave(is_forced).await });
+                let leaving =
+                    spawn(&self.inner.runtime, async move { node.leave(is_forced).await });
                 leaving.await.map_err(|_| EvalError::Closed)??
             }
         })

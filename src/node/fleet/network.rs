@@ -18,7 +18,7 @@ use crate::net::known_peers::remember_only;
 use crate::net::{FleetSecret, HostAddr, NetConfig, NetError, PeerAddr};
 use crate::node::driver::{Driver, Event, Interruption};
 use crate::node::peer_streams::{PeerEvents, PeerStreams};
-use crate::node::{FleetError, Node};
+use crate::node::{FleetError, Node, spawn};
 
 /// The file in the data directory with the addresses of nodes that were connected.
 pub(super) const KNOWN_PEERS_FILE: &str = "known-peers";
@@ -77,7 +77,7 @@ impl Node {
             Err(FleetError::Network("this node has no address to connect to".to_owned()))
         };
         // The caller's runtime may have no timers.
-        self.inner.runtime.spawn(poll).await.map_err(|_| FleetError::Node(EvalError::Closed))?
+        spawn(&self.inner.runtime, poll).await.map_err(|_| FleetError::Node(EvalError::Closed))?
     }
 }
 

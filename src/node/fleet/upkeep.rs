@@ -13,7 +13,7 @@ use crate::id::NodeId;
 use crate::membership::{Grant, Members, Role};
 use crate::node::driver::Driver;
 use crate::node::machines::{self, Machine, Standing};
-use crate::node::{FleetError, Node, unix_micros};
+use crate::node::{FleetError, Node, spawn, unix_micros};
 use crate::private_files;
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -97,7 +97,7 @@ impl Node {
         let saved = self.inner.data_dir.as_deref().map(machines::load).unwrap_or_default();
         lock(&self.inner.machines.known).extend(saved.into_iter().map(|it| (it.node, it)));
         let node = self.clone();
-        self.inner.runtime.spawn(async move {
+        spawn(&self.inner.runtime, async move {
             loop {
                 tokio::time::sleep(INTERVAL).await;
                 let work = async {

@@ -11,10 +11,10 @@ use crate::error::{EvalError, LimitHit, Refusal};
 use crate::eval::{Answer, Origin};
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::MAX_WORK_BYTES;
-use crate::node::Node;
 use crate::node::streams::{
     ANNOUNCEMENT_TIME, Location, Opened, StreamCall, StreamResponse, random_name,
 };
+use crate::node::{Node, spawn};
 use crate::placement::{Bounds, Need, Place, Report, Setback, Task, find_node};
 use crate::record::Resolved;
 use crate::reply::Payload;
@@ -213,7 +213,7 @@ impl Node {
             let is_old = |offers_of: Option<Duration>| offers_of.is_none_or(|it| it < since);
             if may_leave && placement.offers_of.try_lock().is_ok_and(|it| is_old(*it)) {
                 let node = self.clone();
-                self.inner.runtime.spawn(async move { node.update_offers(since).await });
+                spawn(&self.inner.runtime, async move { node.update_offers(since).await });
             }
             if let Ok(node) = timeout(RECHECK_INTERVAL, &mut assigned).await {
                 return node.ok();
@@ -293,7 +293,7 @@ impl Node {
                 let Some((node, name, peer)) = self.0 else { return };
                 let asker = node.clone();
                 let cancel = async move { asker.send_operation(peer, name, Op::Cancel).await };
-                node.inner.runtime.spawn(cancel);
+                spawn(&node.inner.runtime, cancel);
             }
         }
         let request = self.lend_payloads(opened, peer, request).await.map_err(|it| (None, it))?;

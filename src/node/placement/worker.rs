@@ -11,9 +11,9 @@ use super::Ticket;
 use crate::error::{EvalError, Refusal};
 use crate::eval::{Answer, Eval};
 use crate::id::{ContentId, NodeId};
-use crate::node::Node;
 use crate::node::redaction::Redaction;
 use crate::node::streams::{Location, Opened};
+use crate::node::{Node, spawn};
 use crate::placement::{Bounds, DEVICE, Need, OPEN, Offer};
 use crate::request::{Engine, Request};
 use crate::stream::protocol::{Caller, Outcome};
@@ -75,7 +75,7 @@ impl Node {
             Ok(admitted) => admitted,
             Err(error) => return failure(error),
         };
-        self.inner.runtime.spawn(async move {
+        spawn(&self.inner.runtime, async move {
             let (node, session) = (ticket.node.clone(), &opened.session);
             let running = async {
                 let answer = Box::pin(node.run_for_peer(&opened, peer, ticket.id, request)).await;

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::{POLL_TIME, Streams};
 use crate::id::{ContentId, NodeId};
 use crate::message::Extension;
-use crate::node::Node;
+use crate::node::{Node, spawn};
 use crate::request::Accept;
 use crate::stream::protocol::{Caller, Op, Outcome, StreamMessage};
 use crate::wire;
@@ -68,7 +68,7 @@ impl Node {
                     Arc::clone(self.inner.streams.state().serving.entry(peer).or_insert_with(new));
                 let Ok(permit) = serving.try_acquire_owned() else { return };
                 let node = self.clone();
-                self.inner.runtime.spawn(async move {
+                spawn(&self.inner.runtime, async move {
                     let outcome = node.serve(from, stream, &Accept::Members, op).await;
                     drop(node.send(peer, StreamMessage::Outcome(number, outcome)).await);
                     drop(permit);

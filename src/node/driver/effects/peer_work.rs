@@ -16,9 +16,9 @@ use crate::eval::{Answer, Eval};
 use crate::fabric::{FlightId, Input, PeerEvalId};
 use crate::identity::Signer;
 use crate::message::Work;
-use crate::node::Node;
 use crate::node::inputs::load;
 use crate::node::records::ledger_error;
+use crate::node::{Node, spawn};
 use crate::record::Resolved;
 
 /// How long an answer that was computed for a peer may take to become durable.
@@ -44,7 +44,7 @@ pub(super) fn start(effects: &mut NodeEffects, id: PeerEvalId, work: Work) {
     let on_failure = move |error| Input::ComputedForPeer(id, Err(error));
     let Some(slot) = effects.threads.reserve(on_failure) else { return };
     let (node, signer) = (effects.node.clone(), Arc::clone(&effects.signer));
-    let task = effects.node.inner.runtime.spawn(async move {
+    let task = spawn(&effects.node.inner.runtime, async move {
         let result = evaluate_for_peer(&node, signer, work).await;
         slot.send(Input::ComputedForPeer(id, result));
     });

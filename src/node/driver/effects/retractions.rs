@@ -20,7 +20,7 @@ use tracing::{debug, warn};
 
 use super::NodeEffects;
 use crate::id::{ContentId, Digest, NodeId};
-use crate::node::{Node, spawn_blocking};
+use crate::node::{Node, spawn, spawn_blocking};
 
 /// The delay before each search for the answers of one message.
 const SEARCH_DELAYS: [Duration; 4] =
@@ -63,7 +63,7 @@ pub(super) fn apply(effects: &mut NodeEffects, peer: NodeId, answers: Vec<(Conte
     let (node, answers) = (effects.node.clone(), Arc::new(answers));
     // Bounds the blocking threads that work for peers.
     let thread_permits = effects.threads.peer_thread_permits();
-    effects.node.inner.runtime.spawn(async move {
+    spawn(&effects.node.inner.runtime, async move {
         for delay in SEARCH_DELAYS {
             tokio::time::sleep(delay).await;
             let thread_permit = Arc::clone(&thread_permits).acquire_owned().await;

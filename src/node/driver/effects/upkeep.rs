@@ -13,7 +13,7 @@ use crate::id::NodeId;
 use crate::membership::Members;
 use crate::message::{AskId, CheckedRetractions, ListedAnswer, Retraction};
 use crate::node::driver::Event;
-use crate::node::spawn_blocking;
+use crate::node::{spawn, spawn_blocking};
 
 pub(super) fn check_retractions(
     effects: &NodeEffects,
@@ -50,7 +50,7 @@ fn run<T: Send + 'static>(
 ) {
     let (permits, events) =
         (effects.threads.peer_thread_permits(), effects.node.inner.events.clone());
-    effects.node.inner.runtime.spawn(async move {
+    spawn(&effects.node.inner.runtime, async move {
         let permit = permits.acquire_owned().await;
         let result = spawn_blocking(&Handle::current(), task).await.ok().flatten();
         drop(permit);
