@@ -7,7 +7,7 @@
 #
 #   package   installs the packaged crate outside the checkout, and runs its demo
 #   git       the same from a git URL; this takes HEAD, without uncommitted changes
-#   fleet     builds the released commit, and runs its nodes and clients together with today's;
+#   fleet     builds c804c23 and 490660e6, and runs their nodes and clients together with today's;
 #             needs root, iproute2 and avahi-daemon
 #   default   runs the tests with the default features; CI runs them with all
 #   monitors  the dashboard in Chromium, and the metrics in Prometheus; both must be on the PATH
@@ -29,6 +29,9 @@ export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
 [[ $CARGO_TARGET_DIR == /* ]] || CARGO_TARGET_DIR=$PWD/$CARGO_TARGET_DIR
 
 forget_build() { rm -rf "$CARGO_TARGET_DIR"/debug/.fingerprint/evalmesh-*; }
+
+# The build of tests/run.sh.
+build() { cargo build --locked --all-features --profile test --bins --examples; }
 
 # Installs into $work/NAME. The other arguments say from where.
 install_as() {
@@ -90,7 +93,7 @@ step_fleet() {
         releases+=("$release" "$old/evalmesh" "$old/release_tool")
         binaries+=("$old/evalmesh")
     done
-    cargo build --locked --bin evalmesh --example release_tool
+    build
     tests/compat/mixed_fleet.py "$new/evalmesh" "$new/examples/release_tool" "${releases[@]}"
     for old in "${binaries[@]}"; do tests/compat/discovery.py "$old" "$new/evalmesh"; done
 }
@@ -102,7 +105,7 @@ step_default() {
 
 # Prints the path of the binary to test.
 binary() {
-    [[ -n ${EVALMESH-} ]] || cargo build --locked --bin evalmesh || return
+    [[ -n ${EVALMESH-} ]] || build || return
     realpath "${EVALMESH:-$CARGO_TARGET_DIR/debug/evalmesh}"
 }
 

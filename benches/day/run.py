@@ -42,6 +42,10 @@ def main() -> int:
     if options.inside:
         play(pairs[0], options.inside, downloads)
         return 0
+    if options.download:
+        for pair in filter(has_tools, pairs):
+            downloads.fetch(pair)
+        return 0
     if not os.access(EVALMESH, os.X_OK):
         raise Broken(f"{EVALMESH} is not an executable; build it, or set EVALMESH")
     call([*sandbox.unshare(), "true"], ROOT)
@@ -62,6 +66,7 @@ def parse_options() -> argparse.Namespace:
     add("pairs", nargs="*", metavar="PAIR", help="play only these")
     add("--list", action="store_true", help="list the pairs of project and command")
     add("--quick", action="store_true", help="play a small share, and fail on many misses")
+    add("--download", action="store_true", help="only install the projects and tools")
     add("--keep", type=Path, metavar="DIR",
         help="leave the checkouts and a steps.log in DIR/PAIR, which was mounted at /mnt")
     add("--jobs", type=int, default=1, metavar="N", help="play N days at a time")

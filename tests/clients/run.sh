@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Lints and tests the clients for Python and Node, with pinned tools in target/clients.
+# Lints and tests the clients for Python and Node, with pinned tools in target/clients. The same
+# eslint also checks the dashboard's scripts.
 #
 #   tests/clients/run.sh [install|lint|test]      only that part
 #
@@ -14,10 +15,15 @@ export PATH=$work/venv/bin:$work/node/node_modules/.bin:$PATH
 # The tests start many interpreters, which would each compile what they import.
 unset PYTHONDONTWRITEBYTECODE
 
+# Installing and building change nothing that is up to date, since other tests may be using it.
 install_python() {
+    local wanted
+    wanted=$(cat clients/python/{tests/requirements.txt,pyproject.toml})
+    [[ ! -f $work/venv/installed || $(<"$work/venv/installed") != "$wanted" ]] || return 0
     [[ -x $work/venv/bin/pip ]] || python3 -m venv "$work/venv"
     pip install --quiet --no-compile --requirement clients/python/tests/requirements.txt
     pip install --quiet --no-build-isolation --editable clients/python
+    echo "$wanted" >"$work/venv/installed"
 }
 
 install_node() {
@@ -32,9 +38,13 @@ install_node() {
 }
 
 build_node() {
+    local built=clients/node/build/sources.sha256 sources
+    sources=$(sha256sum clients/node/{src/*,test/*,package-lock.json,tsconfig.json})
+    [[ ! -d clients/node/dist || ! -f $built || $(<"$built") != "$sources" ]] || return 0
     rm -rf clients/node/{dist,build}
     tsc --project clients/node
     tsc --project clients/node/test
+    echo "$sources" >"$built"
 }
 
 lint_python() {
@@ -46,6 +56,7 @@ lint_python() {
 
 lint_node() {
     (cd clients/node && eslint src test)
+    eslint --config tests/lint/dashboard.config.mjs src/dashboard/page
 }
 
 isolated() {
@@ -73,8 +84,8 @@ fi
 install_node &
 install_python
 wait $!
-[[ $stage != install ]] || exit 0
 build_node
+[[ $stage != install ]] || exit 0
 # The Python tests take as long as all the rest.
 (
     [[ $stage == lint ]] || test_node

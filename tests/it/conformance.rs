@@ -31,10 +31,9 @@ fn every_guest_ends_as_it_must_on_every_node_and_again() {
             // Every answer is now held, and no error is.
             let held = ask(AnswerFrom::HeldOnly);
             let difference = match (guest.get("error"), &held) {
-                (None, _) => guest.check(&held),
                 (Some(_), Err(EvalError::NotHeld { .. })) => None,
                 // Some requests are refused before they are looked up.
-                (Some(_), Err(EvalError::Refused(_))) => guest.check(&held),
+                (None, _) | (Some(_), Err(EvalError::Refused(_))) => guest.check(&held),
                 (Some(_), _) => Some(format!("{}: it has no answer, but {held:?}", guest.name)),
             };
             wrong.extend(difference.map(|it| format!("round {round}, HeldOnly: {it}")));

@@ -3,6 +3,7 @@
 # providers. Installs pinned versions into target/proxy. The tests have only a loopback network.
 #
 #   tests/proxy/run.sh [OPTIONS OF UNITTEST, such as -k samples]
+#   tests/proxy/run.sh install       only installs
 #
 # The program is $EVALMESH, or target/debug/evalmesh.
 set -euo pipefail
@@ -23,6 +24,7 @@ if ! cmp -s package-lock.json "$SDKS/installed.json"; then
 fi
 # Node looks for packages beside the program.
 cp agent.mjs "$SDKS"
+[[ $* != install ]] || exit 0
 
 sandbox=(unshare --net --pid --kill-child --mount-proc)
 ((EUID == 0)) || sandbox+=(--map-root-user)

@@ -28,7 +28,10 @@ fn a_program_runs_on_one_node_and_is_fetched_by_another() {
 #[test]
 fn what_all_nodes_ask_at_the_same_moment_is_computed_once() {
     const QUESTIONS: usize = 30;
-    fleet(6, 2).run(async |fleet| {
+    // A program that takes only a few round trips is not worth waiting for.
+    let mut scenario = Scenario::default();
+    scenario.compute.takes = sim::Span { from: SECOND / 10, to: SECOND / 10 };
+    fleet(6, 2).scenario(scenario).run(async |fleet| {
         // The nodes measure their round trips.
         fleet.sleep(3 * SECOND).await;
         let ask_all = async |node: Host| {

@@ -1,0 +1,35 @@
+# shellcheck shell=bash
+# Runs the steps of tests/run.sh and .ci/run, some of them side by side.
+
+# Runs a command, then prints its output in one piece, so that it does not mix with that of others.
+step() {
+    local log began=$SECONDS status=0 result=passed
+    log=$(mktemp)
+    # A shell's background jobs ignore these signals, and the tests send them.
+    env --default-signal=INT,QUIT "$@" >"$log" 2>&1 </dev/null || status=$?
+    ((status == 0)) || result="FAILED with status $status"
+    printf '\n== %s\n%s\n== %s in %s s: %s\n' "$*" "$(<"$log")" "$result" $((SECONDS - began)) "$*"
+    rm "$log"
+    return "$status"
+}
+
+lanes=()
+
+# Starts a command or function in the background. It may itself use `start` and `finish`.
+start() {
+    (
+        lanes=()
+        "$@"
+    ) &
+    lanes+=($!)
+}
+
+# Waits for all that was started. Fails if any of it has failed.
+finish() {
+    local lane status=0
+    for lane in "${lanes[@]}"; do
+        wait "$lane" || status=$?
+    done
+    lanes=()
+    return "$status"
+}
