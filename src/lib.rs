@@ -169,7 +169,7 @@ pub use self::{
 };
 
 #[cfg(all(doctest, feature = "cli"))]
-#[doc = include_str!("../README.md")]
+#[cfg_attr(feature = "sim", doc = include_str!("../README.md"))]
 #[doc = include_str!("../docs/guides/agents.md")]
 #[doc = include_str!("../docs/guides/streams.md")]
 #[doc = include_str!("../docs/guides/wasm.md")]
