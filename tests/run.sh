@@ -7,6 +7,7 @@
 #
 # A test that lacks something (root, pinned drivers) says that it is skipped. With EVALMESH_NO_SKIP
 # set, as in CI, it fails. tests/README.md lists the other tests.
+# shellcheck disable=SC2317 # `start` calls the functions
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source tests/support/steps.sh

@@ -12,9 +12,9 @@ how to write examples that run here.
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-import examples
 import generated
 import links
+import transcripts
 from pages import ROOT, Page, tracked_files
 
 
@@ -30,7 +30,7 @@ def main(arguments: list[str]) -> int:
     if not arguments:
         problems += [*links.check_sources(files), *generated.check()]
     with ThreadPoolExecutor(2) as pool:
-        for found in pool.map(lambda page: examples.run(page, files), pages):
+        for found in pool.map(lambda page: transcripts.run(page, files), pages):
             problems += found
     for problem in problems:
         print(problem, file=sys.stderr)

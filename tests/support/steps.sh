@@ -1,4 +1,5 @@
 # shellcheck shell=bash
+# shellcheck disable=SC2030,SC2031 # each subshell has lanes of its own
 # Runs the steps of tests/run.sh and .ci/run, some of them side by side.
 
 # Runs a command, then prints its output in one piece, so that it does not mix with that of others.
