@@ -45,6 +45,7 @@ impl Failure {
     }
 
     /// Puts the file and the line of the mistake before the message.
+    #[cfg(any(feature = "gpu", feature = "wasm"))]
     pub(super) fn in_line(self, path: &Path, line: usize) -> Self {
         Self { message: format!("{}:{line}: {}", path.display(), self.message), ..self }
     }

@@ -74,6 +74,7 @@ impl Spool {
 
     /// Makes the caller the only writer, whose reply is the [`Self::contents`]. Returns `false` if
     /// there has been another.
+    #[cfg(any(feature = "wasm", test))]
     pub(crate) fn reserve(&mut self) -> bool {
         let is_unused = !self.is_reserved && self.chunks.is_empty();
         self.is_reserved |= is_unused;
