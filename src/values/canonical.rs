@@ -4,7 +4,6 @@
 //! some values from more than one encoding, for example a number with superfluous zero bits.
 //! Decoding therefore encodes the value again and refuses bytes that differ.
 
-use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -12,31 +11,7 @@ use serde::de::DeserializeOwned;
 pub(crate) fn encode<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(256);
     bytes.push(version);
-    postcard::serialize_with_flavor(value, Append(bytes))
-        .expect("encoding plain values into memory cannot fail")
-}
-
-/// Appends to a vector. postcard's `to_extend` makes a call to reserve room for each byte of an id.
-struct Append(Vec<u8>);
-
-impl Flavor for Append {
-    type Output = Vec<u8>;
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<Vec<u8>> {
-        Ok(self.0)
-    }
+    postcard::to_extend(value, bytes).expect("encoding plain values into memory cannot fail")
 }
 
 /// Decodes bytes that [`encode`] wrote. `None` if they are anything else. The caller has checked
