@@ -19,6 +19,8 @@ lanes=()
 # Starts a command or function in the background. It may itself use `start` and `finish`.
 start() {
     (
+        # Otherwise Ctrl-C would end only the current step, and the next one would start.
+        trap 'exit 130' INT
         lanes=()
         "$@"
     ) &
