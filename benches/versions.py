@@ -1,0 +1,102 @@
+#!/usr/bin/env python3
+"""Compares the CPU time of hits and misses of two binaries, including that of their nodes.
+
+    benches/versions.py OLD_BINARY NEW_BINARY
+
+The two take turns. The figures are medians. Needs Linux and cargo.
+"""
+
+import os
+import resource
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+INPUTS = 5000
+CARGO_TEST = ["cargo", "test", "--quiet", "--offline"]
+READ_INPUTS = ["sh", "-c", "cat inputs/* | wc -c"]
+HIT_ROUNDS, MISS_ROUNDS = 35, 7
+# A file that is younger than two seconds is read again for each hit.
+SETTLE_SECONDS = 3
+
+
+@dataclass
+class Version:
+    binary: Path
+    project: Path
+    env: dict[str, str]
+    node_pid: int
+
+    def cpu_seconds(self) -> float:
+        """Of the node's threads, and of all commands that have ended."""
+        threads = Path(f"/proc/{self.node_pid}/task").glob("*/schedstat")
+        nanoseconds = sum(int(thread.read_text().split()[0]) for thread in threads)
+        commands = resource.getrusage(resource.RUSAGE_CHILDREN)
+        return nanoseconds / 1e9 + commands.ru_utime + commands.ru_stime
+
+    def measure(self, command: list[str], is_hit: bool) -> float:
+        if not is_hit:
+            shutil.rmtree(self.project / "target", ignore_errors=True)
+        options = [] if is_hit else ["--fresh"]
+        before = self.cpu_seconds()
+        done = subprocess.run([self.binary, "run", "--verbose", *options, *command], check=False,
+                              cwd=self.project, env=self.env, stdin=subprocess.DEVNULL,
+                              capture_output=True, text=True)
+        expected = "evalmesh: same inputs" if is_hit else "evalmesh: ran"
+        if done.returncode != 0 or expected not in done.stderr:
+            sys.exit(f"{self.binary} did not say `{expected}`:\n{done.stderr}")
+        return self.cpu_seconds() - before
+
+
+@contextmanager
+def running(binary: Path) -> Iterator[Version]:
+    with tempfile.TemporaryDirectory() as work:
+        project = Path(work, "project")
+        for name in (".git", "src", "inputs"):
+            (project / name).mkdir(parents=True)
+        (project / "Cargo.toml").write_text('[package]\nname = "small"\nedition = "2021"\n')
+        (project / "src/lib.rs").write_text("#[test]\nfn adds() { assert_eq!(1 + 1, 2) }\n")
+        for number in range(INPUTS):
+            (project / f"inputs/{number}").write_text(str(number))
+        env = {**os.environ, "EVALMESH_DATA": f"{work}/data"}
+        env.pop("CARGO_TARGET_DIR", None)
+        up = [str(binary), "up", "--no-mdns", "--no-gpu", "--listen", "127.0.0.1:0"]
+        with subprocess.Popen(up, env=env, stderr=subprocess.DEVNULL) as node:
+            try:
+                time.sleep(SETTLE_SECONDS)
+                if node.poll() is not None:
+                    sys.exit(f"the node of {binary} has ended with status {node.returncode}")
+                yield Version(binary, project, env, node.pid)
+            finally:
+                node.terminate()
+
+
+def compare(name: str, old: Version, new: Version, command: list[str]) -> None:
+    for kind, rounds in (("miss", MISS_ROUNDS), ("hit", HIT_ROUNDS)):
+        is_hit = kind == "hit"
+        pairs = [(old.measure(command, is_hit), new.measure(command, is_hit))
+                 for _ in range(rounds)]
+        before, after = (statistics.median(times) * 1e3 for times in zip(*pairs, strict=True))
+        print(f"{name:14}{kind:6}{before:9.1f}{after:9.1f}{after / before:7.2f}", flush=True)
+        time.sleep(SETTLE_SECONDS)
+
+
+def main() -> None:
+    binaries = [Path(argument).resolve() for argument in sys.argv[1:]]
+    if len(binaries) != 2 or not all(binary.is_file() for binary in binaries):
+        sys.exit(__doc__)
+    with running(binaries[0]) as old, running(binaries[1]) as new:
+        print(f"{'CPU, ms':20}{'old':>9}{'new':>9}{'ratio':>7}")
+        compare("cargo test", old, new, CARGO_TEST)
+        compare(f"{INPUTS} inputs", old, new, READ_INPUTS)
+
+
+if __name__ == "__main__":
+    main()
