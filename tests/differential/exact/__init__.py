@@ -1,0 +1,15 @@
+"""The oracle of these tests is the bare command, or a value that is plainly right.
+
+Many projects print a file called `title`. Changing it makes the whole command miss, so that the
+test sees what its parts do.
+"""
+
+from .flags import Flags
+from .hosts import Hosts
+from .paths import Paths
+from .processes import Processes
+from .runners import Runners
+from .variables import Variables
+from .writers import Writers
+
+__all__ = ["Flags", "Hosts", "Paths", "Processes", "Runners", "Variables", "Writers"]

@@ -1,0 +1,122 @@
+"""A tool gets a flag or an input whose effect does not show in the files that it reads."""
+
+import re
+import time
+from pathlib import Path
+
+from .support import Case, needs, sh, write
+
+PRINTS_STAMP = "int puts(const char *);\nint main(void) { puts(STAMP); }\n"
+
+
+def with_mount(source, target):
+    """A command that runs its arguments with `source` in the place of `target`."""
+    return f"""unshare --mount sh -c 'mount --bind {source} {target} && exec "$@"' sh"""
+
+
+class Flags(Case):
+    @needs("make", "clang")
+    def test_a_precompiled_header_has_the_time_of_its_source(self):
+        files = {
+            "common.h": "enum { ANSWER = 42 };\n",
+            "unit.c": "int answer = ANSWER;\n",
+            "Makefile": """unit.o: unit.c common.pch\n\tclang -include-pch common.pch -c unit.c
+common.pch: common.h\n\tclang -c -x c-header common.h -o common.pch\n""",
+        }
+        self.checkout(files)
+        self.prepare("touch -d '1 day ago' common.h")
+        self.passes("make")
+        self.prepare("touch common.h && echo 'int more;' >> unit.c")
+        self.passes("make")
+        self.prepare("rm common.pch unit.o")
+        self.passes("make")
+        self.checkout(files | {"unit.c": "int other = ANSWER;\n"}, "second")
+        self.passes("make")
+
+    @needs("root", "x86-64", "unshare", "make", "cc")
+    def test_march_native_is_in_a_response_file(self):
+        self.checkout({
+            "options": "-march=native\n",
+            "unit.c": "int triple(int number) { return 3 * number; }\n",
+            "Makefile": "unit.o: unit.c\n\tcc @options -c unit.c\n",
+        })
+        self.passes("make")
+        self.prepare("rm unit.o")
+        # The compiler asks the processor itself, so the object cannot show the difference.
+        ours = Path("/proc/cpuinfo").read_text()
+        theirs = re.sub(r"(?m)^(model name\s*:).*", r"\1 Other", ours).replace(" sse4_2", "")
+        write(self.base, {"cpuinfo": theirs})
+        done = self.passes("make", under=with_mount("../cpuinfo", "/proc/cpuinfo"))
+        self.assertFalse(done.is_replayed or done.cached_parts, done)
+
+    @needs("cc")
+    def test_a_time_macro_is_in_a_definition_on_the_command_line(self):
+        self.checkout({
+            "app.c": PRINTS_STAMP,
+            "job": sh("cat title", "cc -DSTAMP=__TIME__ app.c -o app"),
+        })
+        self.passes("./job")
+        earlier = self.prepare("./app && rm app")
+        time.sleep(1.1)  # The macro counts whole seconds.
+        self.retitle()
+        done = self.passes("./job")
+        self.assertNotEqual(self.prepare("./app"), earlier, done)
+
+    @needs("cc")
+    def test_a_date_macro_is_in_an_outside_header(self):
+        write(self.base, {"sdk/stamp.h": "#define STAMP __DATE__\n"})
+        self.checkout({
+            "app.c": "#include <stamp.h>\n" + PRINTS_STAMP,
+            "job": sh("cat title", f"cc -I{self.base}/sdk -c app.c"),
+        })
+        self.passes("./job")
+        self.prepare("rm app.o")
+        self.retitle()
+        # A test cannot wait for tomorrow, so it checks that the compiler runs.
+        done = self.passes("./job")
+        self.assertEqual(done.cached_parts, 0, done)
+
+    @needs("make", "cc", "x86-64")
+    def test_an_unknown_option_is_named(self):
+        self.checkout({
+            "unit.c": "int one(void) { return 1; }\n",
+            "Makefile": "unit.o: unit.c\n\tcc -c unit.c -fstack-usage\n",
+        })
+        done = self.passes("make -s")
+        # The reason follows the quoted command, which has the option in any case.
+        self.assertRegex(done.stderr, r"part not cached: `[^`]*`: .*-fstack-usage")
+        self.assertIn("one", self.read("unit.su"))
+
+    @needs("root", "unshare", "ldconfig", "cc")
+    def test_ldconfig_finds_a_library_that_was_missing(self):
+        self.checkout({
+            "zero.c": "int zero(void) { return 0; }\n",
+            "app.c": "int zero(void);\nint main(void) { return zero(); }\n",
+        })
+        self.prepare("""mkdir ../lib ../auxiliary && cp /etc/ld.so.cache ../index &&
+cc -shared -Wl,-soname,libexactzero.so zero.c -o ../lib/libexactzero.so &&
+cc app.c -L../lib -lexactzero -o app""")
+        own_index = with_mount("../index", "/etc/ld.so.cache")
+        # A failure is replayed once it has happened twice.
+        for _ in range(2):
+            done = self.observed("./app", under=own_index)
+            self.assertEqual(done.status, 127, done)
+        # ldconfig also writes a cache of its own, which must not be that of the system.
+        own_cache = with_mount("../auxiliary", "/var/cache")
+        self.prepare(f"{own_cache} ldconfig -X -C ../next {self.base}/lib && cp ../next ../index")
+        self.assert_passes_as_bare("./app", under=own_index)
+
+    @needs("cc")
+    def test_a_program_is_not_a_linker_because_of_its_name(self):
+        self.checkout({
+            "export.c": """#include <fcntl.h>\n#include <unistd.h>
+int main(int count, char **words) {
+return write(open(words[2], O_WRONLY | O_CREAT | O_EXCL, 0644), "exported", 8) != 8; }\n""",
+            "job": sh("cat title", "./export-ld -o data"),
+        })
+        self.prepare("cc export.c -o export-ld")
+        self.passes("./job")
+        self.write({"data": "precious"})
+        self.retitle()
+        self.assert_fails_as_bare("./job")
+        self.assertEqual(self.read("data"), "precious")

@@ -1,0 +1,54 @@
+"""The host lacks something that observation needs."""
+
+import sys
+from pathlib import Path
+
+from .support import Case, bash, data_directory, needs
+
+FILTERED = f"{sys.executable} -I {Path(__file__).with_name('filtered.py')}"
+
+
+class Hosts(Case):
+    def setUp(self):
+        super().setUp()
+        # What evalmesh says only once, it must say in each of these tests.
+        self.env["EVALMESH_DATA"] = self.enterContext(data_directory())
+
+    @needs("root", "unshare")
+    def test_proc_belongs_to_an_outer_pid_namespace(self):
+        self.checkout({"outer": bash(
+            # The ids of the inner namespace's processes are those of these idle ones in /proc.
+            "for _ in {1..60}; do (cd / && exec sleep 1000) & done",
+            '"$EVALMESH" run true',
+            "for word in old new; do",
+            "    echo $word > note",
+            '    unshare --pid --fork "$EVALMESH" run -v cat note',
+            "done",
+            '"$EVALMESH" stop >&2',
+        )})
+        # The idle processes end with the script, which is the first process of their namespace.
+        done = self.bare("./outer", under="unshare --pid --fork --mount-proc")
+        self.assertEqual(done.stdout, "old\nnew\n", done)
+
+    @needs("x86-64")
+    def test_a_command_runs_where_no_subreaper_can_be_set(self):
+        self.checkout({})
+        for _ in range(2):
+            done = self.passes("cat title", under=f"{FILTERED} no-subreaper")
+            self.assertEqual(done.stdout, self.read("title"), done)
+            self.retitle()
+
+    @needs("x86-64")
+    def test_another_seccomp_listener_is_named(self):
+        self.checkout({})
+        under = f"{FILTERED} listener"
+        runs = [self.bare('"$EVALMESH" run cat title', under) for _ in range(2)]
+        for done in runs:
+            self.assertEqual((done.status, done.stdout), (0, self.read("title")), done)
+        if self.passes("cat title", under=under).is_replayed:
+            return
+
+        self.assertIn("evalmesh: ", runs[0].stderr, "nothing says why the run is not cached")
+        self.assertEqual(runs[1].stderr, "", "once is enough")
+        report = self.bare('"$EVALMESH" doctor', under)
+        self.assertRegex(report.stdout + report.stderr, "listener|WSL")

@@ -1,0 +1,148 @@
+"""An output depends on the path of its checkout or home directory, or only seems to."""
+
+import hashlib
+
+from .support import RUST_DELAY, Case, crate, needs, sh, write
+
+MAIN = "int main(void) { return 0; }\n"
+C_UNIT = {
+    "include/scale.h": "#define SCALE 3\n",
+    "unit.c": """#include <stdlib.h>\n#include <scale.h>
+int scaled(const char *text) { return atoi(text) * SCALE; }\n""",
+}
+CPP_UNIT = {
+    "include/scale.h": "#define SCALE 3\n",
+    "unit.cc": """#include <cassert>\n#include <vector>\n#include <scale.h>
+int scaled(const std::vector<int> &numbers) { return numbers.size() * SCALE; }\n""",
+}
+PREFIX_MAP = '-g -ffile-prefix-map="$PWD"=.'
+
+
+def job(*lines):
+    """A script that misses in each checkout, so that only its parts can hit."""
+    return {"job": sh("set -e", "cat title", *lines)}
+
+
+class Paths(Case):
+    def assert_builds_as_bare(self, command, output, clean=""):
+        def digest():
+            return hashlib.sha256((self.here / output).read_bytes()).hexdigest()
+
+        done = self.passes(command)
+        ours = digest()
+        self.prepare(f"rm -r {output} {clean} && {command}")
+        self.assertEqual(ours, digest(), f"{output} differs from that of a bare build: {done}")
+        return done
+
+    def check_second_checkout(self, files, command, output, clean=""):
+        self.checkout(files)
+        self.passes(command)
+        # The two paths differ in length too.
+        self.checkout(files, "the-second")
+        return self.assert_builds_as_bare(command, output, clean)
+
+    def check_shared_object(self, files, compiler, source):
+        line = f'{compiler} -I"$PWD/include" -c "$PWD/{source}" -o "$PWD/unit.o"'
+        done = self.check_second_checkout(files | job(line), "./job", "unit.o")
+        self.assertEqual(done.cached_parts, 1, done)
+
+    @needs("cc", "x86-64")
+    def test_a_c_object_with_absolute_paths_is_shared(self):
+        self.check_shared_object(C_UNIT, "cc", "unit.c")
+
+    @needs("c++", "x86-64")
+    def test_a_cpp_object_with_absolute_paths_is_shared(self):
+        self.check_shared_object(CPP_UNIT, "c++", "unit.cc")
+
+    @needs("cc", "x86-64")
+    def test_a_c_object_with_a_prefix_map_is_shared(self):
+        self.check_shared_object(C_UNIT, f"cc {PREFIX_MAP}", "unit.c")
+
+    @needs("c++", "x86-64")
+    def test_a_cpp_object_with_a_prefix_map_is_shared(self):
+        self.check_shared_object(CPP_UNIT, f"c++ {PREFIX_MAP}", "unit.cc")
+
+    @needs("cc")
+    def test_the_optimizer_cuts_up_the_path_of_a_header_from_cpath(self):
+        files = {
+            "include/origin.h": """int puts(const char *);
+static void origin(void) { char copy[] = __FILE__; puts(copy); }\n""",
+            "app.c": "#include <origin.h>\nint main(void) { origin(); }\n",
+        } | job('CPATH="$PWD/include" cc -O1 app.c -o app')
+        self.check_second_checkout(files, "./job", "app")
+
+    @needs("cc")
+    def test_a_macro_of_an_outside_header_takes_the_length_of_the_path(self):
+        write(self.base, {"sdk/length.h": "#define LENGTH sizeof(__FILE__)\n"})
+        files = {"unit.c": "#include <length.h>\nint length = LENGTH;\n"}
+        files |= job(f'cc -I{self.base}/sdk -c "$PWD/unit.c"')
+        self.check_second_checkout(files, "./job", "unit.o")
+
+    def enter_by_link(self):
+        """Makes $PWD a symbolic link to the checkout. Compilers prefer it to the real path."""
+        link = self.base / f"link-to-{self.here.name}"
+        link.symlink_to(self.here)
+        self.here = link
+
+    @needs("cc")
+    def test_debug_information_names_a_symbolic_link_to_the_checkout(self):
+        for name in ["first", "the-second"]:
+            self.checkout({"unit.c": MAIN} | job("cc -g -c unit.c"), name)
+            self.enter_by_link()
+            self.assert_builds_as_bare("./job", "unit.o")
+            self.assertIn(bytes(self.here), (self.here / "unit.o").read_bytes())
+
+    @needs("cc")
+    def test_a_prefix_map_of_the_real_path_does_not_cover_a_symbolic_link(self):
+        files = {"unit.c": MAIN} | job('cc -g -ffile-prefix-map="$(pwd -P)"=. -c unit.c')
+        self.checkout(files)
+        self.passes("./job")
+        self.checkout(files, "the-second")
+        self.enter_by_link()
+        self.assert_builds_as_bare("./job", "unit.o")
+
+    @needs("cc")
+    def test_link_time_optimization_keeps_the_path_despite_a_prefix_map(self):
+        steps = ["-c app.c", "-c zero.c", "app.o zero.o -o app"]
+        files = {
+            "app.c": "int zero(void);\nint main(void) { return zero(); }\n",
+            "zero.c": "int zero(void) { return 0; }\n",
+        } | job(*(f"cc -flto {PREFIX_MAP} {step}" for step in steps))
+        self.checkout(files)
+        self.passes("./job")
+        # The path shows once objects from two directories are linked.
+        self.checkout(files | {"zero.c": files["zero.c"] + "int more;\n"}, "the-second")
+        self.assert_builds_as_bare("./job", "app")
+
+    @needs("make", "cc")
+    def test_a_whole_command_has_the_path_in_a_compressed_section(self):
+        # The linker compresses the table of file names only if that makes it smaller.
+        headers = {f"one-of-many-similar-headers-{n}.h": f"int number_{n};\n" for n in range(12)}
+        files = headers | {
+            "app.c": "".join(f'#include "{name}"\n' for name in headers) + MAIN,
+            "Makefile": "app: app.c\n\tcc -g -gz app.c -o app\n",
+        }
+        self.check_second_checkout(files, "make", "app")
+
+    @needs("cargo")
+    def test_a_rust_program_has_the_path_in_a_compressed_section(self):
+        flag = "-Clink-arg=-Wl,--compress-debug-sections=zlib"
+        files = crate({
+            "src/main.rs": "fn main() {}\n",
+            ".cargo/config.toml": f'[build]\nrustflags = ["{flag}"]\n',
+        }, "[profile.release]\ndebug = true\n")
+        self.check_second_checkout(files, "cargo build --release", "target/release/app", "target")
+
+    @needs("cargo")
+    def test_a_literal_path_in_the_first_home_directory_is_not_rewritten(self):
+        literal = f"{self.base}/home-of-first/tools"
+        files = crate({
+            "build.rs": f'fn main() {{ {RUST_DELAY} println!("cargo:rustc-env=AT={literal}") }}\n',
+            "src/main.rs": 'fn main() { print!(env!("AT")) }\n',
+        })
+        for name in ["first", "second"]:
+            home = self.base / f"home-of-{name}"
+            home.mkdir()
+            self.checkout(files, name)
+            done = self.passes("cargo build --release", HOME=str(home))
+            self.assertEqual(self.prepare("target/release/app"), literal, done)

@@ -1,0 +1,126 @@
+"""A part depends on a variable that is easily left out of its key."""
+
+from .support import RUST_DELAY, SHELL_DELAY, Case, crate, needs, sh, write
+
+OPTIONAL_HEADER = {
+    "app.c": "int main(void) {\n#if __has_include(<extra.h>)\nreturn 7;\n#endif\n}\n",
+    "Makefile": "app: app.c\n\tcc app.c -o app\n",
+}
+
+
+class Variables(Case):
+    def longer_path(self):
+        (self.base / "unwanted/bin").mkdir(parents=True)
+        return f"{self.env['PATH']}:{self.base}/unwanted/bin"
+
+    @needs("make", "cc", "ctest")
+    def test_a_c_test_reads_path(self):
+        self.checkout({
+            "probe.c": """#include <stdlib.h>\n#include <string.h>\n#include <unistd.h>
+int main(void) { usleep(60000); return !!strstr(getenv("PATH"), "unwanted"); }\n""",
+            "CTestTestfile.cmake": "add_test(probe ./probe)\n",
+            "Makefile": "test: probe\n\tctest\n",
+        })
+        self.passes("make test")
+        self.assert_fails_as_bare("make test", PATH=self.longer_path())
+
+    def check_computed_name(self, name, value):
+        """Neither the source nor the binary contains the name."""
+        self.checkout(crate({
+            "src/lib.rs": f"""#[test] fn probe() {{ {RUST_DELAY}
+let name: String = "{name[::-1]}".chars().rev().collect();
+assert!(!std::env::var(name).unwrap().contains("unwanted")) }}\n""",
+            "job": sh("cat title", "cargo test"),
+        }))
+        self.passes("./job", **{name: self.env.get(name, "wanted")})
+        self.retitle()
+        self.assert_fails_as_bare("./job", **{name: value})
+
+    @needs("cargo")
+    def test_a_test_binary_reads_path_by_a_computed_name(self):
+        self.check_computed_name("PATH", self.longer_path())
+
+    @needs("cargo")
+    def test_a_test_binary_reads_an_ambient_variable_by_a_computed_name(self):
+        self.check_computed_name("CI_JOB_ID", "unwanted")
+
+    @needs("make", "gcc")
+    def test_a_script_called_cc_reads_an_ambient_variable(self):
+        self.checkout({
+            "tools/cc": sh('exec gcc -DJOB="$CI_JOB_ID" "$@"'),
+            "app.c": "int main(void) { return JOB; }\n",
+            "Makefile": "app: app.c\n\ttools/cc app.c -o app\n",
+        })
+        for job in [11, 12]:
+            done = self.passes("make", CI_JOB_ID=str(job))
+            self.assertEqual(self.bare("./app").status, job, done)
+            self.prepare("rm app")
+
+    @needs("make", "ctest")
+    def test_makeflags_makes_an_inner_make_ignore_errors(self):
+        self.checkout({
+            "inner.mk": f"broken:\n\t{SHELL_DELAY}; false\n",
+            "CTestTestfile.cmake": "add_test(inner make -f inner.mk)\n",
+            "Makefile": "test:\n\tctest\n",
+        })
+        self.passes("make -i test")
+        self.assert_fails_as_bare("make test")
+
+    @needs("cargo")
+    def test_a_build_script_puts_num_jobs_into_the_program(self):
+        self.checkout(crate({
+            "build.rs": f"""fn main() {{ {RUST_DELAY}
+println!("cargo:rustc-env=WIDTH={{}}", std::env::var("NUM_JOBS").unwrap()) }}\n""",
+            "src/main.rs": 'fn main() { print!(env!("WIDTH")) }\n',
+        }))
+        for jobs in "12":
+            done = self.passes(f"cargo build -j {jobs}")
+            self.assertEqual(self.prepare("target/debug/app"), jobs, done)
+            self.prepare("rm -r target")
+
+    @needs("cargo")
+    def test_option_env_of_a_variable_that_was_unset(self):
+        source = 'fn main() { print!("{:?}", option_env!("CI_JOB_ID")) }\n'
+        files = crate({"src/main.rs": source})
+        self.checkout(files)
+        self.passes("cargo build --release")
+        self.checkout(files, "second")
+        done = self.passes("cargo build --release", CI_JOB_ID="12")
+        self.assertEqual(self.prepare("target/release/app"), 'Some("12")', done)
+
+    @needs("cargo")
+    def test_a_procedural_macro_reads_an_ambient_variable(self):
+        self.checkout(crate({
+            "job/Cargo.toml": '[package]\nname = "job"\nedition = "2021"\n'
+                              "[lib]\nproc-macro = true\n",
+            "job/src/lib.rs": """use proc_macro::TokenStream;
+#[proc_macro] pub fn id(_: TokenStream) -> TokenStream {
+std::env::var("CI_JOB_ID").unwrap().parse().unwrap() }\n""",
+            "src/main.rs": 'fn main() { print!("{}", job::id!()) }\n',
+        }, '[dependencies]\njob = { path = "job" }\n'))
+        for job in ["11", "12"]:
+            done = self.passes("cargo build --release", CI_JOB_ID=job)
+            self.assertEqual(self.prepare("target/release/app"), job, done)
+            self.prepare("rm -r target")
+
+    @needs("make", "cc")
+    def test_the_settings_of_init_do_not_withhold_cpath_in_silence(self):
+        write(self.base, {"include/extra.h": ""})
+        self.checkout(OPTIONAL_HEADER)
+        self.prepare('rm evalmesh.toml && "$EVALMESH" init')
+        done = self.shell('eval "$("$EVALMESH" wrap make)" && make', CPATH=f"{self.base}/include")
+        self.assertEqual(done.status, 0, done)
+        if self.bare("./app").status != 7:
+            self.assertIn("CPATH", done.stderr)
+
+    @needs("make", "cc")
+    def test_a_run_and_its_replay_say_that_cpath_is_withheld(self):
+        write(self.base, {"include/extra.h": ""})
+        self.checkout(OPTIONAL_HEADER | {"evalmesh.toml": 'variables = ["PATH", "HOME"]\n'})
+        self.env["CPATH"] = f"{self.base}/include"
+        run, replay = [self.shell('"$EVALMESH" run make && rm app') for _ in range(2)]
+        # Only -v shows that the answer is replayed, and the note must not need that option.
+        verbose = self.passes("make")
+        self.assertTrue(verbose.is_replayed, verbose)
+        self.assertIn("CPATH", run.stderr)
+        self.assertIn("CPATH", replay.stderr)
