@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Installs those build tools of tests/differential/variations.py that are missing, from Debian's
+# packages. That needs root. Does nothing if all of them are there.
+set -euo pipefail
+
+# The package of each program.
+declare -A packages=([ninja]=ninja-build [ctest]=cmake [clang]=clang [clang++]=clang)
+
+missing=()
+for program in "${!packages[@]}"; do
+    command -v "$program" >/dev/null || missing+=("${packages[$program]}")
+done
+((${#missing[@]})) || exit 0
+
+if ((EUID != 0)) || ! command -v apt-get >/dev/null; then
+    echo "tests/tools.sh: needs root and apt-get; or install these yourself: ${missing[*]}" >&2
+    exit 1
+fi
+export DEBIAN_FRONTEND=noninteractive
+apt-get -qq update
+apt-get -qq -o DPkg::Lock::Timeout=300 install --no-install-recommends "${missing[@]}"
