@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use memchr::memmem;
 use serde::{Deserialize, Serialize};
 
 use super::cost::Cost;
@@ -22,7 +23,6 @@ use super::locations::Location;
 use super::mentions;
 use super::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
 use super::output::{Output, Piece, Printed};
-use super::part::PartKind;
 use super::question::Question;
 use super::restore::{self, Plan, Staged};
 use super::settings::{Environment, Settings};
@@ -64,6 +64,8 @@ pub(super) struct Manifest {
     is_replayable: bool,
     /// Makes each run's answer a new one, which a retraction of an earlier one does not affect.
     ended_at: SystemTime,
+    /// The patterns of the variables that its tools read.
+    pub(super) tool_variables: Vec<String>,
 }
 
 /// Why a replay failed after it had begun.
@@ -99,6 +101,13 @@ impl Answer {
         mentions.only_probed.iter().for_each(|path| reduce_to_type(&mut inputs, path, dirs));
         let mut for_replay = observed.left;
         for_replay.extend(mentions.for_replay);
+        // What a check builds for itself matters only if a replay restores it.
+        if observed.builds_outside_checks || data.contains(&0) {
+            for_replay.extend(observed.hidden);
+        }
+        if code != 0 {
+            for_replay.extend(named_logs(&observed.logs, &printed, question));
+        }
         let mut streams = printed.streams.iter().zip(input::output_widths());
         if streams.any(|(text, width)| width > 0 && terminal::needs_width(text, width.into())) {
             for_replay.extend([Input::new(Kind::Machine, input::OUTPUT_WIDTH).now(dirs)]);
@@ -127,6 +136,7 @@ impl Answer {
             parts: observed.parts,
             is_replayable: observed.always_runs.is_none(),
             ended_at: run.end,
+            tool_variables: observed.tool_variables,
         };
         // This fails for a time before 1970.
         let manifest =
@@ -147,6 +157,17 @@ impl Answer {
         let Observed { doubt, always_runs, .. } = observed;
         Ok(Self { reply, inputs, for_replay, doubt, always_runs })
     }
+}
+
+/// The stamps of the logs that the output refers to. A replay does not restore them, so they must
+/// still be those of the recorded run.
+fn named_logs(logs: &[PathBuf], printed: &Printed, question: &Question) -> Inputs {
+    let is_named = |path: &&PathBuf| {
+        let name = path.strip_prefix(&question.cwd).unwrap_or(path).as_os_str().as_encoded_bytes();
+        printed.streams.iter().any(|stream| memmem::find(stream, name).is_some()) && path.is_file()
+    };
+    let stamp = |path: &PathBuf| Input::at(Kind::Stamp, path, &question.dirs).now(&question.dirs);
+    logs.iter().filter(is_named).map(stamp).collect()
 }
 
 /// Replaces the input for a file with one for its type, or for the existence of `.git`.
@@ -203,9 +224,8 @@ impl Manifest {
         question: &'a Question,
         origins: &Origins,
     ) -> Option<Plan<'a>> {
-        let is_compiled = question.part_kind() == Some(PartKind::Compiler);
         let (workspace, profiles) = (&question.dirs.workspace, question.project.profiles());
-        Plan::new(&self.changes, workspace, origins, profiles, is_compiled)
+        Plan::new(&self.changes, workspace, origins, profiles, question.is_compiler())
     }
 
     pub(super) fn stage<'a>(

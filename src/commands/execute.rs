@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::answer::Answer;
 use super::declared;
 use super::history::History;
+use super::interference::{Mark, Writes};
 use super::parts::{PartCache, Parts, Tally};
 use super::progress::Progress;
 use super::question::Question;
@@ -26,6 +27,8 @@ pub(super) struct Execution {
     pub(super) output_error: Option<io::ErrorKind>,
     pub(super) answer: Result<Answer, Unrecordable>,
     pub(super) parts: Tally,
+    /// The patterns of the variables that its tools read.
+    pub(super) tool_variables: Vec<String>,
 }
 
 /// Blocks until the command has exited. Fails if it could not be started.
@@ -38,7 +41,9 @@ pub(super) fn execute(
     // Declared inputs are fingerprinted before the run, so that a change during it is detected.
     let declared = question.declared_inputs().map(|globs| declared::inputs(question, globs));
     let (origins, mut parts) = (Arc::new(history.origins()), Tally::default());
+    let writes = Writes::default();
     let mut watcher = Watcher::new(question, &origins, progress);
+    watcher.announce_to(&writes);
     let (started, timer) = (now(), question.timeout.map(Timer::start));
     let ended = if let Some(embedding) = &question.embedding {
         let (ended, output) =
@@ -46,7 +51,8 @@ pub(super) fn execute(
         embedding.output.get_or_init(|| output);
         ended
     } else if let Some(cache) = part_cache {
-        let mut sink = Parts::new(question, &mut watcher, Arc::clone(&origins), history, cache);
+        let mut sink =
+            Parts::new(question, &mut watcher, Arc::clone(&origins), history, &writes, cache);
         let ended = observe::run(&question.command(), &mut sink);
         parts = sink.finish();
         ended?
@@ -56,7 +62,7 @@ pub(super) fn execute(
     let (timed_out, run) = (timer.is_some_and(Timer::stop), started..now());
     let took = run.end.duration_since(started).unwrap_or_default();
 
-    let cost = watcher.cost();
+    let (end, cost, tool_variables) = (writes.mark(), watcher.cost(), watcher.tool_variables());
     let (output, objection) = (watcher.take_output(), watcher.objection(ended.status.success()));
     let ids = std::mem::take(&mut parts.ids);
     let classify = || {
@@ -70,23 +76,39 @@ pub(super) fn execute(
         };
         let observed = match declared {
             Some(inputs) => inputs.and_then(|inputs| declared::verify(question, inputs)),
-            None if !ended.is_observed => Err(Unrecordable::NotObserved),
+            None if !ended.is_observed => {
+                Err(observe::obstacle().map_or(Unrecordable::NotObserved, Unrecordable::Obstacle))
+            }
             // What its jobs built has a known origin, even if a test then used the network.
             None if code.is_ok() || watcher.has_seen_all() && !ended.left_running => {
                 watcher.finish()
             }
             None => code.clone().and(Err(Unrecordable::NotObserved)),
         };
-        if let Ok(observed) = &observed {
-            history.add_origins(&observed.generated);
+        let mut observed = match observed {
+            Ok(observed) => Observed { parts: ids, ..observed },
+            Err(reason) => return Err(code.err().unwrap_or(reason)),
+        };
+        let outputs = std::mem::take(&mut observed.outputs);
+        if let Err(reason) = writes.check(Mark::default(), end, &outputs) {
+            return Err(code.err().unwrap_or(reason));
         }
+        history.add_origins(&observed.generated);
         let run = run.start - FILE_CLOCK_LAG..run.end;
-        let code = code?;
-        let observed = Observed { parts: ids, ..observed? };
-        let mut answer = Answer::new(question, code, &run, cost, output, observed)?;
+        let mut answer = Answer::new(question, code?, &run, cost, output, observed)?;
+        // The files have been read only now.
+        writes.check(Mark::default(), end, &outputs)?;
         answer.reply.facts.duration = took;
         Ok(answer)
     };
     let (status, output_error) = (ended.status, ended.output_error);
-    Ok(Execution { status, timed_out, took, output_error, answer: classify(), parts })
+    Ok(Execution {
+        status,
+        timed_out,
+        took,
+        output_error,
+        answer: classify(),
+        parts,
+        tool_variables,
+    })
 }

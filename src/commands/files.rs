@@ -24,6 +24,7 @@ use super::unrecordable::{MAX_WRITTEN_BYTES, MAX_WRITTEN_FILES, Unrecordable};
 use super::watcher::{Changed, Observed};
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
+use crate::observe::{self, Opened};
 
 pub(super) const PERMISSION_BITS: u32 = 0o777;
 /// Setuid, setgid and sticky. A command that writes a file with one of them is not recorded.
@@ -159,6 +160,10 @@ fn pack_entry(path: &Path, data: &mut Vec<u8>) -> Result<Entry, Unrecordable> {
         let fits = |len: u64| len <= MAX_WRITTEN_BYTES as u64;
         if !fits(metadata.len()) || !fits(data.len() as u64 + allocated_len(&metadata)) {
             return Err(Unrecordable::TooLargeFiles);
+        }
+        // The command has ended, so this is another process.
+        if observe::is_open(path, Opened::ForWriting) {
+            return Err(Unrecordable::ChangedDuringRun(path.to_owned()));
         }
         let extents = pack_data(path, &metadata, data).map_err(|_| unrestorable())?;
         let modified = metadata.modified().map_err(|_| unrestorable())?;

@@ -17,10 +17,9 @@ use serde::{Deserialize, Serialize};
 use walkdir::WalkDir;
 
 use super::locations::{Location, portable_text};
-use super::patterns::{Glob, any_matches};
+use super::patterns::Glob;
 use super::question::{MAX_HASHED_BYTES, Question};
-use super::search_path;
-use super::variables;
+use super::{libraries, search_path, variables};
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
 use crate::memo::entry::Key;
@@ -75,6 +74,9 @@ pub(super) const KERNEL: &str = "the kernel's release";
 pub(super) const PROCESSOR: &str = "the kind of processor";
 pub(super) const OUTPUT_WIDTH: &str = "the width of the terminal";
 pub(super) const INPUT_WIDTH: &str = "the width of the input's terminal";
+/// The name of the input for all variables of a part, except those that any shell changes.
+pub(super) const ALL_VARIABLES: &str = "*";
+const SHELL_VARIABLES: [&str; 3] = ["_", "OLDPWD", "SHLVL"];
 const WORKSPACE: &str = "the project's folder";
 const HOME: &str = "the home folder";
 
@@ -90,6 +92,11 @@ impl Input {
     /// The input that ties an answer to where a directory is.
     pub(super) fn location(location: Location) -> Self {
         Self::new(Kind::Machine, if location == Location::Home { HOME } else { WORKSPACE })
+    }
+
+    /// The reverse of [`Self::location`].
+    pub(super) fn as_location(&self) -> Option<Location> {
+        Location::ALL.into_iter().find(|location| *self == Self::location(*location))
     }
 
     pub(super) fn is_path(&self) -> bool {
@@ -154,11 +161,17 @@ impl Input {
     }
 
     /// The fingerprint of a variable for a part, which has other ones than this process. The name
-    /// may be a pattern.
+    /// may be [`ALL_VARIABLES`].
     pub(super) fn fingerprint_in_part(&self, question: &Question) -> Option<Digest> {
         question.part.as_ref().filter(|_| self.kind == Kind::Variable)?;
-        let pattern = [String::from_utf8_lossy(&self.name).into_owned()];
-        let named = question.env.iter().filter(|(name, _)| any_matches(&pattern, name.as_bytes()));
+        let is_named = |name: &OsStr| {
+            if self.name == ALL_VARIABLES {
+                !SHELL_VARIABLES.iter().any(|own| name == *own)
+            } else {
+                self.name == name.as_bytes()
+            }
+        };
+        let named = question.env.iter().filter(|(name, _)| is_named(name));
         let named: BTreeMap<_, _> = named.map(|(name, value)| (name, value)).collect();
         let add = |key: Key, (name, value): (&OsString, _)| {
             key.with(name.as_bytes()).and(variables::fingerprint(Some(value), &question.dirs))
@@ -373,7 +386,7 @@ pub(super) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
             let lines = info.lines().filter(|line| fields.iter().any(|it| line.starts_with(it)));
             lines.collect::<BTreeSet<_>>().into_iter().flat_map(str::bytes).collect()
         }
-        _ => Vec::new(),
+        _ => name.strip_prefix(libraries::INPUT_PREFIX).map(libraries::entries).unwrap_or_default(),
     }
 }
 

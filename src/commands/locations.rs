@@ -1,6 +1,7 @@
 //! Finds the paths of the workspace and the home directory in text. They differ between machines
 //! and checkouts, so keys and recorded output refer to them by name.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
@@ -16,6 +17,17 @@ pub(super) enum Location {
 }
 
 impl Location {
+    /// The workspace comes first, because it is often inside the home directory.
+    pub(super) const ALL: [Self; 2] = [Self::Workspace, Self::Home];
+
+    /// The directory that a file lies in.
+    pub(super) fn of(path: &Path, dirs: &BaseDirs) -> Option<Self> {
+        if path.starts_with(&dirs.workspace) {
+            return Some(Self::Workspace);
+        }
+        dirs.home.as_ref().is_some_and(|home| path.starts_with(home)).then_some(Self::Home)
+    }
+
     pub(super) fn path(self, dirs: &BaseDirs) -> Option<&[u8]> {
         let path: &Path = match self {
             Self::Workspace => &dirs.workspace,
@@ -51,6 +63,16 @@ pub(super) fn split(text: &[u8], dirs: &BaseDirs) -> Vec<(Range<usize>, Option<L
     }
     pieces.push((end..text.len(), None));
     pieces
+}
+
+/// The directories whose paths occur in a text, even within a word.
+pub(super) fn named_in(text: &[u8], dirs: &BaseDirs) -> BTreeSet<Location> {
+    let mut named = BTreeSet::new();
+    for (range, location) in split(text, dirs) {
+        let is_embedded = location.is_none() && has_embedded_workspace(&text[range], dirs);
+        named.extend(location.or(is_embedded.then_some(Location::Workspace)));
+    }
+    named
 }
 
 /// An argument or the value of a variable, as it enters keys: `\0w` stands for the workspace, and

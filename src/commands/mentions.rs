@@ -3,8 +3,6 @@
 //! Reads of variables, of the host name and of the working directory cannot be observed. They count
 //! for an answer where its text betrays them.
 
-mod built;
-
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::path::PathBuf;
@@ -12,10 +10,10 @@ use std::path::PathBuf;
 use memchr::memmem;
 
 use super::git::is_setting;
-use super::input::{self, HOST_NAME, Input, Inputs, KERNEL, Kind};
+use super::input::{self, ALL_VARIABLES, HOST_NAME, Input, Inputs, KERNEL, Kind};
 use super::locations::{self, Location};
 use super::output::Printed;
-use super::part::PartKind;
+use super::part::{PartKind, PartRule};
 use super::question::Question;
 use super::search_path;
 use super::unrecordable::Unrecordable;
@@ -51,10 +49,13 @@ pub(super) fn find(
     let (mut found, mut for_replay) = (BTreeSet::new(), BTreeSet::new());
     // Only in the messages of a check or a build is a path known to be that of the checkout.
     let profiles = question.project.profiles().of_line(&question.argv);
-    let is_message = (question.is_check
-        || question.is_implicit()
-        || profiles.iter().any(|(it, _)| it.build.is_some()))
-        && printed.streams.iter().all(|stream| memchr::memchr(0, stream).is_none());
+    let is_message = match question.part_kind() {
+        Some(PartKind::Compiler) => true,
+        Some(PartKind::Test | PartKind::Script) => false,
+        Some(PartKind::Command) | None => {
+            question.is_check || profiles.iter().any(|(it, _)| it.build.is_some())
+        }
+    } && printed.streams.iter().all(|stream| memchr::memchr(0, stream).is_none());
     let printed_locations: BTreeSet<_> =
         printed.pieces.iter().filter_map(|it| it.location).collect();
     for_replay.extend(printed_locations.iter().filter(|_| !is_message).copied());
@@ -83,17 +84,19 @@ pub(super) fn find(
     }
     match &question.part {
         Some(part) if part.rule.kind == PartKind::Compiler => {
-            let depends = built::depends_on_location(question, &part.rule, observed, written)?;
-            for_replay.extend(depends.then_some(Location::Workspace));
-            // Dependency files name the variables that a compiler has read.
-            let is_list = |path: &&PathBuf| part.rule.is_dependency_file(path);
-            for path in observed.changes.iter().map(|change| &change.path).filter(is_list) {
-                let text = fs::read(path).unwrap_or_default();
-                let comments = text.split(|byte| *byte == b'\n').filter(|it| it.starts_with(b"#"));
-                comments.for_each(|line| names.add_assigned(line));
-            }
+            found.extend(reported_variables(&part.rule, observed));
         }
+        // All that a search could find counts anyway.
+        Some(_) if question.is_implicit() && question.cwd.starts_with(&dirs.workspace) => {}
         _ => found.extend(names.add_read_files(observed, &printed_locations)),
+    }
+    // No search of machine code is reliable: it may compute a name, or have a path in pieces.
+    if observed.has_run_own_code {
+        found.insert(Input::new(Kind::Variable, ALL_VARIABLES));
+        names.probed.clear();
+        if question.cwd.starts_with(&dirs.workspace) {
+            for_replay.extend(Location::ALL);
+        }
     }
     found.extend(names.variables.iter().map(|name| Input::new(Kind::Variable, name)));
     found.extend(values_in(question, &produced));
@@ -103,6 +106,22 @@ pub(super) fn find(
         for_replay: for_replay.into_iter().map(|it| Input::location(it).now(dirs)).collect(),
         only_probed: names.probed.into_values().flatten().collect(),
     })
+}
+
+/// The variables that a compiler has asked for, whether they were set or not. rustc names them in
+/// its dependency file, as `# env-dep:NAME=VALUE` or `# env-dep:NAME`.
+fn reported_variables(rule: &PartRule, observed: &Observed) -> Vec<Input> {
+    let mut found = Vec::new();
+    for change in observed.changes.iter().filter(|it| rule.is_dependency_file(&it.path)) {
+        let text = fs::read(&change.path).unwrap_or_default();
+        let lines = text.split(|byte| *byte == b'\n');
+        for comment in lines.filter_map(|line| line.strip_prefix(b"#")) {
+            let label = comment.split(|byte| *byte == b'=').next().unwrap_or_default();
+            let name = label.rsplit(|byte| b": ".contains(byte)).next().unwrap_or_default();
+            found.extend((!name.is_empty()).then(|| Input::new(Kind::Variable, name)));
+        }
+    }
+    found
 }
 
 /// Finds the names of ambient variables and of probed files.
@@ -133,29 +152,16 @@ impl<'a> Names<'a> {
         printed_locations: &BTreeSet<Location>,
     ) -> Vec<Input> {
         let (dirs, mut found) = (&self.question.dirs, Vec::new());
-        // A test may have been built into a folder outside the workspace.
-        let program = &self.question.program.canonicalize().unwrap_or_default();
-        if self.question.is_implicit()
-            && !program.starts_with(&dirs.workspace)
-            && !self.question.install_dirs().iter().any(|dir| program.starts_with(dir))
-        {
-            found.extend(built::in_program(self.question, program));
-        }
         for (path, is_installed) in &observed.read {
-            if self.question.part.is_some()
-                && !is_installed
-                && path.is_file()
-                && built::is_binary(path)
-            {
-                found.extend(built::in_program(self.question, path));
-                continue;
-            }
             let is_small =
                 fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= MAX_SEARCHED_BYTES);
             let text = if is_small { fs::read(path).unwrap_or_default() } else { continue };
             for location in locations::split(&text, dirs).into_iter().filter_map(|(_, it)| it) {
-                // In a copy of the workspace, the file still leads to the original.
-                if location == Location::Workspace || printed_locations.contains(&location) {
+                // In a copy of the workspace, and for another user, it still leads to the original.
+                if location == Location::Workspace
+                    || !is_installed && !text.contains(&0)
+                    || printed_locations.contains(&location)
+                {
                     found.push(Input::location(location));
                 }
             }

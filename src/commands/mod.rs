@@ -14,6 +14,7 @@
 mod answer;
 mod cache;
 mod clues;
+mod compile;
 mod cost;
 mod declared;
 mod doubt;
@@ -24,8 +25,11 @@ mod files;
 mod flaky;
 mod git;
 mod history;
+mod identity;
 pub(crate) mod init;
 mod input;
+mod interference;
+mod libraries;
 mod locations;
 mod mentions;
 mod origins;
@@ -42,6 +46,7 @@ mod rules;
 pub(crate) mod saved;
 mod search_path;
 mod settings;
+mod signatures;
 mod terminal;
 mod timer;
 mod turn;
@@ -64,6 +69,7 @@ use self::cache::{Cache, ListId};
 pub(crate) use self::doubt::Doubt;
 use self::execute::{Execution, execute};
 use self::history::{History, LastRun};
+pub(crate) use self::identity::limits_file_sizes;
 use self::input::Inputs;
 pub(crate) use self::parts::{PartCache, Tally, stand_in};
 use self::progress::Progress;
@@ -127,6 +133,8 @@ pub(crate) struct Outcome {
     /// The first error in passing its output on.
     pub(crate) output_error: Option<io::ErrorKind>,
     pub(crate) parts: Tally,
+    /// The patterns of the variables that its tools read.
+    pub(crate) tool_variables: Vec<String>,
 }
 
 /// Where the command's answer came from.
@@ -217,7 +225,8 @@ async fn steps(
     progress.set_waits_for(None);
     let own_turn = turn.as_ref().map(|(turn, _)| turn);
     let execution = observe(question, &history, own_turn, progress.clone(), parts).await?;
-    let Execution { status, timed_out, took, output_error, answer, parts } = execution;
+    let Execution { status, timed_out, took, output_error, answer, parts, tool_variables } =
+        execution;
     note_saved(cache.host, data_dir, question, &parts);
     let doubt = answer.as_ref().ok().and_then(|answer| answer.doubt.clone());
     let mut why = (Reason::Forced, String::new());
@@ -250,7 +259,8 @@ async fn steps(
         Err(why) => (Reason::Uncacheable, format!("{why}{}", why.hint())),
     };
     let provenance = Provenance::Ran(kept.map(drop));
-    let outcome = Outcome { status, signal, took, provenance, doubt, output_error, parts };
+    let outcome =
+        Outcome { status, signal, took, provenance, doubt, output_error, parts, tool_variables };
     Ok((outcome, activity::Outcome::Miss { reason, detail }))
 }
 
@@ -278,7 +288,7 @@ pub(crate) async fn observe_build(
         return Err(RunError::Unobservable(reason));
     }
     let host = parts.as_ref().map(|parts| parts.host.clone());
-    let Execution { status, took, output_error, answer, parts, .. } =
+    let Execution { status, took, output_error, answer, parts, tool_variables, .. } =
         observe(question, &history, None, Progress::default(), parts).await?;
     host.inspect(|host| note_saved(host, Some(data_dir), question, &parts));
     let kept = answer.map(drop);
@@ -290,7 +300,16 @@ pub(crate) async fn observe_build(
     history.save_hashes();
     let (signal, status, provenance) =
         (status.signal(), shell_status(status), Provenance::Ran(kept));
-    Ok(Outcome { status, signal, took, provenance, doubt: None, output_error, parts })
+    Ok(Outcome {
+        status,
+        signal,
+        took,
+        provenance,
+        doubt: None,
+        output_error,
+        parts,
+        tool_variables,
+    })
 }
 
 fn note_saved(host: &Host, data_dir: Option<&Path>, question: &Question, parts: &Tally) {
@@ -397,6 +416,7 @@ async fn replay(
             doubt: manifest.doubt.clone(),
             output_error: None,
             parts: Tally::default(),
+            tool_variables: manifest.tool_variables.clone(),
         }));
     }
     cache.find_all_states().await?;

@@ -17,6 +17,12 @@ pub(super) struct PartRule {
     pub(super) with: Vec<String>,
     /// Arguments with which it is no part.
     pub(super) unless: Vec<String>,
+    /// Why these programs, and the compilers and tests that they start, are never parts.
+    pub(super) never: Option<String>,
+    /// What a compiler may be given. Without it, anything.
+    pub(super) understood: Option<Understood>,
+    /// Whether a compiler runs the shared libraries that it reads.
+    pub(super) loads_macros: bool,
     /// Variables that only schedule it. They are not in its key.
     pub(super) ignored_variables: Vec<String>,
     /// Whether it inherits descriptors that it knows nothing of.
@@ -25,9 +31,9 @@ pub(super) struct PartRule {
     pub(super) search_options: Vec<String>,
     /// Names of outputs that list its inputs for a build tool. A replay rewrites their paths.
     pub(super) dependency_files: Vec<String>,
-    /// Words in the project's sources with which it always runs.
+    /// Words in a compiler's arguments or sources with which it always runs.
     pub(super) clock_words: Vec<String>,
-    pub(super) hidden_paths: Option<HiddenPaths>,
+    pub(super) hidden_paths: HiddenPaths,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -40,8 +46,24 @@ pub(super) enum PartKind {
     Compiler,
     /// A check that the project has built.
     Test,
-    /// A program that the project has built, and whose output tells a build tool where files are.
+    /// A program that the project has built, and that a build tool runs.
     Script,
+}
+
+/// What a compiler may be given without depending on anything that cannot be observed.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Understood {
+    /// Each with its value, as in `-Idir` or `--cfg=a`.
+    pub(super) options: Vec<String>,
+    /// Those that may have their value in the next argument.
+    pub(super) value_options: Vec<String>,
+    /// The other arguments.
+    pub(super) operands: Vec<String>,
+    /// Names of files that it must not read, because they hold more options or have times in them.
+    pub(super) except_files: Vec<String>,
+    /// Variables that must not be set, because they hold more options.
+    pub(super) except_variables: Vec<String>,
 }
 
 /// When a compiler may put the checkout's path into its output in a form that no search finds.
@@ -52,8 +74,14 @@ pub(super) struct HiddenPaths {
     pub(super) recorded_by: Vec<String>,
     /// Arguments that replace a path wherever it would be recorded.
     pub(super) mapped_by: Vec<String>,
+    /// Arguments with which those do not replace it everywhere.
+    pub(super) unmapped_by: Vec<String>,
+    /// Options that name where to read or write. A path in any other option is data.
+    pub(super) path_options: Vec<String>,
     /// Words with which a source asks for its own path.
     pub(super) words: Vec<String>,
+    /// Names of headers that pass this path on only as a whole string, which a search finds.
+    pub(super) plain_in: Vec<String>,
 }
 
 /// What a question that is a part has in addition.

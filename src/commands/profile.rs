@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::part::PartRule;
 use super::patterns::any_matches;
+use super::signatures;
 use crate::id::Digest;
 use crate::memo::entry::Key;
 
@@ -24,6 +25,8 @@ use crate::memo::entry::Key;
 pub(super) struct Profile {
     /// The file names of its programs.
     pub(super) programs: Vec<String>,
+    /// Texts of which its executable must contain one, if there are any.
+    pub(super) signatures: Vec<String>,
     /// Whether its first operand names a script or module, whose profile applies too.
     pub(super) interprets: bool,
     /// Subcommands after which the rest is a command line or a script's name. With `""`, so are its
@@ -52,7 +55,8 @@ pub(super) struct Profile {
     pub(super) ambient_in_packages: Vec<String>,
     /// Names of files that show that a project uses the tool.
     pub(super) signs: Vec<String>,
-    /// The variables that `evalmesh init` proposes for such a project, or for all without `signs`.
+    /// The variables that it reads. `evalmesh init` proposes them for such a project, or for all
+    /// without `signs`.
     pub(super) variables: Vec<String>,
     /// Names of the project's files of which a `stat` asks only for the type.
     pub(super) probes: Vec<String>,
@@ -221,17 +225,17 @@ impl<'a> Profiles<'a> {
         found
     }
 
-    /// The rule by which a program is a part. `launchers` are the profiles of what started it.
+    /// The rule by which a program is a part. `own` are its profiles, and `launchers` those of what
+    /// started it.
     pub(super) fn part_rule(
-        self,
+        own: &[&'a Profile],
         launchers: &[&'a Profile],
         program: &Path,
-        names: &[&str],
         args: &[String],
     ) -> Option<&'a PartRule> {
         let as_child = launchers.iter().flat_map(|it| &it.parts).filter(|it| it.is_child(program));
-        let own = self.of(names, args).into_iter().flat_map(|(profile, _)| &profile.parts);
-        own.filter(|rule| rule.children.is_empty()).chain(as_child).find(|rule| rule.allows(args))
+        let own = own.iter().flat_map(|it| &it.parts).filter(|rule| rule.children.is_empty());
+        as_child.chain(own).find(|rule| rule.allows(args))
     }
 
     pub(super) fn is_ambient(self, variable: &str) -> bool {
@@ -253,6 +257,18 @@ impl Profile {
     /// The name under which the origins of built files refer to this tool.
     pub(super) fn name(&self) -> &str {
         self.programs.first().map_or("", String::as_str)
+    }
+
+    /// Whether an executable that has one of its names is this tool.
+    pub(super) fn identifies(&self, executable: &Path) -> bool {
+        self.signatures.is_empty() || signatures::has_any(executable, &self.signatures)
+    }
+
+    /// The patterns of the variables that the tool reads. None for the profile of all commands.
+    pub(super) fn tool_variables(&self) -> impl Iterator<Item = &String> {
+        let built_with = self.build.iter().flat_map(|build| &build.variables);
+        let all = self.variables.iter().chain(built_with).chain(&self.option_variables);
+        all.filter(|_| self.name() != "*")
     }
 
     pub(super) fn is_build(&self, args: &[String]) -> bool {

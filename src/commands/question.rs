@@ -15,13 +15,14 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use rustix::fs::Mode;
 use serde::{Deserialize, Serialize};
 
+use super::identity::Identity;
 use super::locations::{is_plain, portable_text};
 use super::part::{Part, PartKind, PartRule};
 use super::patterns::{Glob, any_matches};
 use super::profile;
+use super::profile::Profile;
 use super::project::{Project, SettingsError};
 use super::search_path::{self, SearchPath};
 use super::variables::{self, Variables};
@@ -140,15 +141,18 @@ impl Question {
         &self,
         rule: PartRule,
         (program, argv): (PathBuf, Vec<String>),
-        mut env: Vec<(OsString, OsString)>,
+        env: Vec<(OsString, OsString)>,
         cwd: PathBuf,
         streams: Streams,
-        umask: u32,
+        identity: Identity,
     ) -> Self {
         let (dirs, mut project) = (self.dirs.clone(), self.project.clone());
-        env.retain(|(name, _)| !any_matches(&rule.ignored_variables, name.as_encoded_bytes()));
-        let mut variables = Variables::new(&env, project.profiles(), &dirs);
-        add_identity(&mut variables, umask);
+        let mut keyed = env.clone();
+        keyed.retain(|(name, _)| !any_matches(&rule.ignored_variables, name.as_encoded_bytes()));
+        let mut variables = Variables::new(&keyed, project.profiles(), &dirs);
+        identity.add_to(&mut variables);
+        // The sources and macros of a compiler may ask for an ignored variable after all.
+        let env = if rule.kind == PartKind::Compiler { env } else { keyed };
         let (program, mut search_path) = (cwd.join(program), Arc::clone(&self.search_path));
         variables.add_setting("program", &dirs.portable_name(&program));
         // Searches are fingerprinted with the `PATH` of this process.
@@ -198,6 +202,10 @@ impl Question {
         self.part.as_ref().map(|part| part.rule.kind)
     }
 
+    pub(super) fn is_compiler(&self) -> bool {
+        self.part_kind() == Some(PartKind::Compiler)
+    }
+
     /// Whether it is a part because of a profile, and not because somebody asked for that.
     pub(super) fn is_implicit(&self) -> bool {
         self.part_kind().is_some_and(|kind| kind != PartKind::Command)
@@ -234,6 +242,18 @@ impl Question {
             names.filter(|name| !self.project.without_variables.contains(name)).collect();
         names.sort_by_cached_key(|name| (self.project.profiles().is_ambient(name), name.clone()));
         names
+    }
+
+    /// Those of them that match one of these patterns.
+    pub(crate) fn unlisted_among(&self, patterns: &[String]) -> Vec<String> {
+        let mut names = self.unlisted_variables();
+        names.retain(|name| any_matches(patterns, name));
+        names
+    }
+
+    /// The patterns of the variables that any known tool reads.
+    pub(crate) fn all_tool_variables(&self) -> Vec<String> {
+        self.project.profiles().iter().flat_map(Profile::tool_variables).cloned().collect()
     }
 
     /// Whether stdout and stderr are terminals.
@@ -317,13 +337,8 @@ fn environment(project: &Project, dirs: &BaseDirs) -> (Vec<(OsString, OsString)>
         *value = search_path::current().text();
     }
     let mut variables = Variables::new(&env, project.profiles(), dirs);
-    add_identity(&mut variables, umask());
+    Identity::current().add_to(&mut variables);
     (env, variables)
-}
-
-fn add_identity(variables: &mut Variables, umask: u32) {
-    variables.add_setting("umask", &umask.to_le_bytes());
-    variables.add_setting("being root", &[rustix::process::geteuid().is_root().into()]);
 }
 
 fn set_variable(env: &mut Vec<(OsString, OsString)>, name: &OsStr, value: &OsStr) {
@@ -412,18 +427,6 @@ impl Streams {
 const FILE_TYPE_MASK: u32 = 0o170_000;
 /// `S_IFCHR`.
 const CHARACTER_DEVICE: u32 = 0o20_000;
-
-/// Reads the umask. Only Linux tells it without setting it, which would affect other threads.
-pub(super) fn umask() -> u32 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let told = status.lines().find_map(|line| line.strip_prefix("Umask:\t"));
-    if let Some(bits) = told.and_then(|bits| u32::from_str_radix(bits, 8).ok()) {
-        return bits;
-    }
-    let current = rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    rustix::process::umask(current);
-    u32::try_from(u64::from(current.bits())).unwrap_or_default()
-}
 
 #[cfg(test)]
 mod tests {

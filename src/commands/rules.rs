@@ -199,6 +199,11 @@ impl<'a> Rules<'a> {
         self.applied.iter().flat_map(|profile| list(profile).clone()).collect()
     }
 
+    /// The patterns of the variables that the tools of these profiles read.
+    pub(super) fn tool_variables(&self) -> impl Iterator<Item = &String> {
+        self.applied.iter().flat_map(|profile| profile.tool_variables())
+    }
+
     /// The cache that contains `path`, and the path within it.
     fn cache_of<'p>(&self, path: &'p Path) -> Option<(&'a Cache, &'p Path)> {
         self.caches.iter().find_map(|(place, cache)| {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use super::doubt::Doubt;
-use crate::observe::Untracked;
+use crate::observe::{Obstacle, Untracked};
 
 /// Limit on the inputs of a command.
 pub(super) const MAX_INPUTS: usize = 500_000 + TOOLCHAIN_INPUTS;
@@ -22,6 +22,14 @@ pub(super) const MAX_OUTPUT_BYTES: usize = 64 * 1024 * 1024;
 pub(crate) enum Unrecordable {
     /// The system does not let it be observed.
     NotObserved,
+    /// The same, for a known reason.
+    Obstacle(Obstacle),
+    /// It is not known whether another process changed its outputs.
+    Unwatched,
+    /// It is a part, and a compiler got this argument, variable or file, which may do anything.
+    NotUnderstood(String),
+    /// It could be a part, but runs plainly for this reason.
+    NoPart(String),
     /// It used something other than files, such as the network.
     Untracked(Untracked),
     /// Another process changed one of its inputs or outputs during the run.
@@ -86,6 +94,7 @@ impl Unrecordable {
                 " (if that is a cache or a log, add it to `scratch` in evalmesh.toml)"
             }
             Self::Untracked(Untracked::StandardInput) => " (add `< /dev/null` if it needs none)",
+            Self::Unwatched => " (raise the limits in /proc/sys/fs/inotify)",
             Self::Secret(_) => " (`without_variables` in evalmesh.toml withholds a variable)",
             _ => "",
         }
@@ -101,6 +110,10 @@ impl fmt::Display for Unrecordable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotObserved => write!(f, "it cannot be observed here"),
+            Self::Obstacle(why) => write!(f, "it cannot be observed here: {why}"),
+            Self::Unwatched => write!(f, "its files could not be watched for other writers"),
+            Self::NotUnderstood(what) => write!(f, "evalmesh does not know what {what} does"),
+            Self::NoPart(why) => write!(f, "{why}"),
             Self::Untracked(what) => write!(f, "{what}"),
             Self::ChangedDuringRun(path) => {
                 write!(f, "{} changed while it ran", path.display())
@@ -112,7 +125,7 @@ impl fmt::Display for Unrecordable {
             Self::UnmatchedInput(pattern) => {
                 write!(f, "`{pattern}` in the inputs of evalmesh.toml matches no file")
             }
-            Self::Contact => write!(f, "it used a socket, or reached another process"),
+            Self::Contact => write!(f, "it used a socket or a lock, or reached another process"),
             Self::InDoubt(doubt) => write!(f, "{doubt}"),
             Self::LeftRunning => write!(f, "it left processes running"),
             Self::Signal => write!(f, "a signal ended it"),

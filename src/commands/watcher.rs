@@ -4,7 +4,7 @@
 //! has changed a path, further accesses only see its own work and are not inputs. Files in a tool's
 //! cache are not inputs either: what they were made from takes their place.
 //!
-//! This file tracks reads, `changes` tracks writes, and `finish` computes the result. The watcher
+//! `reads` tracks reads, `changes` tracks writes, and `finish` computes the result. The watcher
 //! names no tool: it asks the [`Rules`] about paths, and `processes` about programs.
 //!
 //! Invariant: an answer that could depend on anything but its inputs is [`Unrecordable`].
@@ -12,10 +12,14 @@
 mod adopt;
 mod bytecode;
 mod changes;
+mod compilers;
 mod finish;
+mod hidden;
 mod probes;
 mod processes;
+mod reads;
 mod resolve;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs;
@@ -25,30 +29,26 @@ use std::path::{Path, PathBuf};
 
 use foldhash::fast::RandomState;
 
-use self::bytecode::Bytecode;
+use self::compilers::{Compilers, Hidden};
 pub(super) use self::finish::{Changed, Observed};
 use self::processes::{Processes, UnitId, Use};
+use self::versions::Version;
 use super::cost::{Cost, Stopwatch};
 use super::git;
 use super::input::{self, INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH, PROCESSOR};
+use super::interference::Writes;
 use super::origins::{Origin, Origins};
 use super::output::Output;
-use super::patterns::any_matches;
-use super::profile::{Contents, GitUse, Profile, Targets};
+use super::profile::Profile;
 use super::progress::Progress;
 use super::question::Question;
 use super::rules::{PathKind, Rules};
 use super::search_path::Searches;
-use super::unrecordable::{MAX_INPUTS, Unrecordable};
+use super::unrecordable::Unrecordable;
 use crate::id::Digest;
-use crate::memo::state::{self, ListedEntry};
+use crate::memo::contents::Stamp;
+use crate::memo::state::ListedEntry;
 use crate::observe::{Access, Change, Channel, EventSink, Process, Untracked};
-
-/// A file that is only examined with `stat` is hashed all the same, because a program may go by its
-/// time. Beyond this many bytes in a run, the time itself is the input.
-const MAX_HASHED_UNREAD_BYTES: u64 = 128 * 1024 * 1024;
-/// Files up to this size do not count towards that limit.
-const SMALL_FILE_BYTES: u64 = 64 * 1024;
 
 /// The default hash function would take much of the time of each event.
 type FastMap<K, V> = HashMap<K, V, RandomState>;
@@ -86,6 +86,10 @@ pub(super) struct Watcher<'a> {
     changed: BTreeMap<PathBuf, ChangedPath>,
     /// For each of them, whether it was absent. Comparing paths costs more than hashing them.
     was_absent: FastMap<PathBuf, bool>,
+    /// The paths that it changed in the directories that it created.
+    changed_below: FastSet<PathBuf>,
+    /// What is told of each change. Only the watcher of a whole command has it.
+    writes: Option<&'a Writes>,
     /// The destinations of renamed directories, whose contents have no entries in `changed`.
     moved_dirs: HashSet<PathBuf>,
     /// The units whose work is in each file that the command made from scratch.
@@ -105,6 +109,15 @@ pub(super) struct Watcher<'a> {
     walked_git_dirs: HashSet<PathBuf>,
     /// See [`git::shared_dir`].
     shared_git_dir: Option<PathBuf>,
+    compilers: Compilers<'a>,
+    /// What the outputs of its parts depend on.
+    hidden: Hidden,
+    /// Whether a compiler or part has run for more than a check.
+    builds_outside_checks: bool,
+    /// The files that a part has executed.
+    executed: FastSet<PathBuf>,
+    /// The patterns of the variables that the tools in its cached parts read.
+    tool_variables: BTreeSet<String>,
     stopwatch: Stopwatch,
     /// Whether it followed a symlink to an absolute path in the workspace. In a copy of the
     /// workspace, that link still leads to the original.
@@ -123,6 +136,7 @@ struct AccessedPath {
     /// What `fingerprint` covers: the state, or less if the path has not been read.
     kind: Kind,
     fingerprint: Digest,
+    version: Version,
     exposure: Exposure,
     /// Whether all programs that accessed it overwrite their outputs whatever they find.
     is_lenient: bool,
@@ -146,6 +160,8 @@ enum Exposure {
 /// The entries of a directory when the command first listed it.
 struct Listing {
     entries: Vec<ListedEntry>,
+    /// That of the directory when it was listed last.
+    stamp: Option<Stamp>,
     /// See [`AccessedPath::is_lenient`].
     is_lenient: bool,
     /// Whether the type of its entry `.git` counts for one of the programs that listed it.
@@ -180,10 +196,7 @@ impl EventSink for Watcher<'_> {
                 self.kinds.clear();
             }
         }
-        // As in `-march=native`. The compiler asks the processor itself, which cannot be seen.
-        if program.args.iter().any(|arg| arg.as_encoded_bytes().ends_with(b"=native")) {
-            self.track_processor();
-        }
+        self.track_program(&program);
     }
 
     fn set_current_process(&mut self, number: usize) {
@@ -213,6 +226,7 @@ impl EventSink for Watcher<'_> {
 
     fn on_access(&mut self, path: &Path, access: Access) {
         self.stopwatch.on_event(self.processes.traits().compiles);
+        self.writes.inspect(|writes| writes.on_access());
         if access == Access::Stat && self.is_first_probe(path) {
             return;
         }
@@ -220,33 +234,35 @@ impl EventSink for Watcher<'_> {
         if self.unrecordable.is_some() || handled.contains(path) {
             return;
         }
-        handled.insert(path.to_owned());
-        if let Some(name) = self.question.search_path.note(path, &mut self.searches) {
-            self.processes.add_use(|| Use::Program(name.into()));
-        }
-        let follows_last_symlink =
-            !matches!(access, Access::LinkStat | Access::ReadLink | Access::LinkAttributes);
-        let Some(resolved) = self.resolve(path, follows_last_symlink) else { return };
-        // Tracking a scan of `.git` would invalidate the answer at every commit.
-        if self.is_source_search(&resolved, access) {
-            return;
-        }
-        match access {
-            Access::List => self.track_listing(&resolved),
-            Access::Attributes | Access::LinkAttributes => self.track_attributes(&resolved),
-            Access::Read | Access::Execute => self.track_read(&resolved),
-            // On anything but a symlink, `readlink` fails and reveals only the file type.
-            Access::ReadLink if resolved.is_symlink() => self.track_read(&resolved),
-            Access::ReadLink | Access::Stat | Access::LinkStat => {
-                self.track_access(&resolved, Exposure::Metadata)
-            }
+        let resolved = self.track(path, access);
+        // Another process may create a file or add an entry, and undo that before the end.
+        let is_absent =
+            |path| self.accessed.get(path).is_some_and(|it| it.version == Version::Absent);
+        if access != Access::List && !resolved.as_ref().is_some_and(is_absent) {
+            let handled = self.handled_accesses.entry((self.current_process, access));
+            handled.or_default().insert(path.to_owned());
         }
     }
 
     fn on_change(&mut self, path: &Path, change: Change<'_>) {
-        self.stopwatch.on_event(self.processes.traits().compiles);
+        let traits = self.processes.traits();
+        self.stopwatch.on_event(traits.compiles);
+        self.writes.inspect(|writes| writes.on_change(path, change));
+        if let Some(rule) = traits.compiler {
+            self.compilers.on_write(rule);
+        }
         if self.unrecordable.is_none() {
             self.track_change(path, change);
+        }
+    }
+
+    fn on_lock(&mut self, path: &Path) {
+        // Another process of the command may hold a lock on a file that a part has found.
+        if self.question.part.is_some()
+            && matches!(self.kind(path), PathKind::Ordinary | PathKind::Temporary)
+            && !self.is_new(path)
+        {
+            self.mark_unrecordable(Unrecordable::Contact);
         }
     }
 
@@ -295,13 +311,14 @@ impl EventSink for Watcher<'_> {
 
 impl<'a> Watcher<'a> {
     pub(super) fn new(question: &'a Question, origins: &'a Origins, progress: Progress) -> Self {
+        let compiler = question.part.as_ref().filter(|_| question.is_compiler()).map(|it| &it.rule);
         let mut watcher = Self {
             question,
             rules: Rules::new(question),
             origins,
             output: Output::default(),
             progress,
-            processes: Processes::new(question.project.profiles()),
+            processes: Processes::new(question.project.profiles(), compiler),
             current_process: 0,
             unrecordable: None,
             untracked: None,
@@ -314,6 +331,8 @@ impl<'a> Watcher<'a> {
             searches: Searches::new(),
             changed: BTreeMap::new(),
             was_absent: FastMap::default(),
+            changed_below: FastSet::default(),
+            writes: None,
             moved_dirs: HashSet::new(),
             writers: HashMap::new(),
             dated: HashSet::new(),
@@ -323,16 +342,34 @@ impl<'a> Watcher<'a> {
             doubted_bytecode: None,
             walked_git_dirs: HashSet::new(),
             shared_git_dir: git::shared_dir(&question.dirs.workspace),
+            compilers: Compilers::default(),
+            hidden: Hidden::default(),
+            builds_outside_checks: false,
+            executed: FastSet::default(),
+            tool_variables: BTreeSet::new(),
             stopwatch: Stopwatch::start(),
             follows_absolute_symlink: false,
             non_symlinks: FastSet::default(),
             kinds: FastMap::default(),
             handled_accesses: FastMap::default(),
         };
+        if let Some(rule) = compiler {
+            watcher.track_compiler(rule, question.argv.get(1..).unwrap_or_default(), &question.env);
+        }
         // The `PATH` was searched on the command's behalf.
         question.path_misses.iter().for_each(|path| watcher.on_access(path, Access::Stat));
         watcher.on_access(&question.program, Access::Execute);
         watcher
+    }
+
+    pub(super) fn announce_to(&mut self, writes: &'a Writes) {
+        self.writes = Some(writes);
+    }
+
+    /// The patterns of the variables that the command's tools read.
+    pub(super) fn tool_variables(&self) -> Vec<String> {
+        let all: BTreeSet<_> = self.rules.tool_variables().chain(&self.tool_variables).collect();
+        all.into_iter().cloned().collect()
     }
 
     /// What the exited command would have cost unobserved.
@@ -343,185 +380,6 @@ impl<'a> Watcher<'a> {
     /// Keeps only the first reason, because later ones are often its consequences.
     pub(super) fn mark_unrecordable(&mut self, reason: Unrecordable) {
         self.unrecordable.get_or_insert(reason);
-    }
-
-    fn track_read(&mut self, path: &Path) {
-        self.reject_foreign_fifo(path);
-        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-        for profile in &self.processes.traits().profiles {
-            if self.rules.discover(profile, path) {
-                self.kinds.clear();
-            }
-            if self.processes.always_runs.is_none() && any_matches(&profile.option_files, name) {
-                let text = fs::read_to_string(path).unwrap_or_default();
-                self.processes.always_runs =
-                    profile.always_runs_in(&profile.options_in_file(&text));
-            }
-        }
-        // The file is chosen by this variable.
-        if !self.is_in_check() && path.ancestors().nth(2).is_some_and(|it| it.ends_with("terminfo"))
-        {
-            self.terminal_inputs
-                .extend([Input::new(Kind::Variable, "TERM").now(&self.question.dirs)]);
-        }
-        self.track_access(path, Exposure::Content);
-    }
-
-    /// Makes `path` a candidate input, unless it is ignored, in a tool cache, or already changed by
-    /// the command. `path` must have been through `resolve`.
-    fn track_access(&mut self, path: &Path, exposure: Exposure) {
-        match self.kind(path) {
-            PathKind::Ignored => {}
-            PathKind::Cache(contents) => self.track_cache_file(path, contents, exposure),
-            PathKind::Ordinary if self.rules.is_bookkeeping(path) => {}
-            PathKind::Ordinary | PathKind::Temporary => {
-                let targets = self.processes.tool().map(|tool| tool.build.targets);
-                // A build tool asks for the time of every file, which says nothing about one job.
-                if targets.is_none() || exposure == Exposure::Content {
-                    self.processes.add_use(|| Use::Path(path.into()));
-                }
-                if self.is_changed(path) {
-                    return;
-                }
-                let is_time_of_target =
-                    targets == Some(Targets::Anywhere) && exposure == Exposure::Metadata;
-                if is_time_of_target || self.derived.contains_key(path) {
-                    self.track_derived(path, false, exposure);
-                }
-                self.add_candidate(path, exposure, targets == Some(Targets::Caches));
-            }
-        }
-        if self.accessed.len() + self.listed.len() > MAX_INPUTS {
-            self.mark_unrecordable(Unrecordable::TooManyInputs);
-        }
-    }
-
-    /// Fingerprints a path as far as the command has now seen it.
-    fn add_candidate(&mut self, path: &Path, exposure: Exposure, sees_only_type: bool) {
-        let is_read = exposure == Exposure::Content;
-        let sees_only_type = sees_only_type && !is_read;
-        let mut is_lenient = self.processes.traits().overwrites_outputs;
-        let large_len = || {
-            let len = fs::symlink_metadata(path).map_or(0, |it| it.len());
-            if len > SMALL_FILE_BYTES { len } else { 0 }
-        };
-        let (mut exposure, mut is_probed) = (exposure, !is_read && self.is_probe(path));
-        if let Some(known) = self.accessed.get_mut(path) {
-            if is_read && known.exposure < exposure && known.kind == Kind::State {
-                self.hashed_unread_bytes = self.hashed_unread_bytes.saturating_sub(large_len());
-            }
-            known.exposure = known.exposure.max(exposure);
-            known.is_lenient &= is_lenient;
-            known.is_probed &= is_probed || sees_only_type;
-            if known.kind == Kind::State || sees_only_type || known.kind == Kind::Stamp && !is_read
-            {
-                return;
-            }
-            (exposure, is_lenient) = (known.exposure, known.is_lenient);
-            is_probed &= known.kind == Kind::Type || known.is_probed;
-            if fingerprint(known.kind, path) != known.fingerprint && !self.rules.is_disposable(path)
-            {
-                return self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
-            }
-        }
-        let unread = if is_read || sees_only_type { 0 } else { large_len() };
-        let kind = if sees_only_type {
-            Kind::Type
-        } else if self.hashed_unread_bytes + unread > MAX_HASHED_UNREAD_BYTES {
-            Kind::Stamp
-        } else {
-            self.hashed_unread_bytes += unread;
-            Kind::State
-        };
-        let fingerprint = fingerprint(kind, path);
-        let accessed = AccessedPath { kind, fingerprint, exposure, is_lenient, is_probed };
-        self.accessed.insert(path.to_owned(), accessed);
-    }
-
-    fn track_cache_file(&mut self, path: &Path, contents: Contents, exposure: Exposure) {
-        if !self.cache_files.contains(path) {
-            self.cache_files.insert(path.to_owned());
-        }
-        self.note_need(path);
-        if contents == Contents::PythonBytecode {
-            self.stopwatch.on_compiled();
-        }
-        match contents {
-            _ if self.is_changed(path) => {}
-            Contents::Built => self.track_derived(path, true, exposure),
-            // Installed packages are not edited within the second of their compilation.
-            Contents::PythonBytecode
-                if exposure == Exposure::Content && !self.rules.is_installed(path) =>
-            {
-                let source = match bytecode::examine(path) {
-                    Bytecode::NotTrusted => return,
-                    Bytecode::Current(source) => source,
-                    Bytecode::InDoubt(source) => {
-                        self.doubted_bytecode.get_or_insert_with(|| path.to_owned());
-                        source
-                    }
-                };
-                self.on_access(&source, Access::Read);
-            }
-            Contents::PythonBytecode | Contents::Validated => {}
-        }
-    }
-
-    /// Notes that the current process uses or changes a path in a cache.
-    fn note_need(&mut self, path: &Path) {
-        if !self.is_in_check() && !self.needed_cache_files.contains(path) {
-            self.needed_cache_files.insert(path.to_owned());
-        }
-    }
-
-    /// Notes the origin of a file before the command can replace it, and who reads it.
-    fn track_derived(&mut self, path: &Path, is_in_cache: bool, exposure: Exposure) {
-        let unit = self.processes.unit();
-        if !self.derived.contains_key(path) && path.is_file() {
-            let origin = self.origins.of(path);
-            let derived = Derived { origin, is_in_cache, unit, readers: Vec::new() };
-            self.derived.insert(path.to_owned(), derived);
-        }
-        let is_read_by_job = exposure == Exposure::Content && self.processes.tool().is_none();
-        if let Some(derived) = self.derived.get_mut(path).filter(|_| is_read_by_job)
-            && derived.readers.last() != Some(&unit)
-        {
-            derived.readers.push(unit);
-        }
-    }
-
-    /// Makes a directory and the names and types of its entries inputs.
-    fn track_listing(&mut self, dir: &Path) {
-        self.track_access(dir, Exposure::Metadata);
-        let mut searched = self.question.part.iter().flat_map(|part| &part.searched_dirs);
-        if self.is_new(dir)
-            || searched.any(|it| it == dir)
-            || matches!(self.kind(dir), PathKind::Ignored | PathKind::Cache(_))
-        {
-            return;
-        }
-        if self.processes.tool().is_none() {
-            self.processes.add_use(|| Use::Listing(dir.into()));
-        }
-        let traits = self.processes.traits();
-        let (is_lenient, tells_git) = (traits.overwrites_outputs, traits.git == GitUse::Input);
-        if let Some(listed) = self.listed.get_mut(dir) {
-            listed.is_lenient &= is_lenient;
-            listed.tells_git |= tells_git;
-        } else if let Ok(entries) = state::list(dir) {
-            self.listed.insert(dir.to_owned(), Listing { entries, is_lenient, tells_git });
-        }
-        // It is left out of the listing, and counts as if it was probed.
-        if !tells_git && dir == self.question.dirs.workspace {
-            self.add_candidate(&dir.join(".git"), Exposure::Metadata, true);
-        }
-    }
-
-    fn track_attributes(&mut self, path: &Path) {
-        self.track_access(path, Exposure::Metadata);
-        if self.accessed.contains_key(path) && !self.is_changed(path) {
-            self.add_other_input(Input::at(Kind::Attributes, path, &self.question.dirs));
-        }
     }
 
     fn track_processor(&mut self) {

@@ -37,9 +37,10 @@ use std::sync::atomic::AtomicBool;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::streams::write_output;
+pub(crate) use self::system::WriteWatch;
 
 /// Whether observation is implemented for this target. A sandbox may still forbid it at run time:
-/// see [`is_allowed`].
+/// see [`obstacle`].
 pub(crate) const IS_POSSIBLE: bool =
     cfg!(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")));
 
@@ -225,6 +226,8 @@ pub(crate) trait EventSink {
     /// A process signals or inspects the process with this number, or else uses a socket or a
     /// process group by which it may reach any other process of the command.
     fn on_contact(&mut self, _other: Option<usize>) {}
+    /// A process takes, tests or releases a lock on a file.
+    fn on_lock(&mut self, _path: &Path) {}
     /// Whether a stand-in should run in place of the program that was just announced. It is not
     /// asked where that is impossible, and the stand-in may fail to appear.
     fn wants_stand_in(&mut self) -> bool {
@@ -253,9 +256,60 @@ pub(crate) struct Ended {
     pub(crate) output_error: Option<io::ErrorKind>,
 }
 
-/// Whether the kernel and any enclosing sandbox let this process observe commands.
+/// What keeps this process from observing commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Obstacle {
+    #[error("observing needs Linux 5.5 or later")]
+    OldKernel,
+    #[error("/proc is missing, or belongs to another PID namespace")]
+    ForeignProc,
+    #[error("a debugger or tracer is attached")]
+    Traced,
+    #[error("this system cannot set a child subreaper")]
+    NoSubreaper,
+    #[error("another seccomp listener exists, as in WSL 2 with mirrored networking")]
+    OtherListener,
+    #[error("a sandbox refuses seccomp user notification")]
+    Refused,
+}
+
+/// What a [`WriteWatch`] has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Interference {
+    /// Another process wrote or removed this path, after the command had changed it.
+    Changed(PathBuf),
+    /// The directory of this changed path cannot be watched.
+    Unwatched(PathBuf),
+    /// The kernel has dropped events.
+    Overflow,
+}
+
+/// How a file may be open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Opened {
+    AtAll,
+    ForWriting,
+}
+
+/// `None` if the kernel and any enclosing sandbox let this process observe commands.
+pub(crate) fn obstacle() -> Option<Obstacle> {
+    system::obstacle()
+}
+
+/// Whether there is no [`obstacle`].
 pub(crate) fn is_allowed() -> bool {
-    system::is_allowed()
+    obstacle().is_none()
+}
+
+/// Whether any process has this regular file open or mapped. `false` where that cannot be told: for
+/// another user's file, and on network file systems.
+pub(crate) fn is_open(path: &Path, how: Opened) -> bool {
+    system::is_open(path, how)
+}
+
+/// Whether the resource limits of this process let it be a stand-in.
+pub(crate) fn has_room_for_stand_in() -> bool {
+    system::has_room_for_stand_in(std::process::id())
 }
 
 /// Whether an input is known to be empty, like `/dev/null`.

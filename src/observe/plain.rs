@@ -5,6 +5,7 @@
 //! the calling thread, which owns the [`EventSink`].
 
 use std::io::{self, Read};
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +13,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use super::{Channel, Command, Ended, EventSink, Untracked, write_output};
+use super::{
+    Change, Channel, Command, Ended, EventSink, Interference, Obstacle, Opened, Untracked,
+    write_output,
+};
 
 /// Capacity of the event queue. A slow sink blocks the reader threads, and thereby the command.
 const MAX_QUEUED_EVENTS: usize = 4;
@@ -29,8 +33,36 @@ enum Event {
     Ended(io::Result<ExitStatus>),
 }
 
-/// Whether commands can be observed, which they never can on these systems.
-pub(super) fn is_allowed() -> bool {
+/// Notices nothing, since no change is observed here.
+#[derive(Default)]
+pub(crate) struct WriteWatch {
+    found: Vec<Interference>,
+}
+
+#[expect(clippy::unused_self, reason = "it has the interface of the one for Linux")]
+impl WriteWatch {
+    pub(crate) fn on_change(&mut self, _: &Path, _: Change<'_>) {}
+
+    pub(crate) fn on_access(&mut self) {}
+
+    pub(crate) fn interferences(&mut self) -> &[Interference] {
+        &self.found
+    }
+}
+
+/// Commands can never be observed on these systems.
+#[expect(clippy::unnecessary_wraps, reason = "it has the interface of the one for Linux")]
+pub(super) fn obstacle() -> Option<Obstacle> {
+    Some(Obstacle::OldKernel)
+}
+
+/// Always `false`: it cannot be told on these systems.
+pub(super) fn is_open(_: &Path, _: Opened) -> bool {
+    false
+}
+
+/// Always `false`: there are no stand-ins on these systems.
+pub(super) fn has_room_for_stand_in(_: u32) -> bool {
     false
 }
 
@@ -198,7 +230,7 @@ mod tests {
             cwd: "/".into(),
             has_empty_stdin: is_empty_input(std::os::fd::AsFd::as_fd(&io::stdin())),
         };
-        assert!(!is_allowed());
+        assert!(obstacle().is_some());
         let mut reader = Reader::default();
         let write: Write = |channel, _| match channel {
             Channel::Stdout => Err(io::ErrorKind::BrokenPipe.into()),

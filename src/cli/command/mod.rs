@@ -43,6 +43,8 @@ const DEFAULT_MAX_AGE: Duration = Duration::from_hours(7 * 24);
 
 /// A file in the data directory. It exists once the user was told that the node cannot be reached.
 const UNREACHABLE_MARKER: &str = "unreachable";
+/// The same for being told that commands cannot be observed.
+const OBSTACLE_MARKER: &str = "unobservable";
 
 /// The heading of [`Options`] in the help.
 const HEADING: &str = "Options for native commands";
@@ -148,7 +150,12 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     }
     let question = parse_question(argv)?;
     let withheld = question.as_ref().map(Question::withheld_variables).unwrap_or_default();
-    let unobserved = || run_unobserved(argv, timeout, &withheld);
+    // Which tools it starts is not known then.
+    let for_tools = question.as_ref().map(|it| it.unlisted_among(&it.all_tool_variables()));
+    let unobserved = || {
+        note_withheld(&for_tools.clone().unwrap_or_default());
+        run_unobserved(argv, timeout, &withheld)
+    };
     let uncached = |reason: &str, is_news: bool| {
         if is_verbose || is_news {
             note!("evalmesh: not cached: {}", one_line(reason.trim_start_matches("evalmesh: ")));
@@ -162,6 +169,9 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         }
         return unobserved();
     };
+    if commands::limits_file_sizes() && !must_not_run {
+        return uncached("`ulimit -f` leaves evalmesh no room for its own files", false);
+    }
     question.timeout = timeout;
     let question = Arc::new(question);
     let data_dir = node.data.resolve()?;
@@ -171,7 +181,10 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             Err(error) if must_not_run => return Err(error),
             Err(error) => {
                 let reason = error.to_string();
-                return uncached(reason.lines().next().unwrap_or_default(), is_news(&data_dir));
+                return uncached(
+                    reason.lines().next().unwrap_or_default(),
+                    is_news(&data_dir, UNREACHABLE_MARKER),
+                );
             }
         };
         let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
@@ -205,7 +218,10 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
                     _ => None,
                 };
                 let names = record.as_ref().map(|_| Names::saved(&data_dir));
-                report(&outcome, &question, record.as_ref().zip(names.as_ref()), is_verbose)
+                let is_unobserved =
+                    matches!(outcome.provenance, Provenance::Ran(Err(Unrecordable::Obstacle(_))));
+                let is_told = is_verbose || is_unobserved && is_news(&data_dir, OBSTACLE_MARKER);
+                report(&outcome, &question, record.as_ref().zip(names.as_ref()), is_told)
             }
             Err(error @ (RunError::Node(_) | RunError::Unobservable(_))) if !must_not_run => {
                 uncached(&error.to_string(), false)
@@ -230,10 +246,12 @@ fn report(
     is_verbose: bool,
 ) -> Result<u8, Failure> {
     if outcome.status != 0 && outcome.signal.is_none() {
-        let names = question.unlisted_variables();
-        if !names.is_empty() {
-            note!("evalmesh: {}", one_line(&text::withheld(&names)));
-        }
+        let mut names = question.unlisted_variables();
+        let for_tools = question.unlisted_among(&outcome.tool_variables);
+        names.sort_by_key(|name| !for_tools.contains(name));
+        note_withheld(&names);
+    } else {
+        note_withheld(&question.unlisted_among(&outcome.tool_variables));
     }
     if let Some(doubt @ Doubt::OtherCheckout(_)) = &outcome.doubt {
         note!("evalmesh: warning: {}", one_line(&doubt.to_string()));
@@ -258,6 +276,12 @@ fn report(
     }
 }
 
+fn note_withheld(names: &[String]) {
+    if !names.is_empty() {
+        note!("evalmesh: {}", one_line(&text::withheld(names)));
+    }
+}
+
 /// Runs a build for a shim: observed, but only its parts are looked up and recorded. Returns `None`
 /// if it has not run, because it cannot be observed.
 pub(super) fn observe_build(
@@ -265,8 +289,9 @@ pub(super) fn observe_build(
     options: &Options,
     node: &NodeArgs,
 ) -> Option<Result<u8, Failure>> {
-    let question =
-        parse_question(argv).ok()?.filter(|_| observe::IS_POSSIBLE && observe::is_allowed())?;
+    let question = parse_question(argv)
+        .ok()?
+        .filter(|_| observe::is_allowed() && !commands::limits_file_sizes())?;
     let (question, data_dir) = (Arc::new(question), node.data.resolve().ok()?);
     let outcome = runtime().ok()?.block_on(async {
         let client = if options.no_parts { None } else { connect(node, &data_dir).await.ok() };
@@ -277,9 +302,9 @@ pub(super) fn observe_build(
     Some(report(&outcome, &question, None, false))
 }
 
-/// Whether the user has not been told yet, since its last answer, that the node cannot be reached.
-fn is_news(data_dir: &Path) -> bool {
-    let marker = fs::File::create_new(data_dir.join(UNREACHABLE_MARKER));
+/// Whether the user has not been told yet what this marker stands for. Creates the marker.
+fn is_news(data_dir: &Path, marker: &str) -> bool {
+    let marker = fs::File::create_new(data_dir.join(marker));
     !marker.is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
 }
 

@@ -44,7 +44,7 @@ pub(super) fn check_settings(
 #[cfg(unix)]
 pub(super) fn check_commands(findings: &mut Findings, directory: &Path) {
     use crate::commands::{NESTED_RUN_VAR, Project};
-    use crate::observe;
+    use crate::observe::{self, Obstacle};
 
     if let Ok(Err(error)) = std::env::current_dir().map(|here| Project::find(&here).map(drop)) {
         let remedy = "correct it; docs/reference/evalmesh-toml.md has the settings";
@@ -58,10 +58,21 @@ pub(super) fn check_commands(findings: &mut Findings, directory: &Path) {
         let remedy =
             format!("commands count as part of that run; elsewhere, unset {NESTED_RUN_VAR}");
         findings.warn("observation", "this is inside an `evalmesh run`", remedy);
-    } else if !observe::is_allowed() {
-        let what = "commands cannot be observed, so they are not cached";
-        let remedy = "use Linux 5.5 or later, no debugger or tracer, and a container or sandbox \
-                      that allows seccomp user notification";
+    } else if let Some(obstacle) = observe::obstacle() {
+        let what = format!("commands cannot be observed, so they are not cached: {obstacle}");
+        let remedy = match obstacle {
+            Obstacle::OldKernel => "use a newer kernel",
+            Obstacle::ForeignProc => {
+                "mount /proc in this namespace, as `unshare --mount-proc` does"
+            }
+            Obstacle::Traced => "run evalmesh without it",
+            Obstacle::OtherListener => {
+                "leave that sandbox; in WSL, set `networkingMode=nat` in .wslconfig"
+            }
+            Obstacle::NoSubreaper | Obstacle::Refused => {
+                "use another container or sandbox, or list the inputs of checks in evalmesh.toml"
+            }
+        };
         findings.fault("observation", what, remedy);
     }
     let wrappers = crate::cli::wrap::check(directory);

@@ -5,10 +5,8 @@ use std::path::Path;
 
 use super::message::Message;
 use super::{Known, Parts};
-use crate::commands::part::PartKind;
 use crate::commands::unrecordable::Unrecordable;
 use crate::commands::watcher::Watcher;
-use crate::memo::entry::Key;
 use crate::observe::{Access, Change, Channel, EventSink, Process, Untracked};
 
 impl EventSink for Parts<'_, '_> {
@@ -20,24 +18,24 @@ impl EventSink for Parts<'_, '_> {
             self.running.get_mut(part).map(|part| *number = part.announce(process)).is_some()
         });
         known.rule = None;
-        if let Some(program) = &process.program
+        match (&process.program, process.parent) {
+            (Some(_), _) => {}
+            (None, Some(_)) => known.forks = known.forks.map(|forks| forks + 1),
+            // Any process without a parent but the first is an orphan.
+            (None, None) => known.forks = self.processes.is_empty().then_some(0),
+        }
+        self.whole.set_current_process(process.parent.unwrap_or(usize::MAX));
+        let launchers = self.whole.profiles();
+        let program = process.program.clone();
+        self.whole.on_process(process);
+        self.current = self.processes.len();
+        if let Some(program) = program
             && !std::mem::take(&mut known.is_stand_in)
             && !known.is_in_leaf
         {
-            self.whole.set_current_process(process.parent.unwrap_or(usize::MAX));
-            let names = [&program.path, &program.executable].map(|it| it.to_string_lossy());
-            let args = program.args.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned());
-            let args: Vec<_> = args.collect();
-            let (profiles, launchers) = (self.question.project.profiles(), self.whole.profiles());
-            let rule =
-                profiles.part_rule(&launchers, &program.path, &[&names[0], &names[1]], &args);
-            let line = || args.iter().fold(Key::new("part").with(&*names[0]), Key::with).finish();
-            known.rule = rule.map(|rule| (rule, line()));
+            self.choose_rule(&mut known, &program, &launchers);
         }
-        self.whole.on_process(process);
-        known.is_in_leaf |= known.rule.is_some_and(|(rule, _)| rule.kind == PartKind::Test)
-            || self.whole.profiles().iter().any(|profile| profile.compiles);
-        self.current = self.processes.len();
+        known.is_in_leaf |= self.whole.profiles().iter().any(|profile| profile.compiles);
         self.processes.push(known);
     }
 
@@ -74,6 +72,10 @@ impl EventSink for Parts<'_, '_> {
         self.each_watcher(|watcher| watcher.on_terminal_size(is_output));
     }
 
+    fn on_lock(&mut self, path: &Path) {
+        self.each_watcher(|watcher| watcher.on_lock(path));
+    }
+
     fn on_contact(&mut self, other: Option<usize>) {
         let ends = [Some(self.current), other].map(|it| self.processes.get(it?));
         for (id, part) in &mut self.running {
@@ -85,10 +87,7 @@ impl EventSink for Parts<'_, '_> {
 
     fn wants_stand_in(&mut self) -> bool {
         let Some(known) = self.processes.get_mut(self.current) else { return false };
-        // The command itself is cached as a whole.
-        let is_wanted = known.rule.is_some_and(|(_, line)| !self.cheap.contains(line))
-            && self.current > 1
-            && !self.store.is_lost;
+        let is_wanted = known.rule.is_some() && !self.store.is_lost;
         known.is_stand_in = is_wanted;
         is_wanted
     }

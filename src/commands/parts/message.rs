@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::commands::identity::Identity;
 use crate::commands::question::Streams;
 use crate::observe::{Channel, Untracked};
 
@@ -25,7 +26,9 @@ pub(super) struct Begin {
     pub(super) env: Vec<(OsString, OsString)>,
     pub(super) cwd: PathBuf,
     pub(super) streams: Streams,
-    pub(super) umask: u32,
+    pub(super) identity: Identity,
+    /// Whether it leads a process group, which its child then cannot.
+    pub(super) is_leader: bool,
     /// Whether a cached answer must not be used.
     pub(super) is_fresh: bool,
 }

@@ -7,8 +7,10 @@
 //! and of enclosing parts. On a hit these are told of the recorded inputs and outputs instead.
 //!
 //! Invariant: the command's inputs, outputs and origins are the same whether a part hits or runs.
-//! Only a part that succeeded, and had no contact with the processes around it, is replayed.
+//! A part is never keyed more loosely than the command would be. Only a part that succeeded, and
+//! had no contact with the processes around it, is replayed.
 
+mod choice;
 mod events;
 mod message;
 mod running;
@@ -28,6 +30,7 @@ use self::store::Store;
 use super::answer::Manifest;
 use super::cache::{Cache, Used};
 use super::history::{CheapParts, History};
+use super::interference::Writes;
 use super::origins::Origins;
 use super::part::{PartKind, PartRule};
 use super::question::Question;
@@ -39,6 +42,9 @@ use crate::observe::{EventSink, Untracked};
 
 /// A test or script that ends sooner costs less than its lookup and its record.
 const MIN_DURATION: Duration = Duration::from_millis(20);
+
+/// A stand-in forks a supervisor, which forks the program.
+const FORKS_OF_STAND_IN: i32 = 2;
 
 /// What became of the parts of a command.
 #[derive(Debug, Default)]
@@ -60,11 +66,14 @@ pub(super) struct Parts<'a, 'w> {
     whole: &'w mut Watcher<'a>,
     origins: Arc<Origins>,
     history: &'a History,
+    writes: &'a Writes,
     store: Store,
     cheap: CheapParts,
     /// By the observer's numbers.
     processes: Vec<Known<'a>>,
     current: usize,
+    /// The command lines of the parts whose stand-ins have not appeared yet, by process.
+    expected: BTreeMap<usize, String>,
     /// By the number of the stand-in.
     running: BTreeMap<usize, Running>,
     /// The checks that have begun. One that is repeated within a command is meant to run again.
@@ -83,6 +92,8 @@ struct Known<'a> {
     is_stand_in: bool,
     /// Whether it is a compiler or test, or runs under one.
     is_in_leaf: bool,
+    /// How many forks lie between it and the command of the innermost run, if that is known.
+    forks: Option<i32>,
 }
 
 impl<'a, 'w> Parts<'a, 'w> {
@@ -91,6 +102,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         whole: &'w mut Watcher<'a>,
         origins: Arc<Origins>,
         history: &'a History,
+        writes: &'a Writes,
         cache: PartCache,
     ) -> Self {
         Self {
@@ -98,10 +110,12 @@ impl<'a, 'w> Parts<'a, 'w> {
             whole,
             origins,
             history,
+            writes,
             store: Store::new(cache),
             cheap: history.cheap_parts(),
             processes: Vec::new(),
             current: 0,
+            expected: BTreeMap::new(),
             running: BTreeMap::new(),
             checks: HashSet::new(),
             tally: Tally::default(),
@@ -111,24 +125,27 @@ impl<'a, 'w> Parts<'a, 'w> {
     /// Waits until the answers of the exited command's parts are recorded.
     pub(super) fn finish(mut self) -> Tally {
         self.store.wait_for_all_but(0);
+        self.note_missing_stand_ins();
         self.history.save_cheap_parts(&self.cheap);
         Tally { ids: self.store.ids, uncached: self.store.uncached, ..self.tally }
     }
 
     /// Looks up the part of the current process. `None` if it is no part after all.
     fn begin(&mut self, begin: Begin, unwatched: &[RawFd]) -> Option<Order> {
-        let Begin { program, argv, env, cwd, streams, umask, is_fresh } = begin;
+        self.expected.remove(&self.current);
         let known = self.processes.get_mut(self.current)?;
         known.is_stand_in = true;
-        let profiles = self.question.project.profiles();
-        let rule = known.rule.map(|(rule, _)| rule).or_else(|| {
-            profiles.part_rule(&[], &program, &[&program.to_string_lossy()], argv.get(1..)?)
-        });
-        let rule = rule.cloned().unwrap_or_default();
-        if self.store.is_lost || unwatched.iter().any(|fd| *fd == 0 || !rule.ignores_descriptors) {
+        let rule = known.rule.map(|(rule, _)| rule.clone());
+        let rule = rule.unwrap_or_else(|| self.rule_of_nested(&begin));
+        if self.store.is_lost {
             return None;
         }
-        let question = self.question.of_part(rule, (program, argv), env, cwd, streams, umask);
+        if let Some(reason) = choice::objection(&rule, &begin, unwatched) {
+            self.store.uncached.push((begin.argv.join(" "), reason));
+            return None;
+        }
+        let Begin { program, argv, env, cwd, streams, identity, is_fresh, .. } = begin;
+        let question = self.question.of_part(rule, (program, argv), env, cwd, streams, identity);
         let (question, host) = (Arc::new(question), self.store.cache.host.clone());
         let is_repeated =
             question.is_check && !self.checks.insert((question.key(), question.surroundings()));
@@ -148,9 +165,14 @@ impl<'a, 'w> Parts<'a, 'w> {
             }
         }
         self.store.call(cache.find_all_states())?;
-        let running = Running::new(Arc::clone(&question), Arc::clone(&self.origins), cache.states);
+        let (origins, began) = (Arc::clone(&self.origins), self.writes.mark());
+        let running = Running::new(Arc::clone(&question), origins, cache.states, began);
         self.running.insert(self.current, running);
-        self.processes[self.current].parts.push((self.current, 0));
+        let known = &mut self.processes[self.current];
+        known.parts.push((self.current, 0));
+        if !question.is_implicit() {
+            known.forks = Some(-FORKS_OF_STAND_IN);
+        }
         self.tally.ran += 1;
         Some(Order::Run)
     }
@@ -162,10 +184,15 @@ impl<'a, 'w> Parts<'a, 'w> {
         let manifest = Manifest::of(&used.reply).filter(|_| used.reply.status.is_ok())?;
         let plan = manifest.plan_with(question, &self.origins)?;
         let staged = Manifest::stage(&used.reply, &plan, question).ok()?;
-        self.each_watcher(|watcher| watcher.adopt(&used.inputs));
+        let kind = question.part_kind()?;
+        self.each_watcher(|watcher| {
+            watcher.adopt(&used.inputs);
+            watcher.adopt_conditions(kind, used.inputs.keys());
+            watcher.adopt_tool_variables(&manifest.tool_variables);
+        });
         let order = match staged.apply(&mut |path, change| self.on_change(path, change)) {
             Ok(()) => Order::Print(manifest.finish(&used.reply, question).chunks(&question.dirs)),
-            Err(_) if question.part_kind() == Some(PartKind::Compiler) => return None,
+            Err(_) if kind == PartKind::Compiler => return None,
             Err(error) => {
                 self.whole.on_untracked(Untracked::OutputFailed);
                 Order::Fail(error.to_string())
@@ -197,8 +224,13 @@ impl<'a, 'w> Parts<'a, 'w> {
             self.cheap.add(line);
             return None;
         }
-        match running.finish(end) {
-            Ok(answer) => self.store.record(question, running.states, answer),
+        match running.finish(end, self.writes) {
+            Ok(answer) => {
+                let kind = question.part_kind()?;
+                let inputs = || answer.inputs.keys().chain(answer.for_replay.keys());
+                self.each_watcher(|watcher| watcher.adopt_conditions(kind, inputs()));
+                self.store.record(question, running.states, answer);
+            }
             Err(reason) => self.store.uncached.push((question.line(), reason)),
         }
         Some(())

@@ -7,6 +7,7 @@ use super::message::End;
 use crate::commands::answer::Answer;
 use crate::commands::cache::State;
 use crate::commands::input::Kind;
+use crate::commands::interference::{Mark, Writes};
 use crate::commands::origins::Origins;
 use crate::commands::progress::Progress;
 use crate::commands::question::Question;
@@ -34,14 +35,21 @@ pub(super) struct Running {
     started: SystemTime,
     /// What its lookup found.
     pub(super) states: Vec<State>,
+    /// Where it began among the findings of [`Writes`].
+    began: Mark,
 }
 
 impl Running {
-    pub(super) fn new(question: Arc<Question>, origins: Arc<Origins>, states: Vec<State>) -> Self {
+    pub(super) fn new(
+        question: Arc<Question>,
+        origins: Arc<Origins>,
+        states: Vec<State>,
+        began: Mark,
+    ) -> Self {
         let watcher = Owned::new((question, origins), |(question, origins)| {
             Some(Watcher::new(question, origins, Progress::default()))
         });
-        let mut running = Self { watcher, announced: 0, started: wall_clock(), states };
+        let mut running = Self { watcher, announced: 0, started: wall_clock(), states, began };
         running.announce(Process { parent: None, program: None });
         running
     }
@@ -66,7 +74,8 @@ impl Running {
     }
 
     /// The part's answer. Unlike that of a command, it must hold wherever its inputs match.
-    pub(super) fn finish(&mut self, end: End) -> Result<Answer, Unrecordable> {
+    pub(super) fn finish(&mut self, end: End, writes: &Writes) -> Result<Answer, Unrecordable> {
+        let (began, ended) = (self.began, writes.mark());
         let (run, took) = (self.started - FILE_CLOCK_LAG..wall_clock(), self.took());
         self.watcher.with_dependent_mut(|(question, _), watcher| {
             let mut watcher = watcher.take().ok_or(Unrecordable::NotObserved)?;
@@ -80,7 +89,10 @@ impl Running {
                 return Err(Unrecordable::LeftRunning);
             }
             let (cost, output) = (watcher.cost(), watcher.take_output());
-            let observed = watcher.finish()?;
+            let mut observed = watcher.finish()?;
+            if let Some(what) = observed.not_understood {
+                return Err(Unrecordable::NotUnderstood(what));
+            }
             if let Some(option) = observed.always_runs {
                 return Err(Unrecordable::AlwaysRuns(option));
             }
@@ -90,7 +102,9 @@ impl Running {
             if let Some(left) = observed.left.keys().find(|input| input.kind == Kind::Stamp) {
                 return Err(Unrecordable::UnrestorableChange(question.dirs.path(&left.name)));
             }
+            let outputs = std::mem::take(&mut observed.outputs);
             let mut answer = Answer::new(question, code, &run, cost, output, observed)?;
+            writes.check(began, ended, &outputs)?;
             answer.reply.facts.duration = took;
             Ok(answer)
         })

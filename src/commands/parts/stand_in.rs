@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
 use super::message::{Begin, End, Message, Order};
-use crate::commands::question::{self, Streams};
+use crate::commands::identity::Identity;
+use crate::commands::question::Streams;
 use crate::commands::unrecordable::MAX_OUTPUT_BYTES;
 use crate::observe::{self, Access, Change, Channel, Command, EventSink, Process, Untracked};
 
@@ -21,6 +22,9 @@ pub(crate) fn stand_in(
     is_fresh: bool,
 ) -> Option<io::Result<ExitStatus>> {
     observe::become_stand_in();
+    if !observe::has_room_for_stand_in() {
+        return None;
+    }
     let argv = line.iter().map(|arg| arg.to_str().map(str::to_owned)).collect::<Option<_>>()?;
     let env: Vec<_> = std::env::vars_os().filter(|(name, _)| !withheld.contains(name)).collect();
     let (cwd, streams) = (std::env::current_dir().ok()?, Streams::current());
@@ -32,7 +36,9 @@ pub(crate) fn stand_in(
         has_empty_stdin: streams.has_empty_stdin,
     };
     let ask = |message| observe::ask_observer(&command, postcard::to_stdvec(&message).ok()?);
-    let begin = Begin { program, argv, env, cwd, streams, umask: question::umask(), is_fresh };
+    let identity = Identity::current();
+    let is_leader = rustix::process::getpgrp() == rustix::process::getpid();
+    let begin = Begin { program, argv, env, cwd, streams, identity, is_leader, is_fresh };
     Some(match postcard::from_bytes(&ask(Message::Begin(begin))?).ok()? {
         Order::Fail(reason) => Err(io::Error::other(format!("cannot write its files: {reason}"))),
         Order::Print(chunks) => {

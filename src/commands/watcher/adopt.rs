@@ -1,16 +1,20 @@
-//! Takes over the inputs of a part that was replayed, as if the current process had accessed them.
+//! Takes over the inputs of a part, as if the current process had accessed them.
 
 use std::fs;
 
 use super::Watcher;
-use crate::commands::input::{self, INPUT_WIDTH, Inputs, Kind, OUTPUT_WIDTH, PROCESSOR};
+use crate::commands::input::{
+    self, ALL_VARIABLES, HOST_NAME, INPUT_WIDTH, Input, Inputs, KERNEL, Kind, OUTPUT_WIDTH,
+    PROCESSOR,
+};
+use crate::commands::libraries;
+use crate::commands::part::PartKind;
 use crate::commands::profile::Profile;
 use crate::commands::unrecordable::Unrecordable;
 use crate::observe::{Access, EventSink};
 
 impl<'a> Watcher<'a> {
-    /// Variables, host names and the checkout's path are left out. They follow from the sources and
-    /// the output, which this watcher's command searches for itself.
+    /// Takes the inputs that events would have shown.
     pub(in crate::commands) fn adopt(&mut self, inputs: &Inputs) {
         for (input, fingerprint) in inputs {
             let path = self.question.dirs.path(&input.name);
@@ -28,6 +32,9 @@ impl<'a> Watcher<'a> {
                 Kind::Machine if input.name == PROCESSOR => self.track_processor(),
                 Kind::Machine if input.name == OUTPUT_WIDTH => self.on_terminal_size(true),
                 Kind::Machine if input.name == INPUT_WIDTH => self.on_terminal_size(false),
+                Kind::Machine if input.name.starts_with(libraries::INPUT_PREFIX.as_bytes()) => {
+                    self.add_other_input(input.clone());
+                }
                 Kind::Machine | Kind::Variable | Kind::Glob => {}
             }
             // Somebody outside the command may have edited it since the lookup.
@@ -43,6 +50,41 @@ impl<'a> Watcher<'a> {
                 self.mark_unrecordable(Unrecordable::ChangedDuringRun(path));
             }
         }
+    }
+
+    /// Takes the inputs that no event shows, whether the part ran or was replayed.
+    ///
+    /// A test or script depends on all variables and on where it is only because it does not know
+    /// its sources. This watcher's command knows them, and searches them itself.
+    pub(in crate::commands) fn adopt_conditions<'i>(
+        &mut self,
+        kind: PartKind,
+        inputs: impl Iterator<Item = &'i Input>,
+    ) {
+        if matches!(kind, PartKind::Test | PartKind::Script) {
+            return;
+        }
+        for input in inputs {
+            let name = String::from_utf8_lossy(&input.name);
+            if let Some(location) = input.as_location() {
+                self.hidden.locations.insert(location);
+                self.builds_outside_checks |= !self.is_in_check();
+            } else if input.kind == Kind::Variable && name == "PWD" {
+                self.hidden.has_spelling = true;
+            } else if input.kind == Kind::Variable && name != ALL_VARIABLES {
+                // All other variables are in the key.
+                if name == "PATH" || self.question.project.profiles().is_ambient(&name) {
+                    self.add_other_input(input.clone());
+                }
+            } else if input.kind == Kind::Machine && [HOST_NAME, KERNEL].contains(&&*name) {
+                self.add_other_input(input.clone());
+            }
+        }
+    }
+
+    /// Notes the variables that the tools in a replayed part read.
+    pub(in crate::commands) fn adopt_tool_variables(&mut self, patterns: &[String]) {
+        self.tool_variables.extend(patterns.iter().cloned());
     }
 
     /// The profiles of the current process's program.

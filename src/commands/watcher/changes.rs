@@ -72,6 +72,9 @@ impl Watcher<'_> {
                 if !exists(&from) || is_real_dir(&from) {
                     return;
                 }
+                if let Some(accessed) = self.accessed.get_mut(&from) {
+                    accessed.version.link();
+                }
             }
             Change::Rename { to } => {
                 // `false`: `rename` replaces a symlink at `to` instead of following it.
@@ -143,7 +146,10 @@ impl Watcher<'_> {
             | Change::SetTimes
                 if !exists =>
             {
-                self.track_if_ordinary(path, Exposure::Existence);
+                // In a temporary directory too: a clean-up must run once there is something.
+                if !matches!(self.kind(path), PathKind::Cache(_)) {
+                    self.track_access(path, Exposure::Existence);
+                }
                 true
             }
             // `unlink` of a directory, or `rmdir` of anything else.
@@ -219,7 +225,11 @@ impl Watcher<'_> {
         if matches!(kind, PathKind::Cache(_)) {
             self.note_need(path);
         }
-        if self.is_changed(path) || kind == PathKind::Ignored {
+        if kind == PathKind::Ignored || self.was_absent.contains_key(path) {
+            return;
+        }
+        if self.is_new(path) {
+            self.changed_below.insert(path.to_owned());
             return;
         }
         let changed = match self.accessed.get(path) {
@@ -237,10 +247,7 @@ impl Watcher<'_> {
             },
         };
         // This is the last chance to notice that another process edited what the command read.
-        if changed.exposure == Exposure::Content
-            && input::of_state(path) != changed.before
-            && !self.rules.is_disposable(path)
-        {
+        if self.accessed.get(path).is_some_and(|it| self.is_disturbed(path, it)) {
             self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
         }
         self.was_absent.insert(path.to_owned(), input::is_absent(changed.before));

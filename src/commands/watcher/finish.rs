@@ -5,9 +5,11 @@
 //! - `derived` adds the sources of the generated files that it used, or finds that they are
 //!   unknown;
 //! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
+//! - `code` finds out whether a part has run code of the project;
 //! - `recipes` says what its own generated files were made from.
 
 mod accessed;
+mod code;
 mod derived;
 mod listings;
 mod lock_files;
@@ -15,14 +17,15 @@ mod portable;
 mod recipes;
 mod written;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 
 pub(in crate::commands) use self::written::Changed;
-use super::{Exposure, Watcher, exists};
+use super::{Exposure, Hidden, Watcher, exists};
 use crate::commands::doubt::Doubt;
 use crate::commands::git;
 use crate::commands::input::{Input, Inputs, Kind};
+use crate::commands::locations::Location;
 use crate::commands::origins::Generated;
 use crate::commands::output::Output;
 use crate::commands::profile::Contents;
@@ -40,6 +43,20 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) doubt: Option<Doubt>,
     /// What a replay does not restore, and what must therefore be as the command left it.
     pub(in crate::commands) left: Inputs,
+    /// What the outputs of its compilers depend on, although no search of them may show it.
+    pub(in crate::commands) hidden: Inputs,
+    /// Whether these outputs were made for more than a check.
+    pub(in crate::commands) builds_outside_checks: bool,
+    /// What a compiler was given that is not understood.
+    pub(in crate::commands) not_understood: Option<String>,
+    /// Whether it is a part that has run code of the project, whose sources it does not know.
+    pub(in crate::commands) has_run_own_code: bool,
+    /// The patterns of the variables that its tools read.
+    pub(in crate::commands) tool_variables: Vec<String>,
+    /// The changed paths that no other process may have changed too.
+    pub(in crate::commands) outputs: HashSet<PathBuf>,
+    /// The files that it wrote and that a replay does not restore, except those of a build.
+    pub(in crate::commands) logs: Vec<PathBuf>,
     /// The files of the workspace whose content counts, each with whether it is installed there.
     pub(in crate::commands) read: Vec<(PathBuf, bool)>,
     /// Those of which only the type counts, unless the project's code names them or has one of the
@@ -108,10 +125,23 @@ impl Watcher<'_> {
         let last_run = in_caches.filter(|path| {
             profiles.describes_last_run(path) && matches!(self.rules.kind(path), PathKind::Cache(_))
         });
+        let is_log = |path: &&PathBuf| {
+            let kind = self.rules.kind(path);
+            matches!(kind, PathKind::Temporary | PathKind::Cache(Contents::Validated))
+        };
+        let mut hidden = std::mem::take(&mut self.hidden);
+        self.compilers.add_hidden(self.question, &mut hidden);
         Ok(Observed {
             inputs,
             doubt,
             left,
+            hidden: self.hidden_inputs(&hidden),
+            builds_outside_checks: self.builds_outside_checks,
+            not_understood: hidden.unknown,
+            has_run_own_code: self.has_run_own_code(),
+            tool_variables: self.tool_variables(),
+            outputs: self.outputs(),
+            logs: written.iter().filter(is_log).cloned().collect(),
             read,
             probed: self.probed_files(),
             measuring_words: self.rules.all(|profile| &profile.probes_unless),
@@ -119,9 +149,24 @@ impl Watcher<'_> {
             changes,
             last_run_files: last_run.cloned().collect(),
             generated: self.generated(written, &listings),
-            always_runs: self.processes.always_runs.take(),
+            always_runs: self.processes.always_runs.take().or(hidden.clock_word),
             parts: Vec::new(),
         })
+    }
+
+    fn hidden_inputs(&self, hidden: &Hidden) -> Inputs {
+        let (dirs, mut inputs) = (&self.question.dirs, Inputs::new());
+        let mut locations = hidden.locations.clone();
+        // A precompiled header, for example, holds the paths and the times of its sources.
+        if hidden.unknown.is_some() {
+            locations.extend(Location::ALL);
+            self.add_times(&mut inputs);
+        }
+        inputs.extend(locations.into_iter().map(|it| Input::location(it).now(dirs)));
+        if hidden.has_spelling {
+            inputs.extend([Input::new(Kind::Variable, "PWD").now(dirs)]);
+        }
+        inputs
     }
 
     /// The stamps of the paths that a replay does not restore, and that must therefore still be as

@@ -10,6 +10,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use crate::commands::part::{PartKind, PartRule};
 use crate::commands::patterns::any_matches;
 use crate::commands::profile::{Build, GitUse, Profile, Profiles, find_option, is_check};
 use crate::commands::settings::Environment;
@@ -30,6 +31,10 @@ pub(super) struct Traits<'a> {
     /// Whether it is a check, or was started by one.
     pub(super) is_in_check: bool,
     pub(super) compiles: bool,
+    /// The rule of the compiler that it is, or was started by.
+    pub(super) compiler: Option<&'a PartRule>,
+    /// Whether it is that compiler itself.
+    pub(super) is_driver: bool,
     /// The folder of `probes_at_start`, until it has been examined.
     pub(super) first_probe: RefCell<Option<PathBuf>>,
 }
@@ -69,6 +74,8 @@ pub(super) enum Use {
 
 pub(super) struct Processes<'a> {
     profiles: Profiles<'a>,
+    /// The traits of a process whose parent is not known.
+    root: Rc<Traits<'a>>,
     /// By the number under which the observer announced each process.
     all: Vec<(Rc<Traits<'a>>, UnitId)>,
     current: (Rc<Traits<'a>>, UnitId),
@@ -80,11 +87,14 @@ pub(super) struct Processes<'a> {
 }
 
 impl<'a> Processes<'a> {
-    pub(super) fn new(profiles: Profiles<'a>) -> Self {
+    /// `compiler` is the rule of the command, if that is a compiler.
+    pub(super) fn new(profiles: Profiles<'a>, compiler: Option<&'a PartRule>) -> Self {
+        let root = Rc::new(Traits { compiler, ..Traits::default() });
         Self {
             profiles,
             all: Vec::new(),
-            current: (Rc::default(), ROOT),
+            current: (Rc::clone(&root), ROOT),
+            root,
             units: vec![Unit::default()],
             job_folders: HashMap::new(),
             always_runs: None,
@@ -94,7 +104,7 @@ impl<'a> Processes<'a> {
     /// Adds a process and makes it the current one.
     pub(super) fn add(&mut self, process: &Process) {
         let parent = process.parent.and_then(|parent| self.all.get(parent));
-        let (traits, unit) = parent.cloned().unwrap_or((Rc::default(), ROOT));
+        let (traits, unit) = parent.cloned().unwrap_or_else(|| (Rc::clone(&self.root), ROOT));
         let is_tool = self.units[unit].tool.is_some();
         self.current = match &process.program {
             None if is_tool => (traits, self.add_unit(unit, None)),
@@ -109,7 +119,8 @@ impl<'a> Processes<'a> {
     }
 
     pub(super) fn set_current(&mut self, number: usize) {
-        self.current = self.all.get(number).cloned().unwrap_or((Rc::default(), ROOT));
+        self.current =
+            self.all.get(number).cloned().unwrap_or_else(|| (Rc::clone(&self.root), ROOT));
     }
 
     pub(super) fn traits(&self) -> Rc<Traits<'a>> {
@@ -178,7 +189,7 @@ impl<'a> Processes<'a> {
         // `cargo` is often a symlink to `rustup`, and `sh` one to `dash`.
         let names = [&program.path, &program.executable].map(|it| it.to_string_lossy());
         let variable = |name: &str| program.env.iter().find(|(it, _)| it == name).map(|it| &it.1);
-        let mut traits = Traits::default();
+        let mut traits = Traits { compiler: parent.compiler, ..Traits::default() };
         if let Some(tool) = self.units[unit].parent.and_then(|it| self.units[it].tool.as_ref()) {
             let folder = tool.build.job_folder.as_deref().and_then(variable);
             let folder = folder.and_then(|it| Path::new(it).parent()?.canonicalize().ok());
@@ -186,13 +197,22 @@ impl<'a> Processes<'a> {
         }
         let name = program.path.file_name().unwrap_or_default().as_encoded_bytes();
         traits.overwrites_outputs = self.tools(unit).any(|it| any_matches(&it.build.helpers, name));
-        let profiles = self.profiles.of(&[&names[0], &names[1]], args);
+        let mut profiles = self.profiles.of(&[&names[0], &names[1]], args);
+        // A compiler vouches for the programs that it starts, which are large to search.
+        profiles.retain(|(profile, _)| {
+            parent.compiles && profile.parts.is_empty() || profile.identifies(&program.executable)
+        });
         traits.is_in_check = parent.is_in_check || is_check(&profiles, false);
         for (profile, own_args) in profiles {
             if let Some(folder) = profile.probes_at_start.as_deref().and_then(variable) {
                 traits.first_probe = RefCell::new(Some(folder.into()));
             }
             traits.compiles |= profile.compiles;
+            let is_own_compiler =
+                |rule: &&PartRule| rule.kind == PartKind::Compiler && rule.children.is_empty();
+            if let Some(rule) = profile.parts.iter().find(is_own_compiler) {
+                (traits.compiler, traits.is_driver) = (Some(rule), true);
+            }
             let found = profile.always_runs_with(own_args, &variable);
             self.always_runs = self.always_runs.take().or(found);
             traits.overwrites_outputs |= profile.overwrites_outputs;

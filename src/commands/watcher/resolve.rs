@@ -5,6 +5,8 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use super::{Exposure, Watcher};
+use crate::commands::input::Input;
+use crate::commands::locations::Location;
 
 /// Linux's limit on symlinks followed in one path.
 const MAX_SYMLINKS: usize = 40;
@@ -44,6 +46,14 @@ impl Watcher<'_> {
                 self.track_access(&resolved, Exposure::Content);
                 self.follows_absolute_symlink |= target.starts_with(&self.question.dirs.workspace)
                     && !self.is_changed(&resolved);
+                // The system's link leads to this home directory for every user.
+                let dirs = &self.question.dirs;
+                if Location::of(&resolved, dirs).is_none()
+                    && Location::of(&target, dirs) == Some(Location::Home)
+                    && !self.is_changed(&resolved)
+                {
+                    self.add_other_input(Input::location(Location::Home));
+                }
                 resolved.pop();
                 rest.extend(parts(&target));
             } else if !rest.is_empty() {

@@ -52,6 +52,8 @@ pub(super) enum Syscall {
     Change(Change<'static>, PathArg),
     /// Changes the permissions, owner or extended attributes of a file by its descriptor.
     SetFdAttributes { fd: ArgIndex },
+    /// Takes, tests or releases a lock on the file in the first argument.
+    Lock,
     /// Removes a directory if `flags` has `AT_REMOVEDIR`, otherwise a file.
     UnlinkAt { flags: ArgIndex, path: PathArg },
     /// Moves the first path to the second one.
@@ -146,6 +148,9 @@ const FATAL: &[u32] = &[libc::SIGKILL.cast_unsigned(), libc::SIGTERM.cast_unsign
 
 /// The descriptors above 2 that any shell can name in a redirection.
 const REDIRECTABLE: &[u32] = &[3, 4, 5, 6, 7, 8, 9];
+
+/// The commands of `fcntl` for locks: `F_GETLK`, `F_SETLK`, `F_SETLKW` and their `F_OFD_` forms.
+const LOCKS: &[u32] = &[5, 6, 7, 36, 37, 38];
 
 /// `TIOCGWINSZ`, on both x86-64 and ARM64.
 pub(super) const TERMINAL_SIZE: u32 = 0x5413;
@@ -371,6 +376,8 @@ const EXTERNAL: &[Row] = &[
     always(libc::SYS_add_key, Syscall::Untracked(Untracked::SharedMemory)),
     always(libc::SYS_request_key, Syscall::Untracked(Untracked::SharedMemory)),
     always(libc::SYS_keyctl, Syscall::Untracked(Untracked::SharedMemory)),
+    always(libc::SYS_flock, Syscall::Lock),
+    (libc::SYS_fcntl, When::OneOf(1, LOCKS), Syscall::Lock),
     always(libc::SYS_syslog, Syscall::Untracked(Untracked::Device)),
     always(libc::SYS_bpf, Syscall::Untracked(Untracked::Device)),
     (libc::SYS_dup3, When::OneOf(0, REDIRECTABLE), Syscall::Duplicate),

@@ -17,7 +17,6 @@ use rustix::fs::{FileType, Stat};
 
 use super::filter::{Filter, MAX_DESCRIPTORS};
 use super::output::Streams;
-use super::process::read_proc_link;
 use super::sys::{self, startup::was_closed};
 use crate::observe::Command;
 
@@ -196,5 +195,6 @@ pub(super) fn named_descriptors(command: &Command) -> impl Iterator<Item = RawFd
 }
 
 fn name_of(fd: &impl AsRawFd) -> Option<Vec<u8>> {
-    read_proc_link(std::process::id(), &format!("fd/{}", fd.as_raw_fd())).ok()
+    let name = fs::read_link(format!("/proc/self/fd/{}", fd.as_raw_fd())).ok()?;
+    Some(name.into_os_string().into_encoded_bytes())
 }

@@ -19,7 +19,7 @@ use crate::observe::{Command, EventSink};
 
 /// The mode of the `faccessat` that announces a message. The kernel rejects it. Another value is
 /// needed whenever messages change, since a nested evalmesh may be of another version.
-const BELL: u16 = 0x6d01;
+const BELL: u16 = 0x6d02;
 
 #[derive(Serialize, Deserialize)]
 enum Content {

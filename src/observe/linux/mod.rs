@@ -17,6 +17,7 @@ mod filter;
 mod inherited;
 mod mailbox;
 mod observer;
+mod obstacles;
 mod output;
 mod paths;
 mod process;
@@ -31,13 +32,14 @@ mod sys;
 mod tests;
 mod tracer;
 mod tree;
+mod writes;
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, ExitStatus};
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, LazyLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -51,11 +53,15 @@ pub(super) use self::inherited::is_empty_input;
 use self::inherited::{InheritedFiles, InputPosition};
 pub(super) use self::mailbox::{ask, become_stand_in};
 use self::observer::Observer;
+pub(super) use self::obstacles::obstacle;
 use self::output::{Captured, Outputs, Streams};
+pub(super) use self::redirect::has_room_for_stand_in;
 use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};
 use self::sys::Listener;
 pub(super) use self::sys::end_with_signal;
+pub(super) use self::sys::files::is_open;
 pub(super) use self::sys::startup::{restore_startup_state, was_closed};
+pub(crate) use self::writes::WriteWatch;
 use super::streams::write_all;
 use super::{Command, Ended, EventSink, Untracked};
 
@@ -184,46 +190,17 @@ fn run_in(
     })
 }
 
-/// Whether a filter with a listener can be installed. Some sandboxes forbid it, and the kernel
-/// refuses a second listener if this process is itself observed.
-pub(super) fn is_allowed() -> bool {
-    static IS_ALLOWED: LazyLock<bool> = LazyLock::new(|| {
-        let (sender, _listener) = sync_channel(1);
-        // A filter cannot be removed, so try it on a throwaway thread.
-        let thread = thread::spawn(move || {
-            install_listener(Some(&Filter::new(false, &[])), &sender).is_some()
-        });
-        thread.join().unwrap_or(false)
-    });
-    *IS_ALLOWED
-}
-
 /// Installs the filter on the current thread. Sends the listener to the event loop's thread, and
 /// returns its descriptor for the supervisor. Both get `None` if the installation fails.
 fn install_listener(
     filter: Option<&Filter>,
     sender: &SyncSender<Option<Listener>>,
 ) -> Option<Arc<OwnedFd>> {
-    // This fails in some sandboxes, and if this process is itself observed.
-    let listener = filter
-        .filter(|_| is_supported())
-        .and_then(|it| sys::install_filter(it.instructions()).ok());
+    // `obstacle` tells why it fails.
+    let listener = filter.and_then(|filter| obstacles::install(filter).ok());
     let fd = listener.as_ref().map(|listener| Arc::clone(&listener.fd));
     sender.send(listener).ok()?;
     fd
-}
-
-/// Whether the kernel is recent enough, and no tracer is attached to this thread.
-fn is_supported() -> bool {
-    /// The first version that can resume a suspended call (`SECCOMP_USER_NOTIF_FLAG_CONTINUE`).
-    const MIN_KERNEL: [u32; 2] = [5, 5];
-    let release = rustix::system::uname();
-    let release = release.release().to_string_lossy();
-    let mut numbers = release.split(['.', '-']).map_while(|number| number.parse().ok());
-    let version = [numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)];
-    // A sandbox based on ptrace, such as `proot`, would miss the calls that our filter intercepts.
-    let status = std::fs::read_to_string("/proc/thread-self/status").unwrap_or_default();
-    version >= MIN_KERNEL && status.lines().any(|line| line == "TracerPid:\t0")
 }
 
 /// Spawns the supervisor, which forks the command before `exec`. The returned child is the

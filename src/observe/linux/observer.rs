@@ -238,6 +238,12 @@ impl Observer {
                     sink.on_change(&path, Change::SetAttributes);
                 }
             }
+            Syscall::Lock => {
+                let file = self.resolve(notification, RawPath::from_fd(args[0]), sink);
+                if let Target::File(path) = file {
+                    sink.on_lock(&path);
+                }
+            }
             Syscall::Rename { from, to, flags } => {
                 let flags = flags.map_or(0, |flags| args[flags]);
                 self.report_rename(notification, [from, to], flags, sink);

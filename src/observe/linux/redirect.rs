@@ -10,12 +10,13 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
-use super::process::{Stat, auxiliary_value, read_proc_link, status_field};
-use super::sys::Notification;
+use super::process::{Stat, auxiliary_value, read_proc, read_proc_link, status_field};
+use super::sys::{self, Notification};
 use crate::observe::{Program, STAND_IN_NAME};
 
 /// No dynamic loader is larger.
@@ -29,7 +30,11 @@ const OWN_LIBRARIES: [&str; 6] =
 
 /// Redirects a process that is suspended in its first call after starting `program`. If this
 /// returns `None`, the process is unchanged.
-pub(super) fn to_stand_in(call: &Notification, program: &Program) -> Option<()> {
+pub(super) fn to_stand_in(
+    listener: BorrowedFd<'_>,
+    call: &Notification,
+    program: &Program,
+) -> Option<()> {
     let pid = call.pid;
     let offset = call.return_address.checked_sub(auxiliary_value(pid, libc::AT_BASE)?)?;
     // Another program that offers the command line may not know the name of a stand-in.
@@ -38,8 +43,11 @@ pub(super) fn to_stand_in(call: &Notification, program: &Program) -> Option<()> 
         && offset < MAX_LOADER_BYTES
         && !disturbs_loader(program)
         && status_field(pid, "TracerPid")? == "0"
-        && shares_surroundings(pid);
-    is_possible.then_some(())?;
+        && shares_surroundings(pid)
+        && has_room_for_stand_in(pid);
+    if !is_possible {
+        return None;
+    }
     // For a script, the arguments are already those of its interpreter.
     let is_script = program.path.canonicalize().ok()? != program.executable;
     let original = if is_script { &program.executable } else { &program.path };
@@ -64,6 +72,11 @@ pub(super) fn to_stand_in(call: &Notification, program: &Program) -> Option<()> 
     let (from, half) = (call.return_address, PAGE_BYTES / 2);
     let to = ((from / half * half) ^ half) + half / 2;
     let distance = i32::try_from(to.cast_signed() - (from + 5).cast_signed()).ok()?;
+    // If the call is still suspended, `pid` has been its process all along, and `memory` is that of
+    // no other process even if the id is reused from now on; see seccomp_unotify(2).
+    if !sys::is_waiting(listener, call.id) {
+        return None;
+    }
     // Only the first write can be refused, unless the process has died.
     memory.write_all_at(&code, to).ok()?;
     memory.write_all_at(&[&[0xe9][..], &distance.to_le_bytes()].concat(), from).ok()?; // jmp
@@ -78,6 +91,30 @@ pub(super) fn shares_surroundings(pid: u32) -> bool {
     let owner = fs::metadata(format!("/proc/{pid}")).map(|it| it.uid());
     ["root", "ns/mnt", "ns/user"].into_iter().all(is_shared)
         && owner.is_ok_and(|owner| owner == rustix::process::geteuid().as_raw())
+}
+
+/// Whether the resource limits of a process let a stand-in work. They were meant for its program.
+pub(in crate::observe) fn has_room_for_stand_in(pid: u32) -> bool {
+    read_proc(pid, "limits").is_ok_and(|table| is_roomy(&String::from_utf8_lossy(&table)))
+}
+
+/// Examines the soft limits in the text of `/proc/PID/limits`.
+fn is_roomy(table: &str) -> bool {
+    const NEEDED: [(&str, u64); 6] = [
+        ("Max cpu time", u64::MAX),
+        ("Max file size", 1 << 30),
+        ("Max data size", 16 << 30),
+        ("Max address space", 16 << 30),
+        ("Max stack size", 2 << 20),
+        ("Max open files", 64),
+    ];
+    NEEDED.into_iter().all(|(name, needed)| {
+        let row = table.lines().find_map(|line| line.strip_prefix(name));
+        match row.and_then(|row| row.split_whitespace().next()) {
+            Some("unlimited") => true,
+            soft => soft.and_then(|it| it.parse::<u64>().ok()).is_some_and(|it| it >= needed),
+        }
+    })
 }
 
 /// Whether the program's variables would change which code the stand-in loads.

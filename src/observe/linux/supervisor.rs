@@ -55,7 +55,8 @@ impl Supervisor {
     /// Forks. Returns only in the child, which goes on to `exec` the command. The calling process
     /// becomes the supervisor.
     pub(super) fn fork_command(&mut self) -> io::Result<()> {
-        rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+        // Where this fails, the command runs unobserved; see `obstacles`.
+        let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
         sys::reset_sigchld();
         let signalfd = sys::signalfd(&[libc::SIGCHLD, libc::SIGWINCH])?;
         // Signals to the whole process group, such as Ctrl-C, must not kill the supervisor.

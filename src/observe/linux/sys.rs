@@ -8,6 +8,7 @@
 
 #![expect(unsafe_code, reason = "these system calls have no safe interface")]
 
+pub(super) mod files;
 pub(super) mod ptrace;
 pub(super) mod startup;
 
@@ -316,9 +317,14 @@ pub(super) fn reap() -> Reaped {
     }
 }
 
-/// Signals that the observer forwards to the command, so that `kill` on evalmesh reaches it.
-const FORWARDED: [c_int; 6] =
-    [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM, libc::SIGUSR1, libc::SIGUSR2];
+/// The signals that the observer forwards to the command, so that `kill` on evalmesh reaches it.
+/// They would otherwise end evalmesh, also if the command sends them to its own process group.
+fn forwarded_signals() -> impl Iterator<Item = c_int> {
+    let requests = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
+    let timers = [libc::SIGALRM, libc::SIGVTALRM, libc::SIGPROF];
+    let others = [libc::SIGUSR1, libc::SIGUSR2, libc::SIGIO, libc::SIGPWR, libc::SIGSTKFLT];
+    requests.into_iter().chain(timers).chain(others).chain(libc::SIGRTMIN()..=libc::SIGRTMAX())
+}
 
 /// The pipe to the supervisor, for [`forward_signal`]. -1 while no command runs.
 static CONTROL_PIPE: AtomicI32 = AtomicI32::new(-1);
@@ -326,9 +332,9 @@ static CONTROL_PIPE: AtomicI32 = AtomicI32::new(-1);
 /// Whether [`forward_signal`] has run since the command started.
 static HAS_CAUGHT: AtomicBool = AtomicBool::new(false);
 
-/// A guard that catches the [`FORWARDED`] signals and writes their numbers to the supervisor's
+/// A guard that catches the [`forwarded_signals`] signals and writes their numbers to the supervisor's
 /// control pipe. Holds the previous handlers, and restores them on drop.
-pub(super) struct SignalForwarding([libc::sigaction; FORWARDED.len()]);
+pub(super) struct SignalForwarding(Vec<libc::sigaction>);
 
 impl SignalForwarding {
     /// `None` if the signals already go to another command of this process.
@@ -339,7 +345,7 @@ impl SignalForwarding {
         // SAFETY: the handler has the right type and only writes a byte; the values that the kernel
         // reads and writes live until the calls return. A signal that is ignored stays ignored,
         // also for the command.
-        Some(Self(FORWARDED.map(|signal| unsafe {
+        let replace = |signal| unsafe {
             let mut old: libc::sigaction = zeroed();
             libc::sigaction(signal, null(), &raw mut old);
             if old.sa_sigaction != libc::SIG_IGN {
@@ -349,7 +355,8 @@ impl SignalForwarding {
                 libc::sigaction(signal, &raw const new, null_mut());
             }
             old
-        })))
+        };
+        Some(Self(forwarded_signals().map(replace).collect()))
     }
 
     /// Whether a signal has been caught.
@@ -361,9 +368,9 @@ impl SignalForwarding {
 
 impl Drop for SignalForwarding {
     fn drop(&mut self) {
-        for (signal, old) in FORWARDED.iter().zip(&self.0) {
+        for (signal, old) in forwarded_signals().zip(&self.0) {
             // SAFETY: puts back what `start` read.
-            unsafe { libc::sigaction(*signal, &raw const *old, null_mut()) };
+            unsafe { libc::sigaction(signal, &raw const *old, null_mut()) };
         }
         CONTROL_PIPE.store(-1, Ordering::Relaxed);
     }

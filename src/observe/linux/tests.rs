@@ -15,8 +15,10 @@ use std::{env, io, thread};
 
 use tempfile::TempDir;
 
-use super::{filter, is_allowed, is_empty_input, run_with, sys};
-use crate::observe::{Access, Change, Channel, Command, Ended, EventSink, Process, Untracked};
+use super::{filter, is_empty_input, run_with, sys};
+use crate::observe::{
+    Access, Change, Channel, Command, Ended, EventSink, Process, Untracked, is_allowed,
+};
 
 /// The reported events, with the paths of a test folder below `@`.
 #[derive(Default)]

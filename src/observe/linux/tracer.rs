@@ -267,7 +267,10 @@ impl State {
         {
             ptrace::set_result(thread, result);
         }
-        if event == libc::PTRACE_EVENT_EXEC || tracee.is_leaving {
+        // A parent cannot wait for a traced child before its tracer has, although the child's pidfd
+        // is readable by then. So a thread is released before it exits.
+        let is_done = matches!(event, libc::PTRACE_EVENT_EXEC | libc::PTRACE_EVENT_EXIT);
+        if is_done || tracee.is_leaving {
             self.tracees.remove(&thread);
             if event == libc::PTRACE_EVENT_EXEC {
                 self.tracees.remove(&ptrace::former_id(thread).unwrap_or(thread));

@@ -88,7 +88,8 @@ fn an_object_is_shared_only_if_it_is_the_same_in_another_checkout() {
     ] {
         let parts = ["work", "other-copy"].map(|folder| {
             let script = format!("cc -c {args} -o x.o; true # {folder}");
-            project.with_parts_in(folder, &["sh", "-c", &script], Runs, 0).parts
+            let then = if args == "time.c" { IsNotKept } else { Runs };
+            project.with_parts_in(folder, &["sh", "-c", &script], then, 0).parts
         });
         assert_eq!(parts, [(1, 0), if is_shared { (0, 1) } else { (1, 0) }], "{args}");
         let restored = project.read("other-copy/x.o");
@@ -123,10 +124,13 @@ fn cargo_runs_only_the_compilers_scripts_and_tests_that_an_edit_touched() {
         project.with_parts_in(folder, &line, then, status).parts
     };
     assert_eq!(test("work", "EDITOR=1", Runs, 0), (7, 0));
-    // The library's metadata has the checkout's path, but the tests are compiled to the same bytes.
-    assert_eq!(test("copy", "EDITOR=1", Runs, 0), (3, 4));
+    // The project's own code may know its checkout.
+    assert_eq!(test("copy", "EDITOR=1", Runs, 0), (7, 0));
+    // After a comment, a test is compiled to the same bytes.
+    project.by_hand("cd ../copy; rm -r target; echo '// edit' >> tests/data.rs");
+    assert_eq!(test("copy", "EDITOR=1", Runs, 0), (1, 6));
     project.by_hand("cd ../copy; cargo test --no-run 2>&1 | (! grep Compiling)");
-    assert_eq!(test("copy", "EDITOR=2", IsNotKept, 101), (1, 1));
+    assert_eq!(test("copy", "EDITOR=2", IsNotKept, 101), (2, 0));
     for (editor, then, status) in [("EDITOR=1", Runs, 0), ("EDITOR=2", IsNotKept, 101)] {
         let line = ["env", editor, "cargo", "test", "--target-dir=../outside", "--test=user"];
         project.with_parts_in("work", &line, then, status);

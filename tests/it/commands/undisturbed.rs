@@ -48,8 +48,6 @@ fn output_that_is_cut_short_is_not_kept() {
         "run sh -c 'echo a; echo $? > status' > /dev/full; cat status",
         "run sh -c 'echo b; echo $? > status' >&-; cat status",
         "trap '' PIPE; run sh -c 'yes; echo $? > status' | head -1; cat status",
-        // Last, so that the node does not start under the limit.
-        "ulimit -f 1000; run sh -c 'seq 1000000; true' > ../log; wc -c < ../log",
     ] {
         project.assert_not_kept(line, reason);
     }

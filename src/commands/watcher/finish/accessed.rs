@@ -7,7 +7,6 @@
 use std::path::Path;
 
 use crate::commands::input::{self, Input, Inputs, Kind};
-use crate::commands::part::PartKind;
 use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::Unrecordable;
 use crate::commands::watcher::{AccessedPath, Exposure, Watcher, exists, fingerprint};
@@ -18,8 +17,8 @@ impl Watcher<'_> {
     pub(super) fn accessed_inputs(&self) -> Result<Inputs, Unrecordable> {
         let mut inputs = Inputs::new();
         for (path, accessed) in &self.accessed {
-            if !self.is_own_change(path) && fingerprint(accessed.kind, path) != accessed.fingerprint
-            {
+            let differs = || fingerprint(accessed.kind, path) != accessed.fingerprint;
+            if !self.is_own_change(path) && (self.is_disturbed(path, accessed) || differs()) {
                 return Err(Unrecordable::ChangedDuringRun(path.clone()));
             }
             inputs.extend(self.input_for(path, accessed));
@@ -45,7 +44,11 @@ impl Watcher<'_> {
             return None;
         }
         // A compiler's temporary files have other names each time.
-        if is_output && self.is_compiler() && input::is_absent(it.fingerprint) && !exists(path) {
+        if is_output
+            && self.question.is_compiler()
+            && input::is_absent(it.fingerprint)
+            && !exists(path)
+        {
             return None;
         }
         // The tool makes this folder if it is missing.
@@ -72,10 +75,6 @@ impl Watcher<'_> {
                 Exposure::Metadata | Exposure::Content => (it.kind, it.fingerprint),
             };
         Some((Input::at(kind, path, dirs), fingerprint))
-    }
-
-    fn is_compiler(&self) -> bool {
-        self.question.part_kind() == Some(PartKind::Compiler)
     }
 
     /// Whether the command changed this path. Moving a directory changes all paths below it, too.

@@ -1,10 +1,13 @@
 //! Finds the files that an exited command has written or removed.
 
-use std::path::PathBuf;
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
 
 use walkdir::WalkDir;
 
 use crate::commands::input::{self, is_absent};
+use crate::commands::profile::Contents;
+use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::Unrecordable;
 use crate::commands::watcher::{Exposure, Watcher, exists};
 use crate::id::Digest;
@@ -43,6 +46,9 @@ impl Watcher<'_> {
                 if is_descendant && self.changed.contains_key(entry.path()) {
                     continue;
                 }
+                if is_descendant && self.is_foreign(entry.path()) {
+                    return Err(Unrecordable::ChangedDuringRun(entry.into_path()));
+                }
                 let before = if is_descendant { absent() } else { changed.before };
                 if entry.file_type().is_file() {
                     files.push(entry.path().to_owned());
@@ -71,5 +77,27 @@ impl Watcher<'_> {
             }
         }
         Ok((files, changes))
+    }
+
+    /// The changed paths in which the work of another process would falsify the answer.
+    pub(super) fn outputs(&self) -> HashSet<PathBuf> {
+        let changed = self.changed.keys().chain(&self.changed_below);
+        changed.filter(|path| self.must_be_own_work(path)).cloned().collect()
+    }
+
+    /// Whether another process has put this path into a directory that the command created.
+    fn is_foreign(&self, path: &Path) -> bool {
+        !self.changed_below.contains(path)
+            && !path.ancestors().any(|dir| self.moved_dirs.contains(dir))
+            && self.rules.is_restored(path)
+    }
+
+    /// Tools share their downloads and the caches that they validate with other runs.
+    fn must_be_own_work(&self, path: &Path) -> bool {
+        match self.rules.kind(path) {
+            PathKind::Ordinary => self.rules.is_restored(path),
+            PathKind::Temporary | PathKind::Cache(Contents::Built) => true,
+            PathKind::Cache(_) | PathKind::Ignored => false,
+        }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::ffi::c_int;
 use std::ops::ControlFlow;
+use std::os::fd::AsFd;
 
 use super::Observer;
 use crate::observe::EventSink;
@@ -22,9 +23,12 @@ impl Observer {
     ) -> ControlFlow<Option<c_int>> {
         let Some(member) = self.tree.member(pid) else { return ControlFlow::Continue(()) };
         let is_exec = matches!(call, Some(Syscall::Execute(_)));
+        let listener = self.listener.fd.as_fd();
         let mut errno = None;
         member.role = match std::mem::take(&mut member.role) {
-            Role::Wanted(program) if redirect::to_stand_in(notification, &program).is_some() => {
+            Role::Wanted(program)
+                if redirect::to_stand_in(listener, notification, &program).is_some() =>
+            {
                 errno = Some(libc::ENOSYS);
                 Role::Redirected
             }

@@ -22,7 +22,8 @@ pub(in crate::observe) fn seize(thread: u32) -> bool {
     let options = libc::PTRACE_O_TRACECLONE
         | libc::PTRACE_O_TRACEFORK
         | libc::PTRACE_O_TRACEVFORK
-        | libc::PTRACE_O_TRACEEXEC;
+        | libc::PTRACE_O_TRACEEXEC
+        | libc::PTRACE_O_TRACEEXIT;
     // SAFETY: the request takes a number.
     unsafe { request(libc::PTRACE_SEIZE, thread, 0, options.into()) }
 }

@@ -1,0 +1,63 @@
+//! The attributes of a process, beside its variables, that change what programs do.
+
+use rustix::fs::Mode;
+use rustix::process::{Resource, getrlimit};
+use serde::{Deserialize, Serialize};
+
+use super::variables::Variables;
+
+/// The limits that are in a key, each with the value from which on it counts as no limit. Editors
+/// and agents raise that on open files, and that on processes follows from the size of the memory.
+const LIMITS: [(Resource, &str, u64); 7] = [
+    (Resource::Cpu, "the limit on CPU time", u64::MAX),
+    (Resource::Fsize, "the limit on file sizes", u64::MAX),
+    (Resource::Data, "the limit on data", u64::MAX),
+    (Resource::As, "the limit on address space", u64::MAX),
+    (Resource::Stack, "the limit on the stack", u64::MAX),
+    (Resource::Nofile, "the limit on open files", 1024),
+    (Resource::Nproc, "the limit on processes", 1024),
+];
+
+/// Under a lower limit on file sizes, evalmesh could not write its own files.
+const MIN_FILE_BYTES: u64 = 1 << 30;
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Identity {
+    umask: u32,
+    /// The soft values of [`LIMITS`].
+    limits: [u64; LIMITS.len()],
+}
+
+impl Identity {
+    pub(super) fn current() -> Self {
+        let limit = |(resource, _, most)| getrlimit(resource).current.unwrap_or(most).min(most);
+        Self { umask: umask(), limits: LIMITS.map(limit) }
+    }
+
+    pub(super) fn add_to(self, variables: &mut Variables) {
+        variables.add_setting("umask", &self.umask.to_le_bytes());
+        variables.add_setting("being root", &[rustix::process::geteuid().is_root().into()]);
+        for ((_, name, most), limit) in LIMITS.into_iter().zip(self.limits) {
+            if limit < most {
+                variables.add_setting(name, &limit.to_le_bytes());
+            }
+        }
+    }
+}
+
+/// Whether `ulimit -f` would end this process as it records or restores an answer.
+pub(crate) fn limits_file_sizes() -> bool {
+    getrlimit(Resource::Fsize).current.is_some_and(|limit| limit < MIN_FILE_BYTES)
+}
+
+/// Reads the umask. Only Linux tells it without setting it, which would affect other threads.
+fn umask() -> u32 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let told = status.lines().find_map(|line| line.strip_prefix("Umask:\t"));
+    if let Some(bits) = told.and_then(|bits| u32::from_str_radix(bits, 8).ok()) {
+        return bits;
+    }
+    let current = rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    rustix::process::umask(current);
+    u32::try_from(u64::from(current.bits())).unwrap_or_default()
+}

@@ -1,0 +1,60 @@
+//! Finds out whether a part has run code of the project. A whole command has the sources of such
+//! code among its inputs, and searches them for the names of variables. A part has only the code.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use crate::commands::part::PartKind;
+use crate::commands::watcher::{Exposure, Watcher};
+
+/// Where systems keep libraries and the programs that compilers start.
+const SYSTEM_DIRS: [&str; 6] =
+    ["/lib", "/lib64", "/usr/lib", "/usr/lib64", "/usr/libexec", "/nix/store"];
+
+impl Watcher<'_> {
+    /// `false` for a whole command.
+    pub(super) fn has_run_own_code(&self) -> bool {
+        let Some(part) = &self.question.part else { return false };
+        if matches!(part.rule.kind, PartKind::Test | PartKind::Script) {
+            return true;
+        }
+        let install_dirs = self.install_dirs();
+        let is_own = |path: &Path| {
+            let is_outside = !path.starts_with(&self.question.dirs.workspace);
+            let is_software = is_outside && install_dirs.iter().any(|dir| path.starts_with(dir));
+            !is_software && !self.rules.is_installed(path) && path.is_file()
+        };
+        let is_compiler = part.rule.kind == PartKind::Compiler;
+        // A nested run searches the scripts that it executes. A compiler's sources are not searched.
+        if is_compiler && self.executed.iter().any(|path| is_own(path)) {
+            return true;
+        }
+        // A linker reads libraries without running them.
+        if is_compiler && !part.rule.loads_macros {
+            return false;
+        }
+        let mut read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
+        read.any(|(path, _)| is_own(path) && is_machine_code(path))
+    }
+
+    /// The directories of installed software, including that of the part's own program.
+    fn install_dirs(&self) -> Vec<PathBuf> {
+        let mut dirs = self.question.install_dirs();
+        dirs.extend(SYSTEM_DIRS.map(PathBuf::from));
+        let program = self.question.program.canonicalize().unwrap_or_default();
+        let prefix = program.parent().filter(|dir| dir.ends_with("bin")).and_then(Path::parent);
+        let workspace = &self.question.dirs.workspace;
+        dirs.extend(prefix.filter(|dir| !workspace.starts_with(dir)).map(Path::to_owned));
+        dirs
+    }
+}
+
+/// Whether a file is an ELF program or shared library.
+fn is_machine_code(path: &Path) -> bool {
+    const EXECUTABLE: u8 = 2;
+    const SHARED: u8 = 3;
+    let mut head = [0; 17];
+    let read = File::open(path).and_then(|mut file| file.read_exact(&mut head));
+    read.is_ok() && head.starts_with(b"\x7fELF") && matches!(head[16], EXECUTABLE | SHARED)
+}

@@ -1,0 +1,241 @@
+//! Tracks the paths that a command examines, reads and lists.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::bytecode::{self, Bytecode};
+use super::processes::Use;
+use super::versions::{self, Version};
+use super::{AccessedPath, Derived, Exposure, Listing, Watcher, fingerprint};
+use crate::commands::input::{Input, Kind};
+use crate::commands::patterns::any_matches;
+use crate::commands::profile::{Contents, GitUse, Targets};
+use crate::commands::rules::PathKind;
+use crate::commands::unrecordable::{MAX_INPUTS, Unrecordable};
+use crate::memo::state;
+use crate::observe::{Access, EventSink};
+
+/// A file that is only examined with `stat` is hashed all the same, because a program may go by its
+/// time. Beyond this many bytes in a run, the time itself is the input.
+const MAX_HASHED_UNREAD_BYTES: u64 = 128 * 1024 * 1024;
+/// Files up to this size do not count towards that limit.
+const SMALL_FILE_BYTES: u64 = 64 * 1024;
+
+impl Watcher<'_> {
+    /// Handles an access. Returns the path without symlinks, unless the access fails on the way.
+    pub(super) fn track(&mut self, path: &Path, access: Access) -> Option<PathBuf> {
+        if let Some(name) = self.question.search_path.note(path, &mut self.searches) {
+            self.processes.add_use(|| Use::Program(name.into()));
+        }
+        let follows_last_symlink =
+            !matches!(access, Access::LinkStat | Access::ReadLink | Access::LinkAttributes);
+        let resolved = self.resolve(path, follows_last_symlink)?;
+        // Tracking a scan of `.git` would invalidate the answer at every commit.
+        if self.is_source_search(&resolved, access) {
+            return Some(resolved);
+        }
+        match access {
+            Access::List => self.track_listing(&resolved),
+            Access::Attributes | Access::LinkAttributes => self.track_attributes(&resolved),
+            Access::Read | Access::Execute => {
+                self.track_opening(path, &resolved, access);
+                self.track_read(&resolved);
+            }
+            // On anything but a symlink, `readlink` fails and reveals only the file type.
+            Access::ReadLink if resolved.is_symlink() => self.track_read(&resolved),
+            Access::ReadLink | Access::Stat | Access::LinkStat => {
+                self.track_access(&resolved, Exposure::Metadata);
+            }
+        }
+        Some(resolved)
+    }
+
+    fn track_read(&mut self, path: &Path) {
+        self.reject_foreign_fifo(path);
+        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        for profile in &self.processes.traits().profiles {
+            if self.rules.discover(profile, path) {
+                self.kinds.clear();
+            }
+            if self.processes.always_runs.is_none() && any_matches(&profile.option_files, name) {
+                let text = fs::read_to_string(path).unwrap_or_default();
+                self.processes.always_runs =
+                    profile.always_runs_in(&profile.options_in_file(&text));
+            }
+        }
+        // The file is chosen by this variable.
+        if !self.is_in_check() && path.ancestors().nth(2).is_some_and(|it| it.ends_with("terminfo"))
+        {
+            self.terminal_inputs
+                .extend([Input::new(Kind::Variable, "TERM").now(&self.question.dirs)]);
+        }
+        self.track_access(path, Exposure::Content);
+    }
+
+    /// Makes `path` a candidate input, unless it is ignored, in a tool cache, or already changed by
+    /// the command. `path` must have been through `resolve`.
+    pub(super) fn track_access(&mut self, path: &Path, exposure: Exposure) {
+        match self.kind(path) {
+            PathKind::Ignored => {}
+            PathKind::Cache(contents) => self.track_cache_file(path, contents, exposure),
+            PathKind::Ordinary if self.rules.is_bookkeeping(path) => {}
+            PathKind::Ordinary | PathKind::Temporary => {
+                let targets = self.processes.tool().map(|tool| tool.build.targets);
+                // A build tool asks for the time of every file, which says nothing about one job.
+                if targets.is_none() || exposure == Exposure::Content {
+                    self.processes.add_use(|| Use::Path(path.into()));
+                }
+                if self.is_changed(path) {
+                    return;
+                }
+                let is_time_of_target =
+                    targets == Some(Targets::Anywhere) && exposure == Exposure::Metadata;
+                if is_time_of_target || self.derived.contains_key(path) {
+                    self.track_derived(path, false, exposure);
+                }
+                self.add_candidate(path, exposure, targets == Some(Targets::Caches));
+            }
+        }
+        if self.accessed.len() + self.listed.len() > MAX_INPUTS {
+            self.mark_unrecordable(Unrecordable::TooManyInputs);
+        }
+    }
+
+    /// Fingerprints a path as far as the command has now seen it.
+    fn add_candidate(&mut self, path: &Path, exposure: Exposure, sees_only_type: bool) {
+        let is_read = exposure == Exposure::Content;
+        let sees_only_type = sees_only_type && !is_read;
+        let mut is_lenient = self.processes.traits().overwrites_outputs;
+        let large_len = || {
+            let len = fs::symlink_metadata(path).map_or(0, |it| it.len());
+            if len > SMALL_FILE_BYTES { len } else { 0 }
+        };
+        let (mut exposure, mut is_probed) = (exposure, !is_read && self.is_probe(path));
+        if self.accessed.get(path).is_some_and(|known| self.is_disturbed(path, known)) {
+            return self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
+        }
+        if let Some(known) = self.accessed.get_mut(path) {
+            if is_read && known.exposure < exposure && known.kind == Kind::State {
+                self.hashed_unread_bytes = self.hashed_unread_bytes.saturating_sub(large_len());
+            }
+            known.exposure = known.exposure.max(exposure);
+            known.is_lenient &= is_lenient;
+            known.is_probed &= is_probed || sees_only_type;
+            if known.kind == Kind::State || sees_only_type || known.kind == Kind::Stamp && !is_read
+            {
+                return;
+            }
+            (exposure, is_lenient) = (known.exposure, known.is_lenient);
+            is_probed &= known.kind == Kind::Type || known.is_probed;
+            if fingerprint(known.kind, path) != known.fingerprint && !self.rules.is_disposable(path)
+            {
+                return self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
+            }
+        }
+        let unread = if is_read || sees_only_type { 0 } else { large_len() };
+        let kind = if sees_only_type {
+            Kind::Type
+        } else if self.hashed_unread_bytes + unread > MAX_HASHED_UNREAD_BYTES {
+            Kind::Stamp
+        } else {
+            self.hashed_unread_bytes += unread;
+            Kind::State
+        };
+        // The version comes first, so that a change while the file is hashed shows later.
+        let version = Version::of(path);
+        let fingerprint = fingerprint(kind, path);
+        let accessed = AccessedPath { kind, fingerprint, version, exposure, is_lenient, is_probed };
+        self.accessed.insert(path.to_owned(), accessed);
+    }
+
+    fn track_cache_file(&mut self, path: &Path, contents: Contents, exposure: Exposure) {
+        if !self.cache_files.contains(path) {
+            self.cache_files.insert(path.to_owned());
+        }
+        self.note_need(path);
+        if contents == Contents::PythonBytecode {
+            self.stopwatch.on_compiled();
+        }
+        match contents {
+            _ if self.is_changed(path) => {}
+            Contents::Built => self.track_derived(path, true, exposure),
+            // Installed packages are not edited within the second of their compilation.
+            Contents::PythonBytecode
+                if exposure == Exposure::Content && !self.rules.is_installed(path) =>
+            {
+                let source = match bytecode::examine(path) {
+                    Bytecode::NotTrusted => return,
+                    Bytecode::Current(source) => source,
+                    Bytecode::InDoubt(source) => {
+                        self.doubted_bytecode.get_or_insert_with(|| path.to_owned());
+                        source
+                    }
+                };
+                self.on_access(&source, Access::Read);
+            }
+            Contents::PythonBytecode | Contents::Validated => {}
+        }
+    }
+
+    /// Notes that the current process uses or changes a path in a cache.
+    pub(super) fn note_need(&mut self, path: &Path) {
+        if !self.is_in_check() && !self.needed_cache_files.contains(path) {
+            self.needed_cache_files.insert(path.to_owned());
+        }
+    }
+
+    /// Notes the origin of a file before the command can replace it, and who reads it.
+    fn track_derived(&mut self, path: &Path, is_in_cache: bool, exposure: Exposure) {
+        let unit = self.processes.unit();
+        if !self.derived.contains_key(path) && path.is_file() {
+            let origin = self.origins.of(path);
+            let derived = Derived { origin, is_in_cache, unit, readers: Vec::new() };
+            self.derived.insert(path.to_owned(), derived);
+        }
+        let is_read_by_job = exposure == Exposure::Content && self.processes.tool().is_none();
+        if let Some(derived) = self.derived.get_mut(path).filter(|_| is_read_by_job)
+            && derived.readers.last() != Some(&unit)
+        {
+            derived.readers.push(unit);
+        }
+    }
+
+    /// Makes a directory and the names and types of its entries inputs.
+    pub(super) fn track_listing(&mut self, dir: &Path) {
+        self.track_access(dir, Exposure::Metadata);
+        let mut searched = self.question.part.iter().flat_map(|part| &part.searched_dirs);
+        if self.is_new(dir)
+            || searched.any(|it| it == dir)
+            || matches!(self.kind(dir), PathKind::Ignored | PathKind::Cache(_))
+        {
+            return;
+        }
+        if self.processes.tool().is_none() {
+            self.processes.add_use(|| Use::Listing(dir.into()));
+        }
+        let traits = self.processes.traits();
+        let (is_lenient, tells_git) = (traits.overwrites_outputs, traits.git == GitUse::Input);
+        if let Some(listed) = self.listed.get_mut(dir) {
+            listed.is_lenient &= is_lenient;
+            listed.tells_git |= tells_git;
+            self.check_listing(dir);
+        } else {
+            let stamp = versions::stamp_of(dir);
+            if let Ok(entries) = state::list(dir) {
+                let listing = Listing { entries, stamp, is_lenient, tells_git };
+                self.listed.insert(dir.to_owned(), listing);
+            }
+        }
+        // It is left out of the listing, and counts as if it was probed.
+        if !tells_git && dir == self.question.dirs.workspace {
+            self.add_candidate(&dir.join(".git"), Exposure::Metadata, true);
+        }
+    }
+
+    fn track_attributes(&mut self, path: &Path) {
+        self.track_access(path, Exposure::Metadata);
+        if self.accessed.contains_key(path) && !self.is_changed(path) {
+            self.add_other_input(Input::at(Kind::Attributes, path, &self.question.dirs));
+        }
+    }
+}

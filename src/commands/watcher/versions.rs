@@ -1,0 +1,92 @@
+//! Notices that another process has changed an input during the run, even if it has changed it back
+//! since. Comparing contents at the end would miss `git stash` and `git stash pop`.
+
+use std::collections::HashSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use super::{AccessedPath, Watcher};
+use crate::commands::input::Kind;
+use crate::commands::rules::PathKind;
+use crate::commands::unrecordable::Unrecordable;
+use crate::memo::contents::Stamp;
+use crate::memo::state;
+
+/// What is at a path. Unlike a fingerprint, it differs after a change has been undone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Version {
+    Absent,
+    /// A file or symlink. `is_linked` says that it has, or has had, another name.
+    File {
+        stamp: Option<Stamp>,
+        is_linked: bool,
+    },
+    /// A directory, device or pipe, whose times change as it is used.
+    Other,
+}
+
+impl Version {
+    pub(super) fn of(path: &Path) -> Self {
+        match fs::symlink_metadata(path) {
+            Err(_) => Self::Absent,
+            Ok(it) if it.is_file() || it.is_symlink() => {
+                Self::File { stamp: Stamp::of(&it), is_linked: it.nlink() > 1 }
+            }
+            Ok(_) => Self::Other,
+        }
+    }
+
+    /// Notes that the command gives the file another name.
+    pub(super) fn link(&mut self) {
+        if let Self::File { is_linked, .. } = self {
+            *is_linked = true;
+        }
+    }
+
+    fn is_same(self, now: Self) -> bool {
+        match (self, now) {
+            // Each name that comes or goes changes the ctime, as in the stores of pnpm and uv.
+            (
+                Self::File { stamp: old, is_linked: was },
+                Self::File { stamp: new, is_linked: is },
+            ) if was || is => old.map(Stamp::without_ctime) == new.map(Stamp::without_ctime),
+            _ => self == now,
+        }
+    }
+}
+
+impl Watcher<'_> {
+    /// Whether a path is no longer what the command first found, and not because of the command.
+    pub(super) fn is_disturbed(&self, path: &Path, accessed: &AccessedPath) -> bool {
+        let now = Version::of(path);
+        let is_same = match (accessed.version, now) {
+            (Version::File { .. }, Version::File { .. }) if accessed.kind == Kind::Type => true,
+            _ => accessed.version.is_same(now),
+        };
+        !is_same && !self.is_own_change(path) && !self.rules.is_disposable(path)
+    }
+
+    /// Compares a directory that the command lists again with its first listing.
+    pub(super) fn check_listing(&mut self, dir: &Path) {
+        let Some(listing) = self.listed.get_mut(dir) else { return };
+        let stamp = stamp_of(dir);
+        if std::mem::replace(&mut listing.stamp, stamp) == stamp {
+            return;
+        }
+        let entries = state::list(dir).unwrap_or_default();
+        let now: HashSet<_> = entries.iter().collect();
+        let then: HashSet<_> = self.listed[dir].entries.iter().collect();
+        let is_foreign = |path: &Path| {
+            matches!(self.rules.kind(path), PathKind::Ordinary | PathKind::Temporary)
+                && !self.is_own_change(path)
+        };
+        if now.symmetric_difference(&then).any(|(name, _)| is_foreign(&dir.join(name))) {
+            self.mark_unrecordable(Unrecordable::ChangedDuringRun(dir.to_owned()));
+        }
+    }
+}
+
+pub(super) fn stamp_of(dir: &Path) -> Option<Stamp> {
+    Stamp::of(&fs::symlink_metadata(dir).ok()?)
+}

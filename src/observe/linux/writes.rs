@@ -1,0 +1,217 @@
+//! Notices when another process writes to a path that the command has changed.
+//!
+//! The observer sees the command open a file, but neither write nor close it, so a file's times
+//! cannot tell whose work it holds. inotify reports every finished write and every removal, but not
+//! whose it is. So both are counted: an event beyond those that the command has announced is that
+//! of another process.
+//!
+//! Invariant: a change of the command is announced before it happens, so it is never taken for
+//! another's.
+
+use std::collections::HashMap;
+use std::ffi::{OsStr, OsString};
+use std::mem::MaybeUninit;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
+
+use crate::observe::{Change, Interference};
+
+/// The kernel queues 16,384 events by default. The queue is read after so many accesses.
+const ACCESSES_PER_READ: u32 = 256;
+
+/// The directory's watch descriptor, which survives a rename, and the name in it.
+type EntryId = (i32, OsString);
+
+/// Watches the directories in which a command changes something.
+#[derive(Default)]
+pub(crate) struct WriteWatch {
+    /// Made at the first change.
+    inotify: Option<OwnedFd>,
+    entries: HashMap<EntryId, Entry>,
+    found: Vec<Interference>,
+    accesses: u32,
+}
+
+/// The announced changes of one path whose events have not arrived.
+struct Entry {
+    path: PathBuf,
+    writes: u32,
+    removals: u32,
+}
+
+impl WriteWatch {
+    /// Notes a change that the command is about to attempt.
+    pub(crate) fn on_change(&mut self, path: &Path, change: Change<'_>) {
+        // What happened to a path before the command's first change does not count.
+        self.read_events();
+        let exists = || path.symlink_metadata().is_ok();
+        match change {
+            Change::Truncate | Change::Write => {
+                let file = real_path_for_writing(path);
+                self.expect(&file, |entry| entry.writes += 1);
+            }
+            Change::CreateNew if !exists() => self.expect(path, |entry| entry.writes += 1),
+            Change::Link { .. } if !exists() => self.expect(path, |_| {}),
+            Change::Remove if exists() => self.expect(path, |entry| entry.removals += 1),
+            Change::RemoveDir if exists() => self.expect(path, |entry| entry.removals += 1),
+            Change::Rename { to } if exists() => {
+                // If the file is still open, it is closed under its new name, unless the rename
+                // fails.
+                let mut open = 0;
+                self.expect(path, |entry| {
+                    entry.removals += 1;
+                    open = entry.writes;
+                });
+                self.expect(to, |entry| entry.writes += open + 1);
+            }
+            _ => {}
+        }
+    }
+
+    /// Notes that the command reads something, which may fill the kernel's queue.
+    pub(crate) fn on_access(&mut self) {
+        self.accesses += 1;
+        if self.accesses >= ACCESSES_PER_READ {
+            self.read_events();
+        }
+    }
+
+    /// All that was found so far, in order.
+    pub(crate) fn interferences(&mut self) -> &[Interference] {
+        self.read_events();
+        &self.found
+    }
+
+    fn expect(&mut self, path: &Path, announce: impl FnOnce(&mut Entry)) {
+        // The change fails if there is no such directory.
+        let Some((dir, name)) = path.parent().zip(path.file_name()) else { return };
+        let watch = match self.watch(dir) {
+            Ok(watch) => watch,
+            Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => return,
+            Err(_) => return self.found.push(Interference::Unwatched(in_real_dir(path))),
+        };
+        let new = || Entry { path: in_real_dir(path), writes: 0, removals: 0 };
+        announce(self.entries.entry((watch, name.to_owned())).or_insert_with(new));
+    }
+
+    fn watch(&mut self, dir: &Path) -> rustix::io::Result<i32> {
+        let inotify = match &self.inotify {
+            Some(inotify) => inotify,
+            None => {
+                self.inotify.insert(inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?)
+            }
+        };
+        // The kernel merges equal events that follow each other. `OPEN` keeps two closes apart.
+        let events = WatchFlags::OPEN
+            | WatchFlags::CLOSE_WRITE
+            | WatchFlags::MOVED_TO
+            | WatchFlags::MOVED_FROM
+            | WatchFlags::DELETE;
+        inotify::add_watch(inotify, dir, events | WatchFlags::ONLYDIR)
+    }
+
+    fn read_events(&mut self) {
+        self.accesses = 0;
+        let Some(inotify) = &self.inotify else { return };
+        let mut buffer = [MaybeUninit::uninit(); 8192];
+        let mut reader = inotify::Reader::new(inotify, &mut buffer);
+        // Reading fails once the queue is empty.
+        while let Ok(event) = reader.next() {
+            let what = event.events();
+            if what.contains(ReadFlags::QUEUE_OVERFLOW) {
+                self.found.push(Interference::Overflow);
+            }
+            let Some(name) = event.file_name().filter(|_| !what.contains(ReadFlags::OPEN)) else {
+                continue;
+            };
+            let id = (event.wd(), OsStr::from_bytes(name.to_bytes()).to_owned());
+            let Some(entry) = self.entries.get_mut(&id) else { continue };
+            let is_write = what.intersects(ReadFlags::CLOSE_WRITE | ReadFlags::MOVED_TO);
+            let announced = if is_write { &mut entry.writes } else { &mut entry.removals };
+            match announced.checked_sub(1) {
+                Some(rest) => *announced = rest,
+                None => self.found.push(Interference::Changed(entry.path.clone())),
+            }
+        }
+    }
+}
+
+impl Drop for WriteWatch {
+    fn drop(&mut self) {
+        // Closing it waits for the kernel to release the watches, which takes milliseconds.
+        if let Some(inotify) = self.inotify.take() {
+            drop(std::thread::Builder::new().spawn(move || drop(inotify)));
+        }
+    }
+}
+
+/// The file that opening `path` for writing leads to. It need not exist.
+fn real_path_for_writing(path: &Path) -> PathBuf {
+    /// Linux's limit on symlinks followed in one path.
+    const MAX_SYMLINKS: usize = 40;
+    let mut path = path.to_owned();
+    for _ in 0..MAX_SYMLINKS {
+        let Ok(target) = path.read_link() else { break };
+        path.pop();
+        path.push(target);
+    }
+    path
+}
+
+/// Resolves the symlinks in all but the last component.
+fn in_real_dir(path: &Path) -> PathBuf {
+    let real = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    real().unwrap_or_else(|| path.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    /// What is found if the command writes `out`, and then this happens.
+    fn found_after(then: impl FnOnce(&mut WriteWatch, &Path, &Path)) -> Vec<String> {
+        let dir = tempfile::tempdir().unwrap();
+        let (out, other) = (dir.path().join("out"), dir.path().join("other"));
+        let mut watch = WriteWatch::default();
+        watch.on_change(&out, Change::Truncate);
+        fs::write(&out, "own").unwrap();
+        then(&mut watch, &out, &other);
+        let name = |found: &Interference| match found {
+            Interference::Changed(path) => path.file_name().unwrap().display().to_string(),
+            other => panic!("{other:?}"),
+        };
+        watch.interferences().iter().map(name).collect()
+    }
+
+    #[test]
+    fn changes_that_were_not_announced_are_found() {
+        assert_eq!(found_after(|_, out, _| fs::write(out, "own").unwrap()), ["out"]);
+        assert_eq!(found_after(|_, out, _| fs::remove_file(out).unwrap()), ["out"]);
+        let replace = |_: &mut _, out: &Path, other: &Path| {
+            fs::write(other, "").unwrap();
+            fs::rename(other, out).unwrap();
+        };
+        assert_eq!(found_after(replace), ["out"]);
+    }
+
+    #[test]
+    fn the_commands_own_changes_and_reads_are_not() {
+        let found = found_after(|watch, out, other| {
+            fs::read(out).unwrap();
+            std::os::unix::fs::symlink("out", other).unwrap();
+            watch.on_change(other, Change::Write);
+            let open = fs::File::options().append(true).open(other).unwrap();
+            watch.on_change(other, Change::Remove);
+            fs::remove_file(other).unwrap();
+            watch.on_change(out, Change::Rename { to: other });
+            fs::rename(out, other).unwrap();
+            drop(open);
+        });
+        assert_eq!(found, [""; 0]);
+    }
+}
