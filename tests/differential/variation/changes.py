@@ -22,10 +22,9 @@ class Changes:
     def first(self):
         """The situation in which a series starts."""
         compiler = self.chance.choice(self.project.compilers)
-        likely = ["optimization", "debugging", "paths", "headers"]
-        groups = [it for it in likely if it in self.project.groups and self.chance.random() < 0.5]
-        chosen = {group: self.chance.choice(self.project.groups[group]) for group in groups}
-        return Situation(compiler, flags=chosen, route=self.chance.choice(self.project.routes))
+        usual = self.project.usual_flags
+        chosen = {it: self.chance.choice(usual[it]) for it in usual if self.chance.random() < 0.5}
+        return Situation(compiler, flags=chosen, route=self.chance.choice(["file", "variable"]))
 
     def next(self, now):
         """The kind of a change, and its trial."""
@@ -44,14 +43,20 @@ class Changes:
         return self.single(f"{name}={value}", now.setting("variables", name, value))
 
     def flag(self, now):
-        if self.chance.random() < 0.08:
+        if self.chance.random() < 0.15:
             route = self.other(self.project.routes, now.route)
             return self.single(f"flags by {route}", now.but(route=route))
         groups = self.project.groups | {"own": flags.OWN[now.compiler]}
         group = self.chance.choice(sorted(groups))
         old = now.flags.get(group)
         new = None if old and self.chance.random() < 0.3 else self.other(groups[group], old)
-        return self.single(f"{new} instead of {old}", now.setting("flags", group, new))
+        changed = now.setting("flags", group, new)
+        if self.chance.random() < 0.7:
+            return self.single(f"{new} instead of {old}", changed)
+        # Many a flag shows its effect only in another checkout.
+        moved = changed.but(checkout=self.other(CHECKOUTS, now.checkout))
+        steps = [Step(changed, CLEAN), self.step(moved)]
+        return Trial(f"{new} instead of {old}, then in {moved.checkout}", steps)
 
     def checkout(self, now):
         checkout = self.other(CHECKOUTS, now.checkout)
@@ -135,10 +140,11 @@ class Changes:
         # New sources, so that the jobs really run and reach the gates.
         self.counter += 1
         new = now.but(edits=now.edits | dict.fromkeys(["main", "header"], 100 + self.counter))
+        new = new.but(has_gates=True)
         after = new.but(checkout=self.chance.choice([now.checkout, *CHECKOUTS[:2]]))
         if self.chance.random() < 0.4:
             after = self.missing(after)
-        return Trial(kind, [Step(new, CLEAN, kind), Step(after, CLONE)])
+        return Trial(kind, [Step(new, CLEAN, kind), Step(after, CLONE)], lasts=False)
 
     def single(self, description, situation):
         return Trial(description, [self.step(situation)])

@@ -1,7 +1,7 @@
 """Changes files while a build waits at its gates.
 
-A gate is a lock, because evalmesh does not track locks: a build that waited for a pipe or a file
-would not be cached, and so could not be cached wrongly.
+A gate is a lock, because a whole command that takes one is still cached. A build that waited for a
+pipe or a file would not be, and so could not be cached wrongly.
 """
 
 import concurrent.futures

@@ -64,6 +64,17 @@ C = {
         -Wl,--version-script=exports.map | -Wl,@link.rsp | -L{here}/other | -Wl,--wrap=puts"""),
 }
 
+# A series starts with some of these. A compiler with a rare flag may be no part, and a series that
+# always had one would say nothing about parts.
+USUAL_C = {
+    "optimization": choices("-O1 | -O2 | -Os"),
+    "debugging": choices("-g | -g | -g3 | -g -gz"),
+    "paths": choices("-ffile-prefix-map={here}=. | -fdebug-prefix-map={here}=."),
+    "headers": choices("-Iinclude | -I{here}/include | -I{home}/include | -isystem include"),
+    "messages": choices("-Wall"),
+}
+USUAL_RUST = {"debugging": ["-Cdebuginfo=1"], "paths": ["--remap-path-prefix={here}=."]}
+
 # These replace the group "own" when the compiler changes.
 OWN = {
     "gcc": choices("""

@@ -79,8 +79,10 @@ class C(Project):
             self.preparation = self.build()
         self.has_absolute_sources = chance.random() < 0.4
         self.has_absolute_outputs = self.builder == "make" and chance.random() < 0.15
+        self.links_by_response_file = chance.random() < 0.2
         self.has_pch = chance.random() < 0.1
         self.groups = flags.C
+        self.usual_flags = flags.USUAL_C
         self.routes = ["file", "variable", "response file", "nested response file"]
         self.variables = flags.C_VARIABLES | (flags.CTEST_VARIABLES if tool == "ctest" else {})
         self.read_by_code = [*self.names[:3], "EDITOR"]
@@ -116,6 +118,7 @@ class C(Project):
             "suffix": self.suffix,
             "prefix": f"{here}/" * self.has_absolute_sources,
             "output": f"{here}/" * self.has_absolute_outputs,
+            "objects": "@$out.rsp" if self.links_by_response_file else "$in",
             "flags": in_build_file[situation.route],
         }
         library = '#include "value.h"\nint library(void) { return @library@ + MODE; }\n'
@@ -171,6 +174,7 @@ class Rust(Project):
         self.read_by_code = [*self.values.values(), self.names[0]]
         self.values["debug"] = chance.choice([0, 0, 1])
         self.groups = flags.RUST
+        self.usual_flags = flags.USUAL_RUST
         self.routes = ["file", "variable", "response file"]
         self.variables = flags.RUST_VARIABLES | (flags.NEXTEST_VARIABLES if tool != "cargo" else {})
         # A replay of `cargo build` has to leave `target` as a run does.
@@ -197,6 +201,7 @@ class Rust(Project):
         return variables
 
     def own_files(self, situation, places, values):
+        values["if gates"] = "" if situation.has_gates else "// "
         words = self.flags(situation, places).split()
         configured = {"file": words, "variable": [], "response file": ["@flags.rsp"]}
         files = {

@@ -24,6 +24,8 @@ from variation import disturbances, projects, results, templates
 from variation.changes import Changes
 from variation.situation import CLEAN, CLONE, HOMES, INCREMENTAL, Step, Trial
 
+# The chance that the next trial starts from the first situation again.
+RETURN_TO_FIRST = 0.3
 # With `make -i`, the status does not tell.
 EXCEEDED = re.compile(rb"limit exceeded|File too large")
 
@@ -53,7 +55,7 @@ def play(setting, compilers, arguments, plan):
     tally = Tally()
     with tempfile.TemporaryDirectory(dir=place) as top:
         series = Series(setting, project, pathlib.Path(top), arguments.allow_rewrapped)
-        now = changes.first()
+        now = first = changes.first()
         # A second run gives even the shortest series a whole hit. With Rust it costs too much.
         repeats = [] if plan.kind.startswith("rust") else [Step(now, CLEAN)]
         kind, trial = "first", Trial("the first run", [Step(now, CLONE), *repeats])
@@ -74,6 +76,9 @@ def play(setting, compilers, arguments, plan):
                 tally.reports.append("\n    ".join(lines).replace(top, "$TOP"))
             if trial.lasts and series.has_passed:
                 now = trial.steps[-1].situation
+            # Changes add up, and after a few of them hardly anything would be cached.
+            if chance.random() < RETURN_TO_FIRST:
+                now = first
     return tally
 
 

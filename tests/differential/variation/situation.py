@@ -33,6 +33,8 @@ class Situation:
     inside: str = ""
     outside: str = ""
     conditions: Conditions = USUAL
+    # Whether a build script and a macro wait at the gates. A part that takes a lock is not cached.
+    has_gates: bool = False
     # A comment in a file that only the outermost tool reads. A new one makes the whole miss.
     comment: int = 0
 

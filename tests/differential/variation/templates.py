@@ -112,7 +112,7 @@ rule compile
   depfile = $out.d
   deps = gcc
 rule link
-  command = @cc@ $flags -o $out @$out.rsp
+  command = @cc@ $flags -o $out @objects@
   rspfile = $out.rsp
   rspfile_content = $in
 rule gate
@@ -185,14 +185,14 @@ slow-timeout = { period = "100ms", terminate-after = 1, grace-period = "0s" }
 """
 RUST_MACRO = """#[proc_macro]
 pub fn setting(_: proc_macro::TokenStream) -> proc_macro::TokenStream {
-    std::fs::File::open("late.gate").unwrap().lock_shared().unwrap();
+    @if gates@std::fs::File::open("late.gate").unwrap().lock_shared().unwrap();
     format!("{:?}", format!("@library@ {:?}", std::env::var("@macro reads@"))).parse().unwrap()
 }
 """
 RUST_SCRIPT = r"""use std::{env::var, fs};
 fn main() {
     std::thread::sleep(std::time::Duration::from_millis(22));
-    fs::File::open("early.gate").unwrap().lock_shared().unwrap();
+    @if gates@fs::File::open("early.gate").unwrap().lock_shared().unwrap();
     let text = format!("@header@ {:?} {:?}", var("@script reads@"), var("NUM_JOBS"));
     fs::write(var("OUT_DIR").unwrap() + "/made.txt", text).unwrap();
     println!("cargo::rerun-if-changed=build.rs\ncargo::rerun-if-env-changed=@script reads@");
