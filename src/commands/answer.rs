@@ -8,6 +8,7 @@ use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -25,7 +26,7 @@ use super::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
 use super::output::{Output, Piece, Printed};
 use super::question::Question;
 use super::restore::{self, Plan, Staged};
-use super::settings::{Environment, Settings};
+use super::settings::Environment;
 use super::terminal;
 use super::unrecordable::Unrecordable;
 use super::watcher::Observed;
@@ -303,12 +304,9 @@ impl Manifest {
     /// The origins of the restored files.
     fn generated(&self, plan: &Plan<'_>, question: &Question) -> Generated {
         let files = plan.files.iter().filter_map(|(path, file)| Some((path.clone(), file.origin?)));
-        let env = Environment::new(&question.env, &question.argv);
-        let mut settings = Settings::new(question);
-        let recipes = (0..).zip(&self.recipes.recipes);
-        let settings =
-            recipes.map(|(recipe, _)| settings.of(&self.recipes, recipe, &env)).collect();
-        Generated { files: files.collect(), recipes: self.recipes.clone(), settings }
+        let env = Arc::new(Environment::new(&question.env, &question.argv, &question.dirs));
+        let environments = vec![env; self.recipes.recipes.len()];
+        Generated { files: files.collect(), recipes: self.recipes.clone(), environments }
     }
 }
 

@@ -22,10 +22,12 @@ const NO_SOURCE_PATHS: [&str; 5] = ["_", "HOME", "OLDPWD", "PATH", "PWD"];
 pub(super) struct Given {
     /// The first argument, variable or file that is not understood.
     pub(super) unknown: Option<String>,
-    /// The first of the rule's `clock_words` in an argument.
+    /// The first of the rule's `clock_words` in an argument or a source.
     pub(super) clock_word: Option<String>,
-    /// Whether an argument has a word with which a source asks for its own path.
+    /// Whether an argument or a source has a word with which a source asks for its own path.
     pub(super) asks_for_path: bool,
+    /// Whether it compiles its standard input, which cannot be searched.
+    pub(super) compiles_stdin: bool,
     /// Whether it records where its sources are, as debug information does.
     pub(super) records_paths: bool,
     /// The directories whose paths it does not replace when it records them.
@@ -53,6 +55,7 @@ impl Given {
             unknown: rule.understood.as_ref().and_then(|it| it.first_unknown(&args, env)),
             clock_word: find_word(&rule.clock_words),
             asks_for_path: find_word(&hidden.words).is_some(),
+            compiles_stdin: args.iter().any(|arg| arg == "-"),
             records_paths: has_any(&hidden.recorded_by),
             ..Self::default()
         };
@@ -62,10 +65,12 @@ impl Given {
         for arg in &args {
             let named = locations::named_in(arg.as_bytes(), dirs);
             if any_matches(&hidden.mapped_by, arg) {
-                match mapped_location(arg, dirs) {
-                    Some(location) => _ = mapped.insert(location),
-                    // It may take precedence over the others, or put a path back in.
-                    None => is_map_reliable = false,
+                if let Some(location) = mapped_location(arg, dirs) {
+                    mapped.insert(location);
+                } else {
+                    // It may take precedence over the others, or leave a piece of a path.
+                    is_map_reliable = false;
+                    given.records_paths = true;
                 }
             } else if !arg.starts_with('-') || any_matches(&hidden.path_options, arg) {
                 given.absolute.extend(named);
@@ -92,6 +97,7 @@ impl Given {
         self.unknown = self.unknown.take().or(other.unknown);
         self.clock_word = self.clock_word.take().or(other.clock_word);
         self.asks_for_path |= other.asks_for_path;
+        self.compiles_stdin |= other.compiles_stdin;
         self.records_paths |= other.records_paths;
         self.recorded.extend(other.recorded);
         self.absolute.extend(other.absolute);
@@ -130,7 +136,9 @@ impl Understood {
 fn joined(understood: Option<&Understood>, args: &[String]) -> Vec<String> {
     let (mut joined, mut args) = (Vec::new(), args.iter());
     while let Some(arg) = args.next() {
-        if understood.is_some_and(|it| it.value_options.contains(arg)) {
+        if arg == "-Xlinker" {
+            joined.push(format!("-Wl,{}", args.next().map_or("", String::as_str)));
+        } else if understood.is_some_and(|it| it.value_options.contains(arg)) {
             let separator = if arg.starts_with("--") { "=" } else { "" };
             joined.push(format!("{arg}{separator}{}", args.next().map_or("", String::as_str)));
         } else if let Some(list) = LISTS.iter().find(|list| arg.starts_with(**list)) {
@@ -176,6 +184,7 @@ mod tests {
             ("cc -O2 -Wall -I inc -D A=1 -fPIC -MD -MF a.d -c a.c -o a.o", None),
             ("cc a.o libz.so.1.3 -Wl,-z,now -Wl,--as-needed -lm -o app", None),
             ("rustc a.rs --crate-name a -C opt-level=3 --cfg x -L dependency=d", None),
+            ("cc a.o -Xlinker -rpath -Xlinker lib", None),
             ("cc -c a.c @flags", Some("@flags")),
             ("cc a.o -Wl,-z,now,--build-id=uuid", Some("-Wl,--build-id=uuid")),
             ("cc a.o -Wl,@flags", Some("-Wl,@flags")),
@@ -199,6 +208,7 @@ mod tests {
             ("CPATH=/w/app/inc cc -c a.c", [false, true, false]),
             ("cc -c a.c -DROOT=/w/app", [false, false, true]),
             ("cc a.o -Wl,-rpath,/w/app/lib", [false, false, true]),
+            ("cc -ffile-prefix-map=/w=/t -c /w/app/a.c", [true, true, false]),
             ("cc -g -c a.c", [true, false, false]),
             ("cc -g -ffile-prefix-map=/w/app=. -c /w/app/a.c", [false, false, false]),
             ("cc -g -ffile-prefix-map=/w/app/src=. -c a.c", [true, false, false]),

@@ -144,14 +144,14 @@ impl History {
     }
 
     pub(super) fn origins(&self) -> Origins {
-        self.read("origins 1")
+        self.read("origins 2")
     }
 
     pub(super) fn add_origins(&self, generated: &Generated) {
         if !generated.files.is_empty() {
             let mut origins = self.origins();
             origins.add(generated);
-            let _ = self.write("origins 1", &origins);
+            let _ = self.write("origins 2", &origins);
         }
     }
 

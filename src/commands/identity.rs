@@ -5,6 +5,7 @@ use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 
 use super::variables::Variables;
+use crate::observe;
 
 /// The limits that are in a key, each with the value from which on it counts as no limit. Editors
 /// and agents raise that on open files, and that on processes follows from the size of the memory.
@@ -24,22 +25,42 @@ const MIN_FILE_BYTES: u64 = 1 << 30;
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Identity {
     umask: u32,
+    ignores_broken_pipes: bool,
+    /// Whether `uname` names another architecture, as under `linux32`.
+    has_personality: bool,
     /// The soft values of [`LIMITS`].
     limits: [u64; LIMITS.len()],
+    /// Their hard values, up to which a program can raise them.
+    hard_limits: [u64; LIMITS.len()],
 }
 
 impl Identity {
     pub(super) fn current() -> Self {
         let limit = |(resource, _, most)| getrlimit(resource).current.unwrap_or(most).min(most);
-        Self { umask: umask(), limits: LIMITS.map(limit) }
+        let hard = |(resource, _, most)| getrlimit(resource).maximum.unwrap_or(most).min(most);
+        let machine = rustix::system::uname().machine().to_bytes().to_owned();
+        Self {
+            umask: umask(),
+            ignores_broken_pipes: observe::ignores_broken_pipes(),
+            has_personality: machine != std::env::consts::ARCH.as_bytes(),
+            limits: LIMITS.map(limit),
+            hard_limits: LIMITS.map(hard),
+        }
     }
 
     pub(super) fn add_to(self, variables: &mut Variables) {
         variables.add_setting("umask", &self.umask.to_le_bytes());
         variables.add_setting("being root", &[rustix::process::geteuid().is_root().into()]);
-        for ((_, name, most), limit) in LIMITS.into_iter().zip(self.limits) {
-            if limit < most {
-                variables.add_setting(name, &limit.to_le_bytes());
+        if self.ignores_broken_pipes {
+            variables.add_setting("ignoring SIGPIPE", &[]);
+        }
+        if self.has_personality {
+            variables.add_setting("another architecture's name", &[]);
+        }
+        let values = self.limits.into_iter().zip(self.hard_limits);
+        for ((_, name, most), (soft, hard)) in LIMITS.into_iter().zip(values) {
+            if soft < most {
+                variables.add_setting(name, &[soft.to_le_bytes(), hard.to_le_bytes()].concat());
             }
         }
     }

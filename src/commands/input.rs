@@ -72,6 +72,8 @@ pub(super) enum Kind {
 pub(super) const HOST_NAME: &str = "the host name";
 pub(super) const KERNEL: &str = "the kernel's release";
 pub(super) const PROCESSOR: &str = "the kind of processor";
+/// Followed by a path below `/proc/sys`.
+pub(super) const KERNEL_SETTING: &str = "the kernel's setting ";
 pub(super) const OUTPUT_WIDTH: &str = "the width of the terminal";
 pub(super) const INPUT_WIDTH: &str = "the width of the input's terminal";
 /// The name of the input for all variables of a part, except those that any shell changes.
@@ -385,6 +387,11 @@ pub(super) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
             let fields = ["vendor_id", "cpu family", "model", "flags", "Features", "CPU "];
             let lines = info.lines().filter(|line| fields.iter().any(|it| line.starts_with(it)));
             lines.collect::<BTreeSet<_>>().into_iter().flat_map(str::bytes).collect()
+        }
+        _ if let Some(setting) = name.strip_prefix(KERNEL_SETTING) => {
+            // The name may come from another machine, and must not lead elsewhere.
+            let path = (!setting.contains("..")).then(|| format!("/proc/sys/{setting}"));
+            path.and_then(|path| fs::read(path).ok()).unwrap_or_default()
         }
         _ => name.strip_prefix(libraries::INPUT_PREFIX).map(libraries::entries).unwrap_or_default(),
     }

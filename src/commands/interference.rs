@@ -24,6 +24,7 @@ impl Writes {
         self.0.borrow_mut().on_access();
     }
 
+    /// Also empties the kernel's queue.
     pub(super) fn mark(&self) -> Mark {
         Mark(self.0.borrow_mut().interferences().len())
     }
@@ -52,6 +53,10 @@ impl Writes {
                 _ => {}
             }
         }
-        Ok(())
+        let dirs: HashSet<_> = outputs.iter().filter_map(|path| path.parent()).collect();
+        match dirs.into_iter().find(|dir| watch.is_replaced(dir)) {
+            Some(dir) => Err(Unrecordable::ChangedDuringRun(dir.to_owned())),
+            None => Ok(()),
+        }
     }
 }

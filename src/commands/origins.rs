@@ -11,10 +11,12 @@ use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::input::Input;
+use super::settings::Environment;
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
 
@@ -28,6 +30,8 @@ pub(super) struct Recipe {
     pub(super) tool: String,
     /// Indices into a table of sources, which many recipes share.
     pub(super) sources: Vec<u32>,
+    /// Whether the job may have run code of the project, which can read any variable.
+    pub(super) runs_own_code: bool,
 }
 
 /// Recipes with their table of sources.
@@ -51,8 +55,8 @@ pub(super) enum Origin {
 pub(super) struct Generated {
     pub(super) files: Vec<(PathBuf, Origin)>,
     pub(super) recipes: Recipes,
-    /// For each recipe, the hash of the variables that affected it.
-    pub(super) settings: Vec<Digest>,
+    /// For each recipe, the variables with which its tool ran.
+    pub(super) environments: Vec<Arc<Environment>>,
 }
 
 /// The generated files of one workspace.
@@ -60,8 +64,9 @@ pub(super) struct Generated {
 pub(super) struct Origins {
     files: HashMap<OsString, (Stamp, Origin)>,
     pub(super) recipes: Recipes,
-    /// See [`Generated::settings`].
-    pub(super) settings: Vec<Digest>,
+    /// For each recipe, an index into `environments`. Most recipes share a few of them.
+    environment_of: Vec<u32>,
+    environments: Vec<Environment>,
 }
 
 impl Recipes {
@@ -84,6 +89,7 @@ impl RecipesBuilder {
     pub(super) fn add(
         &mut self,
         tool: &str,
+        runs_own_code: bool,
         sources: impl Iterator<Item = (Input, Digest)>,
     ) -> u32 {
         let table = &mut self.built.sources;
@@ -96,7 +102,7 @@ impl RecipesBuilder {
         let mut sources: Vec<_> = sources.map(intern).collect();
         sources.sort_unstable();
         sources.dedup();
-        self.built.recipes.push(Recipe { tool: tool.to_owned(), sources });
+        self.built.recipes.push(Recipe { tool: tool.to_owned(), sources, runs_own_code });
         index(self.built.recipes.len() - 1)
     }
 
@@ -108,8 +114,9 @@ impl RecipesBuilder {
         copied: &mut HashMap<u32, u32>,
     ) -> u32 {
         *copied.entry(recipe).or_insert_with(|| {
-            let tool = from.recipes.get(recipe as usize).map_or("", |it| &it.tool);
-            self.add(tool, from.sources_of(recipe).map(|(_, source)| source.clone()))
+            let old = from.recipes.get(recipe as usize);
+            let (tool, runs_own_code) = old.map_or(("", true), |it| (&it.tool, it.runs_own_code));
+            self.add(tool, runs_own_code, from.sources_of(recipe).map(|(_, source)| source.clone()))
         })
     }
 }
@@ -119,6 +126,11 @@ impl Origins {
     pub(super) fn of(&self, path: &Path) -> Option<Origin> {
         let (known, origin) = self.files.get(path.as_os_str())?;
         (stamp(path) == Some(*known)).then_some(*origin)
+    }
+
+    /// The variables with which the tool of a recipe ran.
+    pub(super) fn environment(&self, recipe: u32) -> Option<&Environment> {
+        self.environments.get(*self.environment_of.get(recipe as usize)? as usize)
     }
 
     /// Adds the files of a run, and drops the files and recipes that are outdated.
@@ -132,21 +144,36 @@ impl Origins {
             Some((path.as_os_str().to_owned(), (stamp(path)?, *origin)))
         };
         let new_files = new.files.iter().filter_map(stamped).collect();
+        let old_files = std::mem::take(&mut old.files);
         let mut builder = RecipesBuilder::default();
-        for (files, recipes, settings) in
-            [(old.files, &old.recipes, &old.settings), (new_files, &new.recipes, &new.settings)]
-        {
-            let mut copied = HashMap::new();
-            for (path, (stamp, mut origin)) in files {
-                if let Origin::Built(recipe) = origin {
-                    let Some(settings) = settings.get(recipe as usize) else { continue };
-                    origin = Origin::Built(builder.copy(recipes, recipe, &mut copied));
-                    self.settings.resize(builder.built.recipes.len(), *settings);
-                }
-                self.files.insert(path, (stamp, origin));
-            }
-        }
+        self.insert(old_files, &old.recipes, &|recipe| old.environment(recipe), &mut builder);
+        let of_new = |recipe: u32| new.environments.get(recipe as usize).map(|it| &**it);
+        self.insert(new_files, &new.recipes, &of_new, &mut builder);
         self.recipes = builder.built;
+    }
+
+    fn insert<'a>(
+        &mut self,
+        files: HashMap<OsString, (Stamp, Origin)>,
+        recipes: &Recipes,
+        environment_of: &dyn Fn(u32) -> Option<&'a Environment>,
+        builder: &mut RecipesBuilder,
+    ) {
+        let mut copied = HashMap::new();
+        for (path, (stamp, mut origin)) in files {
+            if let Origin::Built(recipe) = origin {
+                let Some(environment) = environment_of(recipe) else { continue };
+                origin = Origin::Built(builder.copy(recipes, recipe, &mut copied));
+                if self.environment_of.len() < builder.built.recipes.len() {
+                    let known = self.environments.iter().position(|it| it == environment);
+                    self.environment_of.push(index(known.unwrap_or(self.environments.len())));
+                    if known.is_none() {
+                        self.environments.push(environment.clone());
+                    }
+                }
+            }
+            self.files.insert(path, (stamp, origin));
+        }
     }
 }
 

@@ -99,6 +99,13 @@ impl PartRule {
         (self.with.is_empty() || has_any(&self.with)) && !has_any(&self.unless)
     }
 
+    /// Whether its tool is a compiler whose arguments count, if that runs under `outer`. Those that
+    /// a compiler gives to its own programs, or to itself, follow from the ones that it got.
+    pub(super) fn drives(&self, outer: Option<&Self>) -> bool {
+        let is_inner = outer.is_some_and(|outer| self.never.is_some() || std::ptr::eq(self, outer));
+        self.kind == PartKind::Compiler && self.children.is_empty() && !is_inner
+    }
+
     pub(super) fn is_dependency_file(&self, path: &Path) -> bool {
         any_matches(&self.dependency_files, path.file_name().unwrap_or_default().as_encoded_bytes())
     }

@@ -8,17 +8,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::memo::state::BaseDirs;
 
-/// Whether a name matches one of the patterns, each of which may contain one `*`.
+/// Whether a name matches one of the patterns, in which `*` stands for any text.
 pub(super) fn any_matches(patterns: &[String], name: impl AsRef<[u8]>) -> bool {
     patterns.iter().any(|pattern| matches(pattern, name.as_ref()))
 }
 
 fn matches(pattern: &str, name: &[u8]) -> bool {
-    match pattern.split_once('*') {
-        Some((start, end)) => {
-            name.strip_prefix(start.as_bytes()).is_some_and(|rest| rest.ends_with(end.as_bytes()))
-        }
-        None => pattern.as_bytes() == name,
+    let Some((start, rest)) = pattern.split_once('*') else { return pattern.as_bytes() == name };
+    let Some(name) = name.strip_prefix(start.as_bytes()) else { return false };
+    match rest.split_once('*') {
+        None => name.ends_with(rest.as_bytes()),
+        // The first place where the middle fits leaves the most room for what follows.
+        Some((middle, _)) => memchr::memmem::find(name, middle.as_bytes())
+            .is_some_and(|at| matches(&rest[middle.len()..], &name[at + middle.len()..])),
     }
 }
 
@@ -163,6 +165,12 @@ impl Glob {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_star_stands_for_any_text() {
+        assert!(matches("*-gcc-*", b"x86_64-linux-gnu-gcc-12") && matches("a*b*c", b"abc"));
+        assert!(!matches("*-gcc-*", b"x-gcc") && !matches("a*b*bc", b"abc"));
+    }
 
     #[test]
     fn all_spellings_of_a_folder_mean_its_contents_at_the_root() {

@@ -19,7 +19,7 @@ use super::signatures;
 use crate::id::Digest;
 use crate::memo::entry::Key;
 
-/// What is known about one tool. Names and arguments may contain one `*`.
+/// What is known about one tool. Names and arguments may contain `*`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Profile {
@@ -171,6 +171,14 @@ pub(super) struct Build {
     pub(super) scripts: Vec<String>,
     /// Further variables that affect what is built.
     pub(super) variables: Vec<String>,
+    /// The ends of the paths of files in which it finds variables for its jobs.
+    pub(super) settings: Vec<String>,
+}
+
+impl Build {
+    pub(super) fn is_setting(&self, path: &Path) -> bool {
+        self.settings.iter().any(|end| path.ends_with(end))
+    }
 }
 
 /// Where a build tool's outputs are.
@@ -372,12 +380,14 @@ static PARSED: LazyLock<Vec<Profile>> = LazyLock::new(|| {
 const BUILT_IN: &[&str] = &[
     include_str!("profiles/system.toml"),
     include_str!("profiles/bash.toml"),
+    include_str!("profiles/binutils.toml"),
     include_str!("profiles/cc.toml"),
     include_str!("profiles/cmake.toml"),
     include_str!("profiles/compilers.toml"),
     include_str!("profiles/coverage.toml"),
     include_str!("profiles/ctest.toml"),
     include_str!("profiles/eslint.toml"),
+    include_str!("profiles/evalmesh.toml"),
     include_str!("profiles/go.toml"),
     include_str!("profiles/js-tests.toml"),
     include_str!("profiles/just.toml"),

@@ -66,7 +66,12 @@ impl<'a> Plan<'a> {
             let is_special = fs::symlink_metadata(&path).is_ok_and(|it| {
                 it.is_file() && it.nlink() > 1 || !input::attributes(&path).is_empty()
             });
-            if is_special {
+            // Nor whether it would replace a file that it may not write to, or fail.
+            let is_read_only = matches!(change.entry, Entry::File(_))
+                && !is_lock_file
+                && path.is_file()
+                && rustix::fs::access(&path, rustix::fs::Access::WRITE_OK).is_err();
+            if is_special || is_read_only {
                 return None;
             }
             let is_overwritten = match &change.entry {
@@ -75,7 +80,7 @@ impl<'a> Plan<'a> {
             };
             if is_overwritten || !is(change.after) {
                 let is_replaceable = is_overwritten || is(change.before) || is_generated();
-                // The command might write into the file, where a replay puts a new one in its place.
+                // The command might write into the file, where a replay replaces it.
                 let is_open = || path.is_file() && observe::is_open(&path, Opened::AtAll);
                 if !is_replaceable
                     || is_open()
@@ -167,9 +172,11 @@ impl Staged<'_> {
         }
         for (path, _) in files.iter().filter(|(path, _)| !pending.contains_key(path)) {
             announce(path, Event::Truncate);
+            // Whoever watches for other writers expects the file to be closed once.
+            drop(File::options().write(true).open(path));
         }
-        for (path, _) in files.iter().filter(|(_, file)| file.is_dated) {
-            announce(path, Event::SetTimes);
+        for (path, file) in files {
+            announce(path, if file.is_dated { Event::SetTimes } else { Event::SetAttributes });
         }
         self.plan.set_times();
         // Set directory modes last, because they may forbid writing.

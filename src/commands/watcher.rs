@@ -179,6 +179,7 @@ struct ChangedPath {
 /// An existing file in a build tool's cache, or one whose time a build tool asked for.
 struct Derived {
     origin: Option<Origin>,
+    version: Version,
     is_in_cache: bool,
     /// The unit that accessed it first.
     unit: UnitId,
@@ -212,6 +213,13 @@ impl EventSink for Watcher<'_> {
         if !self.processes.traits().profiles.iter().any(|profile| profile.counts_processors) {
             self.track_processor();
         }
+    }
+
+    fn on_kernel_setting(&mut self, name: &str) {
+        self.add_other_input(Input::new(
+            Kind::Machine,
+            [super::input::KERNEL_SETTING, name].concat(),
+        ));
     }
 
     fn on_terminal_size(&mut self, is_output: bool) {
@@ -248,12 +256,13 @@ impl EventSink for Watcher<'_> {
         let traits = self.processes.traits();
         self.stopwatch.on_event(traits.compiles);
         self.writes.inspect(|writes| writes.on_change(path, change));
-        if let Some(rule) = traits.compiler {
-            self.compilers.on_write(rule);
-        }
         if self.unrecordable.is_none() {
             self.track_change(path, change);
         }
+    }
+
+    fn on_tick(&mut self) {
+        self.writes.map(Writes::mark);
     }
 
     fn on_lock(&mut self, path: &Path) {
@@ -318,7 +327,7 @@ impl<'a> Watcher<'a> {
             origins,
             output: Output::default(),
             progress,
-            processes: Processes::new(question.project.profiles(), compiler),
+            processes: Processes::new(question, compiler),
             current_process: 0,
             unrecordable: None,
             untracked: None,

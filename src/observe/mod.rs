@@ -136,6 +136,8 @@ pub(crate) enum Change<'a> {
     SetAttributes,
     /// Changes the access or modification time of what is there.
     SetTimes,
+    /// Changes the owner, attributes or times of a symlink itself.
+    SetOfLink,
 }
 
 /// An action whose influence on the command's result cannot be expressed as accesses to paths.
@@ -221,6 +223,8 @@ pub(crate) trait EventSink {
     fn on_untracked(&mut self, what: Untracked);
     /// A process is about to open `/proc/cpuinfo`.
     fn on_processor_info(&mut self);
+    /// A process is about to read a file below `/proc/sys`, such as `vm/overcommit_memory`.
+    fn on_kernel_setting(&mut self, _name: &str) {}
     /// A process asks for the size of a terminal: that of its output, or else that of its input.
     fn on_terminal_size(&mut self, _is_output: bool) {}
     /// A process signals or inspects the process with this number, or else uses a socket or a
@@ -228,6 +232,8 @@ pub(crate) trait EventSink {
     fn on_contact(&mut self, _other: Option<usize>) {}
     /// A process takes, tests or releases a lock on a file.
     fn on_lock(&mut self, _path: &Path) {}
+    /// Called a few times a second, also while the command is silent.
+    fn on_tick(&mut self) {}
     /// Whether a stand-in should run in place of the program that was just announced. It is not
     /// asked where that is impossible, and the stand-in may fail to appear.
     fn wants_stand_in(&mut self) -> bool {
@@ -310,6 +316,22 @@ pub(crate) fn is_open(path: &Path, how: Opened) -> bool {
 /// Whether the resource limits of this process let it be a stand-in.
 pub(crate) fn has_room_for_stand_in() -> bool {
     system::has_room_for_stand_in(std::process::id())
+}
+
+/// Whether this process is the leader of its process group.
+pub(crate) fn leads_process_group() -> bool {
+    system::leads_process_group()
+}
+
+/// The descriptors from 3 to 9 that a command with these variables would inherit, except those of a
+/// jobserver. A write to one that is missing fails without an event.
+pub(crate) fn low_descriptors(env: &[(OsString, OsString)]) -> Vec<RawFd> {
+    system::low_descriptors(env)
+}
+
+/// Whether this process was started with `SIGPIPE` ignored, as its commands then are.
+pub(crate) fn ignores_broken_pipes() -> bool {
+    system::was_sigpipe_ignored()
 }
 
 /// Whether an input is known to be empty, like `/dev/null`.

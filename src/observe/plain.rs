@@ -4,6 +4,7 @@
 //! Two threads read standard output and error, and a third waits for the exit. They send events to
 //! the calling thread, which owns the [`EventSink`].
 
+use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
@@ -45,6 +46,10 @@ impl WriteWatch {
 
     pub(crate) fn on_access(&mut self) {}
 
+    pub(crate) fn is_replaced(&mut self, _: &Path) -> bool {
+        false
+    }
+
     pub(crate) fn interferences(&mut self) -> &[Interference] {
         &self.found
     }
@@ -58,6 +63,21 @@ pub(super) fn obstacle() -> Option<Obstacle> {
 
 /// Always `false`: it cannot be told on these systems.
 pub(super) fn is_open(_: &Path, _: Opened) -> bool {
+    false
+}
+
+/// Always empty: they are not known on these systems.
+pub(super) fn low_descriptors(_: &[(OsString, OsString)]) -> Vec<std::os::fd::RawFd> {
+    Vec::new()
+}
+
+/// Always `false`: it cannot be told on these systems.
+pub(super) fn was_sigpipe_ignored() -> bool {
+    false
+}
+
+/// Always `false`: only stand-ins ask.
+pub(super) fn leads_process_group() -> bool {
     false
 }
 

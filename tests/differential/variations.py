@@ -35,7 +35,7 @@ ENOUGH_TRIALS = 25
 COLUMNS = ["trials", "runs", "hits", "parts", "disturbed", "unsteady", "rewrapped", "differences"]
 LEGEND = """hits: of whole commands; parts: cached parts; disturbed: runs that waited at both gates;
 unsteady: runs in which an item was left out, because it differs between two bare runs;
-rewrapped: runs after which a dependency file has other line breaks"""
+rewrapped: runs after which a dependency file has other line breaks, which is no difference"""
 
 
 def parse_arguments():
@@ -47,9 +47,6 @@ def parse_arguments():
     parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)) + 1)
     parser.add_argument("--kind", choices=projects.KINDS, help="only this kind of project")
     parser.add_argument("--verbose", action="store_true", help="also print the equal trials")
-    parser.add_argument(
-        "--allow-rewrapped", action="store_true", help="accept other line breaks in .d files"
-    )
     arguments = parser.parse_args()
     if arguments.jobs < 1 or (arguments.trials is not None and arguments.trials < 1):
         parser.error("--trials and --jobs must be positive")

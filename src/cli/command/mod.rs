@@ -190,15 +190,10 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
         let host = options.host(Arc::clone(&client), accept, &data_dir)?;
         if options.explain {
-            let lines = explain::explain(&host, &data_dir, &question).await?;
-            let lines = lines.iter().map(|line| format!("{}\n", one_line(line)));
-            return print_text(&lines.collect::<Vec<_>>().concat()).map(|()| exit::OK);
+            return print_explanation(&host, &data_dir, &question).await;
         }
         if options.forget {
-            let ids = commands::forget(&host, &data_dir, &question).await?;
-            print_text(if ids.is_empty() { "there was no answer\n" } else { "retracted\n" })?;
-            super::forget::note_reach(client.call(Call::RetractedHereOnly(ids)).await.ok());
-            return Ok(exit::OK);
+            return forget(&client, &host, &data_dir, &question).await;
         }
         let on_wait = |runner: &str| {
             if is_verbose {
@@ -213,15 +208,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
                 {
                     drop(fs::File::create(marker));
                 }
-                let record = match outcome.provenance {
-                    Provenance::Replayed { id, .. } if is_verbose => client.explain(id).await.ok(),
-                    _ => None,
-                };
-                let names = record.as_ref().map(|_| Names::saved(&data_dir));
-                let is_unobserved =
-                    matches!(outcome.provenance, Provenance::Ran(Err(Unrecordable::Obstacle(_))));
-                let is_told = is_verbose || is_unobserved && is_news(&data_dir, OBSTACLE_MARKER);
-                report(&outcome, &question, record.as_ref().zip(names.as_ref()), is_told)
+                conclude(&client, &data_dir, &question, &outcome, is_verbose).await
             }
             Err(error @ (RunError::Node(_) | RunError::Unobservable(_))) if !must_not_run => {
                 uncached(&error.to_string(), false)
@@ -235,6 +222,47 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             Err(error) => Err(Failure::new(exit::FAILED, error.to_string(), None)),
         }
     })
+}
+
+async fn print_explanation(
+    host: &Host,
+    data_dir: &Path,
+    question: &Question,
+) -> Result<u8, Failure> {
+    let lines = explain::explain(host, data_dir, question).await?;
+    let lines = lines.iter().map(|line| format!("{}\n", one_line(line)));
+    print_text(&lines.collect::<Vec<_>>().concat()).map(|()| exit::OK)
+}
+
+async fn forget(
+    client: &Client,
+    host: &Host,
+    data_dir: &Path,
+    question: &Question,
+) -> Result<u8, Failure> {
+    let ids = commands::forget(host, data_dir, question).await?;
+    print_text(if ids.is_empty() { "there was no answer\n" } else { "retracted\n" })?;
+    super::forget::note_reach(client.call(Call::RetractedHereOnly(ids)).await.ok());
+    Ok(exit::OK)
+}
+
+/// Fetches what the [`report`] of an outcome needs, and makes it.
+async fn conclude(
+    client: &Client,
+    data_dir: &Path,
+    question: &Question,
+    outcome: &Outcome,
+    is_verbose: bool,
+) -> Result<u8, Failure> {
+    let record = match outcome.provenance {
+        Provenance::Replayed { id, .. } if is_verbose => client.explain(id).await.ok(),
+        _ => None,
+    };
+    let names = record.as_ref().map(|_| Names::saved(data_dir));
+    let is_unobserved =
+        matches!(outcome.provenance, Provenance::Ran(Err(Unrecordable::Obstacle(_))));
+    let is_told = is_verbose || is_unobserved && is_news(data_dir, OBSTACLE_MARKER);
+    report(outcome, question, record.as_ref().zip(names.as_ref()), is_told)
 }
 
 /// Says what happened, and returns the exit status. What the user has to act on is said even

@@ -49,6 +49,7 @@ impl EventSink for Parts<'_, '_> {
     }
 
     fn on_access(&mut self, path: &Path, how: Access) {
+        self.check_look(path);
         self.each_watcher(|watcher| watcher.on_access(path, how));
     }
 
@@ -68,8 +69,16 @@ impl EventSink for Parts<'_, '_> {
         self.each_watcher(|watcher| watcher.on_processor_info());
     }
 
+    fn on_kernel_setting(&mut self, name: &str) {
+        self.each_watcher(|watcher| watcher.on_kernel_setting(name));
+    }
+
     fn on_terminal_size(&mut self, is_output: bool) {
         self.each_watcher(|watcher| watcher.on_terminal_size(is_output));
+    }
+
+    fn on_tick(&mut self) {
+        self.whole.on_tick();
     }
 
     fn on_lock(&mut self, path: &Path) {
@@ -113,6 +122,21 @@ impl Parts<'_, '_> {
                 watcher.set_current_process(*number);
                 act(watcher);
             });
+        }
+    }
+
+    /// A process that looks at the files of a nested run before that has ended may be waiting for
+    /// them. A replay would skip the states that it waits for.
+    fn check_look(&mut self, path: &Path) {
+        let known = self.processes.get(self.current);
+        for (id, part) in &mut self.running {
+            if !belongs_to(known, *id) && !part.question().is_implicit() {
+                part.with(|watcher| {
+                    if watcher.is_changed(path) {
+                        watcher.mark_unrecordable(Unrecordable::Contact);
+                    }
+                });
+            }
         }
     }
 

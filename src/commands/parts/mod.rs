@@ -165,8 +165,8 @@ impl<'a, 'w> Parts<'a, 'w> {
             }
         }
         self.store.call(cache.find_all_states())?;
-        let (origins, began) = (Arc::clone(&self.origins), self.writes.mark());
-        let running = Running::new(Arc::clone(&question), origins, cache.states, began);
+        let (origins, mark) = (Arc::clone(&self.origins), self.writes.mark());
+        let running = Running::new(Arc::clone(&question), origins, cache.states, mark);
         self.running.insert(self.current, running);
         let known = &mut self.processes[self.current];
         known.parts.push((self.current, 0));

@@ -32,7 +32,11 @@ impl<'a> Watcher<'a> {
                 Kind::Machine if input.name == PROCESSOR => self.track_processor(),
                 Kind::Machine if input.name == OUTPUT_WIDTH => self.on_terminal_size(true),
                 Kind::Machine if input.name == INPUT_WIDTH => self.on_terminal_size(false),
-                Kind::Machine if input.name.starts_with(libraries::INPUT_PREFIX.as_bytes()) => {
+                Kind::Machine
+                    if [libraries::INPUT_PREFIX, input::KERNEL_SETTING]
+                        .iter()
+                        .any(|prefix| input.name.starts_with(prefix.as_bytes())) =>
+                {
                     self.add_other_input(input.clone());
                 }
                 Kind::Machine | Kind::Variable | Kind::Glob => {}

@@ -52,7 +52,7 @@ impl Watcher<'_> {
             // It succeeds only because the directory is empty.
             Change::RemoveDir => self.track_listing(&resolved),
             // After an append or a `chmod`, for example, the old content is part of the result.
-            Change::Write | Change::SetAttributes | Change::SetTimes => {
+            Change::Write | Change::SetAttributes | Change::SetTimes | Change::SetOfLink => {
                 self.track_access(&resolved, Exposure::Content);
             }
             // An exclusive create (`O_EXCL`), often of a scratch file with a random name. If it is
@@ -104,7 +104,7 @@ impl Watcher<'_> {
                 writers = Some(Vec::new());
             }
             Change::Write if !exists(&path) => writers = Some(Vec::new()),
-            Change::Write | Change::SetAttributes | Change::SetTimes => {}
+            Change::Write | Change::SetAttributes | Change::SetTimes | Change::SetOfLink => {}
             Change::Rename { to } => {
                 let Some(to) = self.resolve(to, false) else { return };
                 self.writers.remove(&to);
@@ -164,7 +164,7 @@ impl Watcher<'_> {
                 true
             }
             // Assumed to succeed: it needs no write permission on the parent directory.
-            Change::SetAttributes | Change::SetTimes => false,
+            Change::SetAttributes | Change::SetTimes | Change::SetOfLink => false,
             // All remaining cases add or remove an entry of the parent directory.
             _ => self.is_parent_unwritable(path),
         }
@@ -221,6 +221,7 @@ impl Watcher<'_> {
 
     /// Marks a path as changed, and saves the fingerprint (hash) of its original state.
     fn mark_changed(&mut self, path: &Path) {
+        self.compilers.on_change(self.processes.traits().compiler, path);
         let kind = self.kind(path);
         if matches!(kind, PathKind::Cache(_)) {
             self.note_need(path);

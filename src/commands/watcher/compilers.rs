@@ -17,6 +17,7 @@ use crate::commands::locations::{self, Location};
 use crate::commands::part::PartRule;
 use crate::commands::patterns::any_matches;
 use crate::commands::question::Question;
+use crate::memo::state::BaseDirs;
 
 /// A file without a NUL among so many bytes is text.
 const HEAD_BYTES: u64 = 1024;
@@ -29,8 +30,15 @@ pub(super) struct Compilers<'a>(Vec<Calls<'a>>);
 struct Calls<'a> {
     rule: &'a PartRule,
     given: Given,
-    read: FastSet<PathBuf>,
+    /// The files that it has read, and that have not changed since.
+    searched: FastSet<PathBuf>,
+    /// The files that it has written, and that nothing else has touched since.
+    written: FastSet<PathBuf>,
     has_written: bool,
+    /// The directories in which its sources lie.
+    of_sources: BTreeSet<Location>,
+    /// The directories whose paths are in its sources or outputs.
+    literal: BTreeSet<Location>,
 }
 
 /// What outputs may depend on, although no system call and no search shows it.
@@ -50,24 +58,75 @@ impl<'a> Compilers<'a> {
         self.calls(rule).given.add(given);
     }
 
-    /// Notes that a compiler opens a file. Returns whether the file has options that are unknown.
-    pub(super) fn on_read(&mut self, rule: &'a PartRule, path: &Path) -> bool {
+    /// Notes that a compiler opens a file, which may be gone by the end of the command. Returns
+    /// whether the file has options that are unknown.
+    pub(super) fn on_read(&mut self, rule: &'a PartRule, path: &Path, dirs: &BaseDirs) -> bool {
         let calls = self.calls(rule);
-        if !calls.read.contains(path) {
-            calls.read.insert(path.to_owned());
+        if calls.written.contains(path) || calls.searched.contains(path) || !path.is_file() {
+            return false;
         }
-        let name = path.file_name().unwrap_or_default();
-        let is_excepted = rule.understood.as_ref().is_some_and(|understood| {
-            any_matches(&understood.except_files, name.as_encoded_bytes()) && path.is_file()
+        calls.searched.insert(path.to_owned());
+        calls.search(path, dirs);
+
+        // Precompiled headers may lie in a directory with such a name.
+        let mut names = path.iter().rev().take(2);
+        let excepted = rule.understood.as_ref().and_then(|understood| {
+            names.find(|name| any_matches(&understood.except_files, name.as_encoded_bytes()))
         });
-        if is_excepted {
+        if let Some(name) = excepted {
             calls.given.unknown.get_or_insert_with(|| name.display().to_string());
         }
-        is_excepted
+        excepted.is_some()
     }
 
-    pub(super) fn on_write(&mut self, rule: &'a PartRule) {
-        self.calls(rule).has_written = true;
+    /// Notes that another program opens a file. It may pack or hash the output of a compiler, so
+    /// that the search of the command's own files would not find a path that is in it.
+    pub(super) fn on_read_by_other(&mut self, path: &Path, dirs: &BaseDirs) {
+        for calls in &mut self.0 {
+            let may_have_path = !calls.given.absolute.is_subset(&calls.given.recorded);
+            if may_have_path && calls.written.remove(path) && path.is_file() {
+                let bytes = std::fs::read(path).unwrap_or_default();
+                if !calls.rule.is_dependency_file(path) {
+                    calls.literal.extend(locations::named_in(&bytes, dirs));
+                }
+            }
+        }
+    }
+
+    /// Notes that a file changes. `writer` is the rule of the compiler that changes it.
+    pub(super) fn on_change(&mut self, writer: Option<&'a PartRule>, path: &Path) {
+        for calls in &mut self.0 {
+            calls.searched.remove(path);
+            calls.written.remove(path);
+        }
+        if let Some(rule) = writer {
+            let calls = self.calls(rule);
+            calls.has_written = true;
+            calls.written.insert(path.to_owned());
+        }
+    }
+
+    /// Searches for the clock in what may have been piped to a compiler: the command line, and the
+    /// files of the project that the command has read.
+    pub(super) fn search_piped<'p>(
+        &mut self,
+        argv: &[String],
+        files: &(impl Iterator<Item = &'p PathBuf> + Clone),
+    ) {
+        let is_piped = |calls: &&mut Calls<'_>| {
+            calls.given.compiles_stdin && calls.has_written && !calls.rule.clock_words.is_empty()
+        };
+        for calls in self.0.iter_mut().filter(is_piped) {
+            let unsearched =
+                files.clone().filter(|path| !calls.searched.contains(*path) && path.is_file());
+            let texts = unsearched.filter_map(|path| read_text(path));
+            for text in texts.chain([argv.concat().into_bytes()]) {
+                let occurs = |word: &&String| memmem::find(&text, word.as_bytes()).is_some();
+                if calls.given.clock_word.is_none() {
+                    calls.given.clock_word = calls.rule.clock_words.iter().find(occurs).cloned();
+                }
+            }
+        }
     }
 
     /// Adds what follows from all calls.
@@ -80,8 +139,15 @@ impl<'a> Compilers<'a> {
     fn calls(&mut self, rule: &'a PartRule) -> &mut Calls<'a> {
         let known = self.0.iter().position(|calls| std::ptr::eq(calls.rule, rule));
         let index = known.unwrap_or_else(|| {
-            let (given, read) = Default::default();
-            self.0.push(Calls { rule, given, read, has_written: false });
+            self.0.push(Calls {
+                rule,
+                given: Given::default(),
+                searched: FastSet::default(),
+                written: FastSet::default(),
+                has_written: false,
+                of_sources: BTreeSet::new(),
+                literal: BTreeSet::new(),
+            });
             self.0.len() - 1
         });
         &mut self.0[index]
@@ -89,34 +155,41 @@ impl<'a> Compilers<'a> {
 }
 
 impl Calls<'_> {
-    fn add_hidden(&self, question: &Question, hidden: &mut Hidden) {
-        let (dirs, given, paths) = (&question.dirs, &self.given, &self.rule.hidden_paths);
-        let mut clock_word = given.clock_word.clone();
-        let mut asks_for_path = given.asks_for_path;
-        // Where its sources are, and the paths that are written in them.
-        let (mut of_sources, mut literal) = (BTreeSet::new(), BTreeSet::new());
-        for path in &self.read {
-            let Some(text) = read_text(path) else { continue };
-            let occurs = |word: &&String| memmem::find(&text, word.as_bytes()).is_some();
-            clock_word = clock_word.or_else(|| self.rule.clock_words.iter().find(occurs).cloned());
-            let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-            if !given.absolute.is_empty() && !asks_for_path && !any_matches(&paths.plain_in, name) {
-                asks_for_path = paths.words.iter().any(|word| occurs(&word));
-            }
-            of_sources.extend(Location::of(path, dirs));
-            // A compiler may read the list of dependencies that it has just written.
-            if !self.rule.is_dependency_file(path) {
-                literal.extend(locations::named_in(&text, dirs));
-            }
+    /// Searches a file that the compiler reads, if that is a source.
+    fn search(&mut self, path: &Path, dirs: &BaseDirs) {
+        let Some(text) = read_text(path) else { return };
+        let (given, paths, location) =
+            (&mut self.given, &self.rule.hidden_paths, Location::of(path, dirs));
+        let occurs = |word: &&String| memmem::find(&text, word.as_bytes()).is_some();
+        if given.clock_word.is_none() {
+            given.clock_word = self.rule.clock_words.iter().find(occurs).cloned();
         }
-        hidden.clock_word = hidden.clock_word.take().or(clock_word);
+        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        let is_plain = location.is_none() && any_matches(&paths.plain_in, name);
+        given.asks_for_path =
+            given.asks_for_path || !is_plain && paths.words.iter().any(|it| occurs(&it));
+        self.of_sources.extend(location);
+        self.literal.extend(locations::named_in(&text, dirs));
+
+        // A map of `/app` also replaces the beginning of `/app-deps`.
+        let workspace = dirs.workspace.as_os_str().as_encoded_bytes();
+        let is_beside = location != Some(Location::Workspace);
+        if is_beside && path.as_os_str().as_encoded_bytes().starts_with(workspace) {
+            self.literal.insert(Location::Workspace);
+        }
+    }
+
+    fn add_hidden(&self, question: &Question, hidden: &mut Hidden) {
+        let (dirs, given) = (&question.dirs, &self.given);
+        hidden.clock_word = hidden.clock_word.take().or_else(|| given.clock_word.clone());
         // It was only asked a question, such as for its version.
         if !self.has_written && question.part.is_none() {
             return;
         }
 
-        hidden.locations.extend(given.as_data.union(&literal));
-        if asks_for_path {
+        hidden.locations.extend(given.as_data.union(&self.literal));
+        let mut of_sources = self.of_sources.clone();
+        if given.asks_for_path {
             hidden.locations.extend(given.absolute.intersection(&of_sources));
         }
         // Only the compiler of a part is known to run in the directory of the question.
@@ -134,10 +207,6 @@ impl Calls<'_> {
 
 /// The content of a regular file, unless that is binary.
 fn read_text(path: &Path) -> Option<Vec<u8>> {
-    // Opening a named pipe would block.
-    if !path.is_file() {
-        return None;
-    }
     let (mut file, mut text) = (File::open(path).ok()?, Vec::new());
     (&mut file).take(HEAD_BYTES).read_to_end(&mut text).ok()?;
     // An archive begins with a table in text.

@@ -98,6 +98,9 @@ impl Watcher<'_> {
     /// Returns the inputs and outputs of the exited command, or why its answer cannot be recorded.
     pub(in crate::commands) fn finish(mut self) -> Result<Observed, Unrecordable> {
         let dirs = &self.question.dirs;
+        if let Some(path) = self.replaced_derived_file() {
+            return Err(Unrecordable::ChangedDuringRun(path.to_owned()));
+        }
         let (written, mut changes) = self.written_or_removed()?;
         let (mut inputs, listings) = (self.accessed_inputs()?, self.listing_inputs()?);
         inputs.extend(listings.values().cloned());
@@ -117,6 +120,8 @@ impl Watcher<'_> {
         if doubt.is_some() {
             self.add_times(&mut inputs);
         }
+        let own = read.iter().filter(|path| path.starts_with(&dirs.workspace));
+        self.compilers.search_piped(&self.question.argv, &own);
         let inside = read.into_iter().filter(|path| path.starts_with(&dirs.workspace));
         let inside = inside.filter(|path| self.relocated(path).is_none());
         let read = inside.map(|path| (path.clone(), self.rules.is_installed(&path))).collect();

@@ -8,6 +8,8 @@ use crate::commands::compile::Given;
 use crate::commands::input::{Input, Kind};
 use crate::commands::libraries;
 use crate::commands::part::PartRule;
+use crate::commands::profile::Contents;
+use crate::commands::rules::PathKind;
 use crate::observe::{Access, Program};
 
 impl<'a> Watcher<'a> {
@@ -46,19 +48,37 @@ impl<'a> Watcher<'a> {
 
     /// Examines a file that is read or executed. `named` is its path with symlinks.
     pub(super) fn track_opening(&mut self, named: &Path, resolved: &Path, access: Access) {
-        if let Some(rule) = self.processes.traits().compiler
-            && self.compilers.on_read(rule, resolved)
-        {
-            self.track_processor();
+        let (compiler, dirs) = (self.processes.traits().compiler, &self.question.dirs);
+        match compiler {
+            Some(rule) if self.compilers.on_read(rule, resolved, dirs) => self.track_processor(),
+            Some(_) => {}
+            None => self.compilers.on_read_by_other(resolved, dirs),
         }
+        self.track_own_code(compiler, resolved, access);
         if access == Access::Execute && self.question.part.is_some() {
             self.executed.insert(resolved.to_owned());
         }
         // The loader tries the path from its index, or else the default directories.
         let name = named.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let is_library = name.ends_with(".so") || name.contains(".so.");
+        let is_library = name.split('.').skip(1).any(|extension| extension == "so");
         if access == Access::Read && is_library && !self.rules.is_installed(named) {
             self.track_library(name);
+        }
+    }
+
+    /// Notes whether a job runs code of the project. Any file may be code to an interpreter.
+    fn track_own_code(&mut self, compiler: Option<&PartRule>, path: &Path, access: Access) {
+        let may_run = compiler.is_none_or(|rule| {
+            let is_macro = rule.loads_macros && path.extension().is_some_and(|it| it == "so");
+            is_macro || access == Access::Execute
+        });
+        if may_run
+            && self.processes.tool().is_none()
+            && (path.starts_with(&self.question.dirs.workspace)
+                || self.kind(path) == PathKind::Cache(Contents::Built))
+        {
+            let unit = self.processes.unit();
+            self.processes.units[unit].runs_own_code = true;
         }
     }
 

@@ -9,11 +9,14 @@ use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 
-use crate::commands::part::{PartKind, PartRule};
+use crate::commands::part::PartRule;
 use crate::commands::patterns::any_matches;
 use crate::commands::profile::{Build, GitUse, Profile, Profiles, find_option, is_check};
+use crate::commands::question::Question;
 use crate::commands::settings::Environment;
+use crate::memo::state::BaseDirs;
 use crate::observe::{Process, Program};
 
 /// An index into [`Processes::units`].
@@ -55,12 +58,14 @@ pub(super) struct Unit<'a> {
     pub(super) has_written: bool,
     /// Whether it or a unit below it has used something that cannot be tracked.
     pub(super) is_tainted: bool,
+    /// Whether it may have run code of the project, which can read any variable.
+    pub(super) runs_own_code: bool,
 }
 
 pub(super) struct Tool<'a> {
     pub(super) profile: &'a Profile,
     pub(super) build: &'a Build,
-    pub(super) env: Environment,
+    pub(super) env: Arc<Environment>,
 }
 
 /// Something that a unit used.
@@ -74,6 +79,7 @@ pub(super) enum Use {
 
 pub(super) struct Processes<'a> {
     profiles: Profiles<'a>,
+    dirs: &'a BaseDirs,
     /// The traits of a process whose parent is not known.
     root: Rc<Traits<'a>>,
     /// By the number under which the observer announced each process.
@@ -88,10 +94,11 @@ pub(super) struct Processes<'a> {
 
 impl<'a> Processes<'a> {
     /// `compiler` is the rule of the command, if that is a compiler.
-    pub(super) fn new(profiles: Profiles<'a>, compiler: Option<&'a PartRule>) -> Self {
+    pub(super) fn new(question: &'a Question, compiler: Option<&'a PartRule>) -> Self {
         let root = Rc::new(Traits { compiler, ..Traits::default() });
         Self {
-            profiles,
+            profiles: question.project.profiles(),
+            dirs: &question.dirs,
             all: Vec::new(),
             current: (Rc::clone(&root), ROOT),
             root,
@@ -200,7 +207,9 @@ impl<'a> Processes<'a> {
         let mut profiles = self.profiles.of(&[&names[0], &names[1]], args);
         // A compiler vouches for the programs that it starts, which are large to search.
         profiles.retain(|(profile, _)| {
-            parent.compiles && profile.parts.is_empty() || profile.identifies(&program.executable)
+            let is_vouched_for =
+                parent.compiles && profile.parts.iter().all(|it| it.never.is_some());
+            is_vouched_for || profile.identifies(&program.executable)
         });
         traits.is_in_check = parent.is_in_check || is_check(&profiles, false);
         for (profile, own_args) in profiles {
@@ -208,9 +217,7 @@ impl<'a> Processes<'a> {
                 traits.first_probe = RefCell::new(Some(folder.into()));
             }
             traits.compiles |= profile.compiles;
-            let is_own_compiler =
-                |rule: &&PartRule| rule.kind == PartKind::Compiler && rule.children.is_empty();
-            if let Some(rule) = profile.parts.iter().find(is_own_compiler) {
+            if let Some(rule) = profile.parts.iter().find(|rule| rule.drives(parent.compiler)) {
                 (traits.compiler, traits.is_driver) = (Some(rule), true);
             }
             let found = profile.always_runs_with(own_args, &variable);
@@ -220,7 +227,7 @@ impl<'a> Processes<'a> {
                 traits.git = traits.git.max(profile.git);
             }
             if let (Some(build), None) = (&profile.build, &self.units[unit].tool) {
-                let env = Environment::new(&program.env, args);
+                let env = Arc::new(Environment::new(&program.env, args, self.dirs));
                 unit = self.add_unit(unit, Some(Tool { profile, build, env }));
             }
             traits.profiles.push(profile);

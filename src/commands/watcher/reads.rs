@@ -82,7 +82,8 @@ impl Watcher<'_> {
             PathKind::Ordinary | PathKind::Temporary => {
                 let targets = self.processes.tool().map(|tool| tool.build.targets);
                 // A build tool asks for the time of every file, which says nothing about one job.
-                if targets.is_none() || exposure == Exposure::Content {
+                if targets.is_none() || exposure == Exposure::Content || self.is_tool_setting(path)
+                {
                     self.processes.add_use(|| Use::Path(path.into()));
                 }
                 if self.is_changed(path) {
@@ -99,6 +100,11 @@ impl Watcher<'_> {
         if self.accessed.len() + self.listed.len() > MAX_INPUTS {
             self.mark_unrecordable(Unrecordable::TooManyInputs);
         }
+    }
+
+    /// Whether the current process is a build tool, and `path` has the name of one of its settings.
+    fn is_tool_setting(&self, path: &Path) -> bool {
+        self.processes.tool().is_some_and(|tool| tool.build.is_setting(path))
     }
 
     /// Fingerprints a path as far as the command has now seen it.
@@ -188,8 +194,8 @@ impl Watcher<'_> {
     fn track_derived(&mut self, path: &Path, is_in_cache: bool, exposure: Exposure) {
         let unit = self.processes.unit();
         if !self.derived.contains_key(path) && path.is_file() {
-            let origin = self.origins.of(path);
-            let derived = Derived { origin, is_in_cache, unit, readers: Vec::new() };
+            let (version, origin) = (Version::of(path), self.origins.of(path));
+            let derived = Derived { origin, version, is_in_cache, unit, readers: Vec::new() };
             self.derived.insert(path.to_owned(), derived);
         }
         let is_read_by_job = exposure == Exposure::Content && self.processes.tool().is_none();

@@ -44,6 +44,12 @@ impl Version {
         }
     }
 
+    /// Whether `path` is this file, as far as its origin depends on that.
+    fn is_same_file(mut self, path: &Path) -> bool {
+        self.link();
+        self.is_same(Self::of(path))
+    }
+
     fn is_same(self, now: Self) -> bool {
         match (self, now) {
             // Each name that comes or goes changes the ctime, as in the stores of pnpm and uv.
@@ -65,6 +71,13 @@ impl Watcher<'_> {
             _ => accessed.version.is_same(now),
         };
         !is_same && !self.is_own_change(path) && !self.rules.is_disposable(path)
+    }
+
+    /// A generated file that the command took for current, and that another build has replaced.
+    pub(super) fn replaced_derived_file(&self) -> Option<&Path> {
+        let mut files = self.derived.iter().filter(|(path, _)| !self.is_own_change(path));
+        let replaced = files.find(|(path, it)| it.is_in_cache && !it.version.is_same_file(path));
+        replaced.map(|(path, _)| path.as_path())
     }
 
     /// Compares a directory that the command lists again with its first listing.

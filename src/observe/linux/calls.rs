@@ -50,6 +50,9 @@ pub(super) enum Syscall {
     AccessFd(Access, ArgIndex),
     /// Changes what is at a path.
     Change(Change<'static>, PathArg),
+    /// The same, but of a symlink itself if there are no `flags`, or they have
+    /// `AT_SYMLINK_NOFOLLOW`.
+    ChangeOrOfLink { how: Change<'static>, flags: Option<ArgIndex>, path: PathArg },
     /// Changes the permissions, owner or extended attributes of a file by its descriptor.
     SetFdAttributes { fd: ArgIndex },
     /// Takes, tests or releases a lock on the file in the first argument.
@@ -193,6 +196,16 @@ const fn always(number: c_long, call: Syscall) -> Row {
     (number, When::Always, call)
 }
 
+/// The row of a [`Syscall::ChangeOrOfLink`].
+const fn or_of_link(
+    number: c_long,
+    how: Change<'static>,
+    path: PathArg,
+    flags: Option<ArgIndex>,
+) -> Row {
+    always(number, Syscall::ChangeOrOfLink { how, flags, path })
+}
+
 /// All rows. The filter searches them linearly, so frequent calls come first.
 pub(super) fn table() -> impl Iterator<Item = &'static Row> {
     STDIN_READS.iter().chain(LEGACY).chain(ACCESSES).chain(CHANGES).chain(EXTERNAL)
@@ -273,7 +286,7 @@ const LEGACY: &[Row] = &[
     always(libc::SYS_rmdir, Syscall::Change(Change::RemoveDir, path(0))),
     always(libc::SYS_chmod, Syscall::Change(Change::SetAttributes, path(0))),
     always(libc::SYS_chown, Syscall::Change(Change::SetAttributes, path(0))),
-    always(libc::SYS_lchown, Syscall::Change(Change::SetAttributes, path(0))),
+    or_of_link(libc::SYS_lchown, Change::SetAttributes, path(0), None),
     always(libc::SYS_utime, Syscall::Change(Change::SetTimes, path(0))),
     always(libc::SYS_utimes, Syscall::Change(Change::SetTimes, path(0))),
     always(libc::SYS_futimesat, Syscall::Change(Change::SetTimes, at(0))),
@@ -319,16 +332,16 @@ const CHANGES: &[Row] = &[
     always(libc::SYS_unlinkat, Syscall::UnlinkAt { flags: 2, path: at(0) }),
     always(libc::SYS_truncate, Syscall::Change(Change::Write, path(0))),
     always(libc::SYS_fchmodat, Syscall::Change(Change::SetAttributes, at(0))),
-    always(recent::FCHMODAT2, Syscall::Change(Change::SetAttributes, at(0))),
-    always(libc::SYS_fchownat, Syscall::Change(Change::SetAttributes, at(0))),
-    always(libc::SYS_utimensat, Syscall::Change(Change::SetTimes, at(0))),
+    or_of_link(recent::FCHMODAT2, Change::SetAttributes, at(0), Some(3)),
+    or_of_link(libc::SYS_fchownat, Change::SetAttributes, at(0), Some(4)),
+    or_of_link(libc::SYS_utimensat, Change::SetTimes, at(0), Some(3)),
     always(libc::SYS_setxattr, Syscall::Change(Change::SetAttributes, path(0))),
-    always(libc::SYS_lsetxattr, Syscall::Change(Change::SetAttributes, path(0))),
+    or_of_link(libc::SYS_lsetxattr, Change::SetAttributes, path(0), None),
     always(libc::SYS_removexattr, Syscall::Change(Change::SetAttributes, path(0))),
-    always(libc::SYS_lremovexattr, Syscall::Change(Change::SetAttributes, path(0))),
-    always(recent::SETXATTRAT, Syscall::Change(Change::SetAttributes, at(0))),
-    always(recent::REMOVEXATTRAT, Syscall::Change(Change::SetAttributes, at(0))),
-    always(recent::FILE_SETATTR, Syscall::Change(Change::SetAttributes, at(0))),
+    or_of_link(libc::SYS_lremovexattr, Change::SetAttributes, path(0), None),
+    or_of_link(recent::SETXATTRAT, Change::SetAttributes, at(0), Some(2)),
+    or_of_link(recent::REMOVEXATTRAT, Change::SetAttributes, at(0), Some(2)),
+    or_of_link(recent::FILE_SETATTR, Change::SetAttributes, at(0), Some(4)),
     always(libc::SYS_fchmod, Syscall::SetFdAttributes { fd: 0 }),
     always(libc::SYS_fchown, Syscall::SetFdAttributes { fd: 0 }),
     always(libc::SYS_fsetxattr, Syscall::SetFdAttributes { fd: 0 }),

@@ -8,6 +8,7 @@
 //! observer suspends the command at such calls, and asks [`InheritedFiles`] which file is meant.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::IsTerminal;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -52,7 +53,11 @@ impl InheritedFiles {
         Self {
             stdin: name_of(&streams[0]).filter(|_| !command.has_empty_stdin),
             has_stdin_offset: rustix::fs::tell(streams[0]).is_ok_and(|offset| offset != 0),
-            descriptors: if is_embedded { BTreeMap::new() } else { extra_descriptors(command) },
+            descriptors: if is_embedded {
+                BTreeMap::new()
+            } else {
+                extra_descriptors(&command.env)
+            },
             terminals: terminals.filter_map(name_of).collect(),
             has_controlling_terminal: File::open("/dev/tty").is_ok(),
             outputs: outputs.iter().filter_map(name_of).collect(),
@@ -161,14 +166,19 @@ pub(super) fn inputs_of(command: &Command) -> Vec<(RawFd, Vec<u8>)> {
         rustix::fs::fstat(&stdin).is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_file());
     let name = name_of(&stdin).filter(|_| !is_file).unwrap_or_default();
     let stdin = (!command.has_empty_stdin).then_some((0, name));
-    stdin.into_iter().chain(extra_descriptors(command)).collect()
+    stdin.into_iter().chain(extra_descriptors(&command.env)).collect()
+}
+
+/// See [`crate::observe::low_descriptors`].
+pub(in crate::observe) fn low_descriptors(env: &[(OsString, OsString)]) -> Vec<RawFd> {
+    // Shells can name no higher ones, and editors leave higher ones open by accident.
+    extra_descriptors(env).into_keys().filter(|fd| *fd <= 9).collect()
 }
 
 /// The descriptors above 2 that the command inherits, with their names. Those of a jobserver are
 /// left out: they only limit how many processes run at once.
-fn extra_descriptors(command: &Command) -> BTreeMap<RawFd, Vec<u8>> {
-    let variables =
-        command.env.iter().filter(|(name, _)| name == "MAKEFLAGS" || name == "CARGO_MAKEFLAGS");
+fn extra_descriptors(env: &[(OsString, OsString)]) -> BTreeMap<RawFd, Vec<u8>> {
+    let variables = env.iter().filter(|(name, _)| name == "MAKEFLAGS" || name == "CARGO_MAKEFLAGS");
     let flags = variables.filter_map(|(_, value)| value.to_str());
     // The jobserver is a pipe, given by its two ends: `--jobserver-auth=3,4`.
     let pairs = flags.flat_map(|flags| flags.split(' ')).filter_map(|flag| {

@@ -49,8 +49,8 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use self::embedded::Cancellation;
 pub(super) use self::embedded::capture;
 use self::filter::Filter;
-pub(super) use self::inherited::is_empty_input;
 use self::inherited::{InheritedFiles, InputPosition};
+pub(super) use self::inherited::{is_empty_input, low_descriptors};
 pub(super) use self::mailbox::{ask, become_stand_in};
 use self::observer::Observer;
 pub(super) use self::obstacles::obstacle;
@@ -60,13 +60,18 @@ use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};
 use self::sys::Listener;
 pub(super) use self::sys::end_with_signal;
 pub(super) use self::sys::files::is_open;
-pub(super) use self::sys::startup::{restore_startup_state, was_closed};
+pub(super) use self::sys::startup::{
+    leads_process_group, restore_startup_state, was_closed, was_sigpipe_ignored,
+};
 pub(crate) use self::writes::WriteWatch;
 use super::streams::write_all;
 use super::{Command, Ended, EventSink, Untracked};
 
 /// How long to wait for background processes after the command itself has exited.
 const GRACE_PERIOD: Duration = Duration::from_millis(200);
+
+/// See [`EventSink::on_tick`].
+const TICK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// After the grace period, pending output is drained until this many bytes were read since the
 /// command exited. That exceeds a pipe's buffer, so any more must come from background processes.
@@ -269,7 +274,12 @@ impl EventLoop<'_> {
         // The end of the grace period, set when the command exits.
         let mut deadline = None;
         let mut bytes_after_exit = 0;
+        let mut last_tick = Instant::now();
         loop {
+            if last_tick.elapsed() >= TICK_INTERVAL {
+                self.sink.on_tick();
+                last_tick = Instant::now();
+            }
             if let Some(cancellation) = self.cancellation.filter(|_| self.has_processes) {
                 cancellation.enforce(self.sink);
             }
@@ -333,8 +343,9 @@ impl EventLoop<'_> {
             _ if !self.has_processes => Some(Duration::ZERO),
             deadline => deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())),
         };
-        let remaining = remaining.or(self.cancellation.map(|_| embedded::CHECK_INTERVAL));
-        let timeout = remaining.and_then(|remaining| Timespec::try_from(remaining).ok());
+        let interval =
+            if self.cancellation.is_some() { embedded::CHECK_INTERVAL } else { TICK_INTERVAL };
+        let timeout = Timespec::try_from(remaining.unwrap_or(interval)).ok();
         let [stdout, stderr] = self.outputs.each_ref().map(Option::as_ref);
         let wanted = [
             self.has_processes.then(|| self.status_reader.as_fd()),

@@ -227,6 +227,14 @@ impl Observer {
                     sink.on_change(&path, how);
                 }
             }
+            Syscall::ChangeOrOfLink { how, flags, path: arg } => {
+                let no_follow =
+                    flags.is_none_or(|it| has_flag(args[it], libc::AT_SYMLINK_NOFOLLOW));
+                if let Some(path) = self.file_path(notification, arg, sink) {
+                    let is_of_link = no_follow && path.is_symlink();
+                    sink.on_change(&path, if is_of_link { Change::SetOfLink } else { how });
+                }
+            }
             Syscall::UnlinkAt { flags, path: arg } => {
                 let is_dir = has_flag(args[flags], libc::AT_REMOVEDIR);
                 let how = if is_dir { Change::RemoveDir } else { Change::Remove };
@@ -337,7 +345,8 @@ impl Observer {
             Target::ProcRoot => sink.on_untracked(Untracked::Processes),
             Target::Untracked(what) => sink.on_untracked(what),
             Target::ProcessorInfo if is_opened => sink.on_processor_info(),
-            Target::Harmless | Target::ProcessorInfo => {}
+            Target::KernelSetting(name) if how == Access::Read => sink.on_kernel_setting(&name),
+            Target::Harmless | Target::ProcessorInfo | Target::KernelSetting(_) => {}
         }
     }
 

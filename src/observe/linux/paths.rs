@@ -73,6 +73,8 @@ pub(super) enum Target {
     ProcRoot,
     /// `/proc/cpuinfo`.
     ProcessorInfo,
+    /// A path below `/proc/sys`, relative to that.
+    KernelSetting(String),
     /// Something that is assumed not to affect the result, such as `/dev/null` or `/proc/meminfo`.
     Harmless,
     /// Something whose use keeps the command's result from being cached.
@@ -87,7 +89,7 @@ impl Target {
             Self::File(path) => return Some(path),
             Self::Device(_) => sink.on_untracked(Untracked::Device),
             Self::Untracked(what) => sink.on_untracked(what),
-            Self::Harmless | Self::ProcRoot | Self::ProcessorInfo => {}
+            Self::Harmless | Self::ProcRoot | Self::ProcessorInfo | Self::KernelSetting(_) => {}
         }
         None
     }
@@ -168,6 +170,10 @@ fn classify_proc(path: &[u8], pid: u32, tree: &ProcessTree, inherited: &Inherite
     let owner = match name {
         b"" => return Step::Done(Target::ProcRoot),
         b"cpuinfo" => return Step::Done(Target::ProcessorInfo),
+        // `kernel/random` has random numbers, which are not tracked anywhere.
+        b"sys" if !rest.starts_with(b"kernel/random") => {
+            return Step::Done(Target::KernelSetting(String::from_utf8_lossy(rest).into_owned()));
+        }
         b"self" | b"thread-self" => pid,
         _ => match name_as_pid() {
             Some(other) if other == pid || tree.contains(other) => other,

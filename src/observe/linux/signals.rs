@@ -2,9 +2,9 @@
 //! `EINTR`, and so that signals from outside are noticed.
 //!
 //! A process is handed to the [`Tracer`] when it installs a handler that lacks `SA_RESTART`, or one
-//! for a request to end. It is released when a debugger wants it. Where it cannot be traced, it is
-//! *exposed*, and its cancelled calls can only be detected: each leaves a gap in the ids of the
-//! notifications.
+//! for a request to end. It is released when a debugger wants it, and while it looks for one. Where
+//! it is not traced, it is *exposed*, and its cancelled calls can only be detected: each leaves a
+//! gap in the ids of the notifications.
 
 use std::ffi::c_int;
 
@@ -36,6 +36,14 @@ pub(super) struct SignalWatch {
     latest_kill: Option<u64>,
     /// Whether a call was cancelled, and it is not known yet whose it was.
     has_open_gap: bool,
+    /// The processes that need tracing, and are released while they look for a debugger.
+    hidden_from: Vec<Looker>,
+}
+
+#[derive(PartialEq, Eq)]
+struct Looker {
+    pid: u32,
+    thread: u32,
 }
 
 /// What a cancelled call would mean for a process.
@@ -60,6 +68,7 @@ impl SignalWatch {
             latest: None,
             latest_kill: None,
             has_open_gap: false,
+            hidden_from: Vec::new(),
         }
     }
 
@@ -146,10 +155,28 @@ impl SignalWatch {
         self.tracer.as_ref().is_some_and(|tracer| tracer.release(thread, caller))
     }
 
-    /// Whether a process is traced only in case that it is asked to end.
-    pub(super) fn is_traced_as_precaution(&self, pid: u32, handlers: Handlers) -> bool {
-        !self.can_be_interrupted(handlers)
-            && self.tracer.as_ref().is_some_and(|tracer| tracer.traces(pid))
+    /// Whether a process is traced, or will be again after [`Self::hide`].
+    pub(super) fn has_traced(&self, pid: u32) -> bool {
+        self.hidden_from.iter().any(|it| it.pid == pid)
+            || self.tracer.as_ref().is_some_and(|tracer| tracer.traces(pid))
+    }
+
+    /// Releases a process whose `thread` is about to look for a debugger. Returns what
+    /// [`Tracer::release`] does.
+    pub(super) fn hide(&mut self, pid: u32, thread: u32, handlers: Handlers) -> bool {
+        let Some(tracer) = self.tracer.as_ref().filter(|it| it.traces(pid)) else { return false };
+        if self.can_be_interrupted(handlers) {
+            self.hidden_from.push(Looker { pid, thread });
+        }
+        tracer.release(pid, thread)
+    }
+
+    /// Traces a process again if this thread, which opens another file, has finished looking.
+    pub(super) fn end_hiding(&mut self, pid: u32, thread: u32) {
+        if let Some(at) = self.hidden_from.iter().position(|it| *it == Looker { pid, thread }) {
+            self.hidden_from.swap_remove(at);
+            self.tracer.as_ref().inspect(|tracer| tracer.seize(pid));
+        }
     }
 
     /// Reports what can only be judged after the command has exited.

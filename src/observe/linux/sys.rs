@@ -332,7 +332,7 @@ static CONTROL_PIPE: AtomicI32 = AtomicI32::new(-1);
 /// Whether [`forward_signal`] has run since the command started.
 static HAS_CAUGHT: AtomicBool = AtomicBool::new(false);
 
-/// A guard that catches the [`forwarded_signals`] signals and writes their numbers to the supervisor's
+/// A guard that catches the [`forwarded_signals`] and writes their numbers to the supervisor's
 /// control pipe. Holds the previous handlers, and restores them on drop.
 pub(super) struct SignalForwarding(Vec<libc::sigaction>);
 

@@ -8,7 +8,7 @@
 //! Invariant: a change of the command is announced before it happens, so it is never taken for
 //! another's.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ffi::{OsStr, OsString};
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
@@ -31,15 +31,22 @@ pub(crate) struct WriteWatch {
     /// Made at the first change.
     inotify: Option<OwnedFd>,
     entries: HashMap<EntryId, Entry>,
+    /// The first watch descriptor of each directory, by its path without symlinks.
+    dirs: BTreeMap<PathBuf, i32>,
     found: Vec<Interference>,
     accesses: u32,
 }
 
 /// The announced changes of one path whose events have not arrived.
+#[derive(Default)]
 struct Entry {
     path: PathBuf,
     writes: u32,
     removals: u32,
+    /// Of directories and hard links. A file that is created counts as a write.
+    creations: u32,
+    /// Whether the command sets its mode, owner or times.
+    has_own_attributes: bool,
 }
 
 impl WriteWatch {
@@ -50,14 +57,23 @@ impl WriteWatch {
         let exists = || path.symlink_metadata().is_ok();
         match change {
             Change::Truncate | Change::Write => {
-                let file = real_path_for_writing(path);
-                self.expect(&file, |entry| entry.writes += 1);
+                self.expect(&followed(path), |entry| entry.writes += 1);
             }
             Change::CreateNew if !exists() => self.expect(path, |entry| entry.writes += 1),
-            Change::Link { .. } if !exists() => self.expect(path, |_| {}),
-            Change::Remove if exists() => self.expect(path, |entry| entry.removals += 1),
-            Change::RemoveDir if exists() => self.expect(path, |entry| entry.removals += 1),
+            Change::CreateDir | Change::Link { .. } if !exists() => {
+                self.expect(path, |entry| entry.creations += 1);
+            }
+            Change::SetAttributes | Change::SetTimes => {
+                self.expect(&followed(path), |entry| entry.has_own_attributes = true);
+            }
+            Change::SetOfLink => self.expect(path, |entry| entry.has_own_attributes = true),
+            Change::Remove | Change::RemoveDir if exists() => {
+                self.forget_dir(path);
+                self.expect(path, |entry| entry.removals += 1);
+            }
             Change::Rename { to } if exists() => {
+                self.forget_dir(path);
+                self.forget_dir(to);
                 // If the file is still open, it is closed under its new name, unless the rename
                 // fails.
                 let mut open = 0;
@@ -69,6 +85,12 @@ impl WriteWatch {
             }
             _ => {}
         }
+    }
+
+    /// Whether another process has put another directory in the place of one that the command has
+    /// changed something in. The watch would have gone with the old one.
+    pub(crate) fn is_replaced(&mut self, dir: &Path) -> bool {
+        self.dirs.get(dir).copied().is_some_and(|first| self.watch(dir) != Ok(first))
     }
 
     /// Notes that the command reads something, which may fill the kernel's queue.
@@ -93,8 +115,26 @@ impl WriteWatch {
             Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => return,
             Err(_) => return self.found.push(Interference::Unwatched(in_real_dir(path))),
         };
-        let new = || Entry { path: in_real_dir(path), writes: 0, removals: 0 };
+        let new = || {
+            let path = in_real_dir(path);
+            if let Some(dir) = path.parent().filter(|dir| !self.dirs.contains_key(*dir)) {
+                self.dirs.insert(dir.to_owned(), watch);
+            }
+            Entry { path, ..Entry::default() }
+        };
         announce(self.entries.entry((watch, name.to_owned())).or_insert_with(new));
+    }
+
+    /// Notes that the command itself moves or removes this path, if it is a directory.
+    fn forget_dir(&mut self, path: &Path) {
+        if path.symlink_metadata().is_ok_and(|it| it.is_dir()) {
+            let path = in_real_dir(path);
+            let below = self.dirs.range(path.clone()..).map(|(dir, _)| dir);
+            let below: Vec<_> = below.take_while(|dir| dir.starts_with(&path)).cloned().collect();
+            for dir in below {
+                self.dirs.remove(&dir);
+            }
+        }
     }
 
     fn watch(&mut self, dir: &Path) -> rustix::io::Result<i32> {
@@ -106,6 +146,8 @@ impl WriteWatch {
         };
         // The kernel merges equal events that follow each other. `OPEN` keeps two closes apart.
         let events = WatchFlags::OPEN
+            | WatchFlags::ATTRIB
+            | WatchFlags::CREATE
             | WatchFlags::CLOSE_WRITE
             | WatchFlags::MOVED_TO
             | WatchFlags::MOVED_FROM
@@ -129,13 +171,31 @@ impl WriteWatch {
             };
             let id = (event.wd(), OsStr::from_bytes(name.to_bytes()).to_owned());
             let Some(entry) = self.entries.get_mut(&id) else { continue };
-            let is_write = what.intersects(ReadFlags::CLOSE_WRITE | ReadFlags::MOVED_TO);
-            let announced = if is_write { &mut entry.writes } else { &mut entry.removals };
-            match announced.checked_sub(1) {
-                Some(rest) => *announced = rest,
-                None => self.found.push(Interference::Changed(entry.path.clone())),
+            if !entry.accounts_for(what) {
+                self.found.push(Interference::Changed(entry.path.clone()));
             }
         }
+    }
+}
+
+impl Entry {
+    /// Whether the command has announced this event. It then is not expected any more.
+    fn accounts_for(&mut self, event: ReadFlags) -> bool {
+        let announced = if event.contains(ReadFlags::ATTRIB) {
+            return self.has_own_attributes;
+        } else if event.intersects(ReadFlags::CLOSE_WRITE | ReadFlags::MOVED_TO) {
+            &mut self.writes
+        } else if !event.contains(ReadFlags::CREATE) {
+            &mut self.removals
+        } else if self.creations > 0 || self.writes == 0 {
+            &mut self.creations
+        } else if self.path.is_symlink() {
+            // It is announced as a new file, but is never closed.
+            &mut self.writes
+        } else {
+            return true;
+        };
+        announced.checked_sub(1).map(|rest| *announced = rest).is_some()
     }
 }
 
@@ -148,8 +208,8 @@ impl Drop for WriteWatch {
     }
 }
 
-/// The file that opening `path` for writing leads to. It need not exist.
-fn real_path_for_writing(path: &Path) -> PathBuf {
+/// Follows the symlinks in the last component. Where they lead need not exist.
+fn followed(path: &Path) -> PathBuf {
     /// Linux's limit on symlinks followed in one path.
     const MAX_SYMLINKS: usize = 40;
     let mut path = path.to_owned();
@@ -197,6 +257,16 @@ mod tests {
             fs::rename(other, out).unwrap();
         };
         assert_eq!(found_after(replace), ["out"]);
+        let protect = |_: &mut _, out: &Path, _: &Path| {
+            fs::set_permissions(out, std::os::unix::fs::PermissionsExt::from_mode(0o400)).unwrap();
+        };
+        assert_eq!(found_after(protect), ["out"]);
+        let link = |watch: &mut WriteWatch, out: &Path, _: &Path| {
+            watch.on_change(out, Change::Remove);
+            fs::remove_file(out).unwrap();
+            std::os::unix::fs::symlink("other", out).unwrap();
+        };
+        assert_eq!(found_after(link), ["out"]);
     }
 
     #[test]

@@ -54,7 +54,7 @@ def play(setting, compilers, arguments, plan):
     place = setting.places[chance.choice(["disk", "disk", "disk", "tmp"])]
     tally = Tally()
     with tempfile.TemporaryDirectory(dir=place) as top:
-        series = Series(setting, project, pathlib.Path(top), arguments.allow_rewrapped)
+        series = Series(setting, project, pathlib.Path(top))
         now = first = changes.first()
         # A second run gives even the shortest series a whole hit. With Rust it costs too much.
         repeats = [] if plan.kind.startswith("rust") else [Step(now, CLEAN)]
@@ -85,8 +85,7 @@ def play(setting, compilers, arguments, plan):
 class Series:
     """The checkouts and homes of one project, below the folder `top`."""
 
-    def __init__(self, setting, project, top, allows_rewrapped):
-        self.allows_rewrapped = allows_rewrapped
+    def __init__(self, setting, project, top):
         self.setting = setting
         self.project = project
         self.top = top
@@ -128,18 +127,13 @@ class Series:
         bare = self.bare(situation, start)
         self.has_passed = bare["status"] == 0
 
-        # Limits are not tracked, so a replay may succeed where a run exceeds one.
-        is_limited = "ulimit" in situation.inside + situation.outside
-        is_exceeded = not self.has_passed or EXCEEDED.search(bare["stdout"] + bare["stderr"])
-        options = ["--fresh"] if is_limited and is_exceeded else []
-        outcome, is_hit = self.observed(step, options)
+        outcome, is_hit = self.observed(step)
         observed = results.result(outcome, folder)
         left_out = self.project.caches if is_hit else []
         names = results.differing(bare, observed, left_out)
         if rewrapped := [it for it in names if results.is_rewrapped(it, bare, observed)]:
             self.counts["rewrapped"] += 1
             self.log.append(f"only the line breaks differ in {', '.join(rewrapped)}")
-        if self.allows_rewrapped:
             names = [name for name in names if name not in rewrapped]
         if not names:
             return []

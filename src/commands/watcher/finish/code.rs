@@ -26,7 +26,7 @@ impl Watcher<'_> {
             !is_software && !self.rules.is_installed(path) && path.is_file()
         };
         let is_compiler = part.rule.kind == PartKind::Compiler;
-        // A nested run searches the scripts that it executes. A compiler's sources are not searched.
+        // A nested run searches the scripts that it executes, but a compiler's part does not.
         if is_compiler && self.executed.iter().any(|path| is_own(path)) {
             return true;
         }

@@ -29,7 +29,7 @@ impl Watcher<'_> {
             return Some(Doubt::UnknownOrigin(self.display(file)));
         }
         let (dirs, recipes) = (&self.question.dirs, &self.origins.recipes);
-        let own_env = Environment::new(&self.question.env, &self.question.argv);
+        let own_env = Environment::new(&self.question.env, &self.question.argv, dirs);
         let mut settings = Settings::new(self.question);
         let (mut checked_recipes, mut checked_sources) = (HashSet::new(), HashSet::new());
         let used: Vec<_> =
@@ -58,11 +58,19 @@ impl Watcher<'_> {
                 }
                 read.extend((source.kind == Kind::State).then_some(path));
             }
-            let env = self.processes.tools(derived.unit).last().map_or(&own_env, |tool| &tool.env);
-            let then = self.origins.settings.get(recipe as usize);
-            if then != Some(&settings.of(recipes, recipe, env)) {
-                return outdated("a variable of the build".to_owned());
+            let now = self.processes.tools(derived.unit).last().map_or(&own_env, |tool| &tool.env);
+            let Some(then) = self.origins.environment(recipe) else {
+                return Some(Doubt::UnknownOrigin(self.display(path)));
+            };
+            if let Some(name) = settings.changed(path, (recipes, recipe), [then, now]) {
+                return outdated(format!("the variable {name}"));
             }
+        }
+        let is_own =
+            |path: &&PathBuf| path.starts_with(&dirs.workspace) && !self.rules.is_installed(path);
+        if let Some((name, file)) = settings.read_by_own_code(read.iter().filter(is_own)) {
+            let source = format!("the variable {name}");
+            return Some(Doubt::Outdated { file: self.display(file), source });
         }
         let timed = used.into_iter().filter(|(_, derived)| !derived.is_in_cache);
         self.doubt_about_targets(&timed.collect::<Vec<_>>(), read)

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::listings::Listings;
 use crate::commands::input::{Input, Kind, PROCESSOR};
 use crate::commands::origins::{Generated, Origin, RecipesBuilder};
 use crate::commands::profile::Contents;
 use crate::commands::rules::PathKind;
-use crate::commands::settings::Settings;
 use crate::commands::watcher::Watcher;
 use crate::commands::watcher::processes::{UnitId, Use};
 use crate::id::Digest;
@@ -17,7 +17,7 @@ impl Watcher<'_> {
     /// The origins of the written files that a later command may ask for.
     pub(super) fn generated(&self, written: Vec<PathBuf>, listings: &Listings) -> Generated {
         let (mut generated, mut builder) = (Generated::default(), RecipesBuilder::default());
-        let (mut recipes, mut settings) = (HashMap::new(), Settings::new(self.question));
+        let mut recipes = HashMap::new();
         for path in written {
             let kind = self.rules.kind(&path);
             let counts = matches!(kind, PathKind::Ordinary | PathKind::Cache(Contents::Built));
@@ -33,6 +33,7 @@ impl Watcher<'_> {
             }
             let is_lock_file = self.rules.is_lock_file(&path);
             let recipe = *recipes.entry((writers, is_lock_file)).or_insert_with(|| {
+                let runs_own_code = writers.iter().any(|unit| self.runs_own_code(*unit));
                 let sources = writers.iter().flat_map(|unit| {
                     if is_lock_file {
                         self.sources_of_lock(&path, *unit)
@@ -40,9 +41,9 @@ impl Watcher<'_> {
                         self.sources_of(*unit, listings)
                     }
                 });
-                let recipe = builder.add(tool.profile.name(), sources);
+                let recipe = builder.add(tool.profile.name(), runs_own_code, sources);
                 let outermost = self.processes.tools(writers[0]).last().unwrap_or(tool);
-                generated.settings.push(settings.of(&builder.built, recipe, &outermost.env));
+                generated.environments.push(Arc::clone(&outermost.env));
                 recipe
             });
             generated.files.push((path, Origin::Built(recipe)));
@@ -77,7 +78,14 @@ impl Watcher<'_> {
         let mut child = unit;
         for parent in self.processes.ancestors(unit).skip(1).filter(|_| !own.is_empty()) {
             let outer = &units[parent];
-            if outer.tool.as_ref().is_some_and(|tool| tool.build.tracks_commands) {
+            if let Some(tool) = outer.tool.as_ref().filter(|tool| tool.build.tracks_commands) {
+                // It does not track the variables that its settings give to the project's code.
+                if self.runs_own_code(unit) {
+                    let is_setting =
+                        |it: &&Use| matches!(it, Use::Path(it) if tool.build.is_setting(it));
+                    let settings = outer.uses.iter().filter(is_setting);
+                    sources.extend(settings.filter_map(|used| self.source(used, None, listings)));
+                }
                 break;
             }
             let is_query = |job: &&UnitId| **job < child && !units[**job].has_written;
@@ -119,6 +127,12 @@ impl Watcher<'_> {
                 self.input_for(path, self.accessed.get(&**path).filter(|_| !is_list)?)
             }
         }
+    }
+
+    /// Whether a job has run code of the project. What a build tool writes itself is no job's.
+    fn runs_own_code(&self, unit: UnitId) -> bool {
+        let units = &self.processes.units;
+        units[unit].tool.is_none() && self.subtree(unit).iter().any(|it| units[*it].runs_own_code)
     }
 
     /// A unit and all units below it.

@@ -42,12 +42,13 @@ impl Observer {
             Syscall::Trace if args[0] == u64::from(TRACE_ME) => thread,
             Syscall::Trace => int_arg(args[1]).cast_unsigned(),
             // Test frameworks look there for a debugger, and break into it at a failed assertion.
-            Syscall::Open { path, .. }
-                if self.signals.is_traced_as_precaution(pid, member.handlers)
-                    && self.memory.read_c_string(thread, args[path.path]).ok()??
-                        == b"/proc/self/status" =>
-            {
-                pid
+            Syscall::Open { path, .. } if self.signals.has_traced(pid) => {
+                if self.memory.read_c_string(thread, args[path.path]).ok()?? != b"/proc/self/status"
+                {
+                    self.signals.end_hiding(pid, thread);
+                    return None;
+                }
+                return self.signals.hide(pid, thread, member.handlers).then_some(ERESTARTNOINTR);
             }
             _ => return None,
         };

@@ -16,6 +16,16 @@ pub(in crate::observe) fn was_closed(fd: RawFd) -> bool {
     flag.is_some_and(|flag| flag.load(Ordering::Relaxed))
 }
 
+pub(in crate::observe) fn was_sigpipe_ignored() -> bool {
+    WAS_SIGPIPE_IGNORED.load(Ordering::Relaxed)
+}
+
+pub(in crate::observe) fn leads_process_group() -> bool {
+    // SAFETY: neither call has arguments or fails. The group is 0 if its leader is outside of our
+    // PID namespace, which rustix does not allow for.
+    unsafe { libc::getpgrp() == libc::getpid() }
+}
+
 /// Lets a command start as this process did.
 pub(in crate::observe) fn restore_startup_state(command: &mut std::process::Command) {
     let restore = || {

@@ -121,7 +121,10 @@ os.wait()";
 #[test]
 fn without_a_tracer_interrupted_calls_are_reported() {
     without_ptrace(|| {
-        let outcome = python("ticks(0.0005)\nwhile not interrupted(libc.access(b'.', 0)): 0", b"");
+        // The timer stops first, or it could also interrupt the `sigaction` at the script's end.
+        let script = "ticks(0.0005)\nwhile not interrupted(libc.access(b'.', 0)): 0
+signal.setitimer(0, 0)";
+        let outcome = python(script, b"");
         assert_untracked(&outcome, &[Untracked::InterruptedCall]);
     });
 }
