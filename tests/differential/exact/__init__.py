@@ -10,6 +10,7 @@ from .paths import Paths
 from .processes import Processes
 from .runners import Runners
 from .variables import Variables
+from .warm import WarmBuilds
 from .writers import Writers
 
-__all__ = ["Flags", "Hosts", "Paths", "Processes", "Runners", "Variables", "Writers"]
+__all__ = ["Flags", "Hosts", "Paths", "Processes", "Runners", "Variables", "WarmBuilds", "Writers"]

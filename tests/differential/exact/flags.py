@@ -7,6 +7,7 @@ from pathlib import Path
 from .support import Case, needs, sh, write
 
 PRINTS_STAMP = "int puts(const char *);\nint main(void) { puts(STAMP); }\n"
+HAS_TIME = "const char *built = __TIME__;"
 
 
 def with_mount(source, target):
@@ -61,6 +62,43 @@ common.pch: common.h\n\tclang -c -x c-header common.h -o common.pch\n""",
         self.retitle()
         done = self.passes("./job")
         self.assertNotEqual(self.prepare("./app"), earlier, done)
+
+    def check_time_in_object(self, command):
+        self.passes(command)
+        earlier = self.prepare("cksum unit.o && rm unit.o")
+        # The macro counts whole seconds, on a clock that may lag by a tick.
+        time.sleep(1.05 - time.time() % 1)
+        self.retitle()
+        done = self.passes(command)
+        self.assertNotEqual(self.prepare("cksum unit.o"), earlier, done)
+
+    @needs("gcc")
+    def test_a_time_macro_is_in_a_directory_of_precompiled_headers(self):
+        self.checkout({
+            "all.h": "#define BUILT __TIME__\n",
+            "unit.c": '#include "all.h"\nconst char *built = BUILT;\n',
+            "job": sh("cat title", "gcc -c unit.c"),
+        })
+        self.prepare("mkdir all.h.gch && gcc -x c-header all.h -o all.h.gch/c")
+        self.check_time_in_object("./job")
+
+    @needs("make", "cc")
+    def test_a_time_macro_is_on_standard_input(self):
+        self.checkout({"Makefile": f"unit.o:\n\techo '{HAS_TIME}' | cc -xc -c - -o unit.o\n"})
+        self.check_time_in_object("make")
+
+    def check_time_in_removed_source(self, command):
+        """make removes unit.c, which is an intermediate file."""
+        self.checkout({"unit.in": HAS_TIME, "Makefile": "all: unit.o\n%.c: %.in\n\tcp $< $@\n"})
+        self.check_time_in_object(command)
+
+    @needs("make", "cc")
+    def test_a_time_macro_is_in_a_removed_source(self):
+        self.check_time_in_removed_source("make")
+
+    @needs("make", "cc")
+    def test_a_time_macro_is_in_a_removed_source_without_parts(self):
+        self.check_time_in_removed_source("--no-parts make")
 
     @needs("cc")
     def test_a_date_macro_is_in_an_outside_header(self):

@@ -1,6 +1,7 @@
 """An output depends on the path of its checkout or home directory, or only seems to."""
 
 import hashlib
+import shutil
 
 from .support import RUST_DELAY, Case, crate, needs, sh, write
 
@@ -16,6 +17,10 @@ CPP_UNIT = {
 int scaled(const std::vector<int> &numbers) { return numbers.size() * SCALE; }\n""",
 }
 PREFIX_MAP = '-g -ffile-prefix-map="$PWD"=.'
+# A table of file names is compressed only if that makes it smaller.
+HEADERS = {f"one-of-many-similar-headers-{n}.h": f"int number_{n};\n" for n in range(12)}
+COMPRESSIBLE = HEADERS | {"app.c": "".join(f'#include "{name}"\n' for name in HEADERS) + MAIN}
+HASH = "constexpr unsigned hash(const char *at) { return *at ? *at + 31 * hash(at + 1) : 0; }\n"
 
 
 def job(*lines):
@@ -24,22 +29,26 @@ def job(*lines):
 
 
 class Paths(Case):
-    def assert_builds_as_bare(self, command, output, clean=""):
+    def assert_builds_as_bare(self, command, output, clean="", options=""):
         def digest():
             return hashlib.sha256((self.here / output).read_bytes()).hexdigest()
 
-        done = self.passes(command)
+        done = self.passes(f"{options} {command}")
         ours = digest()
         self.prepare(f"rm -r {output} {clean} && {command}")
         self.assertEqual(ours, digest(), f"{output} differs from that of a bare build: {done}")
         return done
 
-    def check_second_checkout(self, files, command, output, clean=""):
+    def check_second_checkout(self, files, command, output, clean="", options=""):
         self.checkout(files)
-        self.passes(command)
+        self.passes(f"{options} {command}")
         # The two paths differ in length too.
         self.checkout(files, "the-second")
-        return self.assert_builds_as_bare(command, output, clean)
+        return self.assert_builds_as_bare(command, output, clean, options)
+
+    def check_recipe(self, files, output, recipe, options=""):
+        files = files | {"Makefile": f"{output}:\n\t{recipe}\n"}
+        self.check_second_checkout(files, "make", output, options=options)
 
     def check_shared_object(self, files, compiler, source):
         line = f'{compiler} -I"$PWD/include" -c "$PWD/{source}" -o "$PWD/unit.o"'
@@ -77,6 +86,45 @@ static void origin(void) { char copy[] = __FILE__; puts(copy); }\n""",
         files = {"unit.c": "#include <length.h>\nint length = LENGTH;\n"}
         files |= job(f'cc -I{self.base}/sdk -c "$PWD/unit.c"')
         self.check_second_checkout(files, "./job", "unit.o")
+
+    @needs("make", "c++")
+    def test_an_assert_h_of_the_project_hashes_the_path(self):
+        self.check_recipe({
+            "util/assert.h": HASH + "#define FILE_ID hash(__FILE__)\n",
+            "unit.cc": '#include "util/assert.h"\nunsigned id = FILE_ID;\n',
+        }, "unit.o", "c++ -O2 -c $(CURDIR)/unit.cc")
+
+    @needs("make", "clang++")
+    def test_pretty_function_has_the_path_of_a_lambda(self):
+        source = HASH + """auto lambda = [] {};
+template <class T> constexpr unsigned type_id() { return hash(__PRETTY_FUNCTION__); }
+unsigned id = type_id<decltype(lambda)>();\n"""
+        recipe = "clang++ -std=c++17 -O2 -c $(CURDIR)/unit.cc"
+        self.check_recipe({"unit.cc": source}, "unit.o", recipe)
+
+    @needs("make", "ld")
+    def test_the_linker_makes_symbols_from_the_path_of_embedded_data(self):
+        self.check_recipe({"data": "text\n"}, "data.o", "ld -r -b binary $(CURDIR)/data -o data.o")
+
+    @needs("make", "cc")
+    def test_a_prefix_map_covers_a_sibling_whose_name_begins_with_that_of_the_checkout(self):
+        write(self.base, {"first-sdk/origin.h": "const char *origin = __FILE__;\n"})
+        recipe = f"cc -ffile-prefix-map=$(CURDIR)=. -I{self.base}/first-sdk -c unit.c"
+        self.check_recipe({"unit.c": "#include <origin.h>\n"}, "unit.o", recipe)
+
+    @needs("make", "cc")
+    def test_a_removed_source_takes_the_length_of_the_path_without_parts(self):
+        self.check_second_checkout({
+            "unit.in": "int length = sizeof __FILE__;\n",
+            # make removes unit.c, which is an intermediate file.
+            "Makefile": "all: unit.o\n%.o: %.c\n\tcc -c $(CURDIR)/$<\n%.c: %.in\n\tcp $< $@\n",
+        }, "make", "unit.o", options="--no-parts")
+
+    @needs("make", "cc", "gzip")
+    def test_the_path_of_an_assertion_is_only_in_a_packed_file_without_parts(self):
+        source = "#include <assert.h>\nint main(int count, char **words) { assert(count > 1); }\n"
+        recipe = "cc $(CURDIR)/app.c -o app && gzip -n app"
+        self.check_recipe({"app.c": source}, "app.gz", recipe, options="--no-parts")
 
     def enter_by_link(self):
         """Makes $PWD a symbolic link to the checkout. Compilers prefer it to the real path."""
@@ -116,13 +164,14 @@ static void origin(void) { char copy[] = __FILE__; puts(copy); }\n""",
 
     @needs("make", "cc")
     def test_a_whole_command_has_the_path_in_a_compressed_section(self):
-        # The linker compresses the table of file names only if that makes it smaller.
-        headers = {f"one-of-many-similar-headers-{n}.h": f"int number_{n};\n" for n in range(12)}
-        files = headers | {
-            "app.c": "".join(f'#include "{name}"\n' for name in headers) + MAIN,
-            "Makefile": "app: app.c\n\tcc -g -gz app.c -o app\n",
-        }
+        files = COMPRESSIBLE | {"Makefile": "app: app.c\n\tcc -g -gz app.c -o app\n"}
         self.check_second_checkout(files, "make", "app")
+
+    @needs("make", "gcc")
+    def test_the_name_of_a_compiler_has_a_target_and_a_version(self):
+        compiler = self.base / "x86_64-linux-gnu-gcc-12"
+        compiler.symlink_to(shutil.which("gcc"))
+        self.check_recipe(COMPRESSIBLE, "app.o", f"{compiler} -g -gz -c app.c")
 
     @needs("cargo")
     def test_a_rust_program_has_the_path_in_a_compressed_section(self):

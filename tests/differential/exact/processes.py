@@ -17,6 +17,16 @@ for _ in range(60):
     os.close(pidfd)
 print(early, "early")
 """
+# Test frameworks look for a debugger like this, and break into it at a failed assertion.
+PRINTS_TRACER = """#include <signal.h>\n#include <stdio.h>\n#include <string.h>
+static void ignore(int number) {}
+int main(void) {
+    sigaction(SIGALRM, &(struct sigaction){ .sa_handler = ignore }, NULL);
+    FILE *status = fopen("/proc/self/status", "r");
+    for (char line[256]; fgets(line, sizeof line, status);)
+        if (strstr(line, "TracerPid:")) fputs(line, stdout);
+}
+"""
 
 
 class Processes(Case):
@@ -25,6 +35,20 @@ class Processes(Case):
         self.checkout(crate({"src/lib.rs": """extern "C" { fn getpgrp() -> u32; }
 #[test] fn leads() { assert_eq!(unsafe { getpgrp() }, std::process::id()) }\n"""}))
         self.assert_passes_as_bare("cargo nextest run")
+
+    @needs("root", "x86-64", "unshare", "make", "cc")
+    def test_the_leader_of_the_process_group_is_outside_of_the_pid_namespace(self):
+        self.checkout({
+            "app.c": "int main(void) { return 7; }\n",
+            "Makefile": "app: app.c\n\tcat title\n\tcc app.c -o app\n",
+        })
+        for is_cached in [False, True]:
+            done = self.passes("make", under="unshare --pid --fork --mount-proc")
+            self.assertEqual(self.bare("./app").status, 7, done)
+            self.assertIn("parts: ", done.stderr)
+            self.assertEqual(done.cached_parts > 0, is_cached, done)
+            self.prepare("rm app")
+            self.retitle()
 
     def test_a_nested_run_signals_its_process_group(self):
         traps = ["trap 'user=caught' USR1", "trap 'alarm=caught' ALRM"]
@@ -60,6 +84,35 @@ class Processes(Case):
             outcomes.append((done.status, self.shell("wc -c numbers").stdout))
         self.assertEqual(*outcomes)
 
+    def check_inherited_state(self, job, first, second):
+        """`job` prints something else when it is started by `second` and not by `first`."""
+        self.checkout({"job": bash(job)})
+        earlier = self.passes("./job", under=first)
+        done = self.passes("./job", under=second)
+        self.assertEqual(done.stdout, self.bare("./job", under=second).stdout, done)
+        self.assertNotEqual(done.stdout, earlier.stdout, done)
+
+    @needs("prlimit")
+    def test_only_a_hard_limit_is_lowered(self):
+        limits = [f"prlimit --stack={8 << 20}:{hard << 20}" for hard in [16, 8]]
+        self.check_inherited_state("ulimit -S -s 16384; echo $?", *limits)
+
+    def test_sigpipe_is_ignored(self):
+        job = "set -o pipefail; yes | head -1; echo $?"
+        self.check_inherited_state(job, "", "env --ignore-signal=PIPE")
+
+    @needs("x86-64", "linux32")
+    def test_the_personality_changes_the_name_of_the_machine(self):
+        self.check_inherited_state("uname -m", "", "linux32")
+
+    @needs("root", "unshare")
+    def test_a_setting_in_proc_sys_is_changed(self):
+        # Each UTS namespace has its own value of this setting.
+        setting = "/proc/sys/kernel/domainname"
+        self.check_inherited_state(f"cat {setting}", *(
+            f"""unshare --uts sh -c 'echo {name} > {setting} && exec "$@"' sh"""
+            for name in ["old", "new"]))
+
     def check_inherited_descriptor(self, runner):
         self.checkout({
             "step": sh(SHELL_DELAY, "echo step >&3"),
@@ -83,3 +136,10 @@ class Processes(Case):
         self.checkout({"job.py": WAITS_FOR_PIDFDS})
         done = self.passes(f"{sys.executable} -I -S job.py")
         self.assertEqual(done.stdout, "0 early\n", done)
+
+    @needs("cc")
+    def test_a_program_with_a_signal_handler_sees_no_debugger(self):
+        self.checkout({"app.c": PRINTS_TRACER})
+        self.prepare("cc app.c -o app")
+        done = self.passes("./app")
+        self.assertEqual(done.stdout, "TracerPid:\t0\n", done)

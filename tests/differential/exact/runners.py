@@ -97,6 +97,32 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
     def test_a_nested_run_probes_the_lock_of_a_daemon(self):
         self.check_lock_of_a_daemon("./start && $RUN ./probe")
 
+    def test_a_nested_run_holds_a_marker_file_that_its_neighbour_looks_for(self):
+        def wait_for(gate):
+            return f"until [ -e gates/{gate} ]; do sleep 0.02; done"
+
+        self.checkout({
+            "step": sh(SHELL_DELAY, "touch busy", "./pause busy", wait_for("seen"), "rm busy"),
+            "job": sh("cat title", "$RUN ./step &", wait_for("busy"), "test -e busy", "status=$?",
+                      ": > gates/seen", "wait", "exit $status"),
+        })
+        self.passes("./job")
+        self.prepare("rm gates/*")
+        self.retitle()
+        self.passes("./job")
+
+    def check_terms_of_a_nested_run(self, terms):
+        self.checkout({"job": sh(f"$RUN {terms} cat title")})
+        self.passes("./job")
+        done = self.passes("./job")
+        self.assertFalse(done.is_replayed, done)
+
+    def test_a_nested_run_asks_for_a_fresh_answer(self):
+        self.check_terms_of_a_nested_run("--fresh")
+
+    def test_a_nested_run_limits_the_age_of_its_answer(self):
+        self.check_terms_of_a_nested_run("--max-age 1s")
+
     @needs("ctest")
     def test_the_log_of_ctest_is_that_of_the_failure(self):
         self.checkout({

@@ -2,7 +2,7 @@
 
 import sys
 
-from .support import SHELL_DELAY, Case, needs, sh
+from .support import SHELL_DELAY, Case, crate, needs, sh
 
 PRINTS_WORD = '#include <stdio.h>\nint main(void) { printf("%s", WORD); }\n'
 COMPILE_BETWEEN_PAUSES = {
@@ -18,6 +18,7 @@ print("paused written", flush=True)
 while not os.path.exists("gates/written"):
     time.sleep(0.02)
 """
+RUST_PAUSE = 'std::process::Command::new("./pause").arg("testing").status().unwrap();'
 
 
 class Writers(Case):
@@ -96,6 +97,99 @@ class Writers(Case):
         self.checkout(files, "second")
         done = self.passes("./job")
         self.assertEqual(self.prepare("ls out"), "ours\n", done)
+
+    def check_disturbed_job(self, steps, disturbance, probe, setup="true"):
+        """In a second checkout, `probe` finds what the bare job leaves, not the disturbance."""
+        files = {"job": sh(steps, "./pause done")}
+        self.checkout(files)
+        self.prepare(setup)
+        self.passes("./job", meanwhile={"done": lambda: self.prepare(disturbance)})
+        disturbed = self.prepare(probe)
+        self.checkout(files, "bare")
+        self.prepare(f"{setup} && ./job")
+        expected = self.prepare(probe)
+        self.assertNotEqual(disturbed, expected)
+        self.checkout(files, "second")
+        self.prepare(setup)
+        done = self.passes("./job")
+        self.assertEqual(self.prepare(probe), expected, done)
+
+    def test_the_mode_of_an_output_is_changed(self):
+        self.check_disturbed_job("echo ours > out", "chmod 700 out", "stat -c %a out")
+
+    def test_the_directory_of_an_output_is_replaced(self):
+        rebuild = "mv build build.old && mkdir build && echo theirs > build/out"
+        self.check_disturbed_job("mkdir -p build; echo ours > build/out", rebuild, "cat build/out",
+                                 setup="mkdir build")
+
+    def test_a_symbolic_link_that_the_command_made_gets_another_target(self):
+        self.check_disturbed_job("ln -s job link", "ln -sfn pause link", "readlink link")
+
+    def test_a_symbolic_link_takes_the_place_of_a_removed_file(self):
+        self.check_disturbed_job("rm -f old", "ln -s job old", "ls", setup="echo > old")
+
+    def test_an_output_is_overwritten_after_a_nested_run_found_it_in_place(self):
+        self.checkout({
+            ".gitignore": "/out\n",
+            "step": sh(SHELL_DELAY, "echo ours > out"),
+            "job": sh("cat title", "$RUN ./step", "./pause generated", "cat out"),
+        })
+        self.passes("./job")
+        self.prepare("rm gates/*")
+        self.retitle()
+        done = self.passes("./job", meanwhile={"generated": lambda: self.write({"out": "theirs"})})
+        self.assertEqual(done.cached_parts, 1, done)
+        self.prepare("./step")
+        done = self.passes("./job")
+        self.assertEqual(self.read("out"), "ours\n", done)
+
+    def check_second_cargo(self, files, disturbance):
+        """The tests fail, unless another cargo replaces a program that the first found fresh."""
+        self.checkout(files)
+        self.passes("cargo test -q --no-run")
+        self.passes("cargo test -q", meanwhile={"testing": lambda: self.prepare(disturbance)})
+        self.checkout(files, "second")
+        self.assert_fails_as_bare("cargo test -q")
+
+    @needs("cargo")
+    def test_another_cargo_replaces_the_program_under_test(self):
+        self.check_second_cargo(crate({
+            "src/main.rs": 'fn main() { print!("{}", cfg!(feature = "extra")) }\n',
+            "tests/probe.rs": f"""#[test] fn probe() {{
+let run = || std::process::Command::new(env!("CARGO_BIN_EXE_app")).output().unwrap().stdout;
+run(); {RUST_PAUSE} assert_eq!(run(), b"true") }}\n""",
+        }, '[[bin]]\nname = "app"\ntest = false\n[features]\nextra = []\n'),
+            "cargo build --features extra")
+
+    @needs("cargo")
+    def test_another_cargo_builds_a_later_test_from_a_draft(self):
+        self.check_second_cargo(crate({
+            "src/lib.rs": f"#[test] fn early() {{ {RUST_PAUSE} }}\n",
+            "tests/late.rs": "#[test] fn late() { assert_eq!(1, 2) }\n",
+        }), "sed -i s/2/1/ tests/late.rs && cargo test --no-run && git checkout tests")
+
+    @needs("root", "setpriv")
+    def test_an_output_is_read_only_since_the_last_run(self):
+        self.checkout({"job": sh("set -e", "echo text > out", "chmod 444 out")})
+        under = "setpriv --bounding-set=-dac_override --inh-caps=-dac_override"
+        self.passes("./job", under=under)
+        self.assert_fails_as_bare("./job", under=under)
+
+    @needs("make")
+    def test_the_copy_of_a_symbolic_link_leaves_its_target_outdated(self):
+        self.checkout({
+            ".gitignore": "/app\n/copy\n",
+            "source": "new\n",
+            "app": "old\n",
+            "Makefile": "app: source\n\tcp source app\n",
+        })
+        self.prepare("""touch -d '2 days ago' app && touch -d '1 day ago' source &&
+mkdir package && ln -s ../app package/link""")
+        for _ in range(2):
+            done = self.passes("cp -a package copy")
+            self.prepare("rm -r copy")
+        self.prepare("make")
+        self.assertEqual(self.read("app"), "new\n", done)
 
     def test_a_whole_command_writes_a_file_that_is_open(self):
         self.checkout({"job": sh("echo new > state")})
