@@ -3,7 +3,7 @@
 //! The reply has the exit status, standard output and error, and two files: the [`Manifest`], and
 //! the data of all files that the command wrote.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::io;
 use std::ops::Range;
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cost::Cost;
 use super::doubt::Doubt;
+use super::environment::Environment;
 use super::files::{self, Change, Entry};
 use super::history::History;
 use super::input::{self, Input, Inputs, Kind};
@@ -26,12 +27,12 @@ use super::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
 use super::output::{Output, Piece, Printed};
 use super::question::Question;
 use super::restore::{self, Plan, Staged};
-use super::settings::Environment;
 use super::terminal;
 use super::unrecordable::Unrecordable;
 use super::watcher::Observed;
 use crate::id::{ContentId, Digest};
 use crate::memo::state::BaseDirs;
+use crate::observe;
 use crate::reply::{Facts, OutputFile, Payload, Reply, Status};
 
 /// The names of the reply's files, in sort order.
@@ -69,9 +70,12 @@ pub(super) struct Manifest {
     pub(super) tool_variables: Vec<String>,
 }
 
-/// Why a replay failed after it had begun.
+/// Why a replay failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReplayError {
+    /// Nothing has changed, so the command can still run.
+    #[error("cannot write its files: {0}")]
+    Stage(io::Error),
     #[error("cannot write its files: {0}")]
     Restore(io::Error),
     #[error("cannot write its output: {0}")]
@@ -106,6 +110,7 @@ impl Answer {
         if observed.builds_outside_checks || data.contains(&0) {
             for_replay.extend(observed.hidden);
         }
+        for_replay.extend(parents_of_neighbors(&inputs, &printed, !changes.is_empty(), dirs));
         if code != 0 {
             for_replay.extend(named_logs(&observed.logs, &printed, question));
         }
@@ -203,6 +208,34 @@ fn with_relative_aliases(mut inputs: Inputs, question: &Question) -> Inputs {
     inputs
 }
 
+/// The inputs that tie a replay to the place of files beside the workspace. Their paths are not
+/// rewritten, and may be in the output or, where no search finds them, in a written file.
+fn parents_of_neighbors(
+    inputs: &Inputs,
+    printed: &Printed,
+    has_files: bool,
+    dirs: &BaseDirs,
+) -> Inputs {
+    let mut parents = Inputs::new();
+    let mut seen = HashSet::new();
+    for input in inputs.keys().filter(|it| it.kind == Kind::State && it.name.starts_with(b"../")) {
+        let levels = input.name.chunks(3).take_while(|step| step == b"../").count();
+        let (steps, below) = input.name.split_at(3 * levels);
+        let name = below.split(|byte| *byte == b'/').next().unwrap_or_default();
+        let Some(parent) = dirs.workspace.ancestors().nth(levels) else { continue };
+        let path = [parent.as_os_str().as_encoded_bytes(), b"/", name].concat();
+        let is_printed = || {
+            let streams = printed.to_streams(dirs);
+            streams.iter().any(|stream| memmem::find(stream, &path).is_some())
+        };
+        let tie = Input::new(Kind::Machine, [input::PARENT.as_bytes(), steps].concat());
+        if !parents.contains_key(&tie) && (has_files || seen.insert(path.clone()) && is_printed()) {
+            parents.extend([tie.now(dirs)]);
+        }
+    }
+    parents
+}
+
 impl Manifest {
     /// Returns `None` if the reply has no valid manifest, or must not be replayed.
     pub(super) fn of(reply: &Reply) -> Option<Self> {
@@ -246,8 +279,19 @@ impl Manifest {
         history: &History,
     ) -> Result<(), ReplayError> {
         if !(plan.is_done() && self.is_up_to_date(plan, question)) {
-            let staged = Self::stage(reply, plan, question);
-            staged.and_then(|it| it.apply(&mut |_, _| {})).map_err(ReplayError::Restore)?;
+            let mut restored = Ok(());
+            let mut restore = || {
+                let staged = Self::stage(reply, plan, question).map_err(ReplayError::Stage);
+                restored =
+                    staged.and_then(|it| it.apply(&mut |_, _| {}).map_err(ReplayError::Restore));
+            };
+            // Ctrl-C would leave temporary files. A program that embeds us has its own handlers.
+            if question.embedding.is_some() {
+                restore();
+            } else {
+                observe::delay_signals(&mut restore);
+            }
+            restored?;
             history.add_origins(&self.generated(plan, question));
         }
         let printed = self.finish(reply, question);
@@ -288,13 +332,13 @@ impl Manifest {
     /// Whether a build tool made all files, and would leave them alone: none is older than one of
     /// its sources.
     fn is_up_to_date(&self, plan: &Plan<'_>, question: &Question) -> bool {
-        let modified = |path| fs::metadata(path).and_then(|it| it.modified()).ok();
         let time_of = |(input, _): &(Input, Digest)| {
-            (input.kind == Kind::State).then(|| modified(question.dirs.path(&input.name)))?
+            (input.kind == Kind::State)
+                .then(|| input::modified(&question.dirs.path(&input.name)))?
         };
         let times: Vec<_> = self.recipes.sources.iter().map(time_of).collect();
         plan.files.iter().all(|(path, file)| {
-            let (Some(Origin::Built(recipe)), built) = (file.origin, modified(path.clone())) else {
+            let (Some(Origin::Built(recipe)), built) = (file.origin, input::modified(path)) else {
                 return false;
             };
             self.recipes.sources_of(recipe).all(|(index, _)| times[index as usize] <= built)

@@ -25,7 +25,8 @@ const MIN_FILE_BYTES: u64 = 1 << 30;
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Identity {
     umask: u32,
-    ignores_broken_pipes: bool,
+    /// See [`observe::ignored_signals`].
+    ignored_signals: [bool; 2],
     /// Whether `uname` names another architecture, as under `linux32`.
     has_personality: bool,
     /// The soft values of [`LIMITS`].
@@ -41,7 +42,7 @@ impl Identity {
         let machine = rustix::system::uname().machine().to_bytes().to_owned();
         Self {
             umask: umask(),
-            ignores_broken_pipes: observe::ignores_broken_pipes(),
+            ignored_signals: observe::ignored_signals(),
             has_personality: machine != std::env::consts::ARCH.as_bytes(),
             limits: LIMITS.map(limit),
             hard_limits: LIMITS.map(hard),
@@ -51,8 +52,10 @@ impl Identity {
     pub(super) fn add_to(self, variables: &mut Variables) {
         variables.add_setting("umask", &self.umask.to_le_bytes());
         variables.add_setting("being root", &[rustix::process::geteuid().is_root().into()]);
-        if self.ignores_broken_pipes {
-            variables.add_setting("ignoring SIGPIPE", &[]);
+        for (is_ignored, name) in self.ignored_signals.into_iter().zip(["SIGPIPE", "SIGCHLD"]) {
+            if is_ignored {
+                variables.add_setting(&format!("ignoring {name}"), &[]);
+            }
         }
         if self.has_personality {
             variables.add_setting("another architecture's name", &[]);

@@ -23,7 +23,7 @@ const HEAD: &str = "\
 # Settings of evalmesh. Commit this file.
 
 # Commands get these variables and no others, so a team shares answers whatever else its shells
-# export. A name may contain one `*`. Add a variable here when a command needs it.
+# export. A name may contain `*`. Add a variable here when a command needs it.
 ";
 
 const EXAMPLES: &str = r#"
@@ -130,7 +130,8 @@ fn variables_of(path: &Path) -> BTreeSet<String> {
         let name = name.trim_end_matches([' ', '\t', ':']).trim_start();
         (!value.contains(name)).then_some(name)
     });
-    let assigned: BTreeSet<_> = assigned.collect();
+    let tested: BTreeSet<_> = text.lines().filter_map(variables::tested_in).collect();
+    let assigned: BTreeSet<_> = assigned.filter(|name| !tested.contains(name)).collect();
     let read = text.lines().flat_map(variables::read_in);
     read.filter(|name| !assigned.contains(name)).map(str::to_owned).collect()
 }

@@ -10,7 +10,8 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -67,6 +68,8 @@ pub(super) enum Kind {
     Variable = 11,
     /// One of the properties of the machine that are named below.
     Machine = 12,
+    /// Whether a source is newer than a file that was built from it; see [`Input::order`].
+    Order = 13,
 }
 
 pub(super) const HOST_NAME: &str = "the host name";
@@ -74,6 +77,10 @@ pub(super) const KERNEL: &str = "the kernel's release";
 pub(super) const PROCESSOR: &str = "the kind of processor";
 /// Followed by a path below `/proc/sys`.
 pub(super) const KERNEL_SETTING: &str = "the kernel's setting ";
+/// Followed by `../` for each level above the workspace.
+pub(super) const PARENT: &str = "the path of ";
+/// Stands between two paths, neither of which can have two slashes in a row.
+const PATH_SEPARATOR: &[u8] = b" // ";
 pub(super) const OUTPUT_WIDTH: &str = "the width of the terminal";
 pub(super) const INPUT_WIDTH: &str = "the width of the input's terminal";
 /// The name of the input for all variables of a part, except those that any shell changes.
@@ -109,6 +116,20 @@ impl Input {
     pub(super) fn lock_file(path: &Path, state: Digest, dirs: &BaseDirs) -> Self {
         let name = [dirs.portable_name(path), state.to_string().into_bytes()].join(&SEPARATOR);
         Self::new(Kind::LockFile, name)
+    }
+
+    /// The input for whether a tool that compares times would build a file again.
+    pub(super) fn order(source: &[u8], built: &[u8]) -> Self {
+        Self::new(Kind::Order, [source, built].join(PATH_SEPARATOR))
+    }
+
+    /// The paths of the source and the built file, if this is an [`Self::order`].
+    pub(super) fn as_order(&self, dirs: &BaseDirs) -> Option<[PathBuf; 2]> {
+        if self.kind != Kind::Order {
+            return None;
+        }
+        let (source, rest) = self.name.split_at(memchr::memmem::find(&self.name, PATH_SEPARATOR)?);
+        Some([dirs.path(source), dirs.path(&rest[PATH_SEPARATOR.len()..])])
     }
 
     /// Whether it is a path outside the workspace.
@@ -159,6 +180,10 @@ impl Input {
             }
             Kind::Variable => variables::fingerprint(std::env::var_os(&*text()).as_ref(), dirs),
             Kind::Machine => Key::new("machine").with(machine_property(&text(), dirs)).finish(),
+            Kind::Order => {
+                let times = self.as_order(dirs).map(|paths| paths.map(|path| modified(&path)));
+                of_order(matches!(times, Some([Some(source), Some(built)]) if source > built))
+            }
         }
     }
 
@@ -244,12 +269,13 @@ impl Input {
 }
 
 /// How the inputs that have no kind of root are named, in traces and for people.
-const PREFIXES: [(Kind, &str); 8] = [
+const PREFIXES: [(Kind, &str); 9] = [
     (Kind::Relocatable, "the installed file "),
     (Kind::LockFile, "the lock file "),
     (Kind::Above, "a parent folder's "),
     (Kind::Program, "where the PATH finds "),
     (Kind::Stamp, "the time of "),
+    (Kind::Order, "the order of the times of "),
     (Kind::Attributes, "the extended attributes of "),
     (Kind::Variable, "variable "),
     (Kind::Machine, ""),
@@ -271,6 +297,14 @@ pub(super) fn fingerprints(inputs: &[&Input], dirs: &BaseDirs) -> Vec<Digest> {
         });
         of(first).into_iter().chain(rest).collect()
     })
+}
+
+pub(super) fn of_order(is_source_newer: bool) -> Digest {
+    Key::new("order").with([u8::from(is_source_newer)]).finish()
+}
+
+pub(super) fn modified(path: &Path) -> Option<SystemTime> {
+    fs::metadata(path).and_then(|it| it.modified()).ok()
 }
 
 /// Fingerprints the state of a path. A huge file is identified by its stamp.
@@ -387,6 +421,10 @@ pub(super) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
             let fields = ["vendor_id", "cpu family", "model", "flags", "Features", "CPU "];
             let lines = info.lines().filter(|line| fields.iter().any(|it| line.starts_with(it)));
             lines.collect::<BTreeSet<_>>().into_iter().flat_map(str::bytes).collect()
+        }
+        _ if let Some(steps) = name.strip_prefix(PARENT) => {
+            let parent = dirs.workspace.ancestors().nth(steps.matches("../").count());
+            parent.map(|it| dirs.portable_name(it)).unwrap_or_default()
         }
         _ if let Some(setting) = name.strip_prefix(KERNEL_SETTING) => {
             // The name may come from another machine, and must not lead elsewhere.

@@ -19,6 +19,7 @@ mod cost;
 mod declared;
 mod doubt;
 pub(crate) mod embedded;
+mod environment;
 mod execute;
 pub(crate) mod explain;
 mod files;
@@ -402,6 +403,7 @@ async fn replay(
             Err(ReplayError::Print(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
                 ExitStatus::from_raw(libc::SIGPIPE)
             }
+            Err(ReplayError::Stage(_)) => continue,
             Err(error) => return Err(error.into()),
         };
         // A command that has run in this checkout has left its caches there.

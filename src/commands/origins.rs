@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::environment::Environment;
 use super::input::Input;
-use super::settings::Environment;
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
 

@@ -116,6 +116,8 @@ pub(super) struct Cache {
     pub(super) validated: Vec<String>,
     /// Names of files that tell later runs how the last one ended.
     pub(super) last_run: Vec<String>,
+    /// Names of files that a check writes there for its caller.
+    pub(super) reports: Vec<String>,
 }
 
 /// Installed files that contain the checkout's path only to lead to other files in it.
@@ -171,6 +173,8 @@ pub(super) struct Build {
     pub(super) scripts: Vec<String>,
     /// Further variables that affect what is built.
     pub(super) variables: Vec<String>,
+    /// Variables that affect what is built only if the project's own sources name them.
+    pub(super) harmless: Vec<String>,
     /// The ends of the paths of files in which it finds variables for its jobs.
     pub(super) settings: Vec<String>,
 }
@@ -254,6 +258,11 @@ impl<'a> Profiles<'a> {
     pub(super) fn describes_last_run(self, path: &Path) -> bool {
         let name = path.file_name().unwrap_or_default().as_encoded_bytes();
         self.iter().flat_map(|it| &it.caches).any(|cache| any_matches(&cache.last_run, name))
+    }
+
+    pub(super) fn is_report(self, path: &Path) -> bool {
+        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        self.iter().flat_map(|it| &it.caches).any(|cache| any_matches(&cache.reports, name))
     }
 
     pub(super) fn is_lock_file(self, name: &OsStr) -> bool {

@@ -117,9 +117,7 @@ impl Question {
             if let Some(content) = file_on_stdin() {
                 variables.add_setting("standard input", content.as_bytes());
             }
-            for fd in observe::low_descriptors(&env) {
-                variables.add_setting(&format!("descriptor {fd}"), &[]);
-            }
+            variables.add_descriptors(&observe::low_descriptors(&env));
         }
         let located = argv.first().and_then(|program| programs.locate(Path::new(program), &cwd));
         let Some((program, path_misses)) = located else { return Ok(None) };

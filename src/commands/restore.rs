@@ -84,6 +84,7 @@ impl<'a> Plan<'a> {
                 let is_open = || path.is_file() && observe::is_open(&path, Opened::AtAll);
                 if !is_replaceable
                     || is_open()
+                    || observe::is_mount_point(&path)
                     || plan.pending.insert(path.clone(), change).is_some()
                 {
                     return None;
@@ -251,11 +252,14 @@ fn create(
     match (entry, staged) {
         (Entry::Directory { .. }, _) if !path.is_dir() => {
             announce(path, Event::CreateDir);
-            fs::create_dir(path)
+            // Another replay of the same answer may have been faster.
+            fs::create_dir(path).or_else(|error| if path.is_dir() { Ok(()) } else { Err(error) })
         }
         (Entry::Symlink(target), _) => {
             announce(path, Event::CreateNew);
-            symlink(OsStr::from_bytes(target), path)
+            let target = Path::new(OsStr::from_bytes(target));
+            let is_there = || fs::read_link(path).is_ok_and(|it| it == target);
+            symlink(target, path).or_else(|error| if is_there() { Ok(()) } else { Err(error) })
         }
         (_, Some(staged)) => {
             announce(path, Event::Truncate);
@@ -281,7 +285,10 @@ fn permissions(mode: u32) -> fs::Permissions {
 fn remove(path: &Path, announce: &mut dyn FnMut(&Path, Event<'_>)) -> io::Result<()> {
     let is_dir = fs::symlink_metadata(path).is_ok_and(|it| it.is_dir());
     announce(path, if is_dir { Event::RemoveDir } else { Event::Remove });
-    if is_dir { fs::remove_dir(path) } else { fs::remove_file(path) }
+    match if is_dir { fs::remove_dir(path) } else { fs::remove_file(path) } {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 #[cfg(test)]

@@ -5,45 +5,20 @@
 //! that may have affected it are as they were.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-
+use super::environment::Environment;
 use super::input::Kind;
 use super::origins::Recipes;
 use super::patterns::any_matches;
 use super::question::Question;
 use super::variables;
-use crate::id::Digest;
-use crate::memo::state::BaseDirs;
 
 /// Larger files are data or machine code.
 const MAX_SEARCHED_BYTES: u64 = 8 * 1024 * 1024;
 /// Variables that differ between any two runs, and only say where and how jobs are started.
 const SCHEDULING: [&str; 4] = ["_", "OLDPWD", "SHLVL", "PATH"];
-
-/// The hashes of the variables of a build tool's process, with the assignments on its command line.
-/// They never leave the machine.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Environment(BTreeMap<String, Digest>);
-
-impl Environment {
-    pub(super) fn new(env: &[(OsString, OsString)], args: &[String], dirs: &BaseDirs) -> Self {
-        let env = env.iter().filter_map(|(name, it)| Some((name.to_str()?.to_owned(), it.clone())));
-        let assigned = args.iter().filter_map(|arg| arg.split_once('='));
-        let all = env.chain(assigned.map(|(name, value)| (name.to_owned(), value.into())));
-        Self(all.map(|(name, value)| (name, variables::fingerprint(Some(&value), dirs))).collect())
-    }
-
-    /// The names of the variables that only one of the two has, or that have other values.
-    fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a str> {
-        let only_other = other.0.keys().filter(|name| !self.0.contains_key(*name));
-        let changed = self.0.iter().filter(|(name, value)| other.0.get(*name) != Some(value));
-        changed.map(|(name, _)| name).chain(only_other).map(String::as_str)
-    }
-}
 
 /// Finds the variables that make the files of recipes outdated.
 pub(super) struct Settings<'a> {
@@ -62,9 +37,14 @@ impl<'a> Settings<'a> {
 
     /// A changed variable that the profile of the recipe's tool or of a compiler lists, or that one
     /// of the project's build scripts among its sources names. `file` was made by the recipe.
+    ///
+    /// A file in a cache is no input, so an answer that used it also hits where nothing is built
+    /// yet. If code of the project has made it, every variable counts that is not known to be
+    /// harmless.
     pub(super) fn changed(
         &mut self,
         file: &'a Path,
+        is_in_cache: bool,
         (recipes, recipe): (&Recipes, u32),
         [then, now]: [&'a Environment; 2],
     ) -> Option<&'a str> {
@@ -90,8 +70,14 @@ impl<'a> Settings<'a> {
                 .entry(script.clone())
                 .or_insert_with(|| variables::words(&text_of(script)).map(str::to_owned).collect());
         }
+        let is_harmless = |name: &str| {
+            SCHEDULING.contains(&name)
+                || profiles.is_ambient(name)
+                || builds.iter().any(|build| any_matches(&build.harmless, name))
+        };
         changed.into_iter().find(|name| {
-            builds.iter().any(|build| any_matches(&build.variables, name))
+            is_in_cache && made_by.runs_own_code && !is_harmless(name)
+                || builds.iter().any(|build| any_matches(&build.variables, name))
                 || profiles.iter().any(|it| it.compiles && any_matches(&it.variables, name))
                 || scripts.iter().any(|script| self.words[script].contains(*name))
         })

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
+use std::os::fd::RawFd;
 
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +49,13 @@ impl Variables {
 
     pub(super) fn add_setting(&mut self, name: &str, value: &[u8]) {
         self.0.insert(format!("({name})"), Digest::of(value));
+    }
+
+    /// Adds which descriptors are open beside the standard streams.
+    pub(super) fn add_descriptors(&mut self, descriptors: &[RawFd]) {
+        for fd in descriptors {
+            self.add_setting(&format!("descriptor {fd}"), &[]);
+        }
     }
 
     pub(super) fn digest(&self) -> Digest {
@@ -92,17 +100,25 @@ pub(super) fn read_in(line: &str) -> impl Iterator<Item = &str> {
         let call = before.trim_end_matches(['"', '\'', '(', '[', '{', '!', '.', ' ']);
         let callee = call.rsplit(|c| !is_name_char(c) && !".:".contains(c)).next().unwrap_or(call);
         let is_argument = before[call.len()..].contains(['"', '\'', '.']);
-        let is_expanded = ["$", "${", "$("].iter().any(|start| before.ends_with(start));
-        is_expanded || is_argument && callee.to_ascii_lowercase().contains("env")
+        let is_expanded = ["${", "$(", "$ENV{"].iter().any(|start| before.ends_with(start));
+        if is_expanded || tested_in(line) == Some(name) {
+            return true;
+        }
+        // A single letter after `$` is too often something else.
+        name.len() > 1 && before.ends_with('$')
+            || is_argument && callee.to_ascii_lowercase().contains("env")
     };
     let is_name = |word: &&str| {
         word.starts_with(|c: char| c.is_ascii_uppercase())
             && !word.contains(|c: char| c.is_ascii_lowercase())
     };
-    line.split(move |c| !is_name_char(c))
-        .filter(|word| word.len() > 1)
-        .filter(is_name)
-        .filter(is_read)
+    line.split(move |c| !is_name_char(c)).filter(is_name).filter(is_read)
+}
+
+/// The variable of which a line of a makefile asks whether it is set.
+pub(super) fn tested_in(line: &str) -> Option<&str> {
+    let mut words = line.split_whitespace().skip_while(|word| *word == "else");
+    words.next().filter(|word| ["ifdef", "ifndef"].contains(word)).and(words.next())
 }
 
 #[cfg(test)]
@@ -115,6 +131,8 @@ mod tests {
             "echo $NAME",
             "x = ${NAME:-1} OTHER",
             "cc $(NAME)",
+            "else ifndef NAME",
+            "message($ENV{NAME})",
             "os.environ.get('NAME', OTHER)",
             "os.environ[\"NAME\"]",
             "std::env::var_os(\"NAME\")",

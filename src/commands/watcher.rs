@@ -79,8 +79,10 @@ pub(super) struct Watcher<'a> {
     listed: BTreeMap<PathBuf, Listing>,
     /// Inputs of other kinds.
     other_inputs: Inputs,
-    /// What it has asked about its terminal.
-    terminal_inputs: Inputs,
+    /// What only a replay depends on, such as the width of the terminal.
+    replay_inputs: Inputs,
+    /// Who has looked at each path in the caches of build tools.
+    in_built_caches: BTreeMap<PathBuf, LookedAt>,
     searches: Searches,
     /// The paths that it changed. A newly created directory stands for everything below it.
     changed: BTreeMap<PathBuf, ChangedPath>,
@@ -176,6 +178,15 @@ struct ChangedPath {
     exposure: Exposure,
 }
 
+/// Who has looked at a path in a build tool's cache, apart from compilers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LookedAt {
+    /// The tool, which builds the file if it needs it.
+    ByTool,
+    /// Only other programs, such as tests.
+    ByOthers { was_absent: bool },
+}
+
 /// An existing file in a build tool's cache, or one whose time a build tool asked for.
 struct Derived {
     origin: Option<Origin>,
@@ -226,7 +237,7 @@ impl EventSink for Watcher<'_> {
         if !self.is_in_check() {
             let width =
                 Input::new(Kind::Machine, if is_output { OUTPUT_WIDTH } else { INPUT_WIDTH });
-            self.terminal_inputs
+            self.replay_inputs
                 .entry(width)
                 .or_insert_with_key(|it| it.fingerprint(&self.question.dirs));
         }
@@ -336,7 +347,8 @@ impl<'a> Watcher<'a> {
             hashed_unread_bytes: 0,
             listed: BTreeMap::new(),
             other_inputs: Inputs::new(),
-            terminal_inputs: Inputs::new(),
+            replay_inputs: Inputs::new(),
+            in_built_caches: BTreeMap::new(),
             searches: Searches::new(),
             changed: BTreeMap::new(),
             was_absent: FastMap::default(),

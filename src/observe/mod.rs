@@ -329,9 +329,19 @@ pub(crate) fn low_descriptors(env: &[(OsString, OsString)]) -> Vec<RawFd> {
     system::low_descriptors(env)
 }
 
-/// Whether this process was started with `SIGPIPE` ignored, as its commands then are.
-pub(crate) fn ignores_broken_pipes() -> bool {
-    system::was_sigpipe_ignored()
+/// Whether this process was started with `SIGPIPE` and `SIGCHLD` ignored, as its commands then are.
+pub(crate) fn ignored_signals() -> [bool; 2] {
+    system::ignored_signals()
+}
+
+/// Whether something is mounted at a path, so that it cannot be replaced.
+pub(crate) fn is_mount_point(path: &Path) -> bool {
+    system::is_mount_point(path)
+}
+
+/// Does some work. A signal that would end this process meanwhile does so afterwards.
+pub(crate) fn delay_signals(work: &mut dyn FnMut()) {
+    system::delay_signals(work);
 }
 
 /// Whether an input is known to be empty, like `/dev/null`.

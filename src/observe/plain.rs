@@ -71,9 +71,19 @@ pub(super) fn low_descriptors(_: &[(OsString, OsString)]) -> Vec<std::os::fd::Ra
     Vec::new()
 }
 
-/// Always `false`: it cannot be told on these systems.
-pub(super) fn was_sigpipe_ignored() -> bool {
+/// None: it cannot be told on these systems.
+pub(super) fn ignored_signals() -> [bool; 2] {
+    [false; 2]
+}
+
+/// Always `false`: single files are not mounted on these systems.
+pub(super) fn is_mount_point(_: &Path) -> bool {
     false
+}
+
+/// Signals are not delayed on these systems.
+pub(super) fn delay_signals(work: &mut dyn FnMut()) {
+    work();
 }
 
 /// Always `false`: only stand-ins ask.

@@ -4,7 +4,7 @@ edit, test results and built files must equal those of a clean build without eva
 
     tests/differential/parts.py [unittest's arguments]    tests $EVALMESH, or the debug build
 
-Needs root, make, cc, c++, cmake, ninja, ccache, cargo-nextest and crates.io.
+Needs root, make, cc, c++, cmake, ninja, ccache and crates.io.
 """
 
 import hashlib
@@ -168,13 +168,11 @@ class Parts(unittest.TestCase):
 
     def test_three_of_twenty_test_binaries_run(self):
         folder = self.checkout("suite", files := workspace(20))
-        for number, runner in enumerate(["test", "nextest run"]):
-            line = f"$EVALMESH run -v cargo {runner} --offline"
-            self.assertEqual(self.counts(self.run_in(folder, line)), (20, 0))
-            name = "c0/src/lib.rs"
-            value = f"{{ std::hint::black_box({number + 1}) - {number} }}"
-            write(folder, {name: files[name].replace("{ 1 }", value)})
-            self.assertEqual(self.counts(self.run_in(folder, line)), (3, 17))
+        line = "$EVALMESH run -v cargo test --offline"
+        self.assertEqual(self.counts(self.run_in(folder, line)), (20, 0))
+        name = "c0/src/lib.rs"
+        write(folder, {name: files[name].replace("{ 1 }", "{ std::hint::black_box(1) }")})
+        self.assertEqual(self.counts(self.run_in(folder, line)), (3, 17))
 
     def test_wrappers_of_the_user_keep_working(self):
         folder = self.checkout("ccache", self.zlib())

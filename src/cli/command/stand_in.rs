@@ -19,8 +19,20 @@ pub(in crate::cli) fn run_if_redirected() -> Option<Result<u8, Failure>> {
 
 /// Like [`run`], for the command line of a nested `evalmesh run`.
 pub(super) fn run_nested(argv: &[OsString], is_fresh: bool) -> Option<Result<u8, Failure>> {
+    if may_read_own_output(argv) {
+        return None;
+    }
     let withheld = commands::embedded::withheld_variables(Path::new(".")).ok()?;
     run(&commands::find_program(Path::new(argv.first()?))?, argv, &withheld, is_fresh)
+}
+
+/// Whether output goes to a file that an argument names, or to one below such a directory. `grep`
+/// and `cat` skip their own output, but could not recognize it behind the pipe that a part gets.
+fn may_read_own_output(argv: &[OsString]) -> bool {
+    let outputs = ["/dev/stdout", "/dev/stderr"].into_iter().flat_map(std::fs::canonicalize);
+    outputs.filter(|output| output.is_file()).any(|output| {
+        argv.iter().skip(1).flat_map(std::fs::canonicalize).any(|named| output.starts_with(named))
+    })
 }
 
 /// Replays or runs a part, and returns its exit status. `None` if it is no part, and has not run.

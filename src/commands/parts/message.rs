@@ -1,6 +1,7 @@
 //! What a stand-in and the observer of its command tell each other.
 
 use std::ffi::OsString;
+use std::os::fd::RawFd;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,8 @@ pub(super) struct Begin {
     pub(super) cwd: PathBuf,
     pub(super) streams: Streams,
     pub(super) identity: Identity,
+    /// See [`crate::observe::low_descriptors`].
+    pub(super) descriptors: Vec<RawFd>,
     /// Whether it leads a process group, which its child then cannot.
     pub(super) is_leader: bool,
     /// Whether a cached answer must not be used.

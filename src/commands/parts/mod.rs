@@ -144,8 +144,11 @@ impl<'a, 'w> Parts<'a, 'w> {
             self.store.uncached.push((begin.argv.join(" "), reason));
             return None;
         }
-        let Begin { program, argv, env, cwd, streams, identity, is_fresh, .. } = begin;
-        let question = self.question.of_part(rule, (program, argv), env, cwd, streams, identity);
+        let Begin { program, argv, env, cwd, streams, identity, descriptors, is_fresh, .. } = begin;
+        let descriptors = if rule.ignores_descriptors { Vec::new() } else { descriptors };
+        let mut question =
+            self.question.of_part(rule, (program, argv), env, cwd, streams, identity);
+        question.variables.add_descriptors(&descriptors);
         let (question, host) = (Arc::new(question), self.store.cache.host.clone());
         let is_repeated =
             question.is_check && !self.checks.insert((question.key(), question.surroundings()));

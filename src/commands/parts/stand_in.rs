@@ -38,7 +38,9 @@ pub(crate) fn stand_in(
     let ask = |message| observe::ask_observer(&command, postcard::to_stdvec(&message).ok()?);
     let identity = Identity::current();
     let is_leader = observe::leads_process_group();
-    let begin = Begin { program, argv, env, cwd, streams, identity, is_leader, is_fresh };
+    let descriptors = observe::low_descriptors(&env);
+    let begin =
+        Begin { program, argv, env, cwd, streams, identity, descriptors, is_leader, is_fresh };
     Some(match postcard::from_bytes(&ask(Message::Begin(begin))?).ok()? {
         Order::Fail(reason) => Err(io::Error::other(format!("cannot write its files: {reason}"))),
         Order::Print(chunks) => {

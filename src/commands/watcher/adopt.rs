@@ -39,7 +39,7 @@ impl<'a> Watcher<'a> {
                 {
                     self.add_other_input(input.clone());
                 }
-                Kind::Machine | Kind::Variable | Kind::Glob => {}
+                Kind::Machine | Kind::Variable | Kind::Glob | Kind::Order => {}
             }
             // Somebody outside the command may have edited it since the lookup.
             let seen = self.accessed.get(&path).filter(|it| it.kind == Kind::State);
@@ -79,6 +79,10 @@ impl<'a> Watcher<'a> {
                 // All other variables are in the key.
                 if name == "PATH" || self.question.project.profiles().is_ambient(&name) {
                     self.add_other_input(input.clone());
+                }
+            } else if let Some(paths) = input.as_order(&self.question.dirs) {
+                if !paths.iter().any(|path| self.is_own_change(path)) {
+                    self.replay_inputs.insert(input.clone(), input::of_order(false));
                 }
             } else if input.kind == Kind::Machine && [HOST_NAME, KERNEL].contains(&&*name) {
                 self.add_other_input(input.clone());

@@ -106,6 +106,7 @@ impl Watcher<'_> {
         inputs.extend(listings.values().cloned());
         self.add_listed_changes(&mut inputs);
         inputs.extend(self.other_inputs.clone());
+        inputs.extend(self.expected_in_caches());
         self.add_surroundings(&mut inputs);
         self.loosen_lock_files(&mut inputs, &mut changes);
         let was_read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
@@ -116,7 +117,8 @@ impl Watcher<'_> {
         let foreign = git::in_other_checkout(&dirs.workspace, code);
         let doubt = foreign.map(|path| Doubt::OtherCheckout(path.display().to_string())).or(doubt);
         let mut left = self.left_behind(&written, doubt.is_some());
-        left.extend(self.terminal_inputs.clone());
+        left.extend(self.replay_inputs.clone());
+        left.extend(self.time_orders());
         if doubt.is_some() {
             self.add_times(&mut inputs);
         }
@@ -184,10 +186,17 @@ impl Watcher<'_> {
         // all is unchanged that it used in tool caches, or left behind. A check needs only the
         // reports that it was asked to write, and the files in doubt.
         let is_needed = |path: &PathBuf| {
-            let is_cached = || matches!(self.rules.kind(path), PathKind::Cache(_));
-            // Another test may expect what a test has left in the temporary folder.
-            (!self.question.is_check || self.question.is_implicit())
-                && (self.needed_cache_files.contains(path) || !is_cached())
+            if matches!(self.rules.kind(path), PathKind::Cache(_)) {
+                (!self.question.is_check || self.question.is_implicit())
+                    && self.needed_cache_files.contains(path)
+            } else {
+                // The rest of the command may expect what a part has left in the temporary folder.
+                !self.question.is_check || self.question.part.is_some()
+            }
+        };
+        let is_report = |path: &PathBuf| {
+            self.question.project.profiles().is_report(path)
+                && matches!(self.rules.kind(path), PathKind::Cache(Contents::Validated))
         };
         let is_named = |path: &PathBuf| {
             let path = path.to_string_lossy();
@@ -198,7 +207,7 @@ impl Watcher<'_> {
                 && self.rules.kind(path) != PathKind::Cache(Contents::Validated)
                 && path.is_file()
         };
-        let left = left.filter(|path| is_needed(path) || is_named(path));
+        let left = left.filter(|path| is_needed(path) || is_named(path) || is_report(path));
         let used = used.filter(|path| is_needed(path) || is_doubted(path));
         let dirs = &self.question.dirs;
         left.chain(used).map(|path| Input::at(Kind::Stamp, path, dirs).now(dirs)).collect()

@@ -12,11 +12,18 @@ use crate::commands::profile::Contents;
 use crate::commands::rules::PathKind;
 use crate::observe::{Access, Program};
 
+const VERIFY_VARIABLE: &str = "EVALMESH_VERIFY";
+
 impl<'a> Watcher<'a> {
     /// Examines a program that has just started.
     pub(super) fn track_program(&mut self, program: &Program) {
         let args = program.args.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned());
         let args: Vec<_> = args.collect();
+        // A nested run then has terms of its own, as with `--verify`.
+        let verify = program.env.iter().find(|(name, _)| name == VERIFY_VARIABLE);
+        if verify.is_some_and(|(_, value)| Some(value) != self.question.variable(VERIFY_VARIABLE)) {
+            self.processes.always_runs.get_or_insert_with(|| VERIFY_VARIABLE.to_owned());
+        }
         // As in `-march=native`. The compiler asks the processor itself, which cannot be seen.
         if args.iter().any(|arg| arg.ends_with("=native") || arg.contains("=native+")) {
             self.track_processor();

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use crate::commands::environment::Environment;
 use crate::commands::part::PartRule;
 use crate::commands::patterns::any_matches;
 use crate::commands::profile::{Build, GitUse, Profile, Profiles, find_option, is_check};
 use crate::commands::question::Question;
-use crate::commands::settings::Environment;
 use crate::memo::state::BaseDirs;
 use crate::observe::{Process, Program};
 
@@ -151,6 +151,15 @@ impl<'a> Processes<'a> {
     /// The build tools that a unit is or runs under, innermost first.
     pub(super) fn tools(&self, unit: UnitId) -> impl Iterator<Item = &Tool<'a>> {
         self.ancestors(unit).filter_map(|unit| self.units[unit].tool.as_ref())
+    }
+
+    /// The tool whose variables count for the files of a unit. That is the outermost one, which may
+    /// skip the others. But a tool with a cache decides by itself, whoever has started it.
+    pub(super) fn invoked_tool(&self, unit: UnitId) -> Option<&Tool<'a>> {
+        let innermost = self.tools(unit).next()?.profile;
+        let counts =
+            |tool: &&Tool<'a>| innermost.caches.is_empty() || std::ptr::eq(tool.profile, innermost);
+        self.tools(unit).filter(counts).last()
     }
 
     /// Notes a use by the current process. Outside of builds, nothing asks for them.

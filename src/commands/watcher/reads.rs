@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::bytecode::{self, Bytecode};
 use super::processes::Use;
 use super::versions::{self, Version};
-use super::{AccessedPath, Derived, Exposure, Listing, Watcher, fingerprint};
+use super::{AccessedPath, Derived, Exposure, Listing, LookedAt, Watcher, exists, fingerprint};
 use crate::commands::input::{Input, Kind};
 use crate::commands::patterns::any_matches;
 use crate::commands::profile::{Contents, GitUse, Targets};
@@ -66,7 +66,7 @@ impl Watcher<'_> {
         // The file is chosen by this variable.
         if !self.is_in_check() && path.ancestors().nth(2).is_some_and(|it| it.ends_with("terminfo"))
         {
-            self.terminal_inputs
+            self.replay_inputs
                 .extend([Input::new(Kind::Variable, "TERM").now(&self.question.dirs)]);
         }
         self.track_access(path, Exposure::Content);
@@ -162,6 +162,9 @@ impl Watcher<'_> {
         if contents == Contents::PythonBytecode {
             self.stopwatch.on_compiled();
         }
+        if contents == Contents::Built {
+            self.note_look(path);
+        }
         match contents {
             _ if self.is_changed(path) => {}
             Contents::Built => self.track_derived(path, true, exposure),
@@ -180,6 +183,15 @@ impl Watcher<'_> {
                 self.on_access(&source, Access::Read);
             }
             Contents::PythonBytecode | Contents::Validated => {}
+        }
+    }
+
+    fn note_look(&mut self, path: &Path) {
+        if self.processes.tool().is_some() {
+            self.in_built_caches.insert(path.to_owned(), LookedAt::ByTool);
+        } else if !self.processes.traits().compiles && !self.in_built_caches.contains_key(path) {
+            let was_absent = !exists(path);
+            self.in_built_caches.insert(path.to_owned(), LookedAt::ByOthers { was_absent });
         }
     }
 

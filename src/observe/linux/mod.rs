@@ -59,9 +59,9 @@ pub(super) use self::redirect::has_room_for_stand_in;
 use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};
 use self::sys::Listener;
 pub(super) use self::sys::end_with_signal;
-pub(super) use self::sys::files::is_open;
+pub(super) use self::sys::files::{is_mount_point, is_open};
 pub(super) use self::sys::startup::{
-    leads_process_group, restore_startup_state, was_closed, was_sigpipe_ignored,
+    ignored_signals, leads_process_group, restore_startup_state, was_closed,
 };
 pub(crate) use self::writes::WriteWatch;
 use super::streams::write_all;
@@ -145,13 +145,8 @@ fn run_in(
             thread::Builder::new().name("start".into()).spawn_scoped(scope, move || {
                 let listener =
                     install_listener((!is_of_stand_in).then_some(filter), &listener_sender);
-                let supervisor = Supervisor {
-                    control_reader,
-                    status_writer,
-                    listener,
-                    outputs: relays,
-                    is_of_stand_in,
-                };
+                let supervisor =
+                    Supervisor { control_reader, status_writer, listener, outputs: relays };
                 let child = spawn(command, streams[0], child_fds, supervisor, is_embedded)?;
                 cancellation.inspect(|it| it.set_supervisor(child.id()));
                 io::Result::Ok(child)
@@ -193,6 +188,20 @@ fn run_in(
         }
         Ok(ended)
     })
+}
+
+/// See [`crate::observe::delay_signals`].
+pub(super) fn delay_signals(work: &mut dyn FnMut()) {
+    let Ok((reader, writer)) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK) else {
+        return work();
+    };
+    let signals = sys::SignalForwarding::start(writer.as_fd());
+    work();
+    drop(signals);
+    let mut caught = [0];
+    if rustix::io::read(&reader, &mut caught) == Ok(1) {
+        end_with_signal(caught[0].into());
+    }
 }
 
 /// Installs the filter on the current thread. Sends the listener to the event loop's thread, and

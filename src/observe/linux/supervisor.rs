@@ -34,8 +34,6 @@ pub(super) struct Supervisor {
     pub(super) listener: Option<Arc<OwnedFd>>,
     /// Standard output and error of the command. `None` if a stream is not relayed or was closed.
     pub(super) outputs: [Option<Relay>; 2],
-    /// Whether the observer stands in for the command, so that killing it is meant for the command.
-    pub(super) is_of_stand_in: bool,
 }
 
 /// An output stream of the command, which the supervisor copies once the observer has left.
@@ -57,13 +55,14 @@ impl Supervisor {
     pub(super) fn fork_command(&mut self) -> io::Result<()> {
         // Where this fails, the command runs unobserved; see `obstacles`.
         let _ = rustix::process::set_child_subreaper(Some(rustix::process::getpid()));
-        sys::reset_sigchld();
+        let was_sigchld_ignored = sys::set_sigchld_ignored(false);
         let signalfd = sys::signalfd(&[libc::SIGCHLD, libc::SIGWINCH])?;
         // Signals to the whole process group, such as Ctrl-C, must not kill the supervisor.
         let old_mask = sys::block_signals();
         if let Some(command_pid) = sys::fork()? {
             self.supervise(command_pid, &signalfd);
         }
+        sys::set_sigchld_ignored(was_sigchld_ignored);
         sys::set_signal_mask(&old_mask);
         Ok(())
     }
@@ -82,7 +81,9 @@ impl Supervisor {
                 self.handle_signals(signalfd, command_pid);
             }
             if has_message && !self.handle_control_message(command_pid) {
-                if let Some(command_pid) = command_pid.filter(|_| self.is_of_stand_in) {
+                // The observer leaves before the command only if it is killed, which is meant for
+                // the command.
+                if let Some(command_pid) = command_pid {
                     sys::send_signal(command_pid, libc::SIGKILL);
                 }
                 self.take_over(signalfd);
@@ -201,9 +202,11 @@ const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 /// Forwards a signal that the observer received. If it is also pending here, it went to the whole
 /// process group, so the command already has it.
 fn forward_signal(signal: i32, command_pid: Option<i32>) {
-    if !sys::take_pending(signal)
-        && let Some(command_pid) = command_pid
-    {
+    let went_to_group = sys::take_pending(signal);
+    let Some(command_pid) = command_pid else { return };
+    // A program such as `timeout` makes itself the leader of a group. In the observer's place it
+    // would have been that already, and would have stayed in the group that got the signal.
+    if !went_to_group || sys::leads_group(command_pid) && sys::parent_leads_our_group() {
         sys::send_signal(command_pid, signal);
     }
 }

@@ -218,11 +218,22 @@ pub(super) fn set_signal_mask(signals: &sigset_t) {
     unsafe { libc::sigprocmask(libc::SIG_SETMASK, &raw const *signals, null_mut()) };
 }
 
-/// Restores the default for `SIGCHLD`. It may have been inherited as ignored, and then the kernel
-/// discards the exit status of children.
-pub(super) fn reset_sigchld() {
+/// Returns whether `SIGCHLD` was ignored before. While it is, the kernel discards the exit status
+/// of children.
+pub(super) fn set_sigchld_ignored(is_ignored: bool) -> bool {
+    let action = if is_ignored { libc::SIG_IGN } else { libc::SIG_DFL };
     // SAFETY: no handler is set.
-    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
+    unsafe { libc::signal(libc::SIGCHLD, action) == libc::SIG_IGN }
+}
+
+pub(super) fn leads_group(pid: c_int) -> bool {
+    // SAFETY: takes and returns a number.
+    unsafe { libc::getpgid(pid) == pid }
+}
+
+pub(super) fn parent_leads_our_group() -> bool {
+    // SAFETY: neither call has arguments or fails.
+    unsafe { libc::getpgrp() == libc::getppid() }
 }
 
 fn signal_set(signals: &[c_int]) -> sigset_t {

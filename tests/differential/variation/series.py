@@ -26,8 +26,6 @@ from variation.situation import CLEAN, CLONE, HOMES, INCREMENTAL, Step, Trial
 
 # The chance that the next trial starts from the first situation again.
 RETURN_TO_FIRST = 0.3
-# With `make -i`, the status does not tell.
-EXCEEDED = re.compile(rb"limit exceeded|File too large")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -186,14 +184,14 @@ class Series:
         # The number has as many digits as the present one, so the file keeps its size.
         other = self.project.files(situation.setting("edits", edit, 999), self.places(situation))
         self.counts["disturbed"] += disturbances.disturb(
-            step.disturbance, lambda: self.observed(step, []), folder, folder / name, other[name],
+            step.disturbance, lambda: self.observed(step), folder, folder / name, other[name],
             self.project.overwrite,
         )
         return []
 
-    def observed(self, step, options):
+    def observed(self, step):
         """The outcome under evalmesh, and whether the whole command was a hit."""
-        outcome = self.run(step.situation, [self.setting.evalmesh, "run", "--verbose", *options])
+        outcome = self.run(step.situation, [self.setting.evalmesh, "run", "--verbose"])
         both = outcome.stdout + outcome.stderr
         said = b"; ".join(OWN_LINE.findall(both)).decode(errors="replace")
         command = shlex.join(self.project.command(step.situation, self.places(step.situation)))

@@ -8,14 +8,17 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use crate::commands::doubt::Doubt;
+use crate::commands::environment::Environment;
 use crate::commands::git;
-use crate::commands::input::{Inputs, Kind};
+use crate::commands::input::{self, Input, Inputs, Kind};
 use crate::commands::origins::Origin;
 use crate::commands::patterns::any_matches;
-use crate::commands::settings::{Environment, Settings};
-use crate::commands::watcher::{Derived, Watcher};
+use crate::commands::settings::Settings;
+use crate::commands::watcher::{Derived, LookedAt, Watcher, exists};
+use crate::memo::state;
 
 impl Watcher<'_> {
     /// Adds the sources of the generated files that the command used to `inputs` and `read`.
@@ -58,11 +61,13 @@ impl Watcher<'_> {
                 }
                 read.extend((source.kind == Kind::State).then_some(path));
             }
-            let now = self.processes.tools(derived.unit).last().map_or(&own_env, |tool| &tool.env);
+            let now = self.processes.invoked_tool(derived.unit).map_or(&own_env, |tool| &tool.env);
             let Some(then) = self.origins.environment(recipe) else {
                 return Some(Doubt::UnknownOrigin(self.display(path)));
             };
-            if let Some(name) = settings.changed(path, (recipes, recipe), [then, now]) {
+            if let Some(name) =
+                settings.changed(path, derived.is_in_cache, (recipes, recipe), [then, now])
+            {
                 return outdated(format!("the variable {name}"));
             }
         }
@@ -74,6 +79,60 @@ impl Watcher<'_> {
         }
         let timed = used.into_iter().filter(|(_, derived)| !derived.is_in_cache);
         self.doubt_about_targets(&timed.collect::<Vec<_>>(), read)
+    }
+
+    /// The inputs for the paths in a cache that the command would not build by itself, such as the
+    /// `target/release/app` that a test starts.
+    pub(super) fn expected_in_caches(&self) -> Inputs {
+        let (dirs, mut inputs) = (&self.question.dirs, Inputs::new());
+        for (path, looked_at) in &self.in_built_caches {
+            match looked_at {
+                // It may lie in a directory that the command has made, and that is there next time.
+                LookedAt::ByOthers { was_absent: true }
+                    if !self.was_absent.contains_key(path) && !exists(path) =>
+                {
+                    inputs.insert(Input::at(Kind::Existence, path, dirs), state::absent());
+                }
+                LookedAt::ByOthers { was_absent: false }
+                    if !self.is_own_change(path) && path.is_file() =>
+                {
+                    inputs.extend([Input::at(Kind::State, path, dirs).now(dirs)]);
+                }
+                LookedAt::ByOthers { .. } | LookedAt::ByTool => {}
+            }
+        }
+        inputs
+    }
+
+    /// The conditions under which make or ninja would again take their files for up to date.
+    ///
+    /// Nobody can know all that a job depends on, such as the goal that set its flags. So `touch`
+    /// must keep forcing a build. Each source is paired with the oldest file that was made from it.
+    pub(super) fn time_orders(&self) -> Inputs {
+        let (dirs, recipes) = (&self.question.dirs, &self.origins.recipes);
+        let kept = |path: &Path| {
+            let derived = self.derived.get(path);
+            derived.filter(|it| !it.is_in_cache && !self.is_own_change(path))
+        };
+        let mut source_times = HashMap::new();
+        let mut oldest: HashMap<&[u8], (SystemTime, &Path)> = HashMap::new();
+        for path in self.derived.keys() {
+            let Some(Origin::Built(recipe)) = kept(path).and_then(|it| it.origin) else { continue };
+            let Some(built) = input::modified(path) else { continue };
+            for (index, (source, _)) in recipes.sources_of(recipe) {
+                let time = source_times.entry(index).or_insert_with(|| {
+                    let source = (source.kind == Kind::State).then(|| dirs.path(&source.name))?;
+                    kept(&source).and_then(|_| input::modified(&source))
+                });
+                // A newer source is no prerequisite of this file, or the tool would have built it.
+                if time.is_some_and(|time| time <= built) {
+                    let known = oldest.entry(&source.name).or_insert((built, path));
+                    *known = (*known).min((built, path));
+                }
+            }
+        }
+        let order = |(source, (_, built))| Input::order(source, &dirs.portable_name(built));
+        oldest.into_iter().map(|pair| (order(pair), input::of_order(false))).collect()
     }
 
     /// Whether the old content of a file had a part in the answer. It had none if the file was made

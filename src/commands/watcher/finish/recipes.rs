@@ -42,8 +42,8 @@ impl Watcher<'_> {
                     }
                 });
                 let recipe = builder.add(tool.profile.name(), runs_own_code, sources);
-                let outermost = self.processes.tools(writers[0]).last().unwrap_or(tool);
-                generated.environments.push(Arc::clone(&outermost.env));
+                let invoked = self.processes.invoked_tool(writers[0]).unwrap_or(tool);
+                generated.environments.push(Arc::clone(&invoked.env));
                 recipe
             });
             generated.files.push((path, Origin::Built(recipe)));

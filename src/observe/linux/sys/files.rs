@@ -1,4 +1,5 @@
-//! Tells whether a file is open, by asking for a *lease* on it and giving that back at once.
+//! Tells whether a file is mounted or open. For the latter it asks for a *lease* on the file, and
+//! gives that back at once.
 
 use std::fs::File;
 use std::io;
@@ -12,6 +13,13 @@ use crate::observe::Opened;
 const F_SETSIG: libc::c_int = 10;
 /// NFS, and two versions of SMB. They refuse a lease that their server has not granted.
 const NETWORK_FILE_SYSTEMS: [u64; 3] = [0x6969, 0xff53_4d42, 0xfe53_4d42];
+
+/// See [`crate::observe::is_mount_point`].
+pub(in crate::observe) fn is_mount_point(path: &Path) -> bool {
+    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+    statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty())
+        .is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
 
 /// See [`crate::observe::is_open`].
 pub(in crate::observe) fn is_open(path: &Path, how: Opened) -> bool {

@@ -8,6 +8,7 @@ use std::ptr::null;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 static WAS_CLOSED: [AtomicBool; 3] = [const { AtomicBool::new(false) }; 3];
+static WAS_SIGCHLD_IGNORED: AtomicBool = AtomicBool::new(false);
 static WAS_SIGPIPE_IGNORED: AtomicBool = AtomicBool::new(false);
 
 /// Whether `fd` is a standard stream that was closed when this process started.
@@ -16,8 +17,9 @@ pub(in crate::observe) fn was_closed(fd: RawFd) -> bool {
     flag.is_some_and(|flag| flag.load(Ordering::Relaxed))
 }
 
-pub(in crate::observe) fn was_sigpipe_ignored() -> bool {
-    WAS_SIGPIPE_IGNORED.load(Ordering::Relaxed)
+/// See [`crate::observe::ignored_signals`].
+pub(in crate::observe) fn ignored_signals() -> [bool; 2] {
+    [&WAS_SIGPIPE_IGNORED, &WAS_SIGCHLD_IGNORED].map(|flag| flag.load(Ordering::Relaxed))
 }
 
 pub(in crate::observe) fn leads_process_group() -> bool {
@@ -53,11 +55,15 @@ extern "C" fn note_startup_state() {
         // SAFETY: only reads a flag of the descriptor.
         flag.store(unsafe { libc::fcntl(fd, libc::F_GETFD) } == -1, Ordering::Relaxed);
     }
-    // SAFETY: zero is valid for all fields, and the kernel writes one such value.
-    let handler = unsafe {
-        let mut action: libc::sigaction = zeroed();
-        libc::sigaction(libc::SIGPIPE, null(), &raw mut action);
-        action.sa_sigaction
-    };
-    WAS_SIGPIPE_IGNORED.store(handler == libc::SIG_IGN, Ordering::Relaxed);
+    for (signal, flag) in
+        [(libc::SIGPIPE, &WAS_SIGPIPE_IGNORED), (libc::SIGCHLD, &WAS_SIGCHLD_IGNORED)]
+    {
+        // SAFETY: zero is valid for all fields, and the kernel writes one such value.
+        let handler = unsafe {
+            let mut action: libc::sigaction = zeroed();
+            libc::sigaction(signal, null(), &raw mut action);
+            action.sa_sigaction
+        };
+        flag.store(handler == libc::SIG_IGN, Ordering::Relaxed);
+    }
 }

@@ -1,0 +1,51 @@
+//! The variables with which a build tool ran, as the origins of its files remember them.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+
+use serde::{Deserialize, Serialize};
+
+use super::variables;
+use crate::id::Digest;
+use crate::memo::state::BaseDirs;
+
+/// The hashes of the variables of a build tool's process, with the assignments on its command line.
+/// They never leave the machine.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Environment(BTreeMap<String, Digest>);
+
+impl Environment {
+    pub(super) fn new(env: &[(OsString, OsString)], args: &[String], dirs: &BaseDirs) -> Self {
+        let env = env.iter().filter_map(|(name, it)| Some((name.to_str()?.to_owned(), it.clone())));
+        let assigned = args.iter().filter_map(|arg| assignment(arg));
+        let all = env.chain(assigned.map(|(name, value)| (name.to_owned(), value.into())));
+        Self(all.map(|(name, value)| (name, variables::fingerprint(Some(&value), dirs))).collect())
+    }
+
+    /// The names of the variables that only one of the two has, or that have other values.
+    pub(super) fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a str> {
+        let only_other = other.0.keys().filter(|name| !self.0.contains_key(*name));
+        let changed = self.0.iter().filter(|(name, value)| other.0.get(*name) != Some(value));
+        changed.map(|(name, _)| name).chain(only_other).map(String::as_str)
+    }
+}
+
+/// The name and value in an argument such as `CFLAGS+=-g` or cargo's `--config=env.MODE="a"`.
+fn assignment(arg: &str) -> Option<(&str, &str)> {
+    let (name, value) = arg.trim_start_matches("--config=").split_once('=')?;
+    let name = name.trim_start_matches("env.").trim_end_matches(['+', ':', '?', '!', ' ']);
+    (!name.starts_with('-')).then_some((name, value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn assignments_are_told_from_options() {
+        for arg in ["A=1", "A+=1", "A:=1", "env.A=1", "--config=env.A=1"] {
+            assert_eq!(assignment(arg), Some(("A", "1")), "{arg}");
+        }
+        assert_eq!(["--color=always", "-DA=1", "test"].map(assignment), [None; 3]);
+    }
+}
