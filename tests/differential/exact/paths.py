@@ -126,6 +126,31 @@ unsigned id = type_id<decltype(lambda)>();\n"""
         recipe = "cc $(CURDIR)/app.c -o app && gzip -n app"
         self.check_recipe({"app.c": source}, "app.gz", recipe, options="--no-parts")
 
+    def check_neighbor(self, files, output, clean=""):
+        """Builds in two trees, each of which has a copy of `base/lib` beside its checkout."""
+        for tree in ["first", "the-second"]:
+            shutil.copytree(self.base / "lib", self.base / tree / "lib")
+            self.checkout(files, f"{tree}/app")
+            self.assert_builds_as_bare("make", output, clean)
+
+    @needs("make", "cc")
+    def test_a_dependency_file_names_a_header_beside_the_checkout(self):
+        write(self.base, {"lib/status.h": "#define STATUS 0\n"})
+        self.check_neighbor({
+            "app.c": "#include <status.h>\nint main(void) { return STATUS; }\n",
+            "Makefile": "app: app.c\n\tcc -MMD -I$(abspath ../lib) app.c -o app\n-include app.d\n",
+        }, "app.d", clean="app")
+
+    @needs("make", "cc")
+    def test_an_rpath_names_a_library_beside_the_checkout(self):
+        self.checkout({"zero.c": "int zero(void) { return 0; }\n"}, "lib-source")
+        self.prepare("mkdir ../lib && cc -shared -fPIC zero.c -o ../lib/libzero.so")
+        self.check_neighbor({
+            "app.c": "int zero(void);\nint main(void) { return zero(); }\n",
+            "Makefile": "LIB := $(abspath ../lib)\n"
+                        "app: app.c\n\tcc app.c -L$(LIB) -lzero -Wl,-rpath,$(LIB) -o app\n",
+        }, "app")
+
     def enter_by_link(self):
         """Makes $PWD a symbolic link to the checkout. Compilers prefer it to the real path."""
         link = self.base / f"link-to-{self.here.name}"

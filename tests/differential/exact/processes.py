@@ -1,8 +1,9 @@
 """A command could notice the stand-in or the tracer, through groups, limits or descriptors."""
 
+import signal
 import sys
 
-from .support import SHELL_DELAY, Case, bash, crate, needs, sh
+from .support import EVALMESH, SHELL_DELAY, Case, bash, crate, needs, sh, wait_for
 
 # evalmesh traces a process that has a signal handler, as these shells do.
 WAITS_FOR_PIDFDS = """import os, select
@@ -26,6 +27,18 @@ int main(void) {
     for (char line[256]; fgets(line, sizeof line, status);)
         if (strstr(line, "TracerPid:")) fputs(line, stdout);
 }
+"""
+# Starts its arguments as the foreground job of a terminal, and prints how Ctrl-C ends them.
+PRESSES_CTRL_C = """import os, pty, signal, sys
+child, terminal = pty.fork()
+if child == 0:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    os.execvp(sys.argv[1], sys.argv[1:])
+shown = b""
+while b"ready" not in shown:
+    shown += os.read(terminal, 1000)
+os.write(terminal, b"\\x03")
+print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 """
 
 
@@ -61,6 +74,22 @@ class Processes(Case):
         for _ in range(2):
             done = self.passes("./job")
             self.assertEqual(done.stdout, expected, done)
+
+    def test_ctrl_c_reaches_a_command_that_has_made_a_process_group(self):
+        self.checkout({"terminal.py": PRESSES_CTRL_C, "job": sh("echo ready", "exec sleep 100")})
+        done = self.passes("timeout 60 ./job", under=f"{sys.executable} -I -S terminal.py")
+        # timeout exits with the second status if it has not yet noted the id of its child.
+        self.assertIn(int(done.stdout), [-signal.SIGINT, 128 + signal.SIGINT], done)
+
+    @needs("flock")
+    def test_sigkill_ends_the_command(self):
+        self.checkout({
+            "lock": "",
+            "step": sh("exec 9< lock", "flock 9", "./pause locked", wait_for("end")),
+            "job": sh("$RUN ./step &", wait_for("locked"), "kill -KILL $!",
+                      "flock --wait 60 lock true", "status=$?", ": > gates/end", "exit $status"),
+        })
+        self.prepare("./job", RUN=f"{EVALMESH} run")
 
     @needs("cargo")
     def test_the_limit_on_file_sizes_does_not_apply_to_a_pipe(self):
@@ -101,6 +130,13 @@ class Processes(Case):
         job = "set -o pipefail; yes | head -1; echo $?"
         self.check_inherited_state(job, "", "env --ignore-signal=PIPE")
 
+    def test_sigchld_is_ignored(self):
+        self.checkout({})
+        # A shell in between would set a handler.
+        command, under = "grep SigIgn /proc/self/status", "env --ignore-signal=CHLD"
+        done = self.passes(command, under=under)
+        self.assertEqual(done.stdout, self.bare(command, under=under).stdout, done)
+
     @needs("x86-64", "linux32")
     def test_the_personality_changes_the_name_of_the_machine(self):
         self.check_inherited_state("uname -m", "", "linux32")
@@ -131,6 +167,19 @@ class Processes(Case):
 
     def test_a_nested_run_writes_to_an_inherited_descriptor(self):
         self.check_inherited_descriptor("$RUN ./step")
+
+    def test_a_nested_run_asks_whether_a_descriptor_is_open(self):
+        self.checkout({
+            "step.py": 'import os\ntry: os.fstat(3); print("open")\nexcept OSError: pass\n',
+            "job": sh(f"$RUN {sys.executable} -I -S step.py"),
+        })
+        for redirection, expected in [("", ""), ("3< /dev/null", "open\n")]:
+            done = self.passes(f"./job {redirection}")
+            self.assertEqual(done.stdout, expected, done)
+
+    def test_a_nested_grep_refuses_to_search_its_own_output(self):
+        self.checkout({"notes/old": "TODO\n", "job": sh("$RUN grep -r TODO notes > notes/found")})
+        self.assert_fails_as_bare("./job")
 
     def test_a_child_can_be_waited_for_once_its_pidfd_is_readable(self):
         self.checkout({"job.py": WAITS_FOR_PIDFDS})

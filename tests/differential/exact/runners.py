@@ -1,6 +1,6 @@
 """The result of a test depends on its runner's time limits, retries and fixtures."""
 
-from .support import RUST_DELAY, SHELL_DELAY, Case, crate, needs, sh
+from .support import RUST_DELAY, SHELL_DELAY, Case, crate, needs, sh, wait_for
 
 SLOW_CRATE = crate({
     "src/lib.rs": "#[test] fn slow() { std::thread::sleep(std::time::Duration::from_secs(3)) }\n",
@@ -98,9 +98,6 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
         self.check_lock_of_a_daemon("./start && $RUN ./probe")
 
     def test_a_nested_run_holds_a_marker_file_that_its_neighbour_looks_for(self):
-        def wait_for(gate):
-            return f"until [ -e gates/{gate} ]; do sleep 0.02; done"
-
         self.checkout({
             "step": sh(SHELL_DELAY, "touch busy", "./pause busy", wait_for("seen"), "rm busy"),
             "job": sh("cat title", "$RUN ./step &", wait_for("busy"), "test -e busy", "status=$?",
@@ -111,17 +108,32 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
         self.retitle()
         self.passes("./job")
 
-    def check_terms_of_a_nested_run(self, terms):
-        self.checkout({"job": sh(f"$RUN {terms} cat title")})
+    def check_terms_of_a_nested_run(self, run):
+        self.checkout({"job": sh(f"{run} cat title")})
         self.passes("./job")
         done = self.passes("./job")
         self.assertFalse(done.is_replayed, done)
 
     def test_a_nested_run_asks_for_a_fresh_answer(self):
-        self.check_terms_of_a_nested_run("--fresh")
+        self.check_terms_of_a_nested_run("$RUN --fresh")
 
     def test_a_nested_run_limits_the_age_of_its_answer(self):
-        self.check_terms_of_a_nested_run("--max-age 1s")
+        self.check_terms_of_a_nested_run("$RUN --max-age 1s")
+
+    def test_a_variable_asks_to_verify_a_nested_run(self):
+        self.check_terms_of_a_nested_run("EVALMESH_VERIFY=100 $RUN")
+
+    @needs("make")
+    def test_a_nested_check_leaves_a_report_in_the_temporary_directory(self):
+        self.checkout({
+            "Makefile": f'test:\n\t{SHELL_DELAY}; echo passed > "$$TMPDIR/report"\n',
+            "job": sh("set -e", "cat title", "$RUN make test", 'rm "$TMPDIR/report"'),
+        })
+        self.prepare("mkdir ../temporary")
+        self.env["TMPDIR"] = f"{self.base}/temporary"
+        self.passes("./job")
+        self.retitle()
+        self.assert_passes_as_bare("./job")
 
     @needs("ctest")
     def test_the_log_of_ctest_is_that_of_the_failure(self):
@@ -136,3 +148,66 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
             done = self.observed("ctest --test-dir build")
             self.assertEqual(done.status == 0, verdict == "accepted", done)
         self.assertIn("rejected", self.read("build/Testing/Temporary/LastTest.log"), done)
+
+    @needs("ctest")
+    def test_ctest_resumes_from_a_checkpoint_only_once(self):
+        self.checkout({
+            ".gitignore": "/build\n",
+            "build/CTestTestfile.cmake": "add_test(broken false)\nadd_test(sound true)\n",
+            # ctest leaves this if it is interrupted after the first test.
+            "build/Testing/Temporary/CTestCheckpoint.txt": "1\n",
+        })
+        self.passes("ctest --test-dir build -F")
+        self.assert_fails_as_bare("ctest --test-dir build -F")
+
+    @needs("ctest")
+    def test_the_tests_of_ctest_are_in_a_directory_called_testing(self):
+        self.checkout({
+            ".gitignore": "/build\n",
+            "build/CTestTestfile.cmake": "subdirs(Testing)\n",
+            "build/Testing/CTestTestfile.cmake": "add_test(probe ./probe)\n",
+            "build/Testing/probe": sh("true"),
+        })
+        for _ in range(2):
+            self.passes("ctest --test-dir build")
+        self.write({"build/Testing/probe": sh("false")})
+        self.assert_fails_as_bare("ctest --test-dir build")
+
+    @needs("cargo", "cargo-nextest")
+    def test_the_junit_report_of_nextest_is_that_of_the_last_run(self):
+        report = "target/nextest/default/junit.xml"
+        self.checkout(crate({
+            ".config/nextest.toml": '[profile.default.junit]\npath = "junit.xml"\n',
+            "src/lib.rs": """#[test] fn probe() {
+assert_eq!(std::fs::read_to_string("verdict").unwrap(), "accepted") }\n""",
+        }))
+        for verdict in ["accepted", "rejected", "accepted"]:
+            self.write({"verdict": verdict})
+            done = self.observed("cargo nextest run")
+            self.assertEqual(done.status == 0, verdict == "accepted", done)
+            self.assertEqual("<failure" in self.read(report), verdict == "rejected", done)
+        self.prepare("rm -r target")
+        done = self.passes("cargo nextest run")
+        self.assertTrue((self.here / report).exists(), done)
+
+    @needs("cargo")
+    def test_a_test_is_skipped_until_a_file_is_in_target(self):
+        self.checkout(crate({"src/lib.rs": """#[test] fn probe() {
+if let Ok(text) = std::fs::read_to_string("target/fixture") { assert_eq!(text, "good") } }\n"""}))
+        self.passes("cargo test")
+        self.write({"target/fixture": "bad"})
+        self.assert_fails_as_bare("cargo test")
+
+    @needs("cargo")
+    def test_a_test_fails_until_another_build_puts_a_program_into_target(self):
+        self.checkout(crate({
+            "src/main.rs": "fn main() {}\n",
+            "src/lib.rs": """#[test] fn probe() {
+std::process::Command::new("target/release/app").status().unwrap(); }\n""",
+        }))
+        # A failure is replayed once it has happened twice, and the first run also builds.
+        for _ in range(3):
+            done = self.observed("cargo test --lib")
+            self.assertNotEqual(done.status, 0, done)
+        self.prepare("cargo build --release")
+        self.assert_passes_as_bare("cargo test --lib")

@@ -33,6 +33,10 @@ def bash(*lines):
     return "\n".join(["#!/bin/bash", *lines, ""])
 
 
+def wait_for(gate):
+    return f"until [ -e gates/{gate} ]; do sleep 0.02; done"
+
+
 def crate(files, manifest=""):
     """A package called `app`. `manifest` is added to its Cargo.toml."""
     package = '[workspace]\n[package]\nname = "app"\nversion = "1.0.0"\nedition = "2021"\n'
@@ -157,6 +161,10 @@ class Case(unittest.TestCase):
 
     def retitle(self):
         self.write({"title": self.read("title") + "again\n"})
+
+    def outdate(self, output, source):
+        """Makes `source` newer than `output`, however coarse the times of files are."""
+        self.prepare(f"touch {source}; until [ {source} -nt {output} ]; do touch {source}; done")
 
     def prepare(self, line, **variables):
         """Runs a shell line that must succeed, and returns its output."""

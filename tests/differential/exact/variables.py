@@ -124,3 +124,20 @@ std::env::var("CI_JOB_ID").unwrap().parse().unwrap() }\n""",
         self.assertTrue(verbose.is_replayed, verbose)
         self.assertIn("CPATH", run.stderr)
         self.assertIn("CPATH", replay.stderr)
+
+    def check_variable_after_init(self, files, command):
+        """`command` prints "found" if APP_MODE reaches it."""
+        self.checkout(files)
+        self.prepare('rm evalmesh.toml && "$EVALMESH" init')
+        done = self.passes(command, APP_MODE="found")
+        self.assertIn("found", done.stdout, done)
+
+    @needs("make")
+    def test_init_finds_a_variable_of_ifdef(self):
+        makefile = "ifdef APP_MODE\nWORD = found\nendif\nall:\n\t@echo $(WORD)\n"
+        self.check_variable_after_init({"Makefile": makefile}, "make")
+
+    @needs("cmake")
+    def test_init_finds_a_variable_of_cmake(self):
+        files = {"CMakeLists.txt": 'message(STATUS "$ENV{APP_MODE}")\n'}
+        self.check_variable_after_init(files, "cmake -P CMakeLists.txt")

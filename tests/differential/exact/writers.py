@@ -1,5 +1,6 @@
 """Other processes change or hold files while a command runs or is replayed."""
 
+import signal
 import sys
 
 from .support import SHELL_DELAY, Case, crate, needs, sh
@@ -18,6 +19,18 @@ print("paused written", flush=True)
 while not os.path.exists("gates/written"):
     time.sleep(0.02)
 """
+# Runs its arguments. The kernel sends them SIGTERM as soon as a file is created in `out`.
+ENDS_AT_FIRST_FILE = """import fcntl, os, signal, sys
+opened = os.open("out", os.O_RDONLY)
+watched = os.dup2(opened, 100)
+os.close(opened)
+fcntl.fcntl(watched, fcntl.F_SETSIG, signal.SIGTERM)
+fcntl.fcntl(watched, fcntl.F_NOTIFY, fcntl.DN_CREATE)
+signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
+os.execv(sys.argv[1], sys.argv[1:])
+"""
+WITHOUT_OVERRIDE = "setpriv --bounding-set=-dac_override --inh-caps=-dac_override"
 RUST_PAUSE = 'std::process::Command::new("./pause").arg("testing").status().unwrap();'
 
 
@@ -171,9 +184,44 @@ run(); {RUST_PAUSE} assert_eq!(run(), b"true") }}\n""",
     @needs("root", "setpriv")
     def test_an_output_is_read_only_since_the_last_run(self):
         self.checkout({"job": sh("set -e", "echo text > out", "chmod 444 out")})
-        under = "setpriv --bounding-set=-dac_override --inh-caps=-dac_override"
-        self.passes("./job", under=under)
-        self.assert_fails_as_bare("./job", under=under)
+        self.passes("./job", under=WITHOUT_OVERRIDE)
+        self.assert_fails_as_bare("./job", under=WITHOUT_OVERRIDE)
+
+    @needs("root", "setpriv")
+    def test_an_output_is_writable_but_its_directory_is_not(self):
+        self.checkout({"job": sh("echo new > closed/out"), "closed/out": "old\n"})
+        self.prepare("chmod 555 closed")
+        for _ in range(2):
+            done = self.passes("./job", under=WITHOUT_OVERRIDE)
+            self.assertEqual(self.read("closed/out"), "new\n", done)
+            self.write({"closed/out": "old\n"})
+
+    @needs("root", "unshare", "mount")
+    def test_an_output_is_a_mount_point(self):
+        self.checkout({
+            "job": sh("echo new > out"),
+            "out": "old\n",
+            "volume": "old\n",
+            "mounted": sh('mount --bind volume out && exec "$@"'),
+        })
+        self.passes("./job")
+        self.write({"out": "old\n"})
+        done = self.passes("./job", under="unshare --mount ./mounted")
+        self.assertEqual(self.read("volume"), "new\n", done)
+
+    def test_a_signal_during_a_replay_leaves_no_temporary_files(self):
+        self.checkout({
+            "job": sh("echo text > out/one", "echo text > out/two"),
+            "ends.py": ENDS_AT_FIRST_FILE,
+        })
+        self.prepare("mkdir out")
+        # Python would otherwise set LC_CTYPE, and so change the key.
+        self.env["LC_ALL"] = "C"
+        self.passes("./job")
+        self.prepare("rm out/*")
+        done = self.observed("./job", under=f"{sys.executable} -I -S ends.py")
+        self.assertEqual(done.status, -signal.SIGTERM, done)
+        self.assertEqual(self.prepare("ls -A out"), "one\ntwo\n", done)
 
     @needs("make")
     def test_the_copy_of_a_symbolic_link_leaves_its_target_outdated(self):
