@@ -9,6 +9,9 @@ use super::variables;
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
 
+/// A file of settings counts as a variable with this before its name.
+const CONFIG: &str = "--config=";
+
 /// The hashes of the variables of a build tool's process, with the assignments on its command line.
 /// They never leave the machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,8 +21,16 @@ impl Environment {
     pub(super) fn new(env: &[(OsString, OsString)], args: &[String], dirs: &BaseDirs) -> Self {
         let env = env.iter().filter_map(|(name, it)| Some((name.to_str()?.to_owned(), it.clone())));
         let assigned = args.iter().filter_map(|arg| assignment(arg));
+        let files = settings_files(args).map(|file| (format!("{CONFIG}{file}"), OsString::new()));
+        let env = env.chain(files);
         let all = env.chain(assigned.map(|(name, value)| (name.to_owned(), value.into())));
         Self(all.map(|(name, value)| (name, variables::fingerprint(Some(&value), dirs))).collect())
+    }
+
+    /// The ends of the paths of the files that `--config` has named.
+    pub(super) fn settings_files(&self) -> impl Iterator<Item = &str> {
+        let names = self.0.keys().take_while(|name| name.starts_with('-'));
+        names.filter_map(|name| name.strip_prefix(CONFIG)?.rsplit("./").next())
     }
 
     /// The names of the variables that only one of the two has, or that have other values.
@@ -30,9 +41,15 @@ impl Environment {
     }
 }
 
+fn settings_files(args: &[String]) -> impl Iterator<Item = &str> {
+    let separate = args.windows(2).filter(|pair| pair[0] == "--config").map(|pair| &*pair[1]);
+    let joined = args.iter().filter_map(|arg| arg.strip_prefix(CONFIG));
+    separate.chain(joined).filter(|value| !value.contains('='))
+}
+
 /// The name and value in an argument such as `CFLAGS+=-g` or cargo's `--config=env.MODE="a"`.
 fn assignment(arg: &str) -> Option<(&str, &str)> {
-    let (name, value) = arg.trim_start_matches("--config=").split_once('=')?;
+    let (name, value) = arg.trim_start_matches(CONFIG).split_once('=')?;
     let name = name.trim_start_matches("env.").trim_end_matches(['+', ':', '?', '!', ' ']);
     (!name.starts_with('-')).then_some((name, value))
 }

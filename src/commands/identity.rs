@@ -26,7 +26,7 @@ const MIN_FILE_BYTES: u64 = 1 << 30;
 pub(super) struct Identity {
     umask: u32,
     /// See [`observe::ignored_signals`].
-    ignored_signals: [bool; 2],
+    ignored_signals: u32,
     /// Whether `uname` names another architecture, as under `linux32`.
     has_personality: bool,
     /// The soft values of [`LIMITS`].
@@ -52,8 +52,9 @@ impl Identity {
     pub(super) fn add_to(self, variables: &mut Variables) {
         variables.add_setting("umask", &self.umask.to_le_bytes());
         variables.add_setting("being root", &[rustix::process::geteuid().is_root().into()]);
-        for (is_ignored, name) in self.ignored_signals.into_iter().zip(["SIGPIPE", "SIGCHLD"]) {
-            if is_ignored {
+        // `nohup` and `&` ignore other signals. Those count only for failures.
+        for (signal, name) in [(libc::SIGPIPE, "SIGPIPE"), (libc::SIGCHLD, "SIGCHLD")] {
+            if self.ignored_signals & 1 << signal != 0 {
                 variables.add_setting(&format!("ignoring {name}"), &[]);
             }
         }

@@ -75,6 +75,7 @@ pub(super) enum Kind {
 pub(super) const HOST_NAME: &str = "the host name";
 pub(super) const KERNEL: &str = "the kernel's release";
 pub(super) const PROCESSOR: &str = "the kind of processor";
+pub(super) const IGNORED_SIGNALS: &str = "the set of ignored signals";
 /// Followed by a path below `/proc/sys`.
 pub(super) const KERNEL_SETTING: &str = "the kernel's setting ";
 /// Followed by `../` for each level above the workspace.
@@ -412,6 +413,7 @@ pub(super) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
     match name {
         HOST_NAME => rustix::system::uname().nodename().to_bytes().to_owned(),
         KERNEL => rustix::system::uname().release().to_bytes().to_owned(),
+        IGNORED_SIGNALS => crate::observe::ignored_signals().to_le_bytes().to_vec(),
         OUTPUT_WIDTH => output_widths().map(u16::to_le_bytes).concat(),
         INPUT_WIDTH => width(io::stdin().as_fd()).to_le_bytes().to_vec(),
         WORKSPACE => Location::Workspace.path(dirs).unwrap_or_default().to_owned(),

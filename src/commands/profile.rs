@@ -95,6 +95,8 @@ pub(super) struct Profile {
     pub(super) reads_keys: bool,
     /// Whether it reads `/proc/cpuinfo` only for the number of processors.
     pub(super) counts_processors: bool,
+    /// Whether it generates files again if their sources are newer, although it is no build tool.
+    pub(super) compares_times: bool,
     pub(super) git: GitUse,
     /// Arguments with which `git` does not apply.
     pub(super) git_matters: Vec<String>,
@@ -177,12 +179,6 @@ pub(super) struct Build {
     pub(super) harmless: Vec<String>,
     /// The ends of the paths of files in which it finds variables for its jobs.
     pub(super) settings: Vec<String>,
-}
-
-impl Build {
-    pub(super) fn is_setting(&self, path: &Path) -> bool {
-        self.settings.iter().any(|end| path.ends_with(end))
-    }
 }
 
 /// Where a build tool's outputs are.
@@ -338,8 +334,12 @@ impl Profile {
         find_option(&self.always_runs, &words.map(str::to_owned).collect::<Vec<_>>())
     }
 
-    /// The value of `option_key` in an INI or TOML file, with its continuation lines.
+    /// The value of `option_key` in an INI or TOML file, with its continuation lines. Without a
+    /// key, the whole text.
     pub(super) fn options_in_file(&self, text: &str) -> String {
+        if self.option_key.is_empty() {
+            return text.to_owned();
+        }
         let mut indent = None;
         let is_part = |line: &&str| {
             let depth = line.len() - line.trim_start().len();

@@ -21,17 +21,23 @@ use super::input::{self, is_absent};
 use super::locations::local_text;
 use super::origins::{Origin, Origins};
 use super::profile::Profiles;
+use crate::id::Digest;
 use crate::memo::state::BaseDirs;
 use crate::observe::{self, Change as Event, Opened};
 
 /// The difference between the times of two restored files that were not written at once.
 const TIME_STEP: Duration = Duration::from_micros(1);
 
+/// A new directory has it if its parent does.
+const SET_GROUP_BIT: u32 = 0o2000;
+
 /// The changes that a replay has to make.
 pub(super) struct Plan<'a> {
     workspace: &'a Path,
     /// Sorted by path, so directories precede their contents.
     pending: BTreeMap<PathBuf, &'a Change>,
+    /// The stamps of the files that are to be replaced or removed, from before they were judged.
+    stamps: Vec<(PathBuf, Digest)>,
     /// All files that the command wrote, including those that are as it left them.
     pub(super) files: Vec<(PathBuf, &'a PackedFile)>,
     /// Whether they are the outputs of a compiler, which overwrites whatever it finds.
@@ -54,9 +60,16 @@ impl<'a> Plan<'a> {
         profiles: Profiles<'_>,
         is_compiled: bool,
     ) -> Option<Self> {
-        let mut plan = Self { workspace, pending: BTreeMap::new(), files: Vec::new(), is_compiled };
+        let mut plan = Self {
+            workspace,
+            pending: BTreeMap::new(),
+            stamps: Vec::new(),
+            files: Vec::new(),
+            is_compiled,
+        };
         for change in changes {
             let path = path_in(workspace, &change.name)?;
+            let stamp = input::of_stamp(&path);
             let current = input::of_state(&path);
             let is = |state| current == state || is_absent(current) && is_absent(state);
             // A lock file is generated too, but holds a choice of versions that must be preserved.
@@ -89,6 +102,9 @@ impl<'a> Plan<'a> {
                 {
                     return None;
                 }
+                if !matches!(change.entry, Entry::Directory { .. }) && !path.is_dir() {
+                    plan.stamps.push((path.clone(), stamp));
+                }
             }
             // A lock file that is there keeps its time, and thus its origin.
             if let Entry::File(file) = &change.entry
@@ -117,6 +133,10 @@ impl<'a> Plan<'a> {
                 let dir = path.ancestors().skip(1).find(stays).unwrap_or(self.workspace);
                 files.insert(path.as_path(), write(dir, file, data, dirs)?);
             }
+        }
+        // Writing takes time, in which somebody may have saved one of the files.
+        if self.stamps.iter().any(|(path, stamp)| input::of_stamp(path) != *stamp) {
+            return Err(io::Error::other("a file has changed meanwhile"));
         }
         Ok(Staged { plan: self, files })
     }
@@ -186,7 +206,11 @@ impl Staged<'_> {
                 && !path.is_symlink()
             {
                 announce(path, Event::SetAttributes);
-                fs::set_permissions(path, permissions(mode))?;
+                let inherited = fs::metadata(path)?.mode() & SET_GROUP_BIT;
+                fs::set_permissions(
+                    path,
+                    fs::Permissions::from_mode(mode & PERMISSION_BITS | inherited),
+                )?;
             }
         }
         Ok(())
@@ -296,7 +320,6 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::id::Digest;
     use crate::memo::state::absent;
 
     #[test]

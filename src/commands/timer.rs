@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use rustix::process::{Signal, getpid, kill_process};
 
-/// A thread that sends `SIGTERM` to this process when the timeout expires. While a command runs,
-/// [`crate::observe`] catches the signal on Linux and forwards it to the command.
+use crate::observe;
+
+/// A thread that sends `SIGTERM` to the command's processes when the timeout expires. Where it finds
+/// none, it sends that to this process, and [`crate::observe`] forwards it on Linux.
 pub(super) struct Timer {
     /// Dropping it cancels the timer. Nothing is ever sent.
     cancel: SyncSender<()>,
@@ -19,7 +21,8 @@ impl Timer {
         let (cancel, cancelled) = sync_channel(1);
         let thread = thread::spawn(move || {
             let expired = cancelled.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout);
-            expired && kill_process(getpid(), Signal::TERM).is_ok()
+            expired
+                && (observe::terminate_command() || kill_process(getpid(), Signal::TERM).is_ok())
         });
         Self { cancel, thread }
     }

@@ -10,6 +10,7 @@
 //! Invariant: an answer that could depend on anything but its inputs is [`Unrecordable`].
 
 mod adopt;
+mod built_caches;
 mod bytecode;
 mod changes;
 mod compilers;
@@ -29,6 +30,7 @@ use std::path::{Path, PathBuf};
 
 use foldhash::fast::RandomState;
 
+use self::built_caches::BuiltCaches;
 use self::compilers::{Compilers, Hidden};
 pub(super) use self::finish::{Changed, Observed};
 use self::processes::{Processes, UnitId, Use};
@@ -81,8 +83,9 @@ pub(super) struct Watcher<'a> {
     other_inputs: Inputs,
     /// What only a replay depends on, such as the width of the terminal.
     replay_inputs: Inputs,
-    /// Who has looked at each path in the caches of build tools.
-    in_built_caches: BTreeMap<PathBuf, LookedAt>,
+    built_caches: BuiltCaches,
+    /// The files whose times a generator such as CMake has compared.
+    compared: BTreeSet<PathBuf>,
     searches: Searches,
     /// The paths that it changed. A newly created directory stands for everything below it.
     changed: BTreeMap<PathBuf, ChangedPath>,
@@ -178,15 +181,6 @@ struct ChangedPath {
     exposure: Exposure,
 }
 
-/// Who has looked at a path in a build tool's cache, apart from compilers.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum LookedAt {
-    /// The tool, which builds the file if it needs it.
-    ByTool,
-    /// Only other programs, such as tests.
-    ByOthers { was_absent: bool },
-}
-
 /// An existing file in a build tool's cache, or one whose time a build tool asked for.
 struct Derived {
     origin: Option<Origin>,
@@ -277,10 +271,15 @@ impl EventSink for Watcher<'_> {
     }
 
     fn on_lock(&mut self, path: &Path) {
-        // Another process of the command may hold a lock on a file that a part has found.
+        if self.processes.tool().is_some() && matches!(self.kind(path), PathKind::Cache(_)) {
+            self.built_caches.on_lock(path);
+        }
+        // Another process of the command may hold a lock on a file that a part has found. A tool
+        // only waits for that on its own lock file.
         if self.question.part.is_some()
             && matches!(self.kind(path), PathKind::Ordinary | PathKind::Temporary)
             && !self.is_new(path)
+            && !self.rules.is_lock_file(path)
         {
             self.mark_unrecordable(Unrecordable::Contact);
         }
@@ -348,7 +347,8 @@ impl<'a> Watcher<'a> {
             listed: BTreeMap::new(),
             other_inputs: Inputs::new(),
             replay_inputs: Inputs::new(),
-            in_built_caches: BTreeMap::new(),
+            built_caches: BuiltCaches::default(),
+            compared: BTreeSet::new(),
             searches: Searches::new(),
             changed: BTreeMap::new(),
             was_absent: FastMap::default(),

@@ -329,8 +329,15 @@ pub(crate) fn low_descriptors(env: &[(OsString, OsString)]) -> Vec<RawFd> {
     system::low_descriptors(env)
 }
 
-/// Whether this process was started with `SIGPIPE` and `SIGCHLD` ignored, as its commands then are.
-pub(crate) fn ignored_signals() -> [bool; 2] {
+/// Sends `SIGTERM` to all processes of the running command, except daemons. Returns whether it has
+/// found any.
+pub(crate) fn terminate_command() -> bool {
+    system::terminate_command()
+}
+
+/// The signals that were ignored when this process started, as they then are for its commands. Bit
+/// `n` stands for signal `n`.
+pub(crate) fn ignored_signals() -> u32 {
     system::ignored_signals()
 }
 

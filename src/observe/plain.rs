@@ -72,12 +72,17 @@ pub(super) fn low_descriptors(_: &[(OsString, OsString)]) -> Vec<std::os::fd::Ra
 }
 
 /// None: it cannot be told on these systems.
-pub(super) fn ignored_signals() -> [bool; 2] {
-    [false; 2]
+pub(super) fn ignored_signals() -> u32 {
+    0
 }
 
 /// Always `false`: single files are not mounted on these systems.
 pub(super) fn is_mount_point(_: &Path) -> bool {
+    false
+}
+
+/// Always `false`: the processes are not known on these systems.
+pub(super) fn terminate_command() -> bool {
     false
 }
 

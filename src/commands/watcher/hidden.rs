@@ -85,7 +85,10 @@ impl<'a> Watcher<'a> {
                 || self.kind(path) == PathKind::Cache(Contents::Built))
         {
             let unit = self.processes.unit();
-            self.processes.units[unit].runs_own_code = true;
+            let is_built = self.kind(path) == PathKind::Cache(Contents::Built);
+            let unit = &mut self.processes.units[unit];
+            unit.runs_own_code = true;
+            unit.runs_built_program |= is_built && access == Access::Execute;
         }
     }
 

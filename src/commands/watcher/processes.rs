@@ -60,6 +60,8 @@ pub(super) struct Unit<'a> {
     pub(super) is_tainted: bool,
     /// Whether it may have run code of the project, which can read any variable.
     pub(super) runs_own_code: bool,
+    /// Whether it has started a program in the tool's cache, such as a test or a build script.
+    pub(super) runs_built_program: bool,
 }
 
 pub(super) struct Tool<'a> {
@@ -68,9 +70,19 @@ pub(super) struct Tool<'a> {
     pub(super) env: Arc<Environment>,
 }
 
+impl Tool<'_> {
+    /// Whether it finds variables for its jobs in this file.
+    pub(super) fn is_setting(&self, path: &Path) -> bool {
+        let by_profile = self.build.settings.iter().map(String::as_str);
+        by_profile.chain(self.env.settings_files()).any(|end| path.ends_with(end))
+    }
+}
+
 /// Something that a unit used.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Use {
+    /// A file in the cache of a build tool.
+    Built(Box<Path>),
     Path(Rc<Path>),
     Listing(Rc<Path>),
     Program(Rc<OsStr>),

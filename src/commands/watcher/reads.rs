@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::bytecode::{self, Bytecode};
 use super::processes::Use;
 use super::versions::{self, Version};
-use super::{AccessedPath, Derived, Exposure, Listing, LookedAt, Watcher, exists, fingerprint};
+use super::{AccessedPath, Derived, Exposure, Listing, Watcher, fingerprint};
 use crate::commands::input::{Input, Kind};
 use crate::commands::patterns::any_matches;
 use crate::commands::profile::{Contents, GitUse, Targets};
@@ -89,6 +89,9 @@ impl Watcher<'_> {
                 if self.is_changed(path) {
                     return;
                 }
+                if self.processes.traits().profiles.iter().any(|profile| profile.compares_times) {
+                    self.compared.insert(path.to_owned());
+                }
                 let is_time_of_target =
                     targets == Some(Targets::Anywhere) && exposure == Exposure::Metadata;
                 if is_time_of_target || self.derived.contains_key(path) {
@@ -104,7 +107,7 @@ impl Watcher<'_> {
 
     /// Whether the current process is a build tool, and `path` has the name of one of its settings.
     fn is_tool_setting(&self, path: &Path) -> bool {
-        self.processes.tool().is_some_and(|tool| tool.build.is_setting(path))
+        self.processes.tool().is_some_and(|tool| tool.is_setting(path))
     }
 
     /// Fingerprints a path as far as the command has now seen it.
@@ -163,7 +166,12 @@ impl Watcher<'_> {
             self.stopwatch.on_compiled();
         }
         if contents == Contents::Built {
-            self.note_look(path);
+            self.note_look(path, exposure);
+            // A build script is itself in the cache. What compilers read there, the tool tracks.
+            let is_by_script = self.processes.tool().is_none() && !self.processes.traits().compiles;
+            if is_by_script && exposure == Exposure::Content {
+                self.processes.add_use(|| Use::Built(path.into()));
+            }
         }
         match contents {
             _ if self.is_changed(path) => {}
@@ -183,15 +191,6 @@ impl Watcher<'_> {
                 self.on_access(&source, Access::Read);
             }
             Contents::PythonBytecode | Contents::Validated => {}
-        }
-    }
-
-    fn note_look(&mut self, path: &Path) {
-        if self.processes.tool().is_some() {
-            self.in_built_caches.insert(path.to_owned(), LookedAt::ByTool);
-        } else if !self.processes.traits().compiles && !self.in_built_caches.contains_key(path) {
-            let was_absent = !exists(path);
-            self.in_built_caches.insert(path.to_owned(), LookedAt::ByOthers { was_absent });
         }
     }
 
@@ -221,6 +220,7 @@ impl Watcher<'_> {
     /// Makes a directory and the names and types of its entries inputs.
     pub(super) fn track_listing(&mut self, dir: &Path) {
         self.track_access(dir, Exposure::Metadata);
+        self.note_listing_in_cache(dir);
         let mut searched = self.question.part.iter().flat_map(|part| &part.searched_dirs);
         if self.is_new(dir)
             || searched.any(|it| it == dir)

@@ -8,10 +8,11 @@
 //! observer suspends the command at such calls, and asks [`InheritedFiles`] which file is meant.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::IsTerminal;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, Stat};
@@ -87,6 +88,11 @@ impl InheritedFiles {
     /// Whether `name` is standard input, and that is not known to be empty.
     pub(super) fn is_stdin(&self, name: &[u8]) -> bool {
         self.stdin.as_deref() == Some(name)
+    }
+
+    /// The path of the user's terminal, if one of the observer's standard streams is that.
+    pub(super) fn terminal(&self) -> Option<&OsStr> {
+        self.terminals.last().map(|name| OsStr::from_bytes(name))
     }
 
     pub(super) fn has_controlling_terminal(&self) -> bool {

@@ -28,6 +28,7 @@ mod signals;
 mod sockets;
 mod supervisor;
 mod sys;
+mod termination;
 #[cfg(test)]
 mod tests;
 mod tracer;
@@ -63,6 +64,7 @@ pub(super) use self::sys::files::{is_mount_point, is_open};
 pub(super) use self::sys::startup::{
     ignored_signals, leads_process_group, restore_startup_state, was_closed,
 };
+pub(super) use self::termination::terminate_command;
 pub(crate) use self::writes::WriteWatch;
 use super::streams::write_all;
 use super::{Command, Ended, EventSink, Untracked};
@@ -287,6 +289,7 @@ impl EventLoop<'_> {
         loop {
             if last_tick.elapsed() >= TICK_INTERVAL {
                 self.sink.on_tick();
+                self.outputs.iter_mut().flatten().for_each(Captured::pass_on_input_modes);
                 last_tick = Instant::now();
             }
             if let Some(cancellation) = self.cancellation.filter(|_| self.has_processes) {
@@ -325,6 +328,9 @@ impl EventLoop<'_> {
 
     /// Forwards one read from stdout (`index` 0) or stderr (1). Returns the number of bytes.
     fn forward_output(&mut self, index: usize, buffer: &mut [u8]) -> usize {
+        if let Some(output) = &mut self.outputs[index] {
+            output.pass_on_input_modes();
+        }
         if let Some(output) = &self.outputs[index]
             && let Some((channel, bytes)) = output.read(buffer)
         {
@@ -397,6 +403,7 @@ impl EventLoop<'_> {
 
     /// Finishes observing and sums up the run. Returns `None` if there is no wait status.
     fn ended(mut self) -> Option<Ended> {
+        self.outputs.iter_mut().flatten().for_each(Captured::pass_on_input_modes);
         if self.wait_status.is_none() {
             self.read_wait_status(); // it may have arrived since the last poll
         }

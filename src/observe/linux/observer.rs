@@ -167,6 +167,9 @@ impl Observer {
                 }
                 None => self.tree.begin_exec(notification.pid, None, false, sink),
             },
+            Some(call) if self.opens_output_for_keys(notification, call) => {
+                self.open_terminal_for(notification, sink);
+            }
             _ if !sink.is_tracking() => {}
             Some(call) => {
                 self.check_descriptors(notification, sink);

@@ -15,6 +15,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, OFlags, fcntl_getfl, fstat, fstatvfs, makedev, tell as position};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Resource, getrlimit};
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::supervisor::Relay;
 use super::sys::{self, startup::was_closed};
@@ -32,9 +33,25 @@ pub(super) struct Captured {
     read_end: OwnedFd,
     /// Our own stream, to which it is forwarded.
     real: OwnedFd,
+    /// For a terminal, the local modes that it had when they were last looked at.
+    modes: Option<LocalModes>,
 }
 
 impl Captured {
+    /// Gives the real terminal the input modes that the command has set on this one. curses sets
+    /// them through its output, and then reads keys from its input.
+    pub(super) fn pass_on_input_modes(&mut self) {
+        let Some(Ok(wanted)) = self.modes.map(|_| tcgetattr(&self.read_end)) else { return };
+        if self.modes.replace(wanted.local_modes) != self.modes
+            && let Ok(mut real) = tcgetattr(&self.real)
+        {
+            real.local_modes = wanted.local_modes;
+            real.input_modes = wanted.input_modes;
+            real.special_codes = wanted.special_codes;
+            let _ = tcsetattr(&self.real, OptionalActions::Now, &real);
+        }
+    }
+
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
         self.read_end.as_fd()
     }
@@ -177,8 +194,13 @@ impl Stream {
             return Ok(Self { file: Some(file), ..Self::direct(real)? });
         }
         let (relay, child_fd) = open_capture(real)?;
-        let captured =
-            Captured { channel, read_end: relay.from.try_clone()?, real: relay.to.try_clone()? };
+        let modes = tcgetattr(&relay.from).ok().map(|it| it.local_modes);
+        let captured = Captured {
+            channel,
+            read_end: relay.from.try_clone()?,
+            real: relay.to.try_clone()?,
+            modes,
+        };
         Ok(Self {
             captured: Some(captured),
             relay: Some(relay),

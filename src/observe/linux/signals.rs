@@ -185,6 +185,9 @@ impl SignalWatch {
             sink.on_untracked(Untracked::InterruptedCall);
         }
         let Some(state) = self.tracer.as_ref().map(Tracer::state) else { return };
+        if state.has_cut_write {
+            sink.on_untracked(Untracked::InterruptedCall);
+        }
         // The kernel has its own reasons for other fatal signals.
         let was_child_ended = [libc::SIGTERM, libc::SIGKILL]
             .into_iter()

@@ -161,6 +161,8 @@ impl Supervisor {
 
     /// Replaces the observer until the last process exits: resumes system calls and relays output.
     fn take_over(&mut self, signalfd: &OwnedFd) -> ! {
+        // A daemon needs us for each of its calls, also after the caller has killed its group.
+        let _ = rustix::process::setsid();
         loop {
             // The command's pid is not tracked any more: nobody is left to read its status.
             let has_processes = self.reap(&mut None);

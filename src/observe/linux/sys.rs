@@ -126,6 +126,18 @@ pub(super) fn respond(listener: BorrowedFd<'_>, id: u64, error: Option<c_int>) {
     };
 }
 
+/// Ends a suspended call with a copy of `file` as its result. A later [`respond`] does nothing,
+/// unless this has failed, as it does before Linux 5.14.
+pub(super) fn respond_with(listener: BorrowedFd<'_>, id: u64, file: BorrowedFd<'_>) {
+    let flags = u32::try_from(libc::SECCOMP_ADDFD_FLAG_SEND).expect("a small flag");
+    let srcfd = file.as_raw_fd().cast_unsigned();
+    let request = libc::seccomp_notif_addfd { id, flags, srcfd, newfd: 0, newfd_flags: 0 };
+    // SAFETY: the kernel reads one request.
+    unsafe {
+        libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_ADDFD, &raw const request)
+    };
+}
+
 /// Asks the kernel to wake the observer on the suspended thread's CPU, which shortens each round
 /// trip.
 pub(super) fn enable_sync_wakeup(listener: BorrowedFd<'_>) {
@@ -229,6 +241,11 @@ pub(super) fn set_sigchld_ignored(is_ignored: bool) -> bool {
 pub(super) fn leads_group(pid: c_int) -> bool {
     // SAFETY: takes and returns a number.
     unsafe { libc::getpgid(pid) == pid }
+}
+
+pub(super) fn is_in_our_session(pid: c_int) -> bool {
+    // SAFETY: takes and returns a number.
+    unsafe { libc::getsid(pid) == libc::getsid(0) }
 }
 
 pub(super) fn parent_leads_our_group() -> bool {

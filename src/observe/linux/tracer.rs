@@ -70,6 +70,8 @@ pub(super) struct State {
     pub(super) senders: BTreeSet<u32>,
     /// The signals that have ended children of traced processes.
     pub(super) fatal_signals: Signals,
+    /// Whether an ignored signal, which wakes only a traced thread, has cut a write short.
+    pub(super) has_cut_write: bool,
 }
 
 #[derive(Default)]
@@ -261,8 +263,12 @@ impl State {
         }
         // New threads and children are traced from their start, and stop there.
         let tracee = self.tracees.entry(thread).or_default();
-        if signal != 0
-            && let Some(call) = ptrace::stopped_call(thread)
+        let call = if signal == 0 { None } else { ptrace::stopped_call(thread) };
+        // Other signals, such as `SIGPIPE`, come with a reason of their own for a short write.
+        self.has_cut_write |= matches!(signal, libc::SIGCHLD | libc::SIGWINCH | libc::SIGURG)
+            && call.as_ref().is_some_and(|call| blocking::is_partial_write(thread, call))
+            && !is_handled(thread, signal);
+        if let Some(call) = call
             && let Some(result) = tracee.mended_result(thread, signal, &call, filter)
         {
             ptrace::set_result(thread, result);

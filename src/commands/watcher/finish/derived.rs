@@ -17,8 +17,7 @@ use crate::commands::input::{self, Input, Inputs, Kind};
 use crate::commands::origins::Origin;
 use crate::commands::patterns::any_matches;
 use crate::commands::settings::Settings;
-use crate::commands::watcher::{Derived, LookedAt, Watcher, exists};
-use crate::memo::state;
+use crate::commands::watcher::{Derived, Watcher};
 
 impl Watcher<'_> {
     /// Adds the sources of the generated files that the command used to `inputs` and `read`.
@@ -56,6 +55,10 @@ impl Watcher<'_> {
                     return outdated(source.to_root(*then).name.replace('\0', " without "));
                 }
                 let path = dirs.path(&source.name);
+                // The command builds it where it is missing, and has checked its origin too.
+                if source.is_path() && self.built_caches.is_locked(&path) {
+                    continue;
+                }
                 if !source.is_path() || !self.is_own_change(&path) {
                     inputs.insert(source.clone(), *then);
                 }
@@ -79,29 +82,6 @@ impl Watcher<'_> {
         }
         let timed = used.into_iter().filter(|(_, derived)| !derived.is_in_cache);
         self.doubt_about_targets(&timed.collect::<Vec<_>>(), read)
-    }
-
-    /// The inputs for the paths in a cache that the command would not build by itself, such as the
-    /// `target/release/app` that a test starts.
-    pub(super) fn expected_in_caches(&self) -> Inputs {
-        let (dirs, mut inputs) = (&self.question.dirs, Inputs::new());
-        for (path, looked_at) in &self.in_built_caches {
-            match looked_at {
-                // It may lie in a directory that the command has made, and that is there next time.
-                LookedAt::ByOthers { was_absent: true }
-                    if !self.was_absent.contains_key(path) && !exists(path) =>
-                {
-                    inputs.insert(Input::at(Kind::Existence, path, dirs), state::absent());
-                }
-                LookedAt::ByOthers { was_absent: false }
-                    if !self.is_own_change(path) && path.is_file() =>
-                {
-                    inputs.extend([Input::at(Kind::State, path, dirs).now(dirs)]);
-                }
-                LookedAt::ByOthers { .. } | LookedAt::ByTool => {}
-            }
-        }
-        inputs
     }
 
     /// The conditions under which make or ninja would again take their files for up to date.
@@ -132,7 +112,24 @@ impl Watcher<'_> {
             }
         }
         let order = |(source, (_, built))| Input::order(source, &dirs.portable_name(built));
-        oldest.into_iter().map(|pair| (order(pair), input::of_order(false))).collect()
+        let orders = oldest.into_iter().map(order).chain(self.orders_for_generator());
+        orders.map(|order| (order, input::of_order(false))).collect()
+    }
+
+    /// The same for a generator. What it has examined was generated if it has an origin.
+    fn orders_for_generator(&self) -> Vec<Input> {
+        let dirs = &self.question.dirs;
+        let files = self.compared.iter().filter(|path| {
+            path.starts_with(&dirs.workspace) && !self.is_own_change(path) && path.is_file()
+        });
+        let timed = files.filter_map(|path| Some((input::modified(path)?, path)));
+        let (generated, sources): (BTreeSet<_>, _) =
+            timed.partition(|(_, path)| self.origins.of(path).is_some());
+        let order = |source: &(SystemTime, &PathBuf)| {
+            let (_, built) = generated.range(source..).next()?;
+            Some(Input::order(&dirs.portable_name(source.1), &dirs.portable_name(built)))
+        };
+        sources.iter().filter_map(order).collect()
     }
 
     /// Whether the old content of a file had a part in the answer. It had none if the file was made

@@ -81,10 +81,12 @@ impl Watcher<'_> {
             if let Some(tool) = outer.tool.as_ref().filter(|tool| tool.build.tracks_commands) {
                 // It does not track the variables that its settings give to the project's code.
                 if self.runs_own_code(unit) {
-                    let is_setting =
-                        |it: &&Use| matches!(it, Use::Path(it) if tool.build.is_setting(it));
+                    let is_setting = |it: &&Use| matches!(it, Use::Path(it) if tool.is_setting(it));
                     let settings = outer.uses.iter().filter(is_setting);
                     sources.extend(settings.filter_map(|used| self.source(used, None, listings)));
+                }
+                if units[unit].runs_built_program && !tool.profile.caches.is_empty() {
+                    sources.extend(self.outputs_in_project(&own));
                 }
                 break;
             }
@@ -111,6 +113,11 @@ impl Watcher<'_> {
                 let input = Input::new(Kind::Machine, PROCESSOR);
                 self.other_inputs.get(&input).map(|fingerprint| (input, *fingerprint))
             }
+            Use::Built(path) => {
+                let (job, writers) = (job?, self.writers.get(&**path));
+                let is_own = writers.is_some_and(|it| it.iter().any(|unit| job.contains(unit)));
+                (!is_own && path.is_file()).then(|| Input::at(Kind::State, path, dirs).now(dirs))
+            }
             Use::Program(name) => self.program(name),
             Use::Listing(dir) => listings.get(&**dir).filter(|_| !self.is_changed(dir)).cloned(),
             // The output of another job counts as the command left it.
@@ -127,6 +134,18 @@ impl Watcher<'_> {
                 self.input_for(path, self.accessed.get(&**path).filter(|_| !is_list)?)
             }
         }
+    }
+
+    /// What a build script has written outside the cache. The tool would not miss it, so it must be
+    /// there wherever the script's other outputs are taken for granted.
+    fn outputs_in_project(&self, job: &BTreeSet<UnitId>) -> Vec<(Input, Digest)> {
+        let dirs = &self.question.dirs;
+        let written = self.writers.iter().filter(|(path, writers)| {
+            writers.iter().any(|unit| job.contains(unit))
+                && self.rules.is_restored(path)
+                && path.is_file()
+        });
+        written.map(|(path, _)| Input::at(Kind::State, path, dirs).now(dirs)).collect()
     }
 
     /// Whether a job has run code of the project. What a build tool writes itself is no job's.

@@ -1,12 +1,38 @@
 //! Decodes the calls that may use a file which was open before the command started.
 
+use std::fs::File;
+use std::os::fd::AsFd;
+
 use super::Observer;
 use crate::observe::system::calls::{Syscall, TERMINAL_SIZE, descriptor_args, int_arg};
 use crate::observe::system::process::read_proc_link;
-use crate::observe::system::sys::Notification;
+use crate::observe::system::sys::{self, Notification};
 use crate::observe::{EventSink, Untracked};
 
 impl Observer {
+    /// Whether a call opens the terminal that captures the output, in order to read keys from it,
+    /// as `less` does. None would arrive there.
+    pub(super) fn opens_output_for_keys(
+        &mut self,
+        notification: &Notification,
+        call: Syscall,
+    ) -> bool {
+        let Syscall::Open { flags, path } = call else { return false };
+        let (thread, args) = (notification.pid, &notification.args);
+        int_arg(args[flags]) == libc::O_RDONLY
+            && self.inherited.terminal().is_some()
+            && matches!(self.memory.read_c_string(thread, args[path.path]),
+                Ok(Some(path)) if path.starts_with(b"/dev/pts/") && self.inherited.is_output(&path))
+    }
+
+    /// Answers such a call with a descriptor of the user's terminal.
+    pub(super) fn open_terminal_for(&self, notification: &Notification, sink: &mut dyn EventSink) {
+        sink.on_untracked(Untracked::Terminal);
+        if let Some(Ok(terminal)) = self.inherited.terminal().map(File::open) {
+            sys::respond_with(self.listener(), notification.id, terminal.as_fd());
+        }
+    }
+
     /// Reports any call that uses an inherited descriptor above 2.
     pub(super) fn check_descriptors(&self, notification: &Notification, sink: &mut dyn EventSink) {
         let (number, args) = (notification.number.into(), &notification.args);
@@ -42,8 +68,7 @@ impl Observer {
                 let is_output = name(terminal).is_ok_and(|it| self.inherited.is_output(&it));
                 return sink.on_terminal_size(is_output || fd(terminal) != 0);
             }
-            // An interactive program, such as an editor. Its settings apply only to the
-            // pseudoterminal that captures its output, not to the user's terminal.
+            // An interactive program, such as an editor.
             Syscall::ControlTerminal { terminal, .. }
                 if name(terminal).is_ok_and(|name| self.inherited.is_output(&name)) =>
             {

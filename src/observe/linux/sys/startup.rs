@@ -5,11 +5,11 @@ use std::mem::zeroed;
 use std::os::fd::RawFd;
 use std::os::unix::process::CommandExt;
 use std::ptr::null;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 static WAS_CLOSED: [AtomicBool; 3] = [const { AtomicBool::new(false) }; 3];
-static WAS_SIGCHLD_IGNORED: AtomicBool = AtomicBool::new(false);
-static WAS_SIGPIPE_IGNORED: AtomicBool = AtomicBool::new(false);
+/// See [`crate::observe::ignored_signals`].
+static IGNORED_SIGNALS: AtomicU32 = AtomicU32::new(0);
 
 /// Whether `fd` is a standard stream that was closed when this process started.
 pub(in crate::observe) fn was_closed(fd: RawFd) -> bool {
@@ -17,9 +17,8 @@ pub(in crate::observe) fn was_closed(fd: RawFd) -> bool {
     flag.is_some_and(|flag| flag.load(Ordering::Relaxed))
 }
 
-/// See [`crate::observe::ignored_signals`].
-pub(in crate::observe) fn ignored_signals() -> [bool; 2] {
-    [&WAS_SIGPIPE_IGNORED, &WAS_SIGCHLD_IGNORED].map(|flag| flag.load(Ordering::Relaxed))
+pub(in crate::observe) fn ignored_signals() -> u32 {
+    IGNORED_SIGNALS.load(Ordering::Relaxed)
 }
 
 pub(in crate::observe) fn leads_process_group() -> bool {
@@ -35,7 +34,7 @@ pub(in crate::observe) fn restore_startup_state(command: &mut std::process::Comm
             // SAFETY: no memory is passed, and the flag only affects `exec`.
             unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
         }
-        if WAS_SIGPIPE_IGNORED.load(Ordering::Relaxed) {
+        if ignored_signals() & 1 << libc::SIGPIPE != 0 {
             // SAFETY: no handler is set.
             unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
         }
@@ -55,15 +54,13 @@ extern "C" fn note_startup_state() {
         // SAFETY: only reads a flag of the descriptor.
         flag.store(unsafe { libc::fcntl(fd, libc::F_GETFD) } == -1, Ordering::Relaxed);
     }
-    for (signal, flag) in
-        [(libc::SIGPIPE, &WAS_SIGPIPE_IGNORED), (libc::SIGCHLD, &WAS_SIGCHLD_IGNORED)]
-    {
+    for signal in 1..32 {
         // SAFETY: zero is valid for all fields, and the kernel writes one such value.
         let handler = unsafe {
             let mut action: libc::sigaction = zeroed();
             libc::sigaction(signal, null(), &raw mut action);
             action.sa_sigaction
         };
-        flag.store(handler == libc::SIG_IGN, Ordering::Relaxed);
+        IGNORED_SIGNALS.fetch_or(u32::from(handler == libc::SIG_IGN) << signal, Ordering::Relaxed);
     }
 }

@@ -54,6 +54,13 @@ pub(super) fn would_block(thread: u32, call: &StoppedCall, was_received: bool) -
     }
 }
 
+/// Whether a call has written only some of its bytes, although it would have waited for the rest.
+pub(super) fn is_partial_write(thread: u32, call: &StoppedCall) -> bool {
+    call.number == libc::SYS_write
+        && u64::try_from(call.result).is_ok_and(|written| written < call.args[2])
+        && is_blocking(thread, int_arg(call.args[0]))
+}
+
 /// The timeout of an `epoll_wait`, if the call is one and has one.
 pub(super) fn epoll_timeout(call: &StoppedCall) -> Option<Duration> {
     let is_epoll = call.number == libc::SYS_epoll_pwait;
