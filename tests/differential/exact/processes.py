@@ -28,8 +28,9 @@ int main(void) {
         if (strstr(line, "TracerPid:")) fputs(line, stdout);
 }
 """
-# Starts its arguments as the foreground job of a terminal, and prints how Ctrl-C ends them.
-PRESSES_CTRL_C = """import os, pty, signal, sys
+# Starts its arguments as the foreground job of a terminal, types the file `keys` once they are
+# ready, and prints how they end.
+TYPES_KEYS = """import os, pty, signal, sys
 child, terminal = pty.fork()
 if child == 0:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
@@ -37,8 +38,29 @@ if child == 0:
 shown = b""
 while b"ready" not in shown:
     shown += os.read(terminal, 1000)
-os.write(terminal, b"\\x03")
+with open("keys", "rb") as keys:
+    os.write(terminal, keys.read())
 print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+"""
+# The line that is filled in sets the descriptor `keyboard`.
+READS_KEY = """import ctypes, os, select, sys, tty
+{}
+print("ready", flush=True)
+sys.exit(not select.select([keyboard], [], [], 60)[0] or os.read(keyboard, 1) != b"q")
+"""
+# The write is longer than a pipe holds, so it is still under way when the signal is sent.
+GETS_SIGCHLD_IN_A_WRITE = """import os, signal
+reader, writer = os.pipe()
+if os.fork() == 0:
+    os.close(writer)
+    os.read(reader, 1)
+    os.kill(os.getppid(), signal.SIGCHLD)
+    while os.read(reader, 1 << 16):
+        pass
+    os._exit(0)
+print(os.write(writer, bytes(4_000_000)))
+os.close(writer)
+os.wait()
 """
 
 
@@ -75,11 +97,55 @@ class Processes(Case):
             done = self.passes("./job")
             self.assertEqual(done.stdout, expected, done)
 
+    def at_a_terminal(self, files, command, keys):
+        self.checkout(files | {"terminal.py": TYPES_KEYS, "keys": keys})
+        return self.passes(command, under=f"{sys.executable} -I -S terminal.py")
+
     def test_ctrl_c_reaches_a_command_that_has_made_a_process_group(self):
-        self.checkout({"terminal.py": PRESSES_CTRL_C, "job": sh("echo ready", "exec sleep 100")})
-        done = self.passes("timeout 60 ./job", under=f"{sys.executable} -I -S terminal.py")
+        files = {"job": sh("echo ready", "exec sleep 100")}
+        done = self.at_a_terminal(files, "timeout 60 ./job", "\x03")
         # timeout exits with the second status if it has not yet noted the id of its child.
         self.assertIn(int(done.stdout), [-signal.SIGINT, 128 + signal.SIGINT], done)
+
+    def check_key_arrives(self, setup, keys):
+        files = {"job.py": READS_KEY.format(setup)}
+        done = self.at_a_terminal(files, f"{sys.executable} -I -S job.py", keys)
+        self.assertEqual(done.stdout, "0\n", done)
+
+    def test_a_pager_reads_keys_from_the_terminal_of_its_error_output(self):
+        # This is how less opens it. os.open would add O_CLOEXEC.
+        setup = "keyboard = ctypes.CDLL(None).open(os.ttyname(2).encode(), os.O_RDONLY)"
+        self.check_key_arrives(setup, "q\n")
+
+    def test_a_program_sets_the_modes_of_its_input_through_its_output(self):
+        # curses does so. Without these modes, a key arrives only at the end of a line.
+        self.check_key_arrives("keyboard = 0; tty.setcbreak(1)", "q")
+
+    def test_the_timeout_ends_the_children_of_a_script(self):
+        self.checkout({"job": sh("sleep 60 &", "trap '' TERM", "wait $!", "echo $?")})
+        # The script prints nothing if a busy machine has not got it as far as the trap in time.
+        for seconds in [1, 5, 25]:
+            done = self.observed(f"--timeout {seconds}s ./job")
+            if done.stdout:
+                break
+        self.assertEqual(done.stdout, f"{128 + signal.SIGTERM}\n", done)
+
+    @needs("setsid")
+    def test_a_daemon_opens_files_after_the_process_group_of_the_command_is_killed(self):
+        answer = 'read -r _ <&3; text=failed; read -r text < title; echo "$text" >&4'
+        ask = "echo >&3; head -n 1 <&4"
+        self.checkout({
+            "daemon": sh("exec 3<> gates/questions 4<> gates/answers", ": > gates/up",
+                         answer, answer),
+            "job": sh("setsid ./daemon < /dev/null > /dev/null 2>&1 &", wait_for("up")),
+            # The first answer shows that the daemon is served without `evalmesh run`.
+            "caller": bash("mkfifo gates/questions gates/answers",
+                           "set -m; $RUN ./job & set +m", "wait $! || exit",
+                           "exec 3<> gates/questions 4< gates/answers",
+                           ask, "kill -KILL -- -$!", ask),
+        })
+        answers = self.prepare("./caller", RUN=f"{EVALMESH} run")
+        self.assertEqual(answers, self.read("title") * 2)
 
     @needs("flock")
     def test_sigkill_ends_the_command(self):
@@ -129,6 +195,13 @@ class Processes(Case):
     def test_sigpipe_is_ignored(self):
         job = "set -o pipefail; yes | head -1; echo $?"
         self.check_inherited_state(job, "", "env --ignore-signal=PIPE")
+
+    def test_a_command_fails_only_while_sigint_is_ignored(self):
+        self.checkout({"job": sh("trap 'exit 0' INT", "kill -INT $$", "exit 1")})
+        # A failure is replayed once it has happened twice.
+        for _ in range(2):
+            self.assert_fails_as_bare("./job", under="env --ignore-signal=INT")
+        self.assert_passes_as_bare("./job", under="env --default-signal=INT")
 
     def test_sigchld_is_ignored(self):
         self.checkout({})
@@ -185,6 +258,12 @@ class Processes(Case):
         self.checkout({"job.py": WAITS_FOR_PIDFDS})
         done = self.passes(f"{sys.executable} -I -S job.py")
         self.assertEqual(done.stdout, "0 early\n", done)
+
+    def test_a_write_that_sigchld_has_cut_short_is_whole_in_the_next_run(self):
+        self.checkout({"job.py": GETS_SIGCHLD_IN_A_WRITE})
+        for _ in range(2):
+            done = self.passes(f"{sys.executable} -I -S job.py")
+        self.assertEqual(done.stdout, "4000000\n", done)
 
     @needs("cc")
     def test_a_program_with_a_signal_handler_sees_no_debugger(self):

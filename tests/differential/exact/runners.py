@@ -123,6 +123,55 @@ int main(int count, char **words) { usleep(60000); unlink(words[1]); }\n""",
     def test_a_variable_asks_to_verify_a_nested_run(self):
         self.check_terms_of_a_nested_run("EVALMESH_VERIFY=100 $RUN")
 
+    def check_compiler_runs_again(self, first, second):
+        """Both commands start the same compiler. `./nested OPTION` does so in a nested run."""
+        self.checkout({
+            ".gitignore": "/unit.o\n",
+            "unit.c": "int unit;\n",
+            "Makefile": "unit.o: unit.c\n\tcc -c unit.c\n",
+            "nested": sh('$RUN "$1" make'),
+        })
+        for command in [first, second]:
+            done = self.passes(command)
+            self.prepare("rm unit.o")
+        self.assertFalse(done.is_replayed or done.cached_parts, done)
+
+    @needs("make", "cc")
+    def test_a_nested_run_keeps_its_parts_local(self):
+        self.check_compiler_runs_again("./nested --local", "make")
+
+    @needs("make", "cc")
+    def test_a_nested_run_asks_for_no_parts(self):
+        self.check_compiler_runs_again("make", "./nested --no-parts")
+
+    @needs("cargo")
+    def test_a_nested_cargo_test_is_a_part(self):
+        self.checkout(crate({
+            "src/lib.rs": f"#[test] fn probe() {{ {RUST_DELAY} }}\n",
+            "job": sh("cat title", "$RUN cargo test -q"),
+        }))
+        self.passes("./job")
+        self.prepare("rm -r target")
+        self.retitle()
+        done = self.passes("./job")
+        self.assertIn("parts: 0 ran, 1 cached", done.stderr)
+        # cargo would have made this, even if its compiler and its test were cached.
+        self.assertFalse((self.here / "target/debug").exists(), done)
+
+    @needs("ctest")
+    def test_a_preset_of_ctest_repeats_the_tests(self):
+        self.checkout({
+            ".gitignore": "/build\n",
+            "build/CTestTestfile.cmake": "add_test(sound true)\n",
+            "CMakePresets.json": """{"version": 3,
+"configurePresets": [{"name": "plain", "binaryDir": "build"}],
+"testPresets": [{"name": "stress", "configurePreset": "plain",
+                 "execution": {"repeat": {"mode": "until-fail", "count": 2}}}]}\n""",
+        })
+        for _ in range(3):
+            done = self.passes("ctest --preset stress")
+            self.assertFalse(done.is_replayed, done)
+
     @needs("make")
     def test_a_nested_check_leaves_a_report_in_the_temporary_directory(self):
         self.checkout({
@@ -211,3 +260,42 @@ std::process::Command::new("target/release/app").status().unwrap(); }\n""",
             self.assertNotEqual(done.status, 0, done)
         self.prepare("cargo build --release")
         self.assert_passes_as_bare("cargo test --lib")
+
+    def check_other_build(self, files, manifest=""):
+        """The test `probe` uses the release build, and fails if that has the feature `bad`."""
+        self.checkout(crate(files, manifest + "[features]\nbad = []\n"))
+        self.passes("cargo build --release")
+        for _ in range(2):
+            self.passes("cargo test --test probe")
+        self.passes("cargo build --release --features bad")
+        self.assert_fails_as_bare("cargo test --test probe")
+
+    @needs("cargo")
+    def test_a_test_includes_a_program_of_another_build(self):
+        self.check_other_build({
+            "src/main.rs": """fn main() {
+print!("{}", if cfg!(feature = "bad") { "mode: bad" } else { "mode: good" }) }\n""",
+            "tests/probe.rs": """#[test] fn probe() {
+assert!(include_bytes!("../target/release/app").windows(10).any(|it| it == b"mode: good")) }\n""",
+        })
+
+    @needs("cargo", "cc")
+    def test_a_test_links_a_library_of_another_build(self):
+        self.check_other_build({
+            "src/lib.rs": """#[no_mangle]
+pub extern "C" fn status() -> i32 { cfg!(feature = "bad").into() }\n""",
+            "user.c": "int status(void);\nint main(void) { return status(); }\n",
+            "tests/probe.rs": """#[test] fn probe() {
+let line = "cc user.c target/release/libapp.a -o target/tmp/user && target/tmp/user";
+assert!(std::process::Command::new("sh").args(["-c", line]).status().unwrap().success()) }\n""",
+        }, 'crate-type = ["lib", "staticlib"]\n')
+
+    @needs("cargo")
+    def test_a_test_lists_a_directory_in_target(self):
+        self.checkout(crate({"src/lib.rs": """#[test] fn probe() {
+assert_eq!(std::fs::read_dir("target/plugins").unwrap().count(), 1) }\n"""}))
+        self.passes("cargo check")
+        self.write({"target/plugins/one": ""})
+        self.passes("cargo test")
+        self.prepare("rm target/plugins/one")
+        self.assert_fails_as_bare("cargo test")

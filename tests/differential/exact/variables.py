@@ -141,3 +141,17 @@ std::env::var("CI_JOB_ID").unwrap().parse().unwrap() }\n""",
     def test_init_finds_a_variable_of_cmake(self):
         files = {"CMakeLists.txt": 'message(STATUS "$ENV{APP_MODE}")\n'}
         self.check_variable_after_init(files, "cmake -P CMakeLists.txt")
+
+    @needs("cmake")
+    def test_the_settings_of_init_do_not_withhold_destdir(self):
+        self.checkout({
+            ".gitignore": "/build\n",
+            "CMakeLists.txt": """cmake_minimum_required(VERSION 3.16)\nproject(app NONE)
+install(FILES title DESTINATION share)\n""",
+        })
+        prefix, stage = self.base / "prefix", self.here / "stage"
+        self.prepare('rm evalmesh.toml && "$EVALMESH" init')
+        self.prepare(f"cmake -B build -DCMAKE_INSTALL_PREFIX={prefix}")
+        done = self.passes("cmake --install build", DESTDIR=str(stage))
+        self.assertFalse(prefix.exists(), done)
+        self.assertEqual(self.read(f"stage{prefix}/share/title"), self.read("title"), done)

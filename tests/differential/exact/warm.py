@@ -1,4 +1,4 @@
-"""A variable changes, but the build tool does not notice and keeps what it built before.
+"""Something changes, but the build tool does not notice and keeps what it built before.
 
 The tests then pass in that directory, with or without evalmesh. A build from nothing must fail,
 and so must one that `touch` forces.
@@ -20,7 +20,19 @@ def mode_setting(mode):
     return f'[env]\nAPP_MODE = "{mode}"\n'
 
 
+def crate_with_script(body):
+    """Cargo runs the script again only if that has changed."""
+    script = f'fn main() {{ println!("cargo:rerun-if-changed=build.rs");\n{body} }}\n'
+    return crate({"build.rs": script, "src/lib.rs": "#[test] fn probe() {}\n"})
+
+
 MODE_CRATE = crate(EXPECTS_GOOD | {"build.rs": build_script(READS_MODE)})
+GENERATING_CRATE = crate({
+    "build.rs": """fn main() { let path = std::env::var("OUT_DIR").unwrap() + "/mode.txt";
+if !std::path::Path::new(&path).exists() { std::fs::write(path, "good").unwrap() } }\n""",
+    "src/lib.rs": """#[test] fn probe() {
+assert_eq!(include_str!(concat!(env!("OUT_DIR"), "/mode.txt")), "good") }\n""",
+})
 
 
 class WarmBuilds(Case):
@@ -102,6 +114,15 @@ format!("{{:?}}", {READS_MODE}).parse().unwrap() }}\n""",
         self.assert_fails_from_nothing(MODE_CRATE, command)
 
     @needs("cargo")
+    def test_a_file_that_an_option_of_cargo_names_gives_a_variable_to_a_build_script(self):
+        script = build_script('std::env::var("APP_MODE").unwrap_or("good".into())')
+        files = MODE_CRATE | {"build.rs": script, "ci.toml": mode_setting("bad")}
+        self.checkout(files)
+        self.passes(TEST)
+        self.passes(f"{TEST} --config ci.toml")
+        self.assert_fails_from_nothing(files, f"{TEST} --config ci.toml")
+
+    @needs("cargo")
     def test_a_build_script_reads_a_variable_by_a_computed_name(self):
         script = build_script('std::env::var(format!("{}_MODE", "APP")).unwrap()')
         self.check_second_checkout(MODE_CRATE | {"build.rs": script})
@@ -114,6 +135,76 @@ format!("{{:?}}", {READS_MODE}).parse().unwrap() }}\n""",
         }), "APP_MODE")
         self.prepare("cargo clean")
         self.assert_fails_as_bare(TEST)
+
+    def check_leftover(self, files, old, new):
+        """`new` replaces `old` in the build script, whose earlier output stays in OUT_DIR."""
+        edited = {"build.rs": files["build.rs"].replace(old, new)}
+        self.checkout(files)
+        self.passes(TEST)
+        self.write(edited)
+        self.passes(TEST)
+        self.assert_fails_from_nothing(files | edited, TEST)
+
+    @needs("cargo")
+    def test_a_build_script_no_longer_writes_a_file_that_is_included(self):
+        self.check_leftover(GENERATING_CRATE, "mode.txt", "other.txt")
+
+    @needs("cargo")
+    def test_a_build_script_writes_a_file_only_if_it_is_missing(self):
+        self.check_leftover(GENERATING_CRATE, "good", "bad")
+
+    @needs("cargo", "cc", "ar")
+    def test_a_build_script_no_longer_makes_a_library_that_is_linked(self):
+        self.check_leftover(crate({
+            "unit.c": "void unit(void) {}\n",
+            "build.rs": """fn main() {
+println!("cargo:rustc-link-search={}", std::env::var("OUT_DIR").unwrap());
+let line = "cc -c unit.c -o $OUT_DIR/unit.o && ar rcs $OUT_DIR/libold.a $OUT_DIR/unit.o";
+std::process::Command::new("sh").args(["-c", line]).status().unwrap(); }\n""",
+            "src/lib.rs": """#[link(name = "old")] extern "C" { fn unit(); }
+#[test] fn probe() { unsafe { unit() } }\n""",
+        }), "libold", "libnew")
+
+    def rebuild_without_the_script(self, files):
+        """Enters a second checkout of the sources that the first has tested last."""
+        edited = {"src/lib.rs": "#[test] fn edited() {}\n"}
+        self.passes(TEST)
+        self.write(edited)
+        self.passes(TEST)
+        self.checkout(files | edited, "second")
+
+    @needs("cargo")
+    def test_a_build_script_has_read_a_file_of_another_build(self):
+        files = crate_with_script("""if std::env::var("PROFILE").unwrap() == "debug" {
+std::fs::read("target/release/libapp.rlib").unwrap(); }""")
+        self.checkout(files)
+        self.passes("cargo build -q --release")
+        self.rebuild_without_the_script(files)
+        self.assert_fails_as_bare(TEST)
+
+    @needs("cargo")
+    def test_a_build_script_has_written_a_header_into_the_project(self):
+        files = crate_with_script('std::fs::write("app.h", "int app;").unwrap();')
+        files[".gitignore"] += "/app.h\n"
+        self.checkout(files)
+        self.rebuild_without_the_script(files)
+        done = self.passes(TEST)
+        self.assertTrue((self.here / "app.h").exists(), done)
+
+    @needs("cmake", "make", "cc")
+    def test_touch_makes_cmake_glob_again(self):
+        self.checkout({
+            ".gitignore": "/build\n",
+            "src/app.c": "int main(void) { return 0; }\n",
+            "CMakeLists.txt": """cmake_minimum_required(VERSION 3.16)\nproject(app C)
+file(GLOB sources src/*.c)\nadd_executable(app ${sources})\n""",
+        })
+        self.passes("cmake -B build")
+        self.passes("cmake --build build")
+        self.write({"src/new.c": "#error\n"})
+        self.passes("cmake --build build")
+        self.outdate("build/app", "CMakeLists.txt")
+        self.assert_fails_as_bare("cmake --build build")
 
     @needs("make", "cc")
     def test_touch_follows_a_build_with_the_flags_of_another_goal(self):

@@ -19,16 +19,25 @@ print("paused written", flush=True)
 while not os.path.exists("gates/written"):
     time.sleep(0.02)
 """
-# Runs its arguments. The kernel sends them SIGTERM as soon as a file is created in `out`.
-ENDS_AT_FIRST_FILE = """import fcntl, os, signal, sys
+# Runs a command. The kernel sends it the named signal as soon as a file is created in `out`.
+SIGNALS_AT_FIRST_FILE = """import fcntl, os, signal, sys
 opened = os.open("out", os.O_RDONLY)
 watched = os.dup2(opened, 100)
 os.close(opened)
-fcntl.fcntl(watched, fcntl.F_SETSIG, signal.SIGTERM)
+fcntl.fcntl(watched, fcntl.F_SETSIG, signal.Signals[sys.argv[1]])
 fcntl.fcntl(watched, fcntl.F_NOTIFY, fcntl.DN_CREATE)
 signal.signal(signal.SIGPIPE, signal.SIG_DFL)
 signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
-os.execv(sys.argv[1], sys.argv[1:])
+os.execv(sys.argv[2], sys.argv[2:])
+"""
+# Runs its arguments, and adds a line to `out/note` while they are stopped.
+EDITS_AT_STOP = """import os, signal, subprocess, sys
+child = subprocess.Popen(sys.argv[1:])
+assert os.WIFSTOPPED(os.waitpid(child.pid, os.WUNTRACED)[1])
+with open("out/note", "a") as file:
+    file.write("edit\\n")
+child.send_signal(signal.SIGCONT)
+sys.exit(child.wait())
 """
 WITHOUT_OVERRIDE = "setpriv --bounding-set=-dac_override --inh-caps=-dac_override"
 RUST_PAUSE = 'std::process::Command::new("./pause").arg("testing").status().unwrap();'
@@ -212,16 +221,42 @@ run(); {RUST_PAUSE} assert_eq!(run(), b"true") }}\n""",
     def test_a_signal_during_a_replay_leaves_no_temporary_files(self):
         self.checkout({
             "job": sh("echo text > out/one", "echo text > out/two"),
-            "ends.py": ENDS_AT_FIRST_FILE,
+            "signals.py": SIGNALS_AT_FIRST_FILE,
         })
         self.prepare("mkdir out")
         # Python would otherwise set LC_CTYPE, and so change the key.
         self.env["LC_ALL"] = "C"
         self.passes("./job")
         self.prepare("rm out/*")
-        done = self.observed("./job", under=f"{sys.executable} -I -S ends.py")
+        done = self.observed("./job", under=f"{sys.executable} -I -S signals.py SIGTERM")
         self.assertEqual(done.status, -signal.SIGTERM, done)
         self.assertEqual(self.prepare("ls -A out"), "one\ntwo\n", done)
+
+    def test_a_file_is_saved_while_a_replay_writes_its_replacement(self):
+        original = {"out/note": "text\n"}
+        self.checkout(original | {
+            # The job creates no file, so only a replay can be stopped.
+            "job": sh("text=$(tr a-z A-Z < out/note)", 'echo "$text" > out/note'),
+            "signals.py": SIGNALS_AT_FIRST_FILE,
+            "edits.py": EDITS_AT_STOP,
+        })
+        # Python would otherwise set LC_CTYPE, and so change the key.
+        self.env["LC_ALL"] = "C"
+        self.passes("./job")
+        self.write(original)
+        python = f"{sys.executable} -I -S"
+        done = self.passes("./job", under=f"{python} edits.py {python} signals.py SIGSTOP")
+        self.assertEqual(self.read("out/note"), "TEXT\nEDIT\n", done)
+
+    def test_a_restored_directory_inherits_the_set_group_id_bit(self):
+        self.checkout({"job": sh("mkdir -p out/inner", "echo text > out/inner/file")})
+        self.prepare("chmod g+s .")
+        self.passes("./job")
+        modes = "stat -c %a out out/inner && rm -r out"
+        expected = self.prepare(modes)
+        done = self.passes("./job")
+        self.assertTrue(done.is_replayed, done)
+        self.assertEqual(self.prepare(modes), expected, done)
 
     @needs("make")
     def test_the_copy_of_a_symbolic_link_leaves_its_target_outdated(self):
