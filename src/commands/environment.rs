@@ -27,12 +27,6 @@ impl Environment {
         Self(all.map(|(name, value)| (name, variables::fingerprint(Some(&value), dirs))).collect())
     }
 
-    /// The ends of the paths of the files that `--config` has named.
-    pub(super) fn settings_files(&self) -> impl Iterator<Item = &str> {
-        let names = self.0.keys().take_while(|name| name.starts_with('-'));
-        names.filter_map(|name| name.strip_prefix(CONFIG)?.rsplit("./").next())
-    }
-
     /// The names of the variables that only one of the two has, or that have other values.
     pub(super) fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a str> {
         let only_other = other.0.keys().filter(|name| !self.0.contains_key(*name));

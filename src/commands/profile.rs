@@ -177,8 +177,10 @@ pub(super) struct Build {
     pub(super) variables: Vec<String>,
     /// Variables that affect what is built only if the project's own sources name them.
     pub(super) harmless: Vec<String>,
-    /// The ends of the paths of files in which it finds variables for its jobs.
+    /// Patterns of the paths of files in which it finds variables for its jobs.
     pub(super) settings: Vec<String>,
+    /// Exceptions to `settings`.
+    pub(super) not_settings: Vec<String>,
 }
 
 /// Where a build tool's outputs are.

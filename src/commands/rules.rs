@@ -164,11 +164,19 @@ impl<'a> Rules<'a> {
         self.is_in(&self.reinstalled, path) || self.holds_cache(path) && path.is_dir()
     }
 
-    /// Whether `path` is outside the workspace, and a folder above one in which a tool keeps files.
+    /// Whether `path` is a folder above one in which a tool keeps files. In the workspace, that is
+    /// only one that the cache's pattern names, such as `Testing` in `**/Testing/Temporary`.
     pub(super) fn holds_cache(&self, path: &Path) -> bool {
+        if path.starts_with(self.workspace()) {
+            let patterns = self.caches.iter().flat_map(|(_, cache)| &cache.paths);
+            let mut nested = patterns.filter_map(|it| it.strip_prefix("**/")?.rsplit_once('/'));
+            return nested.any(|(parent, name)| {
+                path.ends_with(parent) && matches!(self.kind(&path.join(name)), PathKind::Cache(_))
+            });
+        }
         let caches = self.caches.iter().map(|(place, _)| place);
         let mut places = caches.chain(&self.ignored).chain(&self.downloads);
-        !path.starts_with(self.workspace()) && places.any(|place| place.lies_below(path))
+        places.any(|place| place.lies_below(path))
     }
 
     /// Whether `path` belongs to an installed package.
@@ -232,5 +240,8 @@ impl<'a> Rules<'a> {
 
 /// Joins a relative path to a folder that need not exist.
 fn beside(dir: &Path, relative: &str) -> PathBuf {
-    relative.strip_prefix("../").map_or_else(|| dir.join(relative), |it| dir.with_file_name(it))
+    match (relative.strip_prefix("../"), dir.parent()) {
+        (Some(rest), Some(parent)) => beside(parent, rest),
+        _ => dir.join(relative),
+    }
 }

@@ -73,6 +73,8 @@ impl<'a> Settings<'a> {
         let is_harmless = |name: &str| {
             SCHEDULING.contains(&name)
                 || profiles.is_ambient(name)
+                // The project has said that it does not need this one.
+                || !self.question.project.passes(name.as_ref())
                 || builds.iter().any(|build| any_matches(&build.harmless, name))
         };
         changed.into_iter().find(|name| {

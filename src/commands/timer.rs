@@ -8,8 +8,8 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use crate::observe;
 
-/// A thread that sends `SIGTERM` to the command's processes when the timeout expires. Where it finds
-/// none, it sends that to this process, and [`crate::observe`] forwards it on Linux.
+/// A thread that sends `SIGTERM` to the command's processes when the timeout expires. Where it
+/// finds none, it sends that to this process, and [`crate::observe`] forwards it on Linux.
 pub(super) struct Timer {
     /// Dropping it cancels the timer. Nothing is ever sent.
     cancel: SyncSender<()>,

@@ -84,7 +84,7 @@ pub(super) struct Watcher<'a> {
     /// What only a replay depends on, such as the width of the terminal.
     replay_inputs: Inputs,
     built_caches: BuiltCaches,
-    /// The files whose times a generator such as CMake has compared.
+    /// The files whose times a generator such as `cmake` has compared.
     compared: BTreeSet<PathBuf>,
     searches: Searches,
     /// The paths that it changed. A newly created directory stands for everything below it.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use super::processes::Use;
 use super::{Exposure, Watcher, exists};
 use crate::commands::input::{Input, Inputs, Kind};
 use crate::memo::state;
@@ -21,10 +22,17 @@ pub(super) struct BuiltCaches {
 struct Looks {
     was_absent: bool,
     by_tool: bool,
-    /// By a program other than the tool and the compilers that it starts.
-    by_other: bool,
-    is_read: bool,
-    is_listed: bool,
+    /// The most that any program has done, other than the tool and the compilers that it starts.
+    others_use: Option<OthersUse>,
+    /// Whether a compiler has read it, and it is no intermediate file.
+    is_source: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum OthersUse {
+    Examined,
+    Read,
+    Listed,
 }
 
 impl BuiltCaches {
@@ -34,45 +42,74 @@ impl BuiltCaches {
     }
 
     /// Whether a path is in a directory that the command builds into.
-    pub(super) fn is_locked(&self, path: &Path) -> bool {
+    fn is_locked(&self, path: &Path) -> bool {
         self.locked_dirs.iter().any(|dir| path.starts_with(dir))
+    }
+
+    /// Whether it is further below such a directory, among the tool's intermediate files. The
+    /// directory itself has the results, of other commands too.
+    pub(super) fn is_intermediate(&self, path: &Path) -> bool {
+        path.ancestors().nth(2).is_some_and(|dir| self.is_locked(dir))
     }
 }
 
 impl Watcher<'_> {
     /// Notes an access to a path in the cache of a build tool.
     pub(super) fn note_look(&mut self, path: &Path, exposure: Exposure) {
-        let (unit, by_tool) = (self.processes.unit(), self.processes.tool().is_some());
-        // rustc opens the libraries of other builds too, and then does without them.
-        let is_own_compiler = self.processes.traits().compiles
-            && !self.processes.units[unit].runs_built_program
-            && self.processes.tools(unit).next().is_some_and(|it| !it.profile.caches.is_empty());
+        let (by_tool, by_other) = (self.processes.tool().is_some(), self.is_other_program());
+        let is_read = exposure == Exposure::Content;
+        let compiles = self.processes.traits().compiles;
+        let is_source = is_read && compiles && !self.built_caches.is_intermediate(path);
+        // A build script is itself in the cache. The tool tracks intermediate files for compilers.
+        if is_source || is_read && !by_tool && !compiles {
+            self.processes.add_use(|| Use::Built(path.into()));
+        }
+
         let paths = &mut self.built_caches.paths;
         if !paths.contains_key(path) {
             paths.insert(path.to_owned(), Looks { was_absent: !exists(path), ..Looks::default() });
         }
-        if let Some(looks) = paths.get_mut(path) {
-            looks.by_tool |= by_tool;
-            looks.by_other |= !by_tool && !is_own_compiler;
-            looks.is_read |= exposure == Exposure::Content;
+        let Some(looks) = paths.get_mut(path) else { return };
+        looks.by_tool |= by_tool;
+        looks.is_source |= is_source;
+        if by_other {
+            let used = if is_read { OthersUse::Read } else { OthersUse::Examined };
+            looks.others_use = looks.others_use.max(Some(used));
         }
     }
 
     /// Notes that a directory is listed, after [`Self::note_look`].
     pub(super) fn note_listing_in_cache(&mut self, dir: &Path) {
-        if let Some(looks) = self.built_caches.paths.get_mut(dir) {
-            looks.is_listed = true;
+        if self.is_other_program()
+            && let Some(looks) = self.built_caches.paths.get_mut(dir)
+        {
+            looks.others_use = Some(OthersUse::Listed);
         }
+    }
+
+    /// Whether the current process is neither a build tool nor a compiler that one has started.
+    /// rustc opens the libraries of other builds too, and then does without them.
+    fn is_other_program(&self) -> bool {
+        let unit = self.processes.unit();
+        let is_own_compiler = self.processes.traits().compiles
+            && !self.processes.units[unit].runs_built_program
+            && self.processes.tools(unit).next().is_some_and(|it| !it.profile.caches.is_empty());
+        self.processes.tool().is_none() && !is_own_compiler
     }
 
     pub(super) fn expected_in_caches(&self) -> Inputs {
         let (dirs, caches, mut inputs) = (&self.question.dirs, &self.built_caches, Inputs::new());
-        // A linter or test runner of another language may merely walk through the cache.
-        let has_built = !caches.locked_dirs.is_empty();
         for (path, looks) in &caches.paths {
-            let (is_locked, only_by_other) =
-                (caches.is_locked(path), looks.by_other && !looks.by_tool);
-            if is_locked && !only_by_other || !has_built && !(looks.is_read && only_by_other) {
+            let only_by_others = looks.others_use.is_some() && !looks.by_tool;
+            let is_listed = looks.others_use == Some(OthersUse::Listed);
+            let is_locked = caches.is_locked(path);
+            let counts = if caches.locked_dirs.is_empty() {
+                // A linter or test runner of another language may merely walk through the cache.
+                only_by_others && looks.others_use == Some(OthersUse::Read)
+            } else {
+                !is_locked || only_by_others || is_listed || looks.is_source
+            };
+            if !counts {
                 continue;
             }
             if looks.was_absent {
@@ -80,13 +117,21 @@ impl Watcher<'_> {
                 if !self.was_absent.contains_key(path) && !exists(path) {
                     inputs.insert(Input::at(Kind::Existence, path, dirs), state::absent());
                 }
-            } else if self.is_own_change(path) {
-                // Its old state is gone.
-            } else if path.is_file() {
-                inputs.extend([Input::at(Kind::State, path, dirs).now(dirs)]);
-            } else if looks.is_listed && only_by_other && !is_locked {
-                inputs.extend([Input::at(Kind::Listing, path, dirs).now(dirs)]);
+                continue;
             }
+            if self.is_own_change(path) {
+                continue;
+            }
+            let kind = if path.is_file() {
+                Kind::State
+            } else if is_listed {
+                Kind::Listing
+            } else if only_by_others && !is_locked {
+                Kind::Existence
+            } else {
+                continue;
+            };
+            inputs.extend([Input::at(kind, path, dirs).now(dirs)]);
         }
         inputs
     }

@@ -12,6 +12,7 @@ use std::path::Path;
 
 use super::{ChangedPath, Exposure, Watcher, exists};
 use crate::commands::input::{self, Kind};
+use crate::commands::profile::Contents;
 use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::{MAX_INPUTS, Unrecordable};
 use crate::id::Digest;
@@ -225,6 +226,10 @@ impl Watcher<'_> {
         let kind = self.kind(path);
         if matches!(kind, PathKind::Cache(_)) {
             self.note_need(path);
+        }
+        // The change needs its directory.
+        if let Some(dir) = path.parent().filter(|_| kind == PathKind::Cache(Contents::Built)) {
+            self.note_look(dir, Exposure::Metadata);
         }
         if kind == PathKind::Ignored || self.was_absent.contains_key(path) {
             return;

@@ -76,7 +76,10 @@ impl<'a> Watcher<'a> {
     /// Notes whether a job runs code of the project. Any file may be code to an interpreter.
     fn track_own_code(&mut self, compiler: Option<&PartRule>, path: &Path, access: Access) {
         let may_run = compiler.is_none_or(|rule| {
-            let is_macro = rule.loads_macros && path.extension().is_some_and(|it| it == "so");
+            // The loader also looks for the compiler's own libraries among those of the project.
+            let is_macro = rule.loads_macros
+                && path.extension().is_some_and(|it| it == "so")
+                && path.is_file();
             is_macro || access == Access::Execute
         });
         if may_run

@@ -73,8 +73,8 @@ pub(super) struct Tool<'a> {
 impl Tool<'_> {
     /// Whether it finds variables for its jobs in this file.
     pub(super) fn is_setting(&self, path: &Path) -> bool {
-        let by_profile = self.build.settings.iter().map(String::as_str);
-        by_profile.chain(self.env.settings_files()).any(|end| path.ends_with(end))
+        let path = path.as_os_str().as_encoded_bytes();
+        any_matches(&self.build.settings, path) && !any_matches(&self.build.not_settings, path)
     }
 }
 

@@ -167,11 +167,6 @@ impl Watcher<'_> {
         }
         if contents == Contents::Built {
             self.note_look(path, exposure);
-            // A build script is itself in the cache. What compilers read there, the tool tracks.
-            let is_by_script = self.processes.tool().is_none() && !self.processes.traits().compiles;
-            if is_by_script && exposure == Exposure::Content {
-                self.processes.add_use(|| Use::Built(path.into()));
-            }
         }
         match contents {
             _ if self.is_changed(path) => {}

@@ -19,6 +19,8 @@ pub(in crate::observe) fn terminate_command() -> bool {
     }
     for pid in found.iter().copied().filter_map(Pid::from_raw) {
         let _ = kill_process(pid, Signal::TERM);
+        // It may be stopped.
+        let _ = kill_process(pid, Signal::CONT);
     }
     !found.is_empty()
 }

@@ -56,7 +56,7 @@ impl Watcher<'_> {
                 }
                 let path = dirs.path(&source.name);
                 // The command builds it where it is missing, and has checked its origin too.
-                if source.is_path() && self.built_caches.is_locked(&path) {
+                if source.is_path() && self.built_caches.is_intermediate(&path) {
                     continue;
                 }
                 if !source.is_path() || !self.is_own_change(&path) {
@@ -116,17 +116,19 @@ impl Watcher<'_> {
         orders.map(|order| (order, input::of_order(false))).collect()
     }
 
-    /// The same for a generator. What it has examined was generated if it has an origin.
+    /// The same for a generator. Any file that it has examined may be a source, and one with an
+    /// origin may also be generated.
     fn orders_for_generator(&self) -> Vec<Input> {
         let dirs = &self.question.dirs;
         let files = self.compared.iter().filter(|path| {
             path.starts_with(&dirs.workspace) && !self.is_own_change(path) && path.is_file()
         });
-        let timed = files.filter_map(|path| Some((input::modified(path)?, path)));
-        let (generated, sources): (BTreeSet<_>, _) =
-            timed.partition(|(_, path)| self.origins.of(path).is_some());
+        let sources: Vec<_> =
+            files.filter_map(|path| Some((input::modified(path)?, path))).collect();
+        let generated: BTreeSet<_> =
+            sources.iter().filter(|(_, path)| self.origins.of(path).is_some()).collect();
         let order = |source: &(SystemTime, &PathBuf)| {
-            let (_, built) = generated.range(source..).next()?;
+            let (_, built) = generated.range::<&_, _>(&source..).find(|it| it.1 != source.1)?;
             Some(Input::order(&dirs.portable_name(source.1), &dirs.portable_name(built)))
         };
         sources.iter().filter_map(order).collect()
@@ -160,6 +162,18 @@ impl Watcher<'_> {
     ) -> Option<Doubt> {
         let workspace = &self.question.dirs.workspace;
         let timed = timed.iter().filter(|(path, _)| !self.rules.is_installed(path));
+        // ninja generates its own script again, which has no origin outside of the workspace.
+        let is_outside_script = |(path, derived): &&(&PathBuf, &Derived)| {
+            let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+            let tool = self.processes.tools(derived.unit).next();
+            !path.starts_with(workspace)
+                && tool.is_some_and(|it| {
+                    it.build.tracks_commands && any_matches(&it.build.scripts, name)
+                })
+        };
+        if let Some((path, _)) = timed.clone().find(is_outside_script) {
+            return Some(Doubt::UnknownOrigin(self.display(path)));
+        }
         let timed: Vec<_> = timed.filter(|(path, _)| path.starts_with(workspace)).collect();
         let is_built = |derived: &Derived| matches!(derived.origin, Some(Origin::Built(_)));
         let mut unknown: Vec<_> = timed.iter().filter(|(_, it)| !is_built(it)).collect();
