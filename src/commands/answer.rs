@@ -259,8 +259,8 @@ impl Manifest {
         question: &'a Question,
         origins: &Origins,
     ) -> Option<Plan<'a>> {
-        let (workspace, profiles) = (&question.dirs.workspace, question.project.profiles());
-        Plan::new(&self.changes, workspace, origins, profiles, question.is_compiler())
+        let profiles = question.project.profiles();
+        Plan::new(&self.changes, &question.dirs, origins, profiles, question.is_compiler())
     }
 
     pub(super) fn stage<'a>(

@@ -48,6 +48,7 @@ pub(crate) mod saved;
 mod search_path;
 mod settings;
 mod signatures;
+mod staleness;
 mod terminal;
 mod timer;
 mod turn;

@@ -44,6 +44,8 @@ pub(super) struct Profile {
     pub(super) always_runs: Vec<String>,
     /// Variables that hold further arguments.
     pub(super) option_variables: Vec<String>,
+    /// The letters of the options that may be bundled, as in `-sB`.
+    pub(super) bundled_options: String,
     /// Names of settings files that hold further arguments, under `option_key`.
     pub(super) option_files: Vec<String>,
     pub(super) option_key: String,
@@ -85,6 +87,8 @@ pub(super) struct Profile {
     pub(super) lock_files: Vec<String>,
     /// Whether its outputs are the same whatever older outputs it finds.
     pub(super) overwrites_outputs: bool,
+    /// Names of outputs to which that does not apply, because it keeps what it finds in them.
+    pub(super) keeps: Vec<String>,
     /// Whether its time is spent only while there is something to build.
     pub(super) compiles: bool,
     /// Whether it works the same if `io_uring` is refused.
@@ -326,14 +330,29 @@ impl Profile {
         variable: &dyn Fn(&str) -> Option<&'b OsString>,
     ) -> Option<String> {
         let mut values = self.option_variables.iter().filter_map(|name| variable(name));
-        find_option(&self.always_runs, args)
-            .or_else(|| values.find_map(|value| self.always_runs_in(&value.to_string_lossy())))
+        self.always_runs_among(args).or_else(|| {
+            values.find_map(|value| {
+                // The first bundle in `MAKEFLAGS` has no dash.
+                let value = value.to_string_lossy();
+                let is_bundle = !self.bundled_options.is_empty() && !value.starts_with('-');
+                self.always_runs_in(&[if is_bundle { "-" } else { "" }, &value].concat())
+            })
+        })
+    }
+
+    fn always_runs_among(&self, args: &[String]) -> Option<String> {
+        let bundles = args.iter().filter_map(|arg| arg.strip_prefix('-'));
+        // The rest of a bundle is the value of its last option.
+        let letters =
+            bundles.flat_map(|it| it.chars().take_while(|c| self.bundled_options.contains(*c)));
+        let unbundled: Vec<_> = letters.map(|letter| format!("-{letter}")).collect();
+        find_option(&self.always_runs, args).or_else(|| find_option(&self.always_runs, &unbundled))
     }
 
     /// The argument in the text of a variable or settings entry that forbids a replay.
     pub(super) fn always_runs_in(&self, text: &str) -> Option<String> {
         let words = text.split(|c: char| c.is_whitespace() || "\"',[]".contains(c));
-        find_option(&self.always_runs, &words.map(str::to_owned).collect::<Vec<_>>())
+        self.always_runs_among(&words.map(str::to_owned).collect::<Vec<_>>())
     }
 
     /// The value of `option_key` in an INI or TOML file, with its continuation lines. Without a

@@ -21,6 +21,7 @@ use super::input::{self, is_absent};
 use super::locations::local_text;
 use super::origins::{Origin, Origins};
 use super::profile::Profiles;
+use super::staleness::Staleness;
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
 use crate::observe::{self, Change as Event, Opened};
@@ -55,11 +56,12 @@ impl<'a> Plan<'a> {
     /// missing.
     pub(super) fn new(
         changes: &'a [Change],
-        workspace: &'a Path,
+        dirs: &'a BaseDirs,
         origins: &Origins,
         profiles: Profiles<'_>,
         is_compiled: bool,
     ) -> Option<Self> {
+        let (workspace, mut staleness) = (&dirs.workspace, Staleness::new(origins, dirs));
         let mut plan = Self {
             workspace,
             pending: BTreeMap::new(),
@@ -74,7 +76,11 @@ impl<'a> Plan<'a> {
             let is = |state| current == state || is_absent(current) && is_absent(state);
             // A lock file is generated too, but holds a choice of versions that must be preserved.
             let is_lock_file = path.file_name().is_some_and(|name| profiles.is_lock_file(name));
-            let is_generated = || !is_lock_file && is_generated(&path, &change.entry, origins);
+            let mut is_generated = || {
+                !is_lock_file
+                    && is_generated(&path, &change.entry, origins)
+                    && !staleness.is_kept(&path, profiles)
+            };
             // A replay cannot know whether the command would keep other links and attributes.
             let is_special = fs::symlink_metadata(&path).is_ok_and(|it| {
                 it.is_file() && it.nlink() > 1 || !input::attributes(&path).is_empty()
@@ -361,8 +367,14 @@ mod tests {
             entry: Entry::Symlink(outside.to_owned().into()),
         };
         let is_planned = |changes: &[Change]| {
-            Plan::new(changes, workspace.path(), &Origins::default(), Profiles(&[]), false)
-                .is_some()
+            Plan::new(
+                changes,
+                &BaseDirs::new(workspace.path()),
+                &Origins::default(),
+                Profiles(&[]),
+                false,
+            )
+            .is_some()
         };
         assert!(is_planned(&[link("l")]));
         assert!(!is_planned(&[link(&format!("{outside}/x"))]));

@@ -58,9 +58,9 @@ impl Watcher<'_> {
     pub(super) fn note_look(&mut self, path: &Path, exposure: Exposure) {
         let (by_tool, by_other) = (self.processes.tool().is_some(), self.is_other_program());
         let is_read = exposure == Exposure::Content;
-        let compiles = self.processes.traits().compiles;
+        let compiles = self.processes.traits().compiles || !by_tool && !by_other;
         let is_source = is_read && compiles && !self.built_caches.is_intermediate(path);
-        // A build script is itself in the cache. The tool tracks intermediate files for compilers.
+        // A build script is itself in the cache. For compilers, the tool tracks intermediate files.
         if is_source || is_read && !by_tool && !compiles {
             self.processes.add_use(|| Use::Built(path.into()));
         }
@@ -87,12 +87,11 @@ impl Watcher<'_> {
         }
     }
 
-    /// Whether the current process is neither a build tool nor a compiler that one has started.
-    /// rustc opens the libraries of other builds too, and then does without them.
+    /// Whether the current process is neither a build tool nor one of its compilers: a job that
+    /// starts nothing that was built. Those open the libraries of other builds too, in vain.
     fn is_other_program(&self) -> bool {
         let unit = self.processes.unit();
-        let is_own_compiler = self.processes.traits().compiles
-            && !self.processes.units[unit].runs_built_program
+        let is_own_compiler = !self.processes.units[unit].runs_built_program
             && self.processes.tools(unit).next().is_some_and(|it| !it.profile.caches.is_empty());
         self.processes.tool().is_none() && !is_own_compiler
     }

@@ -114,7 +114,10 @@ impl Watcher<'_> {
     fn add_candidate(&mut self, path: &Path, exposure: Exposure, sees_only_type: bool) {
         let is_read = exposure == Exposure::Content;
         let sees_only_type = sees_only_type && !is_read;
-        let mut is_lenient = self.processes.traits().overwrites_outputs;
+        let (traits, name) = (self.processes.traits(), path.file_name().unwrap_or_default());
+        let is_kept =
+            traits.profiles.iter().any(|it| any_matches(&it.keeps, name.as_encoded_bytes()));
+        let mut is_lenient = traits.overwrites_outputs && !is_kept;
         let large_len = || {
             let len = fs::symlink_metadata(path).map_or(0, |it| it.len());
             if len > SMALL_FILE_BYTES { len } else { 0 }
@@ -191,7 +194,9 @@ impl Watcher<'_> {
 
     /// Notes that the current process uses or changes a path in a cache.
     pub(super) fn note_need(&mut self, path: &Path) {
-        if !self.is_in_check() && !self.needed_cache_files.contains(path) {
+        // Other tests of the same command may use what a test has built.
+        let may_be_needed = !self.is_in_check() || self.question.is_implicit();
+        if may_be_needed && !self.needed_cache_files.contains(path) {
             self.needed_cache_files.insert(path.to_owned());
         }
     }

@@ -9,8 +9,12 @@ from .hosts import Hosts
 from .paths import Paths
 from .processes import Processes
 from .runners import Runners
+from .target import Target
 from .variables import Variables
 from .warm import WarmBuilds
 from .writers import Writers
 
-__all__ = ["Flags", "Hosts", "Paths", "Processes", "Runners", "Variables", "WarmBuilds", "Writers"]
+__all__ = [
+    "Flags", "Hosts", "Paths", "Processes", "Runners", "Target", "Variables", "WarmBuilds",
+    "Writers",
+]

@@ -193,18 +193,27 @@ std::fs::read("target/release/libapp.rlib").unwrap(); }""")
 
     @needs("cmake", "make", "cc")
     def test_touch_makes_cmake_glob_again(self):
+        self.check_glob("build", "'Unix Makefiles'")
+
+    @needs("cmake", "ninja", "cc")
+    def test_touch_makes_cmake_glob_again_outside_of_the_project(self):
+        self.check_glob("../build", "Ninja")
+
+    def check_glob(self, build, generator):
         self.checkout({
             ".gitignore": "/build\n",
             "src/app.c": "int main(void) { return 0; }\n",
             "CMakeLists.txt": """cmake_minimum_required(VERSION 3.16)\nproject(app C)
 file(GLOB sources src/*.c)\nadd_executable(app ${sources})\n""",
         })
-        self.passes("cmake -B build")
-        self.passes("cmake --build build")
+        # A formatter gives the file an origin, like those that CMake generates.
+        self.passes("sed -i s/3.16/3.17/ CMakeLists.txt")
+        self.passes(f"cmake -B {build} -G {generator}")
+        self.passes(f"cmake --build {build}")
         self.write({"src/new.c": "#error\n"})
-        self.passes("cmake --build build")
-        self.outdate("build/app", "CMakeLists.txt")
-        self.assert_fails_as_bare("cmake --build build")
+        self.passes(f"cmake --build {build}")
+        self.outdate(f"{build}/app", "CMakeLists.txt")
+        self.assert_fails_as_bare(f"cmake --build {build}")
 
     @needs("make", "cc")
     def test_touch_follows_a_build_with_the_flags_of_another_goal(self):
@@ -233,3 +242,38 @@ file(GLOB sources src/*.c)\nadd_executable(app ${sources})\n""",
         self.outdate("app", "app.c")
         done = self.passes("make")
         self.assertNotEqual(self.prepare("./app"), old, done)
+
+    @needs("make", "cc")
+    def test_a_replay_keeps_a_build_with_other_flags(self):
+        self.checkout({
+            ".gitignore": "/app\n",
+            "app.c": "int main(void) { return STATUS; }\n",
+            "Makefile": "S = 0\ntest: app\n\t./app\napp: app.c\n\tcc -DSTATUS=$(S) app.c -o app\n",
+        })
+        self.passes("make test")
+        self.prepare("rm app")
+        self.passes("make app S=1")
+        self.assertEqual(self.observed("make test").status, 2)
+
+    @needs("cmake", "make")
+    def test_a_replay_keeps_the_options_of_cmake(self):
+        self.checkout({
+            ".gitignore": "/build\n",
+            "CMakeLists.txt": """cmake_minimum_required(VERSION 3.16)\nproject(app C)
+option(FEATURE "" OFF)\n""",
+        })
+        for options in ["", "-DFEATURE=ON", ""]:
+            self.passes(f"cmake -B build {options}")
+        self.assertIn("FEATURE:BOOL=ON", self.read("build/CMakeCache.txt"))
+
+    @needs("make")
+    def test_make_always_runs_however_that_is_spelled(self):
+        self.checkout({"Makefile": "all:\n\t@echo done\n"})
+        for options, flags, is_replayed in [
+            ("-sB", "", False), ("-Bj2", "", False), ("-n", "", False), ("", "sB", False),
+            ("-sOtarget", "", True), ("--no-print-directory", "-Oline", True),
+        ]:
+            with self.subTest(options=options, flags=flags):
+                self.passes(f"make {options}", MAKEFLAGS=flags)
+                again = self.passes(f"make {options}", MAKEFLAGS=flags)
+                self.assertEqual(again.is_replayed, is_replayed, again)

@@ -1,0 +1,93 @@
+"""Cargo's directory also has files that the command would not build. An answer that needs one must
+not hit without it, and one that needs none must still be shared.
+"""
+
+from .support import RUST_DELAY, Case, crate, needs
+from .warm import MODE_CRATE, TEST, crate_with_script, mode_setting
+
+LIBRARY = "mkdir -p target/c && cc -c c.c -o target/c/c.o && ar rcsD target/c/libc1.a target/c/c.o"
+
+
+class Target(Case):
+    def assert_is_shared(self, command, **variables):
+        said = self.passes(command, **variables).stderr
+        self.assertRegex(said, r"(?m)evalmesh: ran, .*, cached$")
+
+    @needs("cargo", "cc", "ar")
+    def test_a_library_changes_but_is_not_linked_again(self):
+        self.checkout(crate_with_script("""println!("cargo:rustc-link-search=native=target/c");
+println!("cargo:rustc-link-lib=static=c1");""") | {
+            "c.c": "int value(void) { return 1; }\n",
+            "src/lib.rs": """extern "C" { pub fn value() -> i32; }
+#[test] fn probe() { assert_eq!(unsafe { value() }, 1) }\n""",
+        })
+        self.prepare(LIBRARY)
+        self.passes(TEST)
+        self.prepare(f"sed -i s/1/2/ c.c && {LIBRARY}")
+        self.passes(TEST)
+        self.prepare("rm -r target/debug")
+        self.assert_fails_as_bare(TEST)
+
+    @needs("cargo")
+    def test_a_test_includes_a_program_beside_its_own(self):
+        self.checkout(crate({
+            "src/main.rs": "fn main() {}\n",
+            "src/lib.rs": '#[test] fn probe() { include_bytes!("../target/debug/app"); }\n',
+        }))
+        self.passes("cargo build -q")
+        self.passes(f"{TEST} --lib")
+        self.prepare("cargo clean")
+        self.assert_fails_as_bare(f"{TEST} --lib")
+
+    @needs("cargo")
+    def test_a_test_writes_into_a_directory_that_it_does_not_make(self):
+        test = '#[test] fn probe() { std::fs::write("target/out/x", "").unwrap() }\n'
+        self.checkout(crate({"src/lib.rs": test}))
+        self.prepare("mkdir -p target/out")
+        self.passes(TEST)
+        self.prepare("rm -r target")
+        self.assert_fails_as_bare(TEST)
+
+    @needs("cargo")
+    def test_a_test_that_starts_cargo_leaves_a_file_for_another(self):
+        self.checkout(crate({
+            "src/lib.rs": "",
+            "tests/first.rs": f"""#[test] fn probe() {{ {RUST_DELAY}
+std::process::Command::new("cargo").arg("metadata").output().unwrap();
+std::fs::write("target/tmp/left", "").unwrap() }}\n""",
+            "tests/second.rs": """#[test] fn probe() { include_str!("../title");
+std::fs::read("target/tmp/left").unwrap(); }\n""",
+        }))
+        self.passes(TEST)
+        self.prepare("rm -r target")
+        self.retitle()
+        self.passes(TEST)
+
+    @needs("cargo")
+    def test_settings_behind_a_symlink_change(self):
+        self.checkout(MODE_CRATE | {"mode.toml": mode_setting("good")})
+        self.prepare("mkdir .cargo && ln -s ../mode.toml .cargo/config.toml")
+        self.passes(TEST)
+        self.write({"mode.toml": mode_setting("bad")})
+        self.passes(TEST)
+        self.prepare("cargo clean")
+        self.assert_fails_as_bare(TEST)
+
+    @needs("cargo")
+    def test_a_variable_does_not_outdate_what_only_rustc_has_made(self):
+        self.checkout(crate({"src/lib.rs": "#[test] fn probe() {}\n"}))
+        self.passes(TEST)
+        self.assert_is_shared(TEST, SOMETHING="1")
+
+    @needs("cargo", "cargo-nextest")
+    def test_a_subcommand_does_not_outdate_a_build_script(self):
+        self.checkout(crate_with_script(""))
+        self.passes(TEST)
+        self.assert_is_shared("cargo nextest run")
+
+    @needs("cargo")
+    def test_withholding_a_variable_does_not_outdate_a_build_script(self):
+        self.checkout(crate_with_script(""))
+        self.passes(TEST, SOMETHING="1")
+        self.write({"evalmesh.toml": 'without_variables = ["SOMETHING"]\n'})
+        self.assert_is_shared(TEST, SOMETHING="1")
