@@ -22,6 +22,7 @@ use super::origins::Origin;
 use super::question::Question;
 use super::unrecordable::{MAX_WRITTEN_BYTES, MAX_WRITTEN_FILES, Unrecordable};
 use super::watcher::{Changed, Observed};
+use super::wrapping::Wrapping;
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
 use crate::observe::{self, Opened};
@@ -71,6 +72,8 @@ pub(super) struct PackedFile {
     pub(super) origin: Option<Origin>,
     /// Whether its data is [portable text](portable_text).
     pub(super) is_portable: bool,
+    /// How its lines are broken once it has the paths of a checkout.
+    pub(super) wrapping: Option<Wrapping>,
 }
 
 /// Packs what a command changed. `run` is the time during which it ran.
@@ -82,13 +85,16 @@ pub(super) fn pack(
     let dirs = &question.dirs;
     let origins: HashMap<_, _> =
         observed.generated.files.iter().map(|(path, origin)| (path, *origin)).collect();
-    // `cp -p` copies a time, which is another one in another checkout.
+    // `cp -p` copies a time, which is another one in another checkout. `tar` and CMake copy only
+    // its whole seconds.
+    let seconds =
+        |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).ok().map(|it| it.as_secs());
     let times_of_inputs = LazyCell::new(|| {
         let read = observed.read.iter().filter(|(path, _)| !origins.contains_key(path));
         let times =
             read.filter_map(|(path, _)| Some((fs::metadata(path).ok()?.modified().ok()?, path)));
         times.fold(HashMap::<_, Vec<_>>::new(), |mut all, (time, path)| {
-            all.entry(time).or_default().push(path);
+            all.entry(seconds(time)).or_default().push(path);
             all
         })
     });
@@ -103,13 +109,13 @@ pub(super) fn pack(
         if let Entry::File(file) = &mut entry {
             let is_copied = || {
                 times_of_inputs
-                    .get(&file.modified)
+                    .get(&seconds(file.modified))
                     .is_some_and(|it| it.iter().any(|it| *it != path))
             };
             file.is_dated = *is_dated && !run.contains(&file.modified) && !is_copied();
             file.origin = origins.get(path).copied();
             if question.part.as_ref().is_some_and(|part| part.rule.is_dependency_file(path)) {
-                make_portable(file, &mut data, dirs);
+                make_portable(file, &mut data, &question.program, dirs);
             }
             file_count += 1;
         }
@@ -123,9 +129,10 @@ pub(super) fn pack(
 
 /// Replaces the paths in the file that was packed last. Its comments hold the values of variables,
 /// which have had their effect, so a path there stays.
-fn make_portable(file: &mut PackedFile, data: &mut Vec<u8>, dirs: &BaseDirs) {
+fn make_portable(file: &mut PackedFile, data: &mut Vec<u8>, compiler: &Path, dirs: &BaseDirs) {
     let [(0, range)] = &mut file.extents[..] else { return };
     if range.len() as u64 == file.len && !data[range.clone()].contains(&0) {
+        file.wrapping = Wrapping::of(compiler, &data[range.clone()]);
         for line in data.split_off(range.start).split_inclusive(|byte| *byte == b'\n') {
             data.extend(if line.starts_with(b"#") {
                 line.to_vec()
@@ -176,6 +183,7 @@ fn pack_entry(path: &Path, data: &mut Vec<u8>) -> Result<Entry, Unrecordable> {
             is_dated: false,
             origin: None,
             is_portable: false,
+            wrapping: None,
         }))
     } else {
         // A socket, FIFO, device or hard link, or a mode with special bits.

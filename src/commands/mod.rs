@@ -56,6 +56,7 @@ mod unrecordable;
 mod variables;
 mod verdict;
 mod watcher;
+mod wrapping;
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;

@@ -255,6 +255,7 @@ fn write(dir: &Path, file: &PackedFile, data: &[u8], dirs: &BaseDirs) -> io::Res
         let missing = || io::Error::other("a file of the answer is missing");
         let bytes = data.get(range.clone()).ok_or_else(missing)?;
         let local = file.is_portable.then(|| local_text(bytes, dirs));
+        let local = local.map(|text| file.wrapping.and_then(|it| it.apply(&text)).unwrap_or(text));
         new.as_file().write_all_at(local.as_deref().unwrap_or(bytes), *offset)?;
     }
     if !file.is_portable {
@@ -340,6 +341,7 @@ mod tests {
             is_dated: false,
             origin: None,
             is_portable: false,
+            wrapping: None,
         };
         let path = write(workspace.path(), &file, &[], &BaseDirs::new(workspace.path())).unwrap();
         assert_eq!(fs::metadata(path).unwrap().mode() & 0o7777, 0o755);

@@ -32,10 +32,9 @@ LENGTH = 20
 QUICK_LENGTH = {"c": 4, "c++": 4, "rust": 2}
 # A cache that never hits is never wrong. So many trials must have hits, of wholes and of parts.
 ENOUGH_TRIALS = 25
-COLUMNS = ["trials", "runs", "hits", "parts", "disturbed", "unsteady", "rewrapped", "differences"]
+COLUMNS = ["trials", "runs", "hits", "parts", "disturbed", "unsteady", "differences"]
 LEGEND = """hits: of whole commands; parts: cached parts; disturbed: runs that waited at both gates;
-unsteady: runs in which an item was left out, because it differs between two bare runs;
-rewrapped: runs after which a dependency file has other line breaks, which is no difference"""
+unsteady: runs in which an item was left out, because it differs between two bare runs"""
 
 
 def parse_arguments():

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use super::processes::Use;
 use super::{Exposure, Watcher, exists};
 use crate::commands::input::{Input, Inputs, Kind};
+use crate::commands::profile::Contents;
+use crate::commands::rules::PathKind;
 use crate::memo::state;
 
 #[derive(Default)]
@@ -94,6 +96,15 @@ impl Watcher<'_> {
         let is_own_compiler = !self.processes.units[unit].runs_built_program
             && self.processes.tools(unit).next().is_some_and(|it| !it.profile.caches.is_empty());
         self.processes.tool().is_none() && !is_own_compiler
+    }
+
+    /// Whether a file that the command wrote lies in the cache, but in none of the directories that
+    /// the tool has made there. Somebody has asked for it, as for `target/coverage`.
+    pub(super) fn is_product_in_cache(&self, path: &Path) -> bool {
+        let is_built = |path: &Path| self.rules.kind(path) == PathKind::Cache(Contents::Built);
+        let is_of_tool = |dir: &Path| self.built_caches.paths.get(dir).is_some_and(|it| it.by_tool);
+        let mut below_root = path.ancestors().take_while(|it| it.parent().is_some_and(is_built));
+        is_built(path) && !below_root.any(is_of_tool) && path.is_file()
     }
 
     pub(super) fn expected_in_caches(&self) -> Inputs {

@@ -197,6 +197,7 @@ impl Watcher<'_> {
         let is_report = |path: &PathBuf| {
             self.question.project.profiles().is_report(path)
                 && matches!(self.rules.kind(path), PathKind::Cache(Contents::Validated))
+                || self.is_product_in_cache(path)
         };
         let is_named = |path: &PathBuf| {
             let path = path.to_string_lossy();

@@ -64,6 +64,15 @@ std::fs::read("target/tmp/left").unwrap(); }\n""",
         self.passes(TEST)
 
     @needs("cargo")
+    def test_a_report_is_that_of_the_latest_run(self):
+        test = '#[test] fn probe() { std::fs::copy("value", "target/report").unwrap(); }\n'
+        self.checkout(crate({"src/lib.rs": test}))
+        for value in ["one", "two", "one"]:
+            self.write({"value": value})
+            self.passes(TEST)
+        self.assertEqual(self.read("target/report"), "one")
+
+    @needs("cargo")
     def test_settings_behind_a_symlink_change(self):
         self.checkout(MODE_CRATE | {"mode.toml": mode_setting("good")})
         self.prepare("mkdir .cargo && ln -s ../mode.toml .cargo/config.toml")

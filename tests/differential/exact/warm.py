@@ -277,3 +277,15 @@ option(FEATURE "" OFF)\n""",
                 self.passes(f"make {options}", MAKEFLAGS=flags)
                 again = self.passes(f"make {options}", MAKEFLAGS=flags)
                 self.assertEqual(again.is_replayed, is_replayed, again)
+
+    @needs("make", "tar")
+    def test_a_time_that_was_copied_in_whole_seconds_is_not_restored(self):
+        self.checkout({
+            ".gitignore": "/out\n",
+            "Makefile": ".PHONY: all\nall:\n\tmkdir -p out; tar cf - value | tar xf - -C out\n",
+        })
+        self.prepare("printf one > value; touch -d '2001-01-01 00:00:00.5' value")
+        self.passes("make")
+        self.prepare("rm -r out; touch value")
+        self.passes("make")
+        self.prepare('test -z "$(find out/value -mtime +1)"')

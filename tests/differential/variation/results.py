@@ -62,13 +62,6 @@ def differing(one, other, left_out=()):
     return [name for name in names if one.get(name) != other.get(name)]
 
 
-def is_rewrapped(name, one, other):
-    """Whether an item is a dependency file in which only the line breaks differ."""
-    if not name.endswith(".d") or name not in one or name not in other:
-        return False
-    return one[name].replace(b" \\\n", b"") == other[name].replace(b" \\\n", b"")
-
-
 def is_between(least, text, most):
     """Whether `text` has all lines of `least`, and only lines of `most`, in their order."""
     for fewer, more in ((least, text), (text, most)):

@@ -129,10 +129,6 @@ class Series:
         observed = results.result(outcome, folder)
         left_out = self.project.caches if is_hit else []
         names = results.differing(bare, observed, left_out)
-        if rewrapped := [it for it in names if results.is_rewrapped(it, bare, observed)]:
-            self.counts["rewrapped"] += 1
-            self.log.append(f"only the line breaks differ in {', '.join(rewrapped)}")
-            names = [name for name in names if name not in rewrapped]
         if not names:
             return []
         is_incremental_hit = is_hit and step.start == INCREMENTAL
