@@ -81,8 +81,8 @@ impl Given {
         for (_, value) in env.iter().filter(|(it, _)| !NO_SOURCE_PATHS.iter().any(|no| it == no)) {
             given.absolute.extend(locations::named_in(value.as_encoded_bytes(), dirs));
         }
-        // A map of the home directory would leave the place of the workspace within it.
-        if !is_map_reliable || mapped.contains(&Location::Home) && is_workspace_in_home(dirs) {
+        // A map of the home directory leaves the place of any workspace that lies within it.
+        if !is_map_reliable || mapped.contains(&Location::Home) {
             mapped.clear();
         }
         given.absolute.retain(|location| !mapped.contains(location));
@@ -157,10 +157,6 @@ fn mapped_location(option: &str, dirs: &BaseDirs) -> Option<Location> {
         return None;
     }
     Location::ALL.into_iter().find(|location| location.path(dirs) == Some(old.as_bytes()))
-}
-
-fn is_workspace_in_home(dirs: &BaseDirs) -> bool {
-    dirs.home.as_ref().is_some_and(|home| dirs.workspace.starts_with(home))
 }
 
 #[cfg(test)]

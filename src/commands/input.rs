@@ -88,6 +88,8 @@ pub(super) const INPUT_WIDTH: &str = "the width of the input's terminal";
 pub(super) const ALL_VARIABLES: &str = "*";
 const SHELL_VARIABLES: [&str; 3] = ["_", "OLDPWD", "SHLVL"];
 const WORKSPACE: &str = "the project's folder";
+/// The same, if it decides which files are read. A whole then has this input of its part.
+pub(super) const WORKSPACE_BY_NAME: &str = "the folder that a path leads back into";
 const HOME: &str = "the home folder";
 
 impl Input {
@@ -416,7 +418,9 @@ pub(super) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
         IGNORED_SIGNALS => crate::observe::ignored_signals().to_le_bytes().to_vec(),
         OUTPUT_WIDTH => output_widths().map(u16::to_le_bytes).concat(),
         INPUT_WIDTH => width(io::stdin().as_fd()).to_le_bytes().to_vec(),
-        WORKSPACE => Location::Workspace.path(dirs).unwrap_or_default().to_owned(),
+        WORKSPACE | WORKSPACE_BY_NAME => {
+            Location::Workspace.path(dirs).unwrap_or_default().to_owned()
+        }
         HOME => Location::Home.path(dirs).unwrap_or_default().to_owned(),
         PROCESSOR => {
             let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();

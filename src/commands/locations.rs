@@ -75,6 +75,24 @@ pub(super) fn named_in(text: &[u8], dirs: &BaseDirs) -> BTreeSet<Location> {
     named
 }
 
+/// Whether a text in the directory `dir` spells the workspace in a way that a tool expands by itself,
+/// as in `../app` or `$(HOME)/app`. In another checkout, that still leads to this one.
+pub(super) fn spells_workspace(text: &[u8], dir: &Path, dirs: &BaseDirs) -> bool {
+    let Some(name) = dirs.workspace.file_name() else { return false };
+    let depth = dir.strip_prefix(&dirs.workspace).map_or(0, |below| below.iter().count());
+    let relative = [&b"../".repeat(depth + 1), name.as_encoded_bytes()].concat();
+    let in_home = dirs.home.as_ref().and_then(|home| dirs.workspace.strip_prefix(home).ok());
+    let from_home =
+        in_home.into_iter().filter(|below| below.file_name().is_some()).flat_map(|below| {
+            ["~/", "$HOME/", "$(HOME)/", "{HOME}/"]
+                .map(|home| [home.as_bytes(), below.as_os_str().as_encoded_bytes()].concat())
+        });
+    from_home.chain([relative]).any(|path| {
+        memchr::memmem::find_iter(text, &path)
+            .any(|at| !continues_file_name(&text[at + path.len()..]))
+    })
+}
+
 /// An argument or the value of a variable, as it enters keys: `\0w` stands for the workspace, and
 /// `\0h` for the home directory. Neither can contain a NUL of its own.
 pub(super) fn portable_text(text: &[u8], dirs: &BaseDirs) -> Vec<u8> {
@@ -145,6 +163,17 @@ fn is_name_byte(byte: u8) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn other_spellings_of_the_workspace_are_found() {
+        let dirs = BaseDirs { workspace: "/me/app".into(), home: Some("/me".into()) };
+        let spells = |text: &str, dir| spells_workspace(text.as_bytes(), Path::new(dir), &dirs);
+        for text in ["path = '../app/dep'", "TOP = $(HOME)/app", "cd ~/app", "$ENV{HOME}/app"] {
+            assert!(spells(text, "/me/app"), "{text}");
+        }
+        assert!(spells("../../app/x", "/me/app/src") && !spells("../app/x", "/me/app/src"));
+        assert!(!spells("../apple ~/app.old", "/me/app"));
+    }
 
     fn marked(text: &str) -> String {
         let dirs = BaseDirs { workspace: "/me/app".into(), home: Some("/me".into()) };

@@ -78,6 +78,9 @@ pub(super) fn find(
     let mut names = Names::new(question, observed);
     names.add_variables(line.as_bytes());
     names.add_files(line.as_bytes());
+    if locations::spells_workspace(line.as_bytes(), &question.cwd, dirs) {
+        found.insert(Input::location(Location::Workspace));
+    }
     // `env` prints the names of variables whose values are too short to be found.
     for text in &printed.streams {
         text.split(|byte| *byte == b'\n').for_each(|line| names.add_assigned(line));
@@ -173,6 +176,9 @@ impl<'a> Names<'a> {
                     .filter(is_named)
                     .for_each(|it| self.add_variables(it.as_bytes()));
             } else {
+                if path.parent().is_some_and(|dir| locations::spells_workspace(&text, dir, dirs)) {
+                    found.push(Input::location(Location::Workspace));
+                }
                 self.add_variables(&text);
                 // Settings name a `README.md` without asking for its size.
                 if !is_setting(path) {

@@ -124,9 +124,9 @@ pub(super) struct Watcher<'a> {
     /// The patterns of the variables that the tools in its cached parts read.
     tool_variables: BTreeSet<String>,
     stopwatch: Stopwatch,
-    /// Whether it followed a symlink to an absolute path in the workspace. In a copy of the
-    /// workspace, that link still leads to the original.
-    follows_absolute_symlink: bool,
+    /// Whether it followed a symlink to an absolute path in the workspace, or a path such as
+    /// `../app` back into it. In a copy of the workspace, these still lead to the original.
+    enters_workspace_by_name: bool,
     /// Paths known not to be symlinks, which saves `readlink` calls in [`Self::resolve`].
     non_symlinks: FastSet<PathBuf>,
     /// Memoizes [`Rules::kind`] until the rules change.
@@ -218,6 +218,12 @@ impl EventSink for Watcher<'_> {
         if !self.processes.traits().profiles.iter().any(|profile| profile.counts_processors) {
             self.track_processor();
         }
+    }
+
+    fn on_detour(&mut self, turn: &Path, path: &Path) {
+        let workspace = &self.question.dirs.workspace;
+        self.enters_workspace_by_name |=
+            !turn.starts_with(workspace) && path.starts_with(workspace);
     }
 
     fn on_kernel_setting(&mut self, name: &str) {
@@ -369,7 +375,7 @@ impl<'a> Watcher<'a> {
             executed: FastSet::default(),
             tool_variables: BTreeSet::new(),
             stopwatch: Stopwatch::start(),
-            follows_absolute_symlink: false,
+            enters_workspace_by_name: false,
             non_symlinks: FastSet::default(),
             kinds: FastMap::default(),
             handled_accesses: FastMap::default(),

@@ -69,6 +69,10 @@ impl EventSink for Parts<'_, '_> {
         self.each_watcher(|watcher| watcher.on_processor_info());
     }
 
+    fn on_detour(&mut self, turn: &Path, path: &Path) {
+        self.each_watcher(|watcher| watcher.on_detour(turn, path));
+    }
+
     fn on_kernel_setting(&mut self, name: &str) {
         self.each_watcher(|watcher| watcher.on_kernel_setting(name));
     }

@@ -30,6 +30,9 @@ impl<'a> Watcher<'a> {
                 Kind::Attributes => self.on_access(&path, Access::LinkAttributes),
                 Kind::Above | Kind::Program => self.add_other_input(input.clone()),
                 Kind::Machine if input.name == PROCESSOR => self.track_processor(),
+                Kind::Machine if input.name == input::WORKSPACE_BY_NAME => {
+                    self.enters_workspace_by_name = true;
+                }
                 Kind::Machine if input.name == OUTPUT_WIDTH => self.on_terminal_size(true),
                 Kind::Machine if input.name == INPUT_WIDTH => self.on_terminal_size(false),
                 Kind::Machine

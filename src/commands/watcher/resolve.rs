@@ -21,6 +21,7 @@ impl Watcher<'_> {
         };
         // `rest` is a stack with the next component on top.
         let (mut resolved, mut rest, mut symlink_count) = (PathBuf::from("/"), parts(path), 0);
+        let mut has_gone_up = false;
         while let Some(part) = rest.pop() {
             match Path::new(&part).components().next() {
                 Some(Component::RootDir) => resolved = PathBuf::from("/"),
@@ -31,8 +32,13 @@ impl Watcher<'_> {
                         return None;
                     }
                     resolved.pop();
+                    has_gone_up = true;
                 }
-                Some(Component::Normal(name)) => resolved.push(name),
+                Some(Component::Normal(name)) => {
+                    resolved.push(name);
+                    self.enters_workspace_by_name |=
+                        has_gone_up && resolved == self.question.dirs.workspace;
+                }
                 _ => {}
             }
             if rest.is_empty() && !follows_last_symlink || self.non_symlinks.contains(&resolved) {
@@ -44,7 +50,7 @@ impl Watcher<'_> {
                     return None;
                 }
                 self.track_access(&resolved, Exposure::Content);
-                self.follows_absolute_symlink |= target.starts_with(&self.question.dirs.workspace)
+                self.enters_workspace_by_name |= target.starts_with(&self.question.dirs.workspace)
                     && !self.is_changed(&resolved);
                 // The system's link leads to this home directory for every user.
                 let dirs = &self.question.dirs;

@@ -515,10 +515,13 @@ impl Observer {
                 }
             };
         }
-        let Normalized { path, cancelled, is_dead_end } =
+        let Normalized { path, cancelled, is_dead_end, turn } =
             join(PathBuf::from(OsString::from_vec(base)), &bytes);
         for component in &cancelled {
             sink.on_access(component, Access::Stat);
+        }
+        if let Some(turn) = turn {
+            sink.on_detour(&turn, &path);
         }
         // A `..` follows `path`, which is not a directory, so the call will fail.
         if is_dead_end {

@@ -25,6 +25,8 @@ pub(super) struct Normalized {
     /// Whether a `..` follows a component that is not a directory. The system call will fail, and
     /// `path` ends at that component.
     pub(super) is_dead_end: bool,
+    /// The directory to which the last `..` has led.
+    pub(super) turn: Option<PathBuf>,
 }
 
 /// Joins `path` to the directory `base`, which must be free of symlinks. Consults the file system
@@ -32,7 +34,7 @@ pub(super) struct Normalized {
 pub(super) fn join(base: PathBuf, path: &[u8]) -> Normalized {
     let is_absolute = path.first() == Some(&b'/');
     let mut joined = if is_absolute { PathBuf::from("/") } else { base };
-    let mut cancelled = Vec::new();
+    let (mut cancelled, mut turn) = (Vec::new(), None);
     // How many trailing components of `joined` may be symlinks.
     let mut unresolved = 0_usize;
     for component in path.split(|byte| *byte == b'/') {
@@ -51,15 +53,18 @@ pub(super) fn join(base: PathBuf, path: &[u8]) -> Normalized {
                     joined.pop();
                     unresolved = 0;
                 }
-                _ => return Normalized { path: joined, cancelled, is_dead_end: true },
+                _ => return Normalized { path: joined, cancelled, is_dead_end: true, turn },
             },
             name => {
                 joined.push(OsStr::from_bytes(name));
                 unresolved += 1;
             }
         }
+        if component == b".." {
+            turn = Some(joined.clone());
+        }
     }
-    Normalized { path: joined, cancelled, is_dead_end: false }
+    Normalized { path: joined, cancelled, is_dead_end: false, turn }
 }
 
 /// What a path refers to.

@@ -220,3 +220,19 @@ unsigned id = type_id<decltype(lambda)>();\n"""
             self.checkout(files, name)
             done = self.passes("cargo build --release", HOME=str(home))
             self.assertEqual(self.prepare("target/release/app"), literal, done)
+
+    @needs("make", "cc")
+    def test_a_path_leads_back_into_the_first_checkout(self):
+        cases = [("up", "..", "up/"), ("home", "$(HOME)/home", "")]
+        for name, directory, prefix in cases:
+            with self.subTest(directory):
+                files = {
+                    "value.h": "#define VALUE 0\n",
+                    "app.c": f'#include <{prefix}value.h>\nint main(void) {{ return VALUE; }}\n',
+                    "Makefile": f"test:\n\tcc -I{directory} app.c -o app; ./app\n",
+                }
+                self.checkout(files, name)
+                self.passes("make test", HOME=str(self.base))
+                self.write({"value.h": "#define VALUE 1\n"})
+                self.checkout(files, f"beside-{name}")
+                self.assert_fails_as_bare("make test", HOME=str(self.base))

@@ -22,6 +22,8 @@ LINKER_REPORTS = ["app.map", "link.d"]
 BOOKKEEPING = [
     ".git", ".ninja_log", ".ninja_deps", "Testing/Temporary", "target/.rustc_info.json",
     "target/*/incremental/*",
+    # What a killed rustc leaves behind, under random names.
+    "target/*/deps/rmeta??????", "target/*/rustc??????",
 ]
 # cargo's copy of a dependency file, in the order of a hash map.
 UNORDERED = "target/*/.fingerprint/*/dep-*"

@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::commands::input::{Input, Inputs, Kind};
+use crate::commands::input::{Input, Inputs, Kind, WORKSPACE_BY_NAME};
 use crate::commands::locations::{self, Location};
 use crate::commands::watcher::{AccessedPath, Exposure, Watcher};
 use crate::id::Digest;
@@ -52,7 +52,10 @@ impl Watcher<'_> {
     /// Adds the inputs that depend on where the checkout and the programs are.
     pub(super) fn add_surroundings(&self, inputs: &mut Inputs) {
         let dirs = &self.question.dirs;
-        if self.follows_absolute_symlink
+        if self.enters_workspace_by_name {
+            inputs.extend([Input::new(Kind::Machine, WORKSPACE_BY_NAME).now(dirs)]);
+        }
+        if self.enters_workspace_by_name
             || self.accessed.keys().any(|it| self.rules.is_per_checkout(it) && it.is_file())
         {
             inputs.extend([Input::location(Location::Workspace).now(dirs)]);
