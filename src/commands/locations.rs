@@ -75,8 +75,8 @@ pub(super) fn named_in(text: &[u8], dirs: &BaseDirs) -> BTreeSet<Location> {
     named
 }
 
-/// Whether a text in the directory `dir` spells the workspace in a way that a tool expands by itself,
-/// as in `../app` or `$(HOME)/app`. In another checkout, that still leads to this one.
+/// Whether a text in the directory `dir` spells the workspace in a way that a tool expands by
+/// itself, as in `../app` or `$(HOME)/app`. In another checkout, that still leads to this one.
 pub(super) fn spells_workspace(text: &[u8], dir: &Path, dirs: &BaseDirs) -> bool {
     let Some(name) = dirs.workspace.file_name() else { return false };
     let depth = dir.strip_prefix(&dirs.workspace).map_or(0, |below| below.iter().count());

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use memchr::memmem;
@@ -14,7 +15,7 @@ use super::input::{self, ALL_VARIABLES, HOST_NAME, Input, Inputs, KERNEL, Kind};
 use super::locations::{self, Location};
 use super::output::Printed;
 use super::part::{PartKind, PartRule};
-use super::question::Question;
+use super::question::{MAX_HASHED_BYTES, Question};
 use super::search_path;
 use super::unrecordable::Unrecordable;
 use super::variables;
@@ -22,7 +23,9 @@ use super::watcher::Observed;
 
 /// Any text may contain a shorter value by chance.
 const MIN_VALUE_LEN: usize = 6;
-/// Larger input files are not searched.
+/// Any program may contain a shorter name by chance.
+const MIN_NAME_LEN: usize = 4;
+/// Larger input files are not searched, unless they are executable.
 const MAX_SEARCHED_BYTES: u64 = 8 * 1024 * 1024;
 /// Variables whose values count as whole words, however short they are.
 const USER_NAMES: [&str; 2] = ["USER", "LOGNAME"];
@@ -156,9 +159,16 @@ impl<'a> Names<'a> {
     ) -> Vec<Input> {
         let (dirs, mut found) = (&self.question.dirs, Vec::new());
         for (path, is_installed) in &observed.read {
-            let is_small =
-                fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= MAX_SEARCHED_BYTES);
-            let text = if is_small { fs::read(path).unwrap_or_default() } else { continue };
+            let Ok(file) = fs::metadata(path) else { continue };
+            let is_executable = !is_installed && file.mode() & 0o111 != 0;
+            let limit = if is_executable { MAX_HASHED_BYTES } else { MAX_SEARCHED_BYTES };
+            if !file.is_file() || file.len() > limit {
+                continue;
+            }
+            let text = fs::read(path).unwrap_or_default();
+            if is_executable && text.starts_with(b"\x7fELF") {
+                self.add_variables_of_program(&text);
+            }
             for location in locations::split(&text, dirs).into_iter().filter_map(|(_, it)| it) {
                 // In a copy of the workspace, and for another user, it still leads to the original.
                 if location == Location::Workspace
@@ -198,6 +208,22 @@ impl<'a> Names<'a> {
                 && (project.profiles().is_ambient(name) || *name == "PATH" && examines_path(text))
         };
         self.variables.extend(words.into_iter().filter(counts).map(str::to_owned));
+    }
+
+    /// Machine code does not set its texts apart. Rust joins them, and a linker makes `TERM` the
+    /// end of `COLORTERM`.
+    fn add_variables_of_program(&mut self, code: &[u8]) {
+        let is_name_byte = |it: &u8| it.is_ascii_uppercase() || it.is_ascii_digit() || *it == b'_';
+        let runs = code.split(|byte| !is_name_byte(byte)).filter(|run| run.len() >= MIN_NAME_LEN);
+        let runs = runs.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(&b' ');
+        let profiles = self.question.project.profiles();
+        let listed = profiles.iter().flat_map(|profile| &profile.ambient).map(String::as_str);
+        let set = self.question.env.iter().filter_map(|(name, _)| name.to_str());
+        for name in listed.chain(set).filter(|name| name.len() >= MIN_NAME_LEN) {
+            if memmem::find(&runs, name.as_bytes()).is_some() {
+                self.add_variables(name.as_bytes());
+            }
+        }
     }
 
     fn add_assigned(&mut self, line: &[u8]) {

@@ -44,6 +44,8 @@ pub(super) struct Profile {
     pub(super) always_runs: Vec<String>,
     /// Variables that hold further arguments.
     pub(super) option_variables: Vec<String>,
+    /// Whether each operand is a goal. The command is then a check only if all of them are.
+    pub(super) has_goals: bool,
     /// The letters of the options that may be bundled, as in `-sB`.
     pub(super) bundled_options: String,
     /// Names of settings files that hold further arguments, under `option_key`.
@@ -301,6 +303,18 @@ impl Profile {
             || args.iter().any(|arg| arg.starts_with('-') && patterns.contains(arg))
     }
 
+    /// Whether the arguments have a goal that is no check, as in `make test install`.
+    fn has_other_goal(&self, args: &[String]) -> bool {
+        let mut operands = if self.has_goals { self.operands(args) } else { &[] };
+        while let [goal, rest @ ..] = operands {
+            if !any_matches(&self.checks, goal) {
+                return true;
+            }
+            operands = self.operands(rest);
+        }
+        false
+    }
+
     /// The command line that these arguments launch.
     fn launched<'b>(&self, args: &'b [String]) -> Option<&'b [String]> {
         let operands = self.operands(args);
@@ -380,7 +394,10 @@ impl Profile {
 /// Whether a program with these profiles and arguments is a check. With `is_listed`, it is one
 /// unless an argument says that it is run for the files that it leaves.
 pub(super) fn is_check(profiles: &[(&Profile, &[String])], is_listed: bool) -> bool {
-    (is_listed || profiles.iter().any(|(it, args)| it.has_any(&it.checks, args)))
+    (is_listed
+        || profiles
+            .iter()
+            .any(|(it, args)| it.has_any(&it.checks, args) && !it.has_other_goal(args)))
         && profiles.iter().all(|(it, args)| find_option(&it.not_checks, args).is_none())
 }
 

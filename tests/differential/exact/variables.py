@@ -155,3 +155,11 @@ install(FILES title DESTINATION share)\n""",
         done = self.passes("cmake --install build", DESTDIR=str(stage))
         self.assertFalse(prefix.exists(), done)
         self.assertEqual(self.read(f"stage{prefix}/share/title"), self.read("title"), done)
+
+    @needs("cc")
+    def test_a_large_program_reads_an_ambient_variable_whose_name_is_part_of_another(self):
+        self.checkout({"app.c": """#include <stdlib.h>\nchar large[9000000] = {1};
+int main(void) { return *getenv("theEDITOR" + 3) == 'b'; }\n"""})
+        self.prepare("cc app.c -o app")
+        self.passes("./app", EDITOR="a")
+        self.assert_fails_as_bare("./app", EDITOR="b")

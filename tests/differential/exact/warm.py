@@ -4,6 +4,8 @@ The tests then pass in that directory, with or without evalmesh. A build from no
 and so must one that `touch` forces.
 """
 
+import tempfile
+
 from .support import Case, crate, needs, write
 
 TEST = "cargo test -q"
@@ -289,3 +291,11 @@ option(FEATURE "" OFF)\n""",
         self.prepare("rm -r out; touch value")
         self.passes("make")
         self.prepare('test -z "$(find out/value -mtime +1)"')
+
+    @needs("make")
+    def test_a_goal_after_a_check_is_no_check(self):
+        with tempfile.TemporaryDirectory() as prefix:
+            self.checkout({"Makefile": f"test:\n\ttrue\ninstall:\n\ttouch {prefix}/app\n"})
+            for _ in range(2):
+                self.passes("make test install")
+                self.prepare(f"rm {prefix}/app")
