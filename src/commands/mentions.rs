@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use memchr::memmem;
 
@@ -160,7 +160,7 @@ impl<'a> Names<'a> {
         let (dirs, mut found) = (&self.question.dirs, Vec::new());
         for (path, is_installed) in &observed.read {
             let Ok(file) = fs::metadata(path) else { continue };
-            let is_executable = !is_installed && file.mode() & 0o111 != 0;
+            let is_executable = !is_installed && file.mode() & 0o111 != 0 && !is_in_venv(path);
             let limit = if is_executable { MAX_HASHED_BYTES } else { MAX_SEARCHED_BYTES };
             if !file.is_file() || file.len() > limit {
                 continue;
@@ -241,6 +241,11 @@ impl<'a> Names<'a> {
             self.probed.retain(|word, _| word == b".git");
         }
     }
+}
+
+/// Whether a file is in the `bin` of a virtual environment, where packages install their programs.
+fn is_in_venv(path: &Path) -> bool {
+    path.ancestors().nth(2).is_some_and(|dir| dir.join("pyvenv.cfg").exists())
 }
 
 /// The words of a text that could be names of files.
