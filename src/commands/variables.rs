@@ -104,6 +104,9 @@ pub(super) fn read_in(line: &str) -> impl Iterator<Item = &str> {
         if is_expanded || tested_in(line) == Some(name) {
             return true;
         }
+        if line[before.len()..].starts_with("ENV{") {
+            return false;
+        }
         // A single letter after `$` is too often something else.
         name.len() > 1 && before.ends_with('$')
             || is_argument && callee.to_ascii_lowercase().contains("env")
