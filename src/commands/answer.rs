@@ -29,6 +29,7 @@ use super::question::Question;
 use super::restore::{self, Plan, Staged};
 use super::terminal;
 use super::unrecordable::Unrecordable;
+use super::unreplayable::Unreplayable;
 use super::watcher::Observed;
 use crate::id::{ContentId, Digest};
 use crate::memo::state::BaseDirs;
@@ -244,12 +245,12 @@ impl Manifest {
         postcard::from_bytes(manifest.data.bytes()?).ok().filter(|it: &Self| it.is_replayable)
     }
 
-    /// Plans the restoration of the files. `None` if they cannot be restored safely.
+    /// Plans the restoration of the files.
     pub(super) fn plan<'a>(
         &'a self,
         question: &'a Question,
         history: &History,
-    ) -> Option<Plan<'a>> {
+    ) -> Result<Plan<'a>, Unreplayable> {
         let origins = if self.changes.is_empty() { Origins::default() } else { history.origins() };
         self.plan_with(question, &origins)
     }
@@ -258,7 +259,7 @@ impl Manifest {
         &'a self,
         question: &'a Question,
         origins: &Origins,
-    ) -> Option<Plan<'a>> {
+    ) -> Result<Plan<'a>, Unreplayable> {
         let profiles = question.project.profiles();
         Plan::new(&self.changes, &question.dirs, origins, profiles, question.is_compiler())
     }

@@ -20,6 +20,7 @@ use super::flaky::is_same_failure;
 use super::input::{self, Input, Inputs, Kind};
 use super::question::Question;
 use super::unrecordable::Unrecordable;
+use super::unreplayable::Unreplayable;
 use super::verdict::{self, Verdict};
 use crate::error::EvalError;
 use crate::eval::Origin;
@@ -91,6 +92,8 @@ pub(super) struct Cache<'a> {
     pub(super) used: Option<Used>,
     /// The id and origin of the answer that was found or committed last.
     pub(super) answer: Option<(ContentId, Origin)>,
+    /// Why the newest answer that the lookup found was not replayed.
+    pub(super) declined: Option<Unreplayable>,
     /// Where the command line is kept for the records of answers.
     pub(super) copies: ArgumentCopies,
 }
@@ -109,6 +112,7 @@ impl<'a> Cache<'a> {
             latest: None,
             used: None,
             answer: None,
+            declined: None,
             copies: host.argument_copies(),
         }
     }

@@ -11,6 +11,7 @@ use super::clues::Clues;
 use super::history::History;
 use super::input::{Input, Kind};
 use super::question::Question;
+use super::unreplayable::Unreplayable;
 use super::verdict::{self, Verdict};
 use crate::error::{EvalError, NotHeld};
 use crate::id::{ContentId, Digest};
@@ -43,7 +44,10 @@ pub(crate) async fn ran(
     let history = History::open(data_dir, &question.dirs.workspace);
     let mut cache = Cache::new(host, question);
     let found = match find_verdict(&mut cache, &history).await? {
-        Some(ran) => Ok(ran),
+        Some(ran) => match kept_build(&mut cache, &history).await? {
+            Some(reason) => Err(vec![reason.to_string()]),
+            None => Ok(ran),
+        },
         None => Err(or_else_unknown(differences(&cache, &history, true).await?)),
     };
     history.save_hashes();
@@ -61,11 +65,9 @@ pub(crate) async fn explain(
     cache.begin(None).await?;
     let mut reasons = Vec::new();
     while let Some((id, reply)) = cache.next_answer().await? {
-        match Manifest::of(&reply).map(|it| it.plan(question, &history).is_some()) {
-            Some(true) => return Ok(vec![format!("its inputs are the same as for {id}")]),
-            Some(false) => {
-                reasons = vec!["a file that it writes was changed or removed".to_owned()]
-            }
+        match Manifest::of(&reply).map(|it| it.plan(question, &history).map(drop)) {
+            Some(Ok(())) => return Ok(vec![format!("its inputs are the same as for {id}")]),
+            Some(Err(reason)) => reasons = vec![reason.to_string()],
             None => reasons = vec!["it has an option with which it runs each time".to_owned()],
         }
     }
@@ -130,6 +132,24 @@ async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option
         }
     }
     Ok(nearest)
+}
+
+/// The verdict of a clean build says nothing about a checkout in which the build tool would use
+/// the files of another one.
+async fn kept_build(
+    cache: &mut Cache<'_>,
+    history: &History,
+) -> Result<Option<Unreplayable>, EvalError> {
+    cache.begin(None).await?;
+    let mut kept = None;
+    while let Some((_, reply)) = cache.next_answer().await? {
+        match Manifest::of(&reply).map(|it| it.plan(cache.question, history).map(drop)) {
+            Some(Ok(())) => return Ok(None),
+            Some(Err(reason @ Unreplayable::Kept(_))) => kept = Some(reason),
+            Some(Err(_)) | None => {}
+        }
+    }
+    Ok(kept)
 }
 
 /// What differs from the most similar run of which this node has a record, or `None` without one.

@@ -53,6 +53,7 @@ mod terminal;
 mod timer;
 mod turn;
 mod unrecordable;
+mod unreplayable;
 mod variables;
 mod verdict;
 mod watcher;
@@ -74,13 +75,14 @@ use self::execute::{Execution, execute};
 use self::history::{History, LastRun};
 pub(crate) use self::identity::limits_file_sizes;
 use self::input::Inputs;
-pub(crate) use self::parts::{PartCache, Tally, stand_in};
+pub(crate) use self::parts::{PartCache, Tally, Terms, stand_in};
 use self::progress::Progress;
 pub(crate) use self::project::{Project, SettingsError};
 pub(crate) use self::question::{NESTED_RUN_VAR, Question};
 pub(crate) use self::search_path::{WRAPPER_DIR_MARKER, find_program, is_program};
 use self::turn::{Asked, Turn};
 pub(crate) use self::unrecordable::Unrecordable;
+pub(crate) use self::unreplayable::Unreplayable;
 use crate::error::EvalError;
 use crate::id::ContentId;
 use crate::memo::{Claim, Host, Policy};
@@ -133,6 +135,8 @@ pub(crate) struct Outcome {
     pub(crate) provenance: Provenance,
     /// Why the answer holds only for this folder.
     pub(crate) doubt: Option<Doubt>,
+    /// Why it ran although it had an answer.
+    pub(crate) declined: Option<Unreplayable>,
     /// The first error in passing its output on.
     pub(crate) output_error: Option<io::ErrorKind>,
     pub(crate) parts: Tally,
@@ -262,8 +266,17 @@ async fn steps(
         Err(why) => (Reason::Uncacheable, format!("{why}{}", why.hint())),
     };
     let provenance = Provenance::Ran(kept.map(drop));
-    let outcome =
-        Outcome { status, signal, took, provenance, doubt, output_error, parts, tool_variables };
+    let outcome = Outcome {
+        status,
+        signal,
+        took,
+        provenance,
+        doubt,
+        declined: cache.declined.take(),
+        output_error,
+        parts,
+        tool_variables,
+    };
     Ok((outcome, activity::Outcome::Miss { reason, detail }))
 }
 
@@ -309,6 +322,7 @@ pub(crate) async fn observe_build(
         took,
         provenance,
         doubt: None,
+        declined: None,
         output_error,
         parts,
         tool_variables,
@@ -398,14 +412,23 @@ async fn replay(
         let (Some(manifest), Status::Exit(code)) = (Manifest::of(&reply), reply.status) else {
             continue;
         };
-        let Some(plan) = manifest.plan(cache.question, history) else { continue };
+        let plan = match manifest.plan(cache.question, history) {
+            Ok(plan) => plan,
+            Err(reason) => {
+                cache.declined.get_or_insert(reason);
+                continue;
+            }
+        };
         let status = match manifest.replay(&reply, &plan, cache.question, history) {
             Ok(()) => ExitStatus::from_raw((code & 0xff) << 8),
             // Whoever reads the output has closed the pipe, which would have ended the command.
             Err(ReplayError::Print(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
                 ExitStatus::from_raw(libc::SIGPIPE)
             }
-            Err(ReplayError::Stage(_)) => continue,
+            Err(ReplayError::Stage(error)) => {
+                cache.declined.get_or_insert(Unreplayable::Unwritable(error.to_string()));
+                continue;
+            }
             Err(error) => return Err(error.into()),
         };
         // A command that has run in this checkout has left its caches there.
@@ -418,6 +441,7 @@ async fn replay(
             took: started.elapsed(),
             provenance: Provenance::Replayed { id, bare },
             doubt: manifest.doubt.clone(),
+            declined: None,
             output_error: None,
             parts: Tally::default(),
             tool_variables: manifest.tool_variables.clone(),

@@ -22,6 +22,7 @@ use super::locations::local_text;
 use super::origins::{Origin, Origins};
 use super::profile::Profiles;
 use super::staleness::Staleness;
+use super::unreplayable::Unreplayable;
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
 use crate::observe::{self, Change as Event, Opened};
@@ -52,15 +53,14 @@ pub(super) struct Staged<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// Returns `None` if the changes would violate the module's invariant, or a parent directory is
-    /// missing.
+    /// Fails if the changes would violate the module's invariant, or a parent directory is missing.
     pub(super) fn new(
         changes: &'a [Change],
         dirs: &'a BaseDirs,
         origins: &Origins,
         profiles: Profiles<'_>,
         is_compiled: bool,
-    ) -> Option<Self> {
+    ) -> Result<Self, Unreplayable> {
         let (workspace, mut staleness) = (&dirs.workspace, Staleness::new(origins, dirs));
         let mut plan = Self {
             workspace,
@@ -70,47 +70,32 @@ impl<'a> Plan<'a> {
             is_compiled,
         };
         for change in changes {
-            let path = path_in(workspace, &change.name)?;
+            let Some(path) = path_in(workspace, &change.name) else {
+                return Err(Unreplayable::Forbidden(name_of(change)));
+            };
             let stamp = input::of_stamp(&path);
             let current = input::of_state(&path);
             let is = |state| current == state || is_absent(current) && is_absent(state);
             // A lock file is generated too, but holds a choice of versions that must be preserved.
             let is_lock_file = path.file_name().is_some_and(|name| profiles.is_lock_file(name));
-            let mut is_generated = || {
-                !is_lock_file
-                    && is_generated(&path, &change.entry, origins)
-                    && !staleness.is_kept(&path, profiles)
-            };
-            // A replay cannot know whether the command would keep other links and attributes.
-            let is_special = fs::symlink_metadata(&path).is_ok_and(|it| {
-                it.is_file() && it.nlink() > 1 || !input::attributes(&path).is_empty()
-            });
-            // Nor whether it would replace a file that it may not write to, or fail.
-            let is_read_only = matches!(change.entry, Entry::File(_))
-                && !is_lock_file
-                && path.is_file()
-                && rustix::fs::access(&path, rustix::fs::Access::WRITE_OK).is_err();
-            if is_special || is_read_only {
-                return None;
+            let is_rewritten = matches!(change.entry, Entry::File(_)) && !is_lock_file;
+            if has_links_or_attributes(&path) || is_rewritten && is_read_only(&path) {
+                return Err(Unreplayable::Special(name_of(change)));
             }
             let is_overwritten = match &change.entry {
                 Entry::File(file) if is_compiled => is_absent(current) || has_mode(&path, file),
                 _ => false,
             };
             if is_overwritten || !is(change.after) {
-                let is_replaceable = is_overwritten || is(change.before) || is_generated();
-                // The command might write into the file, where a replay replaces it.
-                let is_open = || path.is_file() && observe::is_open(&path, Opened::AtAll);
-                if !is_replaceable
-                    || is_open()
-                    || observe::is_mount_point(&path)
-                    || plan.pending.insert(path.clone(), change).is_some()
-                {
-                    return None;
+                if !is_overwritten && !is(change.before) {
+                    if is_lock_file || !is_generated(&path, &change.entry, origins) {
+                        return Err(Unreplayable::Changed(name_of(change)));
+                    }
+                    if staleness.is_kept(&path, profiles) {
+                        return Err(Unreplayable::Kept(name_of(change)));
+                    }
                 }
-                if !matches!(change.entry, Entry::Directory { .. }) && !path.is_dir() {
-                    plan.stamps.push((path.clone(), stamp));
-                }
+                plan.add(&path, change, stamp)?;
             }
             // A lock file that is there keeps its time, and thus its origin.
             if let Entry::File(file) = &change.entry
@@ -119,7 +104,27 @@ impl<'a> Plan<'a> {
                 plan.files.push((path, file));
             }
         }
-        plan.will_have_parent_dirs().then_some(plan)
+        match plan.without_parent_dir() {
+            Some(change) => Err(Unreplayable::Changed(name_of(change))),
+            None => Ok(plan),
+        }
+    }
+
+    /// Adds a change of a path whose content may be replaced.
+    fn add(&mut self, path: &Path, change: &'a Change, stamp: Digest) -> Result<(), Unreplayable> {
+        if path.is_file() && observe::is_open(path, Opened::AtAll) {
+            return Err(Unreplayable::Open(name_of(change)));
+        }
+        if observe::is_mount_point(path) {
+            return Err(Unreplayable::Special(name_of(change)));
+        }
+        if self.pending.insert(path.to_owned(), change).is_some() {
+            return Err(Unreplayable::Forbidden(name_of(change)));
+        }
+        if !matches!(change.entry, Entry::Directory { .. }) && !path.is_dir() {
+            self.stamps.push((path.to_owned(), stamp));
+        }
+        Ok(())
     }
 
     /// Whether all paths are as the command left them.
@@ -170,15 +175,15 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Whether the parent of each path to be created is a directory once all changes are applied.
-    /// It may have been deleted since the run, or a forged answer may turn it into a symlink.
-    fn will_have_parent_dirs(&self) -> bool {
+    /// A path to be created whose parent is no directory once all changes are applied. That may
+    /// have been deleted since the run, or a forged answer may turn it into a symlink.
+    fn without_parent_dir(&self) -> Option<&'a Change> {
         let will_be_dir = |path: &Path| match self.pending.get(path) {
             Some(change) => matches!(change.entry, Entry::Directory { .. }),
             None => path.is_dir(),
         };
         let mut created = self.pending.iter().filter(|(_, change)| change.entry != Entry::Removed);
-        created.all(|(path, _)| path.parent().is_some_and(will_be_dir))
+        created.find(|(path, _)| !path.parent().is_some_and(will_be_dir)).map(|(_, change)| *change)
     }
 }
 
@@ -232,6 +237,19 @@ pub(super) fn path_in(workspace: &Path, name: &[u8]) -> Option<PathBuf> {
     let mut parents = relative.ancestors().skip(1);
     (is_plain && !is_protected(name) && !parents.any(|dir| workspace.join(dir).is_symlink()))
         .then(|| workspace.join(relative))
+}
+
+fn name_of(change: &Change) -> PathBuf {
+    OsStr::from_bytes(&change.name).into()
+}
+
+fn has_links_or_attributes(path: &Path) -> bool {
+    fs::symlink_metadata(path)
+        .is_ok_and(|it| it.is_file() && it.nlink() > 1 || !input::attributes(path).is_empty())
+}
+
+fn is_read_only(path: &Path) -> bool {
+    path.is_file() && rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_err()
 }
 
 /// Whether the file at `path` is a generated one that the command would overwrite with `entry`.
@@ -376,7 +394,7 @@ mod tests {
                 Profiles(&[]),
                 false,
             )
-            .is_some()
+            .is_ok()
         };
         assert!(is_planned(&[link("l")]));
         assert!(!is_planned(&[link(&format!("{outside}/x"))]));

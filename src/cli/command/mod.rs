@@ -286,6 +286,9 @@ fn report(
     }
     let is_urgent = matches!(&outcome.provenance, Provenance::Ran(Err(why))
         if why.is_due_to_observation() || matches!(why, Unrecordable::UnmatchedInput(_)));
+    if let Some(reason) = outcome.declined.as_ref().filter(|_| is_verbose) {
+        note!("evalmesh: not replayed: {}", one_line(&reason.to_string()));
+    }
     for line in text::parts(&outcome.parts).iter().filter(|_| is_verbose) {
         note!("evalmesh: {}", one_line(line));
     }

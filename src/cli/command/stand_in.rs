@@ -6,7 +6,8 @@ use std::path::Path;
 
 use super::exec;
 use crate::cli::{Failure, exit};
-use crate::{commands, observe};
+use crate::commands::{self, Terms};
+use crate::observe;
 
 /// Stands in for the program that this process was redirected from. `None` if it was not.
 pub(in crate::cli) fn run_if_redirected() -> Option<Result<u8, Failure>> {
@@ -14,16 +15,14 @@ pub(in crate::cli) fn run_if_redirected() -> Option<Result<u8, Failure>> {
     let program = words.next().filter(|name| name == observe::STAND_IN_NAME).and(words.next())?;
     let (program, argv) = (Path::new(&program), words.collect::<Vec<_>>());
     argv.first()?;
-    Some(run(program, &argv, &[], false).unwrap_or_else(|| exec(program, &argv, &[])))
+    Some(run(program, &argv, &[], Terms::default()).unwrap_or_else(|| exec(program, &argv, &[])))
 }
 
 /// Like [`run`], for the command line of a nested `evalmesh run`.
 pub(super) fn run_nested(argv: &[OsString], is_fresh: bool) -> Option<Result<u8, Failure>> {
-    if may_read_own_output(argv) {
-        return None;
-    }
+    let terms = Terms { is_fresh, may_read_own_output: may_read_own_output(argv) };
     let withheld = commands::embedded::withheld_variables(Path::new(".")).ok()?;
-    run(&commands::find_program(Path::new(argv.first()?))?, argv, &withheld, is_fresh)
+    run(&commands::find_program(Path::new(argv.first()?))?, argv, &withheld, terms)
 }
 
 /// Whether output goes to a file that an argument names, or to one below such a directory. `grep`
@@ -40,9 +39,9 @@ fn run(
     program: &Path,
     argv: &[OsString],
     withheld: &[OsString],
-    is_fresh: bool,
+    terms: Terms,
 ) -> Option<Result<u8, Failure>> {
-    Some(match commands::stand_in(program.to_owned(), argv, withheld, is_fresh)? {
+    Some(match commands::stand_in(program.to_owned(), argv, withheld, terms)? {
         Ok(status) => {
             status.signal().inspect(|signal| observe::end_with_signal(*signal));
             Ok(commands::shell_status(status))

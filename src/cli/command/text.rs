@@ -56,17 +56,20 @@ pub(super) fn summary(outcome: &Outcome, record: Option<(&Record, &Names)>) -> S
 pub(super) fn parts(tally: &Tally) -> Vec<String> {
     const MAX_NAMED: usize = 3;
     const MAX_LINE_CHARS: usize = 60;
-    let Tally { ran, cached, saved, uncached, .. } = tally;
-    let describe = |(line, why): &(String, _)| {
+    let Tally { ran, cached, saved, uncached, declined, .. } = tally;
+    let short = |line: &str| -> String {
         // Paths make up most of such a line.
         let words: Vec<_> = line.split(' ').filter_map(|word| word.rsplit('/').next()).collect();
-        let line: String = words.join(" ").chars().take(MAX_LINE_CHARS).collect();
-        format!("part not cached: `{line}`: {why}")
+        words.join(" ").chars().take(MAX_LINE_CHARS).collect()
     };
+    let declined =
+        declined.iter().map(|(line, why)| format!("part not replayed: `{}`: {why}", short(line)));
+    let uncached =
+        uncached.iter().map(|(line, why)| format!("part not cached: `{}`: {why}", short(line)));
     let saved =
         if *cached > 0 { format!("; saved {}", format_duration(*saved)) } else { String::new() };
     let sum = (ran + cached > 0).then(|| format!("parts: {ran} ran, {cached} cached{saved}"));
-    uncached.iter().take(MAX_NAMED).map(describe).chain(sum).collect()
+    declined.take(MAX_NAMED).chain(uncached.take(MAX_NAMED)).chain(sum).collect()
 }
 
 /// The note after a failure of a command that did not get these variables.

@@ -81,6 +81,9 @@ pub(super) fn objection(
     if !unwatched.is_empty() && !rule.ignores_descriptors {
         return Some(no_part("it inherits open files beside the standard streams"));
     }
+    if begin.terms.may_read_own_output {
+        return Some(no_part("its output goes to a file that it may read"));
+    }
     let is_own_code = matches!(rule.kind, PartKind::Test | PartKind::Script);
     (begin.is_leader && is_own_code).then(|| no_part("it leads a process group"))
 }

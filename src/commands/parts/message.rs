@@ -32,8 +32,16 @@ pub(super) struct Begin {
     pub(super) descriptors: Vec<RawFd>,
     /// Whether it leads a process group, which its child then cannot.
     pub(super) is_leader: bool,
+    pub(super) terms: Terms,
+}
+
+/// What a nested `evalmesh run` adds to its command.
+#[derive(Default, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Terms {
     /// Whether a cached answer must not be used.
-    pub(super) is_fresh: bool,
+    pub(crate) is_fresh: bool,
+    /// Whether its output goes to a file that it may read.
+    pub(crate) may_read_own_output: bool,
 }
 
 /// How it has ended.

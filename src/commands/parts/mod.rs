@@ -22,6 +22,7 @@ use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::message::Terms;
 use self::message::{Begin, End, Order};
 use self::running::Running;
 pub(crate) use self::stand_in::stand_in;
@@ -35,6 +36,7 @@ use super::origins::Origins;
 use super::part::{PartKind, PartRule};
 use super::question::Question;
 use super::unrecordable::Unrecordable;
+use super::unreplayable::Unreplayable;
 use super::watcher::Watcher;
 use super::{now, with_probability};
 use crate::id::{ContentId, Digest};
@@ -55,6 +57,8 @@ pub(crate) struct Tally {
     pub(crate) saved: Duration,
     /// The command lines of those that ran and were not recorded, with the reasons.
     pub(crate) uncached: Vec<(String, Unrecordable)>,
+    /// The same for those that ran although they had an answer.
+    pub(crate) declined: Vec<(String, Unreplayable)>,
     /// The ids of their answers.
     pub(super) ids: Vec<ContentId>,
 }
@@ -144,15 +148,16 @@ impl<'a, 'w> Parts<'a, 'w> {
             self.store.uncached.push((begin.argv.join(" "), reason));
             return None;
         }
-        let Begin { program, argv, env, cwd, streams, identity, descriptors, is_fresh, .. } = begin;
+        let Begin { program, argv, env, cwd, streams, identity, descriptors, terms, .. } = begin;
         let descriptors = if rule.ignores_descriptors { Vec::new() } else { descriptors };
+        let kind = rule.kind;
         let mut question =
             self.question.of_part(rule, (program, argv), env, cwd, streams, identity);
         question.variables.add_descriptors(&descriptors);
         let (question, host) = (Arc::new(question), self.store.cache.host.clone());
         let is_repeated =
             question.is_check && !self.checks.insert((question.key(), question.surroundings()));
-        let must_run = is_fresh
+        let must_run = terms.is_fresh
             || is_repeated
             || self.store.cache.is_fresh
             || self.whole.always_runs()
@@ -161,12 +166,22 @@ impl<'a, 'w> Parts<'a, 'w> {
         let (started, mut cache) = (now(), Cache::new(&host, &question));
         self.store.call(cache.begin(None))?;
         while !must_run && self.store.call(cache.next_answer())?.is_some() {
-            if let Some((order, bare)) = self.replay(&question, &cache.used.take()?) {
-                self.tally.cached += 1;
-                self.tally.saved += bare.saturating_sub(started.elapsed());
-                return Some(order);
+            let used = cache.used.take()?;
+            // A test runner that tries again after a failure expects a real run.
+            let Some(manifest) = Manifest::of(&used.reply).filter(|_| used.reply.status.is_ok())
+            else {
+                continue;
+            };
+            match self.replay(&question, kind, &used, &manifest) {
+                Ok(order) => {
+                    self.tally.cached += 1;
+                    self.tally.saved += manifest.cost.as_found.saturating_sub(started.elapsed());
+                    return Some(order);
+                }
+                Err(reason) => cache.declined = cache.declined.or(Some(reason)),
             }
         }
+        self.tally.declined.extend(cache.declined.take().map(|why| (question.line(), why)));
         self.store.call(cache.find_all_states())?;
         let (origins, mark) = (Arc::clone(&self.origins), self.writes.mark());
         let running = Running::new(Arc::clone(&question), origins, cache.states, mark);
@@ -180,14 +195,17 @@ impl<'a, 'w> Parts<'a, 'w> {
         Some(Order::Run)
     }
 
-    /// Restores the files of an answer, as if the current process had made them. Also returns what
-    /// that would have cost. `None` if the part has to run.
-    fn replay(&mut self, question: &Question, used: &Used) -> Option<(Order, Duration)> {
-        // A test runner that tries again after a failure expects a real run.
-        let manifest = Manifest::of(&used.reply).filter(|_| used.reply.status.is_ok())?;
+    /// Restores the files of an answer, as if the current process had made them.
+    fn replay(
+        &mut self,
+        question: &Question,
+        kind: PartKind,
+        used: &Used,
+        manifest: &Manifest,
+    ) -> Result<Order, Unreplayable> {
+        let unwritable = |error: std::io::Error| Unreplayable::Unwritable(error.to_string());
         let plan = manifest.plan_with(question, &self.origins)?;
-        let staged = Manifest::stage(&used.reply, &plan, question).ok()?;
-        let kind = question.part_kind()?;
+        let staged = Manifest::stage(&used.reply, &plan, question).map_err(unwritable)?;
         self.each_watcher(|watcher| {
             watcher.adopt(&used.inputs);
             watcher.adopt_conditions(kind, used.inputs.keys());
@@ -195,7 +213,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         });
         let order = match staged.apply(&mut |path, change| self.on_change(path, change)) {
             Ok(()) => Order::Print(manifest.finish(&used.reply, question).chunks(&question.dirs)),
-            Err(_) if kind == PartKind::Compiler => return None,
+            Err(error) if kind == PartKind::Compiler => return Err(unwritable(error)),
             Err(error) => {
                 self.whole.on_untracked(Untracked::OutputFailed);
                 Order::Fail(error.to_string())
@@ -203,7 +221,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         };
         self.store.ids.push(used.id);
         self.store.ids.extend(&manifest.parts);
-        Some((order, manifest.cost.as_found))
+        Ok(order)
     }
 
     /// Records the part of the current process, if it can be replayed.

@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
-use super::message::{Begin, End, Message, Order};
+use super::message::{Begin, End, Message, Order, Terms};
 use crate::commands::identity::Identity;
 use crate::commands::question::Streams;
 use crate::commands::unrecordable::MAX_OUTPUT_BYTES;
@@ -19,7 +19,7 @@ pub(crate) fn stand_in(
     program: PathBuf,
     line: &[OsString],
     withheld: &[OsString],
-    is_fresh: bool,
+    terms: Terms,
 ) -> Option<io::Result<ExitStatus>> {
     observe::become_stand_in();
     if !observe::has_room_for_stand_in() {
@@ -39,8 +39,7 @@ pub(crate) fn stand_in(
     let identity = Identity::current();
     let is_leader = observe::leads_process_group();
     let descriptors = observe::low_descriptors(&env);
-    let begin =
-        Begin { program, argv, env, cwd, streams, identity, descriptors, is_leader, is_fresh };
+    let begin = Begin { program, argv, env, cwd, streams, identity, descriptors, is_leader, terms };
     Some(match postcard::from_bytes(&ask(Message::Begin(begin))?).ok()? {
         Order::Fail(reason) => Err(io::Error::other(format!("cannot write its files: {reason}"))),
         Order::Print(chunks) => {

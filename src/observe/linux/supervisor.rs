@@ -121,6 +121,8 @@ impl Supervisor {
             match sys::reap() {
                 Reaped::Exited { pid, status } if *command_pid == Some(pid) => {
                     *command_pid = None;
+                    // The caller may kill its group as soon as it has the status.
+                    leave_process_group();
                     let _ = rustix::io::write(&self.status_writer, &status.to_le_bytes());
                 }
                 Reaped::Exited { .. } => {}
@@ -161,8 +163,7 @@ impl Supervisor {
 
     /// Replaces the observer until the last process exits: resumes system calls and relays output.
     fn take_over(&mut self, signalfd: &OwnedFd) -> ! {
-        // A daemon needs us for each of its calls, also after the caller has killed its group.
-        let _ = rustix::process::setsid();
+        leave_process_group();
         loop {
             // The command's pid is not tracked any more: nobody is left to read its status.
             let has_processes = self.reap(&mut None);
@@ -200,6 +201,11 @@ impl Supervisor {
 }
 
 const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
+
+/// A daemon needs the supervisor for each of its calls, also after the caller has killed its group.
+fn leave_process_group() {
+    let _ = rustix::process::setsid();
+}
 
 /// Forwards a signal that the observer received. If it is also pending here, it went to the whole
 /// process group, so the command already has it.

@@ -252,6 +252,7 @@ class Processes(Case):
 
     def test_a_nested_grep_refuses_to_search_its_own_output(self):
         self.checkout({"notes/old": "TODO\n", "job": sh("$RUN grep -r TODO notes > notes/found")})
+        self.assertIn("its output goes to a file that it may read", self.observed("./job").stderr)
         self.assert_fails_as_bare("./job")
 
     def test_a_child_can_be_waited_for_once_its_pidfd_is_readable(self):

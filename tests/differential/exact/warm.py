@@ -6,7 +6,7 @@ and so must one that `touch` forces.
 
 import tempfile
 
-from .support import Case, crate, needs, write
+from .support import EVALMESH, Case, crate, needs, sh, write
 
 TEST = "cargo test -q"
 READS_MODE = 'std::env::var("APP_MODE").unwrap()'
@@ -255,7 +255,12 @@ file(GLOB sources src/*.c)\nadd_executable(app ${sources})\n""",
         self.passes("make test")
         self.prepare("rm app")
         self.passes("make app S=1")
-        self.assertEqual(self.observed("make test").status, 2)
+        verdict = self.shell('"$EVALMESH" ran make test', RUN=f"{EVALMESH} run")
+        self.assertEqual(verdict.status, 1, verdict)
+        self.assertIn("would keep app", verdict.stdout)
+        done = self.observed("make test")
+        self.assertEqual(done.status, 2, done)
+        self.assertIn("not replayed: its build tool would keep app", done.stderr)
 
     @needs("cmake", "make")
     def test_a_replay_keeps_the_options_of_cmake(self):

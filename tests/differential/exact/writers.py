@@ -217,6 +217,7 @@ run(); {RUST_PAUSE} assert_eq!(run(), b"true") }}\n""",
         self.write({"out": "old\n"})
         done = self.passes("./job", under="unshare --mount ./mounted")
         self.assertEqual(self.read("volume"), "new\n", done)
+        self.assertIn("not replayed: out is read-only or mounted", done.stderr)
 
     def test_a_signal_during_a_replay_leaves_no_temporary_files(self):
         self.checkout({
@@ -282,6 +283,26 @@ mkdir package && ln -s ../app package/link""")
         with open(self.here / "state") as held:
             done = self.passes("./job")
             self.assertEqual(held.read(), "new\n", done)
+        self.assertIn("not replayed: another process has state open", done.stderr)
+
+    @needs("make", "cc", "x86-64")
+    def test_a_compiler_writes_an_object_that_is_open(self):
+        self.checkout({"a.c": "int a;\n", "Makefile": "all:\n\tcc -c a.c\n\tcat title\n"})
+        self.passes("make")
+        self.retitle()
+        with open(self.here / "a.o"):
+            done = self.passes("make")
+        self.assertIn("part not replayed: `cc -c a.c`: another process has a.o open", done.stderr)
+
+    def test_several_replays_restore_the_same_files_at_once(self):
+        self.checkout({"job": sh("mkdir -p a/b", "seq 50000 > a/b/out", "ln -sf b/out a/link")})
+        self.passes("./job")
+        expected = self.read("a/link")
+        for _ in range(5):
+            self.prepare("rm -r a")
+            self.prepare('seq 4 | xargs -P4 -I{} "$EVALMESH" run ./job')
+            self.assertEqual(self.read("a/link"), expected)
+            self.assertEqual(self.prepare("find a | sort"), "a\na/b\na/b/out\na/link\n")
 
     def check_shared_log(self, runner):
         """The script has the log open while `step` appends to it by name."""

@@ -1,0 +1,27 @@
+//! The reasons why a command runs although it has an answer for its inputs.
+
+use std::path::PathBuf;
+
+/// Why the files of an answer are not restored. "It" is the command, and paths are relative to the
+/// workspace.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unreplayable {
+    /// The file is neither as the command found it, nor generated. Or its directory is gone.
+    #[error("a file that it writes was changed or removed: {}", .0.display())]
+    Changed(PathBuf),
+    /// As after `make DEBUG=1`, where a plain `make` does nothing.
+    #[error("its build tool would keep {}, which another run has built", .0.display())]
+    Kept(PathBuf),
+    /// The command might write into the file, where a replay replaces it.
+    #[error("another process has {} open", .0.display())]
+    Open(PathBuf),
+    /// A replay cannot know whether the command would keep these properties, or fail.
+    #[error("{} is read-only or mounted, or has hard links or attributes", .0.display())]
+    Special(PathBuf),
+    /// The name is protected, is given twice, or leads through a symlink or out of the workspace.
+    #[error("a replay may not write to {}", .0.display())]
+    Forbidden(PathBuf),
+    /// Writing the files under temporary names failed, and nothing has changed.
+    #[error("its files could not be written: {0}")]
+    Unwritable(String),
+}
