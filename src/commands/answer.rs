@@ -114,6 +114,7 @@ impl Answer {
         for_replay.extend(parents_of_neighbors(&inputs, &printed, !changes.is_empty(), dirs));
         if code != 0 {
             inputs.extend([Input::new(Kind::Machine, input::IGNORED_SIGNALS).now(dirs)]);
+            for_replay.extend(observed.if_failed);
             for_replay.extend(named_logs(&observed.logs, &printed, question));
         }
         let mut streams = printed.streams.iter().zip(input::output_widths());

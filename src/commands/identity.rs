@@ -75,6 +75,12 @@ pub(crate) fn limits_file_sizes() -> bool {
     getrlimit(Resource::Fsize).current.is_some_and(|limit| limit < MIN_FILE_BYTES)
 }
 
+/// Whether a new file or program gets this mode.
+pub(super) fn is_new_mode(mode: u32) -> bool {
+    let allowed = !umask();
+    mode == 0o666 & allowed || mode == 0o777 & allowed
+}
+
 /// Reads the umask. Only Linux tells it without setting it, which would affect other threads.
 fn umask() -> u32 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

@@ -17,10 +17,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use walkdir::WalkDir;
 
-use super::locations::{Location, portable_text};
+use super::locations::{self, Location, portable_text};
 use super::patterns::Glob;
 use super::question::{MAX_HASHED_BYTES, Question};
-use super::{libraries, search_path, variables};
+use super::{libraries, mentions, search_path, variables};
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
 use crate::memo::entry::Key;
@@ -80,6 +80,8 @@ pub(super) const IGNORED_SIGNALS: &str = "the set of ignored signals";
 pub(super) const KERNEL_SETTING: &str = "the kernel's setting ";
 /// Followed by `../` for each level above the workspace.
 pub(super) const PARENT: &str = "the path of ";
+/// Followed by the portable name of a file; see [`locations::named_parents`].
+pub(super) const NAMED_PARENTS: &str = "what applies to this folder in ";
 /// Stands between two paths, neither of which can have two slashes in a row.
 const PATH_SEPARATOR: &[u8] = b" // ";
 pub(super) const OUTPUT_WIDTH: &str = "the width of the terminal";
@@ -431,6 +433,10 @@ pub(super) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
         _ if let Some(steps) = name.strip_prefix(PARENT) => {
             let parent = dirs.workspace.ancestors().nth(steps.matches("../").count());
             parent.map(|it| dirs.portable_name(it)).unwrap_or_default()
+        }
+        _ if let Some(file) = name.strip_prefix(NAMED_PARENTS) => {
+            let text = mentions::read_searched_text(&dirs.path(file.as_bytes()));
+            locations::named_parents(&text.unwrap_or_default(), dirs)
         }
         _ if let Some(setting) = name.strip_prefix(KERNEL_SETTING) => {
             // The name may come from another machine, and must not lead elsewhere.

@@ -81,16 +81,45 @@ pub(super) fn spells_workspace(text: &[u8], dir: &Path, dirs: &BaseDirs) -> bool
     let Some(name) = dirs.workspace.file_name() else { return false };
     let depth = dir.strip_prefix(&dirs.workspace).map_or(0, |below| below.iter().count());
     let relative = [&b"../".repeat(depth + 1), name.as_encoded_bytes()].concat();
-    let in_home = dirs.home.as_ref().and_then(|home| dirs.workspace.strip_prefix(home).ok());
-    let from_home =
-        in_home.into_iter().filter(|below| below.file_name().is_some()).flat_map(|below| {
-            ["~/", "$HOME/", "$(HOME)/", "{HOME}/"]
-                .map(|home| [home.as_bytes(), below.as_os_str().as_encoded_bytes()].concat())
-        });
-    from_home.chain([relative]).any(|path| {
-        memchr::memmem::find_iter(text, &path)
-            .any(|at| !continues_file_name(&text[at + path.len()..]))
-    })
+    has_path(text, &relative) || spells_workspace_from_home(text, dirs)
+}
+
+/// Whether a text spells the workspace as in `~/app`.
+pub(super) fn spells_workspace_from_home(text: &[u8], dirs: &BaseDirs) -> bool {
+    from_home(&dirs.workspace, dirs).iter().any(|path| has_path(text, path))
+}
+
+/// Those among the workspace and its parents that a text names by themselves, and not only on the
+/// way to something in them. Settings have such paths to say where they apply.
+pub(super) fn named_parents(text: &[u8], dirs: &BaseDirs) -> Vec<u8> {
+    let is_named = |path: &[u8]| {
+        memchr::memmem::find_iter(text, path).any(|at| {
+            let rest = &text[at + path.len()..];
+            let rest = rest.strip_prefix(b"/").unwrap_or(rest);
+            !ends_with_file_name(&text[..at])
+                && (!continues_file_name(rest) || rest.starts_with(b".git"))
+        })
+    };
+    let mut named = Vec::new();
+    for dir in dirs.workspace.ancestors().filter(|dir| dir.parent().is_some()) {
+        let path = dir.as_os_str().as_encoded_bytes();
+        if is_named(path) || from_home(dir, dirs).iter().any(|path| is_named(path)) {
+            named.extend(path.iter().chain(b"\0"));
+        }
+    }
+    named
+}
+
+/// The ways in which tools spell a directory below the home directory.
+fn from_home(dir: &Path, dirs: &BaseDirs) -> Vec<Vec<u8>> {
+    let below = dirs.home.as_ref().and_then(|home| dir.strip_prefix(home).ok());
+    let Some(below) = below.filter(|below| below.file_name().is_some()) else { return Vec::new() };
+    let spell = |home: &str| [home.as_bytes(), below.as_os_str().as_encoded_bytes()].concat();
+    ["~/", "$HOME/", "$(HOME)/", "{HOME}/"].map(spell).into()
+}
+
+fn has_path(text: &[u8], path: &[u8]) -> bool {
+    memchr::memmem::find_iter(text, path).any(|at| !continues_file_name(&text[at + path.len()..]))
 }
 
 /// An argument or the value of a variable, as it enters keys: `\0w` stands for the workspace, and
@@ -173,6 +202,16 @@ mod tests {
         }
         assert!(spells("../../app/x", "/me/app/src") && !spells("../app/x", "/me/app/src"));
         assert!(!spells("../apple ~/app.old", "/me/app"));
+    }
+
+    #[test]
+    fn settings_name_the_directories_to_which_they_apply() {
+        let dirs = BaseDirs { workspace: "/me/work/app".into(), home: Some("/me".into()) };
+        let named = |text: &str| named_parents(text.as_bytes(), &dirs);
+        assert_eq!(named("\"/me/work/app\" = \"nightly\""), b"/me/work/app\0");
+        assert_eq!(named("[includeIf \"gitdir:~/work/\"]"), b"/me/work\0");
+        assert_eq!(named("gitdir:/me/work/app/.git"), b"/me/work/app\0");
+        assert_eq!(named("/me/work/other /me/work/app-2 https://a.org/me /"), b"");
     }
 
     fn marked(text: &str) -> String {

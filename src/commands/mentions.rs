@@ -4,22 +4,24 @@
 //! for an answer where its text betrays them.
 
 use std::collections::{BTreeSet, HashMap};
-use std::fs;
+use std::fs::{self, File};
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use memchr::memmem;
 
 use super::git::is_setting;
-use super::input::{self, ALL_VARIABLES, HOST_NAME, Input, Inputs, KERNEL, Kind};
+use super::input::{self, ALL_VARIABLES, HOST_NAME, Input, Inputs, KERNEL, Kind, NAMED_PARENTS};
 use super::locations::{self, Location};
 use super::output::Printed;
 use super::part::{PartKind, PartRule};
 use super::question::{MAX_HASHED_BYTES, Question};
 use super::search_path;
-use super::unrecordable::Unrecordable;
+use super::unrecordable::{MAX_WRITTEN_BYTES, Unrecordable};
 use super::variables;
 use super::watcher::Observed;
+use crate::memo::state::BaseDirs;
 
 /// Any text may contain a shorter value by chance.
 const MIN_VALUE_LEN: usize = 6;
@@ -27,6 +29,10 @@ const MIN_VALUE_LEN: usize = 6;
 const MIN_NAME_LEN: usize = 4;
 /// Larger input files are not searched, unless they are executable.
 const MAX_SEARCHED_BYTES: u64 = 8 * 1024 * 1024;
+/// A file without a NUL among so many bytes is text.
+const HEAD_BYTES: u64 = 1024;
+/// Larger files outside the workspace are data, whatever their names.
+const MAX_SETTINGS_BYTES: usize = 64 * 1024;
 /// Variables whose values count as whole words, however short they are.
 const USER_NAMES: [&str; 2] = ["USER", "LOGNAME"];
 
@@ -37,6 +43,25 @@ pub(super) struct Mentions {
     pub(super) for_replay: Inputs,
     /// The probed files of which nothing suggests that more than their type was asked for.
     pub(super) only_probed: Vec<PathBuf>,
+}
+
+/// The texts of the files that a command read and then changed. They are searched like the others,
+/// but are gone by the end of the run.
+#[derive(Default)]
+pub(super) struct FormerTexts {
+    texts: Vec<(PathBuf, Vec<u8>)>,
+    len: usize,
+}
+
+impl FormerTexts {
+    /// Keeps the text of a file that is about to change.
+    pub(super) fn add(&mut self, path: &Path) -> Result<(), Unrecordable> {
+        if let Some(text) = read_searched_text(path) {
+            self.len += text.len();
+            self.texts.push((path.to_owned(), text));
+        }
+        if self.len > MAX_WRITTEN_BYTES { Err(Unrecordable::TooLargeFiles) } else { Ok(()) }
+    }
 }
 
 /// `written` has the contents of the command's files, and their names and link targets.
@@ -94,7 +119,10 @@ pub(super) fn find(
         }
         // All that a search could find counts anyway.
         Some(_) if question.is_implicit() && question.cwd.starts_with(&dirs.workspace) => {}
-        _ => found.extend(names.add_read_files(observed, &printed_locations)),
+        _ => {
+            found.extend(names.add_read_files(observed, &printed_locations));
+            found.extend(named_outside(&observed.read_outside, dirs));
+        }
     }
     // No search of machine code is reliable: it may compute a name, or have a path in pieces.
     if observed.has_run_own_code {
@@ -157,7 +185,7 @@ impl<'a> Names<'a> {
         observed: &Observed,
         printed_locations: &BTreeSet<Location>,
     ) -> Vec<Input> {
-        let (dirs, mut found) = (&self.question.dirs, Vec::new());
+        let mut found = Vec::new();
         for (path, is_installed) in &observed.read {
             let Ok(file) = fs::metadata(path) else { continue };
             let is_executable = !is_installed && file.mode() & 0o111 != 0 && !is_in_venv(path);
@@ -169,34 +197,41 @@ impl<'a> Names<'a> {
             if is_executable && text.starts_with(b"\x7fELF") {
                 self.add_variables_of_program(&text);
             }
-            for location in locations::split(&text, dirs).into_iter().filter_map(|(_, it)| it) {
+            for (_, location) in locations::split(&text, &self.question.dirs) {
                 // In a copy of the workspace, and for another user, it still leads to the original.
-                if location == Location::Workspace
-                    || !is_installed && !text.contains(&0)
-                    || printed_locations.contains(&location)
-                {
-                    found.push(Input::location(location));
-                }
+                let counts = |location: &Location| {
+                    *location == Location::Workspace
+                        || !is_installed && !text.contains(&0)
+                        || printed_locations.contains(location)
+                };
+                found.extend(location.filter(counts).map(Input::location));
             }
             if *is_installed {
                 let is_named = |it: &&String| memmem::find(&text, it.as_bytes()).is_some();
-                observed
-                    .package_variables
-                    .iter()
-                    .filter(is_named)
-                    .for_each(|it| self.add_variables(it.as_bytes()));
+                for name in observed.package_variables.iter().filter(is_named) {
+                    self.add_variables(name.as_bytes());
+                }
             } else {
-                if path.parent().is_some_and(|dir| locations::spells_workspace(&text, dir, dirs)) {
-                    found.push(Input::location(Location::Workspace));
-                }
-                self.add_variables(&text);
-                // Settings name a `README.md` without asking for its size.
-                if !is_setting(path) {
-                    self.add_files(&text);
-                }
+                found.extend(self.add_own_text(path, &text));
             }
         }
+        for (path, text) in &observed.former_texts.texts {
+            let named = locations::split(text, &self.question.dirs).into_iter();
+            found.extend(named.filter_map(|(_, location)| location.map(Input::location)));
+            found.extend(self.add_own_text(path, text));
+        }
         found
+    }
+
+    /// Searches a text of the project. Returns the input for a path that leads back into it.
+    fn add_own_text(&mut self, path: &Path, text: &[u8]) -> Option<Input> {
+        self.add_variables(text);
+        // Settings name a `README.md` without asking for its size.
+        if !is_setting(path) {
+            self.add_files(text);
+        }
+        locations::spells_workspace(text, path.parent()?, &self.question.dirs)
+            .then(|| Input::location(Location::Workspace))
     }
 
     fn add_variables(&mut self, text: &[u8]) {
@@ -241,6 +276,50 @@ impl<'a> Names<'a> {
             self.probed.retain(|word, _| word == b".git");
         }
     }
+}
+
+/// The inputs for what files outside the workspace say about its path. All checkouts share them.
+///
+/// One that names this checkout, as an editable install does, leads here from the others too. And
+/// settings may apply to another checkout only, as those of `rustup override` do.
+fn named_outside(files: &[PathBuf], dirs: &BaseDirs) -> Vec<Input> {
+    let mut found = Vec::new();
+    for path in files {
+        let Some(text) = read_searched_text(path) else { continue };
+        let is_named =
+            locations::split(&text, dirs).iter().any(|it| it.1 == Some(Location::Workspace));
+        if is_named || locations::spells_workspace_from_home(&text, dirs) {
+            found.push(Input::location(Location::Workspace));
+        }
+        let is_installed = path.starts_with("/usr/lib") || path.starts_with("/usr/share");
+        if is_setting(path)
+            && !is_installed
+            && text.len() <= MAX_SETTINGS_BYTES
+            && text.contains(&b'/')
+        {
+            let name = [NAMED_PARENTS.as_bytes(), &dirs.portable_name(path)].concat();
+            found.push(Input::new(Kind::Machine, name));
+        }
+    }
+    found
+}
+
+/// The content of a regular file, unless that is binary.
+pub(super) fn read_text(path: &Path) -> Option<Vec<u8>> {
+    let (mut file, mut text) = (File::open(path).ok()?, Vec::new());
+    (&mut file).take(HEAD_BYTES).read_to_end(&mut text).ok()?;
+    // An archive begins with a table in text.
+    if text.contains(&0) || text.starts_with(b"!<arch>") {
+        return None;
+    }
+    file.read_to_end(&mut text).ok()?;
+    Some(text)
+}
+
+/// The same for any path, unless the file is too large to be searched.
+pub(super) fn read_searched_text(path: &Path) -> Option<Vec<u8>> {
+    let file = fs::symlink_metadata(path).ok()?;
+    if file.is_file() && file.len() <= MAX_SEARCHED_BYTES { read_text(path) } else { None }
 }
 
 /// Whether a file is in the `bin` of a virtual environment, where packages install their programs.

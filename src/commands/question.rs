@@ -164,12 +164,7 @@ impl Question {
             variables.add_setting("given PATH", variables::fingerprint(path, &dirs).as_bytes());
             search_path = Arc::new(SearchPath::new(Vec::new()));
         }
-        // Tools would escape such a path, which then could be neither found nor rewritten.
-        for dir in [Some(&dirs.workspace), dirs.home.as_ref()].into_iter().flatten() {
-            if !is_plain(dir) {
-                variables.add_setting(&dir.to_string_lossy(), dir.as_os_str().as_encoded_bytes());
-            }
-        }
+        add_escaped_paths(&mut variables, &dirs);
         let is_check = match rule.kind {
             PartKind::Command => project.is_check(&argv),
             kind => {
@@ -331,6 +326,18 @@ pub(super) fn context(cwd: &Path) -> Result<(Digest, BaseDirs), SettingsError> {
     Ok((with_invocation(system_key().and(variables.digest()), &project, &dirs, cwd, &[]), dirs))
 }
 
+/// Puts the paths of the workspace and the home directory into a key, if tools would escape them.
+/// They could then be neither found nor rewritten, and a script that lacks quotes fails only there.
+fn add_escaped_paths(variables: &mut Variables, dirs: &BaseDirs) {
+    let named =
+        [("the project's path", Some(&dirs.workspace)), ("the home's path", dirs.home.as_ref())];
+    for (name, dir) in named {
+        if let Some(dir) = dir.filter(|dir| !is_plain(dir)) {
+            variables.add_setting(name, dir.as_os_str().as_encoded_bytes());
+        }
+    }
+}
+
 /// The variables that a command gets from this process, and what of them is in its key.
 fn environment(project: &Project, dirs: &BaseDirs) -> (Vec<(OsString, OsString)>, Variables) {
     let mut env: Vec<_> = std::env::vars_os().filter(|(name, _)| project.passes(name)).collect();
@@ -341,6 +348,7 @@ fn environment(project: &Project, dirs: &BaseDirs) -> (Vec<(OsString, OsString)>
     }
     let mut variables = Variables::new(&env, project.profiles(), dirs);
     Identity::current().add_to(&mut variables);
+    add_escaped_paths(&mut variables, dirs);
     (env, variables)
 }
 

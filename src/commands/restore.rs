@@ -17,6 +17,7 @@ use std::time::{Duration, SystemTime};
 use tempfile::{NamedTempFile, TempPath};
 
 use super::files::{Change, Entry, PERMISSION_BITS, PackedFile, SPECIAL_BITS, is_protected};
+use super::identity;
 use super::input::{self, is_absent};
 use super::locations::local_text;
 use super::origins::{Origin, Origins};
@@ -83,7 +84,11 @@ impl<'a> Plan<'a> {
                 return Err(Unreplayable::Special(name_of(change)));
             }
             let is_overwritten = match &change.entry {
-                Entry::File(file) if is_compiled => is_absent(current) || has_mode(&path, file),
+                Entry::File(file) if is_compiled => {
+                    // A compiler keeps the mode of a file that it finds.
+                    let may_be_new = is_absent(change.before) || identity::is_new_mode(file.mode);
+                    is_absent(current) && may_be_new || has_mode(&path, file)
+                }
                 _ => false,
             };
             if is_overwritten || !is(change.after) {

@@ -154,7 +154,7 @@ impl<'a> Rules<'a> {
     /// Whether a replay restores this path.
     pub(super) fn is_restored(&self, path: &Path) -> bool {
         self.kind(path) == PathKind::Ordinary
-            && !self.is_in(&self.downloads, path)
+            && !self.is_download(path)
             && !self.is_disposable(path)
     }
 
@@ -177,6 +177,11 @@ impl<'a> Rules<'a> {
         let caches = self.caches.iter().map(|(place, _)| place);
         let mut places = caches.chain(&self.ignored).chain(&self.downloads);
         places.any(|place| place.lies_below(path))
+    }
+
+    /// Whether `path` is in a folder in which a tool keeps what it has downloaded.
+    pub(super) fn is_download(&self, path: &Path) -> bool {
+        self.is_in(&self.downloads, path)
     }
 
     /// Whether `path` belongs to an installed package.

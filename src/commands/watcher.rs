@@ -22,6 +22,7 @@ mod reads;
 mod resolve;
 mod versions;
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs;
 use std::io::{IsTerminal, stdin};
@@ -39,6 +40,7 @@ use super::cost::{Cost, Stopwatch};
 use super::git;
 use super::input::{self, INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH, PROCESSOR};
 use super::interference::Writes;
+use super::mentions::FormerTexts;
 use super::origins::{Origin, Origins};
 use super::output::Output;
 use super::profile::Profile;
@@ -86,6 +88,11 @@ pub(super) struct Watcher<'a> {
     built_caches: BuiltCaches,
     /// The files whose times a generator such as `cmake` has compared.
     compared: BTreeSet<PathBuf>,
+    /// The paths whose times a tool such as `make` has asked for.
+    timed: FastSet<PathBuf>,
+    /// Asked at most once, after the command has exited.
+    files_by_git: OnceCell<Option<HashMap<PathBuf, bool>>>,
+    former_texts: FormerTexts,
     searches: Searches,
     /// The paths that it changed. A newly created directory stands for everything below it.
     changed: BTreeMap<PathBuf, ChangedPath>,
@@ -355,6 +362,9 @@ impl<'a> Watcher<'a> {
             replay_inputs: Inputs::new(),
             built_caches: BuiltCaches::default(),
             compared: BTreeSet::new(),
+            timed: FastSet::default(),
+            files_by_git: OnceCell::new(),
+            former_texts: FormerTexts::default(),
             searches: Searches::new(),
             changed: BTreeMap::new(),
             was_absent: FastMap::default(),

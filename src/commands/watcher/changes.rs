@@ -256,6 +256,11 @@ impl Watcher<'_> {
         if self.accessed.get(path).is_some_and(|it| self.is_disturbed(path, it)) {
             self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
         }
+        if changed.exposure == Exposure::Content
+            && let Err(reason) = self.former_texts.add(path)
+        {
+            self.mark_unrecordable(reason);
+        }
         self.was_absent.insert(path.to_owned(), input::is_absent(changed.before));
         self.changed.insert(path.to_owned(), changed);
         if self.changed.len() > MAX_INPUTS {

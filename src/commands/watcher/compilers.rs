@@ -5,22 +5,18 @@
 //! A whole command and its parts judge by this same code, so neither is looser than the other.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use memchr::{memchr, memmem};
+use memchr::memmem;
 
 use super::FastSet;
 use crate::commands::compile::Given;
 use crate::commands::locations::{self, Location};
+use crate::commands::mentions::read_text;
 use crate::commands::part::PartRule;
 use crate::commands::patterns::any_matches;
 use crate::commands::question::Question;
 use crate::memo::state::BaseDirs;
-
-/// A file without a NUL among so many bytes is text.
-const HEAD_BYTES: u64 = 1024;
 
 /// The compilers that a command has called.
 #[derive(Default)]
@@ -59,9 +55,20 @@ impl<'a> Compilers<'a> {
     }
 
     /// Notes that a compiler opens a file, which may be gone by the end of the command. Returns
-    /// whether the file has options that are unknown.
-    pub(super) fn on_read(&mut self, rule: &'a PartRule, path: &Path, dirs: &BaseDirs) -> bool {
+    /// whether the file has options that are unknown. `named` is its path with symlinks.
+    pub(super) fn on_read(
+        &mut self,
+        rule: &'a PartRule,
+        named: &Path,
+        path: &Path,
+        dirs: &BaseDirs,
+    ) -> bool {
         let calls = self.calls(rule);
+        // A source knows itself by that path, wherever it leads.
+        let location = Location::of(named, dirs);
+        if location != Location::of(path, dirs) && path.is_file() && read_text(path).is_some() {
+            calls.of_sources.extend(location);
+        }
         if calls.written.contains(path) || calls.searched.contains(path) || !path.is_file() {
             return false;
         }
@@ -203,16 +210,4 @@ impl Calls<'_> {
         hidden.has_spelling |= given.records_paths && of_cwd == Some(Location::Workspace);
         hidden.unknown = hidden.unknown.take().or_else(|| given.unknown.clone());
     }
-}
-
-/// The content of a regular file, unless that is binary.
-fn read_text(path: &Path) -> Option<Vec<u8>> {
-    let (mut file, mut text) = (File::open(path).ok()?, Vec::new());
-    (&mut file).take(HEAD_BYTES).read_to_end(&mut text).ok()?;
-    // An archive begins with a table in text.
-    if memchr(0, &text).is_some() || text.starts_with(b"!<arch>") {
-        return None;
-    }
-    file.read_to_end(&mut text).ok()?;
-    Some(text)
 }

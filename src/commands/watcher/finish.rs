@@ -4,6 +4,7 @@
 //! - `accessed` and `listings` make an input of each path that it examined or listed;
 //! - `derived` adds the sources of the generated files that it used, or finds that they are
 //!   unknown;
+//! - `orders` adds the comparisons of times that a build tool made;
 //! - `portable` and `lock_files` keep out of the inputs what differs between equal checkouts;
 //! - `code` finds out whether a part has run code of the project;
 //! - `recipes` says what its own generated files were made from.
@@ -13,6 +14,7 @@ mod code;
 mod derived;
 mod listings;
 mod lock_files;
+mod orders;
 mod portable;
 mod recipes;
 mod written;
@@ -21,7 +23,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 
 pub(in crate::commands) use self::written::Changed;
-use super::{Exposure, Hidden, Watcher, exists};
+use super::{Exposure, FormerTexts, Hidden, Watcher, exists};
 use crate::commands::doubt::Doubt;
 use crate::commands::git;
 use crate::commands::input::{Input, Inputs, Kind};
@@ -43,6 +45,8 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) doubt: Option<Doubt>,
     /// What a replay does not restore, and what must therefore be as the command left it.
     pub(in crate::commands) left: Inputs,
+    /// What a failure depends on besides.
+    pub(in crate::commands) if_failed: Inputs,
     /// What the outputs of its compilers depend on, although no search of them may show it.
     pub(in crate::commands) hidden: Inputs,
     /// Whether these outputs were made for more than a check.
@@ -59,7 +63,11 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) logs: Vec<PathBuf>,
     /// The files of the workspace whose content counts, each with whether it is installed there.
     pub(in crate::commands) read: Vec<(PathBuf, bool)>,
-    /// Those of which only the type counts, unless the project's code names them or has one of the
+    /// The other files whose content counts, except downloads.
+    pub(in crate::commands) read_outside: Vec<PathBuf>,
+    /// The texts that it read from files which it then changed or removed.
+    pub(in crate::commands) former_texts: FormerTexts,
+    /// The files of which only the type counts, unless the project's code names them or has one of the
     /// `measuring_words`.
     pub(in crate::commands) probed: Vec<PathBuf>,
     pub(in crate::commands) measuring_words: Vec<String>,
@@ -107,6 +115,7 @@ impl Watcher<'_> {
         self.add_listed_changes(&mut inputs);
         inputs.extend(self.other_inputs.clone());
         inputs.extend(self.expected_in_caches());
+        inputs.extend(self.orders_of_possible_targets());
         self.add_surroundings(&mut inputs);
         self.loosen_lock_files(&mut inputs, &mut changes);
         let was_read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
@@ -124,8 +133,10 @@ impl Watcher<'_> {
         }
         let own = read.iter().filter(|path| path.starts_with(&dirs.workspace));
         self.compilers.search_piped(&self.question.argv, &own);
-        let inside = read.into_iter().filter(|path| path.starts_with(&dirs.workspace));
-        let inside = inside.filter(|path| self.relocated(path).is_none());
+        let (inside, mut read_outside): (Vec<_>, _) =
+            read.into_iter().partition(|path| path.starts_with(&dirs.workspace));
+        read_outside.retain(|path| !self.rules.is_download(path));
+        let inside = inside.into_iter().filter(|path| self.relocated(path).is_none());
         let read = inside.map(|path| (path.clone(), self.rules.is_installed(&path))).collect();
         let profiles = self.question.project.profiles();
         let in_caches = self.cache_files.iter().chain(&written);
@@ -142,6 +153,7 @@ impl Watcher<'_> {
             inputs,
             doubt,
             left,
+            if_failed: self.orders_of_outdated_targets(),
             hidden: self.hidden_inputs(&hidden),
             builds_outside_checks: self.builds_outside_checks,
             not_understood: hidden.unknown,
@@ -150,6 +162,8 @@ impl Watcher<'_> {
             outputs: self.outputs(),
             logs: written.iter().filter(is_log).cloned().collect(),
             read,
+            read_outside,
+            former_texts: std::mem::take(&mut self.former_texts),
             probed: self.probed_files(),
             measuring_words: self.rules.all(|profile| &profile.probes_unless),
             package_variables: self.rules.all(|profile| &profile.ambient_in_packages),

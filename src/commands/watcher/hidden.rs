@@ -57,7 +57,9 @@ impl<'a> Watcher<'a> {
     pub(super) fn track_opening(&mut self, named: &Path, resolved: &Path, access: Access) {
         let (compiler, dirs) = (self.processes.traits().compiler, &self.question.dirs);
         match compiler {
-            Some(rule) if self.compilers.on_read(rule, resolved, dirs) => self.track_processor(),
+            Some(rule) if self.compilers.on_read(rule, named, resolved, dirs) => {
+                self.track_processor()
+            }
             Some(_) => {}
             None => self.compilers.on_read_by_other(resolved, dirs),
         }

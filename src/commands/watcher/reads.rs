@@ -75,12 +75,17 @@ impl Watcher<'_> {
     /// Makes `path` a candidate input, unless it is ignored, in a tool cache, or already changed by
     /// the command. `path` must have been through `resolve`.
     pub(super) fn track_access(&mut self, path: &Path, exposure: Exposure) {
-        match self.kind(path) {
+        let (kind, targets) = (self.kind(path), self.processes.tool().map(|it| it.build.targets));
+        let is_time_of_target =
+            targets == Some(Targets::Anywhere) && exposure == Exposure::Metadata;
+        if is_time_of_target && kind != PathKind::Ignored && !self.rules.is_bookkeeping(path) {
+            self.timed.insert(path.to_owned());
+        }
+        match kind {
             PathKind::Ignored => {}
             PathKind::Cache(contents) => self.track_cache_file(path, contents, exposure),
             PathKind::Ordinary if self.rules.is_bookkeeping(path) => {}
             PathKind::Ordinary | PathKind::Temporary => {
-                let targets = self.processes.tool().map(|tool| tool.build.targets);
                 // A build tool asks for the time of every file, which says nothing about one job.
                 if targets.is_none() || exposure == Exposure::Content || self.is_tool_setting(path)
                 {
@@ -92,8 +97,6 @@ impl Watcher<'_> {
                 if self.processes.traits().profiles.iter().any(|profile| profile.compares_times) {
                     self.compared.insert(path.to_owned());
                 }
-                let is_time_of_target =
-                    targets == Some(Targets::Anywhere) && exposure == Exposure::Metadata;
                 if is_time_of_target || self.derived.contains_key(path) {
                     self.track_derived(path, false, exposure);
                 }

@@ -6,15 +6,17 @@ test sees what its parts do.
 
 from .flags import Flags
 from .hosts import Hosts
+from .outside import Outside
 from .paths import Paths
 from .processes import Processes
 from .runners import Runners
 from .target import Target
+from .times import Times
 from .variables import Variables
 from .warm import WarmBuilds
 from .writers import Writers
 
 __all__ = [
-    "Flags", "Hosts", "Paths", "Processes", "Runners", "Target", "Variables", "WarmBuilds",
-    "Writers",
+    "Flags", "Hosts", "Outside", "Paths", "Processes", "Runners", "Target", "Times", "Variables",
+    "WarmBuilds", "Writers",
 ]

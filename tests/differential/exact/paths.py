@@ -236,3 +236,12 @@ unsigned id = type_id<decltype(lambda)>();\n"""
                 self.write({"value.h": "#define VALUE 1\n"})
                 self.checkout(files, f"beside-{name}")
                 self.assert_fails_as_bare("make test", HOME=str(self.base))
+
+    @needs("cc")
+    def test_a_source_behind_a_symbolic_link_asks_for_its_path(self):
+        write(self.base, {"sdk/a.c": """int puts(const char *);
+int main(void) { char path[] = __FILE__; puts(path); }\n"""})
+        for name in ["first", "the-second"]:
+            self.checkout(job('cc -O1 "$PWD/vendor/a.c" -o app'), name)
+            (self.here / "vendor").symlink_to(self.base / "sdk")
+            self.assert_builds_as_bare("./job", "app")

@@ -6,7 +6,7 @@ and so must one that `touch` forces.
 
 import tempfile
 
-from .support import EVALMESH, Case, crate, needs, sh, write
+from .support import EVALMESH, Case, crate, needs, write
 
 TEST = "cargo test -q"
 READS_MODE = 'std::env::var("APP_MODE").unwrap()'

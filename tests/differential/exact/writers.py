@@ -294,6 +294,16 @@ mkdir package && ln -s ../app package/link""")
             done = self.passes("make")
         self.assertIn("part not replayed: `cc -c a.c`: another process has a.o open", done.stderr)
 
+    @needs("cc")
+    def test_a_new_file_does_not_get_the_mode_of_one_that_a_compiler_overwrote(self):
+        self.checkout({"a.c": "int a;\n", "job": sh("cat title", "cc -MMD -c a.c")})
+        mode = self.prepare("./job > /dev/null; stat -c %a a.d; chmod 600 a.d")
+        self.passes("./job")
+        self.prepare("rm a.d a.o")
+        self.retitle()
+        self.passes("./job")
+        self.assertEqual(self.prepare("stat -c %a a.d"), mode)
+
     def test_several_replays_restore_the_same_files_at_once(self):
         self.checkout({"job": sh("mkdir -p a/b", "seq 50000 > a/b/out", "ln -sf b/out a/link")})
         self.passes("./job")

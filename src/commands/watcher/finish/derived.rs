@@ -8,12 +8,11 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use crate::commands::doubt::Doubt;
 use crate::commands::environment::Environment;
 use crate::commands::git;
-use crate::commands::input::{self, Input, Inputs, Kind};
+use crate::commands::input::{Inputs, Kind};
 use crate::commands::origins::Origin;
 use crate::commands::patterns::any_matches;
 use crate::commands::settings::Settings;
@@ -84,56 +83,6 @@ impl Watcher<'_> {
         self.doubt_about_targets(&timed.collect::<Vec<_>>(), read)
     }
 
-    /// The conditions under which make or ninja would again take their files for up to date.
-    ///
-    /// Nobody can know all that a job depends on, such as the goal that set its flags. So `touch`
-    /// must keep forcing a build. Each source is paired with the oldest file that was made from it.
-    pub(super) fn time_orders(&self) -> Inputs {
-        let (dirs, recipes) = (&self.question.dirs, &self.origins.recipes);
-        let kept = |path: &Path| {
-            let derived = self.derived.get(path);
-            derived.filter(|it| !it.is_in_cache && !self.is_own_change(path))
-        };
-        let mut source_times = HashMap::new();
-        let mut oldest: HashMap<&[u8], (SystemTime, &Path)> = HashMap::new();
-        for path in self.derived.keys() {
-            let Some(Origin::Built(recipe)) = kept(path).and_then(|it| it.origin) else { continue };
-            let Some(built) = input::modified(path) else { continue };
-            for (index, (source, _)) in recipes.sources_of(recipe) {
-                let time = source_times.entry(index).or_insert_with(|| {
-                    let source = (source.kind == Kind::State).then(|| dirs.path(&source.name))?;
-                    kept(&source).and_then(|_| input::modified(&source))
-                });
-                // A newer source is no prerequisite of this file, or the tool would have built it.
-                if time.is_some_and(|time| time <= built) {
-                    let known = oldest.entry(&source.name).or_insert((built, path));
-                    *known = (*known).min((built, path));
-                }
-            }
-        }
-        let order = |(source, (_, built))| Input::order(source, &dirs.portable_name(built));
-        let orders = oldest.into_iter().map(order).chain(self.orders_for_generator());
-        orders.map(|order| (order, input::of_order(false))).collect()
-    }
-
-    /// The same for a generator. Any file that it has examined may be a source, and one with an
-    /// origin may also be generated.
-    fn orders_for_generator(&self) -> Vec<Input> {
-        let dirs = &self.question.dirs;
-        let files = self.compared.iter().filter(|path| {
-            path.starts_with(&dirs.workspace) && !self.is_own_change(path) && path.is_file()
-        });
-        let sources: Vec<_> =
-            files.filter_map(|path| Some((input::modified(path)?, path))).collect();
-        let generated: BTreeSet<_> =
-            sources.iter().filter(|(_, path)| self.origins.of(path).is_some()).collect();
-        let order = |source: &(SystemTime, &PathBuf)| {
-            let (_, built) = generated.range::<&_, _>(&source..).find(|it| it.1 != source.1)?;
-            Some(Input::order(&dirs.portable_name(source.1), &dirs.portable_name(built)))
-        };
-        sources.iter().filter_map(order).collect()
-    }
-
     /// Whether the old content of a file had a part in the answer. It had none if the file was made
     /// anew, and no job but its writer read it before.
     fn is_used(&self, path: &Path, derived: &Derived) -> bool {
@@ -177,13 +126,13 @@ impl Watcher<'_> {
         let timed: Vec<_> = timed.filter(|(path, _)| path.starts_with(workspace)).collect();
         let is_built = |derived: &Derived| matches!(derived.origin, Some(Origin::Built(_)));
         let mut unknown: Vec<_> = timed.iter().filter(|(_, it)| !is_built(it)).collect();
-        let by_git = if unknown.is_empty() { None } else { git::files(workspace) };
+        let by_git = if unknown.is_empty() { None } else { self.files_by_git() };
         let unread = unknown.iter().find(|(path, it)| it.origin.is_none() && !read.contains(*path));
         let unread = unread.map(|(path, _)| *path);
-        unknown.retain(|(path, _)| by_git.as_ref().is_none_or(|it| it.get(*path) != Some(&true)));
+        unknown.retain(|(path, _)| by_git.is_none_or(|it| it.get(*path) != Some(&true)));
         let in_rules = if unknown.is_empty() { HashSet::new() } else { self.named_targets(read) };
         let looks_built = |(path, derived): &&&&(&PathBuf, &Derived)| {
-            let is_ignored = by_git.as_ref().is_some_and(|files| !files.contains_key(*path));
+            let is_ignored = by_git.is_some_and(|files| !files.contains_key(*path));
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let by_pattern = name.rsplit_once('.').map(|(_, extension)| format!("%.{extension}"));
             let is_named =
@@ -220,6 +169,11 @@ impl Watcher<'_> {
             }
         }
         targets
+    }
+
+    /// See [`git::files`].
+    pub(super) fn files_by_git(&self) -> Option<&HashMap<PathBuf, bool>> {
+        self.files_by_git.get_or_init(|| git::files(&self.question.dirs.workspace)).as_ref()
     }
 
     fn display(&self, path: &Path) -> String {
