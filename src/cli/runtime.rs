@@ -10,7 +10,13 @@ use super::{Failure, exit};
 pub(super) struct Runtime(tokio::runtime::Runtime);
 
 pub(super) fn runtime() -> Result<Runtime, Failure> {
-    let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    // tokio panics where a sandbox denies the sockets by which it learns of signals.
+    #[cfg(unix)]
+    let sockets = std::os::unix::net::UnixStream::pair().map(drop);
+    #[cfg(not(unix))]
+    let sockets = Ok::<(), std::io::Error>(());
+    let built =
+        sockets.and_then(|()| tokio::runtime::Builder::new_current_thread().enable_all().build());
     built.map(Runtime).map_err(|error| {
         Failure::new(exit::FAILED, format!("cannot start a runtime: {error}"), None)
     })

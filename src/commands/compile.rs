@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 
 use super::locations::{self, Location};
-use super::part::{PartRule, Understood};
+use super::part::{HiddenPaths, PartRule, Understood};
 use super::patterns::any_matches;
 use crate::memo::state::BaseDirs;
 
@@ -26,6 +26,8 @@ pub(super) struct Given {
     pub(super) clock_word: Option<String>,
     /// Whether an argument or a source has a word with which a source asks for its own path.
     pub(super) asks_for_path: bool,
+    /// Whether no map of paths applies to one of these words.
+    pub(super) asks_for_real_path: bool,
     /// Whether it compiles its standard input, which cannot be searched.
     pub(super) compiles_stdin: bool,
     /// Whether it records where its sources are, as debug information does.
@@ -34,6 +36,8 @@ pub(super) struct Given {
     pub(super) recorded: BTreeSet<Location>,
     /// The directories in which it may find sources by absolute paths that it does not replace.
     pub(super) absolute: BTreeSet<Location>,
+    /// The same for the paths that it does replace.
+    pub(super) mapped: BTreeSet<Location>,
     /// The directories whose paths are data, as in `-DROOT=/app`.
     pub(super) as_data: BTreeSet<Location>,
 }
@@ -48,17 +52,17 @@ impl Given {
     ) -> Self {
         let (hidden, args) = (&rule.hidden_paths, joined(rule.understood.as_ref(), args));
         let has_any = |patterns: &[String]| args.iter().any(|arg| any_matches(patterns, arg));
-        let find_word = |words: &[String]| {
-            words.iter().find(|word| args.iter().any(|arg| arg.contains(*word))).cloned()
-        };
+        let is_in_args = |word: &&String| args.iter().any(|arg| arg.contains(*word));
         let mut given = Self {
             unknown: rule.understood.as_ref().and_then(|it| it.first_unknown(&args, env)),
-            clock_word: find_word(&rule.clock_words),
-            asks_for_path: find_word(&hidden.words).is_some(),
+            clock_word: rule.clock_words.iter().find(is_in_args).cloned(),
             compiles_stdin: args.iter().any(|arg| arg == "-"),
             records_paths: has_any(&hidden.recorded_by),
             ..Self::default()
         };
+        for word in hidden.words.iter().filter(is_in_args) {
+            given.note_word(word, hidden);
+        }
 
         let mut mapped = BTreeSet::new();
         let mut is_map_reliable = !has_any(&hidden.unmapped_by);
@@ -85,11 +89,17 @@ impl Given {
         if !is_map_reliable || mapped.contains(&Location::Home) {
             mapped.clear();
         }
-        given.absolute.retain(|location| !mapped.contains(location));
+        (given.mapped, given.absolute) = given.absolute.iter().partition(|it| mapped.contains(it));
         if given.records_paths {
             given.recorded = Location::ALL.into_iter().filter(|it| !mapped.contains(it)).collect();
         }
         given
+    }
+
+    /// Notes one of the words with which a source asks for its own path.
+    pub(super) fn note_word(&mut self, word: &String, hidden: &HiddenPaths) {
+        self.asks_for_path = true;
+        self.asks_for_real_path |= hidden.unmapped_by.contains(word);
     }
 
     /// Adds another call.
@@ -97,10 +107,12 @@ impl Given {
         self.unknown = self.unknown.take().or(other.unknown);
         self.clock_word = self.clock_word.take().or(other.clock_word);
         self.asks_for_path |= other.asks_for_path;
+        self.asks_for_real_path |= other.asks_for_real_path;
         self.compiles_stdin |= other.compiles_stdin;
         self.records_paths |= other.records_paths;
         self.recorded.extend(other.recorded);
         self.absolute.extend(other.absolute);
+        self.mapped.extend(other.mapped);
         self.as_data.extend(other.as_data);
     }
 }

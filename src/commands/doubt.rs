@@ -16,6 +16,8 @@ pub(crate) enum Doubt {
     UnreadSource(String),
     /// It read this file of the project from another checkout.
     OtherCheckout(String),
+    /// A job that updated this file may have handled only the prerequisites that were newer.
+    PartlyUpdated(String),
 }
 
 impl fmt::Display for Doubt {
@@ -28,6 +30,9 @@ impl fmt::Display for Doubt {
             }
             Self::UnreadSource(file) => {
                 write!(f, "the build went by the time of {file}, and was not seen to read it")
+            }
+            Self::PartlyUpdated(file) => {
+                write!(f, "{file} may have been updated only from the files that were newer")
             }
             Self::OtherCheckout(file) => {
                 write!(f, "it read {file}, which is in another checkout of this repository")

@@ -2,15 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::variables;
+use super::{search_path, variables};
 use crate::id::Digest;
 use crate::memo::state::BaseDirs;
 
 /// A file of settings counts as a variable with this before its name.
 const CONFIG: &str = "--config=";
+/// So do the folders that the command has added to the `PATH`. The rest differs between shells.
+const ADDED_PATH: &str = "PATH within the command";
 
 /// The hashes of the variables of a build tool's process, with the assignments on its command line.
 /// They never leave the machine.
@@ -19,12 +22,31 @@ pub(super) struct Environment(BTreeMap<String, Digest>);
 
 impl Environment {
     pub(super) fn new(env: &[(OsString, OsString)], args: &[String], dirs: &BaseDirs) -> Self {
+        let path = env.iter().find(|(name, _)| name == "PATH");
+        let added = path.and_then(|(_, path)| search_path::current().additions_in(path));
         let env = env.iter().filter_map(|(name, it)| Some((name.to_str()?.to_owned(), it.clone())));
         let assigned = args.iter().filter_map(|arg| assignment(arg));
         let files = settings_files(args).map(|file| (format!("{CONFIG}{file}"), OsString::new()));
-        let env = env.chain(files);
+        let env = env.chain(files).chain(added.map(|added| (ADDED_PATH.to_owned(), added)));
         let all = env.chain(assigned.map(|(name, value)| (name.to_owned(), value.into())));
         Self(all.map(|(name, value)| (name, variables::fingerprint(Some(&value), dirs))).collect())
+    }
+
+    /// Adds that the tool has found these files of settings.
+    pub(super) fn with_settings<'a>(
+        &self,
+        files: impl Iterator<Item = &'a Path>,
+        dirs: &BaseDirs,
+    ) -> Self {
+        let name = |file| format!("{CONFIG}{}", dirs.portable_name(file).escape_ascii());
+        let mut all = self.clone();
+        all.0.extend(files.map(|file| (name(file), Digest::of(b""))));
+        all
+    }
+
+    /// Whether one of the [`Self::differences`] is no variable, and so cannot be known to be harmless.
+    pub(super) fn is_setting(name: &str) -> bool {
+        name == ADDED_PATH || name.starts_with(CONFIG)
     }
 
     /// The names of the variables that only one of the two has, or that have other values.

@@ -144,14 +144,14 @@ impl History {
     }
 
     pub(super) fn origins(&self) -> Origins {
-        self.read("origins 2")
+        self.read("origins 3")
     }
 
     pub(super) fn add_origins(&self, generated: &Generated) {
         if !generated.files.is_empty() {
             let mut origins = self.origins();
             origins.add(generated);
-            let _ = self.write("origins 2", &origins);
+            let _ = self.write("origins 3", &origins);
         }
     }
 

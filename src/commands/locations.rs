@@ -156,6 +156,13 @@ pub(super) fn has_embedded_workspace(piece: &[u8], dirs: &BaseDirs) -> bool {
     memchr::memmem::find_iter(piece, path).any(|at| !continues_file_name(&piece[at + path.len()..]))
 }
 
+/// Whether text has the workspace's path in the name of a symbol, as `objcopy` and `xxd` make them.
+pub(super) fn has_workspace_as_symbol(text: &[u8], dirs: &BaseDirs) -> bool {
+    let Some(path) = Location::Workspace.path(dirs).filter(|it| is_deep(it)) else { return false };
+    let symbol = path.iter().map(|byte| if byte.is_ascii_alphanumeric() { *byte } else { b'_' });
+    memchr::memmem::find(text, &symbol.collect::<Vec<_>>()).is_some()
+}
+
 /// Whether a path has too many parts to be in a text by chance.
 fn is_deep(path: &[u8]) -> bool {
     memchr::memchr_iter(b'/', path).count() > 1

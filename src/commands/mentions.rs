@@ -98,6 +98,8 @@ pub(super) fn find(
         let contains =
             |it: &Location| it.path(dirs).is_some_and(|it| memmem::find(text, it).is_some());
         for_replay.extend([Location::Workspace, Location::Home].into_iter().filter(contains));
+        for_replay
+            .extend(locations::has_workspace_as_symbol(text, dirs).then_some(Location::Workspace));
     }
     let streams = printed.streams.iter().map(|stream| &stream[..]);
     let shared: Vec<_> = streams.chain(written.iter().copied()).chain([line.as_bytes()]).collect();
@@ -106,7 +108,9 @@ pub(super) fn find(
     let mut names = Names::new(question, observed);
     names.add_variables(line.as_bytes());
     names.add_files(line.as_bytes());
-    if locations::spells_workspace(line.as_bytes(), &question.cwd, dirs) {
+    if locations::spells_workspace(line.as_bytes(), &question.cwd, dirs)
+        || asks_for_folder_name(line.as_bytes())
+    {
         found.insert(Input::location(Location::Workspace));
     }
     // `env` prints the names of variables whose values are too short to be found.
@@ -223,15 +227,15 @@ impl<'a> Names<'a> {
         found
     }
 
-    /// Searches a text of the project. Returns the input for a path that leads back into it.
+    /// Searches a text of the project. Returns the input for where it is, if that counts.
     fn add_own_text(&mut self, path: &Path, text: &[u8]) -> Option<Input> {
         self.add_variables(text);
         // Settings name a `README.md` without asking for its size.
         if !is_setting(path) {
             self.add_files(text);
         }
-        locations::spells_workspace(text, path.parent()?, &self.question.dirs)
-            .then(|| Input::location(Location::Workspace))
+        let is_spelled = locations::spells_workspace(text, path.parent()?, &self.question.dirs);
+        (is_spelled || asks_for_folder_name(text)).then(|| Input::location(Location::Workspace))
     }
 
     fn add_variables(&mut self, text: &[u8]) {
@@ -332,6 +336,18 @@ fn file_names(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split(|byte| !byte.is_ascii_alphanumeric() && !b"_.-".contains(byte))
 }
 
+/// Whether code takes the name of the current directory, as in `$(notdir $(CURDIR))`. Outputs are
+/// not searched for that name, because most have it for other reasons.
+fn asks_for_folder_name(code: &[u8]) -> bool {
+    const DIRECTORIES: [&str; 5] = ["CURDIR", "PWD", "pwd", "cwd", "getcwd"];
+    ["notdir", "basename"].into_iter().flat_map(|it| memmem::find_iter(code, it)).any(|at| {
+        let argument = variables::words(&code[at..])
+            .skip(1)
+            .find(|it| !["shell", "os", "process"].contains(it));
+        argument.is_some_and(|word| DIRECTORIES.contains(&word))
+    })
+}
+
 /// Whether code reads the `PATH` for more than to extend it, which names it twice in a line.
 fn examines_path(code: &[u8]) -> bool {
     String::from_utf8_lossy(code).lines().any(|line| {
@@ -401,4 +417,18 @@ fn reject_secrets(question: &Question, texts: &[&[u8]]) -> Result<(), Unrecordab
         value.len() >= MIN_VALUE_LEN && texts.iter().any(|text| finder.find(text).is_some())
     });
     leaked.map_or(Ok(()), |(name, _)| Err(Unrecordable::Secret(name.display().to_string())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_of_the_current_directory_is_told_from_that_of_a_file() {
+        let asking =
+            ["$(notdir $(CURDIR))", "$(basename \"$PWD\")", "path.basename(process.cwd())"];
+        assert_eq!(asking.map(|code| asks_for_folder_name(code.as_bytes())), [true; 3]);
+        let others = ["$(notdir $(SOURCES)) $(CURDIR)", "basename $0; pwd", "basename"];
+        assert_eq!(others.map(|code| asks_for_folder_name(code.as_bytes())), [false; 3]);
+    }
 }

@@ -30,6 +30,8 @@ pub(super) struct Recipe {
     pub(super) tool: String,
     /// Indices into a table of sources, which many recipes share.
     pub(super) sources: Vec<u32>,
+    /// Those among them that are files which the job read, and whose times its tool asked for.
+    pub(super) prerequisites: Vec<u32>,
     /// Whether the job may have run code of the project, which can read any variable.
     pub(super) runs_own_code: bool,
 }
@@ -75,6 +77,12 @@ impl Recipes {
         let indices = self.recipes.get(recipe as usize).into_iter().flat_map(|it| &it.sources);
         indices.filter_map(|index| Some((*index, self.sources.get(*index as usize)?)))
     }
+
+    /// See [`Recipe::prerequisites`].
+    pub(super) fn prerequisites_of(&self, recipe: u32) -> impl Iterator<Item = &(Input, Digest)> {
+        let recipe = self.recipes.get(recipe as usize).into_iter();
+        recipe.flat_map(|it| &it.prerequisites).filter_map(|it| self.sources.get(*it as usize))
+    }
 }
 
 /// Builds [`Recipes`] in which each source occurs once.
@@ -90,8 +98,16 @@ impl RecipesBuilder {
         &mut self,
         tool: &str,
         runs_own_code: bool,
-        sources: impl Iterator<Item = (Input, Digest)>,
+        sources: Vec<(Input, Digest)>,
+        prerequisites: Vec<(Input, Digest)>,
     ) -> u32 {
+        let (sources, prerequisites) = (self.intern(sources), self.intern(prerequisites));
+        let recipe = Recipe { tool: tool.to_owned(), sources, prerequisites, runs_own_code };
+        self.built.recipes.push(recipe);
+        index(self.built.recipes.len() - 1)
+    }
+
+    fn intern(&mut self, sources: Vec<(Input, Digest)>) -> Vec<u32> {
         let table = &mut self.built.sources;
         let intern = |source| {
             *self.indices.entry(source).or_insert_with_key(|source| {
@@ -99,11 +115,10 @@ impl RecipesBuilder {
                 index(table.len() - 1)
             })
         };
-        let mut sources: Vec<_> = sources.map(intern).collect();
-        sources.sort_unstable();
-        sources.dedup();
-        self.built.recipes.push(Recipe { tool: tool.to_owned(), sources, runs_own_code });
-        index(self.built.recipes.len() - 1)
+        let mut indices: Vec<_> = sources.into_iter().map(intern).collect();
+        indices.sort_unstable();
+        indices.dedup();
+        indices
     }
 
     /// Adds a recipe from another set, unless `copied` shows that this has been done.
@@ -116,7 +131,8 @@ impl RecipesBuilder {
         *copied.entry(recipe).or_insert_with(|| {
             let old = from.recipes.get(recipe as usize);
             let (tool, runs_own_code) = old.map_or(("", true), |it| (&it.tool, it.runs_own_code));
-            self.add(tool, runs_own_code, from.sources_of(recipe).map(|(_, source)| source.clone()))
+            let sources = from.sources_of(recipe).map(|(_, source)| source.clone()).collect();
+            self.add(tool, runs_own_code, sources, from.prerequisites_of(recipe).cloned().collect())
         })
     }
 }

@@ -179,6 +179,8 @@ pub(super) struct Build {
     pub(super) helpers: Vec<String>,
     /// Names of the files that describe the build. Variables that they name affect what is built.
     pub(super) scripts: Vec<String>,
+    /// Words in those with which a job gets only the prerequisites that are newer than its target.
+    pub(super) newer_words: Vec<String>,
     /// Further variables that affect what is built.
     pub(super) variables: Vec<String>,
     /// Variables that affect what is built only if the project's own sources name them.

@@ -83,6 +83,9 @@ impl<'a> Plan<'a> {
             if has_links_or_attributes(&path) || is_rewritten && is_read_only(&path) {
                 return Err(Unreplayable::Special(name_of(change)));
             }
+            if is_rewritten && observe::is_running(&path) {
+                return Err(Unreplayable::Open(name_of(change)));
+            }
             let is_overwritten = match &change.entry {
                 Entry::File(file) if is_compiled => {
                     // A compiler keeps the mode of a file that it finds.

@@ -81,6 +81,12 @@ impl SearchPath {
         std::env::join_paths(&self.entries).unwrap_or_default()
     }
 
+    /// The entries of another `PATH` that this one lacks, if there are any.
+    pub(super) fn additions_in(&self, other: &OsStr) -> Option<OsString> {
+        let added = std::env::split_paths(other).filter(|entry| !self.entries.contains(entry));
+        std::env::join_paths(added).ok().filter(|added| !added.is_empty())
+    }
+
     /// Whether searches can be recognized. A relative entry is another folder for each process.
     pub(super) fn is_plain(&self) -> bool {
         let is_plain = |entry: &PathBuf| {

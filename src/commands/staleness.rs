@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use super::input::{self, Kind};
+use super::input;
 use super::origins::{Origin, Origins};
 use super::profile::Profiles;
 use crate::memo::state::BaseDirs;
@@ -32,7 +32,8 @@ impl<'a> Staleness<'a> {
         builds.any(|build| !build.tracks_commands) && !self.is_outdated(path)
     }
 
-    /// Whether a source of a built file has changed, is newer, or is outdated itself.
+    /// Whether a prerequisite of a built file is newer, or is outdated itself. `make` ignores a
+    /// change of anything else that the file was made from, such as a flag in the makefile.
     fn is_outdated(&mut self, path: &Path) -> bool {
         let (origins, dirs) = (self.origins, self.dirs);
         let Some(Origin::Built(recipe)) = origins.of(path) else { return false };
@@ -43,12 +44,9 @@ impl<'a> Staleness<'a> {
         self.known.insert(recipe, false);
 
         let built = input::modified(path);
-        let is_outdated = origins.recipes.sources_of(recipe).any(|(_, (source, then))| {
-            let path = (source.kind == Kind::State).then(|| dirs.path(&source.name));
-            // The time of a directory changes with each file that is built in it.
-            let file = path.filter(|path| path.is_file());
-            source.fingerprint(dirs) != *then
-                || file.is_some_and(|it| input::modified(&it) > built || self.is_outdated(&it))
+        let is_outdated = origins.recipes.prerequisites_of(recipe).any(|(source, _)| {
+            let source = dirs.path(&source.name);
+            input::modified(&source) > built || self.is_outdated(&source)
         });
         self.known.insert(recipe, is_outdated);
         is_outdated

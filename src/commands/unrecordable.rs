@@ -37,6 +37,8 @@ pub(crate) enum Unrecordable {
     /// It made a change that a replay may not repeat: outside the workspace, in a protected
     /// directory such as `.git`, or to a special file.
     UnrestorableChange(PathBuf),
+    /// It tried to write to a program that was running.
+    RunningProgram(PathBuf),
     /// It opened a named pipe of another process.
     Fifo(PathBuf),
     /// It renamed an existing directory, whose contents were not tracked.
@@ -119,6 +121,7 @@ impl fmt::Display for Unrecordable {
                 write!(f, "{} changed while it ran", path.display())
             }
             Self::UnrestorableChange(path) => write!(f, "it changed {}", path.display()),
+            Self::RunningProgram(path) => write!(f, "it wrote to {}, which runs", path.display()),
             Self::Fifo(path) => write!(f, "it opened the pipe {}", path.display()),
             Self::MovedDirectory(path) => write!(f, "it moved the folder {}", path.display()),
             Self::AlwaysRuns(option) => write!(f, "with {option} it runs each time"),

@@ -10,7 +10,7 @@ pub(crate) enum Unreplayable {
     #[error("a file that it writes was changed or removed: {}", .0.display())]
     Changed(PathBuf),
     /// As after `make DEBUG=1`, where a plain `make` does nothing.
-    #[error("its build tool would keep {}, which another run has built", .0.display())]
+    #[error("its build tool may keep {}, which another run has built", .0.display())]
     Kept(PathBuf),
     /// The command might write into the file, where a replay replaces it.
     #[error("another process has {} open", .0.display())]

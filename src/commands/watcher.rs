@@ -73,8 +73,8 @@ pub(super) struct Watcher<'a> {
     /// Something beside files that keeps the answer from being recorded. A build is tracked on, so
     /// that later runs know the origins of its files.
     untracked: Option<Unrecordable>,
-    /// Whether a program that may need `io_uring` was refused it.
-    lacked_io_uring: bool,
+    /// What may have caused a failure, and does no harm otherwise.
+    if_failed: Option<Untracked>,
     /// The candidate inputs. `finish` drops those that turn out not to matter.
     accessed: FastMap<PathBuf, AccessedPath>,
     /// The size of the files in `accessed` that were hashed without being read.
@@ -312,7 +312,13 @@ impl EventSink for Watcher<'_> {
             return;
         }
         if action == Untracked::IoUring {
-            self.lacked_io_uring |= !profiles.iter().any(|profile| profile.probes_io_uring);
+            if !profiles.iter().any(|profile| profile.probes_io_uring) {
+                self.if_failed = Some(action);
+            }
+            return;
+        }
+        if action == Untracked::FixedPort {
+            self.if_failed.get_or_insert(action);
             return;
         }
         // A job that did this has made its files from more than files.
@@ -354,7 +360,7 @@ impl<'a> Watcher<'a> {
             current_process: 0,
             unrecordable: None,
             untracked: None,
-            lacked_io_uring: false,
+            if_failed: None,
             accessed: FastMap::default(),
             hashed_unread_bytes: 0,
             listed: BTreeMap::new(),

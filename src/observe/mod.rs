@@ -184,6 +184,9 @@ pub(crate) enum Untracked {
     OutputFailed,
     /// A signal made a call fail with `EINTR` while it waited for us. Unobserved, it would not.
     InterruptedCall,
+    /// A port that the command chose. Binding it fails while another process has it, and shortly
+    /// afterwards, so only a success can be cached.
+    FixedPort,
 }
 
 /// An output stream of the command.
@@ -315,6 +318,11 @@ pub(crate) fn is_open(path: &Path, how: Opened) -> bool {
     system::is_open(path, how)
 }
 
+/// Whether a process runs this program, so that the file cannot be opened for writing.
+pub(crate) fn is_running(path: &Path) -> bool {
+    system::is_running(path)
+}
+
 /// Whether the resource limits of this process let it be a stand-in.
 pub(crate) fn has_room_for_stand_in() -> bool {
     system::has_room_for_stand_in(std::process::id())
@@ -424,6 +432,7 @@ impl std::fmt::Display for Untracked {
             Self::ForeignArch => "it ran a program for another processor",
             Self::Signal => "a signal from outside reached it",
             Self::OutputFailed => "its output could not be passed on",
+            Self::FixedPort => "it failed, and binds a fixed port, which may have been in use",
             Self::InterruptedCall => {
                 "a signal interrupted one of its calls while that was observed"
             }

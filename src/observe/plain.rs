@@ -66,6 +66,11 @@ pub(super) fn is_open(_: &Path, _: Opened) -> bool {
     false
 }
 
+/// Always `false`: these systems let a running program be written.
+pub(super) fn is_running(_: &Path) -> bool {
+    false
+}
+
 /// Always empty: they are not known on these systems.
 pub(super) fn low_descriptors(_: &[(OsString, OsString)]) -> Vec<std::os::fd::RawFd> {
     Vec::new()

@@ -175,7 +175,11 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     question.timeout = timeout;
     let question = Arc::new(question);
     let data_dir = node.data.resolve()?;
-    runtime()?.block_on(async {
+    let runtime = match runtime() {
+        Err(error) if !must_not_run => return uncached(&error.to_string(), true),
+        runtime => runtime?,
+    };
+    runtime.block_on(async {
         let client = match connect(node, &data_dir).await {
             Ok(client) => Arc::new(client),
             Err(error) if must_not_run => return Err(error),

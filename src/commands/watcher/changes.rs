@@ -16,7 +16,7 @@ use crate::commands::profile::Contents;
 use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::{MAX_INPUTS, Unrecordable};
 use crate::id::Digest;
-use crate::observe::Change;
+use crate::observe::{self, Change};
 
 impl Watcher<'_> {
     /// Handles a change that the command is about to attempt.
@@ -129,6 +129,10 @@ impl Watcher<'_> {
         match change {
             // `EISDIR` or `EACCES`.
             Change::Write | Change::Truncate if exists => {
+                // `ETXTBSY`, which lasts only as long as that process.
+                if observe::is_running(path) {
+                    self.mark_unrecordable(Unrecordable::RunningProgram(path.to_owned()));
+                }
                 let fails = path.is_dir() || !may_write(path);
                 if fails {
                     self.track_access(path, Exposure::Metadata);

@@ -121,7 +121,7 @@ impl<'a> Compilers<'a> {
         files: &(impl Iterator<Item = &'p PathBuf> + Clone),
     ) {
         let is_piped = |calls: &&mut Calls<'_>| {
-            calls.given.compiles_stdin && calls.has_written && !calls.rule.clock_words.is_empty()
+            calls.given.compiles_stdin && !calls.rule.clock_words.is_empty()
         };
         for calls in self.0.iter_mut().filter(is_piped) {
             let unsearched =
@@ -173,8 +173,9 @@ impl Calls<'_> {
         }
         let name = path.file_name().unwrap_or_default().as_encoded_bytes();
         let is_plain = location.is_none() && any_matches(&paths.plain_in, name);
-        given.asks_for_path =
-            given.asks_for_path || !is_plain && paths.words.iter().any(|it| occurs(&it));
+        if !is_plain {
+            paths.words.iter().filter(occurs).for_each(|word| given.note_word(word, paths));
+        }
         self.of_sources.extend(location);
         self.literal.extend(locations::named_in(&text, dirs));
 
@@ -189,8 +190,9 @@ impl Calls<'_> {
     fn add_hidden(&self, question: &Question, hidden: &mut Hidden) {
         let (dirs, given) = (&question.dirs, &self.given);
         hidden.clock_word = hidden.clock_word.take().or_else(|| given.clock_word.clone());
-        // It was only asked a question, such as for its version.
-        if !self.has_written && question.part.is_none() {
+        // One that writes no file was only asked a question, unless it is a preprocessor.
+        let has_preprocessed = !self.rule.clock_words.is_empty() && !self.of_sources.is_empty();
+        if !self.has_written && !has_preprocessed && question.part.is_none() {
             return;
         }
 
@@ -198,6 +200,9 @@ impl Calls<'_> {
         let mut of_sources = self.of_sources.clone();
         if given.asks_for_path {
             hidden.locations.extend(given.absolute.intersection(&of_sources));
+        }
+        if given.asks_for_real_path {
+            hidden.locations.extend(given.mapped.intersection(&of_sources));
         }
         // Only the compiler of a part is known to run in the directory of the question.
         let of_cwd = if question.is_compiler() {

@@ -34,7 +34,6 @@ use crate::commands::profile::Contents;
 use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::Unrecordable;
 use crate::id::ContentId;
-use crate::observe::Untracked;
 
 /// What a command did.
 #[derive(Default)]
@@ -92,9 +91,8 @@ impl Watcher<'_> {
 
     /// Why the answer of the exited command cannot be recorded, as far as the events show it.
     pub(in crate::commands) fn objection(&self, is_success: bool) -> Option<Unrecordable> {
-        let io_uring = Unrecordable::Untracked(Untracked::IoUring);
-        let io_uring = (self.lacked_io_uring && !is_success).then_some(io_uring);
-        let reasons = [io_uring, self.unrecordable.clone(), self.untracked.clone()];
+        let cause = self.if_failed.filter(|_| !is_success).map(Unrecordable::Untracked);
+        let reasons = [cause, self.unrecordable.clone(), self.untracked.clone()];
         reasons.into_iter().flatten().max_by_key(Unrecordable::urgency)
     }
 

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::commands::environment::Environment;
-use crate::commands::part::PartRule;
+use crate::commands::part::{PartKind, PartRule};
 use crate::commands::patterns::any_matches;
 use crate::commands::profile::{Build, GitUse, Profile, Profiles, find_option, is_check};
 use crate::commands::question::Question;
@@ -62,6 +62,8 @@ pub(super) struct Unit<'a> {
     pub(super) runs_own_code: bool,
     /// Whether it has started a program in the tool's cache, such as a test or a build script.
     pub(super) runs_built_program: bool,
+    /// Whether that was a test, which its tool never skips.
+    is_test: bool,
 }
 
 pub(super) struct Tool<'a> {
@@ -75,6 +77,12 @@ impl Tool<'_> {
     pub(super) fn is_setting(&self, path: &Path) -> bool {
         let path = path.as_os_str().as_encoded_bytes();
         any_matches(&self.build.settings, path) && !any_matches(&self.build.not_settings, path)
+    }
+
+    /// Whether it finds such a file by its name, in the folder in which it runs or in a parent.
+    pub(super) fn is_setting_of_folder(&self, path: &Path) -> bool {
+        let mut names = self.build.settings.iter().filter_map(|it| it.strip_prefix("*/"));
+        names.any(|name| path.ends_with(name))
     }
 }
 
@@ -166,12 +174,15 @@ impl<'a> Processes<'a> {
     }
 
     /// The tool whose variables count for the files of a unit. That is the outermost one, which may
-    /// skip the others. But a tool with a cache decides by itself, whoever has started it.
+    /// skip the others. But a tool with a cache decides by itself, whoever has started it, and so does
+    /// one that a test has started.
     pub(super) fn invoked_tool(&self, unit: UnitId) -> Option<&Tool<'a>> {
         let innermost = self.tools(unit).next()?.profile;
         let counts =
             |tool: &&Tool<'a>| innermost.caches.is_empty() || std::ptr::eq(tool.profile, innermost);
-        self.tools(unit).filter(counts).last()
+        let units = self.ancestors(unit).map(|unit| &self.units[unit]);
+        let inner = units.skip_while(|it| it.tool.is_none()).take_while(|it| !it.is_test);
+        inner.filter_map(|unit| unit.tool.as_ref()).filter(counts).last()
     }
 
     /// Notes a use by the current process. Outside of builds, nothing asks for them.
@@ -222,6 +233,9 @@ impl<'a> Processes<'a> {
             let folder = tool.build.job_folder.as_deref().and_then(variable);
             let folder = folder.and_then(|it| Path::new(it).parent()?.canonicalize().ok());
             self.job_folders.extend(folder.map(|folder| (folder, unit)));
+            let mut tests = tool.profile.parts.iter().filter(|rule| rule.kind == PartKind::Test);
+            let is_test = tests.any(|rule| rule.is_child(&program.path));
+            self.units[unit].is_test |= is_test;
         }
         let name = program.path.file_name().unwrap_or_default().as_encoded_bytes();
         traits.overwrites_outputs = self.tools(unit).any(|it| any_matches(&it.build.helpers, name));

@@ -88,6 +88,8 @@ pub(super) enum Syscall {
     Duplicate,
     /// Sets up `io_uring`, whose operations would bypass the filter.
     IoUring,
+    /// Confines the process and its future children with Landlock.
+    Sandbox,
     /// Has an effect that cannot be tracked, so the command's result cannot be cached.
     Untracked(Untracked),
 }
@@ -356,6 +358,7 @@ const EXTERNAL: &[Row] = &[
     (libc::SYS_clone, When::AnyBit(0, NAMESPACES), Syscall::Untracked(Untracked::Namespaces)),
     (libc::SYS_unshare, When::AnyBit(0, NAMESPACES), Syscall::Untracked(Untracked::Namespaces)),
     always(libc::SYS_clone3, Syscall::Clone3),
+    always(libc::SYS_landlock_restrict_self, Syscall::Sandbox),
     always(libc::SYS_setns, Syscall::Untracked(Untracked::Namespaces)),
     always(libc::SYS_chroot, Syscall::Untracked(Untracked::Namespaces)),
     always(libc::SYS_pivot_root, Syscall::Untracked(Untracked::Namespaces)),

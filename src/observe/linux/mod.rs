@@ -60,7 +60,7 @@ pub(super) use self::redirect::has_room_for_stand_in;
 use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};
 use self::sys::Listener;
 pub(super) use self::sys::end_with_signal;
-pub(super) use self::sys::files::{is_mount_point, is_open};
+pub(super) use self::sys::files::{is_mount_point, is_open, is_running};
 pub(super) use self::sys::startup::{
     ignored_signals, leads_process_group, restore_startup_state, was_closed,
 };

@@ -56,6 +56,8 @@ pub(super) struct Observer {
     /// The command's own sockets, to tell its internal connections from network use.
     sockets: Sockets,
     signals: SignalWatch,
+    /// Whether a process has entered a sandbox, which a replay of its parts would ignore.
+    has_sandbox: bool,
 }
 
 /// An unresolved path argument.
@@ -91,6 +93,7 @@ impl Observer {
             memory: MemoryReader::default(),
             sockets: Sockets::default(),
             signals: SignalWatch::new(filter, is_embedded),
+            has_sandbox: false,
         }
     }
 
@@ -143,6 +146,7 @@ impl Observer {
         let pid = self.tree.enter(notification.pid, sink);
         let is_native = notification.arch == NATIVE_ARCH;
         let call = call.filter(|_| is_native);
+        self.has_sandbox |= matches!(call, Some(Syscall::Sandbox));
         if let ControlFlow::Break(errno) = self.serve_stand_in(notification, pid, call, sink) {
             return errno;
         }

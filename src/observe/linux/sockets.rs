@@ -107,6 +107,15 @@ impl Sockets {
         is_internal
     }
 
+    pub(super) fn has_bound(&self, name: &[u8]) -> bool {
+        self.bound.contains(name)
+    }
+
+    /// Whether a process outside the command has the port that socket `fd` is about to bind.
+    pub(super) fn is_port_of_others(&self, pid: u32, fd: c_int, port: u16) -> bool {
+        listeners(port, is_udp(pid, fd)).iter().any(|inode| !self.own_inodes.contains(inode))
+    }
+
     pub(super) fn mark_as_server(&mut self) {
         self.is_server = true;
     }
@@ -131,8 +140,7 @@ impl Sockets {
             return false;
         }
         let is_udp = is_udp(pid, fd);
-        let listeners =
-            ask_for_listeners(port, is_udp).unwrap_or_else(|| listeners_on(port, is_udp));
+        let listeners = listeners(port, is_udp);
         if listeners.iter().any(|inode| !self.own_inodes.contains(inode)) {
             return false;
         }
@@ -173,6 +181,10 @@ fn is_udp(pid: u32, fd: c_int) -> bool {
     let socket = format!("/proc/{pid}/fd/{fd}");
     rustix::fs::getxattr(socket, c"system.sockprotoname", &mut protocol).is_ok()
         && protocol.starts_with(b"UDP")
+}
+
+fn listeners(port: u16, is_udp: bool) -> Vec<u64> {
+    ask_for_listeners(port, is_udp).unwrap_or_else(|| listeners_on(port, is_udp))
 }
 
 /// Like [`listeners_on`], but through `sock_diag(7)`. That is much faster for TCP, since the kernel

@@ -6,6 +6,7 @@ test sees what its parts do.
 
 from .flags import Flags
 from .hosts import Hosts
+from .neighbors import Neighbors
 from .outside import Outside
 from .paths import Paths
 from .processes import Processes
@@ -17,6 +18,6 @@ from .warm import WarmBuilds
 from .writers import Writers
 
 __all__ = [
-    "Flags", "Hosts", "Outside", "Paths", "Processes", "Runners", "Target", "Times", "Variables",
-    "WarmBuilds", "Writers",
+    "Flags", "Hosts", "Neighbors", "Outside", "Paths", "Processes", "Runners", "Target", "Times",
+    "Variables", "WarmBuilds", "Writers",
 ]

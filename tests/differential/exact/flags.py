@@ -82,6 +82,12 @@ common.pch: common.h\n\tclang -c -x c-header common.h -o common.pch\n""",
         self.prepare("mkdir all.h.gch && gcc -x c-header all.h -o all.h.gch/c")
         self.check_time_in_object("./job")
 
+    @needs("cpp")
+    def test_a_time_macro_is_piped_through_a_preprocessor(self):
+        self.checkout({"stamp.in": "__TIME__\n", "job": sh("cpp -P - < stamp.in")})
+        self.passes("./job")
+        self.assertFalse(self.passes("./job").is_replayed)
+
     @needs("make", "cc")
     def test_a_time_macro_is_on_standard_input(self):
         self.checkout({"Makefile": f"unit.o:\n\techo '{HAS_TIME}' | cc -xc -c - -o unit.o\n"})

@@ -52,3 +52,20 @@ class Hosts(Case):
         self.assertEqual(runs[1].stderr, "", "once is enough")
         report = self.bare('"$EVALMESH" doctor', under)
         self.assertRegex(report.stdout + report.stderr, "listener|WSL")
+
+    @needs("x86-64")
+    def test_a_command_runs_where_no_runtime_can_start(self):
+        self.checkout({})
+        done = self.passes("cat title", under=f"{FILTERED} no-sockets")
+        self.assertEqual(done.stdout, self.read("title"), done)
+        self.assertIn("not cached: cannot start a runtime", done.stderr)
+
+    @needs("cc", "x86-64")
+    def test_a_part_does_not_escape_from_a_sandbox(self):
+        compile_it = "cc -pipe -c a.c"
+        self.checkout({"a.c": "int a;\n", "job": bash(f"{compile_it}; exit")})
+        if self.bare(f"{FILTERED} no-writes true").status != 0:
+            self.skipTest("the kernel lacks Landlock")
+        self.passes("./job")
+        self.prepare("rm a.o")
+        self.assert_fails_as_bare(f"{FILTERED} no-writes ./job")

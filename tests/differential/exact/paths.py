@@ -245,3 +245,25 @@ int main(void) { char path[] = __FILE__; puts(path); }\n"""})
             self.checkout(job('cc -O1 "$PWD/vendor/a.c" -o app'), name)
             (self.here / "vendor").symlink_to(self.base / "sdk")
             self.assert_builds_as_bare("./job", "app")
+
+    @needs("make", "cc", "gzip")
+    def test_the_output_of_a_preprocessor_is_compressed(self):
+        files = {"a.c": "const char *path = __FILE__;\n"}
+        self.check_recipe(files, "a.gz", "cc -E $(CURDIR)/a.c | gzip -n > a.gz")
+
+    @needs("make", "clang++")
+    def test_a_map_of_paths_does_not_apply_to_the_name_of_a_lambda(self):
+        source = HASH + """auto lambda = [] {};
+template <class T> constexpr unsigned type_id() { return hash(__PRETTY_FUNCTION__); }
+unsigned id = type_id<decltype(lambda)>();\n"""
+        recipe = "clang++ -std=c++17 -O2 -ffile-prefix-map=$(CURDIR)=. -c $(CURDIR)/a.cc"
+        self.check_recipe({"a.cc": source}, "a.o", recipe)
+
+    @needs("make", "objcopy", "x86-64")
+    def test_a_path_becomes_the_name_of_a_symbol(self):
+        recipe = "objcopy -I binary -O elf64-x86-64 $(CURDIR)/data a.o"
+        self.check_recipe({"data": "text\n"}, "a.o", recipe)
+
+    @needs("make")
+    def test_a_makefile_takes_the_name_of_its_directory(self):
+        self.check_recipe({}, "name", "echo $(notdir $(CURDIR)) > name")

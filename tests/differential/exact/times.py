@@ -57,3 +57,61 @@ class Times(Case):
         self.outdate("out", "data")
         self.passes("make")
         self.assertEqual(self.read("out"), "new\n")
+
+    @needs("make")
+    def test_a_prerequisite_is_read_only_by_another_job(self):
+        self.checkout({
+            ".gitignore": "/one\n/two\n",
+            "shared": "old\n",
+            "Makefile": "all: one two\none:\n\tcp shared one\ntwo: shared\n\techo made > two\n",
+        })
+        self.passes("make")
+        self.prepare("rm one")
+        self.passes("make")
+        self.outdate("one", "shared")
+        self.passes("make")
+        self.prepare("make --question two")
+
+    @needs("make")
+    def test_a_job_gets_only_the_newer_prerequisites(self):
+        self.checkout({
+            ".gitignore": "/app\n",
+            "a": "one\n", "b": "TODO\n", "banned": "FIXME\n",
+            "Makefile": "app: a b\n\t! grep -f banned $?\n\tcat $^ > $@\n",
+        })
+        self.passes("make")
+        self.write({"banned": "TODO\n", "a": "two\n"})
+        self.outdate("app", "a")
+        self.passes("make")
+        self.outdate("app", "b")
+        self.assert_fails_as_bare("make")
+
+    @needs("make", "cc")
+    def test_a_flag_in_the_makefile_is_changed_back(self):
+        makefile = "test: app\n\t./app\napp: app.c\n\tcc -DSTATUS={} app.c -o app\n"
+        self.checkout({
+            ".gitignore": "/app\n",
+            "app.c": "int main(void) { return STATUS; }\n",
+            "Makefile": makefile.format(0),
+        })
+        self.passes("make test")
+        self.write({"Makefile": makefile.format(1)})
+        self.prepare("rm app")
+        self.passes("make app")
+        self.write({"Makefile": makefile.format(0)})
+        self.assert_fails_as_bare("make test")
+
+    @needs("make", "cc")
+    def test_a_source_is_changed_back_and_hits(self):
+        source = "int main(void) { return 0; }\n"
+        self.checkout({
+            ".gitignore": "/app\n/app.o\n",
+            "app.c": source,
+            "Makefile": "test: app\n\t./app\napp: app.o\n",
+        })
+        self.passes("make test")
+        for text in ["int more;\n" + source, source]:
+            self.write({"app.c": text})
+            self.outdate("app", "app.c")
+            done = self.passes("make test")
+        self.assertTrue(done.is_replayed, done)

@@ -6,7 +6,7 @@ and so must one that `touch` forces.
 
 import tempfile
 
-from .support import EVALMESH, Case, crate, needs, write
+from .support import EVALMESH, Case, crate, needs, sh, write
 
 TEST = "cargo test -q"
 READS_MODE = 'std::env::var("APP_MODE").unwrap()'
@@ -97,6 +97,55 @@ format!("{{:?}}", {READS_MODE}).parse().unwrap() }}\n""",
     def test_a_makefile_gives_a_variable_to_a_build_script(self):
         self.check_changed_file("make test", "Makefile",
                                 lambda mode: f"test:\n\tAPP_MODE={mode} {TEST}\n")
+
+    @needs("cargo", "make")
+    def test_a_makefile_puts_another_program_on_the_path_of_a_build_script(self):
+        def files(mode):
+            return crate(EXPECTS_GOOD | {
+                "build.rs": build_script("""String::from_utf8(
+std::process::Command::new("mode").output().unwrap().stdout).unwrap()"""),
+                "good/mode": sh("printf good"),
+                "bad/mode": sh("printf bad"),
+                "Makefile": f"export PATH := $(CURDIR)/{mode}:$(PATH)\ntest:\n\t{TEST}\n",
+            })
+
+        self.checkout(files("good"))
+        self.passes("make test")
+        self.write({"Makefile": files("bad")["Makefile"]})
+        self.passes("make test")
+        self.prepare("cargo clean")
+        self.assert_fails_as_bare("make test")
+
+    @needs("cargo")
+    def test_cargo_finds_other_settings_in_a_member_of_the_workspace(self):
+        self.checkout({
+            ".gitignore": "/target\n",
+            "Cargo.toml": '[workspace]\nmembers = ["app"]\n',
+            "app/Cargo.toml": '[package]\nname = "app"\n[lib]\ndoctest = false\n',
+            "app/build.rs": build_script('std::env::var("APP_MODE").unwrap_or("good".into())'),
+            "app/src/lib.rs": EXPECTS_GOOD["src/lib.rs"],
+            "app/.cargo/config.toml": mode_setting("bad"),
+        })
+        self.passes(TEST)
+        self.passes(TEST, under="env -C app")
+        self.prepare("cargo clean")
+        self.assert_fails_as_bare(TEST, under="env -C app")
+
+    @needs("cargo")
+    def test_a_test_gives_a_variable_to_an_inner_cargo(self):
+        def outer(mode):
+            return f"""#[test] fn inner() {{ assert!(std::process::Command::new(env!("CARGO"))
+.args(["test", "--target-dir", "../target/inner"]).current_dir("inner").env("APP_MODE", "{mode}")
+.status().unwrap().success()) }}\n"""
+
+        inner = {f"inner/{name}": text for name, text in MODE_CRATE.items()}
+        self.checkout(crate({"src/lib.rs": outer("good")}) | inner)
+        self.prepare("cd inner && cargo generate-lockfile")
+        self.passes(TEST)
+        self.write({"src/lib.rs": outer("bad")})
+        self.passes(TEST)
+        self.prepare("cargo clean")
+        self.assert_fails_as_bare(TEST)
 
     @needs("cargo")
     def test_the_settings_in_a_cargo_home_of_any_name_give_a_variable_to_a_build_script(self):
@@ -257,10 +306,10 @@ file(GLOB sources src/*.c)\nadd_executable(app ${sources})\n""",
         self.passes("make app S=1")
         verdict = self.shell('"$EVALMESH" ran make test', RUN=f"{EVALMESH} run")
         self.assertEqual(verdict.status, 1, verdict)
-        self.assertIn("would keep app", verdict.stdout)
+        self.assertIn("may keep app", verdict.stdout)
         done = self.observed("make test")
         self.assertEqual(done.status, 2, done)
-        self.assertIn("not replayed: its build tool would keep app", done.stderr)
+        self.assertIn("not replayed: its build tool may keep app", done.stderr)
 
     @needs("cmake", "make")
     def test_a_replay_keeps_the_options_of_cmake(self):

@@ -4,7 +4,7 @@
 //! sources then become inputs. If one is not current, the tool may have been misled by file times,
 //! and the answer is in [`Doubt`].
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use crate::commands::git;
 use crate::commands::input::{Inputs, Kind};
 use crate::commands::origins::Origin;
 use crate::commands::patterns::any_matches;
+use crate::commands::profile::Build;
 use crate::commands::settings::Settings;
 use crate::commands::watcher::{Derived, Watcher};
 
@@ -31,6 +32,10 @@ impl Watcher<'_> {
         }
         let (dirs, recipes) = (&self.question.dirs, &self.origins.recipes);
         let own_env = Environment::new(&self.question.env, &self.question.argv, dirs);
+        let (mut by_tool, mut environments_now) = (HashMap::new(), HashMap::new());
+        for unit in self.derived.values().map(|derived| derived.unit) {
+            environments_now.extend(self.environment_of(unit, &mut by_tool).map(|it| (unit, it)));
+        }
         let mut settings = Settings::new(self.question);
         let (mut checked_recipes, mut checked_sources) = (HashSet::new(), HashSet::new());
         let used: Vec<_> =
@@ -63,7 +68,7 @@ impl Watcher<'_> {
                 }
                 read.extend((source.kind == Kind::State).then_some(path));
             }
-            let now = self.processes.invoked_tool(derived.unit).map_or(&own_env, |tool| &tool.env);
+            let now = environments_now.get(&derived.unit).map_or(&own_env, |it| &**it);
             let Some(then) = self.origins.environment(recipe) else {
                 return Some(Doubt::UnknownOrigin(self.display(path)));
             };
@@ -80,7 +85,31 @@ impl Watcher<'_> {
             return Some(Doubt::Outdated { file: self.display(file), source });
         }
         let timed = used.into_iter().filter(|(_, derived)| !derived.is_in_cache);
-        self.doubt_about_targets(&timed.collect::<Vec<_>>(), read)
+        let doubt = self.doubt_about_targets(&timed.collect::<Vec<_>>(), read);
+        doubt.or_else(|| self.doubt_about_updates(read))
+    }
+
+    /// With `$?`, what a job does depends on the time that its target had, which is gone now.
+    fn doubt_about_updates(&self, read: &BTreeSet<PathBuf>) -> Option<Doubt> {
+        let existed = |path: &&PathBuf| self.was_absent.get(*path) == Some(&false);
+        let updated = self.timed.iter().filter(existed).min()?;
+        let has_word = |(text, build): (String, &Build)| {
+            // `$$?` is the status in a shell.
+            let text = text.replace("$$", "");
+            build.newer_words.iter().any(|word| text.contains(word))
+        };
+        self.scripts(read).any(has_word).then(|| Doubt::PartlyUpdated(self.display(updated)))
+    }
+
+    /// The texts of the build scripts among the files that were read, each with its tool.
+    fn scripts(&self, read: &BTreeSet<PathBuf>) -> impl Iterator<Item = (String, &Build)> {
+        let tools = self.processes.units.iter().filter_map(|unit| unit.tool.as_ref());
+        let builds: BTreeMap<_, _> = tools.map(|it| (it.profile.name(), it.build)).collect();
+        read.iter().filter_map(move |path| {
+            let name = path.file_name()?.as_encoded_bytes();
+            let build = builds.values().find(|build| any_matches(&build.scripts, name))?;
+            Some((String::from_utf8_lossy(&fs::read(path).ok()?).into_owned(), *build))
+        })
     }
 
     /// Whether the old content of a file had a part in the answer. It had none if the file was made
@@ -148,16 +177,9 @@ impl Watcher<'_> {
 
     /// The file names and patterns that the build scripts name as targets of rules with recipes.
     fn named_targets(&self, read: &BTreeSet<PathBuf>) -> HashSet<String> {
-        let tools = self.processes.units.iter().filter_map(|unit| unit.tool.as_ref());
-        let scripts: HashMap<_, _> =
-            tools.map(|it| (it.profile.name(), &it.build.scripts)).collect();
-        let is_script = |path: &&PathBuf| {
-            let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-            scripts.values().any(|patterns| any_matches(patterns, name))
-        };
         let mut targets = HashSet::new();
-        for text in read.iter().filter(is_script).filter_map(|path| fs::read(path).ok()) {
-            let text = String::from_utf8_lossy(&text).replace("\\\n", " ");
+        for (text, _) in self.scripts(read) {
+            let text = text.replace("\\\n", " ");
             for (line, next) in text.lines().zip(text.lines().skip(1).chain([""])) {
                 let has_recipe = next.starts_with(['\t', ' ']) || line.contains(';');
                 if let Some((names, _)) = line.split_once(':').filter(|_| has_recipe)

@@ -3,12 +3,12 @@
 //! Times differ between checkouts, and after each `git checkout`. So an answer depends only on
 //! this: a source that was not newer than a target is not newer now.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::commands::input::{self, Input, Inputs, Kind};
+use crate::commands::input::{self, Input, Inputs};
 use crate::commands::origins::Origin;
 use crate::commands::watcher::Watcher;
 
@@ -19,37 +19,19 @@ const SYSTEM_DIRS: [&str; 5] = ["/etc", "/lib", "/lib64", "/nix/store", "/usr"];
 type Timed<'a> = (SystemTime, &'a Path);
 
 impl Watcher<'_> {
-    /// The conditions under which make or ninja would again take their files for up to date.
+    /// The conditions under which make or ninja would again leave alone all that they have left.
     ///
     /// Nobody can know all that a job depends on, such as the goal that set its flags. So `touch`
-    /// must keep forcing a build. Each source is paired with the oldest file that was made from it.
+    /// must keep forcing a build.
     pub(super) fn time_orders(&self) -> Inputs {
-        let (dirs, recipes) = (&self.question.dirs, &self.origins.recipes);
-        let kept = |path: &Path| {
-            let derived = self.derived.get(path);
-            derived.filter(|it| !it.is_in_cache && !self.is_own_change(path))
-        };
-        let mut source_times = HashMap::new();
-        let mut oldest: HashMap<&[u8], (SystemTime, &Path)> = HashMap::new();
-        for path in self.derived.keys() {
-            let Some(Origin::Built(recipe)) = kept(path).and_then(|it| it.origin) else { continue };
-            let Some(built) = input::modified(path) else { continue };
-            for (index, (source, _)) in recipes.sources_of(recipe) {
-                let time = source_times.entry(index).or_insert_with(|| {
-                    let source = (source.kind == Kind::State).then(|| dirs.path(&source.name))?;
-                    kept(&source).and_then(|_| input::modified(&source))
-                });
-                // A newer source is no prerequisite of this file, or the tool would have built it.
-                if time.is_some_and(|time| time <= built) {
-                    let known = oldest.entry(&source.name).or_insert((built, path));
-                    *known = (*known).min((built, path));
-                }
-            }
-        }
-        let order = |(source, (_, built))| Input::order(source, &dirs.portable_name(built));
-        let orders = oldest.into_iter().map(order).chain(self.orders_for_generator());
-        let orders = orders.chain(self.orders_of_directories());
-        orders.map(|order| (order, input::of_order(false))).collect()
+        let timed: Vec<_> = self.timed_paths().collect();
+        let mut targets = self.possible_targets(&timed);
+        targets.extend(timed.iter().filter(|(_, path)| self.is_built(path)));
+        targets.sort_unstable();
+        let mut orders = self.none_newer(&timed, &targets);
+        let of_generator = self.orders_for_generator().into_iter();
+        orders.extend(of_generator.map(|order| (order, input::of_order(false))));
+        orders
     }
 
     /// The same for a generator. Any file that it has examined may be a source, and one with an
@@ -70,24 +52,11 @@ impl Watcher<'_> {
         sources.iter().filter_map(order).collect()
     }
 
-    /// A directory may be a prerequisite of any built file, though no job reads it.
-    fn orders_of_directories(&self) -> Vec<Input> {
-        let (mut built, mut others): (Vec<_>, Vec<_>) =
-            self.timed_paths().partition(|(_, path)| self.is_built(path));
-        built.sort_unstable();
-        others.retain(|(_, path)| path.is_dir());
-        self.with_next_target(&others, &built)
-    }
-
-    /// The conditions for the [possible targets](Self::possible_targets). Their content says nothing
-    /// about what they were made from, and any path that is not newer may be a prerequisite.
+    /// The same for only the [possible targets](Self::possible_targets). Nothing else shows what
+    /// they were made from, so even the exit status depends on these.
     pub(super) fn orders_of_possible_targets(&self) -> Inputs {
         let timed: Vec<_> = self.timed_paths().collect();
-        let targets = self.possible_targets(&timed);
-        // With the targets in a chain, each path needs to be compared only with the next one.
-        let chain = targets.windows(2).map(|pair| self.order(pair[0].1, pair[1].1));
-        let orders = chain.chain(self.with_next_target(&timed, &targets));
-        orders.map(|order| (order, input::of_order(false))).collect()
+        self.none_newer(&timed, &self.possible_targets(&timed))
     }
 
     /// The conditions under which the tool would again try to build a possible target. They count
@@ -126,13 +95,19 @@ impl Watcher<'_> {
         targets
     }
 
-    /// Pairs each source with the oldest of the sorted `targets` that is not older.
-    fn with_next_target(&self, sources: &[Timed<'_>], targets: &[Timed<'_>]) -> Vec<Input> {
-        let order = |(time, source): &Timed<'_>| {
-            let (_, target) = targets.get(targets.partition_point(|(other, _)| other < time))?;
-            (target != source).then(|| self.order(source, target))
-        };
-        sources.iter().filter_map(order).collect()
+    /// The conditions that no path becomes newer than one of the sorted `targets`. Any that is not
+    /// newer now may be its prerequisite, whether or not a job has read it.
+    fn none_newer(&self, paths: &[Timed<'_>], targets: &[Timed<'_>]) -> Inputs {
+        // With the targets in a chain, each path needs to be compared only with the next one.
+        let mut orders: Vec<_> =
+            targets.windows(2).map(|it| self.order(it[0].1, it[1].1)).collect();
+        for (time, path) in paths {
+            let next = targets.get(targets.partition_point(|(other, _)| other < time));
+            if let Some((_, target)) = next.filter(|(_, target)| target != path) {
+                orders.push(self.order(path, target));
+            }
+        }
+        orders.into_iter().map(|order| (order, input::of_order(false))).collect()
     }
 
     fn order(&self, source: &Path, target: &Path) -> Input {

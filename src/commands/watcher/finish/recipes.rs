@@ -5,19 +5,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::listings::Listings;
+use crate::commands::environment::Environment;
 use crate::commands::input::{Input, Kind, PROCESSOR};
 use crate::commands::origins::{Generated, Origin, RecipesBuilder};
 use crate::commands::profile::Contents;
 use crate::commands::rules::PathKind;
-use crate::commands::watcher::Watcher;
 use crate::commands::watcher::processes::{UnitId, Use};
+use crate::commands::watcher::{Exposure, Watcher};
 use crate::id::Digest;
 
 impl Watcher<'_> {
     /// The origins of the written files that a later command may ask for.
     pub(super) fn generated(&self, written: Vec<PathBuf>, listings: &Listings) -> Generated {
         let (mut generated, mut builder) = (Generated::default(), RecipesBuilder::default());
-        let mut recipes = HashMap::new();
+        let (mut recipes, mut environments) = (HashMap::new(), HashMap::new());
         for path in written {
             let kind = self.rules.kind(&path);
             let counts = matches!(kind, PathKind::Ordinary | PathKind::Cache(Contents::Built));
@@ -41,14 +42,59 @@ impl Watcher<'_> {
                         self.sources_of(*unit, listings)
                     }
                 });
-                let recipe = builder.add(tool.profile.name(), runs_own_code, sources);
-                let invoked = self.processes.invoked_tool(writers[0]).unwrap_or(tool);
-                generated.environments.push(Arc::clone(&invoked.env));
-                recipe
+                let prerequisites =
+                    writers.iter().flat_map(|it| self.prerequisites_of(*it, listings));
+                let env = self.environment_of(writers[0], &mut environments);
+                generated.environments.push(env.unwrap_or_else(|| Arc::clone(&tool.env)));
+                builder.add(
+                    tool.profile.name(),
+                    runs_own_code,
+                    sources.collect(),
+                    prerequisites.collect(),
+                )
             });
             generated.files.push((path, Origin::Built(recipe)));
         }
         Generated { recipes: builder.built, ..generated }
+    }
+
+    /// The variables that count for the files of a unit, together with the files of settings that
+    /// its tool has found from its directory. `known` has the results by the unit of that tool.
+    pub(super) fn environment_of(
+        &self,
+        unit: UnitId,
+        known: &mut HashMap<UnitId, Arc<Environment>>,
+    ) -> Option<Arc<Environment>> {
+        let (units, invoked) = (&self.processes.units, self.processes.invoked_tool(unit)?);
+        let innermost = self.processes.ancestors(unit).find(|it| units[*it].tool.is_some())?;
+        let tool = units[innermost].tool.as_ref()?;
+        // A tool also asks for the times of such files where it only lists a package.
+        let was_read = |path: &Path| {
+            self.accessed.get(path).is_some_and(|it| it.exposure == Exposure::Content)
+                && path.is_file()
+        };
+        let environment = known.entry(innermost).or_insert_with(|| {
+            let found = units[innermost].uses.iter().filter_map(|used| match used {
+                Use::Path(path) if tool.is_setting_of_folder(path) && was_read(path) => {
+                    Some(&**path)
+                }
+                _ => None,
+            });
+            Arc::new(invoked.env.with_settings(found, &self.question.dirs))
+        });
+        Some(Arc::clone(environment))
+    }
+
+    /// The files that a job has read, and whose times a tool such as `make` has asked for.
+    fn prerequisites_of(&self, unit: UnitId, listings: &Listings) -> Vec<(Input, Digest)> {
+        let units = &self.processes.units;
+        if self.timed.is_empty() || units[unit].tool.is_some() {
+            return Vec::new();
+        }
+        let job = self.subtree(unit);
+        let is_timed = |used: &&Use| matches!(used, Use::Path(it) if self.timed.contains(&**it) && it.is_file());
+        let timed = job.iter().flat_map(|unit| &units[*unit].uses).filter(is_timed);
+        timed.filter_map(|used| self.source(used, Some(&job), listings)).collect()
     }
 
     /// What a tool made a lock file from: all that it read. Nothing if that includes an older lock

@@ -145,10 +145,19 @@ impl Observer {
                     self.sockets.bind(dir.join(name).into_os_string().into_vec());
                 }
             }
-            Some(Address::Abstract(name)) if is_abstract_name_taken(&name) => {}
+            Some(Address::Abstract(name)) if is_abstract_name_taken(&name) => {
+                if !self.sockets.has_bound(&name) {
+                    sink.on_untracked(Untracked::Socket);
+                }
+            }
             Some(Address::Abstract(name)) => self.sockets.bind(name),
-            // Others can find a fixed port, and a UDP server never calls `accept`.
-            Some(Address::Internet(_, 1..)) => self.sockets.mark_as_server(),
+            Some(Address::Internet(_, port @ 1..)) => {
+                // Others can find a fixed port, and a UDP server never calls `accept`.
+                self.sockets.mark_as_server();
+                let (pid, fd) = (notification.pid, int_arg(notification.args[0]));
+                let is_taken = self.sockets.is_port_of_others(pid, fd, port);
+                sink.on_untracked(if is_taken { Untracked::Network } else { Untracked::FixedPort });
+            }
             Some(Address::Other) => sink.on_untracked(Untracked::Network),
             None | Some(Address::Internet(..) | Address::None | Address::Netlink) => {}
         }

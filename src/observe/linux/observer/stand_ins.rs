@@ -27,12 +27,16 @@ impl Observer {
         let mut errno = None;
         member.role = match std::mem::take(&mut member.role) {
             Role::Wanted(program)
-                if redirect::to_stand_in(listener, notification, &program).is_some() =>
+                if !self.has_sandbox
+                    && redirect::to_stand_in(listener, notification, &program).is_some() =>
             {
                 errno = Some(libc::ENOSYS);
                 Role::Redirected
             }
-            _ if mailbox::is_bell(notification) && redirect::shares_surroundings(pid) => {
+            role if mailbox::is_bell(notification)
+                && (matches!(role, Role::Redirected | Role::StandIn) || !self.has_sandbox)
+                && redirect::shares_surroundings(pid) =>
+            {
                 mailbox::serve(notification, &self.inherited, sink);
                 Role::StandIn
             }

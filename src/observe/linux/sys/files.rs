@@ -1,10 +1,10 @@
 //! Tells whether a file is mounted or open. For the latter it asks for a *lease* on the file, and
 //! gives that back at once.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use crate::observe::Opened;
@@ -41,6 +41,20 @@ pub(in crate::observe) fn is_open(path: &Path, how: Opened) -> bool {
         u64::try_from(it.f_type).is_ok_and(|kind| NETWORK_FILE_SYSTEMS.contains(&kind))
     };
     error.kind() == io::ErrorKind::WouldBlock && !rustix::fs::fstatfs(&file).is_ok_and(is_remote)
+}
+
+/// See [`crate::observe::is_running`].
+pub(in crate::observe) fn is_running(path: &Path) -> bool {
+    let Ok(file) = fs::metadata(path) else { return false };
+    let runs_it = |process: fs::DirEntry| {
+        fs::metadata(process.path().join("exe"))
+            .is_ok_and(|it| (it.dev(), it.ino()) == (file.dev(), file.ino()))
+    };
+    // The first tests are cheap, and nearly always fail.
+    file.is_file()
+        && file.mode() & 0o111 != 0
+        && is_open(path, Opened::AtAll)
+        && fs::read_dir("/proc").into_iter().flatten().flatten().any(runs_it)
 }
 
 #[cfg(test)]
