@@ -223,7 +223,7 @@ fn parents_of_neighbors(
     let mut seen = HashSet::new();
     for input in inputs.keys().filter(|it| it.kind == Kind::State && it.name.starts_with(b"../")) {
         let levels = input.name.chunks(3).take_while(|step| step == b"../").count();
-        let (steps, below) = input.name.split_at(3 * levels);
+        let below = &input.name[3 * levels..];
         let name = below.split(|byte| *byte == b'/').next().unwrap_or_default();
         let Some(parent) = dirs.workspace.ancestors().nth(levels) else { continue };
         let path = [parent.as_os_str().as_encoded_bytes(), b"/", name].concat();
@@ -231,7 +231,7 @@ fn parents_of_neighbors(
             let streams = printed.to_streams(dirs);
             streams.iter().any(|stream| memmem::find(stream, &path).is_some())
         };
-        let tie = Input::new(Kind::Machine, [input::PARENT.as_bytes(), steps].concat());
+        let tie = Input::parent(levels);
         if !parents.contains_key(&tie) && (has_files || seen.insert(path.clone()) && is_printed()) {
             parents.extend([tie.now(dirs)]);
         }

@@ -80,6 +80,9 @@ impl Given {
                 given.absolute.extend(named);
             } else {
                 given.as_data.extend(named);
+                if locations::level_of_parent_in(arg.as_bytes(), dirs).is_some() {
+                    given.as_data.insert(Location::Workspace);
+                }
             }
         }
         for (_, value) in env.iter().filter(|(it, _)| !NO_SOURCE_PATHS.iter().any(|no| it == no)) {

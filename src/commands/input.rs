@@ -79,7 +79,7 @@ pub(super) const IGNORED_SIGNALS: &str = "the set of ignored signals";
 /// Followed by a path below `/proc/sys`.
 pub(super) const KERNEL_SETTING: &str = "the kernel's setting ";
 /// Followed by `../` for each level above the workspace.
-pub(super) const PARENT: &str = "the path of ";
+const PARENT: &str = "the path of ";
 /// Followed by the portable name of a file; see [`locations::named_parents`].
 pub(super) const NAMED_PARENTS: &str = "what applies to this folder in ";
 /// Stands between two paths, neither of which can have two slashes in a row.
@@ -106,6 +106,11 @@ impl Input {
     /// The input that ties an answer to where a directory is.
     pub(super) fn location(location: Location) -> Self {
         Self::new(Kind::Machine, if location == Location::Home { HOME } else { WORKSPACE })
+    }
+
+    /// The input that ties an answer to the directory so many levels above the workspace.
+    pub(super) fn parent(levels: usize) -> Self {
+        Self::new(Kind::Machine, [PARENT, &"../".repeat(levels)].concat())
     }
 
     /// The reverse of [`Self::location`].

@@ -160,7 +160,30 @@ pub(super) fn has_embedded_workspace(piece: &[u8], dirs: &BaseDirs) -> bool {
 pub(super) fn has_workspace_as_symbol(text: &[u8], dirs: &BaseDirs) -> bool {
     let Some(path) = Location::Workspace.path(dirs).filter(|it| is_deep(it)) else { return false };
     let symbol = path.iter().map(|byte| if byte.is_ascii_alphanumeric() { *byte } else { b'_' });
-    memchr::memmem::find(text, &symbol.collect::<Vec<_>>()).is_some()
+    let symbol: Vec<_> = symbol.collect();
+    [symbol.to_ascii_uppercase(), symbol].iter().any(|it| memchr::memmem::find(text, it).is_some())
+}
+
+/// How many levels above the workspace the nearest directory is whose path a text has, other than
+/// on the way to the workspace. `$(abspath ../data)` gives such a path without any access.
+pub(super) fn level_of_parent_in(text: &[u8], dirs: &BaseDirs) -> Option<usize> {
+    let mut child = dirs.workspace.as_os_str().as_encoded_bytes();
+    for (level, dir) in dirs.workspace.ancestors().enumerate().skip(1) {
+        let path = dir.as_os_str().as_encoded_bytes();
+        if !is_deep(path) || dirs.home.as_ref().is_some_and(|home| home.starts_with(dir)) {
+            break;
+        }
+        let is_named = |at: usize| {
+            let leads_on =
+                text[at..].strip_prefix(child).is_some_and(|it| !continues_file_name(it));
+            !leads_on && !continues_file_name(&text[at + path.len()..])
+        };
+        if memchr::memmem::find_iter(text, path).any(is_named) {
+            return Some(level);
+        }
+        child = path;
+    }
+    None
 }
 
 /// Whether a path has too many parts to be in a text by chance.
@@ -219,6 +242,14 @@ mod tests {
         assert_eq!(named("[includeIf \"gitdir:~/work/\"]"), b"/me/work\0");
         assert_eq!(named("gitdir:/me/work/app/.git"), b"/me/work/app\0");
         assert_eq!(named("/me/work/other /me/work/app-2 https://a.org/me /"), b"");
+    }
+
+    #[test]
+    fn a_parent_is_not_found_on_the_way_to_the_workspace() {
+        let dirs = BaseDirs { workspace: "/srv/ci/one/app".into(), home: Some("/me".into()) };
+        let texts = ["/srv/ci/one/app/a.c", "/srv/ci/one/app-data", "/srv/ci/two", "/srv/other"];
+        let levels = texts.map(|text| level_of_parent_in(text.as_bytes(), &dirs));
+        assert_eq!(levels, [None, Some(1), Some(2), None]);
     }
 
     fn marked(text: &str) -> String {

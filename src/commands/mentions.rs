@@ -4,6 +4,7 @@
 //! for an answer where its text betrays them.
 
 use std::collections::{BTreeSet, HashMap};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
@@ -72,47 +73,31 @@ pub(super) fn find(
     written: &[&[u8]],
 ) -> Result<Mentions, Unrecordable> {
     let (dirs, line) = (&question.dirs, question.line());
+    let printed_locations: BTreeSet<_> =
+        printed.pieces.iter().filter_map(|it| it.location).collect();
     let pieces: Vec<_> = printed.iter().filter(|(piece, _)| piece.location.is_none()).collect();
     let mut produced: Vec<&[u8]> = pieces.iter().map(|(_, bytes)| &bytes[..]).collect();
     let (mut found, mut for_replay) = (BTreeSet::new(), BTreeSet::new());
-    // Only in the messages of a check or a build is a path known to be that of the checkout.
-    let profiles = question.project.profiles().of_line(&question.argv);
-    let is_message = match question.part_kind() {
-        Some(PartKind::Compiler) => true,
-        Some(PartKind::Test | PartKind::Script) => false,
-        Some(PartKind::Command) | None => {
-            question.is_check || profiles.iter().any(|(it, _)| it.build.is_some())
-        }
-    } && printed.streams.iter().all(|stream| memchr::memchr(0, stream).is_none());
-    let printed_locations: BTreeSet<_> =
-        printed.pieces.iter().filter_map(|it| it.location).collect();
-    for_replay.extend(printed_locations.iter().filter(|_| !is_message).copied());
-    let is_embedded = produced.iter().any(|piece| locations::has_embedded_workspace(piece, dirs));
-    for_replay.extend(is_embedded.then_some(Location::Workspace));
+    if !is_message(question, printed) {
+        for_replay.extend(printed_locations.iter().copied().map(Input::location));
+        let levels =
+            printed.streams.iter().filter_map(|it| locations::level_of_parent_in(it, dirs));
+        for_replay.extend(levels.map(Input::parent));
+    }
+    if produced.iter().any(|piece| locations::has_embedded_workspace(piece, dirs)) {
+        for_replay.insert(Input::location(Location::Workspace));
+    }
     for text in written {
-        for (range, location) in locations::split(text, dirs) {
-            for_replay.extend(location);
-            produced.extend(location.is_none().then(|| &text[range]));
-        }
-        // Binary files need not set a path apart from what precedes it.
-        let contains =
-            |it: &Location| it.path(dirs).is_some_and(|it| memmem::find(text, it).is_some());
-        for_replay.extend([Location::Workspace, Location::Home].into_iter().filter(contains));
-        for_replay
-            .extend(locations::has_workspace_as_symbol(text, dirs).then_some(Location::Workspace));
+        for_replay.extend(paths_in_file(text, dirs));
+        let pieces = locations::split(text, dirs).into_iter();
+        produced.extend(pieces.filter(|(_, it)| it.is_none()).map(|(range, _)| &text[range]));
     }
     let streams = printed.streams.iter().map(|stream| &stream[..]);
     let shared: Vec<_> = streams.chain(written.iter().copied()).chain([line.as_bytes()]).collect();
     reject_secrets(question, &shared)?;
 
     let mut names = Names::new(question, observed);
-    names.add_variables(line.as_bytes());
-    names.add_files(line.as_bytes());
-    if locations::spells_workspace(line.as_bytes(), &question.cwd, dirs)
-        || asks_for_folder_name(line.as_bytes())
-    {
-        found.insert(Input::location(Location::Workspace));
-    }
+    found.extend(names.add_own_text(&question.cwd.join("command line"), line.as_bytes()));
     // `env` prints the names of variables whose values are too short to be found.
     for text in &printed.streams {
         text.split(|byte| *byte == b'\n').for_each(|line| names.add_assigned(line));
@@ -126,6 +111,13 @@ pub(super) fn find(
         _ => {
             found.extend(names.add_read_files(observed, &printed_locations));
             found.extend(named_outside(&observed.read_outside, dirs));
+            // It can only have got that from the path.
+            if names
+                .unexplained_name
+                .is_some_and(|name| produced.iter().any(|it| has_word(it, name)))
+            {
+                for_replay.insert(Input::location(Location::Workspace));
+            }
         }
     }
     // No search of machine code is reliable: it may compute a name, or have a path in pieces.
@@ -133,7 +125,7 @@ pub(super) fn find(
         found.insert(Input::new(Kind::Variable, ALL_VARIABLES));
         names.probed.clear();
         if question.cwd.starts_with(&dirs.workspace) {
-            for_replay.extend(Location::ALL);
+            for_replay.extend(Location::ALL.map(Input::location));
         }
     }
     found.extend(names.variables.iter().map(|name| Input::new(Kind::Variable, name)));
@@ -141,9 +133,42 @@ pub(super) fn find(
     found.extend(search_path_in(&observed.inputs, &shared[..shared.len() - 1]));
     Ok(Mentions {
         inputs: found.into_iter().map(|input| input.now(dirs)).collect(),
-        for_replay: for_replay.into_iter().map(|it| Input::location(it).now(dirs)).collect(),
+        for_replay: for_replay.into_iter().map(|input| input.now(dirs)).collect(),
         only_probed: names.probed.into_values().flatten().collect(),
     })
+}
+
+/// Only in the messages of a check or a build is a path known to be that of the checkout.
+fn is_message(question: &Question, printed: &Printed) -> bool {
+    let is_of_tool = match question.part_kind() {
+        Some(PartKind::Compiler) => true,
+        Some(PartKind::Test | PartKind::Script) => false,
+        Some(PartKind::Command) | None => {
+            let profiles = question.project.profiles().of_line(&question.argv);
+            question.is_check || profiles.iter().any(|(it, _)| it.build.is_some())
+        }
+    };
+    is_of_tool && printed.streams.iter().all(|stream| memchr::memchr(0, stream).is_none())
+}
+
+/// The inputs for the paths in written files. Binary files need not set a path apart from what
+/// precedes it.
+fn paths_in_file(text: &[u8], dirs: &BaseDirs) -> Vec<Input> {
+    let contains = |it: &Location| it.path(dirs).is_some_and(|it| memmem::find(text, it).is_some());
+    let mut found: Vec<_> =
+        Location::ALL.into_iter().filter(contains).map(Input::location).collect();
+    if contains(&Location::Workspace) || locations::has_workspace_as_symbol(text, dirs) {
+        // After `cd` through a symlink, a shell gives the same checkout another path.
+        found.extend([Input::location(Location::Workspace), Input::new(Kind::Variable, "PWD")]);
+    }
+    found.extend(locations::level_of_parent_in(text, dirs).map(Input::parent));
+    found
+}
+
+fn has_word(text: &[u8], word: &[u8]) -> bool {
+    let is_edge = |at: Option<&u8>| at.is_none_or(|byte| !byte.is_ascii_alphanumeric());
+    memmem::find_iter(text, word)
+        .any(|at| is_edge(text[..at].last()) && is_edge(text.get(at + word.len())))
 }
 
 /// The variables that a compiler has asked for, whether they were set or not. rustc names them in
@@ -167,6 +192,8 @@ struct Names<'a> {
     question: &'a Question,
     measuring_words: &'a [String],
     variables: BTreeSet<String>,
+    /// The name of the workspace, until it is found in an argument or in a file of the project.
+    unexplained_name: Option<&'a [u8]>,
     /// The probed files that nothing has named so far, by the longest word in their names.
     probed: HashMap<Vec<u8>, Vec<PathBuf>>,
 }
@@ -180,7 +207,9 @@ impl<'a> Names<'a> {
             probed.entry(word.to_owned()).or_default().push(path.clone());
         }
         let measuring_words = &observed.measuring_words;
-        Self { question, measuring_words, variables: BTreeSet::new(), probed }
+        let name = question.dirs.workspace.file_name().map(OsStr::as_encoded_bytes);
+        let unexplained_name = name.filter(|name| name.len() >= MIN_NAME_LEN);
+        Self { question, measuring_words, variables: BTreeSet::new(), unexplained_name, probed }
     }
 
     /// Searches the project's files that the command read. Returns the inputs that are no names.
@@ -229,6 +258,8 @@ impl<'a> Names<'a> {
 
     /// Searches a text of the project. Returns the input for where it is, if that counts.
     fn add_own_text(&mut self, path: &Path, text: &[u8]) -> Option<Input> {
+        let relative = self.question.dirs.portable_name(path);
+        self.unexplained_name.take_if(|name| has_word(text, name) || has_word(&relative, name));
         self.add_variables(text);
         // Settings name a `README.md` without asking for its size.
         if !is_setting(path) {
@@ -336,16 +367,31 @@ fn file_names(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split(|byte| !byte.is_ascii_alphanumeric() && !b"_.-".contains(byte))
 }
 
-/// Whether code takes the name of the current directory, as in `$(notdir $(CURDIR))`. Outputs are
-/// not searched for that name, because most have it for other reasons.
+/// Whether code takes the name of its directory, as in `$(notdir $(CURDIR))`. The outputs do not
+/// show that if the project has the same name.
 fn asks_for_folder_name(code: &[u8]) -> bool {
-    const DIRECTORIES: [&str; 5] = ["CURDIR", "PWD", "pwd", "cwd", "getcwd"];
-    ["notdir", "basename"].into_iter().flat_map(|it| memmem::find_iter(code, it)).any(|at| {
-        let argument = variables::words(&code[at..])
-            .skip(1)
-            .find(|it| !["shell", "os", "process"].contains(it));
-        argument.is_some_and(|word| DIRECTORIES.contains(&word))
-    })
+    const IDIOMS: [&str; 5] = [
+        "PWD##*/",
+        "/, ,$(CURDIR)",
+        "pwd | xargs basename",
+        "notdir $(abspath .)",
+        "notdir $(realpath .)",
+    ];
+    const DIRECTORIES: [&str; 6] = ["CURDIR", "MAKEFILE_LIST", "PWD", "pwd", "cwd", "getcwd"];
+    const ON_THE_WAY: [&str; 8] =
+        ["shell", "os", "process", "patsubst", "dir", "abspath", "realpath", "lastword"];
+    let takes_directory = |at: usize| {
+        let statement = code[at..].split(|byte| b";\n".contains(byte)).next().unwrap_or_default();
+        let mut arguments = variables::words(statement).skip(1);
+        arguments
+            .find(|word| !ON_THE_WAY.contains(word))
+            .is_some_and(|it| DIRECTORIES.contains(&it))
+    };
+    IDIOMS.iter().any(|idiom| memmem::find(code, idiom.as_bytes()).is_some())
+        || ["notdir", "basename"]
+            .iter()
+            .flat_map(|it| memmem::find_iter(code, it))
+            .any(takes_directory)
 }
 
 /// Whether code reads the `PATH` for more than to extend it, which names it twice in a line.
@@ -379,15 +425,10 @@ fn search_path_in(inputs: &Inputs, texts: &[&[u8]]) -> Vec<Input> {
 /// The ambient variables and properties of the machine whose values occur in these texts.
 fn values_in(question: &Question, texts: &[&[u8]]) -> Vec<Input> {
     let occurs = |value: &[u8], may_be_short: bool| {
-        let finder = memmem::Finder::new(value);
-        let occurs_in = |text: &&[u8]| {
-            let is_edge = |at: Option<&u8>| at.is_none_or(|byte| !byte.is_ascii_alphanumeric());
-            let is_word =
-                |at: usize| is_edge(text[..at].last()) && is_edge(text.get(at + value.len()));
-            finder.find_iter(text).any(|at| value.len() >= MIN_VALUE_LEN || is_word(at))
-        };
-        (value.len() >= MIN_VALUE_LEN || may_be_short && !value.is_empty())
-            && texts.iter().any(occurs_in)
+        if value.len() >= MIN_VALUE_LEN {
+            return texts.iter().any(|text| memmem::find(text, value).is_some());
+        }
+        may_be_short && !value.is_empty() && texts.iter().any(|text| has_word(text, value))
     };
     let mut found = Vec::new();
     for (name, value) in &question.env {

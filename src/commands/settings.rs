@@ -79,8 +79,7 @@ impl<'a> Settings<'a> {
         };
         changed.into_iter().find(|name| {
             is_in_cache
-                && made_by.runs_own_code
-                && (Environment::is_setting(name) || !is_harmless(name))
+                && (Environment::is_setting(name) || made_by.runs_own_code && !is_harmless(name))
                 || builds.iter().any(|build| any_matches(&build.variables, name))
                 || profiles.iter().any(|it| it.compiles && any_matches(&it.variables, name))
                 || scripts.iter().any(|script| self.words[script].contains(*name))

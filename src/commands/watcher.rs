@@ -178,6 +178,8 @@ struct Listing {
     is_lenient: bool,
     /// Whether the type of its entry `.git` counts for one of the programs that listed it.
     tells_git: bool,
+    /// The same for the caches of tools among its entries.
+    tells_caches: bool,
 }
 
 /// A path that the command changed.

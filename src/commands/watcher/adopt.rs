@@ -85,7 +85,7 @@ impl<'a> Watcher<'a> {
                 }
             } else if let Some(paths) = input.as_order(&self.question.dirs) {
                 if !paths.iter().any(|path| self.is_own_change(path)) {
-                    self.replay_inputs.insert(input.clone(), input::of_order(false));
+                    self.add_other_input(input.clone());
                 }
             } else if input.kind == Kind::Machine && [HOST_NAME, KERNEL].contains(&&*name) {
                 self.add_other_input(input.clone());

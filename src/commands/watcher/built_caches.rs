@@ -66,6 +66,9 @@ impl Watcher<'_> {
         if is_source || is_read && !by_tool && !compiles {
             self.processes.add_use(|| Use::Built(path.into()));
         }
+        if by_other && !self.built_caches.is_intermediate(path) && !exists(path) {
+            self.processes.add_use(|| Use::Missing(path.into()));
+        }
 
         let paths = &mut self.built_caches.paths;
         if !paths.contains_key(path) {

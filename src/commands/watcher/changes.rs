@@ -235,6 +235,13 @@ impl Watcher<'_> {
         if let Some(dir) = path.parent().filter(|_| kind == PathKind::Cache(Contents::Built)) {
             self.note_look(dir, Exposure::Metadata);
         }
+        if matches!(kind, PathKind::Ordinary | PathKind::Temporary) {
+            self.processes.add_change(path);
+        }
+        // A replay restores this file, even if it was compiled for a check.
+        self.builds_outside_checks |= kind == PathKind::Ordinary
+            && self.processes.traits().compiler.is_some()
+            && !self.rules.is_download(path);
         if kind == PathKind::Ignored || self.was_absent.contains_key(path) {
             return;
         }

@@ -113,7 +113,7 @@ impl Watcher<'_> {
         self.add_listed_changes(&mut inputs);
         inputs.extend(self.other_inputs.clone());
         inputs.extend(self.expected_in_caches());
-        inputs.extend(self.orders_of_possible_targets());
+        inputs.extend(self.time_orders());
         self.add_surroundings(&mut inputs);
         self.loosen_lock_files(&mut inputs, &mut changes);
         let was_read = self.accessed.iter().filter(|(_, it)| it.exposure == Exposure::Content);
@@ -125,7 +125,6 @@ impl Watcher<'_> {
         let doubt = foreign.map(|path| Doubt::OtherCheckout(path.display().to_string())).or(doubt);
         let mut left = self.left_behind(&written, doubt.is_some());
         left.extend(self.replay_inputs.clone());
-        left.extend(self.time_orders());
         if doubt.is_some() {
             self.add_times(&mut inputs);
         }

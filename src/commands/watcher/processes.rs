@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::FastMap;
 use crate::commands::environment::Environment;
 use crate::commands::part::{PartKind, PartRule};
 use crate::commands::patterns::any_matches;
@@ -54,6 +55,8 @@ pub(super) struct Unit<'a> {
     known_uses: HashSet<Use, foldhash::fast::RandomState>,
     /// How many uses its parent had when it began.
     pub(super) began_after: usize,
+    /// How many changes the command had made when it began.
+    changes_before: u64,
     /// Whether it or a unit below it has changed a file.
     pub(super) has_written: bool,
     /// Whether it or a unit below it has used something that cannot be tracked.
@@ -91,10 +94,18 @@ impl Tool<'_> {
 pub(super) enum Use {
     /// A file in the cache of a build tool.
     Built(Box<Path>),
+    /// A path in such a cache at which a build script found nothing.
+    Missing(Box<Path>),
     Path(Rc<Path>),
     Listing(Rc<Path>),
     Program(Rc<OsStr>),
     Processor,
+}
+
+struct LastChange {
+    /// How many changes came before it.
+    number: u64,
+    unit: UnitId,
 }
 
 pub(super) struct Processes<'a> {
@@ -108,6 +119,10 @@ pub(super) struct Processes<'a> {
     pub(super) units: Vec<Unit<'a>>,
     /// The newest job for each folder in which its tool stores its output; see `job_folder`.
     job_folders: HashMap<PathBuf, UnitId>,
+    /// How many changes the command has made.
+    changes: u64,
+    /// The last change of each path, once a build tool has started.
+    last_changes: FastMap<PathBuf, LastChange>,
     /// The first argument that forbids a replay.
     pub(super) always_runs: Option<String>,
 }
@@ -124,6 +139,8 @@ impl<'a> Processes<'a> {
             root,
             units: vec![Unit::default()],
             job_folders: HashMap::new(),
+            changes: 0,
+            last_changes: FastMap::default(),
             always_runs: None,
         }
     }
@@ -173,6 +190,11 @@ impl<'a> Processes<'a> {
         self.ancestors(unit).filter_map(|unit| self.units[unit].tool.as_ref())
     }
 
+    /// The unit of the first of these.
+    pub(super) fn innermost_tool(&self, unit: UnitId) -> Option<UnitId> {
+        self.ancestors(unit).find(|unit| self.units[*unit].tool.is_some())
+    }
+
     /// The tool whose variables count for the files of a unit. That is the outermost one, which may
     /// skip the others. But a tool with a cache decides by itself, whoever has started it, and so does
     /// one that a test has started.
@@ -204,6 +226,27 @@ impl<'a> Processes<'a> {
         for unit in self.ancestors(self.unit()).collect::<Vec<_>>() {
             self.units[unit].is_tainted = true;
         }
+    }
+
+    /// Notes that the current process changes a path.
+    pub(super) fn add_change(&mut self, path: &Path) {
+        if self.has_build_tool() {
+            let change = LastChange { number: self.changes, unit: self.unit() };
+            self.last_changes.insert(path.to_owned(), change);
+            self.changes += 1;
+        }
+    }
+
+    /// Whether a path was changed last by a unit or one below it.
+    pub(super) fn is_changed_within(&self, path: &Path, unit: UnitId) -> bool {
+        self.last_changes.get(path).is_some_and(|it| self.ancestors(it.unit).any(|it| it == unit))
+    }
+
+    /// Whether others have changed a path since a unit began, so that it may have seen another
+    /// state than the present one.
+    pub(super) fn is_changed_since(&self, path: &Path, unit: UnitId) -> bool {
+        let is_later = |change: &LastChange| change.number >= self.units[unit].changes_before;
+        self.last_changes.get(path).is_some_and(is_later) && !self.is_changed_within(path, unit)
     }
 
     /// Notes that the current process writes a file. Returns the unit whose output that is.
@@ -273,7 +316,14 @@ impl<'a> Processes<'a> {
     fn add_unit(&mut self, parent: UnitId, tool: Option<Tool<'a>>) -> UnitId {
         let (id, began_after) = (self.units.len(), self.units[parent].uses.len());
         self.units[parent].children.push(id);
-        self.units.push(Unit { parent: Some(parent), tool, began_after, ..Unit::default() });
+        let changes_before = self.changes;
+        self.units.push(Unit {
+            parent: Some(parent),
+            tool,
+            began_after,
+            changes_before,
+            ..Unit::default()
+        });
         id
     }
 }

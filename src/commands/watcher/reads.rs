@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::bytecode::{self, Bytecode};
-use super::processes::Use;
+use super::processes::{ROOT, Use};
 use super::versions::{self, Version};
 use super::{AccessedPath, Derived, Exposure, Listing, Watcher, fingerprint};
 use crate::commands::input::{Input, Kind};
@@ -225,8 +225,7 @@ impl Watcher<'_> {
         self.track_access(dir, Exposure::Metadata);
         self.note_listing_in_cache(dir);
         let mut searched = self.question.part.iter().flat_map(|part| &part.searched_dirs);
-        if self.is_new(dir)
-            || searched.any(|it| it == dir)
+        if searched.any(|it| it == dir)
             || matches!(self.kind(dir), PathKind::Ignored | PathKind::Cache(_))
         {
             return;
@@ -234,16 +233,24 @@ impl Watcher<'_> {
         if self.processes.tool().is_none() {
             self.processes.add_use(|| Use::Listing(dir.into()));
         }
+        if self.is_new(dir) {
+            return;
+        }
         let traits = self.processes.traits();
         let (is_lenient, tells_git) = (traits.overwrites_outputs, traits.git == GitUse::Input);
+        // A program such as `ls` or `find` shows a cache like any other entry.
+        let is_tool = traits.profiles.iter().any(|profile| !profile.caches.is_empty());
+        let tells_caches =
+            !(is_tool || is_lenient || self.is_in_check() || self.processes.unit() != ROOT);
         if let Some(listed) = self.listed.get_mut(dir) {
+            listed.tells_caches |= tells_caches;
             listed.is_lenient &= is_lenient;
             listed.tells_git |= tells_git;
             self.check_listing(dir);
         } else {
             let stamp = versions::stamp_of(dir);
             if let Ok(entries) = state::list(dir) {
-                let listing = Listing { entries, stamp, is_lenient, tells_git };
+                let listing = Listing { entries, stamp, is_lenient, tells_git, tells_caches };
                 self.listed.insert(dir.to_owned(), listing);
             }
         }

@@ -83,13 +83,13 @@ pub(super) fn to_stand_in(
     memory.write_all_at(&data, at(0)).ok()
 }
 
-/// Whether paths and permissions mean the same to a process as to this one.
+/// Whether paths, permissions and the host name mean the same to a process as to this one.
 pub(super) fn shares_surroundings(pid: u32) -> bool {
     let is_shared = |entry: &str| {
         read_proc_link(pid, entry).ok() == read_proc_link(std::process::id(), entry).ok()
     };
     let owner = fs::metadata(format!("/proc/{pid}")).map(|it| it.uid());
-    ["root", "ns/mnt", "ns/user"].into_iter().all(is_shared)
+    ["root", "ns/mnt", "ns/user", "ns/uts"].into_iter().all(is_shared)
         && owner.is_ok_and(|owner| owner == rustix::process::geteuid().as_raw())
 }
 

@@ -11,6 +11,7 @@ from .outside import Outside
 from .paths import Paths
 from .processes import Processes
 from .runners import Runners
+from .sources import Sources
 from .target import Target
 from .times import Times
 from .variables import Variables
@@ -18,6 +19,6 @@ from .warm import WarmBuilds
 from .writers import Writers
 
 __all__ = [
-    "Flags", "Hosts", "Neighbors", "Outside", "Paths", "Processes", "Runners", "Target", "Times",
-    "Variables", "WarmBuilds", "Writers",
+    "Flags", "Hosts", "Neighbors", "Outside", "Paths", "Processes", "Runners", "Sources", "Target",
+    "Times", "Variables", "WarmBuilds", "Writers",
 ]

@@ -69,3 +69,12 @@ class Hosts(Case):
         self.passes("./job")
         self.prepare("rm a.o")
         self.assert_fails_as_bare(f"{FILTERED} no-writes ./job")
+
+    @needs("root", "unshare", "hostname")
+    def test_a_nested_run_has_a_host_name_of_its_own(self):
+        self.checkout({"job": bash(
+            "for name in alpha beta; do",
+            '    unshare --uts sh -c "hostname $name; $RUN hostname"',
+            "done",
+        )})
+        self.assertEqual(self.passes("./job").stdout, "alpha\nbeta\n")

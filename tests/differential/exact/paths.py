@@ -267,3 +267,37 @@ unsigned id = type_id<decltype(lambda)>();\n"""
     @needs("make")
     def test_a_makefile_takes_the_name_of_its_directory(self):
         self.check_recipe({}, "name", "echo $(notdir $(CURDIR)) > name")
+
+    @needs("make")
+    def test_a_script_takes_the_name_of_its_directory_in_an_unknown_way(self):
+        files = {"title": "", "Makefile": "name:\n\tpwd | sed 's,.*/,,' > name\n"}
+        self.check_second_checkout(files, "make", "name")
+
+    @needs("make")
+    def test_a_path_becomes_a_symbol_in_capitals(self):
+        self.check_recipe({}, "guard", "pwd | tr -c 'a-zA-Z0-9\\n' _ | tr a-z A-Z > guard")
+
+    @needs("make", "cc")
+    def test_a_program_has_the_path_of_a_directory_beside_the_checkout(self):
+        files = {
+            "a.c": "int puts(const char *);\nint main(void) { puts(DATA); }\n",
+            "Makefile": """app:\n\tcc '-DDATA="$(abspath ../data)"' a.c -o app\n""",
+        }
+        for area in ["one", "two"]:
+            self.checkout(files, f"{area}/project")
+            self.assert_builds_as_bare("make -s", "app")
+
+    @needs("make", "cc")
+    def test_a_check_compiles_the_length_of_its_path_into_text(self):
+        files = {
+            "a.c": "int length = sizeof __FILE__;\n",
+            "Makefile": "check:\n\tcc -S $(CURDIR)/a.c\n",
+        }
+        self.check_second_checkout(files, "make check", "a.s")
+
+    def test_a_checkout_is_entered_through_a_symbolic_link(self):
+        self.checkout({"job": sh("pwd > where")})
+        self.passes("./job")
+        self.prepare("rm where; ln -s first ../link")
+        self.passes("./job", PWD=f"{self.base}/link")
+        self.assertEqual(self.read("where"), f"{self.base}/link\n")

@@ -115,3 +115,16 @@ class Times(Case):
             self.outdate("app", "app.c")
             done = self.passes("make test")
         self.assertTrue(done.is_replayed, done)
+
+    @needs("make", "cc")
+    def test_ran_is_not_green_once_a_build_of_another_goal_is_outdated(self):
+        self.checkout({
+            ".gitignore": "/app\n",
+            "app.c": "int main(void) { return STATUS; }\n",
+            "Makefile": "S = 1\ntest: app\n\t./app\ndebug: S = 0\ndebug: app\n"
+                        "app: app.c\n\tcc -DSTATUS=$(S) app.c -o app\n",
+        })
+        self.prepare('"$EVALMESH" run make debug && "$EVALMESH" run make test')
+        self.prepare('"$EVALMESH" ran make test')
+        self.outdate("app", "app.c")
+        self.assertEqual(self.shell('"$EVALMESH" ran make test').status, 1)

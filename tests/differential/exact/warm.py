@@ -122,7 +122,8 @@ std::process::Command::new("mode").output().unwrap().stdout).unwrap()"""),
             ".gitignore": "/target\n",
             "Cargo.toml": '[workspace]\nmembers = ["app"]\n',
             "app/Cargo.toml": '[package]\nname = "app"\n[lib]\ndoctest = false\n',
-            "app/build.rs": build_script('std::env::var("APP_MODE").unwrap_or("good".into())'),
+            "app/build.rs": build_script('std::env::var("APP_MODE").unwrap_or("good".into())')
+            .replace("file!()", '"build.rs"'),
             "app/src/lib.rs": EXPECTS_GOOD["src/lib.rs"],
             "app/.cargo/config.toml": mode_setting("bad"),
         })

@@ -55,10 +55,14 @@ impl Watcher<'_> {
             }
             let sources = recipes.sources_of(recipe);
             for (_, (source, then)) in sources.filter(|(index, _)| checked_sources.insert(*index)) {
-                if source.fingerprint(dirs) != *then {
+                let path = dirs.path(&source.name);
+                // A script may have patched it while the tool ran.
+                let tool = self.processes.innermost_tool(derived.unit);
+                let was_other = source.kind == Kind::State
+                    && tool.is_some_and(|it| self.processes.is_changed_since(&path, it));
+                if was_other || source.fingerprint(dirs) != *then {
                     return outdated(source.to_root(*then).name.replace('\0', " without "));
                 }
-                let path = dirs.path(&source.name);
                 // The command builds it where it is missing, and has checked its origin too.
                 if source.is_path() && self.built_caches.is_intermediate(&path) {
                     continue;

@@ -27,7 +27,9 @@ impl Watcher<'_> {
         let is_replaced = |dir: &Path| self.is_own_change(dir) && self.rules.is_disposable(dir);
         for (dir, listing) in self.listed.iter().filter(|(dir, _)| !is_replaced(dir)) {
             let mut excluded = own_entries.remove(dir.as_path()).unwrap_or_default();
-            excluded.extend(self.rules.cache_names(dir).into_iter().map(OsStrExt::as_bytes));
+            if !listing.tells_caches {
+                excluded.extend(self.rules.cache_names(dir).into_iter().map(OsStrExt::as_bytes));
+            }
             excluded.extend((!listing.tells_git && *dir == dirs.workspace).then_some(&b".git"[..]));
             let fingerprint =
                 state::of_entries(listing.entries.clone(), |it| excluded.contains(it));

@@ -52,13 +52,6 @@ impl Watcher<'_> {
         sources.iter().filter_map(order).collect()
     }
 
-    /// The same for only the [possible targets](Self::possible_targets). Nothing else shows what
-    /// they were made from, so even the exit status depends on these.
-    pub(super) fn orders_of_possible_targets(&self) -> Inputs {
-        let timed: Vec<_> = self.timed_paths().collect();
-        self.none_newer(&timed, &self.possible_targets(&timed))
-    }
-
     /// The conditions under which the tool would again try to build a possible target. They count
     /// for a failure, which `touch` of that target avoids.
     pub(super) fn orders_of_outdated_targets(&self) -> Inputs {

@@ -11,7 +11,7 @@ use crate::commands::origins::{Generated, Origin, RecipesBuilder};
 use crate::commands::profile::Contents;
 use crate::commands::rules::PathKind;
 use crate::commands::watcher::processes::{UnitId, Use};
-use crate::commands::watcher::{Exposure, Watcher};
+use crate::commands::watcher::{Exposure, Watcher, exists};
 use crate::id::Digest;
 
 impl Watcher<'_> {
@@ -19,6 +19,7 @@ impl Watcher<'_> {
     pub(super) fn generated(&self, written: Vec<PathBuf>, listings: &Listings) -> Generated {
         let (mut generated, mut builder) = (Generated::default(), RecipesBuilder::default());
         let (mut recipes, mut environments) = (HashMap::new(), HashMap::new());
+        let mut lost = HashMap::new();
         for path in written {
             let kind = self.rules.kind(&path);
             let counts = matches!(kind, PathKind::Ordinary | PathKind::Cache(Contents::Built));
@@ -30,6 +31,11 @@ impl Watcher<'_> {
             };
             let units = &self.processes.units;
             if writers.iter().any(|unit| units[*unit].is_tainted && units[*unit].tool.is_none()) {
+                continue;
+            }
+            let has_lost_source =
+                |unit: &UnitId| *lost.entry(*unit).or_insert_with(|| self.has_lost_source(*unit));
+            if writers.iter().any(has_lost_source) {
                 continue;
             }
             let is_lock_file = self.rules.is_lock_file(&path);
@@ -58,6 +64,18 @@ impl Watcher<'_> {
         Generated { recipes: builder.built, ..generated }
     }
 
+    /// Whether a job has used a file that the rest of the command then changed or removed, as a
+    /// script does that patches a source for one build. What the job saw is not known any more.
+    fn has_lost_source(&self, unit: UnitId) -> bool {
+        let units = &self.processes.units;
+        let is_lost = |used: &Use| match used {
+            Use::Path(path) => self.processes.is_changed_since(path, unit) && !path.is_dir(),
+            _ => false,
+        };
+        units[unit].tool.is_none()
+            && self.subtree(unit).iter().flat_map(|it| &units[*it].uses).any(is_lost)
+    }
+
     /// The variables that count for the files of a unit, together with the files of settings that
     /// its tool has found from its directory. `known` has the results by the unit of that tool.
     pub(super) fn environment_of(
@@ -66,16 +84,11 @@ impl Watcher<'_> {
         known: &mut HashMap<UnitId, Arc<Environment>>,
     ) -> Option<Arc<Environment>> {
         let (units, invoked) = (&self.processes.units, self.processes.invoked_tool(unit)?);
-        let innermost = self.processes.ancestors(unit).find(|it| units[*it].tool.is_some())?;
+        let innermost = self.processes.innermost_tool(unit)?;
         let tool = units[innermost].tool.as_ref()?;
-        // A tool also asks for the times of such files where it only lists a package.
-        let was_read = |path: &Path| {
-            self.accessed.get(path).is_some_and(|it| it.exposure == Exposure::Content)
-                && path.is_file()
-        };
         let environment = known.entry(innermost).or_insert_with(|| {
             let found = units[innermost].uses.iter().filter_map(|used| match used {
-                Use::Path(path) if tool.is_setting_of_folder(path) && was_read(path) => {
+                Use::Path(path) if tool.is_setting_of_folder(path) && self.was_read(path) => {
                     Some(&**path)
                 }
                 _ => None,
@@ -83,6 +96,10 @@ impl Watcher<'_> {
             Arc::new(invoked.env.with_settings(found, &self.question.dirs))
         });
         Some(Arc::clone(environment))
+    }
+
+    fn was_read(&self, path: &Path) -> bool {
+        self.accessed.get(path).is_some_and(|it| it.exposure == Exposure::Content) && path.is_file()
     }
 
     /// The files that a job has read, and whose times a tool such as `make` has asked for.
@@ -125,12 +142,13 @@ impl Watcher<'_> {
         for parent in self.processes.ancestors(unit).skip(1).filter(|_| !own.is_empty()) {
             let outer = &units[parent];
             if let Some(tool) = outer.tool.as_ref().filter(|tool| tool.build.tracks_commands) {
-                // It does not track the variables that its settings give to the project's code.
-                if self.runs_own_code(unit) {
-                    let is_setting = |it: &&Use| matches!(it, Use::Path(it) if tool.is_setting(it));
-                    let settings = outer.uses.iter().filter(is_setting);
-                    sources.extend(settings.filter_map(|used| self.source(used, None, listings)));
-                }
+                // It does not track the variables that its settings give to its jobs. Of the other
+                // files with such names, it only asks for the times.
+                let counts =
+                    |path: &Path| tool.is_setting(path) && (self.was_read(path) || !exists(path));
+                let settings =
+                    outer.uses.iter().filter(|it| matches!(it, Use::Path(it) if counts(it)));
+                sources.extend(settings.filter_map(|used| self.source(used, None, listings)));
                 if units[unit].runs_built_program && !tool.profile.caches.is_empty() {
                     sources.extend(self.outputs_in_project(&own));
                 }
@@ -165,12 +183,20 @@ impl Watcher<'_> {
                 (!is_own && path.is_file()).then(|| Input::at(Kind::State, path, dirs).now(dirs))
             }
             Use::Program(name) => self.program(name),
-            Use::Listing(dir) => listings.get(&**dir).filter(|_| !self.is_changed(dir)).cloned(),
-            // The output of another job counts as the command left it.
+            Use::Missing(path) => {
+                let is_still = !exists(path) && !self.was_absent.contains_key(&**path);
+                is_still.then(|| Input::at(Kind::Existence, path, dirs).now(dirs))
+            }
+            // What the rest of the command has made counts as it was left.
+            Use::Listing(dir) if self.is_own_change(dir) => {
+                let counts = !self.processes.is_changed_within(dir, *job?.first()?) && dir.is_dir();
+                counts.then(|| Input::at(Kind::Listing, dir, dirs).now(dirs))
+            }
+            Use::Listing(dir) => listings.get(&**dir).cloned(),
             Use::Path(path) if self.is_own_change(path) => {
                 let (job, writers) = (job?, self.writers.get(&**path));
                 let is_own = writers.is_some_and(|it| it.iter().any(|unit| job.contains(unit)));
-                let counts = !is_own && path.is_file() && self.rules.is_restored(path);
+                let counts = !is_own && path.is_file() && !self.rules.is_disposable(path);
                 counts.then(|| Input::at(Kind::State, path, dirs).now(dirs))
             }
             Use::Path(path) => {
