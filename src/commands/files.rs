@@ -69,6 +69,8 @@ pub(super) struct PackedFile {
     /// Whether the command chose that time, as `touch -d` and `tar` do. Otherwise only its order
     /// among the times of the other files is restored.
     pub(super) is_dated: bool,
+    /// Whether it left the time of the file that it found.
+    pub(super) keeps_time: bool,
     pub(super) origin: Option<Origin>,
     /// Whether its data is [portable text](portable_text).
     pub(super) is_portable: bool,
@@ -99,7 +101,7 @@ pub(super) fn pack(
         })
     });
     let (mut changes, mut data, mut file_count) = (Vec::new(), Vec::new(), 0);
-    for Changed { path, before, is_dated } in &observed.changes {
+    for Changed { path, before, is_dated, keeps_time } in &observed.changes {
         let name = path.strip_prefix(&dirs.workspace).unwrap_or(Path::new(""));
         let name = Bytes::copy_from_slice(name.as_os_str().as_encoded_bytes());
         if name.is_empty() || is_protected(&name) {
@@ -113,6 +115,7 @@ pub(super) fn pack(
                     .is_some_and(|it| it.iter().any(|it| *it != path))
             };
             file.is_dated = *is_dated && !run.contains(&file.modified) && !is_copied();
+            file.keeps_time = *keeps_time;
             file.origin = origins.get(path).copied();
             if question.part.as_ref().is_some_and(|part| part.rule.is_dependency_file(path)) {
                 make_portable(file, &mut data, &question.program, dirs);
@@ -181,6 +184,7 @@ fn pack_entry(path: &Path, data: &mut Vec<u8>) -> Result<Entry, Unrecordable> {
             extents,
             modified,
             is_dated: false,
+            keeps_time: false,
             origin: None,
             is_portable: false,
             wrapping: None,

@@ -150,7 +150,8 @@ impl<'a> Plan<'a> {
         for (path, change) in &self.pending {
             if let Entry::File(file) = &change.entry {
                 let dir = path.ancestors().skip(1).find(stays).unwrap_or(self.workspace);
-                files.insert(path.as_path(), write(dir, file, data, dirs)?);
+                let time = input::modified(path).filter(|_| file.keeps_time);
+                files.insert(path.as_path(), write(dir, file, time, data, dirs)?);
             }
         }
         // Writing takes time, in which somebody may have saved one of the files.
@@ -166,7 +167,9 @@ impl<'a> Plan<'a> {
         let mut files: Vec<_> = self.files.iter().collect();
         files.sort_by_key(|(_, file)| file.modified);
         let mut last: Option<(SystemTime, SystemTime)> = None;
-        for (path, file) in files.into_iter().filter(|(path, _)| !path.is_symlink()) {
+        for (path, file) in
+            files.into_iter().filter(|(path, file)| !path.is_symlink() && !file.keeps_time)
+        {
             let Ok(opened) = File::open(path) else { continue };
             let time = match last {
                 _ if file.is_dated => file.modified,
@@ -275,7 +278,13 @@ fn has_mode(path: &Path, file: &PackedFile) -> bool {
 }
 
 /// Writes a recorded file into `dir`, under a temporary name.
-fn write(dir: &Path, file: &PackedFile, data: &[u8], dirs: &BaseDirs) -> io::Result<TempPath> {
+fn write(
+    dir: &Path,
+    file: &PackedFile,
+    time: Option<SystemTime>,
+    data: &[u8],
+    dirs: &BaseDirs,
+) -> io::Result<TempPath> {
     let new = NamedTempFile::new_in(dir)?;
     for (offset, range) in &file.extents {
         let missing = || io::Error::other("a file of the answer is missing");
@@ -286,6 +295,9 @@ fn write(dir: &Path, file: &PackedFile, data: &[u8], dirs: &BaseDirs) -> io::Res
     }
     if !file.is_portable {
         new.as_file().set_len(file.len)?;
+    }
+    if let Some(time) = time {
+        new.as_file().set_modified(time)?;
     }
     new.as_file().set_permissions(permissions(file.mode))?;
     Ok(new.into_temp_path())
@@ -365,11 +377,13 @@ mod tests {
             extents,
             modified,
             is_dated: false,
+            keeps_time: false,
             origin: None,
             is_portable: false,
             wrapping: None,
         };
-        let path = write(workspace.path(), &file, &[], &BaseDirs::new(workspace.path())).unwrap();
+        let path =
+            write(workspace.path(), &file, None, &[], &BaseDirs::new(workspace.path())).unwrap();
         assert_eq!(fs::metadata(path).unwrap().mode() & 0o7777, 0o755);
     }
 

@@ -40,6 +40,7 @@ use super::cost::{Cost, Stopwatch};
 use super::git;
 use super::input::{self, INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH, PROCESSOR};
 use super::interference::Writes;
+use super::locations::Location;
 use super::mentions::FormerTexts;
 use super::origins::{Origin, Origins};
 use super::output::Output;
@@ -399,7 +400,13 @@ impl<'a> Watcher<'a> {
             handled_accesses: FastMap::default(),
         };
         if let Some(rule) = compiler {
-            watcher.track_compiler(rule, question.argv.get(1..).unwrap_or_default(), &question.env);
+            let args = question.argv.get(1..).unwrap_or_default();
+            watcher.track_compiler(
+                rule,
+                args,
+                &question.env,
+                Location::of(&question.cwd, &question.dirs),
+            );
         }
         // The `PATH` was searched on the command's behalf.
         question.path_misses.iter().for_each(|path| watcher.on_access(path, Access::Stat));

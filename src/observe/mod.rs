@@ -83,6 +83,8 @@ pub(crate) struct Program {
     pub(crate) args: Vec<OsString>,
     /// All environment variables.
     pub(crate) env: Vec<(OsString, OsString)>,
+    /// The directory in which it starts, if that is known.
+    pub(crate) cwd: Option<PathBuf>,
 }
 
 /// A read-only access to a path.

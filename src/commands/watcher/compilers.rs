@@ -33,6 +33,8 @@ struct Calls<'a> {
     has_written: bool,
     /// The directories in which its sources lie.
     of_sources: BTreeSet<Location>,
+    /// The directories in which it runs.
+    of_cwds: BTreeSet<Location>,
     /// The directories whose paths are in its sources or outputs.
     literal: BTreeSet<Location>,
 }
@@ -50,8 +52,10 @@ pub(super) struct Hidden {
 }
 
 impl<'a> Compilers<'a> {
-    pub(super) fn on_call(&mut self, rule: &'a PartRule, given: Given) {
-        self.calls(rule).given.add(given);
+    pub(super) fn on_call(&mut self, rule: &'a PartRule, given: Given, of_cwd: Option<Location>) {
+        let calls = self.calls(rule);
+        calls.given.add(given);
+        calls.of_cwds.extend(of_cwd);
     }
 
     /// Notes that a compiler opens a file, which may be gone by the end of the command. Returns
@@ -153,6 +157,7 @@ impl<'a> Compilers<'a> {
                 written: FastSet::default(),
                 has_written: false,
                 of_sources: BTreeSet::new(),
+                of_cwds: BTreeSet::new(),
                 literal: BTreeSet::new(),
             });
             self.0.len() - 1
@@ -188,7 +193,7 @@ impl Calls<'_> {
     }
 
     fn add_hidden(&self, question: &Question, hidden: &mut Hidden) {
-        let (dirs, given) = (&question.dirs, &self.given);
+        let given = &self.given;
         hidden.clock_word = hidden.clock_word.take().or_else(|| given.clock_word.clone());
         // One that writes no file was only asked a question, unless it is a preprocessor.
         let has_preprocessed = !self.rule.clock_words.is_empty() && !self.of_sources.is_empty();
@@ -204,15 +209,9 @@ impl Calls<'_> {
         if given.asks_for_real_path {
             hidden.locations.extend(given.mapped.intersection(&of_sources));
         }
-        // Only the compiler of a part is known to run in the directory of the question.
-        let of_cwd = if question.is_compiler() {
-            Location::of(&question.cwd, dirs)
-        } else {
-            Some(Location::Workspace)
-        };
-        of_sources.extend(of_cwd);
+        of_sources.extend(&self.of_cwds);
         hidden.locations.extend(given.recorded.intersection(&of_sources));
-        hidden.has_spelling |= given.records_paths && of_cwd == Some(Location::Workspace);
+        hidden.has_spelling |= given.records_paths && self.of_cwds.contains(&Location::Workspace);
         hidden.unknown = hidden.unknown.take().or_else(|| given.unknown.clone());
     }
 }

@@ -7,6 +7,7 @@ use super::Watcher;
 use crate::commands::compile::Given;
 use crate::commands::input::{Input, Kind};
 use crate::commands::libraries;
+use crate::commands::locations::Location;
 use crate::commands::part::PartRule;
 use crate::commands::profile::Contents;
 use crate::commands::rules::PathKind;
@@ -34,22 +35,32 @@ impl<'a> Watcher<'a> {
         }
         let traits = self.processes.traits();
         if let Some(rule) = traits.compiler.filter(|_| traits.is_driver) {
-            self.track_compiler(rule, &args, &program.env);
+            // The directory of a part is in its key. Any other may be named after the checkout.
+            let is_known = self.question.is_compiler()
+                || self.question.part.is_some() && program.cwd.as_ref() == Some(&self.question.cwd);
+            let of_cwd = if is_known {
+                Location::of(&self.question.cwd, &self.question.dirs)
+            } else {
+                Some(Location::Workspace)
+            };
+            self.track_compiler(rule, &args, &program.env, of_cwd);
         }
     }
 
+    /// `of_cwd` is the directory in which it runs, or which the path of that depends on.
     pub(super) fn track_compiler(
         &mut self,
         rule: &'a PartRule,
         args: &[String],
         env: &[(OsString, OsString)],
+        of_cwd: Option<Location>,
     ) {
         let given = Given::of(rule, args, env, &self.question.dirs);
         // `-march=native` may hide behind anything that is not understood.
         if given.unknown.is_some() {
             self.track_processor();
         }
-        self.compilers.on_call(rule, given);
+        self.compilers.on_call(rule, given, of_cwd);
         self.builds_outside_checks |= !self.is_in_check();
     }
 

@@ -45,7 +45,7 @@ impl Version {
     }
 
     /// Whether `path` is this file, as far as its origin depends on that.
-    fn is_same_file(mut self, path: &Path) -> bool {
+    pub(super) fn is_same_file(mut self, path: &Path) -> bool {
         self.link();
         self.is_same(Self::of(path))
     }

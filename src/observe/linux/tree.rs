@@ -247,5 +247,6 @@ fn read_program(pid: u32, path: Option<PathBuf>) -> Option<Program> {
         path,
         args: args.into_iter().map(OsString::from_vec).collect(),
         env: env.collect(),
+        cwd: read_proc_link(pid, "cwd").ok().map(|cwd| OsString::from_vec(cwd).into()),
     })
 }

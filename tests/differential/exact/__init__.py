@@ -4,6 +4,7 @@ Many projects print a file called `title`. Changing it makes the whole command m
 test sees what its parts do.
 """
 
+from .directories import Directories
 from .flags import Flags
 from .hosts import Hosts
 from .neighbors import Neighbors
@@ -19,6 +20,6 @@ from .warm import WarmBuilds
 from .writers import Writers
 
 __all__ = [
-    "Flags", "Hosts", "Neighbors", "Outside", "Paths", "Processes", "Runners", "Sources", "Target",
-    "Times", "Variables", "WarmBuilds", "Writers",
+    "Directories", "Flags", "Hosts", "Neighbors", "Outside", "Paths", "Processes", "Runners",
+    "Sources", "Target", "Times", "Variables", "WarmBuilds", "Writers",
 ]

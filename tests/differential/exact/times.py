@@ -128,3 +128,11 @@ class Times(Case):
         self.prepare('"$EVALMESH" ran make test')
         self.outdate("app", "app.c")
         self.assertEqual(self.shell('"$EVALMESH" ran make test').status, 1)
+
+    def test_a_replay_of_chmod_keeps_the_time(self):
+        self.checkout({"app": ""})
+        for _ in range(2):
+            self.prepare("chmod 644 app; touch -d @1000000000 app")
+            done = self.passes("chmod 755 app")
+        self.assertTrue(done.is_replayed, done)
+        self.assertEqual(self.prepare("stat -c '%a %Y' app"), "755 1000000000\n")

@@ -4,6 +4,7 @@
 //! Invariant: if an input differs now and the command did not change it, the answer is
 //! [`Unrecordable`].
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::commands::input::{self, Input, Inputs, Kind};
@@ -32,7 +33,28 @@ impl Watcher<'_> {
                     .insert(Input::at(Kind::Existence, path, &self.question.dirs), changed.before);
             }
         }
+        inputs.extend(self.parents_of_scratch_files());
         Ok(inputs)
+    }
+
+    /// A replay checks the directories of the files that it restores. Those in which the command
+    /// has made other files must be there too.
+    fn parents_of_scratch_files(&self) -> impl Iterator<Item = (Input, Digest)> {
+        let is_scratch = |path: &Path| match self.rules.kind(path) {
+            PathKind::Ordinary => self.rules.is_restored(path) && !exists(path),
+            PathKind::Temporary => true,
+            PathKind::Cache(_) | PathKind::Ignored => false,
+        };
+        let made = self.changed.iter().filter(|(_, it)| input::is_absent(it.before));
+        let parents: BTreeSet<_> = made
+            .filter(|(path, _)| is_scratch(path))
+            .filter_map(|(path, _)| path.parent())
+            .collect();
+        let dirs = &self.question.dirs;
+        let kept = parents
+            .into_iter()
+            .filter(|dir| !self.is_own_change(dir) && !self.rules.holds_cache(dir));
+        kept.map(move |dir| Input::at(Kind::Existence, dir, dirs).now(dirs))
     }
 
     /// Returns `None` if the answer does not depend on the path after all.
@@ -98,7 +120,10 @@ impl Watcher<'_> {
                 && self.question.is_check
                 && self.rules.kind(path) == PathKind::Temporary
                 && is_random(path);
-        let is_rebuilt = exposure < Exposure::Content && exists && accessed.is_lenient;
+        // All that was looked for in a new directory was missing only because that was.
+        let is_new_dir = !existed && path.is_dir();
+        let is_rebuilt =
+            exposure < Exposure::Content && exists && accessed.is_lenient && !is_new_dir;
         // The answer stays valid for the next run, although the file exists by then.
         let is_new_lock_file = !existed && exists && self.rules.is_lock_file(path);
         match exposure {

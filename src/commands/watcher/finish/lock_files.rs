@@ -27,7 +27,12 @@ impl Watcher<'_> {
                 }
                 inputs.remove(&Input::at(Kind::State, path, dirs));
                 inputs.extend(sources);
-                changes.push(Changed { path: path.clone(), before: absent(), is_dated: false });
+                changes.push(Changed {
+                    path: path.clone(),
+                    before: absent(),
+                    is_dated: false,
+                    keeps_time: false,
+                });
             }
             inputs.extend([Input::lock_file(path, input::of_state(path), dirs).now(dirs)]);
         }

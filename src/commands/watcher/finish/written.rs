@@ -20,6 +20,8 @@ pub(in crate::commands) struct Changed {
     pub(in crate::commands) before: Digest,
     /// Whether the command gave it a time.
     pub(in crate::commands) is_dated: bool,
+    /// Whether it is still the same file with the same time, as after `chmod`.
+    pub(in crate::commands) keeps_time: bool,
 }
 
 impl Watcher<'_> {
@@ -65,14 +67,17 @@ impl Watcher<'_> {
                 if self.rules.is_restored(entry.path())
                     && (is_written && !entry.file_type().is_dir() || is_different())
                 {
-                    changes.push(Changed { path: entry.into_path(), before, is_dated });
+                    let path = entry.into_path();
+                    let seen = self.accessed.get(&path).filter(|_| !is_dated);
+                    let keeps_time = seen.is_some_and(|it| it.version.is_same_file(&path));
+                    changes.push(Changed { path, before, is_dated, keeps_time });
                 }
             }
             if !exists(path) && !is_absent(changed.before) {
                 files.push(path.clone());
                 if self.rules.is_restored(path) {
                     let (path, before) = (path.clone(), changed.before);
-                    changes.push(Changed { path, before, is_dated: false });
+                    changes.push(Changed { path, before, is_dated: false, keeps_time: false });
                 }
             }
         }

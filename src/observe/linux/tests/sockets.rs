@@ -62,10 +62,11 @@ except OSError: a.connect(\"{name}\")"
     }
 
     // A server without a client of its own.
-    for server in [
-        "a = s.create_server((\"127.0.0.1\", 0)); a.setblocking(False); a.accept()",
-        &format!("s.socket(s.AF_INET, s.SOCK_DGRAM).bind((\"127.0.0.1\", {port}))"),
-    ] {
-        assert_untracked(&python(&format!("import socket as s; {server}")), &[Untracked::Network]);
-    }
+    let any_port = "a = s.create_server((\"127.0.0.1\", 0)); a.setblocking(False); a.accept()";
+    assert_untracked(&python(&format!("import socket as s; {any_port}")), &[Untracked::Network]);
+    let fixed = format!("s.socket(s.AF_INET, s.SOCK_DGRAM).bind((\"127.0.0.1\", {port}))");
+    assert_untracked(
+        &python(&format!("import socket as s; {fixed}")),
+        &[Untracked::Network, Untracked::FixedPort],
+    );
 }

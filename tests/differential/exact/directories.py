@@ -1,0 +1,38 @@
+"""An answer depends on a directory being there, or not being there."""
+
+from .support import Case, needs, sh
+
+
+class Directories(Case):
+    @needs("make")
+    def test_a_recipe_removes_the_directory_that_it_has_once_made(self):
+        self.checkout({
+            ".gitignore": "/dist\n",
+            "pages/one": "",
+            "Makefile": "all:\n\trm -rf dist; cp -r pages dist\n",
+        })
+        self.passes("make")
+        self.write({"pages/two": ""})
+        self.passes("make")
+        self.prepare("rm pages/two")
+        self.passes("make")
+        self.assertEqual(self.prepare("ls dist"), "one\n")
+
+    @needs("make", "cc")
+    def test_a_header_is_in_a_directory_that_the_first_build_has_made(self):
+        files = {
+            "defaults/config.h": "#define STATUS 0\n",
+            "a.c": "#include <config.h>\nint main(void) { return STATUS; }\n",
+            "Makefile": "test:\n\tmkdir -p build; cc -Ibuild -Idefaults a.c -o build/a; build/a\n",
+        }
+        self.checkout(files)
+        self.passes("make test")
+        self.checkout(files | {"build/config.h": "#define STATUS 1\n"}, "second")
+        self.assert_fails_as_bare("make test")
+
+    def test_the_directory_of_a_scratch_file_is_missing(self):
+        self.checkout({"job": sh("set -e", "echo > scratch/out", "rm scratch/out")})
+        self.prepare("mkdir scratch")
+        self.passes("./job")
+        self.prepare("rmdir scratch")
+        self.assert_fails_as_bare("./job")
