@@ -28,10 +28,14 @@ use crate::memo::state::BaseDirs;
 const MIN_VALUE_LEN: usize = 6;
 /// Any program may contain a shorter name by chance.
 const MIN_NAME_LEN: usize = 4;
+/// Any file may contain a shorter word by chance.
+const MIN_WORKSPACE_NAME_LEN: usize = 3;
 /// Larger input files are not searched, unless they are executable.
 const MAX_SEARCHED_BYTES: u64 = 8 * 1024 * 1024;
-/// A file without a NUL among so many bytes is text.
+/// A file with at most [`MAX_STRAY_NULS`] among so many bytes is text.
 const HEAD_BYTES: u64 = 1024;
+/// Compilers skip them in a source.
+const MAX_STRAY_NULS: usize = 4;
 /// Larger files outside the workspace are data, whatever their names.
 const MAX_SETTINGS_BYTES: usize = 64 * 1024;
 /// Variables whose values count as whole words, however short they are.
@@ -97,7 +101,8 @@ pub(super) fn find(
     reject_secrets(question, &shared)?;
 
     let mut names = Names::new(question, observed);
-    found.extend(names.add_own_text(&question.cwd.join("command line"), line.as_bytes()));
+    found.extend(names.add_text(&question.cwd, line.as_bytes()));
+    names.add_files(line.as_bytes());
     // `env` prints the names of variables whose values are too short to be found.
     for text in &printed.streams {
         text.split(|byte| *byte == b'\n').for_each(|line| names.add_assigned(line));
@@ -111,11 +116,9 @@ pub(super) fn find(
         _ => {
             found.extend(names.add_read_files(observed, &printed_locations));
             found.extend(named_outside(&observed.read_outside, dirs));
-            // It can only have got that from the path.
-            if names
-                .unexplained_name
-                .is_some_and(|name| produced.iter().any(|it| has_word(it, name)))
-            {
+            // The command can only have got that name from the path.
+            let is_produced = |name| produced.iter().any(|text| has_word(text, name));
+            if names.unexplained_name.is_some_and(is_produced) {
                 for_replay.insert(Input::location(Location::Workspace));
             }
         }
@@ -208,7 +211,7 @@ impl<'a> Names<'a> {
         }
         let measuring_words = &observed.measuring_words;
         let name = question.dirs.workspace.file_name().map(OsStr::as_encoded_bytes);
-        let unexplained_name = name.filter(|name| name.len() >= MIN_NAME_LEN);
+        let unexplained_name = name.filter(|name| name.len() >= MIN_WORKSPACE_NAME_LEN);
         Self { question, measuring_words, variables: BTreeSet::new(), unexplained_name, probed }
     }
 
@@ -245,27 +248,33 @@ impl<'a> Names<'a> {
                     self.add_variables(name.as_bytes());
                 }
             } else {
-                found.extend(self.add_own_text(path, &text));
+                found.extend(self.add_own_file(path, &text));
             }
         }
         for (path, text) in &observed.former_texts.texts {
             let named = locations::split(text, &self.question.dirs).into_iter();
             found.extend(named.filter_map(|(_, location)| location.map(Input::location)));
-            found.extend(self.add_own_text(path, text));
+            found.extend(self.add_own_file(path, text));
         }
         found
     }
 
-    /// Searches a text of the project. Returns the input for where it is, if that counts.
-    fn add_own_text(&mut self, path: &Path, text: &[u8]) -> Option<Input> {
+    /// Searches a file of the project. Returns the input for where that is, if it counts.
+    fn add_own_file(&mut self, path: &Path, text: &[u8]) -> Option<Input> {
         let relative = self.question.dirs.portable_name(path);
-        self.unexplained_name.take_if(|name| has_word(text, name) || has_word(&relative, name));
-        self.add_variables(text);
+        self.unexplained_name.take_if(|name| has_word(&relative, name));
         // Settings name a `README.md` without asking for its size.
         if !is_setting(path) {
             self.add_files(text);
         }
-        let is_spelled = locations::spells_workspace(text, path.parent()?, &self.question.dirs);
+        self.add_text(path.parent()?, text)
+    }
+
+    /// The same for any text whose relative paths begin in `dir`.
+    fn add_text(&mut self, dir: &Path, text: &[u8]) -> Option<Input> {
+        self.unexplained_name.take_if(|name| has_word(text, name));
+        self.add_variables(text);
+        let is_spelled = locations::spells_workspace(text, dir, &self.question.dirs);
         (is_spelled || asks_for_folder_name(text)).then(|| Input::location(Location::Workspace))
     }
 
@@ -344,7 +353,7 @@ pub(super) fn read_text(path: &Path) -> Option<Vec<u8>> {
     let (mut file, mut text) = (File::open(path).ok()?, Vec::new());
     (&mut file).take(HEAD_BYTES).read_to_end(&mut text).ok()?;
     // An archive begins with a table in text.
-    if text.contains(&0) || text.starts_with(b"!<arch>") {
+    if memchr::memchr_iter(0, &text).count() > MAX_STRAY_NULS || text.starts_with(b"!<arch>") {
         return None;
     }
     file.read_to_end(&mut text).ok()?;

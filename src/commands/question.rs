@@ -402,6 +402,8 @@ pub(super) struct Streams {
     is_merged: bool,
     /// Whether stdout and stderr are terminals.
     terminals: [bool; 2],
+    /// Whether they are closed, so that the command's writes fail.
+    closed: [bool; 2],
 }
 
 impl Streams {
@@ -411,6 +413,7 @@ impl Streams {
         has_empty_stdin: true,
         is_merged: false,
         terminals: [false; 2],
+        closed: [false; 2],
     };
 
     pub(super) fn current() -> Self {
@@ -425,12 +428,20 @@ impl Streams {
             has_empty_stdin: observe::is_empty_input(stdin),
             is_merged: file_id(stdout) == file_id(stderr),
             terminals: [stdout, stderr].map(rustix::termios::isatty),
+            closed: [stdout, stderr].map(observe::was_closed),
         }
     }
 
     fn to_bytes(self) -> Vec<u8> {
-        let flags = [self.has_empty_stdin, self.is_merged, self.terminals[0], self.terminals[1]];
-        [self.stdin_type.to_le_bytes(), flags.map(u8::from)].concat()
+        let flags = [
+            self.has_empty_stdin,
+            self.is_merged,
+            self.terminals[0],
+            self.terminals[1],
+            self.closed[0],
+            self.closed[1],
+        ];
+        [&self.stdin_type.to_le_bytes()[..], &flags.map(u8::from)].concat()
     }
 }
 

@@ -127,7 +127,7 @@ pub(super) struct Watcher<'a> {
     hidden: Hidden,
     /// Whether a compiler or part has run for more than a check.
     builds_outside_checks: bool,
-    /// The files that a part has executed.
+    /// The files that it has executed.
     executed: FastSet<PathBuf>,
     /// The patterns of the variables that the tools in its cached parts read.
     tool_variables: BTreeSet<String>,

@@ -29,7 +29,7 @@ mod streams;
 
 use std::ffi::OsString;
 use std::io;
-use std::os::fd::{BorrowedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::atomic::AtomicBool;
@@ -361,6 +361,11 @@ pub(crate) fn is_mount_point(path: &Path) -> bool {
 /// Does some work. A signal that would end this process meanwhile does so afterwards.
 pub(crate) fn delay_signals(work: &mut dyn FnMut()) {
     system::delay_signals(work);
+}
+
+/// Whether a standard stream was closed when this process started, as after `>&-`.
+pub(crate) fn was_closed(stream: BorrowedFd<'_>) -> bool {
+    system::was_closed(stream.as_raw_fd())
 }
 
 /// Whether an input is known to be empty, like `/dev/null`.

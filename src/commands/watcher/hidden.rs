@@ -75,7 +75,7 @@ impl<'a> Watcher<'a> {
             None => self.compilers.on_read_by_other(resolved, dirs),
         }
         self.track_own_code(compiler, resolved, access);
-        if access == Access::Execute && self.question.part.is_some() {
+        if access == Access::Execute {
             self.executed.insert(resolved.to_owned());
         }
         // The loader tries the path from its index, or else the default directories.

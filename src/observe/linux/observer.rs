@@ -319,11 +319,11 @@ impl Observer {
         match how {
             // Equivalent to `fstat`. The file was reported when it was opened.
             Access::Stat | Access::LinkStat if raw.bytes.is_empty() => {}
-            // A trailing slash makes even `lstat` follow a symlink.
-            Access::LinkStat if raw.bytes.ends_with(b"/") => {
+            // A trailing `/` or `/.` makes even `lstat` follow a symlink.
+            Access::LinkStat | Access::ReadLink if raw.names_directory() => {
                 self.report_access(notification, raw, Access::Stat, sink);
             }
-            Access::LinkAttributes if raw.bytes.ends_with(b"/") => {
+            Access::LinkAttributes if raw.names_directory() => {
                 self.report_access(notification, raw, Access::Attributes, sink);
             }
             _ => self.report_access(notification, raw, how, sink),
@@ -547,6 +547,10 @@ impl RawPath {
     /// Refers to an open descriptor itself.
     fn from_fd(argument: u64) -> Self {
         Self { dirfd: int_arg(argument), bytes: Vec::new() }
+    }
+
+    fn names_directory(&self) -> bool {
+        self.bytes.ends_with(b"/") || self.bytes.ends_with(b"/.")
     }
 
     /// A path from the working directory.

@@ -36,3 +36,17 @@ class Directories(Case):
         self.passes("./job")
         self.prepare("rmdir scratch")
         self.assert_fails_as_bare("./job")
+
+    def test_the_target_of_a_symbolic_link_appears(self):
+        self.checkout({"job": sh("cp -r assets/. dist || true")})
+        self.prepare("ln -s vendor assets")
+        self.passes("./job")
+        self.write({"vendor/one": ""})
+        self.passes("./job")
+        self.assertEqual(self.prepare("ls dist"), "one\n")
+
+    def test_a_directory_on_the_way_becomes_a_symbolic_link(self):
+        self.checkout({"lib/src/one": "", "job": sh("cd lib/src", "pwd -P")})
+        self.passes("./job")
+        self.prepare("mv lib core; ln -s core lib")
+        self.assertEqual(self.passes("./job").stdout, f"{self.here}/core/src\n")

@@ -82,6 +82,12 @@ common.pch: common.h\n\tclang -c -x c-header common.h -o common.pch\n""",
         self.prepare("mkdir all.h.gch && gcc -x c-header all.h -o all.h.gch/c")
         self.check_time_in_object("./job")
 
+    @needs("gcc")
+    def test_a_time_macro_is_in_a_source_with_a_nul(self):
+        source = f"/* \0 */ {HAS_TIME}\n"
+        self.checkout({"unit.c": source, "job": sh("cat title", "gcc -c unit.c")})
+        self.check_time_in_object("./job")
+
     @needs("cpp")
     def test_a_time_macro_is_piped_through_a_preprocessor(self):
         self.checkout({"stamp.in": "__TIME__\n", "job": sh("cpp -P - < stamp.in")})

@@ -255,6 +255,11 @@ class Processes(Case):
         self.assertIn("its output goes to a file that it may read", self.observed("./job").stderr)
         self.assert_fails_as_bare("./job")
 
+    def test_the_output_of_a_nested_run_is_closed(self):
+        self.checkout({"job": sh("$RUN cat title > copy", "$RUN cat title >&-")})
+        for _ in range(2):
+            self.assert_fails_as_bare("./job")
+
     def test_a_child_can_be_waited_for_once_its_pidfd_is_readable(self):
         self.checkout({"job.py": WAITS_FOR_PIDFDS})
         done = self.passes(f"{sys.executable} -I -S job.py")

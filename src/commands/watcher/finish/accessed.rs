@@ -10,6 +10,7 @@ use std::path::Path;
 use crate::commands::input::{self, Input, Inputs, Kind};
 use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::Unrecordable;
+use crate::commands::watcher::versions::Version;
 use crate::commands::watcher::{AccessedPath, Exposure, Watcher, exists, fingerprint};
 use crate::id::Digest;
 
@@ -34,7 +35,28 @@ impl Watcher<'_> {
             }
         }
         inputs.extend(self.parents_of_scratch_files());
+        inputs.extend(self.ways_to_real_paths());
         Ok(inputs)
+    }
+
+    /// The kernel tells a process the real paths of its directory and its program. So no directory
+    /// of the workspace on the way to one of those may have become a symlink.
+    fn ways_to_real_paths(&self) -> impl Iterator<Item = (Input, Digest)> {
+        let dirs = &self.question.dirs;
+        let entered = self.accessed.iter().filter(|(_, it)| it.version == Version::Other);
+        let mut ways = BTreeSet::new();
+        for path in entered.map(|(path, _)| path).chain(&self.executed) {
+            let is_inside =
+                |dir: &&Path| dir.starts_with(&dirs.workspace) && *dir != dirs.workspace;
+            ways.extend(path.ancestors().skip(1).take_while(is_inside));
+        }
+        let is_input = |dir: &&Path| {
+            !self.accessed.contains_key(*dir)
+                && !self.is_own_change(dir)
+                && self.rules.is_restored(dir)
+                && dir.is_dir()
+        };
+        ways.into_iter().filter(is_input).map(move |dir| Input::at(Kind::Type, dir, dirs).now(dirs))
     }
 
     /// A replay checks the directories of the files that it restores. Those in which the command
