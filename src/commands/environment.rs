@@ -44,7 +44,7 @@ impl Environment {
         all
     }
 
-    /// Whether one of the [`Self::differences`] is no variable, and so cannot be known to be harmless.
+    /// Whether one of the [`Self::differences`] is no variable, and so is never harmless.
     pub(super) fn is_setting(name: &str) -> bool {
         name == ADDED_PATH || name.starts_with(CONFIG)
     }

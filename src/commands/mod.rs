@@ -155,7 +155,7 @@ pub(crate) enum Provenance {
 /// What a lookup gives.
 enum Found<'a> {
     /// An answer, which has been replayed.
-    Hit(Outcome),
+    Hit(Box<Outcome>),
     /// This process has to run the command. Others may wait for its turn to end.
     Miss(Option<(Turn<'a>, Claim)>),
 }
@@ -224,7 +224,7 @@ async fn steps(
                 let _ = saved::add(data_dir, cache.host.redact(&question.line()), saved);
             }
             let source = cache.answer.map_or(activity::Source::Disk, |(_, origin)| origin.into());
-            return Ok((outcome, activity::Outcome::Hit { source, saved }));
+            return Ok((*outcome, activity::Outcome::Hit { source, saved }));
         }
     };
 
@@ -363,7 +363,7 @@ async fn look_up<'a>(
         cache.begin(None).await?;
         cache.find_all_states().await?;
     } else if let Some(outcome) = replay(cache, None, history, started).await? {
-        return Ok(Found::Hit(outcome));
+        return Ok(Found::Hit(Box::new(outcome)));
     } else if policy == Policy::Replay {
         return Err(RunError::Missing);
     }
@@ -389,7 +389,7 @@ async fn look_up<'a>(
                 for attempt in 0..if has_waited { LOOKUPS_AFTER_WAITING } else { 1 } {
                     sleep(LOOKUP_INTERVAL * u32::from(attempt > 0)).await;
                     if let Some(outcome) = replay(cache, Some(list), history, started).await? {
-                        return Ok(Found::Hit(outcome));
+                        return Ok(Found::Hit(Box::new(outcome)));
                     }
                 }
             }

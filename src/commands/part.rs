@@ -74,7 +74,7 @@ pub(super) struct HiddenPaths {
     pub(super) recorded_by: Vec<String>,
     /// Arguments that replace a path wherever it would be recorded.
     pub(super) mapped_by: Vec<String>,
-    /// Arguments with which those do not replace it everywhere, and `words` that they do not affect.
+    /// Arguments with which those do not replace it everywhere, and `words` that escape them.
     pub(super) unmapped_by: Vec<String>,
     /// Options that name where to read or write. A path in any other option is data.
     pub(super) path_options: Vec<String>,

@@ -475,7 +475,8 @@ mod tests {
             has_empty_stdin: true,
             is_merged: false,
             terminals: [true, false],
+            closed: [false, true],
         };
-        assert_eq!(streams.to_bytes(), [0, 32, 0, 0, 1, 0, 1, 0]);
+        assert_eq!(streams.to_bytes(), [0, 32, 0, 0, 1, 0, 1, 0, 0, 1]);
     }
 }

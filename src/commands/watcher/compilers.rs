@@ -59,17 +59,17 @@ impl<'a> Compilers<'a> {
     }
 
     /// Notes that a compiler opens a file, which may be gone by the end of the command. Returns
-    /// whether the file has options that are unknown. `named` is its path with symlinks.
+    /// whether the file has options that are unknown. `linked` is its path with symlinks.
     pub(super) fn on_read(
         &mut self,
         rule: &'a PartRule,
-        named: &Path,
+        linked: &Path,
         path: &Path,
         dirs: &BaseDirs,
     ) -> bool {
         let calls = self.calls(rule);
         // A source knows itself by that path, wherever it leads.
-        let location = Location::of(named, dirs);
+        let location = Location::of(linked, dirs);
         if location != Location::of(path, dirs) && path.is_file() && read_text(path).is_some() {
             calls.of_sources.extend(location);
         }

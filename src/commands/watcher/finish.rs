@@ -66,8 +66,8 @@ pub(in crate::commands) struct Observed {
     pub(in crate::commands) read_outside: Vec<PathBuf>,
     /// The texts that it read from files which it then changed or removed.
     pub(in crate::commands) former_texts: FormerTexts,
-    /// The files of which only the type counts, unless the project's code names them or has one of the
-    /// `measuring_words`.
+    /// The files of which only the type counts, unless the project's code names them or has one of
+    /// the `measuring_words`.
     pub(in crate::commands) probed: Vec<PathBuf>,
     pub(in crate::commands) measuring_words: Vec<String>,
     /// The ambient variables that count if an installed file among those read names them.

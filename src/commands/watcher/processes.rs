@@ -196,8 +196,8 @@ impl<'a> Processes<'a> {
     }
 
     /// The tool whose variables count for the files of a unit. That is the outermost one, which may
-    /// skip the others. But a tool with a cache decides by itself, whoever has started it, and so does
-    /// one that a test has started.
+    /// skip the others. But a tool with a cache decides by itself, whoever has started it, and so
+    /// does one that a test has started.
     pub(super) fn invoked_tool(&self, unit: UnitId) -> Option<&Tool<'a>> {
         let innermost = self.tools(unit).next()?.profile;
         let counts =

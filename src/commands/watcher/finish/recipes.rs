@@ -109,7 +109,10 @@ impl Watcher<'_> {
             return Vec::new();
         }
         let job = self.subtree(unit);
-        let is_timed = |used: &&Use| matches!(used, Use::Path(it) if self.timed.contains(&**it) && it.is_file());
+        let is_timed = |used: &&Use| match used {
+            Use::Path(path) => self.timed.contains(&**path) && path.is_file(),
+            _ => false,
+        };
         let timed = job.iter().flat_map(|unit| &units[*unit].uses).filter(is_timed);
         timed.filter_map(|used| self.source(used, Some(&job), listings)).collect()
     }
