@@ -20,7 +20,7 @@ use walkdir::WalkDir;
 use super::locations::{self, Location, portable_text};
 use super::patterns::Glob;
 use super::question::{MAX_HASHED_BYTES, Question};
-use super::{libraries, mentions, search_path, variables};
+use super::{confinement, libraries, mentions, search_path, variables};
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
 use crate::memo::entry::Key;
@@ -76,6 +76,9 @@ pub(super) const HOST_NAME: &str = "the host name";
 pub(super) const KERNEL: &str = "the kernel's release";
 pub(super) const PROCESSOR: &str = "the kind of processor";
 pub(super) const IGNORED_SIGNALS: &str = "the set of ignored signals";
+pub(super) const SANDBOX: &str = "the sandbox";
+/// Followed by a portable name.
+pub(super) const MOUNT: &str = "the mount of ";
 /// Followed by a path below `/proc/sys`.
 pub(super) const KERNEL_SETTING: &str = "the kernel's setting ";
 /// Followed by `../` for each level above the workspace.
@@ -111,6 +114,11 @@ impl Input {
     /// The input that ties an answer to the directory so many levels above the workspace.
     pub(super) fn parent(levels: usize) -> Self {
         Self::new(Kind::Machine, [PARENT, &"../".repeat(levels)].concat())
+    }
+
+    /// The input for whether a path is mounted read-only, or so that programs cannot run.
+    pub(super) fn mount(path: &Path, dirs: &BaseDirs) -> Self {
+        Self::new(Kind::Machine, [MOUNT.as_bytes(), &dirs.portable_name(path)].concat())
     }
 
     /// The reverse of [`Self::location`].
@@ -428,6 +436,7 @@ pub(super) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
         WORKSPACE | WORKSPACE_BY_NAME => {
             Location::Workspace.path(dirs).unwrap_or_default().to_owned()
         }
+        SANDBOX => confinement::of_process(),
         HOME => Location::Home.path(dirs).unwrap_or_default().to_owned(),
         PROCESSOR => {
             let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
@@ -438,6 +447,13 @@ pub(super) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
         _ if let Some(steps) = name.strip_prefix(PARENT) => {
             let parent = dirs.workspace.ancestors().nth(steps.matches("../").count());
             parent.map(|it| dirs.portable_name(it)).unwrap_or_default()
+        }
+        _ if let Some(name) = name.strip_prefix(MOUNT) => {
+            let path = dirs.path(name.as_bytes());
+            vec![
+                confinement::is_mounted_read_only(&path).into(),
+                confinement::is_mounted_without_exec(&path).into(),
+            ]
         }
         _ if let Some(file) = name.strip_prefix(NAMED_PARENTS) => {
             let text = mentions::read_searched_text(&dirs.path(file.as_bytes()));

@@ -15,6 +15,7 @@ mod answer;
 mod cache;
 mod clues;
 mod compile;
+mod confinement;
 mod cost;
 mod declared;
 mod doubt;

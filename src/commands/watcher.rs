@@ -101,10 +101,14 @@ pub(super) struct Watcher<'a> {
     was_absent: FastMap<PathBuf, bool>,
     /// The paths that it changed in the directories that it created.
     changed_below: FastSet<PathBuf>,
+    /// The new directory that it listed last, with its stamp.
+    last_new_listing: Option<(PathBuf, Option<Stamp>)>,
     /// What is told of each change. Only the watcher of a whole command has it.
     writes: Option<&'a Writes>,
     /// The destinations of renamed directories, whose contents have no entries in `changed`.
     moved_dirs: HashSet<PathBuf>,
+    /// These contents, at the time of the rename.
+    moved_entries: FastSet<PathBuf>,
     /// The units whose work is in each file that the command made from scratch.
     writers: HashMap<PathBuf, Vec<UnitId>>,
     /// The files that it gave a time.
@@ -378,8 +382,10 @@ impl<'a> Watcher<'a> {
             changed: BTreeMap::new(),
             was_absent: FastMap::default(),
             changed_below: FastSet::default(),
+            last_new_listing: None,
             writes: None,
             moved_dirs: HashSet::new(),
+            moved_entries: FastSet::default(),
             writers: HashMap::new(),
             dated: HashSet::new(),
             cache_files: BTreeSet::new(),

@@ -36,7 +36,7 @@ impl<'a> Watcher<'a> {
                 Kind::Machine if input.name == OUTPUT_WIDTH => self.on_terminal_size(true),
                 Kind::Machine if input.name == INPUT_WIDTH => self.on_terminal_size(false),
                 Kind::Machine
-                    if [libraries::INPUT_PREFIX, input::KERNEL_SETTING]
+                    if [libraries::INPUT_PREFIX, input::KERNEL_SETTING, input::MOUNT]
                         .iter()
                         .any(|prefix| input.name.starts_with(prefix.as_bytes())) =>
                 {

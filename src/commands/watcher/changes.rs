@@ -10,8 +10,11 @@
 use std::fs;
 use std::path::Path;
 
+use walkdir::WalkDir;
+
 use super::{ChangedPath, Exposure, Watcher, exists};
-use crate::commands::input::{self, Kind};
+use crate::commands::confinement;
+use crate::commands::input::{self, Input, Kind};
 use crate::commands::profile::Contents;
 use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::{MAX_INPUTS, Unrecordable};
@@ -135,7 +138,7 @@ impl Watcher<'_> {
                 }
                 let fails = path.is_dir() || !may_write(path);
                 if fails {
-                    self.track_access(path, Exposure::Metadata);
+                    self.track_refusal(path);
                 }
                 fails
             }
@@ -180,9 +183,17 @@ impl Watcher<'_> {
         let Some(dir) = path.parent() else { return true };
         let is_unwritable = !dir.is_dir() || !may_write(dir);
         if is_unwritable {
-            self.track_access(dir, Exposure::Metadata);
+            self.track_refusal(dir);
         }
         is_unwritable
+    }
+
+    /// Makes inputs of what keeps the command from changing a path.
+    fn track_refusal(&mut self, path: &Path) {
+        self.track_access(path, Exposure::Metadata);
+        if confinement::is_mounted_read_only(path) {
+            self.add_other_input(Input::mount(path, &self.question.dirs));
+        }
     }
 
     /// Tracks what a rename depends on, and marks `to` as changed. The caller marks `from`. Returns
@@ -212,6 +223,7 @@ impl Watcher<'_> {
         }
         self.invalidate_non_symlinks(to);
         if moves_dir {
+            self.track_moved_entries(from, to);
             // The rename succeeds only because `to` is empty or absent.
             if exists(to) {
                 self.track_listing(to);
@@ -222,6 +234,14 @@ impl Watcher<'_> {
         }
         self.mark_changed(to);
         true
+    }
+
+    /// Notes the new names of what is in a directory that is about to be moved.
+    fn track_moved_entries(&mut self, from: &Path, to: &Path) {
+        self.reject_foreign_entries(from, usize::MAX);
+        for entry in WalkDir::new(from).min_depth(1).into_iter().flatten() {
+            self.moved_entries.extend(entry.path().strip_prefix(from).map(|name| to.join(name)));
+        }
     }
 
     /// Marks a path as changed, and saves the fingerprint (hash) of its original state.

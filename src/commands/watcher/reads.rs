@@ -92,7 +92,7 @@ impl Watcher<'_> {
                     self.processes.add_use(|| Use::Path(path.into()));
                 }
                 if self.is_changed(path) {
-                    return;
+                    return self.reject_foreign(path);
                 }
                 if self.processes.traits().profiles.iter().any(|profile| profile.compares_times) {
                     self.compared.insert(path.to_owned());
@@ -234,7 +234,7 @@ impl Watcher<'_> {
             self.processes.add_use(|| Use::Listing(dir.into()));
         }
         if self.is_new(dir) {
-            return;
+            return self.reject_foreign_entries(dir, 1);
         }
         let traits = self.processes.traits();
         let (is_lenient, tells_git) = (traits.overwrites_outputs, traits.git == GitUse::Input);

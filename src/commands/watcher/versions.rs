@@ -6,7 +6,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::{AccessedPath, Watcher};
+use walkdir::WalkDir;
+
+use super::{AccessedPath, Watcher, exists};
 use crate::commands::input::Kind;
 use crate::commands::rules::PathKind;
 use crate::commands::unrecordable::Unrecordable;
@@ -63,6 +65,29 @@ impl Version {
 }
 
 impl Watcher<'_> {
+    /// What is in a directory that the command has made is no input, so it must be its own work.
+    pub(super) fn reject_foreign(&mut self, path: &Path) {
+        let is_own = self.was_absent.contains_key(path)
+            || self.changed_below.contains(path)
+            || self.moved_entries.contains(path);
+        if !is_own && self.must_be_own_work(path) && exists(path) {
+            self.mark_unrecordable(Unrecordable::ChangedDuringRun(path.to_owned()));
+        }
+    }
+
+    /// The same for all that lies up to `depth` levels below a directory, if that is new.
+    pub(super) fn reject_foreign_entries(&mut self, dir: &Path, depth: usize) {
+        // Listing a large directory takes many calls.
+        let seen = Some((dir.to_owned(), stamp_of(dir)));
+        if !self.is_new(dir) || depth == 1 && self.last_new_listing == seen {
+            return;
+        }
+        self.last_new_listing = seen;
+        for entry in WalkDir::new(dir).min_depth(1).max_depth(depth).into_iter().flatten() {
+            self.reject_foreign(entry.path());
+        }
+    }
+
     /// Whether a path is no longer what the command first found, and not because of the command.
     pub(super) fn is_disturbed(&self, path: &Path, accessed: &AccessedPath) -> bool {
         let now = Version::of(path);

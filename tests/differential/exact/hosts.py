@@ -78,3 +78,27 @@ class Hosts(Case):
             "done",
         )})
         self.assertEqual(self.passes("./job").stdout, "alpha\nbeta\n")
+
+    def check_failure_stays_inside(self, command, under):
+        for _ in range(2):
+            self.assertNotEqual(self.observed(command, under=under).status, 0)
+        self.passes(command)
+
+    @needs("root", "unshare", "mount")
+    def test_a_failure_under_a_read_only_mount_is_not_replayed_elsewhere(self):
+        self.checkout({
+            "out/keep": "",
+            "job": bash("echo text > out/new"),
+            "mounted": bash('mount --bind -o ro out out && exec "$@"'),
+        })
+        self.passes("true")
+        self.check_failure_stays_inside("./job", "unshare --mount ./mounted")
+
+    @needs("root", "unshare")
+    def test_a_failure_without_loopback_is_not_replayed_elsewhere(self):
+        self.checkout({"serve.py": """import socket
+with socket.create_server(("127.0.0.1", 0)) as server:
+    socket.create_connection(server.getsockname()).close()
+"""})
+        self.passes("true")
+        self.check_failure_stays_inside(f"{sys.executable} serve.py", "unshare --net")

@@ -136,6 +136,18 @@ class Writers(Case):
         done = self.passes("./job")
         self.assertEqual(self.prepare(probe), expected, done)
 
+    def test_a_file_is_put_into_a_directory_that_the_command_reads_and_removes(self):
+        self.checkout({"job": sh("mkdir stage", "./pause made", "ls stage", "rm -r stage")})
+        self.passes("./job", meanwhile={"made": lambda: self.write({"stage/foreign": ""})})
+        self.assertNotIn("foreign", self.passes("./job").stdout)
+
+    def test_a_file_is_put_into_a_directory_that_the_command_has_moved(self):
+        self.checkout({"job": sh("mkdir stage", "mv stage out", "./pause moved")})
+        self.passes("./job", meanwhile={"moved": lambda: self.write({"out/foreign": ""})})
+        self.prepare("rm -r out")
+        self.passes("./job")
+        self.assertEqual(self.prepare("ls out"), "")
+
     def test_the_mode_of_an_output_is_changed(self):
         self.check_disturbed_job("echo ours > out", "chmod 700 out", "stat -c %a out")
 

@@ -7,7 +7,8 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::commands::input::{Input, Inputs, Kind, WORKSPACE_BY_NAME};
+use crate::commands::confinement;
+use crate::commands::input::{Input, Inputs, Kind, SANDBOX, WORKSPACE_BY_NAME};
 use crate::commands::locations::{self, Location};
 use crate::commands::watcher::{AccessedPath, Exposure, Watcher};
 use crate::id::Digest;
@@ -49,7 +50,7 @@ impl Watcher<'_> {
         self.accessed.iter().filter(is_probed).map(|(path, _)| path.clone()).collect()
     }
 
-    /// Adds the inputs that depend on where the checkout and the programs are.
+    /// Adds the inputs that depend on where the checkout and the programs are, and what may run there.
     pub(super) fn add_surroundings(&self, inputs: &mut Inputs) {
         let dirs = &self.question.dirs;
         if self.enters_workspace_by_name {
@@ -60,6 +61,13 @@ impl Watcher<'_> {
         {
             inputs.extend([Input::location(Location::Workspace).now(dirs)]);
         }
+        if !confinement::of_process().is_empty() {
+            inputs.extend([Input::new(Kind::Machine, SANDBOX).now(dirs)]);
+        }
+        let refused = self.executed.iter().filter(|it| confinement::is_mounted_without_exec(it));
+        // A later run finds only what the command has not made.
+        let mounts = refused.filter_map(|path| path.ancestors().find(|it| !self.is_own_change(it)));
+        inputs.extend(mounts.map(|path| Input::mount(path, dirs).now(dirs)));
         inputs.extend(self.searches.keys().filter_map(|name| self.program(name)));
         let path = &self.question.search_path;
         let is_changed = |name| path.real_folders().any(|it| self.is_own_change(&it.join(name)));

@@ -93,12 +93,12 @@ impl Watcher<'_> {
     /// Whether another process has put this path into a directory that the command created.
     fn is_foreign(&self, path: &Path) -> bool {
         !self.changed_below.contains(path)
-            && !path.ancestors().any(|dir| self.moved_dirs.contains(dir))
+            && !self.moved_entries.contains(path)
             && self.rules.is_restored(path)
     }
 
     /// Tools share their downloads and the caches that they validate with other runs.
-    fn must_be_own_work(&self, path: &Path) -> bool {
+    pub(in crate::commands::watcher) fn must_be_own_work(&self, path: &Path) -> bool {
         match self.rules.kind(path) {
             PathKind::Ordinary => self.rules.is_restored(path),
             PathKind::Temporary | PathKind::Cache(Contents::Built) => true,
