@@ -367,7 +367,7 @@ pub(super) fn read_searched_text(path: &Path) -> Option<Vec<u8>> {
 }
 
 /// Whether a file is in the `bin` of a virtual environment, where packages install their programs.
-fn is_in_venv(path: &Path) -> bool {
+pub(super) fn is_in_venv(path: &Path) -> bool {
     path.ancestors().nth(2).is_some_and(|dir| dir.join("pyvenv.cfg").exists())
 }
 

@@ -11,6 +11,7 @@
 //! Invariant: an answer is replayed only for inputs with which the command was observed to produce
 //! it. In case of doubt the command runs, as it would without evalmesh.
 
+mod aliases;
 mod answer;
 mod cache;
 mod clues;

@@ -189,6 +189,8 @@ pub(super) struct Build {
     pub(super) settings: Vec<String>,
     /// Exceptions to `settings`.
     pub(super) not_settings: Vec<String>,
+    /// The TOML table in these files that defines further subcommands.
+    pub(super) alias_table: Option<String>,
 }
 
 /// Where a build tool's outputs are.

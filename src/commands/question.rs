@@ -118,6 +118,9 @@ impl Question {
                 variables.add_setting("standard input", content.as_bytes());
             }
             variables.add_descriptors(&observe::low_descriptors(&env));
+            if let Some(way) = way_through_link(&env, &cwd, &dirs) {
+                variables.add_setting("the way to the directory", &way);
+            }
         }
         let located = argv.first().and_then(|program| programs.locate(Path::new(program), &cwd));
         let Some((program, path_misses)) = located else { return Ok(None) };
@@ -324,6 +327,15 @@ pub(super) fn context(cwd: &Path) -> Result<(Digest, BaseDirs), SettingsError> {
     let dirs = BaseDirs::new(workspace);
     let (_, variables) = environment(&project, &dirs);
     Ok((with_invocation(system_key().and(variables.digest()), &project, &dirs, cwd, &[]), dirs))
+}
+
+/// `PWD`, if a symlink has led to a directory inside the workspace. A shell's `cd ..` goes back
+/// that way.
+fn way_through_link(env: &[(OsString, OsString)], cwd: &Path, dirs: &BaseDirs) -> Option<Vec<u8>> {
+    let spelled = Path::new(&env.iter().find(|(name, _)| name == "PWD")?.1);
+    let below = cwd.strip_prefix(&dirs.workspace).ok()?;
+    let is_other_way = !spelled.ends_with(below) && spelled.canonicalize().ok()? == cwd;
+    is_other_way.then(|| portable_text(spelled.as_os_str().as_encoded_bytes(), dirs))
 }
 
 /// Puts the paths of the workspace and the home directory into a key, if tools would escape them.

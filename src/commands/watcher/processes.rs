@@ -73,6 +73,7 @@ pub(super) struct Tool<'a> {
     pub(super) profile: &'a Profile,
     pub(super) build: &'a Build,
     pub(super) env: Arc<Environment>,
+    pub(super) args: Vec<String>,
 }
 
 impl Tool<'_> {
@@ -306,7 +307,7 @@ impl<'a> Processes<'a> {
             }
             if let (Some(build), None) = (&profile.build, &self.units[unit].tool) {
                 let env = Arc::new(Environment::new(&program.env, args, self.dirs));
-                unit = self.add_unit(unit, Some(Tool { profile, build, env }));
+                unit = self.add_unit(unit, Some(Tool { profile, build, env, args: args.to_vec() }));
             }
             traits.profiles.push(profile);
         }

@@ -4,9 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::bytecode::{self, Bytecode};
-use super::processes::{ROOT, Use};
+use super::processes::Use;
 use super::versions::{self, Version};
 use super::{AccessedPath, Derived, Exposure, Listing, Watcher, fingerprint};
+use crate::commands::aliases;
 use crate::commands::input::{Input, Kind};
 use crate::commands::patterns::any_matches;
 use crate::commands::profile::{Contents, GitUse, Targets};
@@ -62,6 +63,13 @@ impl Watcher<'_> {
                 self.processes.always_runs =
                     profile.always_runs_in(&profile.options_in_file(&text));
             }
+        }
+        if let Some(tool) = self.processes.tool().filter(|tool| tool.is_setting(path))
+            && self.processes.always_runs.is_none()
+        {
+            let settings = fs::read_to_string(path).unwrap_or_default();
+            let alias = aliases::hiding_rules(tool.profile, &settings, &tool.args);
+            self.processes.always_runs = alias.map(|alias| format!("the alias {alias}"));
         }
         // The file is chosen by this variable.
         if !self.is_in_check() && path.ancestors().nth(2).is_some_and(|it| it.ends_with("terminfo"))
@@ -238,10 +246,9 @@ impl Watcher<'_> {
         }
         let traits = self.processes.traits();
         let (is_lenient, tells_git) = (traits.overwrites_outputs, traits.git == GitUse::Input);
-        // A program such as `ls` or `find` shows a cache like any other entry.
-        let is_tool = traits.profiles.iter().any(|profile| !profile.caches.is_empty());
-        let tells_caches =
-            !(is_tool || is_lenient || self.is_in_check() || self.processes.unit() != ROOT);
+        // Only checks and build tools are trusted to pass over a cache.
+        let is_check = self.question.is_check || self.is_in_check();
+        let tells_caches = !(is_check || is_lenient || self.processes.tool().is_some());
         if let Some(listed) = self.listed.get_mut(dir) {
             listed.tells_caches |= tells_caches;
             listed.is_lenient &= is_lenient;

@@ -1,5 +1,7 @@
 """An answer depends on a directory being there, or not being there."""
 
+import sys
+
 from .support import Case, needs, sh
 
 
@@ -50,3 +52,18 @@ class Directories(Case):
         self.passes("./job")
         self.prepare("mv lib core; ln -s core lib")
         self.assertEqual(self.passes("./job").stdout, f"{self.here}/core/src\n")
+
+    def test_the_current_directory_is_entered_through_a_symbolic_link(self):
+        self.checkout({"a/title": "inner\n", "a/b/job": sh("cd ..", "cat title")})
+        self.prepare("ln -s a/b link")
+        for way, title in [("a/b", "inner\n"), ("link", "first\n")]:
+            self.assertEqual(self.prepare(f'cd {way} && "$EVALMESH" run ./job'), title)
+
+    def test_a_script_finds_bytecode(self):
+        self.checkout({
+            "dist/module.py": "",
+            "verify.py": 'import glob\nassert not glob.glob("dist/*/*.pyc")\n',
+        })
+        self.passes(f"{sys.executable} verify.py")
+        self.prepare(f"{sys.executable} -m compileall dist")
+        self.assert_fails_as_bare(f"{sys.executable} verify.py")

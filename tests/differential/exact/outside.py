@@ -1,5 +1,7 @@
 """Something that is no longer in the project, or never was, names the path of a checkout."""
 
+import sys
+
 from .support import Case, needs, sh, write
 
 
@@ -52,3 +54,10 @@ class Outside(Case):
         self.passes("./job")
         self.checkout(files, "my app")
         self.assert_fails_as_bare("./job")
+
+    def test_a_script_in_bin_is_no_installed_one(self):
+        self.checkout({})
+        script = f'import os\nassert os.environ["EDITOR"] == "ed", "{self.here}"\n'
+        self.write({"bin/job.py": script})
+        self.passes(f"{sys.executable} bin/job.py", EDITOR="ed")
+        self.assert_fails_as_bare(f"{sys.executable} bin/job.py", EDITOR="vi")

@@ -69,3 +69,12 @@ class Sources(Case):
         self.passes("./job")
         self.prepare("cargo build")
         self.assertIn("target", self.passes("./job").stdout)
+
+    @needs("cargo")
+    def test_an_alias_makes_a_build_of_a_check(self):
+        settings = '[alias]\nt = "test --no-run"\n'
+        self.checkout(crate({"src/lib.rs": "", ".cargo/config.toml": settings}))
+        for _ in range(2):
+            self.passes("cargo t")
+            self.assertTrue((self.here / "target").exists())
+            self.prepare("rm -r target")

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use crate::commands::confinement;
 use crate::commands::input::{Input, Inputs, Kind, SANDBOX, WORKSPACE_BY_NAME};
 use crate::commands::locations::{self, Location};
+use crate::commands::mentions::is_in_venv;
 use crate::commands::watcher::{AccessedPath, Exposure, Watcher};
 use crate::id::Digest;
 use crate::memo::state::SEPARATOR;
@@ -22,6 +23,11 @@ impl Watcher<'_> {
     pub(super) fn relocated(&self, path: &Path) -> Option<(Input, Digest)> {
         let dirs = &self.question.dirs;
         let dropped_lines = self.rules.relocatable(path)?;
+        // A project may have a `bin` of its own.
+        let is_in_bin = path.strip_prefix(&dirs.workspace).ok()?.iter().any(|name| name == "bin");
+        if is_in_bin && !self.rules.is_installed(path) && !is_in_venv(path) {
+            return None;
+        }
         let metadata = fs::symlink_metadata(path).ok()?;
         let is_text = metadata.is_file() && metadata.len() <= MAX_RELOCATED_BYTES;
         let names_location = || {
