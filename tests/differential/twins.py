@@ -26,7 +26,7 @@ REPORTS = [
     (rb"same inputs", HIT),
     (rb"ran, [^,]*, cached", KEPT),
     (rb"ran, .*not cached", NOT_KEPT),
-    (rb"(looking for the answer|waiting for|parts: |part not cached)", None),
+    (rb"(looking for the answer|waiting for|parts: |part not cached|(part )?not replayed)", None),
 ]
 OWN_LINE = re.compile(rb"evalmesh: ([^\n]*)\n")
 
