@@ -20,7 +20,7 @@ use walkdir::WalkDir;
 use super::locations::{self, Location, portable_text};
 use super::patterns::Glob;
 use super::question::{MAX_HASHED_BYTES, Question};
-use super::{confinement, libraries, mentions, search_path, variables};
+use super::{confinement, libraries, search_path, texts, variables};
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
 use crate::memo::entry::Key;
@@ -456,7 +456,7 @@ pub(super) fn machine_property(name: &str, dirs: &BaseDirs) -> Vec<u8> {
             ]
         }
         _ if let Some(file) = name.strip_prefix(NAMED_PARENTS) => {
-            let text = mentions::read_searched_text(&dirs.path(file.as_bytes()));
+            let text = texts::read_searched_text(&dirs.path(file.as_bytes()));
             locations::named_parents(&text.unwrap_or_default(), dirs)
         }
         _ if let Some(setting) = name.strip_prefix(KERNEL_SETTING) => {

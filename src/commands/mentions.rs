@@ -5,8 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io::Read;
+use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -19,7 +18,8 @@ use super::output::Printed;
 use super::part::{PartKind, PartRule};
 use super::question::{MAX_HASHED_BYTES, Question};
 use super::search_path;
-use super::unrecordable::{MAX_WRITTEN_BYTES, Unrecordable};
+use super::texts::{MAX_SEARCHED_BYTES, is_in_venv, read_searched_text};
+use super::unrecordable::Unrecordable;
 use super::variables;
 use super::watcher::Observed;
 use crate::memo::state::BaseDirs;
@@ -30,12 +30,6 @@ const MIN_VALUE_LEN: usize = 6;
 const MIN_NAME_LEN: usize = 4;
 /// Any file may contain a shorter word by chance.
 const MIN_WORKSPACE_NAME_LEN: usize = 3;
-/// Larger input files are not searched, unless they are executable.
-const MAX_SEARCHED_BYTES: u64 = 8 * 1024 * 1024;
-/// A file with at most [`MAX_STRAY_NULS`] among so many bytes is text.
-const HEAD_BYTES: u64 = 1024;
-/// Compilers skip them in a source.
-const MAX_STRAY_NULS: usize = 4;
 /// Larger files outside the workspace are data, whatever their names.
 const MAX_SETTINGS_BYTES: usize = 64 * 1024;
 /// Variables whose values count as whole words, however short they are.
@@ -48,25 +42,6 @@ pub(super) struct Mentions {
     pub(super) for_replay: Inputs,
     /// The probed files of which nothing suggests that more than their type was asked for.
     pub(super) only_probed: Vec<PathBuf>,
-}
-
-/// The texts of the files that a command read and then changed. They are searched like the others,
-/// but are gone by the end of the run.
-#[derive(Default)]
-pub(super) struct FormerTexts {
-    texts: Vec<(PathBuf, Vec<u8>)>,
-    len: usize,
-}
-
-impl FormerTexts {
-    /// Keeps the text of a file that is about to change.
-    pub(super) fn add(&mut self, path: &Path) -> Result<(), Unrecordable> {
-        if let Some(text) = read_searched_text(path) {
-            self.len += text.len();
-            self.texts.push((path.to_owned(), text));
-        }
-        if self.len > MAX_WRITTEN_BYTES { Err(Unrecordable::TooLargeFiles) } else { Ok(()) }
-    }
 }
 
 /// `written` has the contents of the command's files, and their names and link targets.
@@ -346,29 +321,6 @@ fn named_outside(files: &[PathBuf], dirs: &BaseDirs) -> Vec<Input> {
         }
     }
     found
-}
-
-/// The content of a regular file, unless that is binary.
-pub(super) fn read_text(path: &Path) -> Option<Vec<u8>> {
-    let (mut file, mut text) = (File::open(path).ok()?, Vec::new());
-    (&mut file).take(HEAD_BYTES).read_to_end(&mut text).ok()?;
-    // An archive begins with a table in text.
-    if memchr::memchr_iter(0, &text).count() > MAX_STRAY_NULS || text.starts_with(b"!<arch>") {
-        return None;
-    }
-    file.read_to_end(&mut text).ok()?;
-    Some(text)
-}
-
-/// The same for any path, unless the file is too large to be searched.
-pub(super) fn read_searched_text(path: &Path) -> Option<Vec<u8>> {
-    let file = fs::symlink_metadata(path).ok()?;
-    if file.is_file() && file.len() <= MAX_SEARCHED_BYTES { read_text(path) } else { None }
-}
-
-/// Whether a file is in the `bin` of a virtual environment, where packages install their programs.
-pub(super) fn is_in_venv(path: &Path) -> bool {
-    path.ancestors().nth(2).is_some_and(|dir| dir.join("pyvenv.cfg").exists())
 }
 
 /// The words of a text that could be names of files.

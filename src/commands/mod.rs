@@ -52,6 +52,7 @@ mod settings;
 mod signatures;
 mod staleness;
 mod terminal;
+mod texts;
 mod timer;
 mod turn;
 mod unrecordable;

@@ -48,8 +48,9 @@ struct Checkout<'a> {
 impl<'a> Checkout<'a> {
     /// Writes the project into a new subdirectory of `parent_dir`.
     fn new(label: &'static str, parent_dir: &Path, node: &'a NodeProcess) -> io::Result<Self> {
-        // A `PWD` that leads through a symlink would give each clone a cache key of its own.
-        let dir = parent_dir.canonicalize()?.join(label.replace(' ', "-"));
+        // A `PWD` that leads through a symlink would give each clone a cache key of its own, and so
+        // would a comma or a space.
+        let dir = parent_dir.canonicalize()?.join(label.replace(", ", "-").replace(' ', "-"));
         for (name, content) in FILES {
             let path = dir.join(name);
             fs::create_dir_all(path.parent().unwrap_or(&dir))?;

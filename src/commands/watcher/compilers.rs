@@ -12,10 +12,10 @@ use memchr::memmem;
 use super::FastSet;
 use crate::commands::compile::Given;
 use crate::commands::locations::{self, Location};
-use crate::commands::mentions::read_text;
 use crate::commands::part::PartRule;
 use crate::commands::patterns::any_matches;
 use crate::commands::question::Question;
+use crate::commands::texts::read_text;
 use crate::memo::state::BaseDirs;
 
 /// The compilers that a command has called.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use crate::commands::confinement;
 use crate::commands::input::{Input, Inputs, Kind, SANDBOX, WORKSPACE_BY_NAME};
 use crate::commands::locations::{self, Location};
-use crate::commands::mentions::is_in_venv;
+use crate::commands::texts::is_in_venv;
 use crate::commands::watcher::{AccessedPath, Exposure, Watcher};
 use crate::id::Digest;
 use crate::memo::state::SEPARATOR;
@@ -56,7 +56,7 @@ impl Watcher<'_> {
         self.accessed.iter().filter(is_probed).map(|(path, _)| path.clone()).collect()
     }
 
-    /// Adds the inputs that depend on where the checkout and the programs are, and what may run there.
+    /// Adds the inputs that depend on where the checkout and the programs are, and on a sandbox.
     pub(super) fn add_surroundings(&self, inputs: &mut Inputs) {
         let dirs = &self.question.dirs;
         if self.enters_workspace_by_name {
