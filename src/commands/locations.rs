@@ -146,7 +146,7 @@ pub(super) fn local_text(text: &[u8], dirs: &BaseDirs) -> Vec<u8> {
 }
 
 /// Whether a path is spelled the same in makefiles, JSON and shells.
-pub(super) fn is_plain(path: &Path) -> bool {
+pub(crate) fn is_plain(path: &Path) -> bool {
     path.as_os_str().as_encoded_bytes().iter().all(|it| is_name_byte(*it) || b"/+@".contains(it))
 }
 
@@ -236,12 +236,12 @@ mod tests {
 
     #[test]
     fn settings_name_the_directories_to_which_they_apply() {
-        let dirs = BaseDirs { workspace: "/me/work/app".into(), home: Some("/me".into()) };
+        let dirs = BaseDirs { workspace: "/me/code/app".into(), home: Some("/me".into()) };
         let named = |text: &str| named_parents(text.as_bytes(), &dirs);
-        assert_eq!(named("\"/me/work/app\" = \"nightly\""), b"/me/work/app\0");
-        assert_eq!(named("[includeIf \"gitdir:~/work/\"]"), b"/me/work\0");
-        assert_eq!(named("gitdir:/me/work/app/.git"), b"/me/work/app\0");
-        assert_eq!(named("/me/work/other /me/work/app-2 https://a.org/me /"), b"");
+        assert_eq!(named("\"/me/code/app\" = \"nightly\""), b"/me/code/app\0");
+        assert_eq!(named("[includeIf \"gitdir:~/code/\"]"), b"/me/code\0");
+        assert_eq!(named("gitdir:/me/code/app/.git"), b"/me/code/app\0");
+        assert_eq!(named("/me/code/other /me/code/app-2 https://a.org/me /"), b"");
     }
 
     #[test]

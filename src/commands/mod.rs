@@ -78,6 +78,7 @@ use self::execute::{Execution, execute};
 use self::history::{History, LastRun};
 pub(crate) use self::identity::limits_file_sizes;
 use self::input::Inputs;
+pub(crate) use self::locations::is_plain;
 pub(crate) use self::parts::{PartCache, Tally, Terms, stand_in};
 use self::progress::Progress;
 pub(crate) use self::project::{Project, SettingsError};

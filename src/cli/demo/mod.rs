@@ -61,14 +61,26 @@ struct Row {
 
 /// Runs the demo and returns the exit code.
 pub(super) fn run(_: &Args) -> Result<u8, Failure> {
-    let dir = tempfile::Builder::new().prefix("evalmesh-demo-").tempdir().map_err(|error| {
-        Failure::new(exit::FAILED, format!("cannot make a temporary directory: {error}"), None)
-    })?;
+    let dir = tempfile::Builder::new().prefix("evalmesh-demo-").tempdir_in(parent_dir()).map_err(
+        |error| {
+            Failure::new(exit::FAILED, format!("cannot make a temporary directory: {error}"), None)
+        },
+    )?;
     let (tests_are_correct, rows) = runtime()?.block_on(run_both_parts(dir.path()))?;
     print_text(&table(&rows))?;
     print_text(&summary(&rows))?;
     let is_correct = tests_are_correct && rows.iter().all(|row| row.is_correct);
     Ok(if is_correct { exit::OK } else { exit::WRONG_ANSWER })
+}
+
+/// Where the demo keeps its files. Clones whose paths have a space share no answers.
+fn parent_dir() -> std::path::PathBuf {
+    let dir = std::env::temp_dir();
+    #[cfg(unix)]
+    if dir.canonicalize().is_ok_and(|real| !crate::commands::is_plain(&real)) {
+        return "/tmp".into();
+    }
+    dir
 }
 
 /// Runs both parts. Returns the rows of the second one, and whether all else went as expected.
