@@ -5,16 +5,16 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::answer::Answer;
-use super::declared;
-use super::history::History;
-use super::interference::{Mark, Writes};
+use super::key::question::Question;
 use super::parts::{PartCache, Parts, Tally};
 use super::progress::Progress;
-use super::question::Question;
+use super::reasons::unrecordable::Unrecordable;
+use super::record::answer::Answer;
 use super::timer::Timer;
-use super::unrecordable::Unrecordable;
+use super::watcher::declared;
+use super::watcher::interference::{Mark, Writes};
 use super::watcher::{Observed, Watcher};
+use super::workspace::history::History;
 use super::{FILE_CLOCK_LAG, wall_clock as now};
 use crate::observe;
 

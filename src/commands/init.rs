@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 
 use walkdir::WalkDir;
 
-use super::patterns::any_matches;
-use super::project::{FILE, Project};
-use super::{git, variables};
+use super::config::patterns::any_matches;
+use super::config::project::{FILE, Project};
+use super::key::variables;
+use super::workspace::git;
 
 /// Larger files are data, and are not searched.
 const MAX_SEARCHED_BYTES: u64 = 512 * 1024;

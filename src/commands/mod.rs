@@ -6,61 +6,28 @@
 //! in any *workspace* (copy of the project) and on any machine, the answer is *replayed*.
 //!
 //! [`run`] has the steps. A *check* is a command that is run only for its output and status, such
-//! as a test or linter. What is known about particular tools is data, in `profiles/`.
+//! as a test or linter. What is known about particular tools is data, in `profiles/`, which
+//! `config` reads. `key` identifies a command and its inputs, `lookup` finds its answer, `watcher`
+//! follows a run, and `record` makes an answer of that. `parts` does the same for programs within
+//! a command.
 //!
 //! Invariant: an answer is replayed only for inputs with which the command was observed to produce
 //! it. In case of doubt the command runs, as it would without evalmesh.
 
-mod aliases;
-mod answer;
-mod cache;
-mod clues;
-mod compile;
-mod confinement;
-mod cost;
-mod declared;
-mod doubt;
+mod config;
 pub(crate) mod embedded;
-mod environment;
 mod execute;
-pub(crate) mod explain;
-mod files;
-mod flaky;
-mod git;
-mod history;
-mod identity;
 pub(crate) mod init;
-mod input;
-mod interference;
-mod libraries;
-mod locations;
-mod mentions;
-mod origins;
-mod output;
-mod part;
+mod key;
+mod lookup;
 mod parts;
-mod patterns;
-mod profile;
 mod progress;
-mod project;
-mod question;
-mod restore;
-mod rules;
+mod reasons;
+mod record;
 pub(crate) mod saved;
-mod search_path;
-mod settings;
-mod signatures;
-mod staleness;
-mod terminal;
-mod texts;
 mod timer;
-mod turn;
-mod unrecordable;
-mod unreplayable;
-mod variables;
-mod verdict;
 mod watcher;
-mod wrapping;
+mod workspace;
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
@@ -71,22 +38,23 @@ use std::time::{Duration, Instant, SystemTime};
 
 use tokio::time::{sleep, timeout};
 
-use self::answer::{Manifest, ReplayError};
-use self::cache::{Cache, ListId};
-pub(crate) use self::doubt::Doubt;
+pub(crate) use self::config::project::{Project, SettingsError};
 use self::execute::{Execution, execute};
-use self::history::{History, LastRun};
-pub(crate) use self::identity::limits_file_sizes;
-use self::input::Inputs;
-pub(crate) use self::locations::is_plain;
+pub(crate) use self::key::identity::limits_file_sizes;
+use self::key::input::Inputs;
+pub(crate) use self::key::locations::is_plain;
+pub(crate) use self::key::question::{NESTED_RUN_VAR, Question};
+pub(crate) use self::key::search_path::{WRAPPER_DIR_MARKER, find_program, is_program};
+use self::lookup::cache::{Cache, ListId};
+pub(crate) use self::lookup::explain;
+use self::lookup::turn::{self, Asked, Turn};
 pub(crate) use self::parts::{PartCache, Tally, Terms, stand_in};
 use self::progress::Progress;
-pub(crate) use self::project::{Project, SettingsError};
-pub(crate) use self::question::{NESTED_RUN_VAR, Question};
-pub(crate) use self::search_path::{WRAPPER_DIR_MARKER, find_program, is_program};
-use self::turn::{Asked, Turn};
-pub(crate) use self::unrecordable::Unrecordable;
-pub(crate) use self::unreplayable::Unreplayable;
+pub(crate) use self::reasons::doubt::Doubt;
+pub(crate) use self::reasons::unrecordable::Unrecordable;
+pub(crate) use self::reasons::unreplayable::Unreplayable;
+use self::record::answer::{Manifest, ReplayError};
+use self::workspace::history::{History, LastRun};
 use crate::error::EvalError;
 use crate::id::ContentId;
 use crate::memo::{Claim, Host, Policy};

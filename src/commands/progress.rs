@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::input::{Input, Inputs, Kind};
+use super::key::input::{Input, Inputs, Kind};
+use super::key::question::Question;
 use super::now;
-use super::question::Question;
 use crate::id::{ContentId, Digest};
 use crate::memo::Host;
 use crate::node::activity::{

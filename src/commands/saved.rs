@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::history::STATE_DIR;
+use super::workspace::history::STATE_DIR;
 use crate::private_files;
 
 /// [`read`] compacts a larger file to one line per command.

@@ -13,13 +13,19 @@ mod adopt;
 mod built_caches;
 mod bytecode;
 mod changes;
+pub(super) mod compile;
 mod compilers;
+pub(super) mod cost;
+pub(super) mod declared;
 mod finish;
 mod hidden;
+pub(super) mod interference;
+pub(super) mod output;
 mod probes;
 mod processes;
 mod reads;
 mod resolve;
+pub(super) mod terminal;
 mod versions;
 
 use std::cell::OnceCell;
@@ -33,23 +39,24 @@ use foldhash::fast::RandomState;
 
 use self::built_caches::BuiltCaches;
 use self::compilers::{Compilers, Hidden};
+use self::cost::{Cost, Stopwatch};
 pub(super) use self::finish::{Changed, Observed};
+use self::interference::Writes;
+use self::output::Output;
 use self::processes::{Processes, UnitId, Use};
 use self::versions::Version;
-use super::cost::{Cost, Stopwatch};
-use super::git;
-use super::input::{self, INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH, PROCESSOR};
-use super::interference::Writes;
-use super::locations::Location;
-use super::origins::{Origin, Origins};
-use super::output::Output;
-use super::profile::Profile;
+use super::config::profile::Profile;
+use super::key::input;
+use super::key::input::{INPUT_WIDTH, Input, Inputs, Kind, OUTPUT_WIDTH, PROCESSOR};
+use super::key::locations::Location;
+use super::key::question::Question;
+use super::key::search_path::Searches;
+use super::key::texts::FormerTexts;
 use super::progress::Progress;
-use super::question::Question;
-use super::rules::{PathKind, Rules};
-use super::search_path::Searches;
-use super::texts::FormerTexts;
-use super::unrecordable::Unrecordable;
+use super::reasons::unrecordable::Unrecordable;
+use super::workspace::git;
+use super::workspace::origins::{Origin, Origins};
+use super::workspace::rules::{PathKind, Rules};
 use crate::id::Digest;
 use crate::memo::contents::Stamp;
 use crate::memo::state::ListedEntry;
@@ -243,7 +250,7 @@ impl EventSink for Watcher<'_> {
     fn on_kernel_setting(&mut self, name: &str) {
         self.add_other_input(Input::new(
             Kind::Machine,
-            [super::input::KERNEL_SETTING, name].concat(),
+            [super::key::input::KERNEL_SETTING, name].concat(),
         ));
     }
 

@@ -102,7 +102,7 @@ def update() -> None:
 def settings() -> Iterator[tuple[str, list[str]]]:
     """The pages that are written by hand, each with the names that it must describe."""
     def fields(source: str, structs: str) -> list[str]:
-        text = (ROOT / "src/commands" / source).read_text()
+        text = (ROOT / "src/commands/config" / source).read_text()
         bodies = re.findall(rf"struct (?:{structs}) {{(.*?)\n}}", text, re.DOTALL)
         return re.findall(r"^    (?:pub\S* )?(\w+):", "".join(bodies), re.MULTILINE)
 

@@ -25,9 +25,11 @@ use self::text::{one_line, summary};
 use super::command_node::NodeArgs;
 use super::names::Names;
 use super::{Failure, background, exit, note, print_text, runtime};
+use crate::commands;
+use crate::commands::explain;
 use crate::commands::{
-    self, Doubt, NESTED_RUN_VAR, Outcome, PartCache, Provenance, Question, RunError, SettingsError,
-    Unrecordable, explain, find_program, with_probability,
+    Doubt, NESTED_RUN_VAR, Outcome, PartCache, Provenance, Question, RunError, SettingsError,
+    Unrecordable, find_program, with_probability,
 };
 use crate::error::EvalError;
 use crate::id::Digest;

@@ -16,7 +16,8 @@ use super::{DEFAULT_MAX_AGE, connect, local_scope, parse_question};
 use crate::cli::command_node::NodeArgs;
 use crate::cli::names::{Names, Whose};
 use crate::cli::{Failure, exit, print_text, printable, runtime};
-use crate::commands::explain::{self, Ran};
+use crate::commands::explain;
+use crate::commands::explain::Ran;
 use crate::record::Record;
 use crate::tools::Host;
 

@@ -4,10 +4,10 @@ use std::os::fd::RawFd;
 
 use super::message::Begin;
 use super::{Known, Parts};
-use crate::commands::compile::Given;
-use crate::commands::part::{PartKind, PartRule};
-use crate::commands::profile::{Profile, Profiles};
-use crate::commands::unrecordable::Unrecordable;
+use crate::commands::config::part::{PartKind, PartRule};
+use crate::commands::config::profile::{Profile, Profiles};
+use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::commands::watcher::compile::Given;
 use crate::memo::entry::Key;
 use crate::observe::Program;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::message::Message;
 use super::{Known, Parts};
-use crate::commands::unrecordable::Unrecordable;
+use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::Watcher;
 use crate::observe::{Access, Change, Channel, EventSink, Process, Untracked};
 

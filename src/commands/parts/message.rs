@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::commands::identity::Identity;
-use crate::commands::question::Streams;
+use crate::commands::key::identity::Identity;
+use crate::commands::key::question::Streams;
 use crate::observe::{Channel, Untracked};
 
 /// What a program printed, in order.

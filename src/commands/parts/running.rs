@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::message::End;
-use crate::commands::answer::Answer;
-use crate::commands::cache::State;
-use crate::commands::input::Kind;
-use crate::commands::interference::{Mark, Writes};
-use crate::commands::origins::Origins;
+use crate::commands::key::input::Kind;
+use crate::commands::key::question::Question;
+use crate::commands::lookup::cache::State;
 use crate::commands::progress::Progress;
-use crate::commands::question::Question;
-use crate::commands::unrecordable::Unrecordable;
+use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::commands::record::answer::Answer;
 use crate::commands::watcher::Watcher;
+use crate::commands::watcher::interference::{Mark, Writes};
+use crate::commands::workspace::origins::Origins;
 use crate::commands::{FILE_CLOCK_LAG, wall_clock};
 use crate::observe::{EventSink, Process};
 

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
 use super::message::{Begin, End, Message, Order, Terms};
-use crate::commands::identity::Identity;
-use crate::commands::question::Streams;
-use crate::commands::unrecordable::MAX_OUTPUT_BYTES;
+use crate::commands::key::identity::Identity;
+use crate::commands::key::question::Streams;
+use crate::commands::reasons::unrecordable::MAX_OUTPUT_BYTES;
 use crate::observe::{self, Access, Change, Channel, Command, EventSink, Process, Untracked};
 
 /// Replays or runs a program as a part of the command that observes this process. `None` means that

@@ -11,10 +11,10 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::commands::answer::Answer;
-use crate::commands::cache::{Cache, State};
-use crate::commands::question::Question;
-use crate::commands::unrecordable::Unrecordable;
+use crate::commands::key::question::Question;
+use crate::commands::lookup::cache::{Cache, State};
+use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::commands::record::answer::Answer;
 use crate::error::EvalError;
 use crate::id::ContentId;
 use crate::memo::Host;

@@ -3,14 +3,14 @@
 use std::fs;
 
 use super::Watcher;
-use crate::commands::input::{
-    self, ALL_VARIABLES, HOST_NAME, INPUT_WIDTH, Input, Inputs, KERNEL, Kind, OUTPUT_WIDTH,
-    PROCESSOR,
+use crate::commands::config::part::PartKind;
+use crate::commands::config::profile::Profile;
+use crate::commands::key::input;
+use crate::commands::key::input::{
+    ALL_VARIABLES, HOST_NAME, INPUT_WIDTH, Input, Inputs, KERNEL, Kind, OUTPUT_WIDTH, PROCESSOR,
 };
-use crate::commands::libraries;
-use crate::commands::part::PartKind;
-use crate::commands::profile::Profile;
-use crate::commands::unrecordable::Unrecordable;
+use crate::commands::key::libraries;
+use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::observe::{Access, EventSink};
 
 impl<'a> Watcher<'a> {

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use super::processes::Use;
 use super::{Exposure, Watcher, exists};
-use crate::commands::input::{Input, Inputs, Kind};
-use crate::commands::profile::Contents;
-use crate::commands::rules::PathKind;
+use crate::commands::config::profile::Contents;
+use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::commands::workspace::rules::PathKind;
 use crate::memo::state;
 
 #[derive(Default)]

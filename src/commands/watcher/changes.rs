@@ -13,11 +13,12 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 use super::{ChangedPath, Exposure, Watcher, exists};
-use crate::commands::confinement;
-use crate::commands::input::{self, Input, Kind};
-use crate::commands::profile::Contents;
-use crate::commands::rules::PathKind;
-use crate::commands::unrecordable::{MAX_INPUTS, Unrecordable};
+use crate::commands::config::profile::Contents;
+use crate::commands::key::confinement;
+use crate::commands::key::input;
+use crate::commands::key::input::{Input, Kind};
+use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
+use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
 use crate::observe::{self, Change};
 

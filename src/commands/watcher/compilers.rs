@@ -10,12 +10,13 @@ use std::path::{Path, PathBuf};
 use memchr::memmem;
 
 use super::FastSet;
-use crate::commands::compile::Given;
-use crate::commands::locations::{self, Location};
-use crate::commands::part::PartRule;
-use crate::commands::patterns::any_matches;
-use crate::commands::question::Question;
-use crate::commands::texts::read_text;
+use crate::commands::config::part::PartRule;
+use crate::commands::config::patterns::any_matches;
+use crate::commands::key::locations;
+use crate::commands::key::locations::Location;
+use crate::commands::key::question::Question;
+use crate::commands::key::texts::read_text;
+use crate::commands::watcher::compile::Given;
 use crate::memo::state::BaseDirs;
 
 /// The compilers that a command has called.

@@ -24,15 +24,15 @@ use std::path::PathBuf;
 
 pub(in crate::commands) use self::written::Changed;
 use super::{Exposure, FormerTexts, Hidden, Watcher, exists};
-use crate::commands::doubt::Doubt;
-use crate::commands::git;
-use crate::commands::input::{Input, Inputs, Kind};
-use crate::commands::locations::Location;
-use crate::commands::origins::Generated;
-use crate::commands::output::Output;
-use crate::commands::profile::Contents;
-use crate::commands::rules::PathKind;
-use crate::commands::unrecordable::Unrecordable;
+use crate::commands::config::profile::Contents;
+use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::commands::key::locations::Location;
+use crate::commands::reasons::doubt::Doubt;
+use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::commands::watcher::output::Output;
+use crate::commands::workspace::git;
+use crate::commands::workspace::origins::Generated;
+use crate::commands::workspace::rules::PathKind;
 use crate::id::ContentId;
 
 /// What a command did.

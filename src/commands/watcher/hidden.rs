@@ -4,13 +4,13 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use super::Watcher;
-use crate::commands::compile::Given;
-use crate::commands::input::{Input, Kind};
-use crate::commands::libraries;
-use crate::commands::locations::Location;
-use crate::commands::part::PartRule;
-use crate::commands::profile::Contents;
-use crate::commands::rules::PathKind;
+use crate::commands::config::part::PartRule;
+use crate::commands::config::profile::Contents;
+use crate::commands::key::input::{Input, Kind};
+use crate::commands::key::libraries;
+use crate::commands::key::locations::Location;
+use crate::commands::watcher::compile::Given;
+use crate::commands::workspace::rules::PathKind;
 use crate::observe::{Access, Program};
 
 const VERIFY_VARIABLE: &str = "EVALMESH_VERIFY";

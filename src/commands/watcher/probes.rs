@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::{Watcher, exists};
-use crate::commands::patterns::any_matches;
-use crate::commands::profile::GitUse;
+use crate::commands::config::patterns::any_matches;
+use crate::commands::config::profile::GitUse;
 use crate::observe::Access;
 
 impl Watcher<'_> {

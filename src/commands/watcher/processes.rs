@@ -12,11 +12,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::FastMap;
-use crate::commands::environment::Environment;
-use crate::commands::part::{PartKind, PartRule};
-use crate::commands::patterns::any_matches;
-use crate::commands::profile::{Build, GitUse, Profile, Profiles, find_option, is_check};
-use crate::commands::question::Question;
+use crate::commands::config::part::{PartKind, PartRule};
+use crate::commands::config::patterns::any_matches;
+use crate::commands::config::profile::{Build, GitUse, Profile, Profiles, find_option, is_check};
+use crate::commands::key::question::Question;
+use crate::commands::workspace::environment::Environment;
 use crate::memo::state::BaseDirs;
 use crate::observe::{Process, Program};
 

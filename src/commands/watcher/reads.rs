@@ -7,12 +7,12 @@ use super::bytecode::{self, Bytecode};
 use super::processes::Use;
 use super::versions::{self, Version};
 use super::{AccessedPath, Derived, Exposure, Listing, Watcher, fingerprint};
-use crate::commands::aliases;
-use crate::commands::input::{Input, Kind};
-use crate::commands::patterns::any_matches;
-use crate::commands::profile::{Contents, GitUse, Targets};
-use crate::commands::rules::PathKind;
-use crate::commands::unrecordable::{MAX_INPUTS, Unrecordable};
+use crate::commands::config::aliases;
+use crate::commands::config::patterns::any_matches;
+use crate::commands::config::profile::{Contents, GitUse, Targets};
+use crate::commands::key::input::{Input, Kind};
+use crate::commands::reasons::unrecordable::{MAX_INPUTS, Unrecordable};
+use crate::commands::workspace::rules::PathKind;
 use crate::memo::state;
 use crate::observe::{Access, EventSink};
 

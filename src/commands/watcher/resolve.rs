@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use super::{Exposure, Watcher};
-use crate::commands::input::Input;
-use crate::commands::locations::Location;
+use crate::commands::key::input::Input;
+use crate::commands::key::locations::Location;
 
 /// Linux's limit on symlinks followed in one path.
 const MAX_SYMLINKS: usize = 40;

@@ -9,9 +9,9 @@ use std::path::Path;
 use walkdir::WalkDir;
 
 use super::{AccessedPath, Watcher, exists};
-use crate::commands::input::Kind;
-use crate::commands::rules::PathKind;
-use crate::commands::unrecordable::Unrecordable;
+use crate::commands::key::input::Kind;
+use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::commands::workspace::rules::PathKind;
 use crate::memo::contents::Stamp;
 use crate::memo::state;
 

@@ -7,11 +7,12 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::commands::input::{self, Input, Inputs, Kind};
-use crate::commands::rules::PathKind;
-use crate::commands::unrecordable::Unrecordable;
+use crate::commands::key::input;
+use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::versions::Version;
 use crate::commands::watcher::{AccessedPath, Exposure, Watcher, exists, fingerprint};
+use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
 
 impl Watcher<'_> {

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use crate::commands::part::PartKind;
+use crate::commands::config::part::PartKind;
 use crate::commands::watcher::{Exposure, Watcher};
 
 /// Where systems keep libraries and the programs that compilers start.

@@ -9,15 +9,15 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use crate::commands::doubt::Doubt;
-use crate::commands::environment::Environment;
-use crate::commands::git;
-use crate::commands::input::{Inputs, Kind};
-use crate::commands::origins::Origin;
-use crate::commands::patterns::any_matches;
-use crate::commands::profile::Build;
-use crate::commands::settings::Settings;
+use crate::commands::config::patterns::any_matches;
+use crate::commands::config::profile::Build;
+use crate::commands::key::input::{Inputs, Kind};
+use crate::commands::reasons::doubt::Doubt;
 use crate::commands::watcher::{Derived, Watcher};
+use crate::commands::workspace::environment::Environment;
+use crate::commands::workspace::git;
+use crate::commands::workspace::origins::Origin;
+use crate::commands::workspace::settings::Settings;
 
 impl Watcher<'_> {
     /// Adds the sources of the generated files that the command used to `inputs` and `read`.

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::commands::input::{self, Input, Inputs, Kind};
-use crate::commands::unrecordable::Unrecordable;
+use crate::commands::key::input;
+use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::{ChangedPath, Watcher, exists};
 use crate::id::Digest;
 use crate::memo::state::{self, SEPARATOR};

@@ -1,9 +1,10 @@
 //! Lets an answer hold for a checkout that lacks a lock file which its tool would generate.
 
 use super::Changed;
-use crate::commands::input::{self, Input, Inputs, Kind};
-use crate::commands::origins::Origin;
+use crate::commands::key::input;
+use crate::commands::key::input::{Input, Inputs, Kind};
 use crate::commands::watcher::Watcher;
+use crate::commands::workspace::origins::Origin;
 use crate::memo::state::absent;
 
 impl Watcher<'_> {

@@ -8,9 +8,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::commands::input::{self, Input, Inputs};
-use crate::commands::origins::Origin;
+use crate::commands::key::input;
+use crate::commands::key::input::{Input, Inputs};
 use crate::commands::watcher::Watcher;
+use crate::commands::workspace::origins::Origin;
 
 /// What lies here belongs to the system, and is no target of a project's build.
 const SYSTEM_DIRS: [&str; 5] = ["/etc", "/lib", "/lib64", "/nix/store", "/usr"];

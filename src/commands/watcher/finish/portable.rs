@@ -7,10 +7,11 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::commands::confinement;
-use crate::commands::input::{Input, Inputs, Kind, SANDBOX, WORKSPACE_BY_NAME};
-use crate::commands::locations::{self, Location};
-use crate::commands::texts::is_in_venv;
+use crate::commands::key::confinement;
+use crate::commands::key::input::{Input, Inputs, Kind, SANDBOX, WORKSPACE_BY_NAME};
+use crate::commands::key::locations;
+use crate::commands::key::locations::Location;
+use crate::commands::key::texts::is_in_venv;
 use crate::commands::watcher::{AccessedPath, Exposure, Watcher};
 use crate::id::Digest;
 use crate::memo::state::SEPARATOR;

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::listings::Listings;
-use crate::commands::environment::Environment;
-use crate::commands::input::{Input, Kind, PROCESSOR};
-use crate::commands::origins::{Generated, Origin, RecipesBuilder};
-use crate::commands::profile::Contents;
-use crate::commands::rules::PathKind;
+use crate::commands::config::profile::Contents;
+use crate::commands::key::input::{Input, Kind, PROCESSOR};
 use crate::commands::watcher::processes::{UnitId, Use};
 use crate::commands::watcher::{Exposure, Watcher, exists};
+use crate::commands::workspace::environment::Environment;
+use crate::commands::workspace::origins::{Generated, Origin, RecipesBuilder};
+use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
 
 impl Watcher<'_> {

@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 
 use walkdir::WalkDir;
 
-use crate::commands::input::{self, is_absent};
-use crate::commands::profile::Contents;
-use crate::commands::rules::PathKind;
-use crate::commands::unrecordable::Unrecordable;
+use crate::commands::config::profile::Contents;
+use crate::commands::key::input;
+use crate::commands::key::input::is_absent;
+use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::{Exposure, Watcher, exists};
+use crate::commands::workspace::rules::PathKind;
 use crate::id::Digest;
 use crate::memo::state::absent;
 

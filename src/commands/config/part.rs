@@ -1,0 +1,132 @@
+//! What makes a program within a command a *part*, which is cached on its own; see `parts`.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::patterns::any_matches;
+
+/// A `[[parts]]` section of a profile.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct PartRule {
+    pub(crate) kind: PartKind,
+    /// The ends of the paths of programs that the tool starts. Without any, the tool is the part.
+    pub(crate) children: Vec<String>,
+    /// Arguments of which it must have one, if there are any.
+    pub(crate) with: Vec<String>,
+    /// Arguments with which it is no part.
+    pub(crate) unless: Vec<String>,
+    /// Why these programs, and the compilers and tests that they start, are never parts.
+    pub(crate) never: Option<String>,
+    /// What a compiler may be given. Without it, anything.
+    pub(crate) understood: Option<Understood>,
+    /// Whether a compiler runs the shared libraries that it reads.
+    pub(crate) loads_macros: bool,
+    /// Variables that only schedule it. They are not in its key.
+    pub(crate) ignored_variables: Vec<String>,
+    /// Whether it inherits descriptors that it knows nothing of.
+    pub(crate) ignores_descriptors: bool,
+    /// Beginnings of arguments that name a folder which it lists only to find files by their hash.
+    pub(crate) search_options: Vec<String>,
+    /// Names of outputs that list its inputs for a build tool. A replay rewrites their paths.
+    pub(crate) dependency_files: Vec<String>,
+    /// Words in a compiler's arguments or sources with which it always runs.
+    pub(crate) clock_words: Vec<String>,
+    pub(crate) hidden_paths: HiddenPaths,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum PartKind {
+    /// It is treated as `evalmesh run` treats any command.
+    #[default]
+    Command,
+    /// It overwrites its outputs, and its inputs cannot read variables.
+    Compiler,
+    /// A check that the project has built.
+    Test,
+    /// A program that the project has built, and that a build tool runs.
+    Script,
+}
+
+/// What a compiler may be given without depending on anything that cannot be observed.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Understood {
+    /// Each with its value, as in `-Idir` or `--cfg=a`.
+    pub(crate) options: Vec<String>,
+    /// Those that may have their value in the next argument.
+    pub(crate) value_options: Vec<String>,
+    /// The other arguments.
+    pub(crate) operands: Vec<String>,
+    /// Names of files that it must not read, because they hold more options or have times in them.
+    pub(crate) except_files: Vec<String>,
+    /// Variables that must not be set, because they hold more options.
+    pub(crate) except_variables: Vec<String>,
+}
+
+/// When a compiler may put the checkout's path into its output in a form that no search finds.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct HiddenPaths {
+    /// Arguments with which it records where its sources are.
+    pub(crate) recorded_by: Vec<String>,
+    /// Arguments that replace a path wherever it would be recorded.
+    pub(crate) mapped_by: Vec<String>,
+    /// Arguments with which those do not replace it everywhere, and `words` that escape them.
+    pub(crate) unmapped_by: Vec<String>,
+    /// Options that name where to read or write. A path in any other option is data.
+    pub(crate) path_options: Vec<String>,
+    /// Words with which a source asks for its own path.
+    pub(crate) words: Vec<String>,
+    /// Names of headers that pass this path on only as a whole string, which a search finds.
+    pub(crate) plain_in: Vec<String>,
+}
+
+/// What a question that is a part has in addition.
+#[derive(Debug)]
+pub(crate) struct Part {
+    pub(crate) rule: PartRule,
+    /// The folders of `search_options`, without symlinks.
+    pub(crate) searched_dirs: Vec<PathBuf>,
+}
+
+impl PartRule {
+    /// Whether these arguments make a part.
+    pub(crate) fn allows(&self, args: &[String]) -> bool {
+        let has_any = |patterns: &[String]| args.iter().any(|arg| any_matches(patterns, arg));
+        (self.with.is_empty() || has_any(&self.with)) && !has_any(&self.unless)
+    }
+
+    /// Whether its tool is a compiler whose arguments count, if that runs under `outer`. Those that
+    /// a compiler gives to its own programs, or to itself, follow from the ones that it got.
+    pub(crate) fn drives(&self, outer: Option<&Self>) -> bool {
+        let is_inner = outer.is_some_and(|outer| self.never.is_some() || std::ptr::eq(self, outer));
+        self.kind == PartKind::Compiler && self.children.is_empty() && !is_inner
+    }
+
+    pub(crate) fn is_dependency_file(&self, path: &Path) -> bool {
+        any_matches(&self.dependency_files, path.file_name().unwrap_or_default().as_encoded_bytes())
+    }
+
+    /// Whether a program is one of `children`.
+    pub(crate) fn is_child(&self, program: &Path) -> bool {
+        self.children.iter().any(|pattern| {
+            let mut names = program.iter().rev().map(std::ffi::OsStr::as_encoded_bytes);
+            pattern
+                .rsplit('/')
+                .all(|it| names.next().is_some_and(|name| any_matches(&[it.into()], name)))
+        })
+    }
+}
+
+impl Part {
+    pub(crate) fn new(rule: PartRule, argv: &[String], cwd: &Path) -> Self {
+        let options =
+            |arg| rule.search_options.iter().filter_map(move |it| str::strip_prefix(arg, it));
+        let dirs = argv.iter().map(String::as_str).flat_map(options);
+        let searched_dirs = dirs.filter_map(|dir| cwd.join(dir).canonicalize().ok()).collect();
+        Self { rule, searched_dirs }
+    }
+}

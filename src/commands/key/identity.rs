@@ -1,0 +1,94 @@
+//! The attributes of a process, beside its variables, that change what programs do.
+
+use rustix::fs::Mode;
+use rustix::process::{Resource, getrlimit};
+use serde::{Deserialize, Serialize};
+
+use super::variables::Variables;
+use crate::observe;
+
+/// The limits that are in a key, each with the value from which on it counts as no limit. Editors
+/// and agents raise that on open files, and that on processes follows from the size of the memory.
+const LIMITS: [(Resource, &str, u64); 7] = [
+    (Resource::Cpu, "the limit on CPU time", u64::MAX),
+    (Resource::Fsize, "the limit on file sizes", u64::MAX),
+    (Resource::Data, "the limit on data", u64::MAX),
+    (Resource::As, "the limit on address space", u64::MAX),
+    (Resource::Stack, "the limit on the stack", u64::MAX),
+    (Resource::Nofile, "the limit on open files", 1024),
+    (Resource::Nproc, "the limit on processes", 1024),
+];
+
+/// Under a lower limit on file sizes, evalmesh could not write its own files.
+const MIN_FILE_BYTES: u64 = 1 << 30;
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    umask: u32,
+    /// See [`observe::ignored_signals`].
+    ignored_signals: u32,
+    /// Whether `uname` names another architecture, as under `linux32`.
+    has_personality: bool,
+    /// The soft values of [`LIMITS`].
+    limits: [u64; LIMITS.len()],
+    /// Their hard values, up to which a program can raise them.
+    hard_limits: [u64; LIMITS.len()],
+}
+
+impl Identity {
+    pub(crate) fn current() -> Self {
+        let limit = |(resource, _, most)| getrlimit(resource).current.unwrap_or(most).min(most);
+        let hard = |(resource, _, most)| getrlimit(resource).maximum.unwrap_or(most).min(most);
+        let machine = rustix::system::uname().machine().to_bytes().to_owned();
+        Self {
+            umask: umask(),
+            ignored_signals: observe::ignored_signals(),
+            has_personality: machine != std::env::consts::ARCH.as_bytes(),
+            limits: LIMITS.map(limit),
+            hard_limits: LIMITS.map(hard),
+        }
+    }
+
+    pub(crate) fn add_to(self, variables: &mut Variables) {
+        variables.add_setting("umask", &self.umask.to_le_bytes());
+        variables.add_setting("being root", &[rustix::process::geteuid().is_root().into()]);
+        // `nohup` and `&` ignore other signals. Those count only for failures.
+        for (signal, name) in [(libc::SIGPIPE, "SIGPIPE"), (libc::SIGCHLD, "SIGCHLD")] {
+            if self.ignored_signals & 1 << signal != 0 {
+                variables.add_setting(&format!("ignoring {name}"), &[]);
+            }
+        }
+        if self.has_personality {
+            variables.add_setting("another architecture's name", &[]);
+        }
+        let values = self.limits.into_iter().zip(self.hard_limits);
+        for ((_, name, most), (soft, hard)) in LIMITS.into_iter().zip(values) {
+            if soft < most {
+                variables.add_setting(name, &[soft.to_le_bytes(), hard.to_le_bytes()].concat());
+            }
+        }
+    }
+}
+
+/// Whether `ulimit -f` would end this process as it records or restores an answer.
+pub(crate) fn limits_file_sizes() -> bool {
+    getrlimit(Resource::Fsize).current.is_some_and(|limit| limit < MIN_FILE_BYTES)
+}
+
+/// Whether a new file or program gets this mode.
+pub(crate) fn is_new_mode(mode: u32) -> bool {
+    let allowed = !umask();
+    mode == 0o666 & allowed || mode == 0o777 & allowed
+}
+
+/// Reads the umask. Only Linux tells it without setting it, which would affect other threads.
+fn umask() -> u32 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let told = status.lines().find_map(|line| line.strip_prefix("Umask:\t"));
+    if let Some(bits) = told.and_then(|bits| u32::from_str_radix(bits, 8).ok()) {
+        return bits;
+    }
+    let current = rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    rustix::process::umask(current);
+    u32::try_from(u64::from(current.bits())).unwrap_or_default()
+}

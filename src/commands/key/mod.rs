@@ -1,0 +1,12 @@
+//! What an answer depends on: the key, which is known before a command runs, and the inputs, which
+//! are known after.
+
+pub(super) mod confinement;
+pub(super) mod identity;
+pub(super) mod input;
+pub(super) mod libraries;
+pub(super) mod locations;
+pub(super) mod question;
+pub(super) mod search_path;
+pub(super) mod texts;
+pub(super) mod variables;

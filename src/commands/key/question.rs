@@ -1,0 +1,494 @@
+//! A [`Question`] is one invocation of a command, and the source of its keys.
+//!
+//! The [key](Question::key) has the command line, its folder and the project's settings, and leads
+//! to lists of inputs. An answer is also specific to the variables and the kind of standard
+//! streams. They are kept apart so that `evalmesh ran` can disregard the streams, and so that a
+//! miss can be explained.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::identity::Identity;
+use super::locations::{is_plain, portable_text};
+use super::search_path::{self, SearchPath};
+use super::variables::{self, Variables};
+use crate::commands::config::part::{Part, PartKind, PartRule};
+use crate::commands::config::patterns::{Glob, any_matches};
+use crate::commands::config::profile;
+use crate::commands::config::profile::Profile;
+use crate::commands::config::project::{Project, SettingsError};
+use crate::id::Digest;
+use crate::memo::contents::file_hash;
+use crate::memo::entry::Key;
+use crate::memo::state::BaseDirs;
+use crate::observe;
+
+/// Set for observed commands. A nested `evalmesh run` sees it and offers its command to the outer
+/// one as a part.
+pub(crate) const NESTED_RUN_VAR: &str = "EVALMESH_INSIDE";
+
+/// Larger files are identified by their size and times, because hashing them takes too long.
+pub(crate) const MAX_HASHED_BYTES: u64 = 512 * 1024 * 1024;
+
+/// An invocation of a command.
+#[derive(Debug)]
+pub(crate) struct Question {
+    /// The executable.
+    pub(crate) program: PathBuf,
+    /// The program name as typed, and its arguments.
+    pub(crate) argv: Vec<String>,
+    /// The variables that the command gets.
+    pub(crate) env: Vec<(OsString, OsString)>,
+    pub(crate) cwd: PathBuf,
+    /// The locations of the workspace (the project's root) and the home directory.
+    pub(crate) dirs: BaseDirs,
+    /// The candidates on the `PATH` that were tried before `program`. They are inputs too: an
+    /// executable that appears there would take precedence.
+    pub(crate) path_misses: Vec<PathBuf>,
+    /// The folders in which searches for programs are recognized.
+    pub(crate) search_path: Arc<SearchPath>,
+    /// The settings from `evalmesh.toml`.
+    pub(crate) project: Project,
+    /// Whether the command is a *check*: a test or linter, run only for its output and exit status.
+    pub(crate) is_check: bool,
+    /// The variables that every answer depends on.
+    pub(crate) variables: Variables,
+    streams: Streams,
+    /// The time limit. It is not part of any key.
+    pub(crate) timeout: Option<Duration>,
+    /// `None` if the command has the standard streams and signals of this process.
+    pub(crate) embedding: Option<Embedding>,
+    /// Set if it runs within another command.
+    pub(crate) part: Option<Part>,
+}
+
+/// What a program that embeds evalmesh says about a command, and where it gets the output.
+#[derive(Debug)]
+pub(crate) struct Embedding {
+    /// Variables in addition to those of this process.
+    pub(crate) env: Vec<(OsString, OsString)>,
+    /// Commands with different numbers share no answers.
+    pub(crate) sample: u32,
+    pub(crate) is_cancelled: Arc<AtomicBool>,
+    /// Standard output and error, after the run or the replay.
+    pub(crate) output: OnceLock<[Vec<u8>; 2]>,
+}
+
+impl Question {
+    /// Describes running `argv` in `cwd` with this process's environment. Returns `None` if the
+    /// program is not found.
+    pub(crate) fn new(argv: Vec<String>, cwd: PathBuf) -> Result<Option<Self>, SettingsError> {
+        Self::with_embedding(argv, cwd, None)
+    }
+
+    pub(crate) fn with_embedding(
+        argv: Vec<String>,
+        cwd: PathBuf,
+        embedding: Option<Embedding>,
+    ) -> Result<Option<Self>, SettingsError> {
+        let (workspace, project) = Project::find(&cwd)?;
+        let dirs = BaseDirs::new(workspace);
+        let (mut env, mut variables) = environment(&project, &dirs);
+        let (mut programs, mut search_path) = (search_path::current(), search_path::current());
+        if let Some(embedding) = &embedding {
+            variables.add_setting("sample", &embedding.sample.to_le_bytes());
+            set_variable(&mut env, "PWD".as_ref(), cwd.as_os_str());
+            for (name, value) in &embedding.env {
+                // Inputs are fingerprinted with the variables of this process, so these are in
+                // the key even if they are ambient, and searches on their `PATH` are mere accesses.
+                let setting = format!("given {}", name.as_encoded_bytes().escape_ascii());
+                variables.add_setting(&setting, &portable_text(value.as_encoded_bytes(), &dirs));
+                set_variable(&mut env, name, value);
+                if name == "PATH" {
+                    programs = Arc::new(SearchPath::new(std::env::split_paths(value).collect()));
+                    search_path = Arc::new(SearchPath::new(Vec::new()));
+                }
+            }
+        } else {
+            if let Some(content) = file_on_stdin() {
+                variables.add_setting("standard input", content.as_bytes());
+            }
+            variables.add_descriptors(&observe::low_descriptors(&env));
+            if let Some(way) = way_through_link(&env, &cwd, &dirs) {
+                variables.add_setting("the way to the directory", &way);
+            }
+        }
+        let located = argv.first().and_then(|program| programs.locate(Path::new(program), &cwd));
+        let Some((program, path_misses)) = located else { return Ok(None) };
+        Ok(Some(Self {
+            program,
+            is_check: project.is_check(&argv),
+            argv,
+            env,
+            cwd,
+            dirs,
+            path_misses,
+            search_path,
+            project,
+            variables,
+            streams: if embedding.is_some() { Streams::CAPTURED } else { Streams::current() },
+            timeout: None,
+            embedding,
+            part: None,
+        }))
+    }
+
+    /// Describes a program within this command. It has the same project, wherever it runs.
+    pub(crate) fn of_part(
+        &self,
+        rule: PartRule,
+        (program, argv): (PathBuf, Vec<String>),
+        env: Vec<(OsString, OsString)>,
+        cwd: PathBuf,
+        streams: Streams,
+        identity: Identity,
+    ) -> Self {
+        let (dirs, mut project) = (self.dirs.clone(), self.project.clone());
+        let mut keyed = env.clone();
+        keyed.retain(|(name, _)| !any_matches(&rule.ignored_variables, name.as_encoded_bytes()));
+        let mut variables = Variables::new(&keyed, project.profiles(), &dirs);
+        identity.add_to(&mut variables);
+        // The sources and macros of a compiler may ask for an ignored variable after all.
+        let env = if rule.kind == PartKind::Compiler { env } else { keyed };
+        let (program, mut search_path) = (cwd.join(program), Arc::clone(&self.search_path));
+        variables.add_setting("program", &dirs.portable_name(&program));
+        // Searches are fingerprinted with the `PATH` of this process.
+        let path = env.iter().find(|(name, _)| name == "PATH").map(|(_, value)| value);
+        if path != self.variable("PATH") {
+            variables.add_setting("given PATH", variables::fingerprint(path, &dirs).as_bytes());
+            search_path = Arc::new(SearchPath::new(Vec::new()));
+        }
+        add_escaped_paths(&mut variables, &dirs);
+        let is_check = match rule.kind {
+            PartKind::Command => project.is_check(&argv),
+            kind => {
+                // These settings may cover what the command builds, which parts depend on.
+                (project.scratch, project.ignore) = (Vec::new(), Vec::new());
+                kind == PartKind::Test
+            }
+        };
+        // A build tool gives its own input to any one of its jobs.
+        let without_input = Streams { stdin_type: 0, has_empty_stdin: false, ..streams };
+        let streams = if rule.kind == PartKind::Compiler { without_input } else { streams };
+        let part = Some(Part::new(rule, &argv, &cwd));
+        let (path_misses, timeout, embedding) = (Vec::new(), None, None);
+        Self {
+            program,
+            argv,
+            env,
+            cwd,
+            dirs,
+            path_misses,
+            search_path,
+            project,
+            is_check,
+            variables,
+            streams,
+            timeout,
+            embedding,
+            part,
+        }
+    }
+
+    pub(crate) fn part_kind(&self) -> Option<PartKind> {
+        self.part.as_ref().map(|part| part.rule.kind)
+    }
+
+    pub(crate) fn is_compiler(&self) -> bool {
+        self.part_kind() == Some(PartKind::Compiler)
+    }
+
+    /// Whether it is a part because of a profile, and not because somebody asked for that.
+    pub(crate) fn is_implicit(&self) -> bool {
+        self.part_kind().is_some_and(|kind| kind != PartKind::Command)
+    }
+
+    /// The key that leads to the command's lists of inputs.
+    pub(crate) fn key(&self) -> Digest {
+        let key = match self.part_kind() {
+            Some(kind) => system_key().with("part").with([kind as u8]),
+            None if self.declared_inputs().is_some() => system_key().with("declared"),
+            None => system_key().with("observed"),
+        };
+        with_invocation(key, &self.project, &self.dirs, &self.cwd, &self.argv)
+    }
+
+    /// The hash of what an answer depends on besides the key and the inputs.
+    pub(crate) fn surroundings(&self) -> Digest {
+        let key = Key::new("surroundings").and(self.variables.digest());
+        let is_terminal = self.streams.terminals.contains(&true);
+        let has_colours = is_terminal && self.variable("TERM").is_some_and(|it| it != "dumb");
+        key.with(self.streams.to_bytes()).with([u8::from(has_colours)]).finish()
+    }
+
+    /// The variables of this process that `evalmesh.toml` keeps from the command.
+    pub(crate) fn withheld_variables(&self) -> Vec<OsString> {
+        let names = std::env::vars_os().map(|(name, _)| name);
+        names.filter(|name| !self.project.passes(name)).collect()
+    }
+
+    /// Those of them that a failure may be due to, and that were not withheld by name.
+    pub(crate) fn unlisted_variables(&self) -> Vec<String> {
+        let names = self.withheld_variables().into_iter().map(|it| it.display().to_string());
+        let mut names: Vec<_> =
+            names.filter(|name| !self.project.without_variables.contains(name)).collect();
+        names.sort_by_cached_key(|name| (self.project.profiles().is_ambient(name), name.clone()));
+        names
+    }
+
+    /// Those of them that match one of these patterns.
+    pub(crate) fn unlisted_among(&self, patterns: &[String]) -> Vec<String> {
+        let mut names = self.unlisted_variables();
+        names.retain(|name| any_matches(patterns, name));
+        names
+    }
+
+    /// The patterns of the variables that any known tool reads.
+    pub(crate) fn all_tool_variables(&self) -> Vec<String> {
+        self.project.profiles().iter().flat_map(Profile::tool_variables).cloned().collect()
+    }
+
+    /// Whether stdout and stderr are terminals.
+    pub(crate) fn terminals(&self) -> [bool; 2] {
+        self.streams.terminals
+    }
+
+    /// The command line, for people.
+    pub(crate) fn line(&self) -> String {
+        self.argv.join(" ")
+    }
+
+    /// What to execute, in the form that the `observe` module takes.
+    pub(crate) fn command(&self) -> observe::Command {
+        observe::Command {
+            program: self.program.clone(),
+            args: self.argv.iter().map(OsString::from).collect(),
+            env: self.env.clone(),
+            cwd: self.cwd.clone(),
+            has_empty_stdin: self.streams.has_empty_stdin,
+        }
+    }
+
+    /// Whether the command's inputs can be known here.
+    pub(crate) fn is_cacheable(&self) -> bool {
+        observe::IS_POSSIBLE || self.declared_inputs().is_some()
+    }
+
+    /// The inputs that `evalmesh.toml` declares. They apply only to checks, and only where
+    /// observation is unavailable. Whether they apply is part of the key, so a machine that can
+    /// observe never gets an answer that relies on them.
+    pub(crate) fn declared_inputs(&self) -> Option<&[Glob]> {
+        let inputs = self.project.inputs(&self.argv).filter(|_| self.is_check)?;
+        (!observe::is_allowed()).then_some(inputs)
+    }
+
+    /// The value of one of the command's variables.
+    pub(crate) fn variable(&self, name: &str) -> Option<&OsString> {
+        self.env.iter().find(|(other, _)| other == name).map(|(_, value)| value)
+    }
+
+    /// The directories that hold installed programs: for `~/venv/bin` on the `PATH`, all of
+    /// `~/venv`, and those in variables such as `RUSTUP_HOME`. None of them contains the workspace.
+    pub(crate) fn install_dirs(&self) -> Vec<PathBuf> {
+        let entries = self.variable("PATH").into_iter().flat_map(std::env::split_paths);
+        let install_dir = |entry: PathBuf| {
+            let entry = entry.canonicalize().ok().filter(|_| entry.is_absolute())?;
+            let is_hidden = |dir: &&Path| {
+                dir.file_name().is_some_and(|it| it.as_encoded_bytes().starts_with(b"."))
+            };
+            let prefix = entry.parent().filter(|_| entry.ends_with("bin"));
+            let mut candidates = entry
+                .ancestors()
+                .find(is_hidden)
+                .into_iter()
+                .chain(prefix)
+                .chain([entry.as_path()]);
+            candidates.find(|dir| !self.dirs.workspace.starts_with(dir)).map(Path::to_owned)
+        };
+        let is_root = |name: &[u8]| name.ends_with(b"_HOME") || name.ends_with(b"ROOT");
+        let roots = self.env.iter().filter(|(name, _)| is_root(name.as_encoded_bytes()));
+        entries.chain(roots.map(|(_, dir)| dir.into())).filter_map(install_dir).collect()
+    }
+}
+
+/// The hash of all that this process and the project contribute to the key and the surroundings of
+/// any command in `cwd`. Also returns the project's directories.
+pub(crate) fn context(cwd: &Path) -> Result<(Digest, BaseDirs), SettingsError> {
+    let (workspace, project) = Project::find(cwd)?;
+    let dirs = BaseDirs::new(workspace);
+    let (_, variables) = environment(&project, &dirs);
+    Ok((with_invocation(system_key().and(variables.digest()), &project, &dirs, cwd, &[]), dirs))
+}
+
+/// `PWD`, if a symlink has led to a directory inside the workspace. A shell's `cd ..` goes back
+/// that way.
+fn way_through_link(env: &[(OsString, OsString)], cwd: &Path, dirs: &BaseDirs) -> Option<Vec<u8>> {
+    let spelled = Path::new(&env.iter().find(|(name, _)| name == "PWD")?.1);
+    let below = cwd.strip_prefix(&dirs.workspace).ok()?;
+    let is_other_way = !spelled.ends_with(below) && spelled.canonicalize().ok()? == cwd;
+    is_other_way.then(|| portable_text(spelled.as_os_str().as_encoded_bytes(), dirs))
+}
+
+/// Puts the paths of the workspace and the home directory into a key, if tools would escape them.
+/// They could then be neither found nor rewritten, and a script that lacks quotes fails only there.
+fn add_escaped_paths(variables: &mut Variables, dirs: &BaseDirs) {
+    let named =
+        [("the project's path", Some(&dirs.workspace)), ("the home's path", dirs.home.as_ref())];
+    for (name, dir) in named {
+        if let Some(dir) = dir.filter(|dir| !is_plain(dir)) {
+            variables.add_setting(name, dir.as_os_str().as_encoded_bytes());
+        }
+    }
+}
+
+/// The variables that a command gets from this process, and what of them is in its key.
+fn environment(project: &Project, dirs: &BaseDirs) -> (Vec<(OsString, OsString)>, Variables) {
+    let mut env: Vec<_> = std::env::vars_os().filter(|(name, _)| project.passes(name)).collect();
+    env.push((NESTED_RUN_VAR.into(), "1".into()));
+    // The command's `PATH` has no wrapper directories.
+    if let Some((_, value)) = env.iter_mut().find(|(name, _)| name == "PATH") {
+        *value = search_path::current().text();
+    }
+    let mut variables = Variables::new(&env, project.profiles(), dirs);
+    Identity::current().add_to(&mut variables);
+    add_escaped_paths(&mut variables, dirs);
+    (env, variables)
+}
+
+fn set_variable(env: &mut Vec<(OsString, OsString)>, name: &OsStr, value: &OsStr) {
+    env.retain(|(other, _)| other != name);
+    env.push((name.to_owned(), value.to_owned()));
+}
+
+fn system_key() -> Key {
+    let system = [std::env::consts::OS, std::env::consts::ARCH].join(" ");
+    Key::new("command").with(system).and(profile::digest())
+}
+
+/// Completes a key with the settings, the folder and each argument.
+fn with_invocation(
+    key: Key,
+    project: &Project,
+    dirs: &BaseDirs,
+    cwd: &Path,
+    argv: &[String],
+) -> Digest {
+    let key = key.with(project.to_bytes()).with(dirs.portable_name(cwd));
+    argv.iter().map(|arg| portable_text(arg.as_bytes(), dirs)).fold(key, Key::with).finish()
+}
+
+/// The fingerprint of standard input, if that is a file with content. A command can learn its size,
+/// or map it, without being seen to read it.
+fn file_on_stdin() -> Option<Digest> {
+    let stdin = io::stdin();
+    let file = File::from(stdin.as_fd().try_clone_to_owned().ok()?).metadata().ok();
+    let file = file.filter(|file| file.is_file() && file.len() > 0)?;
+    let key = Key::new("standard input").with([u8::from(rustix::fs::tell(stdin) == Ok(0))]);
+    let key = if file.len() <= MAX_HASHED_BYTES && cfg!(target_os = "linux") {
+        key.and(file_hash("/dev/stdin"))
+    } else {
+        let stamp = [file.ino().cast_signed(), file.ctime(), file.ctime_nsec()];
+        stamp.map(i64::to_le_bytes).iter().fold(key, Key::with)
+    };
+    Some(key.with(file.len().to_le_bytes()).finish())
+}
+
+/// What a command can find out about its standard streams. It is part of the key because programs
+/// adapt to it, for example with colours.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Streams {
+    /// The file type bits of standard input (pipe, file, device), or 0 if they are unknown.
+    stdin_type: u32,
+    /// Whether standard input will deliver nothing. Only then is a command that reads it cached.
+    pub(crate) has_empty_stdin: bool,
+    /// Whether stdout and stderr are the same file, as after `2>&1`.
+    is_merged: bool,
+    /// Whether stdout and stderr are terminals.
+    terminals: [bool; 2],
+    /// Whether they are closed, so that the command's writes fail.
+    closed: [bool; 2],
+}
+
+impl Streams {
+    /// `/dev/null` and two pipes.
+    const CAPTURED: Self = Self {
+        stdin_type: CHARACTER_DEVICE,
+        has_empty_stdin: true,
+        is_merged: false,
+        terminals: [false; 2],
+        closed: [false; 2],
+    };
+
+    pub(crate) fn current() -> Self {
+        let (stdin, stdout, stderr) = (io::stdin(), io::stdout(), io::stderr());
+        let [stdin, stdout, stderr] = [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()];
+        let file_id = |fd| rustix::fs::fstat(fd).map_or((0, 0), |stat| (stat.st_dev, stat.st_ino));
+        Self {
+            stdin_type: stdin
+                .try_clone_to_owned()
+                .and_then(|fd| File::from(fd).metadata())
+                .map_or(0, |metadata| metadata.mode() & FILE_TYPE_MASK),
+            has_empty_stdin: observe::is_empty_input(stdin),
+            is_merged: file_id(stdout) == file_id(stderr),
+            terminals: [stdout, stderr].map(rustix::termios::isatty),
+            closed: [stdout, stderr].map(observe::was_closed),
+        }
+    }
+
+    fn to_bytes(self) -> Vec<u8> {
+        let flags = [
+            self.has_empty_stdin,
+            self.is_merged,
+            self.terminals[0],
+            self.terminals[1],
+            self.closed[0],
+            self.closed[1],
+        ];
+        [&self.stdin_type.to_le_bytes()[..], &flags.map(u8::from)].concat()
+    }
+}
+
+/// `S_IFMT`: the file type bits of a mode.
+const FILE_TYPE_MASK: u32 = 0o170_000;
+/// `S_IFCHR`.
+const CHARACTER_DEVICE: u32 = 0o20_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Machines share answers only while they compute the same keys.
+    #[test]
+    fn keys_have_the_documented_encoding() {
+        let dirs = BaseDirs { workspace: "/home/me/app".into(), home: Some("/home/me".into()) };
+        let argv = ["cat".to_owned(), "/home/me/app/a:/home/me/b".to_owned()];
+        let cwd = Path::new("/home/me/app/sub");
+        let key = with_invocation(Key::new("command"), &Project::default(), &dirs, cwd, &argv);
+        let bytes = [
+            &b"\x07\0\0\0\0\0\0\0command"[..],
+            b"\0\0\0\0\0\0\0\0",
+            b"\x03\0\0\0\0\0\0\0sub",
+            b"\x03\0\0\0\0\0\0\0cat",
+            b"\x09\0\0\0\0\0\0\0\0w/a:\0h/b",
+        ];
+        let context = "evalmesh 2026-12-26 a key of the memo table v1";
+        assert_eq!(key.as_bytes(), &blake3::derive_key(context, &bytes.concat()));
+        let streams = Streams {
+            stdin_type: 0o20_000,
+            has_empty_stdin: true,
+            is_merged: false,
+            terminals: [true, false],
+            closed: [false, true],
+        };
+        assert_eq!(streams.to_bytes(), [0, 32, 0, 0, 1, 0, 1, 0, 0, 1]);
+    }
+}

@@ -1,0 +1,150 @@
+//! Which environment variables an answer depends on.
+//!
+//! A command gets all variables, and its reads of them cannot be observed. So all of them are in
+//! the key, except the *ambient* ones of the profiles, which `mentions` makes inputs where needed,
+//! and the `PATH`, which counts by what it resolves to.
+//!
+//! Invariant: the hash of a single variable never leaves the machine, because a weak password could
+//! be guessed from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
+use std::os::fd::RawFd;
+
+use serde::{Deserialize, Serialize};
+
+use super::locations::portable_text;
+use super::search_path;
+use crate::commands::config::patterns::any_matches;
+use crate::commands::config::profile::Profiles;
+use crate::id::Digest;
+use crate::memo::Redaction;
+use crate::memo::entry::Key;
+use crate::memo::state::BaseDirs;
+
+/// The variables of a key, each with the hash of its value. Other settings of the process, such as
+/// the umask, are among them under a name in parentheses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Variables(BTreeMap<String, Digest>);
+
+impl Variables {
+    pub(crate) fn new(
+        env: &[(OsString, OsString)],
+        profiles: Profiles<'_>,
+        dirs: &BaseDirs,
+    ) -> Self {
+        let keyed = |(name, value): &(OsString, OsString)| {
+            let name = name.as_encoded_bytes().escape_ascii().to_string();
+            if name == "PATH" && search_path::current().is_plain() {
+                return None;
+            }
+            if !profiles.is_ambient(&name) {
+                return Some((name, fingerprint(Some(value), dirs)));
+            }
+            let counts = profiles.iter().any(|profile| any_matches(&profile.ambient_if_set, &name));
+            (counts && !value.is_empty()).then(|| (name, Digest::of(b"set")))
+        };
+        Self(env.iter().filter_map(keyed).collect())
+    }
+
+    pub(crate) fn add_setting(&mut self, name: &str, value: &[u8]) {
+        self.0.insert(format!("({name})"), Digest::of(value));
+    }
+
+    /// Adds which descriptors are open beside the standard streams.
+    pub(crate) fn add_descriptors(&mut self, descriptors: &[RawFd]) {
+        for fd in descriptors {
+            self.add_setting(&format!("descriptor {fd}"), &[]);
+        }
+    }
+
+    pub(crate) fn digest(&self) -> Digest {
+        let add = |key: Key, (name, value): (&String, &Digest)| key.with(name).and(*value);
+        self.0.iter().fold(Key::new("variables"), add).finish()
+    }
+
+    pub(crate) fn names(&self) -> BTreeSet<String> {
+        self.0.keys().cloned().collect()
+    }
+
+    /// The names of the variables that only one of the two has, or that have other values.
+    pub(crate) fn differences(&self, other: &Self) -> BTreeSet<String> {
+        let names = self.0.keys().chain(other.0.keys());
+        names.filter(|name| self.0.get(*name) != other.0.get(*name)).cloned().collect()
+    }
+}
+
+/// The hash of a variable's value, in which the checkout's own path does not count.
+pub(crate) fn fingerprint(value: Option<&OsString>, dirs: &BaseDirs) -> Digest {
+    let value = value.map(|value| portable_text(value.as_encoded_bytes(), dirs));
+    value.into_iter().fold(Key::new("value"), Key::with).finish()
+}
+
+/// Whether a variable's name says that its value is secret.
+pub(crate) fn is_secret(name: &OsStr) -> bool {
+    Redaction::default().is_secret_name(&name.to_string_lossy())
+}
+
+/// The words of a text that could be names of variables.
+pub(crate) fn words(text: &[u8]) -> impl Iterator<Item = &str> {
+    let words = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
+    words.filter(|word| word.len() > 1).filter_map(|word| str::from_utf8(word).ok())
+}
+
+/// The names of the variables that a line of code seems to read, as in `$NAME`, `getenv("NAME")` or
+/// `process.env.NAME`.
+pub(crate) fn read_in(line: &str) -> impl Iterator<Item = &str> {
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let is_read = move |name: &&str| {
+        let before = &line[..name.as_ptr().addr() - line.as_ptr().addr()];
+        let call = before.trim_end_matches(['"', '\'', '(', '[', '{', '!', '.', ' ']);
+        let callee = call.rsplit(|c| !is_name_char(c) && !".:".contains(c)).next().unwrap_or(call);
+        let is_argument = before[call.len()..].contains(['"', '\'', '.']);
+        let is_expanded = ["${", "$(", "$ENV{"].iter().any(|start| before.ends_with(start));
+        if is_expanded || tested_in(line) == Some(name) {
+            return true;
+        }
+        if line[before.len()..].starts_with("ENV{") {
+            return false;
+        }
+        // A single letter after `$` is too often something else.
+        name.len() > 1 && before.ends_with('$')
+            || is_argument && callee.to_ascii_lowercase().contains("env")
+    };
+    let is_name = |word: &&str| {
+        word.starts_with(|c: char| c.is_ascii_uppercase())
+            && !word.contains(|c: char| c.is_ascii_lowercase())
+    };
+    line.split(move |c| !is_name_char(c)).filter(is_name).filter(is_read)
+}
+
+/// The variable of which a line of a makefile asks whether it is set.
+pub(crate) fn tested_in(line: &str) -> Option<&str> {
+    let mut words = line.split_whitespace().skip_while(|word| *word == "else");
+    words.next().filter(|word| ["ifdef", "ifndef"].contains(word)).and(words.next())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_of_variables_are_told_from_other_words() {
+        for line in [
+            "echo $NAME",
+            "x = ${NAME:-1} OTHER",
+            "cc $(NAME)",
+            "else ifndef NAME",
+            "message($ENV{NAME})",
+            "os.environ.get('NAME', OTHER)",
+            "os.environ[\"NAME\"]",
+            "std::env::var_os(\"NAME\")",
+            "option_env!(\"NAME\")",
+            "if (process.env.NAME) throw 'OTHER'",
+            "os.Getenv(\"NAME\")",
+        ] {
+            assert_eq!(read_in(line).collect::<Vec<_>>(), ["NAME"], "{line}");
+        }
+        assert_eq!(read_in("metavar='PATH', env PATH, é$é").count(), 0);
+    }
+}

@@ -1,0 +1,427 @@
+//! The entries of one command in the memo table: looking them up, and recording them.
+//!
+//! A *state* is the hash of a key, a list of inputs, and their fingerprints in this workspace.
+//! Under a state stand the answer, the verdict for `evalmesh ran`, and markers of failures.
+//!
+//! There are two keys. The shared one is the same in every checkout. Answers that are in doubt, or
+//! that need what the command left in caches, stand under a key that only this folder has.
+//!
+//! Invariant: a success is recorded unless the command has failed in the same state, and a failure
+//! only when it has happened twice in the same way. Otherwise the command is *flaky* in that state,
+//! and nothing is recorded for it any more.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::flaky::is_same_failure;
+use super::verdict::{self, Verdict};
+use crate::commands::key::input;
+use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::commands::key::question::Question;
+use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::commands::reasons::unreplayable::Unreplayable;
+use crate::commands::record::answer::{Answer, Manifest};
+use crate::error::EvalError;
+use crate::eval::Origin;
+use crate::id::{ContentId, Digest};
+use crate::limits::MAX_RECORD;
+use crate::memo::entry::{self, Entry, Key};
+use crate::memo::lists::Lists;
+use crate::memo::state::BaseDirs;
+use crate::memo::{FLAKY, Host};
+use crate::node::ArgumentCopies;
+use crate::record::{Evaluated, Record, Root, RootKind, Trace};
+use crate::reply::Reply;
+
+/// The kind of the records of answers.
+const ANSWER_KIND: &str = "command";
+/// The kind of the marker for a command's first failure in a state.
+const FAILED_ONCE: &str = "command-failed";
+/// The kind of the entry that leads from a key to its newest answer, to explain misses.
+const NEWEST_KIND: &str = "command-newest";
+/// Limit on the lists of one key whose inputs a lookup fingerprints.
+const MAX_LISTS_TRIED: usize = 16;
+/// How many files describe a list.
+const WITNESS_COUNT: usize = 4;
+/// The approximate encoded size of a [`Root`], excluding its name.
+const ROOT_OVERHEAD_BYTES: usize = 40;
+
+/// Which of the two keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Scope {
+    Shared,
+    Folder,
+}
+
+/// A list of inputs under one of the keys.
+pub(crate) type ListId = (Scope, Digest);
+
+/// The state of one list of inputs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct State {
+    pub(crate) scope: Scope,
+    digest: Digest,
+}
+
+/// The recorded answer that an embedded command or a part has replayed or committed.
+pub(crate) struct Used {
+    pub(crate) id: ContentId,
+    pub(crate) reply: Reply,
+    pub(crate) list: ListId,
+    pub(crate) inputs: Inputs,
+}
+
+/// One command's view of the memo table.
+pub(crate) struct Cache<'a> {
+    pub(crate) host: &'a Host,
+    pub(crate) question: &'a Question,
+    /// The shared key, and that of this folder.
+    keys: [Digest; 2],
+    /// The lists that the present lookup has not tried yet.
+    untried: VecDeque<ListId>,
+    /// The states that it has found so far. They are those from before the command's run.
+    pub(crate) states: Vec<State>,
+    /// The fingerprints that it has taken. Lists overlap for the most part.
+    fingerprints: HashMap<Input, Digest, foldhash::fast::RandomState>,
+    /// How long the command took when the newest of its lists was recorded.
+    pub(crate) took_before: Option<Duration>,
+    /// The list of the latest state.
+    latest: Option<(ListId, Vec<Input>)>,
+    /// The answer that was found or committed last, if the command is embedded or a part.
+    pub(crate) used: Option<Used>,
+    /// The id and origin of the answer that was found or committed last.
+    pub(crate) answer: Option<(ContentId, Origin)>,
+    /// Why the newest answer that the lookup found was not replayed.
+    pub(crate) declined: Option<Unreplayable>,
+    /// Where the command line is kept for the records of answers.
+    pub(crate) copies: ArgumentCopies,
+}
+
+impl<'a> Cache<'a> {
+    pub(crate) fn new(host: &'a Host, question: &'a Question) -> Self {
+        let key = question.key();
+        Self {
+            host,
+            question,
+            keys: [key, folder_key(key, &question.dirs)],
+            untried: VecDeque::new(),
+            states: Vec::new(),
+            fingerprints: HashMap::default(),
+            took_before: None,
+            latest: None,
+            used: None,
+            answer: None,
+            declined: None,
+            copies: host.argument_copies(),
+        }
+    }
+
+    /// Begins a lookup. `first` is tried before the lists that the keys lead to.
+    pub(crate) async fn begin(&mut self, first: Option<ListId>) -> Result<(), EvalError> {
+        (self.untried, self.states, self.fingerprints) = Default::default();
+        self.untried.extend(first);
+        let in_folder = self.question.part.is_none().then_some(Scope::Folder);
+        for scope in [Scope::Shared].into_iter().chain(in_folder) {
+            let mut summaries = self.lists(scope).summaries().await?;
+            let exists = |name: &Vec<u8>| self.question.dirs.path(name).symlink_metadata().is_ok();
+            summaries.retain(|summary| summary.witnesses.iter().all(exists));
+            self.took_before = self.took_before.or(summaries.first().map(|it| it.took));
+            for summary in summaries.iter().take(MAX_LISTS_TRIED) {
+                if !self.untried.contains(&(scope, summary.list)) {
+                    self.untried.push_back((scope, summary.list));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The state of the next list, newest first.
+    pub(crate) async fn next_state(&mut self) -> Result<Option<State>, EvalError> {
+        while let Some((scope, list)) = self.untried.pop_front() {
+            let Some(inputs) = self.lists(scope).get::<Input>(list).await? else { continue };
+            let (key, dirs) = (self.key(scope), &self.question.dirs);
+            let new: Vec<_> =
+                inputs.iter().filter(|it| !self.fingerprints.contains_key(it)).collect();
+            for (input, fingerprint) in new.iter().zip(input::fingerprints(&new, dirs)) {
+                let own = input.fingerprint_in_part(self.question);
+                self.fingerprints.insert((*input).clone(), own.unwrap_or(fingerprint));
+            }
+            let fingerprinted = inputs.iter().map(|input| (input, self.fingerprints[input]));
+            let state = State { scope, digest: state_of(key, fingerprinted) };
+            self.states.push(state);
+            self.latest = Some(((scope, list), inputs));
+            return Ok(Some(state));
+        }
+        Ok(None)
+    }
+
+    /// The next recorded answer that holds for the inputs as they are.
+    pub(crate) async fn next_answer(&mut self) -> Result<Option<(ContentId, Reply)>, EvalError> {
+        while let Some(state) = self.next_state().await? {
+            let entry = self.entry(ANSWER_KIND, state)?;
+            if let Some(crate::eval::Answer { reply, origin, .. }) = entry.fresh_answer().await? {
+                self.answer = Some((entry.id, origin));
+                if let Some((list, inputs)) = self.latest.take()
+                    && (self.question.embedding.is_some() || self.question.part.is_some())
+                {
+                    let known = |input: Input| (input.clone(), self.fingerprints[&input]);
+                    let inputs = inputs.into_iter().map(known).collect();
+                    self.used = Some(Used { id: entry.id, reply: reply.clone(), list, inputs });
+                }
+                return Ok(Some((entry.id, reply)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Finds the states of all lists that were not tried yet.
+    pub(crate) async fn find_all_states(&mut self) -> Result<(), EvalError> {
+        while self.next_state().await?.is_some() {}
+        self.fingerprints = HashMap::default();
+        Ok(())
+    }
+
+    /// Records the answer of a run, if the module's invariant allows it.
+    pub(crate) async fn commit(&mut self, answer: Answer) -> Result<ListId, Unrecordable> {
+        let Answer { reply, inputs, for_replay, doubt, .. } = answer;
+        let needs_folder = doubt.is_some() || for_replay.keys().any(|it| it.kind == Kind::Stamp);
+        let scope_of = |is_local: bool| if is_local { Scope::Folder } else { Scope::Shared };
+        let mut all_inputs = inputs.clone();
+        all_inputs.extend(for_replay);
+        let took = reply.facts.duration;
+        // The exit status holds in every checkout, even if the files are valid only in this one.
+        let is_part = self.question.part.is_some();
+        let is_same = doubt.is_some() || is_part || all_inputs.len() == inputs.len();
+        let of_verdict =
+            if is_same { None } else { Some(self.add(Scope::Shared, &inputs, took).await?) };
+        let (state, list) = self.add(scope_of(needs_folder), &all_inputs, took).await?;
+
+        // What a build with files of unknown origin does says nothing about a clean one.
+        let is_comparable =
+            |it: &State| *it != state && (doubt.is_none() || it.scope == Scope::Folder);
+        let states: Vec<_> =
+            self.states.iter().copied().filter(is_comparable).chain([state]).collect();
+        if let Some((marker, reason)) = self.objection(&states, &reply).await? {
+            let trace = Some(Trace { roots: vec![self.title()] });
+            let value = Evaluated {
+                reply: Reply { files: Vec::new(), ..reply },
+                trace,
+                upstream: Vec::new(),
+            };
+            let entry = self.entry(marker, state)?;
+            entry.put(value).await?;
+            if marker == FLAKY {
+                self.copy_line(&[&entry]);
+            }
+            self.retract(states.into_iter().chain(of_verdict.map(|(state, _)| state))).await?;
+            return Err(reason);
+        }
+        let entry = self.entry(ANSWER_KIND, state)?;
+        entry.put(self.traced(reply.clone(), &all_inputs)).await?;
+        self.answer = Some((entry.id, Origin::Computed));
+        let list = (state.scope, list);
+        if is_part {
+            return Ok(list);
+        }
+        let verdict = entry::encode(&Verdict::new(self.question, reply.status, entry.id, doubt));
+        let (verdict_state, verdict_inputs) =
+            of_verdict.map_or((state, &all_inputs), |it| (it.0, &inputs));
+        let [exact, latest] = self.verdicts(verdict_state)?;
+        let newest = self.host.entry(NEWEST_KIND, self.key(Scope::Shared))?;
+        tokio::try_join!(
+            newest.put(entry::encode(&(self.entry_key(state), crate::node::unix_micros()))),
+            exact.put(self.traced(verdict.clone(), verdict_inputs)),
+            latest.put(verdict)
+        )?;
+        self.copy_line(&[&entry, &exact]);
+        if self.question.embedding.is_some() {
+            self.used = Some(Used { id: entry.id, reply, list, inputs: all_inputs });
+        }
+        Ok(list)
+    }
+
+    /// Fetches the record of the newest answer, if that is on another node.
+    pub(crate) async fn fetch_newest(&self) -> Result<Option<Record>, EvalError> {
+        let Some(entry) = self.newest().await? else { return Ok(None) };
+        // This also waits for the record of an answer that has come from a peer.
+        entry.get_fresh().await?;
+        self.host.record_of(entry.id).await
+    }
+
+    /// The entry of the answer that was recorded last, on any node.
+    pub(crate) async fn newest(&self) -> Result<Option<Entry<'a>>, EvalError> {
+        let newest = self.host.entry(NEWEST_KIND, self.key(Scope::Shared))?.get().await?;
+        let newest = newest.as_ref().and_then(entry::decode::<(Digest, u64)>);
+        newest.map(|(key, _)| self.host.entry(ANSWER_KIND, key)).transpose()
+    }
+
+    /// Retracts the answers and verdicts of these states, with whatever variables they were
+    /// recorded last. Returns the ids of the answers.
+    pub(crate) async fn retract(
+        &self,
+        states: impl Iterator<Item = State>,
+    ) -> Result<Vec<ContentId>, EvalError> {
+        let mut retracted = Vec::new();
+        for state in states {
+            let entry = self.entry(ANSWER_KIND, state)?;
+            retracted.extend(entry.retract().await?.then_some(entry.id));
+            let [exact, _] = self.verdicts(state)?;
+            // The last run may have had another kind of terminal, and so another entry.
+            if let Some(verdict) = exact.get().await?.as_ref().and_then(entry::decode::<Verdict>) {
+                let output = crate::node::Forget::Answer(verdict.output);
+                retracted.extend(self.host.forget(output).await?);
+            }
+            exact.retract().await?;
+        }
+        Ok(retracted)
+    }
+
+    /// Retracts the answers of the parts of these states' answers.
+    pub(crate) async fn retract_parts(&self) -> Result<(), EvalError> {
+        for state in &self.states {
+            let answer = self.entry(ANSWER_KIND, *state)?.get().await?;
+            for id in answer.as_ref().and_then(Manifest::of).into_iter().flat_map(|it| it.parts) {
+                self.host.forget(crate::node::Forget::Answer(id)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The verdict of the last run with the same variables, and that of the last run with any.
+    pub(crate) fn verdicts(&self, state: State) -> Result<[Entry<'a>; 2], EvalError> {
+        let key = || Key::new("verdict").and(state.digest);
+        let exact = key().and(self.question.variables.digest());
+        Ok([
+            self.host.entry(verdict::KIND, exact.finish())?,
+            self.host.entry(verdict::KIND, key().finish())?,
+        ])
+    }
+
+    pub(crate) fn key(&self, scope: Scope) -> Digest {
+        self.keys[usize::from(scope == Scope::Folder)]
+    }
+
+    /// Why a reply must not be recorded in view of earlier runs, and the marker that it leaves.
+    async fn objection(
+        &self,
+        states: &[State],
+        reply: &Reply,
+    ) -> Result<Option<(&'static str, Unrecordable)>, EvalError> {
+        let mut is_repeated = false;
+        for state in states {
+            let get = async |kind| self.entry(kind, *state)?.get().await;
+            let (flaky, earlier, failure) =
+                tokio::try_join!(get(FLAKY), get(ANSWER_KIND), get(FAILED_ONCE))?;
+            if flaky.is_some()
+                || earlier.is_some_and(|earlier| earlier.status != reply.status)
+                || failure.as_ref().is_some_and(|failure| !is_same_failure(failure, reply))
+            {
+                return Ok(Some((FLAKY, Unrecordable::Flaky)));
+            }
+            is_repeated |= failure.is_some();
+        }
+        Ok((!reply.status.is_ok() && !is_repeated)
+            .then_some((FAILED_ONCE, Unrecordable::FirstFailure)))
+    }
+
+    /// Makes a key lead to these inputs. Returns their state, and the hash of their list.
+    async fn add(
+        &self,
+        scope: Scope,
+        inputs: &Inputs,
+        took: Duration,
+    ) -> Result<(State, Digest), EvalError> {
+        let list: Vec<_> = inputs.keys().collect();
+        let is_own_file = |input: &&&Input| {
+            input.kind == Kind::State
+                && !matches!(input.name.first(), None | Some(b'/' | b'~' | b'.'))
+        };
+        let files: Vec<_> = list.iter().filter(is_own_file).map(|it| it.name.to_vec()).collect();
+        let step = files.len().div_ceil(WITNESS_COUNT).max(1);
+        let witnesses = files.into_iter().rev().step_by(step).collect();
+        let list = self.lists(scope).add(&list, witnesses, took).await?;
+        let digest = state_of(self.key(scope), inputs.iter().map(|(input, it)| (input, *it)));
+        Ok((State { scope, digest }, list))
+    }
+
+    fn entry(&self, kind: &str, state: State) -> Result<Entry<'a>, EvalError> {
+        self.host.entry(kind, self.entry_key(state))
+    }
+
+    fn entry_key(&self, state: State) -> Digest {
+        Key::new("answer").and(state.digest).and(self.question.surroundings()).finish()
+    }
+
+    fn lists(&self, scope: Scope) -> Lists {
+        Lists::new(self.host, self.key(scope))
+    }
+
+    /// A reply with the trace by which its record is explained, and retracted for one of its files.
+    fn traced(&self, reply: Reply, inputs: &Inputs) -> Evaluated {
+        let mut roots = vec![self.title()];
+        // If not all fit, the project's own files matter most.
+        let inside = inputs.iter().filter(|(input, _)| !input.is_outside());
+        // Half of a record is left for its other fields.
+        let mut bytes_left = MAX_RECORD / 2;
+        for (input, fingerprint) in inside.chain(inputs.iter().filter(|(it, _)| it.is_outside())) {
+            let root = input.to_root(*fingerprint);
+            let Some(rest) = bytes_left.checked_sub(root.name.len() + ROOT_OVERHEAD_BYTES) else {
+                // A root for the whole workspace stands for the omitted ones.
+                roots.push(Root {
+                    kind: RootKind::Tree,
+                    name: String::new(),
+                    fingerprint: Digest::of(b""),
+                });
+                break;
+            };
+            bytes_left = rest;
+            roots.push(root);
+        }
+        Evaluated { reply, trace: Some(Trace { roots }), upstream: Vec::new() }
+    }
+
+    /// The root by which all records of this command are found. It names only the program, because
+    /// records reach other machines and arguments must not.
+    fn title(&self) -> Root {
+        let name = self.question.program.file_name().unwrap_or_default().display().to_string();
+        Root { kind: RootKind::Question, name, fingerprint: self.key(Scope::Shared) }
+    }
+
+    /// Keeps a redacted copy of the command line on this machine, until these entries are
+    /// retracted.
+    fn copy_line(&self, entries: &[&Entry<'_>]) {
+        let line = self.host.redact(&self.question.line());
+        for entry in entries {
+            self.copies.add(&entry.request.kind(), entry.id, &line);
+        }
+    }
+}
+
+/// The key for answers that hold only in this workspace of this machine.
+pub(crate) fn folder_key(shared: Digest, dirs: &BaseDirs) -> Digest {
+    let machine = input::machine_property(input::HOST_NAME, dirs);
+    let key = Key::new("folder").and(shared).with(machine);
+    key.with(dirs.workspace.as_os_str().as_encoded_bytes()).finish()
+}
+
+/// Hashes a key with the kind, name and fingerprint of each input.
+pub(crate) fn state_of<'a>(
+    key: Digest,
+    inputs: impl Iterator<Item = (&'a Input, Digest)>,
+) -> Digest {
+    let mut state = Key::new("state").and(key);
+    for (input, fingerprint) in inputs {
+        state.add([input.kind as u8]);
+        state.add(&input.name);
+        state.add(fingerprint.as_bytes());
+    }
+    state.finish()
+}
+
+impl From<EvalError> for Unrecordable {
+    fn from(error: EvalError) -> Self {
+        Self::Node(error.to_string())
+    }
+}

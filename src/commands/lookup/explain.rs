@@ -1,0 +1,254 @@
+//! Answers questions about a command without running it: how it last ended, and why it would miss.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use serde::Deserialize;
+
+use super::cache::{Cache, Scope};
+use super::verdict::{self, Verdict};
+use crate::commands::key::input::{Input, Kind};
+use crate::commands::key::question::Question;
+use crate::commands::reasons::unreplayable::Unreplayable;
+use crate::commands::record::answer::Manifest;
+use crate::commands::workspace::clues::Clues;
+use crate::commands::workspace::history::History;
+use crate::error::{EvalError, NotHeld};
+use crate::id::{ContentId, Digest};
+use crate::memo::Host;
+use crate::memo::entry::decode;
+use crate::memo::state::BaseDirs;
+use crate::node::Selection;
+use crate::record::{Record, Root, RootKind};
+
+/// Limit on the differences that a message names.
+const MAX_LISTED: usize = 5;
+const OTHER_STREAMS: &str = "its standard streams differ: which are terminals and how wide, \
+                             whether they are merged, or the kind of standard input";
+
+/// How a command last ended on the files as they are.
+pub(crate) struct Ran {
+    pub(crate) verdict: Verdict,
+    /// The id of the verdict's record.
+    pub(crate) id: ContentId,
+    /// `None` if it ran with the same variables. Otherwise those that are known to differ.
+    pub(crate) other_variables: Option<Vec<String>>,
+}
+
+/// Finds the verdict for the current files, or else the reasons why there is none.
+pub(crate) async fn ran(
+    host: &Host,
+    data_dir: &Path,
+    question: &Question,
+) -> Result<Result<Ran, Vec<String>>, EvalError> {
+    let history = History::open(data_dir, &question.dirs.workspace);
+    let mut cache = Cache::new(host, question);
+    let found = match find_verdict(&mut cache, &history).await? {
+        Some(ran) => match kept_build(&mut cache, &history).await? {
+            Some(reason) => Err(vec![reason.to_string()]),
+            None => Ok(ran),
+        },
+        None => Err(or_else_unknown(differences(&cache, &history, true).await?)),
+    };
+    history.save_hashes();
+    Ok(found)
+}
+
+/// Says whether `evalmesh run` would replay the command, by the same lookup, and if not, why.
+pub(crate) async fn explain(
+    host: &Host,
+    data_dir: &Path,
+    question: &Question,
+) -> Result<Vec<String>, EvalError> {
+    let history = History::open(data_dir, &question.dirs.workspace);
+    let mut cache = Cache::new(host, question);
+    cache.begin(None).await?;
+    let mut reasons = Vec::new();
+    while let Some((id, reply)) = cache.next_answer().await? {
+        match Manifest::of(&reply).map(|it| it.plan(question, &history).map(drop)) {
+            Some(Ok(())) => return Ok(vec![format!("its inputs are the same as for {id}")]),
+            Some(Err(reason)) => reasons = vec![reason.to_string()],
+            None => reasons = vec!["it has an option with which it runs each time".to_owned()],
+        }
+    }
+    if !reasons.is_empty() {
+        return Ok(reasons);
+    }
+    let last = history.last_run(question).and_then(|run| run.not_kept);
+    let not_kept = last.map(|why| format!("its last run was not cached: {why}"));
+    let verdict = find_verdict(&mut cache, &history).await?;
+    let differing = differences(&cache, &history, verdict.is_none()).await?;
+    reasons = match (verdict, differing) {
+        (Some(Ran { other_variables: Some(names), .. }), _) => {
+            let hint = if question.project.variables.is_some() {
+                "hint: if they cannot matter, take them out of `variables` in evalmesh.toml"
+            } else {
+                "hint: `evalmesh init` withholds the variables that the project does not need"
+            };
+            vec![describe_variables(&names), hint.to_owned()]
+        }
+        (_, Some(mut reasons)) if !reasons.is_empty() => {
+            let hint = "hint: `ignore` in evalmesh.toml names files that cannot matter";
+            reasons.push(hint.to_owned());
+            reasons
+        }
+        (Some(_), _) => vec![OTHER_STREAMS.to_owned()],
+        (None, differing) => or_else_unknown(differing),
+    };
+    Ok(not_kept.into_iter().chain(reasons).collect())
+}
+
+/// Words for [`Ran::other_variables`].
+pub(crate) fn describe_variables(names: &[String]) -> String {
+    if names.is_empty() {
+        return "it ran with other variables: their names are the same, but not all values"
+            .to_owned();
+    }
+    format!("it ran with other variables: {}", names.join(", "))
+}
+
+async fn find_verdict(cache: &mut Cache<'_>, history: &History) -> Result<Option<Ran>, EvalError> {
+    cache.begin(None).await?;
+    let (host, variables, mut nearest) = (cache.host, &cache.question.variables, None);
+    while let Some(state) = cache.next_state().await? {
+        for (entry, is_exact) in cache.verdicts(state)?.into_iter().zip([true, false]) {
+            let reply = entry.get_fresh().await?;
+            let Some(verdict) = reply.as_ref().and_then(decode::<Verdict>) else { continue };
+            if host.why_missing(verdict.output).await? == Some(NotHeld::Retracted) {
+                continue;
+            }
+            if is_exact {
+                return Ok(Some(Ran { verdict, id: entry.id, other_variables: None }));
+            }
+            if nearest.is_none() && verdict.variables != variables.digest() {
+                // The values are known only for runs on this machine.
+                let clues = history.clues();
+                let local = clues.variables(verdict.variables);
+                let by_name = || &variables.names() ^ &verdict.names;
+                let names = local.map_or_else(by_name, |then| variables.differences(then));
+                let other_variables = Some(names.into_iter().collect());
+                nearest = Some(Ran { verdict, id: entry.id, other_variables });
+            }
+        }
+    }
+    Ok(nearest)
+}
+
+/// The verdict of a clean build says nothing about a checkout in which the build tool would use
+/// the files of another one.
+async fn kept_build(
+    cache: &mut Cache<'_>,
+    history: &History,
+) -> Result<Option<Unreplayable>, EvalError> {
+    cache.begin(None).await?;
+    let mut kept = None;
+    while let Some((_, reply)) = cache.next_answer().await? {
+        match Manifest::of(&reply).map(|it| it.plan(cache.question, history).map(drop)) {
+            Some(Ok(())) => return Ok(None),
+            Some(Err(reason @ Unreplayable::Kept(_))) => kept = Some(reason),
+            Some(Err(_)) | None => {}
+        }
+    }
+    Ok(kept)
+}
+
+/// What differs from the most similar run of which this node has a record, or `None` without one.
+/// Unless `with_verdicts`, only replayable answers are compared.
+async fn differences(
+    cache: &Cache<'_>,
+    history: &History,
+    with_verdicts: bool,
+) -> Result<Option<Vec<String>>, EvalError> {
+    let key = cache.key(Scope::Shared);
+    let (dirs, clues) = (&cache.question.dirs, history.clues());
+    let mut records =
+        cache.host.select(Selection::Of(ContentId::from_bytes(*key.as_bytes()))).await?;
+    records.extend(cache.fetch_newest().await?);
+    records.retain(|record| with_verdicts || record.kind.as_str() != verdict::KIND);
+    let mut known = HashMap::new();
+    let mut differing = |root: &Root| {
+        let input = Input::from_root(root)?;
+        // A record has no hashes of variables. One of another machine's may or may not differ.
+        let is_variable = input.kind == Kind::Variable;
+        let then = if is_variable { clues.mentioned(key, &input) } else { Some(root.fingerprint) };
+        let now = known.entry(input.clone()).or_insert_with_key(|it| it.fingerprint(dirs));
+        (then != Some(*now)).then_some((input, then))
+    };
+    let roots = records.iter().filter_map(|record| Some(&record.trace.as_ref()?.roots));
+    // Markers of failures have only their title.
+    let compared = roots.filter(|roots| roots.len() > 1);
+    let compared =
+        compared.map(|roots| roots.iter().filter_map(&mut differing).collect::<Vec<_>>());
+    // The times of files explain less than their contents.
+    let distance = |inputs: &Vec<(Input, Option<Digest>)>| {
+        (
+            inputs.iter().filter(|(it, then)| it.kind != Kind::Stamp && then.is_some()).count(),
+            inputs.len(),
+        )
+    };
+    let Some(mut differing) = compared.min_by_key(distance) else { return Ok(None) };
+    if differing.iter().any(|(_, then)| then.is_some()) {
+        differing.retain(|(_, then)| then.is_some());
+    }
+    let more = differing.len().checked_sub(MAX_LISTED).filter(|more| *more > 0);
+    let more = more.map(|more| format!("and {more} more"));
+    let listed =
+        differing.iter().take(MAX_LISTED).map(|(it, then)| describe(it, *then, &clues, dirs));
+    Ok(Some(listed.chain(more).collect()))
+}
+
+/// Says how an input differs from the fingerprint that it had, if that is known.
+fn describe(input: &Input, then: Option<Digest>, clues: &Clues, dirs: &BaseDirs) -> String {
+    let root = Input::new(input.kind, input.subject()).to_root(Digest::of(b""));
+    let name = if root.name.is_empty() { "." } else { &root.name };
+    let Some(then) = then else { return format!("{name} may differ") };
+    match input.kind {
+        Kind::Listing => {
+            let names = clues.changed_names(input, then, dirs);
+            let names: Vec<_> =
+                names.iter().take(MAX_LISTED).map(|it| it.to_string_lossy()).collect();
+            let names = if names.is_empty() { "its entries".to_owned() } else { names.join(", ") };
+            format!("{name} differs in {names}")
+        }
+        _ => format!("{name} differs"),
+    }
+}
+
+/// The reasons for a miss, also if no difference was found.
+fn or_else_unknown(differing: Option<Vec<String>>) -> Vec<String> {
+    match differing {
+        None => vec!["it was never cached with these arguments and settings".to_owned()],
+        Some(reasons) if reasons.is_empty() => {
+            let reason = "its answer is too old for --max-age, from a node that is not accepted, \
+                          or for another directory";
+            vec![reason.to_owned()]
+        }
+        Some(reasons) => reasons,
+    }
+}
+
+/// Whether a record is that of a command. A tool may have any name, but has no such roots.
+pub(crate) fn is_command(record: &Record) -> bool {
+    let mut roots = record.trace.iter().flat_map(|trace| &trace.roots);
+    record.kind.as_str().starts_with("command") && roots.any(|root| root.kind == RootKind::State)
+}
+
+/// For each root of a command's record, whether it is the same in `dir`. `None` where that cannot
+/// be known.
+pub(crate) fn compare(record: &Record, dir: &Path) -> Vec<Option<bool>> {
+    let dirs = BaseDirs::new(dir);
+    let is_same = |root: &Root| {
+        let input = Input::from_root(root).filter(|input| input.kind != Kind::Variable)?;
+        Some(input.fingerprint(&dirs) == root.fingerprint)
+    };
+    record.trace.iter().flat_map(|trace| &trace.roots).map(is_same).collect()
+}
+
+/// The command line in the title of a record. Version c804c23 wrote it as JSON.
+pub(crate) fn display_command(title: &str) -> String {
+    #[derive(Deserialize)]
+    struct Title {
+        line: Vec<String>,
+    }
+    serde_json::from_str::<Title>(title).map_or_else(|_| title.to_owned(), |it| it.line.join(" "))
+}

@@ -1,0 +1,7 @@
+//! The entries of a command in the memo table: finding, awaiting, storing and explaining them.
+
+pub(super) mod cache;
+pub(crate) mod explain;
+pub(super) mod flaky;
+pub(super) mod turn;
+pub(super) mod verdict;

@@ -1,0 +1,46 @@
+//! Verdicts: small records of how a command ended, by which `evalmesh ran` tells whether it has
+//! passed on the current files. Unlike an answer, a verdict holds for every kind of terminal.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::commands::key::question::Question;
+use crate::commands::reasons::doubt::Doubt;
+use crate::id::{ContentId, Digest};
+use crate::reply::Status;
+
+/// The kind of their records.
+pub(crate) const KIND: &str = "command-verdict";
+
+/// How a command ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Verdict {
+    pub(crate) status: i32,
+    /// The id of the answer, which has its output.
+    pub(crate) output: ContentId,
+    pub(crate) doubt: Option<Doubt>,
+    /// The hash of all its variables together, and their names.
+    pub(crate) variables: Digest,
+    pub(crate) names: BTreeSet<String>,
+    /// Makes each run's verdict a new one, whose age begins anew.
+    recorded_at: u64,
+}
+
+impl Verdict {
+    pub(crate) fn new(
+        question: &Question,
+        status: Status,
+        output: ContentId,
+        doubt: Option<Doubt>,
+    ) -> Self {
+        Self {
+            status: if let Status::Exit(code) = status { code } else { 1 },
+            output,
+            doubt,
+            variables: question.variables.digest(),
+            names: question.variables.names(),
+            recorded_at: crate::node::unix_micros(),
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Why an answer is not recorded, not shared or not replayed. `evalmesh run -v` prints these.
+
+pub(super) mod doubt;
+pub(super) mod unrecordable;
+pub(super) mod unreplayable;

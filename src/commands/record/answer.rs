@@ -1,0 +1,363 @@
+//! The answer of a command as a [`Reply`]: how a run becomes one, and how one is replayed.
+//!
+//! The reply has the exit status, standard output and error, and two files: the [`Manifest`], and
+//! the data of all files that the command wrote.
+
+use std::collections::{HashMap, HashSet};
+use std::fs;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use memchr::memmem;
+use serde::{Deserialize, Serialize};
+
+use super::files::{self, Change, Entry};
+use super::mentions;
+use super::restore::{self, Plan, Staged};
+use crate::commands::key::input;
+use crate::commands::key::input::{Input, Inputs, Kind};
+use crate::commands::key::locations::Location;
+use crate::commands::key::question::Question;
+use crate::commands::reasons::doubt::Doubt;
+use crate::commands::reasons::unrecordable::Unrecordable;
+use crate::commands::reasons::unreplayable::Unreplayable;
+use crate::commands::watcher::Observed;
+use crate::commands::watcher::cost::Cost;
+use crate::commands::watcher::output::{Output, Piece, Printed};
+use crate::commands::watcher::terminal;
+use crate::commands::workspace::environment::Environment;
+use crate::commands::workspace::history::History;
+use crate::commands::workspace::origins::{Generated, Origin, Origins, Recipes, RecipesBuilder};
+use crate::id::{ContentId, Digest};
+use crate::memo::state::BaseDirs;
+use crate::observe;
+use crate::reply::{Facts, OutputFile, Payload, Reply, Status};
+
+/// The names of the reply's files, in sort order.
+const FILE_NAMES: [&str; 2] = ["files", "manifest"];
+
+/// The answer of a run, ready to be recorded.
+pub(crate) struct Answer {
+    pub(crate) reply: Reply,
+    /// What its exit status depends on.
+    pub(crate) inputs: Inputs,
+    /// What a replay depends on besides.
+    pub(crate) for_replay: Inputs,
+    pub(crate) doubt: Option<Doubt>,
+    /// The argument that forbids a replay. The answer is then recorded only for `evalmesh ran`.
+    pub(crate) always_runs: Option<String>,
+}
+
+/// The instructions for replaying a reply.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pieces: Vec<Piece>,
+    changes: Vec<Change>,
+    /// What the changed files were made from.
+    recipes: Recipes,
+    /// Files in caches that tell later runs how this one ended, each with its fingerprint.
+    last_run_files: Vec<(Bytes, Digest)>,
+    pub(crate) doubt: Option<Doubt>,
+    pub(crate) cost: Cost,
+    /// The ids of the answers of its parts.
+    pub(crate) parts: Vec<ContentId>,
+    is_replayable: bool,
+    /// Makes each run's answer a new one, which a retraction of an earlier one does not affect.
+    ended_at: SystemTime,
+    /// The patterns of the variables that its tools read.
+    pub(crate) tool_variables: Vec<String>,
+}
+
+/// Why a replay failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReplayError {
+    /// Nothing has changed, so the command can still run.
+    #[error("cannot write its files: {0}")]
+    Stage(io::Error),
+    #[error("cannot write its files: {0}")]
+    Restore(io::Error),
+    #[error("cannot write its output: {0}")]
+    Print(io::Error),
+}
+
+impl Answer {
+    /// Builds the answer of a command that ran during `run` and exited with `code`.
+    pub(crate) fn new(
+        question: &Question,
+        code: i32,
+        run: &Range<SystemTime>,
+        cost: Cost,
+        output: Output,
+        observed: Observed,
+    ) -> Result<Self, Unrecordable> {
+        let dirs = &question.dirs;
+        let printed = output.finish(dirs, question.terminals().map(|it| it && question.is_check));
+        let (mut changes, data) = files::pack(&observed, question, run)?;
+        let mut names = Vec::new();
+        for change in &changes {
+            let target = if let Entry::Symlink(target) = &change.entry { &target[..] } else { &[] };
+            names.extend([&change.name, &b"\0"[..], target, b"\0"].concat());
+        }
+        let mentions = mentions::find(question, &observed, &printed, &[&data, &names])?;
+        let mut inputs = with_relative_aliases(observed.inputs, question);
+        inputs.extend(mentions.inputs);
+        mentions.only_probed.iter().for_each(|path| reduce_to_type(&mut inputs, path, dirs));
+        let mut for_replay = observed.left;
+        for_replay.extend(mentions.for_replay);
+        // What a check builds for itself matters only if a replay restores it.
+        if observed.builds_outside_checks || data.contains(&0) {
+            for_replay.extend(observed.hidden);
+        }
+        for_replay.extend(parents_of_neighbors(&inputs, &printed, !changes.is_empty(), dirs));
+        if code != 0 {
+            inputs.extend([Input::new(Kind::Machine, input::IGNORED_SIGNALS).now(dirs)]);
+            for_replay.extend(observed.if_failed);
+            for_replay.extend(named_logs(&observed.logs, &printed, question));
+        }
+        let mut streams = printed.streams.iter().zip(input::output_widths());
+        if streams.any(|(text, width)| width > 0 && terminal::needs_width(text, width.into())) {
+            for_replay.extend([Input::new(Kind::Machine, input::OUTPUT_WIDTH).now(dirs)]);
+        }
+        for (input, fingerprint) in inputs.iter_mut().chain(&mut for_replay) {
+            *fingerprint = input.fingerprint_in_part(question).unwrap_or(*fingerprint);
+        }
+
+        // Only the recipes of files that a replay restores are worth sending along.
+        let (mut recipes, mut copied) = (RecipesBuilder::default(), HashMap::new());
+        for change in &mut changes {
+            if let Entry::File(file) = &mut change.entry
+                && let Some(Origin::Built(recipe)) = &mut file.origin
+            {
+                *recipe = recipes.copy(&observed.generated.recipes, *recipe, &mut copied);
+            }
+        }
+        let with_state = |path: &PathBuf| (dirs.portable_name(path).into(), input::of_state(path));
+        let manifest = Manifest {
+            pieces: printed.pieces,
+            changes,
+            recipes: recipes.built,
+            last_run_files: observed.last_run_files.iter().map(with_state).collect(),
+            doubt: observed.doubt.clone(),
+            cost,
+            parts: observed.parts,
+            is_replayable: observed.always_runs.is_none(),
+            ended_at: run.end,
+            tool_variables: observed.tool_variables,
+        };
+        // This fails for a time before 1970.
+        let manifest =
+            postcard::to_stdvec(&manifest).map_err(|it| Unrecordable::Node(it.to_string()))?;
+        let file = |(name, data): (&str, Vec<u8>)| OutputFile {
+            path: name.parse().expect("a plain name"),
+            executable: false,
+            data: Payload::Inline(data.into()),
+        };
+        let [stdout, stderr] = printed.streams.map(|bytes| Some(Payload::Inline(bytes)));
+        let reply = Reply {
+            status: Status::Exit(code),
+            stdout,
+            stderr,
+            files: FILE_NAMES.into_iter().zip([data, manifest]).map(file).collect(),
+            facts: Facts::default(),
+        };
+        let Observed { doubt, always_runs, .. } = observed;
+        Ok(Self { reply, inputs, for_replay, doubt, always_runs })
+    }
+}
+
+/// The stamps of the logs that the output refers to. A replay does not restore them, so they must
+/// still be those of the recorded run.
+fn named_logs(logs: &[PathBuf], printed: &Printed, question: &Question) -> Inputs {
+    let is_named = |path: &&PathBuf| {
+        let name = path.strip_prefix(&question.cwd).unwrap_or(path).as_os_str().as_encoded_bytes();
+        printed.streams.iter().any(|stream| memmem::find(stream, name).is_some()) && path.is_file()
+    };
+    let stamp = |path: &PathBuf| Input::at(Kind::Stamp, path, &question.dirs).now(&question.dirs);
+    logs.iter().filter(is_named).map(stamp).collect()
+}
+
+/// Replaces the input for a file with one for its type, or for the existence of `.git`.
+fn reduce_to_type(inputs: &mut Inputs, path: &Path, dirs: &BaseDirs) {
+    let kinds = [Kind::State, Kind::Stamp, Kind::Type];
+    let removed = kinds.map(|kind| inputs.remove(&Input::at(kind, path, dirs)));
+    let kind = if path.ends_with(".git") { Kind::Existence } else { Kind::Type };
+    if removed.iter().any(Option::is_some) {
+        inputs.extend([Input::at(kind, path, dirs).now(dirs)]);
+    }
+}
+
+/// Lists each input near the workspace a second time, under a name such as `../lib`, unless the
+/// `PATH` leads to it and so fixes its place.
+fn with_relative_aliases(mut inputs: Inputs, question: &Question) -> Inputs {
+    let (dirs, install_dirs) = (&question.dirs, question.install_dirs());
+    let alias = |(input, fingerprint): (&Input, &Digest)| {
+        let alias = input.is_path().then(|| input.relative_alias(dirs))??;
+        let path = dirs.path(&input.name);
+        // A search through all parents has an input of its own, which holds at any depth.
+        let mut name = &alias.name[..];
+        while let Some(rest) = name.strip_prefix(b"../") {
+            name = rest;
+        }
+        let is_searched =
+            input::is_absent(*fingerprint) && inputs.contains_key(&Input::new(Kind::Above, name));
+        let is_installed = install_dirs.iter().any(|dir| path.starts_with(dir));
+        (!is_searched && !is_installed).then_some((alias, *fingerprint))
+    };
+    let aliases: Vec<_> = inputs.iter().filter_map(alias).collect();
+    inputs.extend(aliases);
+    inputs
+}
+
+/// The inputs that tie a replay to the place of files beside the workspace. Their paths are not
+/// rewritten, and may be in the output or, where no search finds them, in a written file.
+fn parents_of_neighbors(
+    inputs: &Inputs,
+    printed: &Printed,
+    has_files: bool,
+    dirs: &BaseDirs,
+) -> Inputs {
+    let mut parents = Inputs::new();
+    let mut seen = HashSet::new();
+    for input in inputs.keys().filter(|it| it.kind == Kind::State && it.name.starts_with(b"../")) {
+        let levels = input.name.chunks(3).take_while(|step| step == b"../").count();
+        let below = &input.name[3 * levels..];
+        let name = below.split(|byte| *byte == b'/').next().unwrap_or_default();
+        let Some(parent) = dirs.workspace.ancestors().nth(levels) else { continue };
+        let path = [parent.as_os_str().as_encoded_bytes(), b"/", name].concat();
+        let is_printed = || {
+            let streams = printed.to_streams(dirs);
+            streams.iter().any(|stream| memmem::find(stream, &path).is_some())
+        };
+        let tie = Input::parent(levels);
+        if !parents.contains_key(&tie) && (has_files || seen.insert(path.clone()) && is_printed()) {
+            parents.extend([tie.now(dirs)]);
+        }
+    }
+    parents
+}
+
+impl Manifest {
+    /// Returns `None` if the reply has no valid manifest, or must not be replayed.
+    pub(crate) fn of(reply: &Reply) -> Option<Self> {
+        let [_, manifest] = &reply.files[..] else { return None };
+        postcard::from_bytes(manifest.data.bytes()?).ok().filter(|it: &Self| it.is_replayable)
+    }
+
+    /// Plans the restoration of the files.
+    pub(crate) fn plan<'a>(
+        &'a self,
+        question: &'a Question,
+        history: &History,
+    ) -> Result<Plan<'a>, Unreplayable> {
+        let origins = if self.changes.is_empty() { Origins::default() } else { history.origins() };
+        self.plan_with(question, &origins)
+    }
+
+    pub(crate) fn plan_with<'a>(
+        &'a self,
+        question: &'a Question,
+        origins: &Origins,
+    ) -> Result<Plan<'a>, Unreplayable> {
+        let profiles = question.project.profiles();
+        Plan::new(&self.changes, &question.dirs, origins, profiles, question.is_compiler())
+    }
+
+    pub(crate) fn stage<'a>(
+        reply: &Reply,
+        plan: &'a Plan<'a>,
+        question: &Question,
+    ) -> io::Result<Staged<'a>> {
+        plan.stage(&bytes(reply.files.first().map(|file| &file.data)), &question.dirs)
+    }
+
+    /// Restores the files and prints the output.
+    pub(crate) fn replay(
+        &self,
+        reply: &Reply,
+        plan: &Plan<'_>,
+        question: &Question,
+        history: &History,
+    ) -> Result<(), ReplayError> {
+        if !(plan.is_done() && self.is_up_to_date(plan, question)) {
+            let mut restored = Ok(());
+            let mut restore = || {
+                let staged = Self::stage(reply, plan, question).map_err(ReplayError::Stage);
+                restored =
+                    staged.and_then(|it| it.apply(&mut |_, _| {}).map_err(ReplayError::Restore));
+            };
+            // Ctrl-C would leave temporary files. A program that embeds us has its own handlers.
+            if question.embedding.is_some() {
+                restore();
+            } else {
+                observe::delay_signals(&mut restore);
+            }
+            restored?;
+            history.add_origins(&self.generated(plan, question));
+        }
+        let printed = self.finish(reply, question);
+        if let Some(embedding) = &question.embedding {
+            embedding.output.get_or_init(|| printed.to_streams(&question.dirs));
+            return Ok(());
+        }
+        printed.print(&question.dirs).map_err(ReplayError::Print)
+    }
+
+    /// Ends a replay whose files are restored. Returns what is to be printed.
+    pub(crate) fn finish(&self, reply: &Reply, question: &Question) -> Printed {
+        let dirs = &question.dirs;
+        // Such a file would describe another run than the last one. Without it, all tests run.
+        for (name, fingerprint) in &self.last_run_files {
+            let path = restore::path_in(&dirs.workspace, name);
+            let name_counts = |path: &PathBuf| question.project.profiles().describes_last_run(path);
+            if let Some(path) =
+                path.filter(|it| name_counts(it) && input::of_state(it) != *fingerprint)
+            {
+                let _ = fs::remove_file(path);
+            }
+        }
+        let streams = [reply.stdout.as_ref(), reply.stderr.as_ref()].map(bytes);
+        Printed { streams, pieces: self.pieces.clone() }
+    }
+
+    /// The paths that a replay restores, relative to the workspace, with their fingerprints.
+    pub(crate) fn changed(&self) -> impl Iterator<Item = (&Bytes, Digest)> {
+        self.changes.iter().map(|change| (&change.name, change.after))
+    }
+
+    /// The directories whose paths the command printed.
+    pub(crate) fn printed_locations(&self) -> impl Iterator<Item = Location> {
+        self.pieces.iter().filter_map(|piece| piece.location)
+    }
+
+    /// Whether a build tool made all files, and would leave them alone: none is older than one of
+    /// its sources.
+    fn is_up_to_date(&self, plan: &Plan<'_>, question: &Question) -> bool {
+        let time_of = |(input, _): &(Input, Digest)| {
+            (input.kind == Kind::State)
+                .then(|| input::modified(&question.dirs.path(&input.name)))?
+        };
+        let times: Vec<_> = self.recipes.sources.iter().map(time_of).collect();
+        plan.files.iter().all(|(path, file)| {
+            let (Some(Origin::Built(recipe)), built) = (file.origin, input::modified(path)) else {
+                return false;
+            };
+            self.recipes.sources_of(recipe).all(|(index, _)| times[index as usize] <= built)
+        })
+    }
+
+    /// The origins of the restored files.
+    fn generated(&self, plan: &Plan<'_>, question: &Question) -> Generated {
+        let files = plan.files.iter().filter_map(|(path, file)| Some((path.clone(), file.origin?)));
+        let env = Arc::new(Environment::new(&question.env, &question.argv, &question.dirs));
+        let environments = vec![env; self.recipes.recipes.len()];
+        Generated { files: files.collect(), recipes: self.recipes.clone(), environments }
+    }
+}
+
+fn bytes(payload: Option<&Payload>) -> Bytes {
+    payload.and_then(Payload::bytes).cloned().unwrap_or_default()
+}

@@ -1,0 +1,7 @@
+//! Turns an observed run into an answer, and an answer back into output and files.
+
+pub(super) mod answer;
+pub(super) mod files;
+pub(super) mod mentions;
+pub(super) mod restore;
+pub(super) mod wrapping;

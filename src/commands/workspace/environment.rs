@@ -1,0 +1,84 @@
+//! The variables with which a build tool ran, as the origins of its files remember them.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::commands::key::{search_path, variables};
+use crate::id::Digest;
+use crate::memo::state::BaseDirs;
+
+/// A file of settings counts as a variable with this before its name.
+const CONFIG: &str = "--config=";
+/// So do the folders that the command has added to the `PATH`. The rest differs between shells.
+const ADDED_PATH: &str = "PATH within the command";
+
+/// The hashes of the variables of a build tool's process, with the assignments on its command line.
+/// They never leave the machine.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Environment(BTreeMap<String, Digest>);
+
+impl Environment {
+    pub(crate) fn new(env: &[(OsString, OsString)], args: &[String], dirs: &BaseDirs) -> Self {
+        let path = env.iter().find(|(name, _)| name == "PATH");
+        let added = path.and_then(|(_, path)| search_path::current().additions_in(path));
+        let env = env.iter().filter_map(|(name, it)| Some((name.to_str()?.to_owned(), it.clone())));
+        let assigned = args.iter().filter_map(|arg| assignment(arg));
+        let files = settings_files(args).map(|file| (format!("{CONFIG}{file}"), OsString::new()));
+        let env = env.chain(files).chain(added.map(|added| (ADDED_PATH.to_owned(), added)));
+        let all = env.chain(assigned.map(|(name, value)| (name.to_owned(), value.into())));
+        Self(all.map(|(name, value)| (name, variables::fingerprint(Some(&value), dirs))).collect())
+    }
+
+    /// Adds that the tool has found these files of settings.
+    pub(crate) fn with_settings<'a>(
+        &self,
+        files: impl Iterator<Item = &'a Path>,
+        dirs: &BaseDirs,
+    ) -> Self {
+        let name = |file| format!("{CONFIG}{}", dirs.portable_name(file).escape_ascii());
+        let mut all = self.clone();
+        all.0.extend(files.map(|file| (name(file), Digest::of(b""))));
+        all
+    }
+
+    /// Whether one of the [`Self::differences`] is no variable, and so is never harmless.
+    pub(crate) fn is_setting(name: &str) -> bool {
+        name == ADDED_PATH || name.starts_with(CONFIG)
+    }
+
+    /// The names of the variables that only one of the two has, or that have other values.
+    pub(crate) fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a str> {
+        let only_other = other.0.keys().filter(|name| !self.0.contains_key(*name));
+        let changed = self.0.iter().filter(|(name, value)| other.0.get(*name) != Some(value));
+        changed.map(|(name, _)| name).chain(only_other).map(String::as_str)
+    }
+}
+
+fn settings_files(args: &[String]) -> impl Iterator<Item = &str> {
+    let separate = args.windows(2).filter(|pair| pair[0] == "--config").map(|pair| &*pair[1]);
+    let joined = args.iter().filter_map(|arg| arg.strip_prefix(CONFIG));
+    separate.chain(joined).filter(|value| !value.contains('='))
+}
+
+/// The name and value in an argument such as `CFLAGS+=-g` or cargo's `--config=env.MODE="a"`.
+fn assignment(arg: &str) -> Option<(&str, &str)> {
+    let (name, value) = arg.trim_start_matches(CONFIG).split_once('=')?;
+    let name = name.trim_start_matches("env.").trim_end_matches(['+', ':', '?', '!', ' ']);
+    (!name.starts_with('-')).then_some((name, value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn assignments_are_told_from_options() {
+        for arg in ["A=1", "A+=1", "A:=1", "env.A=1", "--config=env.A=1"] {
+            assert_eq!(assignment(arg), Some(("A", "1")), "{arg}");
+        }
+        assert_eq!(["--color=always", "-DA=1", "test"].map(assignment), [None; 3]);
+    }
+}

@@ -1,0 +1,203 @@
+//! The origins of a workspace's generated files, kept in one file on this machine.
+//!
+//! A build tool that finds an up-to-date object file never opens the headers behind it, yet its
+//! result depends on them. It also goes by file times, and is wrong after an older file was moved
+//! in. So for each file that a job of a build tool wrote, the *recipe* is kept: what that job read.
+//!
+//! Invariant: an origin is valid only while its file has the same inode, size and modification
+//! time. Losing origins costs sharing, but causes no wrong answer.
+
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::environment::Environment;
+use crate::commands::key::input::Input;
+use crate::id::Digest;
+use crate::memo::contents::Stamp;
+
+/// Limit on the files with an origin. Exceeding it forgets the older ones.
+const MAX_FILES: usize = 500_000;
+
+/// What one job of a build tool made its files from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Recipe {
+    /// The name of the build tool's profile.
+    pub(crate) tool: String,
+    /// Indices into a table of sources, which many recipes share.
+    pub(crate) sources: Vec<u32>,
+    /// Those among them that are files which the job read, and whose times its tool asked for.
+    pub(crate) prerequisites: Vec<u32>,
+    /// Whether the job may have run code of the project, which can read any variable.
+    pub(crate) runs_own_code: bool,
+}
+
+/// Recipes with their table of sources.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Recipes {
+    pub(crate) sources: Vec<(Input, Digest)>,
+    pub(crate) recipes: Vec<Recipe>,
+}
+
+/// How a file was generated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Origin {
+    /// A command wrote it from scratch, outside of any build tool.
+    Written,
+    /// A job wrote it, by the recipe with this index.
+    Built(u32),
+}
+
+/// The files that one run generated.
+#[derive(Debug, Default)]
+pub(crate) struct Generated {
+    pub(crate) files: Vec<(PathBuf, Origin)>,
+    pub(crate) recipes: Recipes,
+    /// For each recipe, the variables with which its tool ran.
+    pub(crate) environments: Vec<Arc<Environment>>,
+}
+
+/// The generated files of one workspace.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Origins {
+    files: HashMap<OsString, (Stamp, Origin)>,
+    pub(crate) recipes: Recipes,
+    /// For each recipe, an index into `environments`. Most recipes share a few of them.
+    environment_of: Vec<u32>,
+    environments: Vec<Environment>,
+}
+
+impl Recipes {
+    /// The sources of a recipe. An index that leads nowhere has none.
+    pub(crate) fn sources_of(&self, recipe: u32) -> impl Iterator<Item = (u32, &(Input, Digest))> {
+        let indices = self.recipes.get(recipe as usize).into_iter().flat_map(|it| &it.sources);
+        indices.filter_map(|index| Some((*index, self.sources.get(*index as usize)?)))
+    }
+
+    /// See [`Recipe::prerequisites`].
+    pub(crate) fn prerequisites_of(&self, recipe: u32) -> impl Iterator<Item = &(Input, Digest)> {
+        let recipe = self.recipes.get(recipe as usize).into_iter();
+        recipe.flat_map(|it| &it.prerequisites).filter_map(|it| self.sources.get(*it as usize))
+    }
+}
+
+/// Builds [`Recipes`] in which each source occurs once.
+#[derive(Default)]
+pub(crate) struct RecipesBuilder {
+    pub(crate) built: Recipes,
+    indices: HashMap<(Input, Digest), u32, foldhash::fast::RandomState>,
+}
+
+impl RecipesBuilder {
+    /// Adds a recipe, and returns its index.
+    pub(crate) fn add(
+        &mut self,
+        tool: &str,
+        runs_own_code: bool,
+        sources: Vec<(Input, Digest)>,
+        prerequisites: Vec<(Input, Digest)>,
+    ) -> u32 {
+        let (sources, prerequisites) = (self.intern(sources), self.intern(prerequisites));
+        let recipe = Recipe { tool: tool.to_owned(), sources, prerequisites, runs_own_code };
+        self.built.recipes.push(recipe);
+        index(self.built.recipes.len() - 1)
+    }
+
+    fn intern(&mut self, sources: Vec<(Input, Digest)>) -> Vec<u32> {
+        let table = &mut self.built.sources;
+        let intern = |source| {
+            *self.indices.entry(source).or_insert_with_key(|source| {
+                table.push(source.clone());
+                index(table.len() - 1)
+            })
+        };
+        let mut indices: Vec<_> = sources.into_iter().map(intern).collect();
+        indices.sort_unstable();
+        indices.dedup();
+        indices
+    }
+
+    /// Adds a recipe from another set, unless `copied` shows that this has been done.
+    pub(crate) fn copy(
+        &mut self,
+        from: &Recipes,
+        recipe: u32,
+        copied: &mut HashMap<u32, u32>,
+    ) -> u32 {
+        *copied.entry(recipe).or_insert_with(|| {
+            let old = from.recipes.get(recipe as usize);
+            let (tool, runs_own_code) = old.map_or(("", true), |it| (&it.tool, it.runs_own_code));
+            let sources = from.sources_of(recipe).map(|(_, source)| source.clone()).collect();
+            self.add(tool, runs_own_code, sources, from.prerequisites_of(recipe).cloned().collect())
+        })
+    }
+}
+
+impl Origins {
+    /// How a file was generated. `None` if that is unknown, or the file has changed since.
+    pub(crate) fn of(&self, path: &Path) -> Option<Origin> {
+        let (known, origin) = self.files.get(path.as_os_str())?;
+        (stamp(path) == Some(*known)).then_some(*origin)
+    }
+
+    /// The variables with which the tool of a recipe ran.
+    pub(crate) fn environment(&self, recipe: u32) -> Option<&Environment> {
+        self.environments.get(*self.environment_of.get(recipe as usize)? as usize)
+    }
+
+    /// Adds the files of a run, and drops the files and recipes that are outdated.
+    pub(crate) fn add(&mut self, new: &Generated) {
+        let mut old = std::mem::take(self);
+        old.files.retain(|path, (known, _)| stamp(Path::new(path)) == Some(*known));
+        if old.files.len() + new.files.len() > MAX_FILES {
+            old.files.clear();
+        }
+        let stamped = |(path, origin): &(PathBuf, Origin)| {
+            Some((path.as_os_str().to_owned(), (stamp(path)?, *origin)))
+        };
+        let new_files = new.files.iter().filter_map(stamped).collect();
+        let old_files = std::mem::take(&mut old.files);
+        let mut builder = RecipesBuilder::default();
+        self.insert(old_files, &old.recipes, &|recipe| old.environment(recipe), &mut builder);
+        let of_new = |recipe: u32| new.environments.get(recipe as usize).map(|it| &**it);
+        self.insert(new_files, &new.recipes, &of_new, &mut builder);
+        self.recipes = builder.built;
+    }
+
+    fn insert<'a>(
+        &mut self,
+        files: HashMap<OsString, (Stamp, Origin)>,
+        recipes: &Recipes,
+        environment_of: &dyn Fn(u32) -> Option<&'a Environment>,
+        builder: &mut RecipesBuilder,
+    ) {
+        let mut copied = HashMap::new();
+        for (path, (stamp, mut origin)) in files {
+            if let Origin::Built(recipe) = origin {
+                let Some(environment) = environment_of(recipe) else { continue };
+                origin = Origin::Built(builder.copy(recipes, recipe, &mut copied));
+                if self.environment_of.len() < builder.built.recipes.len() {
+                    let known = self.environments.iter().position(|it| it == environment);
+                    self.environment_of.push(index(known.unwrap_or(self.environments.len())));
+                    if known.is_none() {
+                        self.environments.push(environment.clone());
+                    }
+                }
+            }
+            self.files.insert(path, (stamp, origin));
+        }
+    }
+}
+
+/// The stamp of a path, without its ctime, so that a new hard link does not invalidate it.
+fn stamp(path: &Path) -> Option<Stamp> {
+    Stamp::of(&fs::symlink_metadata(path).ok()?).map(Stamp::without_ctime)
+}
+
+fn index(position: usize) -> u32 {
+    u32::try_from(position).expect("the limits on inputs and files are far lower")
+}

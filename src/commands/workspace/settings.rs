@@ -1,0 +1,115 @@
+//! The variables with which a build tool made a file.
+//!
+//! `make` does not rebuild after `CFLAGS` has changed, nor cargo after a change of a variable that
+//! a build script or macro reads without saying so. A file counts as current only if the variables
+//! that may have affected it are as they were.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::environment::Environment;
+use super::origins::Recipes;
+use crate::commands::config::patterns::any_matches;
+use crate::commands::key::input::Kind;
+use crate::commands::key::question::Question;
+use crate::commands::key::variables;
+
+/// Larger files are data or machine code.
+const MAX_SEARCHED_BYTES: u64 = 8 * 1024 * 1024;
+/// Variables that differ between any two runs, and only say where and how jobs are started.
+const SCHEDULING: [&str; 4] = ["_", "OLDPWD", "SHLVL", "PATH"];
+
+/// Finds the variables that make the files of recipes outdated.
+pub(crate) struct Settings<'a> {
+    question: &'a Question,
+    /// The words of each build script that was read.
+    words: HashMap<PathBuf, BTreeSet<String>>,
+    /// The variables that have changed since code of the project ran in a job, each with a file
+    /// that the job made.
+    suspects: BTreeMap<&'a str, &'a Path>,
+}
+
+impl<'a> Settings<'a> {
+    pub(crate) fn new(question: &'a Question) -> Self {
+        Self { question, words: HashMap::new(), suspects: BTreeMap::new() }
+    }
+
+    /// A changed variable that the profile of the recipe's tool or of a compiler lists, or that one
+    /// of the project's build scripts among its sources names. `file` was made by the recipe.
+    ///
+    /// A file in a cache is no input, so an answer that used it also hits where nothing is built
+    /// yet. If code of the project has made it, every variable counts that is not known to be
+    /// harmless.
+    pub(crate) fn changed(
+        &mut self,
+        file: &'a Path,
+        is_in_cache: bool,
+        (recipes, recipe): (&Recipes, u32),
+        [then, now]: [&'a Environment; 2],
+    ) -> Option<&'a str> {
+        let changed: Vec<_> = then.differences(now).collect();
+        let made_by = recipes.recipes.get(recipe as usize).filter(|_| !changed.is_empty())?;
+        if made_by.runs_own_code {
+            self.suspects.extend(changed.iter().map(|name| (*name, file)));
+        }
+        let (dirs, profiles) = (&self.question.dirs, self.question.project.profiles());
+        let tools = profiles.iter().filter(|profile| profile.name() == made_by.tool);
+        let builds: Vec<_> = tools.filter_map(|profile| profile.build.as_ref()).collect();
+        let mut scripts = Vec::new();
+        for (_, (source, _)) in recipes.sources_of(recipe) {
+            let name = source.name.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+            if source.kind == Kind::State && builds.iter().any(|it| any_matches(&it.scripts, name))
+            {
+                scripts.push(dirs.path(&source.name));
+            }
+        }
+        scripts.retain(|script| script.starts_with(&dirs.workspace));
+        for script in &scripts {
+            self.words
+                .entry(script.clone())
+                .or_insert_with(|| variables::words(&text_of(script)).map(str::to_owned).collect());
+        }
+        let is_harmless = |name: &str| {
+            SCHEDULING.contains(&name)
+                || profiles.is_ambient(name)
+                // The project has said that it does not need this one.
+                || !self.question.project.passes(name.as_ref())
+                || builds.iter().any(|build| any_matches(&build.harmless, name))
+        };
+        changed.into_iter().find(|name| {
+            is_in_cache
+                && (Environment::is_setting(name) || made_by.runs_own_code && !is_harmless(name))
+                || builds.iter().any(|build| any_matches(&build.variables, name))
+                || profiles.iter().any(|it| it.compiles && any_matches(&it.variables, name))
+                || scripts.iter().any(|script| self.words[script].contains(*name))
+        })
+    }
+
+    /// A variable that has changed since code of the project ran in a job, and that one of the
+    /// project's `sources` reads. Also returns a file that the job made.
+    pub(crate) fn read_by_own_code(
+        mut self,
+        sources: impl Iterator<Item = &'a PathBuf>,
+    ) -> Option<(&'a str, &'a Path)> {
+        self.suspects.retain(|name, _| !SCHEDULING.contains(name));
+        if self.suspects.is_empty() {
+            return None;
+        }
+        for text in sources.map(|path| text_of(path)) {
+            let found = variables::words(&text).find_map(|word| self.suspects.get_key_value(word));
+            if let Some((name, file)) = found {
+                return Some((name, file));
+            }
+        }
+        None
+    }
+}
+
+/// Empty for anything but a text file.
+fn text_of(path: &Path) -> Vec<u8> {
+    let is_small =
+        fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= MAX_SEARCHED_BYTES);
+    let text = if is_small { fs::read(path).unwrap_or_default() } else { Vec::new() };
+    if memchr::memchr(0, &text).is_some() { Vec::new() } else { text }
+}
