@@ -20,7 +20,7 @@ use crate::ledger::OpenError;
 use crate::membership::Role;
 use crate::node::config::Config;
 use crate::node::control::{Client, ClientError};
-use crate::node::fleet_calls::{FleetCall, FleetResponse};
+use crate::node::fleet::calls::{FleetCall, FleetResponse};
 use crate::node::status::{PeerState, PeerStatus, Status};
 use crate::node::{Invitation, Network, Node, StartError};
 

@@ -8,8 +8,9 @@ use std::time::Duration;
 use super::{DataDir, Failure, exit, printable};
 use crate::id::NodeId;
 use crate::node::control::{Call, Client, ClientError, Response};
-use crate::node::fleet_calls::{FleetCall, FleetResponse};
-use crate::node::machines::{self, Machine};
+use crate::node::fleet::calls::{FleetCall, FleetResponse};
+use crate::node::fleet::machines;
+use crate::node::fleet::machines::Machine;
 use crate::node::unix_micros;
 use crate::request::Accept;
 

@@ -24,7 +24,7 @@ use crate::cli::{DataDir, Failure, Format, exit, fleet, note, print_text, runtim
 use crate::id::{ContentId, NodeId};
 use crate::membership::Role;
 use crate::node::control::{Client, ClientError};
-use crate::node::machines::Standing;
+use crate::node::fleet::machines::Standing;
 use crate::node::status::{AbsentNode, HolderStatus, PeerStatus};
 
 #[derive(Debug, clap::Args)]

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::fleet_file::FleetFileError;
+use super::fleet::file::FleetFileError;
 use super::node_key::KeyError;
 use crate::error::EvalError;
 use crate::evaluator::Evaluator;

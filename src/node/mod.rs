@@ -24,30 +24,17 @@ mod disk;
 mod driver;
 mod eval;
 mod evaluators;
-#[cfg(feature = "net")]
-mod fleet;
-pub(crate) mod fleet_calls;
-mod fleet_error;
-mod fleet_file;
+pub(crate) mod fleet;
 mod forget;
 #[cfg(feature = "gpu")]
 mod gpu;
 mod inputs;
 mod inspect;
-#[cfg(feature = "net")]
-mod invitation;
 mod limits;
-pub(crate) mod machines;
 mod nested;
-#[cfg(test)]
-#[cfg(feature = "wasm")]
-mod nested_tests;
 mod network_status;
 mod node_key;
 mod peer_streams;
-#[cfg(test)]
-#[cfg(all(feature = "gpu", feature = "net"))]
-mod peer_work_tests;
 mod placement;
 mod records;
 pub(crate) mod redaction;
@@ -86,14 +73,14 @@ pub(crate) use self::connection::Connection;
 pub(crate) use self::copies::Copies;
 use self::driver::Event;
 use self::evaluators::Evaluators;
-pub use self::fleet_error::FleetError;
-use self::fleet_file::FleetFile;
-pub use self::fleet_file::FleetFileError;
+pub use self::fleet::error::FleetError;
+use self::fleet::file::FleetFile;
+pub use self::fleet::file::FleetFileError;
 #[cfg(feature = "cli")]
-pub(crate) use self::fleet_file::check_fleet_file;
-pub use self::forget::Forget;
+pub(crate) use self::fleet::file::check_fleet_file;
 #[cfg(feature = "net")]
-pub use self::invitation::Invitation;
+pub use self::fleet::invitation::Invitation;
+pub use self::forget::Forget;
 pub use self::node_key::KeyError;
 pub(crate) use self::node_key::machine_secret_in;
 #[cfg(all(unix, feature = "cli"))]
@@ -132,7 +119,7 @@ struct Inner {
     fleet: FleetFile,
     /// The names, versions and addresses of the fleet's machines.
     #[cfg(feature = "net")]
-    machines: fleet::MachineList,
+    machines: fleet::running::MachineList,
     /// How to connect once the node is in a fleet. `None` if it never does.
     #[cfg(feature = "net")]
     network: Option<(Identity, Network)>,

@@ -21,7 +21,7 @@ use super::clock::{Clock, random, unix_micros};
 use super::control::ControlServer;
 use super::driver::{Driver, Event, NodeEffects};
 use super::evaluators::Evaluators;
-use super::fleet_file::FleetFile;
+use super::fleet::file::FleetFile;
 use super::limits::{BLOCKING_THREADS, EVENT_QUEUE_CAPACITY};
 use super::placement::Placement;
 #[cfg(feature = "wasm")]
@@ -148,7 +148,7 @@ impl NodeBuilder {
             machine_secret: node_key::machine_secret(&identity.seed()),
             fleet,
             #[cfg(feature = "net")]
-            machines: super::fleet::MachineList::default(),
+            machines: super::fleet::running::MachineList::default(),
             #[cfg(feature = "net")]
             network: self.network.take().map(|network| (identity.clone(), network)),
             granted_capabilities: std::mem::take(&mut self.granted_capabilities),
@@ -239,7 +239,7 @@ impl NodeBuilder {
         driver.apply(retractions);
         // `None`: there is no inviter to dial, as there would be when joining a fleet.
         #[cfg(feature = "net")]
-        super::fleet::start_network(&mut driver, None)?;
+        super::fleet::running::start_network(&mut driver, None)?;
         Ok(driver)
     }
 }

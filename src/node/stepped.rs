@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::driver::Driver;
 pub(crate) use super::evaluators::Evaluate;
 use super::evaluators::Evaluators;
-use super::fleet_file::{Fleet, FleetFile};
+use super::fleet::file::{Fleet, FleetFile};
 use super::limits::EVENT_QUEUE_CAPACITY;
 pub(crate) use super::peer_streams::Outgoing;
 use super::peer_streams::PeerEvent;

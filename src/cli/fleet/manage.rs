@@ -13,8 +13,8 @@ use crate::cli::{DataDir, Failure, Format, exit, note, print_text, runtime};
 use crate::id::NodeId;
 use crate::membership::Role;
 use crate::node::control::{Call, Client, ClientError, Response};
-use crate::node::fleet_calls::{FleetCall, FleetRefusal, FleetResponse, OpenInvitation};
-use crate::node::machines::Machine;
+use crate::node::fleet::calls::{FleetCall, FleetRefusal, FleetResponse, OpenInvitation};
+use crate::node::fleet::machines::Machine;
 use crate::node::status::Expelled;
 use crate::node::unix_micros;
 

@@ -203,7 +203,7 @@ impl Node {
         #[cfg(feature = "net")]
         {
             let absent = self.absent().await.unwrap_or_default();
-            let seen = self.inner.data_dir.as_deref().map(crate::node::machines::load);
+            let seen = self.inner.data_dir.as_deref().map(crate::node::fleet::machines::load);
             for absent in absent.iter().filter(|absent| absent.role == Role::Member) {
                 let seen = seen.iter().flatten().find(|seen| seen.node == absent.node);
                 let name = seen.and_then(|seen| seen.name.clone());

@@ -36,7 +36,7 @@ use crate::evaluator::gpu::Devices;
 use crate::id::{ContentId, Digest, NodeId};
 use crate::limits::MAX_PAYLOAD;
 use crate::membership::Role;
-use crate::node::fleet_calls::{FleetCall, FleetResponse};
+use crate::node::fleet::calls::{FleetCall, FleetResponse};
 use crate::node::status::{AbsentNode, Expelled, Holders, SlotStatus, Status};
 use crate::node::streams::{StreamCall, StreamResponse};
 use crate::node::{Copies, FleetError, Forget};

@@ -19,18 +19,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) use self::network::start_network;
-pub(super) use self::upkeep::MachineList;
-use super::driver::Driver;
-use super::fleet_file::Fleet;
-use super::peer_streams::{PeerEvents, PeerStreams};
-use super::status::AbsentNode;
-use super::{FleetError, Invitation, Node, random, spawn, unix_micros};
+pub(in crate::node) use self::network::start_network;
+pub(in crate::node) use self::upkeep::MachineList;
+use super::file::Fleet;
 use crate::error::EvalError;
 use crate::fabric::Input;
 use crate::id::Token;
 use crate::identity::Identity;
 use crate::membership::{Admission, IssuedInvitation, Members, Role};
+use crate::node::driver::Driver;
+use crate::node::peer_streams::{PeerEvents, PeerStreams};
+use crate::node::status::AbsentNode;
+use crate::node::{FleetError, Invitation, Node, random, spawn, unix_micros};
 
 impl Node {
     /// Makes an invitation that gives `role` to at most `uses` nodes within `lifetime`. If this

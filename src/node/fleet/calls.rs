@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::machines::Machine;
-use super::status::Expelled;
 use crate::id::{Digest, NodeId};
 use crate::membership::Role;
+use crate::node::status::Expelled;
 
 /// A node is named as [`super::machines::resolve`] accepts it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub(crate) struct OpenInvitation {
     pub(crate) expires: u64,
 }
 
-/// The errors that the released [`FleetError`](super::FleetError) has no variant for.
+/// The errors that the released [`FleetError`](crate::node::FleetError) has no variant for.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum FleetRefusal {
     #[error("this node is in no fleet")]

@@ -50,20 +50,20 @@ pub enum FleetFileError {
 
 /// What the file holds.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Fleet {
-    pub(super) founder: NodeId,
+pub(crate) struct Fleet {
+    pub(crate) founder: NodeId,
     /// The secret that all nodes of the fleet share. Without it a handshake fails.
-    pub(super) secret: [u8; 32],
+    pub(crate) secret: [u8; 32],
     /// When the fleet last lost a member; see [`Trust::lost_at`].
-    pub(super) lost_at: u64,
-    pub(super) grants: Vec<Grant>,
-    pub(super) invitations: Invitations,
+    pub(crate) lost_at: u64,
+    pub(crate) grants: Vec<Grant>,
+    pub(crate) invitations: Invitations,
 }
 
 impl Fleet {
     /// A fleet of which only the founder is known.
     #[cfg(any(test, feature = "net", feature = "sim"))]
-    pub(super) fn new(founder: NodeId, secret: [u8; 32]) -> Self {
+    pub(crate) fn new(founder: NodeId, secret: [u8; 32]) -> Self {
         Self {
             founder,
             secret,
@@ -74,7 +74,7 @@ impl Fleet {
     }
 
     /// The roles that follow from the stored grants. `me` is this node.
-    pub(super) fn members(&self, me: NodeId) -> Members {
+    pub(crate) fn members(&self, me: NodeId) -> Members {
         let mut members = Members::new(self.founder);
         members.merge(me, self.grants.iter().copied());
         members
@@ -82,7 +82,7 @@ impl Fleet {
 
     /// Copies the running node's current membership from `trust`, unless that is still of another
     /// fleet.
-    pub(super) fn update(&mut self, trust: &Trust) {
+    pub(crate) fn update(&mut self, trust: &Trust) {
         if trust.members.founder() != self.founder {
             return;
         }
@@ -93,7 +93,7 @@ impl Fleet {
 }
 
 /// The file, and a copy of its contents.
-pub(super) struct FleetFile {
+pub(crate) struct FleetFile {
     /// `None` for a node without a data directory.
     path: Option<PathBuf>,
     /// `None` while the node is in no fleet.
@@ -101,7 +101,7 @@ pub(super) struct FleetFile {
 }
 
 impl FleetFile {
-    pub(super) fn open(data_dir: Option<&Path>) -> Result<Self, FleetFileError> {
+    pub(crate) fn open(data_dir: Option<&Path>) -> Result<Self, FleetFileError> {
         let path = data_dir.map(|directory| directory.join(FILE));
         let fleet = path.as_deref().map(load).transpose()?.flatten();
         Ok(Self { path, fleet: Mutex::new(fleet) })
@@ -109,18 +109,18 @@ impl FleetFile {
 
     /// Without a file.
     #[cfg(feature = "sim")]
-    pub(super) fn in_memory(fleet: Fleet) -> Self {
+    pub(crate) fn in_memory(fleet: Fleet) -> Self {
         Self { path: None, fleet: Mutex::new(Some(fleet)) }
     }
 
     /// What is known of the fleet. Waits while the file is written.
-    pub(super) fn read(&self) -> MutexGuard<'_, Option<Fleet>> {
+    pub(crate) fn read(&self) -> MutexGuard<'_, Option<Fleet>> {
         self.fleet.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Applies `change` to a copy of the contents and saves it. The outer error is from saving, the
     /// inner one from `change`; after either, nothing has changed. Blocks.
-    pub(super) fn change<T, E>(
+    pub(crate) fn change<T, E>(
         &self,
         change: impl FnOnce(&mut Option<Fleet>) -> Result<T, E>,
     ) -> Result<Result<T, E>, FleetFileError> {
@@ -141,7 +141,7 @@ impl FleetFile {
 
     /// Writes down who is in the fleet now. `trust` is called while the file is locked, so that the
     /// last call to write has the latest members. Blocks.
-    pub(super) fn update(&self, trust: impl FnOnce() -> Option<Trust>) {
+    pub(crate) fn update(&self, trust: impl FnOnce() -> Option<Trust>) {
         let copy_membership = |stored: &mut Option<Fleet>| {
             if let (Some(fleet), Some(trust)) = (stored, trust()) {
                 fleet.update(&trust);
@@ -155,7 +155,7 @@ impl FleetFile {
 
     /// Admits a guest that presents this token: counts the use of the invitation, and signs a
     /// grant. Blocks.
-    pub(super) fn admit(
+    pub(crate) fn admit(
         &self,
         signer: &dyn Signer,
         guest: NodeId,

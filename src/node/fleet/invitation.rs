@@ -21,12 +21,12 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::FleetError;
 use crate::id::{Digest, NodeId, Token};
 use crate::identity::{Ed25519, Identity, Signer};
 use crate::membership::{Grant, Members};
 use crate::message::{Membership, Message};
 use crate::net::{FleetSecret, HostAddr, Net, NetConfig, NetEvent, PeerAddr, TransportKind};
+use crate::node::FleetError;
 use crate::wire;
 
 /// How long the node that made an invitation may take to respond.
@@ -39,15 +39,15 @@ const NET_EVENT_CAPACITY: usize = 64;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Invitation {
     /// Where the inviter listens.
-    pub(super) addresses: Vec<HostAddr>,
+    pub(crate) addresses: Vec<HostAddr>,
     /// The node that made the invitation.
-    pub(super) inviter: NodeId,
+    pub(crate) inviter: NodeId,
     /// The node that founded the fleet.
-    pub(super) founder: NodeId,
+    pub(crate) founder: NodeId,
     /// The fleet secret.
-    pub(super) secret: [u8; 32],
+    pub(crate) secret: [u8; 32],
     /// Identifies the invitation at the inviter.
-    pub(super) token: Token,
+    pub(crate) token: Token,
 }
 
 impl fmt::Debug for Invitation {
@@ -105,7 +105,7 @@ impl Invitation {
     /// Returns the grants (the signed statements that define the fleet's membership, now including
     /// this node) and the inviter's address. Starting and stopping that instance blocks for some
     /// milliseconds.
-    pub(super) async fn redeem(
+    pub(crate) async fn redeem(
         &self,
         identity: &Identity,
     ) -> Result<(Vec<Grant>, PeerAddr), FleetError> {

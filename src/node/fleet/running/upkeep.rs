@@ -12,7 +12,8 @@ use crate::fabric::{Input, Sighting};
 use crate::id::NodeId;
 use crate::membership::{Grant, Members, Role};
 use crate::node::driver::Driver;
-use crate::node::machines::{self, Machine, Standing};
+use crate::node::fleet::machines;
+use crate::node::fleet::machines::{Machine, Standing};
 use crate::node::{FleetError, Node, spawn, unix_micros};
 use crate::private_files;
 

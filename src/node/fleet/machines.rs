@@ -11,14 +11,14 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::FleetError;
 use crate::id::NodeId;
 use crate::membership::is_note;
+use crate::node::FleetError;
 
 /// The name of the file in the data directory.
-pub(super) const FILE: &str = "machines";
+pub(crate) const FILE: &str = "machines";
 /// The first byte of the file.
-pub(super) const VERSION: u8 = 1;
+pub(crate) const VERSION: u8 = 1;
 
 /// A node that is or was in the fleet. Times are in microseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ pub(crate) enum Standing {
 }
 
 impl Machine {
-    pub(super) fn new(node: NodeId, standing: Standing) -> Self {
+    pub(crate) fn new(node: NodeId, standing: Standing) -> Self {
         let (member_until, name, version, address, last_seen) = Default::default();
         Self { node, standing, member_until, name, version, is_old: false, address, last_seen }
     }
@@ -70,7 +70,7 @@ pub(crate) fn load(data_dir: &Path) -> Vec<Machine> {
 #[cfg(feature = "cli")]
 pub(crate) fn alone(data_dir: &Path) -> Option<Machine> {
     use crate::identity::{Identity, Signer};
-    let identity = Identity::from_seed(super::node_key::secret(data_dir).ok()?);
+    let identity = Identity::from_seed(crate::node::node_key::secret(data_dir).ok()?);
     Some(Machine::new(identity.node(), Standing::Founder))
 }
 

@@ -9,9 +9,10 @@ use crate::fabric::Input;
 use crate::id::NodeId;
 use crate::membership::{Admission, IssuedInvitation, Members, Role};
 use crate::node::driver::Driver;
-use crate::node::fleet_calls::{FleetCall, FleetRefusal, FleetResponse, OpenInvitation};
-use crate::node::fleet_file::Fleet;
-use crate::node::machines::{self, Machine, Standing};
+use crate::node::fleet::calls::{FleetCall, FleetRefusal, FleetResponse, OpenInvitation};
+use crate::node::fleet::file::Fleet;
+use crate::node::fleet::machines;
+use crate::node::fleet::machines::{Machine, Standing};
 use crate::node::status::Expelled;
 use crate::node::{FleetError, Invitation, Node, spawn, unix_micros};
 

@@ -6,16 +6,16 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use super::Network;
-use super::blocking::{block_on, block_on_while};
-use super::driver::Event;
 use crate::error::{EvalError, LimitHit};
 use crate::eval::{Answer, Eval};
 use crate::evaluator::{Done, Evaluator, Job};
 use crate::fabric::Input;
 use crate::ledger::{FaultyStorage, MemoryStorage, Storage};
 use crate::membership::Role;
+use crate::node::Network;
 use crate::node::Node;
+use crate::node::blocking::{block_on, block_on_while};
+use crate::node::driver::Event;
 use crate::reply::Reply;
 use crate::request::{Class, Engine, Name, Program, Request};
 

@@ -4,16 +4,16 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use super::blocking::block_on;
-use super::{Node, unix_micros};
 use crate::error::{EvalError, LimitHit, Refusal};
 use crate::eval::{Answer, Eval, Origin};
 use crate::evaluator::NESTING;
 use crate::ledger::Entry;
+use crate::node::blocking::block_on;
+use crate::node::{Node, unix_micros};
 use crate::record::{Record, Upstream};
 use crate::request::{Name, Program, Request};
 
-const LATTICE: &[u8] = include_bytes!("../../examples/guests/lattice.wasm");
+const LATTICE: &[u8] = include_bytes!("../../../examples/guests/lattice.wasm");
 
 fn nesting() -> Name {
     NESTING.parse().unwrap()

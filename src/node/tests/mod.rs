@@ -1,6 +1,11 @@
 //! One node: callers that come and go, a full queue, a slow disk, a panic, a shutdown, and records
 //! and payloads that callers write.
 
+#[cfg(feature = "wasm")]
+mod nested;
+#[cfg(all(feature = "gpu", feature = "net"))]
+mod peer_work;
+
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
