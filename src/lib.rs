@@ -90,8 +90,6 @@
 //! The layers below a node, such as `ledger`, `fabric` and `net`, are public and stable, but left
 //! out of this documentation. `ARCHITECTURE.md` in the repository describes them.
 
-#[cfg(feature = "cli")]
-mod api;
 // With a plain `doc(hidden)`, the lint for missing documentation would skip a module.
 #[cfg(feature = "build-cache")]
 pub mod build_cache;
@@ -104,10 +102,6 @@ mod certificates;
 pub mod cli;
 #[cfg(all(unix, feature = "cli"))]
 mod commands;
-#[cfg(feature = "cli")]
-mod dashboard;
-#[cfg(feature = "build-cache")]
-mod door;
 pub mod evaluator;
 #[cfg_attr(doc, doc(hidden))]
 pub mod fabric;
@@ -128,8 +122,8 @@ pub mod node;
 #[cfg(all(unix, feature = "cli"))]
 mod observe;
 mod private_files;
-#[cfg(feature = "cli")]
-mod proxy;
+#[cfg(feature = "build-cache")]
+mod serve;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod simulated;

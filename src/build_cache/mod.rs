@@ -34,8 +34,8 @@ pub use self::tokens::{Rights, ScopeError, Secret};
 use self::usage::Usage;
 #[cfg(feature = "cli")]
 pub(crate) use self::usage::{Counts, read_usage};
-use crate::door::Body;
 use crate::node::Node;
+use crate::serve::door::Body;
 
 /// Maximum number of open connections; each may buffer several MiB.
 const MAX_CONNECTIONS: usize = 512;
@@ -72,7 +72,7 @@ impl Server {
     pub(crate) async fn serve(self: &Arc<Self>, listener: TcpListener) {
         let server = Arc::clone(self);
         let handler = move |request| Arc::clone(&server).handle(request);
-        crate::door::serve(listener, MAX_CONNECTIONS, Arc::default(), handler).await;
+        crate::serve::door::serve(listener, MAX_CONNECTIONS, Arc::default(), handler).await;
     }
 
     /// Keeps the counts of hits and misses on disk up to date, until the future is dropped.

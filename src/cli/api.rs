@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::command_node::NodeArgs;
-use super::door::{self, Address, Routes};
+use super::door;
 use super::{Failure, Format, background, exit, note, print_text, runtime};
-use crate::door::{Purpose, Requests};
 use crate::memo::Host;
 use crate::node::Node;
 use crate::node::control::Client;
+use crate::serve::door::{Purpose, Requests};
+use crate::serve::routes::{self, Address, Routes};
 
 /// How often `--serve` looks at its settings and its node.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -72,7 +73,7 @@ async fn serve_in_memory(format: Format) -> Result<(), Failure> {
     // Ctrl-C is for the program that uses this node, which then closes standard input.
     background::detach();
     let host = Host::from(Node::builder().start()?);
-    let (address, listener) = Address::temporary().await?;
+    let (address, listener) = door::temporary().await?;
     print(&address, format)?;
     let input = tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink()));
     tokio::select! {
@@ -99,7 +100,7 @@ async fn serve_for_owner(directory: &Path) -> Result<(), Failure> {
         }
     };
     tokio::select! {
-        () = door::serve_while_open(host, directory, None, &usage, pause) => {}
+        () = routes::serve_while_open(host, directory, None, &usage, pause) => {}
         () = unused => {}
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! `evalmesh dashboard` and `evalmesh metrics`: the ways to what `crate::dashboard` serves.
+//! `evalmesh dashboard` and `evalmesh metrics`: the ways to what `crate::serve::dashboard` serves.
 
 use std::io::{self, IsTerminal};
 use std::path::Path;
@@ -8,11 +8,12 @@ use serde_json::json;
 
 use super::command_node::NodeArgs;
 use super::{Failure, Format, door, exit, note, print_text, runtime};
-use crate::door::Purpose;
 use crate::node::Connection;
 use crate::node::activity::ActivityCall;
 use crate::node::control::Client;
-use crate::{dashboard, private_files};
+use crate::private_files;
+use crate::serve::dashboard;
+use crate::serve::door::Purpose;
 
 /// A private page that leads to the dashboard. Other users could read an address with a token in
 /// the browser's command line.

@@ -1,228 +1,30 @@
-//! The local door: the loopback port on which a node serves everything but the build cache.
-//!
-//! The door is open while the data directory has `door.json`, with its port and the secret of its
-//! tokens. A command that needs it ([`open`]) writes that file. The process that holds `door.lock`
-//! serves it ([`serve_while_open`]): the node, or `evalmesh api --serve` if the node runs inside
-//! some other program.
+//! Opens and closes the door of a node; see [`crate::serve::routes`].
 
-use std::fs::File;
 use std::io;
-use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::body::Incoming;
-use hyper::{Request, Response, StatusCode};
-use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tracing::{info, warn};
+use tokio::net::TcpListener;
 
 use super::command_node::NodeArgs;
 use super::{Failure, background, exit};
-use crate::api::{self, Api};
-use crate::dashboard::Dashboard;
-use crate::door::{self, Body, Purpose, Requests, http};
-use crate::memo::Host;
 use crate::node::control::{Client, ClientError};
-use crate::node::streams::random_name;
-use crate::node::{Node, random};
-use crate::proxy::{self, Proxy};
+use crate::node::random;
+use crate::serve::routes::{Address, SETTINGS_FILE, try_lock};
 use crate::{private_files, sys};
 
-const SETTINGS_FILE: &str = "door.json";
-const LOCK_FILE: &str = "door.lock";
 /// While this file exists, the process that serves the door does not exit as idle.
 const KEEP_FILE: &str = "door.keep";
-/// The path at which the door proves that it knows the secret.
-const HELLO: &str = "/hello/";
-const MAX_CONNECTIONS: usize = 4096;
 /// How long a command waits for the door.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long it waits for whatever listens on the port.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Where a door is. The content of [`SETTINGS_FILE`].
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Address {
-    /// 0 until the door has been served.
-    pub(super) port: u16,
-    pub(super) secret: [u8; 32],
-}
-
-impl Address {
-    pub(super) fn url(&self) -> String {
-        format!("http://{}:{}", Ipv4Addr::LOCALHOST, self.port)
-    }
-
-    pub(super) fn token(&self, purpose: Purpose) -> String {
-        purpose.token(&self.secret)
-    }
-
-    /// A new secret, with a listener on a free port.
-    pub(super) async fn temporary() -> Result<(Self, TcpListener), Failure> {
-        let bind = async {
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-            Ok((Self { port: listener.local_addr()?.port(), secret: random()? }, listener))
-        };
-        bind.await.map_err(|error: io::Error| {
-            Failure::new(exit::ADDRESS, format!("cannot listen on loopback: {error}"), None)
-        })
-    }
-
-    fn read(directory: &Path) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(directory.join(SETTINGS_FILE)).ok()?).ok()
-    }
-
-    fn write(&self, directory: &Path) -> io::Result<()> {
-        private_files::replace(&directory.join(SETTINGS_FILE), &serde_json::to_vec(self)?)
-    }
-
-    /// Listens on the port, or on a free one that is then saved.
-    async fn listen(&mut self, directory: &Path) -> io::Result<TcpListener> {
-        let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, self.port)).await {
-            Ok(listener) => listener,
-            Err(_) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
-        };
-        let port = listener.local_addr()?.port();
-        if std::mem::replace(&mut self.port, port) != port {
-            self.write(directory)?;
-        }
-        Ok(listener)
-    }
-
-    /// Whether this door is on the port. Another program may be, and must not get a token.
-    async fn is_served(&self) -> bool {
-        let ask = async {
-            let challenge = random_name().ok()?.to_string();
-            let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).await.ok()?;
-            let request = format!("GET {HELLO}{challenge} HTTP/1.0\r\n\r\n");
-            stream.write_all(request.as_bytes()).await.ok()?;
-            let mut response = String::new();
-            stream.take(1024).read_to_string(&mut response).await.ok()?;
-            Some(response.ends_with(&proof(&self.secret, &challenge)))
-        };
-        self.port != 0 && tokio::time::timeout(HELLO_TIMEOUT, ask).await == Ok(Some(true))
-    }
-}
-
-/// The answer to a challenge. No token is the hash of a text that begins like this.
-fn proof(secret: &[u8; 32], challenge: &str) -> String {
-    blake3::keyed_hash(secret, format!("hello {challenge}").as_bytes()).to_string()
-}
-
-/// What a door serves.
-pub(super) struct Routes {
-    secret: [u8; 32],
-    api: Api,
-    pub(super) proxy: Proxy,
-    dashboard: Dashboard,
-}
-
-impl Routes {
-    pub(super) fn new(host: Host, secret: [u8; 32]) -> Self {
-        let (proxy, dashboard) =
-            (Proxy::new(host.clone(), secret), Dashboard::new(host.clone(), secret));
-        Self { secret, proxy, dashboard, api: Api::new(host, secret) }
-    }
-
-    /// Serves until the future is dropped.
-    pub(super) async fn serve(self, listener: TcpListener, usage: Arc<Requests>) {
-        raise_limit_of_open_files();
-        let routes = Arc::new(self);
-        let handler = move |request| {
-            let routes = Arc::clone(&routes);
-            async move { routes.handle(request).await }
-        };
-        door::serve(listener, MAX_CONNECTIONS, usage, handler).await;
-    }
-
-    async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
-        let path = request.uri().path();
-        if path.starts_with(api::PREFIX) {
-            self.api.handle(request).await
-        } else if path.starts_with(proxy::PREFIX) {
-            self.proxy.handle(request).await
-        } else if Dashboard::serves(path) {
-            self.dashboard.handle(request).await
-        } else if let Some(challenge) = path.strip_prefix(HELLO) {
-            http::whole(StatusCode::OK, "text/plain", proof(&self.secret, challenge))
-        } else {
-            http::whole(StatusCode::NOT_FOUND, "text/plain", "not found\n")
-        }
-    }
-}
-
-/// The usual limit of 1,024 is too low for [`MAX_CONNECTIONS`].
-fn raise_limit_of_open_files() {
-    #[cfg(unix)]
-    {
-        use rustix::process::{Resource, getrlimit, setrlimit};
-        let (mut limit, wanted) = (getrlimit(Resource::Nofile), 2 * MAX_CONNECTIONS as u64);
-        if limit.current.is_some_and(|current| current < wanted) {
-            limit.current = Some(limit.maximum.map_or(wanted, |maximum| maximum.min(wanted)));
-            let _ = setrlimit(Resource::Nofile, limit);
-        }
-    }
-}
-
-/// The right to serve the door of a directory. `None` if another process has it.
-pub(super) fn try_lock(directory: &Path) -> Option<File> {
-    private_files::create_dir_all(directory).ok()?;
-    let file = private_files::options().write(true).create(true).open(directory.join(LOCK_FILE));
-    file.ok().filter(|file| file.try_lock().is_ok())
-}
-
-/// Serves the door of a directory whenever it is open. Never returns. The settings are read again
-/// each time that `changed` completes.
-pub(super) async fn serve_while_open(
-    host: Host,
-    directory: &Path,
-    mut lock: Option<File>,
-    usage: &Arc<Requests>,
-    changed: impl AsyncFn(),
-) {
-    loop {
-        lock = lock.or_else(|| try_lock(directory));
-        let Some(mut address) = Address::read(directory).filter(|_| lock.is_some()) else {
-            changed().await;
-            continue;
-        };
-        let listener = match address.listen(directory).await {
-            Ok(listener) => listener,
-            Err(error) => {
-                warn!(%error, "cannot serve the API");
-                changed().await;
-                continue;
-            }
-        };
-        info!(port = address.port, "serving the API");
-        let replaced = async {
-            while Address::read(directory).as_ref() == Some(&address) {
-                changed().await;
-            }
-        };
-        let mut routes = Routes::new(host.clone(), address.secret);
-        routes.proxy.data_dir = Some(directory.to_owned());
-        tokio::select! {
-            () = routes.serve(listener, Arc::clone(usage)) => {}
-            () = replaced => {}
-        }
-    }
-}
-
-/// Serves the door in the process of the node, which reads the settings when a client connects.
-pub(super) async fn serve_in(
-    node: &Node,
-    directory: &Path,
-    lock: Option<File>,
-    usage: &Arc<Requests>,
-) {
-    let changed = async || node.clients_changed().await;
-    serve_while_open(node.clone().into(), directory, lock, usage, changed).await;
+/// The address and the listener of a door that only this process knows.
+pub(super) async fn temporary() -> Result<(Address, TcpListener), Failure> {
+    Address::temporary().await.map_err(|error| {
+        Failure::new(exit::ADDRESS, format!("cannot listen on loopback: {error}"), None)
+    })
 }
 
 /// Opens the door, and waits until it is served. Starts a background node if that is allowed.

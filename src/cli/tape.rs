@@ -12,12 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::command_node::NodeArgs;
-use super::door::{self, Address, Routes};
+use super::door;
 use super::{Failure, Format, background, exit, print_text, runtime, up};
-use crate::door::Purpose;
 use crate::memo::Host;
 use crate::node::Node;
-use crate::proxy::{Options, Session, Upstreams};
+use crate::serve::door::Purpose;
+use crate::serve::proxy::{Options, Session, Upstreams};
+use crate::serve::routes::Routes;
 
 const TAPE_VARIABLE: &str = "EVALMESH_TAPE";
 const POLICY_VARIABLE: &str = "EVALMESH_TAPE_POLICY";
@@ -152,7 +153,7 @@ async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> 
         }
         (Node::open(&directory).await?, Some(directory))
     };
-    let (address, listener) = Address::temporary().await?;
+    let (address, listener) = door::temporary().await?;
     command
         .envs(session.variables(&address.url(), &address.secret))
         .env("EVALMESH_API_URL", address.url())

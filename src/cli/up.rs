@@ -36,6 +36,7 @@ use crate::node::config::{Config, Source, accept_text, parse_budget, parse_name,
 use crate::node::control::{Client, ClientError};
 use crate::node::{Node, NodeBuilder};
 use crate::request::{Accept, Name};
+use crate::serve::routes;
 
 /// Where a node finds its fleet.
 #[derive(Debug, Clone, clap::Args)]
@@ -228,7 +229,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     // Later commands read this to decide whether to replace a background node.
     background::write_launch_info(&directory, args.background);
     // Taken first, so that no command takes this node for one inside another program.
-    let door_lock = door::try_lock(&directory);
+    let door_lock = routes::try_lock(&directory);
     let node = builder.start()?;
     let executable = watch_executable(&node);
     drop(start_lock);
@@ -256,7 +257,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     }
     // A background node does not exit as idle while it serves the build cache (`evalmesh cache`).
     let cache_is_on = AtomicBool::new(false);
-    let door_usage = Arc::<crate::door::Requests>::default();
+    let door_usage = Arc::<crate::serve::door::Requests>::default();
     let had_request = door_usage.watch();
     let is_used =
         || had_request() || door::is_kept_open(&directory) || cache_is_on.load(Ordering::Relaxed);
@@ -267,7 +268,7 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
             () = node.wait_until_unused(background::IDLE_TIMEOUT, is_used), if args.background => {}
             // Never returns. Keeps `cache_is_on` up to date.
             () = cache::serve_while_on(&node, &directory, &cache_is_on) => {}
-            () = door::serve_in(&node, &directory, door_lock, &door_usage) => {}
+            () = routes::serve_in(&node, &directory, door_lock, &door_usage) => {}
             () = executable => {}
             // The node stopped on an internal error. Exit, so that a supervisor can restart it.
             () = node.closed() => {

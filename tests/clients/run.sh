@@ -56,7 +56,7 @@ lint_python() {
 
 lint_node() {
     (cd clients/node && eslint src test)
-    eslint --config tests/lint/dashboard.config.mjs src/dashboard/page
+    eslint --config tests/lint/dashboard.config.mjs src/serve/dashboard/page
 }
 
 isolated() {

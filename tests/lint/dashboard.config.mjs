@@ -1,6 +1,6 @@
 // The configuration of eslint for the dashboard's scripts. After `tests/clients/run.sh install`:
 //
-//   clients/node/node_modules/.bin/eslint -c tests/lint/dashboard.config.mjs src/dashboard/page
+//   clients/node/node_modules/.bin/eslint -c tests/lint/dashboard.config.mjs src/serve/dashboard/page
 
 import { createRequire } from "node:module";
 

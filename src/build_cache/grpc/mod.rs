@@ -41,8 +41,8 @@ use super::key::{HASH_DIGITS, HashFunction, Key, is_hex};
 use super::store::Store;
 use super::tokens::Rights;
 use super::usage::Meter;
-use crate::door::Body;
 use crate::error::EvalError;
+use crate::serve::door::Body;
 
 /// Maximum size of a response: what gRPC clients accept by default.
 const MAX_REPLY_BYTES: usize = 4 * 1024 * 1024;

@@ -34,8 +34,8 @@ use super::store::{Store, Upload, WriteOutcome};
 use super::tokens::{Rights, Secret};
 use super::usage::Meter;
 use super::value::Value;
-use crate::door::Body;
 use crate::error::EvalError;
+use crate::serve::door::Body;
 
 /// How long a client may pause while it sends a body.
 const BODY_IDLE_TIMEOUT: Duration = Duration::from_mins(1);

@@ -18,8 +18,9 @@ use crate::error::EvalError;
 use crate::memo::FLAKY;
 use crate::node::activity::ActivityCall;
 use crate::node::{ArgumentCopies, Connection};
-use crate::proxy::usage::{self, Tally, Usage};
 use crate::record::{Record, RootKind};
+use crate::serve::proxy::usage;
+use crate::serve::proxy::usage::{Tally, Usage};
 
 /// Maximum number of entries that `flaky` lists.
 const MAX_FLAKY: usize = 100;

@@ -13,12 +13,12 @@ use serde_json::{Value as Json, json};
 
 use super::calls::origin_name;
 use super::{ApiError, Responded};
-use crate::door::http;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::memo::Host;
 use crate::reply::{Payload, Status};
 use crate::request::{Program, Request};
+use crate::serve::door::http;
 use crate::stream::{Channel, Diagnostic, Event};
 use crate::tools::Any;
 

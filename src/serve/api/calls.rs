@@ -16,11 +16,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::claims::{Claim, Claims};
 use super::{ApiError, Responded};
-use crate::door::http;
 use crate::error::EvalError;
 use crate::eval::Origin;
 use crate::memo::{Host, Policy};
 use crate::request::{Accept, Class, Name};
+use crate::serve::door::http;
 use crate::stream::{Diagnostic, Event};
 use crate::tools::foreign::{Foreign, ForeignEvent, ForeignTool};
 use crate::tools::{Any, Called, Encoded, ToolFailure};

@@ -18,7 +18,7 @@ use super::completion::{self, Meaning, Splitter, Tokens};
 use super::key::Endpoint;
 use super::refusal::Refusal;
 use super::upstream::{self, Download, Upload};
-use crate::door::http::EVENT_STREAM;
+use crate::serve::door::http::EVENT_STREAM;
 use crate::tools::Call;
 
 /// A longer response is passed on, and not recorded.

@@ -24,8 +24,8 @@ use super::refusal::Refusal;
 use super::samples::Sample;
 use super::upstream::Download;
 use super::usage::{self, Tally, Usage};
-use crate::door::{Body, http};
 use crate::live::Events;
+use crate::serve::door::{Body, http};
 use crate::stream::{Diagnostic, Event};
 use crate::tools::{Call, Called, Host, Miss, Redaction, ToolFailure};
 

@@ -5,8 +5,8 @@ use hyper::header::HeaderValue;
 use hyper::{Response, StatusCode};
 use serde_json::{Value, json};
 
-use crate::door::{Body, http};
 use crate::error::EvalError;
+use crate::serve::door::{Body, http};
 
 #[derive(Debug)]
 pub(super) struct Refusal {

@@ -12,8 +12,8 @@ use serde_json::{Value as Json, json};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{ApiError, Responded};
-use crate::door::http;
 use crate::node::streams::random_name;
+use crate::serve::door::http;
 use crate::tools::{Any, Call, Encoded};
 
 /// The claims that clients hold, by their ids.

@@ -10,8 +10,8 @@ use hyper::Uri;
 use serde::{Deserialize, Serialize};
 
 use super::PREFIX;
-use crate::door::Purpose;
 use crate::memo::{Host, Policy};
+use crate::serve::door::Purpose;
 
 /// How long an upstream may be silent, as in the SDKs.
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(10);

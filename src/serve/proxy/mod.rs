@@ -37,8 +37,8 @@ use self::samples::{Sample, Samples};
 use self::session::Provider;
 pub(crate) use self::session::{Options, Session, Upstreams};
 use self::upstream::Upload;
-use crate::door::{Body, Purpose, http};
 use crate::memo::Host;
+use crate::serve::door::{Body, Purpose, http};
 
 /// How the paths of the proxy begin.
 pub(crate) const PREFIX: &str = "/proxy/";

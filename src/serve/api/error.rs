@@ -4,9 +4,9 @@ use bytes::Bytes;
 use hyper::{Response, StatusCode};
 use serde_json::{Value as Json, json};
 
-use crate::door::http::BodyError;
-use crate::door::{Body, http};
 use crate::error::EvalError;
+use crate::serve::door::http::BodyError;
+use crate::serve::door::{Body, http};
 use crate::tools::Miss;
 
 #[derive(Debug, thiserror::Error)]

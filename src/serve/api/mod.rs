@@ -20,8 +20,8 @@ use serde_json::json;
 
 use self::calls::Calls;
 use self::error::ApiError;
-use crate::door::{Body, Purpose, http};
 use crate::memo::Host;
+use crate::serve::door::{Body, Purpose, http};
 
 /// How the paths of the API begin.
 pub(crate) const PREFIX: &str = "/v1/";

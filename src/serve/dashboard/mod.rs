@@ -13,10 +13,10 @@ use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use serde_json::{Value, json};
 
-use crate::door::{Body, Purpose, http};
 use crate::error::EvalError;
 use crate::memo::Host;
 use crate::node::activity::{ActivityCall, Overview};
+use crate::serve::door::{Body, Purpose, http};
 
 /// The path of the page.
 pub(crate) const PAGE: &str = "/dashboard/";
