@@ -6,6 +6,7 @@
 
 mod line;
 mod manage;
+pub(super) mod peers;
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};

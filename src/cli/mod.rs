@@ -6,60 +6,31 @@
 
 #![warn(clippy::print_stderr, reason = "`eprintln!` panics if stderr is closed; use `note!`")]
 
-mod answer;
-mod api;
+mod answers;
 mod background;
-mod cache;
 #[cfg(unix)]
 mod command;
 mod command_node;
-mod config;
-mod dashboard;
 pub mod demo;
-mod doctor;
-mod door;
 mod escape;
 pub mod exit;
-mod explain;
 mod failure;
-mod files;
 mod fleet;
-mod forget;
-#[cfg(feature = "gpu")]
-mod gpu;
 mod help;
-mod hold;
-#[cfg(feature = "wasm")]
-mod inspect;
 mod json_option;
-mod ledger;
 mod legacy;
-mod limits;
-mod live;
 mod logging;
 mod manual;
-mod map;
 mod names;
+mod operate;
 mod output;
 mod overview;
 mod paths;
-mod peers;
-mod pins;
-#[cfg(feature = "wasm")]
-mod publish;
-mod run;
+mod programs;
 mod runtime;
-#[cfg(unix)]
-mod service;
+mod serving;
 #[cfg(feature = "sim")]
 mod sim;
-#[cfg(feature = "wasm")]
-mod slots;
-mod spinner;
-mod status;
-mod supervision;
-mod tape;
-mod up;
 mod version;
 #[cfg(unix)]
 mod wrap;
@@ -70,10 +41,37 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
+use self::answers::explain;
+use self::answers::forget;
+use self::answers::ledger;
+use self::answers::pins;
 use self::escape::printable;
 pub use self::failure::Failure;
+use self::fleet::peers;
+use self::operate::config;
+use self::operate::doctor;
+#[cfg(unix)]
+use self::operate::service;
+use self::operate::status;
+use self::operate::up;
 use self::output::{note, print_bytes, print_text};
+use self::programs::answer;
+#[cfg(feature = "gpu")]
+use self::programs::gpu;
+#[cfg(feature = "wasm")]
+use self::programs::inspect;
+use self::programs::live;
+use self::programs::map;
+#[cfg(feature = "wasm")]
+use self::programs::publish;
+use self::programs::run;
+#[cfg(feature = "wasm")]
+use self::programs::slots;
 use self::runtime::runtime;
+use self::serving::api;
+use self::serving::cache;
+use self::serving::dashboard;
+use self::serving::tape;
 pub use self::version::main_with_commit;
 
 /// A peer-to-peer, content-addressed cache that also computes: for commands, agents' tools, wasm

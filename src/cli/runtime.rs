@@ -40,3 +40,20 @@ impl Runtime {
         self.0.shutdown_background();
     }
 }
+
+/// Waits for Ctrl-C or SIGTERM.
+#[cfg(unix)]
+pub(super) async fn stop_signal() -> std::io::Result<()> {
+    use tokio::signal::unix::{SignalKind, signal};
+
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        result = tokio::signal::ctrl_c() => result,
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
+#[cfg(not(unix))]
+pub(super) async fn stop_signal() -> std::io::Result<()> {
+    tokio::signal::ctrl_c().await
+}

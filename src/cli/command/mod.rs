@@ -248,7 +248,7 @@ async fn forget(
 ) -> Result<u8, Failure> {
     let ids = commands::forget(host, data_dir, question).await?;
     print_text(if ids.is_empty() { "there was no answer\n" } else { "retracted\n" })?;
-    super::forget::note_reach(client.call(Call::RetractedHereOnly(ids)).await.ok());
+    super::answers::forget::note_reach(client.call(Call::RetractedHereOnly(ids)).await.ok());
     Ok(exit::OK)
 }
 

@@ -11,8 +11,9 @@ use clap::Parser;
 
 use super::{read, show, with_node};
 use crate::cli::command_node::CommandNode;
-use crate::cli::up::PeerArgs;
-use crate::cli::{DataDir, Failure, slots};
+use crate::cli::operate::up::PeerArgs;
+use crate::cli::programs::slots;
+use crate::cli::{DataDir, Failure};
 use crate::node::control::{Call, Response};
 use crate::request::Name;
 use crate::slot::SlotKind;

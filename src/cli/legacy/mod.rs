@@ -9,13 +9,14 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::answer::{print_data, print_summary};
 use super::command_node::CommandNode;
-use super::files::{self, Mounts};
+use super::operate::up::PeerArgs;
+use super::programs::answer::{print_data, print_summary};
+use super::programs::files;
+use super::programs::files::Mounts;
 #[cfg(feature = "gpu")]
-use super::gpu;
-use super::limits::{Limits, warn_of_fuel};
-use super::up::PeerArgs;
+use super::programs::gpu;
+use super::programs::limits::{Limits, warn_of_fuel};
 use super::{DataDir, Failure, exit, runtime};
 use crate::eval::Answer;
 use crate::id::ContentId;

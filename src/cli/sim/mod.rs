@@ -20,7 +20,7 @@ use std::thread;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::cli::up::stop_signal;
+use crate::cli::runtime::stop_signal;
 use crate::cli::{Failure, Format, exit, note, runtime};
 use crate::sim::{Mutation, Report, Scenario, ScenarioError, Simulation, library};
 

@@ -1,0 +1,100 @@
+//! `evalmesh forget`: retracts cached answers (results of programs), so that they are computed
+//! again. That holds in the whole fleet if this node produced them or is an administrator.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use super::hold::hold;
+use crate::cli::command_node::{CommandNode, NodeArgs};
+use crate::cli::{Failure, exit, note, print_text, runtime};
+use crate::id::ContentId;
+use crate::node::control::{Call, Response};
+use crate::tools::Forget;
+
+/// How many different answers to one question are fetched in order to retract them.
+const MAX_ROUNDS: usize = 32;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The id of an answer, as `run --verbose` prints it: 64 hexadecimal digits.
+    #[arg(required_unless_present = "path", conflicts_with = "path")]
+    id: Option<ContentId>,
+    /// Also retract all answers that were derived from it, directly or indirectly.
+    #[arg(long, requires = "id")]
+    dependants: bool,
+    /// Retract only the answers that were derived from it.
+    #[arg(long, requires = "id", conflicts_with = "dependants")]
+    only_dependants: bool,
+    /// Retract all answers of tools and commands that read this file or looked for it. It need not
+    /// exist.
+    #[arg(long, value_name = "FILE")]
+    path: Option<PathBuf>,
+    /// The directory in which these tools ran, or the project of these commands.
+    #[arg(long, value_name = "DIR", default_value = ".", requires = "path")]
+    dir: PathBuf,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
+    let what = match (&args.path, args.id) {
+        (Some(path), _) => {
+            Forget::path_in(&args.dir, path).map_err(|error| Failure::unreadable(path, &error))?
+        }
+        (None, Some(id)) if args.dependants => Forget::AnswerAndDependants(id),
+        (None, Some(id)) if args.only_dependants => Forget::Dependants(id),
+        (None, Some(id)) => Forget::Answer(id),
+        (None, None) => unreachable!("one of them is required"),
+    };
+    runtime()?.block_on(async {
+        let node = CommandNode::find(&args.node, &BTreeSet::new()).await?;
+        let outcome = retract(&node, what, args.id.filter(|_| !args.only_dependants)).await;
+        node.close();
+        outcome.map(|()| exit::OK)
+    })
+}
+
+/// Retracts answers and says so. The answers to `question` are fetched if only peers have them.
+async fn retract(
+    node: &CommandNode,
+    what: Forget,
+    question: Option<ContentId>,
+) -> Result<(), Failure> {
+    let mut retracted = Vec::new();
+    for _ in 0..MAX_ROUNDS {
+        let is_held = match question {
+            Some(id) => hold(node, id).await?,
+            None => false,
+        };
+        if !is_held && !retracted.is_empty() {
+            break;
+        }
+        let ids = match node.call(Call::Forget(what.clone())).await? {
+            Response::Forgotten(ids) => ids,
+            other => return Err(Failure::unexpected(&other)),
+        };
+        // Retracting an observation may uncover an older one on a peer.
+        let may_be_more = question.is_some_and(|id| ids.contains(&id));
+        retracted.extend(ids);
+        if !may_be_more {
+            break;
+        }
+    }
+    let count = retracted.len();
+    print_text(&format!("{count} answer{} retracted\n", if count == 1 { "" } else { "s" }))?;
+    note_reach(node.call(Call::RetractedHereOnly(retracted)).await.ok());
+    Ok(())
+}
+
+/// Warns of retractions that other nodes do not obey. `response` is that to
+/// [`Call::RetractedHereOnly`], which older nodes lack.
+pub(crate) fn note_reach(response: Option<Response>) {
+    if let Some(Response::Forgotten(ids)) = response
+        && !ids.is_empty()
+    {
+        let which =
+            if ids.len() == 1 { "1 answer".to_owned() } else { format!("{} answers", ids.len()) };
+        note!("evalmesh: for {which} of another node, that holds on this machine only");
+        note!("hint: for the whole fleet, run this on the producer or on an administrator");
+    }
+}

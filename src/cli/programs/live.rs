@@ -1,0 +1,201 @@
+//! Prints the output of a program while it runs: for `evalmesh run` and `evalmesh follow`.
+
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use tokio::sync::watch;
+
+use super::answer::{print_outputs, print_summary};
+use super::files::read_stdin;
+use super::spinner::Spinner;
+use crate::cli::command_node::{CommandNode, NodeArgs};
+use crate::cli::names::Whose;
+use crate::cli::{Failure, exit, note, print_bytes, runtime};
+use crate::error::EvalError;
+use crate::eval::Answer;
+use crate::evaluator::stopwatch::Stopwatch;
+use crate::id::ContentId;
+use crate::node::stream_reader::{Reading, Source, TIMELINE_WAIT};
+use crate::node::streams::{StreamCall, StreamResponse, random_name};
+use crate::reply::{Payload, Status, TrapCode};
+use crate::request::{Accept, Request, Slot};
+use crate::stream::{Channel, Chunk, Diagnostic, Event, Limits, Profile};
+
+/// An answer, and how long it took.
+type Timed = Result<(Answer, Duration), Failure>;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct FollowArgs {
+    /// The id of a request, as `evalmesh status` lists it on the node that runs it.
+    id: ContentId,
+    /// Whose output to trust: `own`, `members`, or machines' names or ids, separated by commas
+    /// [default: as configured].
+    #[arg(long, value_name = "WHOSE")]
+    accept: Option<Whose>,
+    /// Replay a finished run at the pace at which it was written.
+    #[arg(long)]
+    paced: bool,
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+/// `evalmesh follow`. Returns the exit status of the program.
+pub(crate) fn follow(args: &FollowArgs) -> Result<u8, Failure> {
+    let whose = Whose::resolve(args.accept.as_ref(), &args.node.data)?;
+    let (answer, took) = runtime()?.block_on(async {
+        let node = CommandNode::find(&args.node, &BTreeSet::new()).await?;
+        let session = random_name()?;
+        let (started, site, accept) = (Stopwatch::start(), node.site(), whose.clone());
+        let outcome = async {
+            let call = StreamCall::Follow { session, id: args.id, accept };
+            match site.call(call).await {
+                Ok(StreamResponse::Answer(answer, _)) => Ok((*answer, started.elapsed())),
+                Ok(_) => Err(StreamResponse::unexpected().into()),
+                Err(error @ EvalError::NotHeld { .. }) => {
+                    let hint = "nothing with this id is running; see `evalmesh status`";
+                    Err(Failure::new(exit::NOT_HELD, error.to_string(), hint))
+                }
+                Err(error) => Err(error.into()),
+            }
+        };
+        let reading = Reading {
+            is_paced: args.paced,
+            timeline_wait: TIMELINE_WAIT,
+            reply_of: |it: &Timed| it.as_ref().ok().map(|(it, _)| (&it.reply, Some(it.id))),
+            ..reading(&node, whose.clone())
+        };
+        let events = reading.events(watch::channel(Source::Node(session)).1, outcome);
+        let printed = print(events, &Spinner::default()).await;
+        node.close();
+        printed
+    })?;
+    if io::stderr().is_terminal() {
+        print_summary(&answer, took, Some(&args.node.data));
+    }
+    Ok(exit::of_program(answer.reply.status))
+}
+
+/// Evaluates a wasm program and prints its standard output and error as they come.
+///
+/// As in `eval_with_lazy_stdin`, the first attempt has no input, and a program that wants one runs
+/// again. What it has printed is not printed twice.
+pub(crate) async fn run(node: &CommandNode, request: Request) -> Timed {
+    let ((source, sources), spinner) = (watch::channel(Source::Nowhere), Spinner::default());
+    let attempt = async |request: Request| {
+        let (started, hashed) = (Stopwatch::start(), request.clone());
+        let watching = async {
+            // A hit should not wait for the program to be hashed once more.
+            tokio::time::sleep(WATCH_DELAY).await;
+            if let Ok(Some(found)) = tokio::task::spawn_blocking(move || source_of(&hashed)).await {
+                source.send_replace(found);
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            answer = spinner.during(node.eval(request)) => answer.map(|it| (it, started.elapsed())),
+            never = watching => never,
+        }
+    };
+    let outcome = async {
+        let first: (Answer, _) = attempt(request.clone()).await?;
+        if first.0.reply.status != Status::Trap(TrapCode::NoInput) {
+            return Ok(first);
+        }
+        attempt(request.clone().stdin(read_stdin()?)).await
+    };
+    print(reading(node, request.options.accept.clone()).events(sources, outcome), &spinner).await
+}
+
+/// Where to watch a request. A program's random numbers depend on its input. So one that has drawn
+/// some may print something else in a second attempt, which only a person can make sense of.
+fn source_of(request: &Request) -> Option<Source> {
+    let may_read = || {
+        let code = request.payloads().next().and_then(Payload::bytes);
+        // The imports for that in WASI preview 1 and 2.
+        let imports = ["fd_read", "get-stdin"].map(str::as_bytes);
+        code.is_none_or(|code| imports.iter().any(|it| memchr::memmem::find(code, it).is_some()))
+    };
+    let may_run_again = !request.inputs.contains_key(&Slot::Stdin) && may_read();
+    let is_exact = !io::stdout().is_terminal();
+    Some(if may_run_again && is_exact { Source::Unseeded } else { Source::Node }(
+        request.id().ok()?,
+    ))
+}
+
+fn reading(node: &CommandNode, accept: Option<Accept>) -> Reading<Timed> {
+    Reading {
+        site: node.site(),
+        accept,
+        // A limit would cut the output.
+        limits: Limits {
+            frame_bytes: u32::MAX,
+            bytes: u64::MAX,
+            duration: Duration::MAX,
+            chunks: u64::MAX,
+            rate: u64::MAX,
+            ..Limits::default()
+        },
+        profile: Profile::Preview,
+        is_paced: false,
+        timeline_wait: Duration::from_millis(50),
+        // The timeline matters only for the order between the two.
+        reply_of: |outcome| {
+            let (Answer { id, reply, .. }, _) = outcome.as_ref().ok()?;
+            let has_bytes =
+                |output: &Option<Payload>| output.as_ref().is_some_and(|it| !it.is_empty());
+            Some((reply, (has_bytes(&reply.stdout) && has_bytes(&reply.stderr)).then_some(*id)))
+        },
+        failure: |error| Err(error.into()),
+    }
+}
+
+/// Prints the chunks of a stream, and returns its outcome.
+async fn print(
+    mut events: impl Stream<Item = Event<Chunk, Timed>> + Unpin,
+    spinner: &Spinner,
+) -> Timed {
+    let mut is_wrong = false;
+    loop {
+        match events.next().await {
+            Some(Event::Chunk(chunk)) => {
+                spinner.dismiss();
+                print_chunk(&chunk)?;
+            }
+            Some(Event::Diagnostic(Diagnostic::Mismatch)) => is_wrong = true,
+            Some(Event::End(Ok(_))) if is_wrong && !io::stdout().is_terminal() => {
+                let message = "the output so far was not that of the final answer";
+                let hint = "discard it and run this again, which prints the cached answer";
+                return Err(Failure::new(exit::FAILED, message, hint));
+            }
+            Some(Event::End(Ok((answer, took)))) if is_wrong => {
+                note!("evalmesh: the program ran again and printed something else:");
+                print_outputs(&answer.reply)?;
+                return Ok((answer, took));
+            }
+            Some(Event::End(outcome)) => return outcome,
+            // The rest of the output comes from another producer, or with the answer.
+            Some(Event::Started(_) | Event::Diagnostic(_)) => {}
+            None => return Err(EvalError::Closed.into()),
+        }
+    }
+}
+
+fn print_chunk(chunk: &Chunk) -> Result<(), Failure> {
+    match chunk.channel {
+        Channel::Stdout => print_bytes(&chunk.data),
+        Channel::Stderr => {
+            // There is nowhere to report a failure to write to stderr.
+            let _ = io::stderr().write_all(&chunk.data);
+            Ok(())
+        }
+        // An item is JSON unless it holds bytes or odd numbers.
+        Channel::Item => {
+            crate::cli::print_text(&format!("{}\n", String::from_utf8_lossy(&chunk.data)))
+        }
+    }
+}
+
+/// How long a request may take before its output is watched.
+const WATCH_DELAY: Duration = Duration::from_millis(20);

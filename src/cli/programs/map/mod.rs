@@ -1,0 +1,254 @@
+//! `evalmesh map`: runs a program or command once for each input, and prints the outputs in order.
+//!
+//! The run for one input is a *job*. The jobs of a program are placed on the fleet (`program`).
+//! Those of a native command run here, each in an `evalmesh` process of its own (`command`). This
+//! file reads the inputs and prints.
+
+mod command;
+mod program;
+mod template;
+
+use std::ffi::OsString;
+use std::io::{self, BufRead, IsTerminal, Write};
+use std::num::NonZero;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt, stream};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::{Value, json};
+use tokio::sync::{Semaphore, mpsc};
+
+use super::run;
+use crate::cli::output::print_if_open;
+use crate::cli::{Failure, exit, note, printable, runtime};
+use crate::live::MAX_AHEAD;
+
+#[derive(Debug, clap::Args)]
+#[command(
+    override_usage = "evalmesh map [OPTIONS] PROGRAM [ARGS]... [::: INPUTS...]",
+    after_help = "Without `:::`, each line of standard input is an input. In ARGS, --file, --stdin \
+                  and --output-dir, {} is the input, {.} the input without its extension, {/} its \
+                  file name, {/.} both, and {//} its directory. If none of them is used, the input \
+                  is the last argument.\n\n\
+                  Exit status: 0 if all jobs succeeded, 1 if any failed, 125 if evalmesh failed."
+)]
+pub(crate) struct MapArgs {
+    /// How many jobs run at once [default: one for each core; for programs, as many as the fleet
+    /// takes].
+    #[arg(short, long, value_name = "N")]
+    jobs: Option<NonZero<u16>>,
+    /// The inputs on standard input end with NUL instead of a line break.
+    #[arg(short = '0', long)]
+    null: bool,
+    /// Start no more jobs once one has failed.
+    #[arg(long)]
+    halt: bool,
+    /// Where programs run: `anywhere`, `here`, `home`, or the name or id of a member [default:
+    /// anywhere].
+    #[arg(long, value_name = "WHERE")]
+    on: Option<String>,
+    /// A file that a program gets as its standard input.
+    #[arg(long, value_name = "PATH")]
+    stdin: Option<String>,
+    /// Runs one job of a native command, and creates this file if it is cached.
+    #[arg(long, hide = true)]
+    part: Option<PathBuf>,
+    #[command(flatten)]
+    run: run::Args,
+}
+
+/// The result of one input.
+struct Job {
+    stdout: Bytes,
+    stderr: Bytes,
+    /// How it ended, unless it succeeded.
+    failure: Option<String>,
+    is_cached: bool,
+    /// Its line for `--json`, without the input.
+    json: Value,
+}
+
+/// What runs the jobs.
+trait Runner {
+    /// What a job leaves to be done in the order of the inputs.
+    type Done;
+
+    /// How many jobs it can have at once.
+    fn capacity(&self) -> usize;
+    async fn run(&self, input: &str) -> Result<Self::Done, Failure>;
+    /// Whether a job succeeded, and whether it was cached.
+    fn judge(done: &Self::Done) -> (bool, bool);
+    fn finish(&self, input: &str, done: Self::Done) -> Result<Job, Failure>;
+    /// Where jobs run at the moment, for people.
+    async fn places(&self) -> String;
+}
+
+pub(crate) fn run(args: &MapArgs) -> Result<u8, Failure> {
+    if let Some(marker) = &args.part {
+        return command::run_job(&args.run, marker);
+    }
+    let mut sections = args.run.command.split(|word| word == ":::");
+    let (words, listed) = (sections.next().unwrap_or_default(), sections.next());
+    if words.is_empty() || sections.next().is_some() {
+        let message = "expected a program, and at most one `:::`";
+        return Err(Failure::new(exit::USAGE, message, "evalmesh map PROGRAM {} ::: INPUTS.."));
+    }
+    if listed.is_none() && io::stdin().is_terminal() {
+        note!("evalmesh: reading inputs from the terminal, one a line; end with Ctrl-D");
+    }
+    let words = words.iter().map(|word| text(word.clone())).collect::<Result<Vec<_>, _>>()?;
+    runtime()?.block_on(async {
+        if run::is_native_command(Path::new(&words[0])) {
+            run_all(args, listed, &command::Commands::new(args, words).await?).await
+        } else {
+            let programs = program::Programs::new(args, words).await?;
+            let result = run_all(args, listed, &programs).await;
+            programs.close();
+            result
+        }
+    })
+}
+
+fn text(word: OsString) -> Result<String, Failure> {
+    let not_text =
+        |it: OsString| Failure::new(exit::USAGE, format!("{} is not UTF-8", it.display()), None);
+    word.into_string().map_err(not_text)
+}
+
+/// The inputs, which are read as they are needed. An error stands for an input that is unusable.
+fn inputs(listed: Option<&[OsString]>, end: u8) -> impl Stream<Item = Result<String, Failure>> {
+    if let Some(listed) = listed {
+        return stream::iter(listed.iter().cloned().map(text)).left_stream();
+    }
+    let (sender, mut lines) = mpsc::channel(MAX_AHEAD);
+    // A thread of its own, which does not keep the process from ending.
+    std::thread::spawn(move || {
+        for line in io::stdin().lock().split(end) {
+            let is_last = line.is_err();
+            let line =
+                line.map_err(|error| Failure::unreadable(Path::new("standard input"), &error));
+            let input = line.and_then(|mut line| {
+                line.pop_if(|last| end == b'\n' && *last == b'\r');
+                let not_text = |_| Failure::new(exit::USAGE, "an input is not UTF-8", None);
+                String::from_utf8(line).map_err(not_text)
+            });
+            let is_empty = input.as_ref().is_ok_and(String::is_empty);
+            if (!is_empty && sender.blocking_send(input).is_err()) || is_last {
+                break;
+            }
+        }
+    });
+    stream::poll_fn(move |context| lines.poll_recv(context)).right_stream()
+}
+
+#[derive(Default)]
+struct Counts {
+    done: AtomicU64,
+    cached: AtomicU64,
+    failed: AtomicU64,
+}
+
+impl std::fmt::Display for Counts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let [done, cached, failed] =
+            [&self.done, &self.cached, &self.failed].map(|it| it.load(Ordering::Relaxed));
+        write!(f, "{done} done, {cached} cached, {failed} failed")
+    }
+}
+
+async fn run_all<R: Runner>(
+    args: &MapArgs,
+    listed: Option<&[OsString]>,
+    runner: &R,
+) -> Result<u8, Failure> {
+    let (counts, is_halted) = (&Counts::default(), &AtomicBool::new(false));
+    let permits = &Semaphore::new(runner.capacity());
+    let bar = &progress_bar(listed.map(<[_]>::len));
+    let run = async |input: Result<String, Failure>| {
+        let _permit =
+            permits.acquire().await.ok().filter(|_| !is_halted.load(Ordering::Relaxed))?;
+        let (input, done) = match input {
+            // Boxed, so that a job that waits is small.
+            Ok(input) => (input.clone(), Box::pin(runner.run(&input)).await),
+            Err(failure) => (String::new(), Err(failure)),
+        };
+        let (is_ok, is_cached) = done.as_ref().map_or((false, false), R::judge);
+        counts.done.fetch_add(1, Ordering::Relaxed);
+        counts.cached.fetch_add(is_cached.into(), Ordering::Relaxed);
+        counts.failed.fetch_add((!is_ok).into(), Ordering::Relaxed);
+        is_halted.fetch_or(args.halt && !is_ok, Ordering::Relaxed);
+        bar.inc(1);
+        Some((input, done))
+    };
+    let printing = async {
+        let inputs = inputs(listed, if args.null { 0 } else { b'\n' });
+        let (mut jobs, mut has_failed) = (pin!(inputs.map(run).buffered(MAX_AHEAD)), false);
+        while let Some(Some((input, done))) = jobs.next().await {
+            let job = match done.and_then(|done| runner.finish(&input, done)) {
+                Err(failure) if failure.code == exit::NO_NODE => return Err(failure),
+                job => job,
+            };
+            has_failed |= !job.as_ref().is_ok_and(|job| job.failure.is_none());
+            let is_read = bar.suspend(|| print(args, &input, job))?;
+            if !is_read || (args.halt && has_failed) {
+                break;
+            }
+        }
+        Ok(if has_failed { exit::FAILED } else { exit::OK })
+    };
+    let showing = async {
+        while !bar.is_hidden() {
+            bar.set_message(format!("{counts}; running{}", runner.places().await));
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        std::future::pending().await
+    };
+    let result = tokio::select! { result = printing => result, never = showing => never };
+    bar.finish_and_clear();
+    if args.run.printing.is_verbose() {
+        note!("evalmesh: {counts}");
+    }
+    result
+}
+
+/// Hidden unless standard error is a terminal.
+fn progress_bar(len: Option<usize>) -> ProgressBar {
+    let (bar, template) = match len {
+        Some(len) => (ProgressBar::new(len as u64), "{bar:20} {eta} left, {wide_msg}"),
+        None => (ProgressBar::no_length(), "{elapsed}, {wide_msg}"),
+    };
+    bar.with_style(ProgressStyle::with_template(template).expect("a valid template"))
+}
+
+/// Prints a job. Returns `false` if nobody reads the output any more.
+fn print(args: &MapArgs, input: &str, job: Result<Job, Failure>) -> Result<bool, Failure> {
+    let failure = match &job {
+        Ok(job) => job.failure.clone(),
+        Err(failure) => Some(failure.to_string().trim_start_matches("evalmesh: ").to_owned()),
+    };
+    if args.run.printing.is_json() {
+        let mut line = job.map_or_else(
+            |_| json!({ "error": failure }),
+            |Job { mut json, is_cached, .. }| {
+                json["cached"] = is_cached.into();
+                json
+            },
+        );
+        line["input"] = input.into();
+        return print_if_open(format!("{line}\n").as_bytes());
+    }
+    let mut is_read = true;
+    if let Ok(job) = job {
+        is_read = print_if_open(&job.stdout)?;
+        // There is nowhere to report a failure to write to stderr.
+        let _ = io::stderr().write_all(&job.stderr);
+    }
+    if let Some(failure) = &failure {
+        note!("evalmesh: {input:?} failed: {}", printable(failure));
+    }
+    Ok(is_read)
+}

@@ -1,0 +1,339 @@
+//! `evalmesh run`: runs a program, or replays its cached answer (output, exit status and files).
+//! Arguments, stdin, stdout and exit status pass through, so it can be put in front of any command
+//! line.
+//!
+//! Wasm and GPU programs go to the node as a [`Request`]. Anything else, such as `cargo test`, is a
+//! native command and is handed to the module `command`.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::{self, IsTerminal, Read};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::answer::PrintArgs;
+use super::files::{self, Mounts, read_stdin};
+#[cfg(feature = "gpu")]
+use super::gpu;
+use super::limits::{LIMITS, Limits};
+use super::live;
+use super::spinner::Spinner;
+use crate::cli::command_node::{CommandNode, NodeArgs};
+use crate::cli::names::Whose;
+use crate::cli::{Failure, exit, runtime};
+use crate::eval::Answer;
+use crate::reply::{Payload, Status, TrapCode};
+use crate::request::{AnswerFrom, Engine, Name, Program, Request, Slot, Source};
+#[cfg(unix)]
+use crate::tools::Policy;
+
+/// Generous, because the user can interrupt the program at any time.
+const DEFAULT_WASM_TIMEOUT: Duration = Duration::from_hours(24);
+/// The first bytes of every wasm binary.
+const WASM_MAGIC: [u8; 4] = *b"\0asm";
+/// The first bytes of a wasm component, as opposed to a core module.
+#[cfg(not(feature = "wasm"))]
+const COMPONENT_HEADER: &[u8] = b"\0asm\x0d\0\x01\0";
+/// The heading of the options that native commands refuse.
+const PROGRAMS: &str = "Options for wasm and GPU programs";
+
+#[derive(Debug, clap::Args)]
+#[command(
+    mut_arg("output_dir", |arg| arg.help_heading(PROGRAMS)),
+    mut_arg("json", |arg| arg.help_heading(PROGRAMS)),
+    override_usage = "evalmesh run [OPTIONS] PROGRAM [ARGS]...",
+    after_help = "Exit status: that of the program; 134 if it trapped, \
+                  127 if there is no such program, 125 if evalmesh has no answer."
+)]
+pub(crate) struct Args {
+    /// The program and its arguments: a native command, a `.wasm` file, a `.wgsl` shader or its
+    /// `.toml` manifest. Options of evalmesh come before it.
+    #[arg(required = true, trailing_var_arg = true, value_name = "PROGRAM [ARGS]")]
+    pub(crate) command: Vec<OsString>,
+    /// Run even if there is a cached answer.
+    #[arg(long, conflicts_with = "cached_only")]
+    fresh: bool,
+    /// Never run; fail if there is no cached answer.
+    #[arg(long)]
+    cached_only: bool,
+    /// Whose cached answers to trust: `own`, all `members` of this node's fleet, or machines' names
+    /// or ids, separated by commas [default: as given to
+    /// `up`, else `members`].
+    #[arg(long, value_name = "WHOSE", conflicts_with = "fresh")]
+    accept: Option<Whose>,
+    /// How long the run may take, for example `500ms` or `2h` [default: unlimited for commands, a
+    /// day for wasm programs, a minute for GPU programs].
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    timeout: Option<Duration>,
+    #[cfg(unix)]
+    #[command(flatten)]
+    command_options: crate::cli::command::Options,
+    /// A directory that the program sees, under its own path or under NAME. Files that the program
+    /// writes there are written back, but never through symlinks or into `.git`. May be repeated.
+    #[arg(long = "dir", value_name = "[NAME=]PATH", help_heading = PROGRAMS)]
+    pub(crate) dirs: Vec<String>,
+    /// A file that the program sees, under its own path or under NAME. May be repeated.
+    #[arg(long = "file", value_name = "[NAME=]PATH", help_heading = PROGRAMS)]
+    pub(crate) files: Vec<String>,
+    /// An environment variable of the program. Without VALUE, it has its current value. May be
+    /// repeated.
+    #[arg(long = "env", value_name = "NAME[=VALUE]", help_heading = PROGRAMS)]
+    env: Vec<String>,
+    /// The name by which the program is called, for multi-call programs such as busybox.
+    #[arg(long, value_name = "NAME", help_heading = PROGRAMS)]
+    argv0: Option<String>,
+    /// The exported function to call, if the program is not a WASI command.
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    #[arg(help_heading = PROGRAMS)]
+    entry: String,
+    /// A capability of the program, for example `eval` to run other programs. May be repeated.
+    #[arg(long = "capability", value_name = "NAME", help_heading = PROGRAMS)]
+    capabilities: Vec<Name>,
+    /// Fail before the program runs if its answer could not be stored on disk.
+    #[arg(long, help_heading = PROGRAMS)]
+    must_record: bool,
+    #[command(flatten)]
+    limits: Limits,
+    /// Maximum number of files that the program may write [default: 4096].
+    #[arg(long, value_name = "N", help_heading = LIMITS)]
+    files_made: Option<u64>,
+    #[cfg(feature = "gpu")]
+    #[command(flatten)]
+    gpu: gpu::GpuArgs,
+    #[command(flatten)]
+    pub(crate) printing: PrintArgs,
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+}
+
+impl Args {
+    /// Fails if an option is given that only native commands have.
+    pub(crate) fn refuse_command_options(&self) -> Result<(), Failure> {
+        #[cfg(unix)]
+        if let Some(option) = self.command_options.command_only_option() {
+            let message = format!("{option} is for native commands, and this is a program");
+            let hint = "see `evalmesh forget` and `evalmesh explain`";
+            return Err(Failure::new(exit::USAGE, message, hint));
+        }
+        Ok(())
+    }
+
+    /// Fails if an option is given that only wasm and GPU programs have.
+    pub(crate) fn refuse_program_options(&self, allows_json: bool) -> Result<(), Failure> {
+        let Limits { cpu, memory, output } = self.limits;
+        let given = [
+            ("--dir", !self.dirs.is_empty()),
+            ("--file", !self.files.is_empty()),
+            ("--env", !self.env.is_empty()),
+            ("--argv0", self.argv0.is_some()),
+            ("--entry", !self.entry.is_empty()),
+            ("--capability", !self.capabilities.is_empty()),
+            ("--cpu", cpu.is_some()),
+            ("--memory", memory.is_some()),
+            ("--output", output.is_some()),
+            ("--files-made", self.files_made.is_some()),
+            ("--must-record", self.must_record),
+            ("--output-dir", self.printing.output_dir().is_some()),
+            ("--json", self.printing.is_json() && !allows_json),
+        ];
+        let Some((option, _)) = given.into_iter().find(|(_, is_given)| *is_given) else {
+            return Ok(());
+        };
+        let message = format!("{option} is for wasm and GPU programs, and this is a command");
+        Err(Failure::new(exit::USAGE, message, "a native command is not sandboxed"))
+    }
+}
+
+/// `evalmesh run`. Returns the exit status for this process.
+pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
+    if is_native_command(Path::new(&args.command[0])) {
+        return run_native(args, None);
+    }
+    args.refuse_command_options()?;
+    let mounts = files::parse_mounts(&args.dirs)?;
+    let (mut request, on_best_device) =
+        build_request(args, &args.command[1..], &args.files, &mounts)?;
+    // Components of our world do not trap with `NoInput`, so their stdin is read up front.
+    #[cfg(feature = "wasm")]
+    let is_component = |code: &Bytes| crate::evaluator::wasm::exports_evaluate(code);
+    #[cfg(not(feature = "wasm"))]
+    let is_component = |code: &Bytes| code.starts_with(COMPONENT_HEADER);
+    let code = request.payloads().next().and_then(Payload::bytes);
+    if code.is_some_and(is_component) && !io::stdin().is_terminal() {
+        request = request.stdin(read_stdin()?);
+    }
+    let is_live = request.program.engine == Engine::Wasm && !args.printing.is_json();
+    let (answer, took) = runtime()?.block_on(async {
+        let node = CommandNode::find(&args.node, &request.capabilities).await?;
+        let request = on_device(request, on_best_device, &node).await?;
+        let evaluate = async |input: Option<Bytes>| {
+            let request = request.clone();
+            node.eval(if let Some(input) = input { request.stdin(input) } else { request }).await
+        };
+        let result = if is_live {
+            live::run(&node, request.clone()).await
+        } else {
+            eval_with_lazy_stdin(evaluate).await
+        };
+        node.close();
+        #[cfg(feature = "gpu")]
+        let result = result.map_err(|failure| gpu::locate(Path::new(&args.command[0]), failure));
+        result
+    })?;
+    args.printing.show(&answer, took, &mounts, !is_live, &args.node.data)?;
+    Ok(exit::of_program(answer.reply.status))
+}
+
+/// Applies `--class device`; see [`build_request`].
+#[cfg_attr(not(feature = "gpu"), expect(unused_variables, clippy::unused_async, reason = "no GPU"))]
+pub(crate) async fn on_device(
+    request: Request,
+    on_best_device: bool,
+    node: &CommandNode,
+) -> Result<Request, Failure> {
+    #[cfg(feature = "gpu")]
+    if on_best_device {
+        return gpu::with_best_device_class(request, &node.devices().await?);
+    }
+    Ok(request)
+}
+
+/// Whether this is a native command, and not a wasm or GPU program.
+pub(crate) fn is_native_command(program: &Path) -> bool {
+    let is_program_extension = |extension: &OsStr| {
+        ["toml", "wasm", "wgsl"].iter().any(|known| extension.eq_ignore_ascii_case(known))
+    };
+    let has_wasm_magic = || {
+        let mut magic = [0; 4];
+        let file = File::open(program);
+        file.and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == WASM_MAGIC
+    };
+    !program.extension().is_some_and(is_program_extension) && !has_wasm_magic()
+}
+
+/// Runs a native command, or replays its cached answer. For a job of `evalmesh map`, a hit creates
+/// the file `hit_marker`.
+#[cfg(unix)]
+pub(crate) fn run_native(args: &Args, hit_marker: Option<&Path>) -> Result<u8, Failure> {
+    args.refuse_program_options(hit_marker.is_some())?;
+    let policy = match (args.fresh, args.cached_only) {
+        (true, _) => Policy::WriteOnly,
+        (_, true) => Policy::Replay,
+        _ => Policy::Normal,
+    };
+    crate::cli::command::run(crate::cli::command::Invocation {
+        argv: &args.command,
+        policy,
+        accept: Whose::resolve(args.accept.as_ref(), &args.node.data)?,
+        timeout: args.timeout,
+        options: &args.command_options,
+        node: &args.node,
+        is_verbose: args.printing.is_verbose(),
+        hit_marker,
+    })
+}
+
+/// Runs a native command uncached: commands are cached only on Unix.
+#[cfg(not(unix))]
+pub(crate) fn run_native(args: &Args, _: Option<&Path>) -> Result<u8, Failure> {
+    if args.cached_only {
+        let message = "commands are not cached on this system, so there is no answer";
+        return Err(Failure::new(exit::NOT_HELD, message, None));
+    }
+    let argv = &args.command;
+    let program = Path::new(&argv[0]);
+    let status = std::process::Command::new(program).args(&argv[1..]).status();
+    let status = status.map_err(|error| Failure::no_program(program, &error))?;
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    Ok(code.unwrap_or(exit::FAILED))
+}
+
+/// Evaluates a program, and reads this process's stdin only if the program needs it.
+///
+/// `evaluate` makes one attempt with the given stdin. Stdin is part of the request, but reading it
+/// up front could block forever. So the first attempt has none. A program that reads it traps with
+/// `NoInput`, and is evaluated again with all of it. Returns the answer and the duration of the
+/// last attempt.
+#[expect(clippy::disallowed_methods, reason = "the time shown to the person at the terminal")]
+pub(crate) async fn eval_with_lazy_stdin(
+    evaluate: impl AsyncFn(Option<Bytes>) -> Result<Answer, Failure>,
+) -> Result<(Answer, Duration), Failure> {
+    let (start, spinner) = (Instant::now(), Spinner::default());
+    let answer = spinner.during(evaluate(None)).await?;
+    if answer.reply.status != Status::Trap(TrapCode::NoInput) {
+        return Ok((answer, start.elapsed()));
+    }
+    let input = read_stdin()?;
+    let start = Instant::now();
+    Ok((spinner.during(evaluate(Some(input.into()))).await?, start.elapsed()))
+}
+
+/// Builds the request. The flag is `true` for `--class device`: the caller must then restrict the
+/// request to the class of the node's best GPU, that is, to devices that give the same results as
+/// that one. `mounts` are the directories given with `--dir`.
+pub(crate) fn build_request(
+    args: &Args,
+    program_args: &[OsString],
+    files: &[String],
+    mounts: &Mounts,
+) -> Result<(Request, bool), Failure> {
+    let program = Path::new(&args.command[0]);
+    #[cfg(feature = "gpu")]
+    if gpu::is_gpu(program) {
+        let (request, class) = gpu::build_request(program, &args.entry, &args.gpu)?;
+        let on_best_device = class == gpu::ClassArg::BestDevice;
+        return Ok((apply_args(request, args, program_args, files, mounts)?, on_best_device));
+    }
+    let module = std::fs::read(program).map_err(|error| Failure::no_program(program, &error))?;
+    let request = Request::new(Program::wasm(module).entry(args.entry.as_str()))
+        .timeout(DEFAULT_WASM_TIMEOUT);
+    Ok((apply_args(request, args, program_args, files, mounts)?, false))
+}
+
+/// Adds the inputs and options of the command line to a request.
+fn apply_args(
+    mut request: Request,
+    args: &Args,
+    program_args: &[OsString],
+    files: &[String],
+    mounts: &Mounts,
+) -> Result<Request, Failure> {
+    let text = |text: &OsString| {
+        text.to_str().map(str::to_owned).ok_or_else(|| {
+            Failure::new(exit::USAGE, format!("{} is not UTF-8", text.display()), None)
+        })
+    };
+    request.args = program_args.iter().map(text).collect::<Result<_, _>>()?;
+    for variable in &args.env {
+        request = match variable.split_once('=') {
+            Some((name, value)) => request.env(name, value),
+            None => match std::env::var(variable) {
+                Ok(value) => request.env(variable, value),
+                // A variable that is not set here is not set in the program.
+                Err(_) => request,
+            },
+        };
+    }
+    if let Some(name) = &args.argv0 {
+        let name = Source::Payload(Payload::Inline(name.clone().into()));
+        // A slot says where the program finds an input. This one is `argv[0]`.
+        request = request.input(Slot::Name, name);
+    }
+    request = files::add_files(request, files)?;
+    request = mounts.add_inputs(request)?;
+    request.capabilities.extend(args.capabilities.iter().cloned());
+    let Limits { cpu, memory, output } = args.limits;
+    let options = &mut request.options;
+    options.timeout = args.timeout.or(options.timeout);
+    options.files = args.files_made;
+    options.must_record = args.must_record;
+    options.accept = Whose::resolve(args.accept.as_ref(), &args.node.data)?;
+    (options.cpu, options.memory, options.output) = (cpu, memory, output);
+    Ok(request.answer_from(match (args.fresh, args.cached_only) {
+        (true, _) => AnswerFrom::ComputedOnly,
+        (_, true) => AnswerFrom::HeldOnly,
+        _ => AnswerFrom::Anywhere,
+    }))
+}

@@ -1,0 +1,254 @@
+//! `evalmesh tape`: runs a command whose model calls go through the proxy, or prints the variables
+//! that lead to the proxy of the node.
+//!
+//! With a command, this process serves the proxy and the JSON API on a port of its own, for as long
+//! as the command runs.
+
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::door;
+use crate::cli::command_node::NodeArgs;
+use crate::cli::runtime::stop_signal;
+use crate::cli::{Failure, Format, background, exit, print_text, runtime};
+use crate::memo::Host;
+use crate::node::Node;
+use crate::serve::door::Purpose;
+use crate::serve::proxy::{Options, Session, Upstreams};
+use crate::serve::routes::Routes;
+
+const TAPE_VARIABLE: &str = "EVALMESH_TAPE";
+const POLICY_VARIABLE: &str = "EVALMESH_TAPE_POLICY";
+/// The SDKs refuse to start without a key, even for a replay.
+const PLACEHOLDER_KEY: &str = "evalmesh-replay";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Record into this file and replay from it, in place of the node [env: `EVALMESH_TAPE`].
+    #[arg(long, value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// One of normal, read-only, write-only, disabled, replay and once [default: normal] [env:
+    /// `EVALMESH_TAPE_POLICY`].
+    #[arg(long, value_name = "POLICY")]
+    policy: Option<String>,
+    /// The upstream for the `openai` SDK [default: `OPENAI_BASE_URL`, else the provider].
+    #[arg(long, value_name = "URL")]
+    openai: Option<String>,
+    /// The upstream for the `anthropic` SDK [default: `ANTHROPIC_BASE_URL`, else the provider].
+    #[arg(long, value_name = "URL")]
+    anthropic: Option<String>,
+    /// How long an upstream may be silent [default: 10m].
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    timeout: Option<Duration>,
+    /// How to print the variables.
+    #[arg(long, value_name = "FORMAT", default_value = "text", conflicts_with = "command")]
+    format: Format,
+    #[command(flatten)]
+    node: NodeArgs,
+    /// The command and its arguments.
+    #[arg(value_name = "COMMAND", trailing_var_arg = true)]
+    command: Vec<OsString>,
+}
+
+impl Args {
+    fn options(&self) -> Result<Options, Failure> {
+        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+        let tape = self.file.clone().or_else(|| variable(TAPE_VARIABLE).map(PathBuf::from));
+        let absolute = |path: PathBuf| {
+            std::path::absolute(&path).map_err(|it| Failure::unreadable(&path, &it))
+        };
+        let inherited = || Some(variable(POLICY_VARIABLE)?.to_string_lossy().into_owned());
+        Ok(Options {
+            tape: tape.map(absolute).transpose()?,
+            policy: self.policy.clone().or_else(inherited),
+            upstreams: Upstreams { openai: self.openai.clone(), anthropic: self.anthropic.clone() },
+            timeout: self.timeout.map(|timeout| timeout.as_secs_f64()),
+        })
+    }
+}
+
+pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
+    let runtime = runtime()?;
+    let result = match args.command.split_first() {
+        None => runtime.block_on(print_variables(args)),
+        Some((program, arguments)) => runtime
+            .block_on(run_command(args, Command::new(program).args(arguments)))
+            .map_err(Failure::with_reserved_code),
+    };
+    runtime.shutdown_background();
+    result
+}
+
+fn session(options: &Options) -> Result<Session, Failure> {
+    Session::new(options.clone())
+        .map_err(|why| Failure::new(exit::USAGE, why, "see `evalmesh tape --help`"))
+}
+
+/// The variables by which tools find the tape and the policy.
+fn variables_for_tools(options: &Options) -> impl Iterator<Item = (&'static str, String)> {
+    let tape = options.tape.as_ref().map(|tape| (TAPE_VARIABLE, tape.display().to_string()));
+    tape.into_iter().chain(options.policy.clone().map(|policy| (POLICY_VARIABLE, policy)))
+}
+
+/// The variables that keep requests to the door away from an HTTP proxy, if one is set.
+fn no_proxy() -> Vec<(&'static str, String)> {
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    if ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"]
+        .iter()
+        .all(|it| variable(it).is_none())
+    {
+        return Vec::new();
+    }
+    let hosts = match variable("no_proxy").or_else(|| variable("NO_PROXY")) {
+        Some(hosts) if hosts.split(',').any(|host| ["*", "127.0.0.1"].contains(&host)) => hosts,
+        Some(hosts) => format!("{hosts},127.0.0.1"),
+        None => "127.0.0.1".to_owned(),
+    };
+    vec![("no_proxy", hosts.clone()), ("NO_PROXY", hosts)]
+}
+
+async fn print_variables(args: &Args) -> Result<u8, Failure> {
+    let options = args.options()?;
+    let session = session(&options)?;
+    if let Some(tape) = &options.tape {
+        host_for_tape(tape).await?.close().await;
+    }
+    let address = door::open(&args.node).await?;
+    door::keep_open(&args.node.data.resolve()?)?;
+    let urls = session.variables(&address.url(), &address.secret);
+    let variables = urls.into_iter().chain(variables_for_tools(&options)).chain(no_proxy());
+    print_text(&match args.format {
+        Format::Json => format!("{}\n", variables.collect::<serde_json::Value>()),
+        Format::Text => {
+            let line = |(name, value): (&str, String)| {
+                format!("export {name}='{}'\n", value.replace('\'', r"'\''"))
+            };
+            variables.map(line).collect()
+        }
+    })?;
+    Ok(exit::OK)
+}
+
+/// A node in memory, after a check that the tape can be read.
+async fn host_for_tape(tape: &Path) -> Result<Host, Failure> {
+    let host = Host::from(Node::builder().start()?);
+    let checked = host.tape(tape).check_tape().await;
+    checked.map_err(|error| Failure::new(exit::INPUT, error.to_string(), None))?;
+    Ok(host)
+}
+
+async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> {
+    let options = args.options()?;
+    let failed = |error: io::Error| Failure::new(exit::FAILED, error.to_string(), None);
+    let session = session(&options)?.counted().map_err(failed)?;
+    let (host, data_dir) = if let Some(tape) = &options.tape {
+        (host_for_tape(tape).await?, None)
+    } else {
+        let directory = args.node.data.resolve()?;
+        if args.node.may_start_daemon() {
+            drop(background::connect(&directory).await?);
+        }
+        (Node::open(&directory).await?, Some(directory))
+    };
+    let (address, listener) = door::temporary().await?;
+    command
+        .envs(session.variables(&address.url(), &address.secret))
+        .env("EVALMESH_API_URL", address.url())
+        .env("EVALMESH_API_TOKEN", address.token(Purpose::Api))
+        .envs(variables_for_tools(&options).chain(no_proxy()));
+    if !session.applied_to(&host).may_run().await? {
+        let keys = ["OPENAI_API_KEY", "ANTHROPIC_API_KEY"].into_iter();
+        let missing = keys.filter(|name| std::env::var_os(name).is_none_or(|key| key.is_empty()));
+        command.envs(missing.map(|name| (name, PLACEHOLDER_KEY)));
+    }
+    let mut routes = Routes::new(host.clone(), address.secret);
+    (routes.proxy.data_dir, routes.proxy.defaults) = (data_dir, options);
+    let result = tokio::select! {
+        // The command starts first, so that it does not inherit the door's limit of open files.
+        biased;
+        result = supervise(command) => result,
+        () = routes.serve(listener, Arc::default()) => unreachable!("a door serves for ever"),
+    };
+    // Calls whose callers have left may still be recorded.
+    tokio::select! {
+        () = host.close() => {}
+        _ = stop_signal() => {}
+    }
+    result
+}
+
+/// Runs the command, and returns its exit code.
+async fn supervise(command: &mut Command) -> Result<u8, Failure> {
+    let failed = |error: io::Error| Failure::new(exit::FAILED, error.to_string(), None);
+    #[cfg(unix)]
+    let signals = signals::Signals::catch().map_err(failed)?;
+    let mut child: Child = command.spawn().map_err(|error| {
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        let code = if is_missing { exit::NO_PROGRAM } else { exit::NOT_RUNNABLE };
+        let message = format!("cannot run {}: {error}", command.get_program().display());
+        Failure::new(code, message, "check its name and the PATH")
+    })?;
+    #[cfg(unix)]
+    let forwarding = signals.forward_to(rustix::process::Pid::from_child(&child));
+    #[cfg(not(unix))]
+    let forwarding = async {
+        // The console gives Ctrl-C to the command too.
+        loop {
+            drop(stop_signal().await);
+        }
+    };
+    let status = tokio::select! {
+        biased;
+        status = tokio::task::spawn_blocking(move || child.wait()) => status,
+        () = forwarding => unreachable!("signals are forwarded for ever"),
+    };
+    Ok(exit_code(status.map_err(io::Error::other).flatten().map_err(failed)?))
+}
+
+/// The status as shells report it.
+fn exit_code(status: ExitStatus) -> u8 {
+    #[cfg(unix)]
+    if let Some(signal) = std::os::unix::process::ExitStatusExt::signal(&status) {
+        return u8::try_from(128 + signal).unwrap_or(exit::FAILED);
+    }
+    status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(exit::FAILED)
+}
+
+#[cfg(unix)]
+mod signals {
+    use rustix::process::{Pid, Signal, kill_process};
+    use tokio::signal::unix::{self, SignalKind};
+
+    /// The signals that would end this process while the command still needs it.
+    pub(crate) struct Signals {
+        interrupt: unix::Signal,
+        terminate: unix::Signal,
+    }
+
+    impl Signals {
+        pub(crate) fn catch() -> std::io::Result<Self> {
+            Ok(Self {
+                interrupt: unix::signal(SignalKind::interrupt())?,
+                terminate: unix::signal(SignalKind::terminate())?,
+            })
+        }
+
+        /// Never completes.
+        pub(crate) async fn forward_to(mut self, child: Pid) {
+            loop {
+                let signal = tokio::select! {
+                    _ = self.interrupt.recv() => Signal::INT,
+                    _ = self.terminate.recv() => Signal::TERM,
+                };
+                // A terminal sends Ctrl-C to the command too.
+                if signal != Signal::INT || std::fs::File::open("/dev/tty").is_err() {
+                    let _ = kill_process(child, signal);
+                }
+            }
+        }
+    }
+}
