@@ -100,6 +100,8 @@ mod certificates;
 #[cfg(feature = "cli")]
 #[cfg_attr(doc, doc(hidden))]
 pub mod cli;
+#[cfg(feature = "node")]
+mod client;
 #[cfg(all(unix, feature = "cli"))]
 mod commands;
 pub mod evaluator;

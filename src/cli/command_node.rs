@@ -13,6 +13,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 use super::{DataDir, Failure, background};
+use crate::client::Connection;
+use crate::client::stream_reader::Site;
 use crate::error::EvalError;
 use crate::eval::Answer;
 #[cfg(feature = "gpu")]
@@ -20,8 +22,7 @@ use crate::evaluator::gpu::Devices;
 use crate::id::{ContentId, NodeId};
 use crate::node::config::Config;
 use crate::node::control::{Call, CallError, Client, ClientError, Response};
-use crate::node::stream_reader::Site;
-use crate::node::{Connection, Node, NodeBuilder};
+use crate::node::{Node, NodeBuilder};
 use crate::record::Record;
 use crate::reply::BlobRef;
 use crate::request::{Name, Request};

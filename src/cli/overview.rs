@@ -7,7 +7,7 @@ use bytesize::ByteSize;
 use serde::de::DeserializeOwned;
 
 use super::printable;
-use crate::node::Connection;
+use crate::client::Connection;
 use crate::node::activity::{ActivityCall, Disk, Machine, Overview, Tally};
 use crate::node::control::{Client, ClientError};
 

@@ -31,13 +31,13 @@ use super::key::search_path;
 use super::lookup::cache::{Cache, Scope, Used, folder_key, state_of};
 use super::record::answer::Manifest;
 use super::{Outcome, Provenance, RunError, run_with};
+use crate::client::{Host, Policy};
 use crate::error::EvalError;
 use crate::id::{ContentId, Digest};
 use crate::memo::dependency::{COMMAND_INPUTS, Dependency};
 use crate::memo::entry::Key;
 use crate::memo::lists::Lists;
 use crate::memo::state::BaseDirs;
-use crate::memo::{Host, Policy};
 use crate::observe;
 use crate::record::RootKind;
 

@@ -9,8 +9,8 @@ use tokio::time::sleep;
 use super::key::input::{Input, Inputs, Kind};
 use super::key::question::Question;
 use super::now;
+use crate::client::Host;
 use crate::id::{ContentId, Digest};
-use crate::memo::Host;
 use crate::node::activity::{
     self, ActivityCall, Lookup, OUTPUT_TAIL_BYTES, Outcome, PROGRESS_INTERVAL, Reason, millis,
 };

@@ -8,12 +8,12 @@ use futures::{FutureExt, StreamExt, stream};
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::events::{Control, Events};
+use crate::client::stream_reader::{Reading, Source, TIMELINE_WAIT};
+use crate::client::{Host, Redaction};
 use crate::error::{EvalError, Refusal};
 use crate::eval::{Answer, Eval};
 use crate::id::{ContentId, NodeId};
-use crate::memo::{Host, Redaction};
 use crate::node::Pending;
-use crate::node::stream_reader::{Reading, Source, TIMELINE_WAIT};
 use crate::node::streams::{StreamCall, StreamResponse, random_name};
 use crate::placement::{Place, Report};
 use crate::request::{self, Request};

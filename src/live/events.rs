@@ -9,9 +9,9 @@ use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use tokio::sync::{Notify, watch};
 
+use crate::client::stream_reader::{Site, Source};
 use crate::error::EvalError;
 use crate::eval::Answer;
-use crate::node::stream_reader::{Site, Source};
 use crate::request::Accept;
 use crate::stream::protocol::{Op, Outcome};
 use crate::stream::{Chunk, Event, Fault, Metadata, Stats};

@@ -4,10 +4,10 @@ use futures::{FutureExt, Stream, StreamExt, stream};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::id::NodeId;
-use crate::memo::Host;
 use crate::node::streams::{StreamCall, StreamResponse};
 use crate::node::{Node, Pending};
 use crate::placement::{Offer, Place, Report};

@@ -39,9 +39,9 @@ pub use self::events::Events;
 #[cfg(feature = "cli")]
 pub(crate) use self::map::{MAX_AHEAD, tasks_for};
 pub use self::relay::{Relay, RelayState};
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::id::{ContentId, NodeId};
-use crate::memo::Host;
 use crate::node::Node;
 use crate::node::streams::{StreamCall, StreamResponse};
 use crate::request::Request;

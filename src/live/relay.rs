@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::client::Host;
 use crate::error::{EvalError, Refusal};
 use crate::eval::{Answer, AnswerFuture, Eval};
 use crate::id::NodeId;
-use crate::memo::Host;
 use crate::node::status::PeerState;
 use crate::request::{Name, Request};
 

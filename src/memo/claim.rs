@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
-use super::host::Host;
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::{Done, Evaluated};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::host::Host;
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::Evaluated;

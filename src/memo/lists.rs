@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::entry::{decode, encode};
-use super::host::Host;
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::id::Digest;
 

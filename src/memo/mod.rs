@@ -1,6 +1,6 @@
 //! The memo table under tools and commands: values whose inputs are known only once they are made.
 //!
-//! [`Host::lookup_or_claim`] gives a hit or a [`Claim`]. While a caller holds the claim, other
+//! `Host::lookup_or_claim` gives a hit or a [`Claim`]. While a caller holds the claim, other
 //! callers of the same request wait, on this node and on others. The holder then commits the claim
 //! with its result, or abandons it with a reason.
 //!
@@ -12,20 +12,12 @@ pub(crate) mod dependency;
 #[cfg(all(unix, feature = "cli"))]
 pub(crate) mod entry;
 pub(crate) mod fingerprint;
-mod host;
 #[cfg(all(unix, feature = "cli"))]
 pub(crate) mod lists;
-mod policy;
-mod silence;
 #[cfg(unix)]
 pub(crate) mod state;
-mod warning;
 
 pub(crate) use self::claim::{Claim, Lookup};
-pub use self::host::Host;
-pub use self::policy::Policy;
-pub(crate) use self::warning::warn_user;
-pub use crate::node::redaction::Redaction;
 
 /// The kind of the records that mark a command as flaky, or a key of the build cache as having got
 /// two values.

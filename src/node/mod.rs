@@ -16,7 +16,6 @@ mod blocking;
 mod builder;
 mod clock;
 pub(crate) mod config;
-mod connection;
 #[cfg_attr(doc, doc(hidden))]
 pub mod control;
 mod copies;
@@ -44,14 +43,13 @@ mod start;
 pub mod status;
 #[cfg(feature = "sim")]
 pub(crate) mod stepped;
-pub(crate) mod stream_reader;
 pub(crate) mod streams;
 mod task;
 #[cfg(test)]
 mod tests;
 mod tool_calls;
 #[cfg(feature = "wasm")]
-mod wasm_in_client;
+pub(crate) mod wasm_in_client;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -67,9 +65,8 @@ pub(crate) use self::blocking::block_on;
 pub use self::builder::{DISK_BUDGET, NodeBuilder, StartError};
 #[cfg(feature = "net")]
 pub use self::builder::{Network, PORT};
-use self::clock::Clock;
+pub(crate) use self::clock::Clock;
 pub use self::clock::{random, unix_micros};
-pub(crate) use self::connection::Connection;
 pub(crate) use self::copies::Copies;
 use self::driver::Event;
 use self::evaluators::Evaluators;

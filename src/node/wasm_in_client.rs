@@ -18,7 +18,7 @@ use crate::reply::Payload;
 use crate::request::{Engine, Name, Request, Source};
 
 /// As [`Client::ask`].
-pub(super) async fn ask(client: &Client, request: Request) -> Result<Answer, ClientError> {
+pub(crate) async fn ask(client: &Client, request: Request) -> Result<Answer, ClientError> {
     ask_at_depth(client, request, 0).await
 }
 

@@ -23,7 +23,7 @@ use super::api::{self, Api};
 use super::dashboard::Dashboard;
 use super::door::{self, Body, Purpose, Requests, http};
 use super::proxy::{self, Proxy};
-use crate::memo::Host;
+use crate::client::Host;
 use crate::node::streams::random_name;
 use crate::node::{Node, random};
 use crate::private_files;

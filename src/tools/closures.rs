@@ -18,9 +18,9 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::id::ContentId;
-use crate::memo::Host;
 use crate::memo::contents::file_hash;
 use crate::reply::{Payload, Reply};
 use crate::request::{Class, Code, Engine, Program, Request};

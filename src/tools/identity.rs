@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 
 use super::closures::{self, Closure, Labelled};
+use crate::client::{Host, warn_user};
 use crate::error::EvalError;
 use crate::id::Digest;
-use crate::memo::{Host, warn_user};
 use crate::request::{Code, Engine, Name, Program, Request};
 
 /// The identity of a tool.

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::evaluator::live::Live;
 use crate::id::{ContentId, NodeId};
-use crate::memo::Host;
 use crate::node::streams::{Items, StreamCall, StreamResponse};
 use crate::stream::protocol::{Cursor, Outcome, RunName};
 use crate::stream::{Limits, Profile, Spool};

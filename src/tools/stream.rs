@@ -11,9 +11,9 @@ use super::call::Call;
 use super::encoding::{self, Encoded};
 use super::question::Answered;
 use super::{Called, NoAnswer, Tool, ToolFailure, decode};
+use crate::client::stream_reader::{Reading, Source, TIMELINE_WAIT};
 use crate::error::EvalError;
 use crate::live::{Control, Events};
-use crate::node::stream_reader::{Reading, Source, TIMELINE_WAIT};
 use crate::stream::{Channel, Chunk, Diagnostic, Event, Limits, Metadata, Profile};
 
 impl Call {

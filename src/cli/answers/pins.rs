@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use super::hold::hold;
 use crate::cli::command_node::CommandNode;
 use crate::cli::{DataDir, Failure, exit, print_text, runtime};
+use crate::client::Connection;
 use crate::id::ContentId;
 use crate::ledger::{FileStorage, Inspector, OpenError, Visit, pins};
-use crate::node::Connection;
 use crate::node::control::Client;
 
 #[derive(Debug, clap::Args)]

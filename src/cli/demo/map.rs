@@ -6,8 +6,8 @@ use futures::StreamExt;
 
 use super::batch::list;
 use crate::cli::{Failure, note};
+use crate::client::Host;
 use crate::id::NodeId;
-use crate::memo::Host;
 use crate::reply::Payload;
 
 /// Returns whether all answers are right.

@@ -31,10 +31,10 @@ use comfy_table::{CellAlignment, LineStyle, Table, presets};
 use self::batch::{Question, new_question, questions};
 use self::fleet::{NodeProcess, wait_until_stored, wait_until_synced};
 use crate::cli::{Failure, exit, note, print_text, runtime};
+use crate::client::Host;
 use crate::eval::{Answer, Origin};
 use crate::id::NodeId;
 use crate::membership::Role;
-use crate::memo::Host;
 use crate::node::control::Client;
 use crate::reply::Payload;
 

@@ -8,10 +8,10 @@ use futures::channel::oneshot;
 use super::batch::long_question;
 use super::{Row, millis};
 use crate::cli::{Failure, note};
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::id::NodeId;
-use crate::memo::Host;
 use crate::stream::Event;
 
 /// Asks A, and B as soon as A has written something. Their chunks must add up to the answer.

@@ -18,12 +18,13 @@ use super::programs::files::Mounts;
 use super::programs::gpu;
 use super::programs::limits::{Limits, warn_of_fuel};
 use super::{DataDir, Failure, exit, runtime};
+use crate::client::Connection;
 use crate::eval::Answer;
 use crate::id::ContentId;
 use crate::net::PeerAddr;
 use crate::node::config::Config;
 use crate::node::control::{Client, ClientError};
-use crate::node::{Connection, Network, Node, NodeBuilder};
+use crate::node::{Network, Node, NodeBuilder};
 use crate::reply::{Payload, Status, TrapCode};
 use crate::request::{AnswerFrom, Name, Program, Request};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::door;
 use crate::cli::command_node::NodeArgs;
 use crate::cli::{Failure, Format, background, exit, note, print_text, runtime};
-use crate::memo::Host;
+use crate::client::Host;
 use crate::node::Node;
 use crate::node::control::Client;
 use crate::serve::door::{Purpose, Requests};

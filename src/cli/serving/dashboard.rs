@@ -9,7 +9,7 @@ use serde_json::json;
 use super::door;
 use crate::cli::command_node::NodeArgs;
 use crate::cli::{Failure, Format, exit, note, print_text, runtime};
-use crate::node::Connection;
+use crate::client::Connection;
 use crate::node::activity::ActivityCall;
 use crate::node::control::Client;
 use crate::private_files;

@@ -15,7 +15,7 @@ use super::door;
 use crate::cli::command_node::NodeArgs;
 use crate::cli::runtime::stop_signal;
 use crate::cli::{Failure, Format, background, exit, print_text, runtime};
-use crate::memo::Host;
+use crate::client::Host;
 use crate::node::Node;
 use crate::serve::door::Purpose;
 use crate::serve::proxy::{Options, Session, Upstreams};

@@ -15,10 +15,10 @@ use serde::{Deserialize, Serialize};
 
 use super::locations::portable_text;
 use super::search_path;
+use crate::client::Redaction;
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::Profiles;
 use crate::id::Digest;
-use crate::memo::Redaction;
 use crate::memo::entry::Key;
 use crate::memo::state::BaseDirs;
 

@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::cache::{Cache, Scope};
 use super::verdict::{self, Verdict};
+use crate::client::Host;
 use crate::commands::key::input::{Input, Kind};
 use crate::commands::key::question::Question;
 use crate::commands::reasons::unreplayable::Unreplayable;
@@ -15,7 +16,6 @@ use crate::commands::workspace::clues::Clues;
 use crate::commands::workspace::history::History;
 use crate::error::{EvalError, NotHeld};
 use crate::id::{ContentId, Digest};
-use crate::memo::Host;
 use crate::memo::entry::decode;
 use crate::memo::state::BaseDirs;
 use crate::node::Selection;

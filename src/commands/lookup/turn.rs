@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use walkdir::WalkDir;
 
 use super::cache::ListId;
+use crate::client::Host;
 use crate::commands::key::input;
 use crate::commands::key::question::Question;
 use crate::commands::workspace::git;
@@ -20,7 +21,7 @@ use crate::commands::workspace::rules::{PathKind, Rules};
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::memo::entry::{Entry, Key, decode, encode};
-use crate::memo::{Claim, Host, Lookup};
+use crate::memo::{Claim, Lookup};
 use crate::node::activity::TURN_KIND;
 use crate::node::unix_micros;
 

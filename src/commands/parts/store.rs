@@ -11,13 +11,13 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use crate::client::Host;
 use crate::commands::key::question::Question;
 use crate::commands::lookup::cache::{Cache, State};
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::record::answer::Answer;
 use crate::error::EvalError;
 use crate::id::ContentId;
-use crate::memo::Host;
 
 /// After a call that takes longer, the rest of the command has no parts.
 const NODE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -19,7 +19,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -32,8 +31,7 @@ pub(crate) use self::lookup::{Kind, Lookup, Outcome, Reason};
 use self::metrics::Counters;
 #[cfg(feature = "cli")]
 pub(crate) use self::overview::{Disk, Machine, Overview, Problem, Summary, TURN_KIND};
-use super::control::{Call, CallError, ClientError, Response};
-use super::{Connection, Node};
+use super::Node;
 use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
 use crate::id::ContentId;
@@ -221,7 +219,8 @@ impl Node {
     /// The node's counters and gauges in the `OpenMetrics` text format, which Prometheus reads.
     /// `docs/reference/metrics.md` lists them.
     pub async fn metrics(&self) -> Result<String, EvalError> {
-        Ok(Connection::InProcess(self.clone()).activity(&ActivityCall::Metrics).await?)
+        let json = self.activity_call(r#""Metrics""#).await?;
+        serde_json::from_str(&json).map_err(malformed)
     }
 
     async fn encode_metrics(&self) -> String {
@@ -241,22 +240,7 @@ impl Node {
     }
 }
 
-impl Connection {
-    /// Makes a call whose response has the type `T`.
-    pub(crate) async fn activity<T: DeserializeOwned>(
-        &self,
-        call: &ActivityCall,
-    ) -> Result<T, ClientError> {
-        let failed = |error| CallError::Eval(malformed(error));
-        let call = Call::Activity(serde_json::to_string(call).map_err(failed)?);
-        let Response::Activity(json) = self.call(call).await? else {
-            return Err(CallError::Eval(malformed("a response of another kind")).into());
-        };
-        Ok(serde_json::from_str(&json).map_err(failed)?)
-    }
-}
-
-fn malformed(error: impl std::fmt::Display) -> EvalError {
+pub(crate) fn malformed(error: impl std::fmt::Display) -> EvalError {
     EvalError::Failed(format!("a message about the node's activity is malformed: {error}"))
 }
 

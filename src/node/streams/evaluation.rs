@@ -154,7 +154,7 @@ impl Node {
 
 /// The id of the timeline of a reply. The reply's duration tells its evaluation from others. A
 /// wrong timeline could only move the boundaries of chunks, so the output need not be hashed.
-pub(in crate::node) fn timeline_id(id: ContentId, reply: &Reply) -> ContentId {
+pub(crate) fn timeline_id(id: ContentId, reply: &Reply) -> ContentId {
     let lengths = [&reply.stdout, &reply.stderr].map(|it| it.as_ref().map(Payload::len));
     let key = postcard::to_stdvec(&(TIMELINE_KIND, id, reply.facts.duration, lengths));
     // No request is as short as a digest.

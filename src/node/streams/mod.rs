@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, oneshot};
 
 use self::evaluation::Running;
-pub(super) use self::evaluation::timeline_id;
+pub(crate) use self::evaluation::timeline_id;
 use self::session::Session;
 pub(super) use self::session::{ANNOUNCEMENT_TIME, Location, Opened};
 use super::{Node, Pending, unix_micros};

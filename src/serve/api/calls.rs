@@ -16,9 +16,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::claims::{Claim, Claims};
 use super::{ApiError, Responded};
+use crate::client::{Host, Policy};
 use crate::error::EvalError;
 use crate::eval::Origin;
-use crate::memo::{Host, Policy};
 use crate::request::{Accept, Class, Name};
 use crate::serve::door::http;
 use crate::stream::{Diagnostic, Event};

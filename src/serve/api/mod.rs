@@ -20,7 +20,7 @@ use serde_json::json;
 
 use self::calls::Calls;
 use self::error::ApiError;
-use crate::memo::Host;
+use crate::client::Host;
 use crate::serve::door::{Body, Purpose, http};
 
 /// How the paths of the API begin.

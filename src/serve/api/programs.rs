@@ -13,9 +13,9 @@ use serde_json::{Value as Json, json};
 
 use super::calls::origin_name;
 use super::{ApiError, Responded};
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Answer;
-use crate::memo::Host;
 use crate::reply::{Payload, Status};
 use crate::request::{Program, Request};
 use crate::serve::door::http;

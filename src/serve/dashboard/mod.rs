@@ -13,8 +13,8 @@ use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
 use serde_json::{Value, json};
 
+use crate::client::Host;
 use crate::error::EvalError;
-use crate::memo::Host;
 use crate::node::activity::{ActivityCall, Overview};
 use crate::serve::door::{Body, Purpose, http};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::id::ContentId;
-use crate::memo::Host;
 use crate::node::Selection;
 use crate::node::activity::millis;
 use crate::record::{Record, Root, RootKind};

@@ -37,7 +37,7 @@ use self::samples::{Sample, Samples};
 use self::session::Provider;
 pub(crate) use self::session::{Options, Session, Upstreams};
 use self::upstream::Upload;
-use crate::memo::Host;
+use crate::client::Host;
 use crate::serve::door::{Body, Purpose, http};
 
 /// How the paths of the proxy begin.

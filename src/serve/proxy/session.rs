@@ -10,7 +10,7 @@ use hyper::Uri;
 use serde::{Deserialize, Serialize};
 
 use super::PREFIX;
-use crate::memo::{Host, Policy};
+use crate::client::{Host, Policy};
 use crate::serve::door::Purpose;
 
 /// How long an upstream may be silent, as in the SDKs.

@@ -10,7 +10,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::completion::Tokens;
-use crate::memo::Host;
+use crate::client::Host;
 use crate::private_files;
 
 const FILE: &str = "model-calls";

@@ -14,8 +14,8 @@ use futures::future::LocalBoxFuture;
 use tokio::sync::oneshot;
 
 use super::trace::Trace;
+use crate::client::Host;
 use crate::id::NodeId;
-use crate::memo::Host;
 use crate::sim::NodeIndex;
 use crate::sim::span::Span;
 

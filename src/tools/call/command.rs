@@ -17,10 +17,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::Call;
+use crate::client::{Host, Policy};
 use crate::error::EvalError;
 use crate::id::Digest;
 use crate::memo::dependency::COMMAND_INPUTS;
-use crate::memo::{Host, Policy};
 use crate::record::RootKind;
 use crate::tools::workspace::Workspace;
 

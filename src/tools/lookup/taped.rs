@@ -9,9 +9,9 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::Asked;
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Origin;
-use crate::memo::Host;
 use crate::memo::dependency::Dependency;
 use crate::record::RootKind;
 use crate::reply::Reply;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
+use crate::client::Host;
 use crate::id::ContentId;
-use crate::memo::Host;
 use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::record::RootKind;
 use crate::reply::{Payload, Reply, Status};

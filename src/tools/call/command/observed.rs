@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use super::Command;
+use crate::client::Policy;
 use crate::commands::embedded::{self, Basis, Invocation};
-use crate::memo::Policy;
 use crate::memo::dependency::Dependency;
 use crate::memo::state::BaseDirs;
 use crate::record::RootKind;

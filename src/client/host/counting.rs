@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
-use super::Host;
+use crate::client::Connection;
+use crate::client::Host;
+use crate::client::silence::sleep;
 use crate::error::EvalError;
-use crate::memo::silence::sleep;
 use crate::node::activity::{ActivityCall, Lookup};
-use crate::node::{Connection, spawn};
+use crate::node::spawn;
 
 /// The calls that the node of another process has not been told about.
 #[derive(Default)]

@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::Host;
+use crate::client::Connection;
+use crate::client::Host;
+use crate::client::{Policy, Redaction};
 use crate::error::EvalError;
 use crate::eval::{Answer, AnswerFuture, Eval};
 use crate::evaluator::Evaluated;
@@ -14,14 +16,13 @@ use crate::evaluator::gpu::Devices;
 use crate::id::{ContentId, Digest};
 #[cfg(feature = "net")]
 use crate::membership::Role;
-use crate::memo::{Policy, Redaction};
 #[cfg(feature = "net")]
 use crate::node::Invitation;
 use crate::node::control::{Call, CallError, ClientError, Response};
 #[cfg(feature = "net")]
 use crate::node::status::{AbsentNode, Expelled};
 use crate::node::status::{Holders, SlotStatus, Status};
-use crate::node::{Connection, FleetError, Forget, Node, block_on};
+use crate::node::{FleetError, Forget, Node, block_on};
 use crate::record::Record;
 use crate::reply::{BlobRef, Reply};
 use crate::request::{Accept, Name, Request};

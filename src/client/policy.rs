@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::OnceCell;
 
-use super::Redaction;
+use crate::client::Redaction;
 use crate::request::{Accept, Name};
 
 /// How calls use recorded results. `docs/guides/agents.md` compares the policies in a table.
@@ -25,7 +25,7 @@ pub enum Policy {
     /// Returns the recorded result. A miss is an error.
     Replay,
     /// Records one session and replays it afterwards: `Normal` if the node has no answers at the
-    /// first call, otherwise `Replay`. Decided once per [`Host::with`](super::Host::with) or
+    /// first call, otherwise `Replay`. Decided once per [`Host::with`](crate::client::Host::with) or
     /// [`Tool::with`](crate::tools::Tool::with).
     Once,
 }
@@ -118,6 +118,6 @@ impl Settings {
 }
 
 /// The path from the root, unless the current directory was deleted.
-pub(super) fn absolute(path: PathBuf) -> Arc<Path> {
+pub(crate) fn absolute(path: PathBuf) -> Arc<Path> {
     std::path::absolute(&path).unwrap_or(path).into()
 }

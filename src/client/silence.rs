@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// As [`Client::connect`], with a warning if it takes long.
-pub(super) async fn connect(directory: &Path) -> Result<Client, ClientError> {
+pub(crate) async fn connect(directory: &Path) -> Result<Client, ClientError> {
     let (mut connecting, runtime) = (pin!(Client::connect(directory)), Handle::current());
     tokio::select! {
         biased;
@@ -35,7 +35,7 @@ pub(super) async fn connect(directory: &Path) -> Result<Client, ClientError> {
 }
 
 /// Checks the node whenever `is_waiting` is true, until it returns `None`.
-pub(super) async fn watch(directory: &Path, is_waiting: impl Fn() -> Option<bool>) {
+pub(crate) async fn watch(directory: &Path, is_waiting: impl Fn() -> Option<bool>) {
     while sleep(&Handle::current(), CHECK_INTERVAL).await {
         match is_waiting() {
             // A call may take any time, but a greeting is answered at once.
@@ -47,6 +47,6 @@ pub(super) async fn watch(directory: &Path, is_waiting: impl Fn() -> Option<bool
 }
 
 /// Waits on the timers of `runtime`. Returns `false` at once if it has none, or has ended.
-pub(super) async fn sleep(runtime: &Handle, duration: Duration) -> bool {
+pub(crate) async fn sleep(runtime: &Handle, duration: Duration) -> bool {
     spawn(runtime, async move { tokio::time::sleep(duration).await }).await.is_ok()
 }

@@ -22,16 +22,18 @@ use tokio::runtime::Handle;
 
 use self::node_methods::{eval_error, unexpected};
 use super::policy::{Plan, Policy, Settings, absolute};
-use super::{Redaction, silence};
+use super::silence;
+use crate::client::Connection;
+use crate::client::Redaction;
+use crate::client::stream_reader::Site;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::Done;
 use crate::id::{ContentId, Digest};
 use crate::node::control::{Call, ClientError, Response};
-use crate::node::stream_reader::Site;
 use crate::node::{
-    ArgumentCopies, Connection, CostlyCallGuard, CostlyCalls, Node, NodeBuilder, Selection,
-    StartError, spawn, spawn_blocking,
+    ArgumentCopies, CostlyCallGuard, CostlyCalls, Node, NodeBuilder, Selection, StartError, spawn,
+    spawn_blocking,
 };
 use crate::record::Record;
 use crate::request::{Accept, AnswerFrom, Name, Request};
@@ -452,7 +454,7 @@ impl Host {
     /// Like [`Eval::eval`], but on a miss the node calls `on_miss` with a completion callback.
     /// Concurrent callers share one run. After a failover the request is made again, after the time
     /// that `delay` returns, so `on_miss` may be called once by each node.
-    pub(super) async fn eval_by(
+    pub(crate) async fn eval_by(
         &self,
         request: Request,
         on_miss: impl Fn(Done) + Clone + Send + Sync + 'static,
@@ -471,7 +473,7 @@ impl Host {
 
     /// The same node, for values that need no trust because a caller checks them.
     #[cfg(all(unix, feature = "cli"))]
-    pub(super) fn for_hints(&self) -> Self {
+    pub(crate) fn for_hints(&self) -> Self {
         let mut host = self.clone();
         host.settings.accept = host.settings.accept.map(|_| Accept::Members);
         host

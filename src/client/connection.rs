@@ -9,13 +9,14 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
 
-use super::Node;
-use super::control::{self, Call, CallError, Client, ClientError, Response};
-use super::task::Pending;
 use crate::error::EvalError;
 use crate::eval::{Answer, Eval};
 use crate::evaluator::Done;
 use crate::id::ContentId;
+use crate::node::Node;
+use crate::node::Pending;
+use crate::node::control;
+use crate::node::control::{Call, CallError, Client, ClientError, Response};
 use crate::reply::BlobRef;
 use crate::request::Request;
 
@@ -132,7 +133,25 @@ impl Connection {
 /// Asks the node of another process.
 async fn ask(client: &Client, request: Request) -> Result<Answer, ClientError> {
     #[cfg(feature = "wasm")]
-    return super::wasm_in_client::ask(client, request).await;
+    return crate::node::wasm_in_client::ask(client, request).await;
     #[cfg(not(feature = "wasm"))]
     client.ask(request).await
+}
+
+impl Connection {
+    /// Makes a call whose response has the type `T`.
+    pub(crate) async fn activity<T: serde::de::DeserializeOwned>(
+        &self,
+        call: &crate::node::activity::ActivityCall,
+    ) -> Result<T, ClientError> {
+        let failed = |error| CallError::Eval(crate::node::activity::malformed(error));
+        let call = Call::Activity(serde_json::to_string(call).map_err(failed)?);
+        let Response::Activity(json) = self.call(call).await? else {
+            return Err(CallError::Eval(crate::node::activity::malformed(
+                "a response of another kind",
+            ))
+            .into());
+        };
+        Ok(serde_json::from_str(&json).map_err(failed)?)
+    }
 }

@@ -13,13 +13,13 @@ use futures::{Stream, stream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::clock::Clock;
-use super::streams::{StreamCall, StreamResponse, timeline_id};
 use crate::error::{EvalError, LimitHit};
 use crate::evaluator::live::Live;
 use crate::id::ContentId;
+use crate::node::Clock;
 use crate::node::Pending;
 use crate::node::control::{Call, Response};
+use crate::node::streams::{StreamCall, StreamResponse, timeline_id};
 use crate::reply::{Payload, Reply};
 use crate::request::Accept;
 use crate::stream::protocol::{Cursor, Op, Outcome};
