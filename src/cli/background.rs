@@ -12,18 +12,20 @@
 //! [`should_replace`].
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use super::{DataDir, Failure, exit, logging, note, runtime};
+use super::{DataDir, Failure, exit, logging, note, printable, runtime};
 use crate::ledger::{DirLock, OpenError};
 use crate::membership::Role;
-use crate::node::control::{Client, ClientError};
+use crate::node::control::{Client, ClientError, calls};
+use crate::node::redaction::Redaction;
 use crate::node::status::{PeerState, Status};
 use crate::{private_files, sys};
 
@@ -57,6 +59,10 @@ const INHERITED_ENV_PREFIXES: [&str; 13] = [
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The timeout of [`wait_for_peer_log`].
 const PEER_LOG_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often a command starts a node again that was stopped before the command reached it.
+const MAX_RESTARTS: u32 = 3;
+/// How much of the command line of a client `evalmesh stop` shows.
+const MAX_DESCRIPTION_CHARS: usize = 80;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct StopArgs {
@@ -68,9 +74,16 @@ pub(super) struct StopArgs {
 pub(super) fn stop(args: &StopArgs) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
     runtime()?.block_on(async {
+        let clients = other_clients(&directory).await;
         match stop_node(&directory).await {
             Ok(true) => {
                 note!("stopped");
+                if !clients.is_empty() {
+                    note!("these processes were using the node, and may start it again:");
+                }
+                for pid in clients {
+                    note!("  {}", describe_process(pid));
+                }
                 Ok(exit::OK)
             }
             Ok(false) => Err(Failure::new(
@@ -85,6 +98,34 @@ pub(super) fn stop(args: &StopArgs) -> Result<u8, Failure> {
             Err(error) => Err(error.into()),
         }
     })
+}
+
+/// The processes other than this one that are connected to the node. Empty if it cannot tell.
+async fn other_clients(directory: &Path) -> Vec<Option<u32>> {
+    let asking = async { Client::connect(directory).await?.call(calls::clients()).await };
+    let mut clients = asking.await.unwrap_or_default();
+    // Without a process id, this connection is most likely the newest one.
+    let own = clients.iter().position(|pid| *pid == Some(std::process::id()));
+    if let Some(index) = own.or(clients.len().checked_sub(1)) {
+        clients.remove(index);
+    }
+    let mut seen = BTreeSet::new();
+    clients.retain(|pid| pid.is_none_or(|pid| seen.insert(pid)));
+    clients
+}
+
+/// The id of a process, and on Linux the start of its redacted command line.
+fn describe_process(pid: Option<u32>) -> String {
+    let Some(pid) = pid else { return "a process whose id is not known".to_owned() };
+    let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let line = String::from_utf8_lossy(&line);
+    let mut words: Vec<_> = line.split_terminator('\0').collect();
+    if let Some(program) = words.first_mut() {
+        *program = program.rsplit('/').next().unwrap_or(program);
+    }
+    let line = Redaction::default().redact(&words.join(" "));
+    let line: String = line.chars().take(MAX_DESCRIPTION_CHARS).collect();
+    printable(&format!("{pid} {line}")).replace('\n', " ").trim_end().to_owned()
 }
 
 /// Stops the background node on this data directory, and waits until it has exited. Returns `false`
@@ -117,43 +158,49 @@ struct Spawned {
 /// Connects to the node on this directory. Starts one in the background if there is none.
 pub(super) async fn connect(directory: &Path) -> Result<Client, Failure> {
     let mut spawned: Option<Spawned> = None;
+    // Many commands may come here at the same moment. The one that gets this lock starts the node.
+    // It has the lock while it stops an old one too, whose clients would start that again.
+    let mut start_lock = None;
+    let mut restarts = 0;
     loop {
-        match Client::connect(directory).await {
-            Ok(client) => {
-                if spawned.is_none()
-                    && should_replace(LaunchInfo::read(directory), LaunchInfo::current())
-                {
-                    drop(client);
-                    // A foreground node refuses to stop, and is used as it is.
-                    if let Ok(false) = stop_node(directory).await {
-                        return Ok(Client::connect(directory).await?);
-                    }
-                    continue;
-                }
-                if spawned.is_some() {
-                    // If the node is being replaced already, the caller's request finds that out.
-                    drop(wait_for_peer_log(&client).await);
-                }
+        let outdated = match Client::connect(directory).await {
+            Ok(client) if spawned.is_some() => {
+                // If the node is being replaced already, the caller's request finds that out.
+                drop(wait_for_peer_log(&client).await);
                 return Ok(client);
             }
-            Err(ClientError::NotRunning(_)) => {}
-            Err(error @ ClientError::OtherVersion { node_is_older: true, .. }) => {
-                match stop_node(directory).await {
-                    Ok(true) | Err(ClientError::NotRunning(_)) => {}
-                    Ok(false) => return Err(error.into()),
-                    Err(error) => return Err(error.into()),
-                }
+            Ok(client) if !should_replace(LaunchInfo::read(directory), LaunchInfo::current()) => {
+                return Ok(client);
             }
+            Ok(client) => Some(Ok(client)),
+            Err(error @ ClientError::OtherVersion { node_is_older: true, .. }) => Some(Err(error)),
+            Err(ClientError::NotRunning(_)) => None,
             Err(error) => return Err(error.into()),
-        }
-        match &mut spawned {
-            Some(Spawned { child, log_start, .. }) => {
-                if let Ok(Some(status)) = child.try_wait() {
+        };
+        if let Some(Spawned { child, log_start, .. }) = &mut spawned {
+            if let Ok(Some(status)) = child.try_wait() {
+                let was_stopped = status.success();
+                if !was_stopped || restarts == MAX_RESTARTS {
                     return Err(startup_failure(directory, *log_start, status.code()));
                 }
+                restarts += 1;
+                spawned = None;
             }
-            // Many commands may come here at the same moment. One of them starts the node.
-            None => spawned = spawn(directory)?,
+        } else if let Some(start_lock) = start_lock.take() {
+            // A foreground node refuses to stop, and is used as it is.
+            if let Some(client) = outdated
+                && let Ok(false) = stop_node(directory).await
+            {
+                return Ok(client?);
+            }
+            spawned =
+                Some(spawn(directory, start_lock).map_err(|it| cannot_start(directory, &it))?);
+        } else {
+            start_lock = try_start_lock(directory).map_err(|it| cannot_start(directory, &it))?;
+            if start_lock.is_some() {
+                // Look again, since the previous holder of the lock may have done the work.
+                continue;
+            }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -220,34 +267,40 @@ pub(super) fn try_start_lock(directory: &Path) -> std::io::Result<Option<File>> 
     Ok(start_lock.try_lock().is_ok().then_some(start_lock))
 }
 
-/// Spawns a background node. Returns `None` if another command is already doing so.
-fn spawn(directory: &Path) -> Result<Option<Spawned>, Failure> {
-    let failed = |error: std::io::Error| {
-        Failure::new(
-            exit::DATA_DIR,
-            format!("cannot start a node on {}: {error}", directory.display()),
-            "check the directory's owner, or name another one with --data",
-        )
-    };
-    let Some(start_lock) = try_start_lock(directory).map_err(failed)? else { return Ok(None) };
-    let log = logging::open(&directory.join(LOG_FILE)).map_err(failed)?;
-    let log_start = log.metadata().map_err(failed)?.len();
-    let mut command = Command::new(std::env::current_exe().map_err(failed)?);
+fn cannot_start(directory: &Path, error: &std::io::Error) -> Failure {
+    Failure::new(
+        exit::DATA_DIR,
+        format!("cannot start a node on {}: {error}", directory.display()),
+        "check the directory's owner, or name another one with --data",
+    )
+}
+
+/// The path of this executable. After an upgrade, it leads to the new version.
+pub(super) fn executable() -> std::io::Result<PathBuf> {
+    let path = std::env::current_exe()?;
+    // Linux marks the path of a file that was replaced; see proc(5).
+    match path.to_str().and_then(|path| path.strip_suffix(" (deleted)")) {
+        Some(replaced) if !path.exists() => Ok(replaced.into()),
+        _ => Ok(path),
+    }
+}
+
+/// Spawns a background node.
+fn spawn(directory: &Path, start_lock: File) -> std::io::Result<Spawned> {
+    let log = logging::open(&directory.join(LOG_FILE))?;
+    let log_start = log.metadata()?.len();
+    let mut command = Command::new(executable()?);
     sys::inherit_only(&mut command, &[]);
     command
         .args(["up", "--background", "--data"])
-        .arg(std::path::absolute(directory).map_err(failed)?)
+        .arg(std::path::absolute(directory)?)
         .env_clear()
         .envs(inherited_variables())
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(log);
-    Ok(Some(Spawned {
-        child: command.spawn().map_err(failed)?,
-        log_start,
-        _start_lock: start_lock,
-    }))
+    Ok(Spawned { child: command.spawn()?, log_start, _start_lock: start_lock })
 }
 
 /// The variables that a process in the background gets.

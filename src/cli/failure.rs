@@ -11,7 +11,7 @@ use crate::cli::exit;
 use crate::error::EvalError;
 use crate::ledger::OpenError;
 use crate::net::NetError;
-use crate::node::control::{CallError, ClientError, Response};
+use crate::node::control::{CallError, ClientError};
 use crate::node::{FleetError, StartError};
 use crate::slot::SlotError;
 
@@ -71,11 +71,6 @@ impl Failure {
         let is_reserved = matches!(self.code, exit::NO_PROGRAM | exit::NOT_RUNNABLE);
         let code = if is_reserved { self.code } else { exit::NO_ANSWER };
         Self { code, ..self }
-    }
-
-    /// The node sent a response that does not fit the request.
-    pub(super) fn unexpected(response: &Response) -> Self {
-        Self::new(exit::FAILED, format!("unexpected response from the node: {response:?}"), None)
     }
 
     /// A file that cannot be read.

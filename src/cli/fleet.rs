@@ -14,14 +14,14 @@ use std::time::Duration;
 
 pub(super) use self::line::from_environment;
 pub(super) use self::manage::{ExpelArgs, LeaveArgs, NodeChoice, expel, leave, set_administrator};
-use crate::cli::command_node::NodeArgs;
 use crate::cli::names::Names;
+use crate::cli::node_args::{NodeArgs, running_node};
 use crate::cli::{Failure, background, exit, note, print_text, runtime};
+use crate::client::Host;
 use crate::ledger::OpenError;
 use crate::membership::Role;
 use crate::node::config::Config;
-use crate::node::control::{Client, ClientError};
-use crate::node::fleet::calls::{FleetCall, FleetResponse};
+use crate::node::control::{ClientError, calls};
 use crate::node::status::{PeerState, PeerStatus, Status};
 use crate::node::{Invitation, Network, Node, StartError};
 
@@ -78,12 +78,11 @@ fn parse_stay(text: &str) -> Result<Duration, String> {
 }
 
 /// Connects to the node. Starts a daemon if none is running and that is allowed.
-async fn connect(node: &NodeArgs) -> Result<Client, Failure> {
-    let directory = node.data.resolve()?;
+async fn connect(node: &NodeArgs) -> Result<Host, Failure> {
     if node.may_start_daemon() {
-        background::connect(&directory).await
+        node.connect().await
     } else {
-        Ok(connect_with_retry(&directory).await?)
+        Ok(connect_with_retry(&node.data.resolve()?).await?)
     }
 }
 
@@ -96,14 +95,12 @@ pub(super) fn invite(args: &InviteArgs) -> Result<u8, Failure> {
     let role = if args.reader { Role::Reader } else { Role::Member };
     let (uses, lifetime) = (args.uses, args.expires);
     let invitation = runtime()?.block_on(async {
-        let client = connect(&args.node).await?;
-        let Some(member_for) = args.member_for else {
-            return Ok(client.invite(role, uses, lifetime).await?);
-        };
-        let call = FleetCall::InviteShortLived { uses, lifetime, member_for };
-        match manage::call(&client, call).await? {
-            FleetResponse::Invitation(line) => Ok(line),
-            other => Err(manage::unexpected(other)),
+        let node = connect(&args.node).await?;
+        match args.member_for {
+            Some(time) => {
+                manage::call(&node, calls::invite_short_lived(uses, lifetime, time)).await
+            }
+            None => Ok(node.call(calls::invite(role, uses, lifetime)).await?),
         }
     })?;
     print_text(&format!("{invitation}\n"))?;
@@ -122,7 +119,7 @@ pub(super) fn join(args: &JoinArgs) -> Result<u8, Failure> {
     // A malformed line is refused before a node starts.
     let invitation = line::read(args.file.as_deref())?.to_string();
     let (status, keeps_running) =
-        runtime()?.block_on(join_fleet(invitation, &directory, args.node.may_start_daemon()))?;
+        runtime()?.block_on(join_fleet(invitation, &directory, &args.node))?;
     let mut peer_list = String::new();
     for peer in live_peers(&status) {
         // Writing to a string cannot fail.
@@ -143,22 +140,22 @@ pub(super) fn join(args: &JoinArgs) -> Result<u8, Failure> {
 }
 
 /// Makes the node with this data directory join the fleet. If no node runs, one is started: as a
-/// daemon if `may_start_daemon`, or else temporarily in this process. Returns the node's status,
+/// daemon if `args` allow it, or else temporarily in this process. Returns the node's status,
 /// and whether it keeps running.
 async fn join_fleet(
     invitation: String,
     directory: &Path,
-    may_start_daemon: bool,
+    args: &NodeArgs,
 ) -> Result<(Status, bool), Failure> {
-    let (client, temporary_node) = match Client::connect(directory).await {
-        Err(_) if may_start_daemon => (background::connect(directory).await?, None),
+    let (host, temporary_node) = match running_node(directory).await {
+        Err(_) if args.may_start_daemon() => (args.connect().await?, None),
         Err(ClientError::NotRunning(_)) => {
             // A temporary node that only dials out. The membership is saved in the data directory.
-            // `control` opens the local socket to which `Client` connects.
+            // `control` opens the local socket to which `running_node` connects.
             let network = Network { listen: Vec::new(), mdns: false, ..Network::default() };
             let builder = Node::builder().configured(Config::load(directory)?);
             match builder.control().network(network).start() {
-                Ok(node) => (Client::connect(directory).await?, Some(node)),
+                Ok(node) => (running_node(directory).await?, Some(node)),
                 // Another process is starting a node.
                 Err(StartError::Open(OpenError::Locked { .. })) => {
                     (connect_with_retry(directory).await?, None)
@@ -166,26 +163,26 @@ async fn join_fleet(
                 Err(error) => return Err(error.into()),
             }
         }
-        client => (client?, None),
+        host => (host?, None),
     };
-    client.join(invitation).await?;
+    host.call(calls::join(invitation)).await?;
     // Wait until the command can list all other members. A node that stays must also know what they
     // hold, or the next command would compute what it could fetch.
     let keeps_running = temporary_node.is_none();
     let is_ready = |peer: &&PeerStatus| {
         peer.role == Some(Role::Member) && (!keeps_running || peer.log_known > 0 && peer.lag == 0)
     };
-    let mut status = client.status().await?;
+    let mut status = host.status().await?;
     for _ in 0..CONNECT_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         if live_peers(&status).filter(is_ready).count() as u64 >= background::other_members(&status)
         {
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        status = client.status().await?;
+        status = host.status().await?;
     }
     // This saves the names of the peers for the next command.
-    Names::ask(&client).await?;
+    Names::ask(&host).await?;
     if let Some(node) = temporary_node {
         node.shutdown();
     }
@@ -210,12 +207,12 @@ fn live_peers(status: &Status) -> impl Iterator<Item = &PeerStatus> {
 }
 
 /// Connects to the running node. Waits a moment if there is none, because it may be starting.
-async fn connect_with_retry(directory: &Path) -> Result<Client, ClientError> {
+async fn connect_with_retry(directory: &Path) -> Result<Host, ClientError> {
     for _ in 0..CONNECT_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
-        match Client::connect(directory).await {
+        match running_node(directory).await {
             Err(ClientError::NotRunning(_)) => tokio::time::sleep(POLL_INTERVAL).await,
-            client => return client,
+            host => return host,
         }
     }
-    Client::connect(directory).await
+    running_node(directory).await
 }

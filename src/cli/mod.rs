@@ -10,7 +10,6 @@ mod answers;
 mod background;
 #[cfg(unix)]
 mod command;
-mod command_node;
 pub mod demo;
 mod escape;
 pub mod exit;
@@ -22,6 +21,7 @@ mod legacy;
 mod logging;
 mod manual;
 mod names;
+mod node_args;
 mod operate;
 mod output;
 mod overview;

@@ -6,9 +6,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use super::{DataDir, Failure, exit, printable};
+use crate::client::Host;
 use crate::id::NodeId;
-use crate::node::control::{Call, Client, ClientError, Response};
-use crate::node::fleet::calls::{FleetCall, FleetResponse};
+use crate::node::control::{ClientError, calls};
 use crate::node::fleet::machines;
 use crate::node::fleet::machines::Machine;
 use crate::node::unix_micros;
@@ -30,12 +30,9 @@ impl Names {
     }
 
     /// What a running node knows now. Empty if it is too old to say.
-    pub(super) async fn ask(client: &Client) -> Result<Self, ClientError> {
-        match client.call(Call::Fleet(FleetCall::Machines)).await {
-            Ok(Response::Fleet(FleetResponse::Machines(machines))) => Ok(machines.into()),
-            Ok(_) | Err(ClientError::OtherVersion { .. }) => Ok(Self::default()),
-            Err(error) => Err(error),
-        }
+    pub(super) async fn ask(node: &Host) -> Result<Self, ClientError> {
+        let machines = node.call_if_known(calls::machines()).await?;
+        Ok(machines.and_then(Result::ok).unwrap_or_default().into())
     }
 
     pub(super) fn machine(&self, node: NodeId) -> Option<&Machine> {

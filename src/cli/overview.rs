@@ -1,26 +1,11 @@
 //! A node's activity as text: the head of `evalmesh status`, and `evalmesh saved --fleet`.
 
-use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
-use serde::de::DeserializeOwned;
 
 use super::printable;
-use crate::client::Connection;
-use crate::node::activity::{ActivityCall, Disk, Machine, Overview, Tally};
-use crate::node::control::{Client, ClientError};
-
-/// Makes a call. `None` if the node is too old for it.
-pub(super) async fn ask<T: DeserializeOwned>(
-    client: &Arc<Client>,
-    call: ActivityCall,
-) -> Result<Option<T>, ClientError> {
-    match Connection::OtherProcess(Arc::clone(client)).activity(&call).await {
-        Err(ClientError::OtherVersion { .. }) => Ok(None),
-        response => response.map(Some),
-    }
-}
+use crate::node::activity::{Disk, Machine, Overview, Tally};
 
 /// The rows about health, each a name and a value.
 pub(super) fn health_rows(overview: &Overview) -> Vec<(&'static str, String)> {

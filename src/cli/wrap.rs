@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
-use super::command_node::NodeArgs;
+use super::node_args::NodeArgs;
 use super::programs::run;
 use super::{DataDir, Failure, command, exit, note, print_text, printable};
 use crate::commands::{NESTED_RUN_VAR, Project, WRAPPER_DIR_MARKER, find_program, is_program};

@@ -42,11 +42,19 @@ impl Connection {
         }
     }
 
+    /// How many calls may be in flight before further ones queue.
+    pub(crate) fn max_calls(&self) -> usize {
+        match self {
+            Self::InProcess(_) => usize::MAX,
+            Self::OtherProcess(client) => client.max_calls(),
+        }
+    }
+
     pub(crate) async fn call(&self, call: Call) -> Result<Response, ClientError> {
         match self {
             // Boxed, or the future of each caller would have room for all calls.
             Self::InProcess(node) => Ok(Box::pin(control::handle_call(node, call)).await?),
-            Self::OtherProcess(client) => client.call(call).await,
+            Self::OtherProcess(client) => client.send(call).await,
         }
     }
 
@@ -136,22 +144,4 @@ async fn ask(client: &Client, request: Request) -> Result<Answer, ClientError> {
     return crate::node::wasm_in_client::ask(client, request).await;
     #[cfg(not(feature = "wasm"))]
     client.ask(request).await
-}
-
-impl Connection {
-    /// Makes a call whose response has the type `T`.
-    pub(crate) async fn activity<T: serde::de::DeserializeOwned>(
-        &self,
-        call: &crate::node::activity::ActivityCall,
-    ) -> Result<T, ClientError> {
-        let failed = |error| CallError::Eval(crate::node::activity::malformed(error));
-        let call = Call::Activity(serde_json::to_string(call).map_err(failed)?);
-        let Response::Activity(json) = self.call(call).await? else {
-            return Err(CallError::Eval(crate::node::activity::malformed(
-                "a response of another kind",
-            ))
-            .into());
-        };
-        Ok(serde_json::from_str(&json).map_err(failed)?)
-    }
 }

@@ -5,32 +5,30 @@
 //!
 //! Only one process can run the node of a data directory. The first to open it runs the node
 //! in-process, and the others connect to its control socket. When the owner exits, they fail over:
-//! one starts a new node and the rest reconnect. This file has the failover and what tools need;
-//! `node_methods` has the rest of a node.
+//! one starts a new node and the rest reconnect. This file has what tools need; `node_methods` has
+//! the rest of a node.
 
 mod counting;
 mod node_methods;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 
-use self::node_methods::{eval_error, unexpected};
+use super::connection::Connection;
+use super::failover::{Failover, Reconnect};
 use super::policy::{Plan, Policy, Settings, absolute};
-use super::silence;
-use crate::client::Connection;
-use crate::client::Redaction;
-use crate::client::stream_reader::Site;
+use super::{Redaction, silence};
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::Done;
 use crate::id::{ContentId, Digest};
-use crate::node::control::{Call, ClientError, Response};
+use crate::node::control::calls::{self, Typed};
+use crate::node::control::{CallError, ClientError};
 use crate::node::{
     ArgumentCopies, CostlyCallGuard, CostlyCalls, Node, NodeBuilder, Selection, StartError, spawn,
     spawn_blocking,
@@ -43,11 +41,6 @@ use crate::simulated;
 /// written.
 const MAX_POLLS: u32 = 2000;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-
-/// How often one operation goes on to a new node. One that is stopping may be reached repeatedly.
-const MAX_FAILOVERS: u32 = 16;
-/// The pause before a failover, times the number of those before it.
-const FAILOVER_PAUSE: Duration = Duration::from_millis(50);
 
 /// How many recent records are examined to explain a cache miss.
 const MAX_SELECTED: usize = 32;
@@ -62,25 +55,15 @@ pub struct Host {
     settings: Settings,
 }
 
-/// Connects with the successor of a node, or starts it.
-pub(crate) type Reconnect = Box<dyn Fn() -> BoxFuture<'static, Option<Connection>> + Send + Sync>;
-
 struct Inner {
     /// The async runtime for callers who have none.
     runtime: Handle,
     /// The data directory. `None` if the caller supplied a specific node.
     directory: Option<PathBuf>,
-    /// `None` if there is no failover.
-    reconnect: Option<Reconnect>,
-    connection: Mutex<Connection>,
-    /// The number of failovers so far. Locked during a failover, so that only one caller performs
-    /// it.
-    generation: tokio::sync::Mutex<u64>,
+    node: Failover,
     /// Counts the running tools that must finish even if their callers are cancelled, such as a
     /// paid model call. Shutdown waits for them.
     costly_calls: CostlyCalls,
-    /// Each operation that waits for the node of another process holds a clone.
-    waiting: Arc<()>,
     uncounted: Arc<Mutex<counting::Uncounted>>,
 }
 
@@ -109,7 +92,8 @@ impl NodeBuilder {
         let own_directory = directory.clone();
         let reconnect: Reconnect = Box::new(move || {
             let (directory, builder) = (own_directory.clone(), self.clone());
-            async move { connect_or_start(&directory, &builder).await.ok() }.boxed()
+            async move { connect_or_start(&directory, &builder).await.map_err(|it| it.to_string()) }
+                .boxed()
         });
         Ok(Host { settings, ..Host::new(runtime, Some(directory), Some(reconnect), connection) })
     }
@@ -164,18 +148,10 @@ impl Host {
         connection: Connection,
     ) -> Self {
         let costly_calls = connection.local().map(Node::costly_calls).unwrap_or_default();
-        let inner = Inner {
-            runtime,
-            directory,
-            reconnect,
-            connection: Mutex::new(connection),
-            generation: tokio::sync::Mutex::default(),
-            costly_calls,
-            waiting: Arc::default(),
-            uncounted: Arc::default(),
-        };
+        let node = Failover::new(runtime.clone(), connection, reconnect);
+        let inner = Inner { runtime, directory, node, costly_calls, uncounted: Arc::default() };
         if let Some(directory) = inner.directory.clone() {
-            let waiting = Arc::downgrade(&inner.waiting);
+            let waiting = Arc::downgrade(&inner.node.waiting);
             let is_waiting =
                 move || (waiting.strong_count() > 0).then(|| waiting.strong_count() > 1);
             drop(spawn(
@@ -277,7 +253,7 @@ impl Host {
     pub async fn close(self) {
         let (runtime, costly_calls) = (self.runtime(), self.inner.costly_calls.clone());
         drop(spawn(&runtime, async move { costly_calls.drain().await }).await);
-        if !self.runs_node() {
+        if self.connection().local().is_none() {
             self.send_counts().await;
         }
         // A simulated node runs for as long as its machine.
@@ -335,10 +311,7 @@ impl Host {
 
     /// The newest records that match a filter.
     pub(crate) async fn select(&self, selection: Selection) -> Result<Vec<Record>, EvalError> {
-        match self.call(Call::Select(selection, MAX_SELECTED)).await.map_err(eval_error)? {
-            Response::Records(records) => Ok(records),
-            other => Err(unexpected(&other)),
-        }
+        Ok(self.call(calls::select(selection, MAX_SELECTED)).await?)
     }
 
     /// The newest record for `id`. If `id` names just a tool and its arguments, this is the call's
@@ -406,49 +379,26 @@ impl Host {
     }
 
     fn connection(&self) -> Connection {
-        self.inner.connection.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.node.connection()
     }
 
-    /// Runs an operation on the node, and again on its successor if the node's process has exited.
-    async fn with_failover<T, F>(&self, operation: impl Fn(Connection) -> F) -> Result<T, EvalError>
-    where
-        F: Future<Output = Result<T, EvalError>>,
-    {
-        let mut failovers = 0;
-        loop {
-            let generation = *self.inner.generation.lock().await;
-            let connection = self.connection();
-            let is_other_process = connection.local().is_none();
-            let _waiting = is_other_process.then(|| Arc::clone(&self.inner.waiting));
-            let result = operation(connection).await;
-            let is_closed = is_other_process && matches!(result, Err(EvalError::Closed));
-            if !is_closed || failovers == MAX_FAILOVERS {
-                return result;
-            }
-            if failovers > 0 {
-                self.sleep(FAILOVER_PAUSE * failovers).await;
-            }
-            if !self.fail_over(generation).await {
-                return result;
-            }
-            failovers += 1;
+    /// Makes a call. If the node has ended, it goes to the node's successor.
+    pub(crate) async fn call<T>(&self, call: Typed<T>) -> Result<T, ClientError> {
+        Ok((call.read)(self.inner.node.call(call.call, call.is_repeatable).await?)?)
+    }
+
+    /// As [`Self::call`]. `None` if the node's version is too old for the call.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn call_if_known<T>(&self, call: Typed<T>) -> Result<Option<T>, ClientError> {
+        match self.call(call).await {
+            Err(ClientError::OtherVersion { .. }) => Ok(None),
+            response => response.map(Some),
         }
     }
 
-    /// Replaces the closed node of generation `failed_generation`. Returns whether a node is
-    /// available.
-    async fn fail_over(&self, failed_generation: u64) -> bool {
-        let Some(reconnect) = &self.inner.reconnect else { return false };
-        let mut generation = self.inner.generation.lock().await;
-        if *generation != failed_generation {
-            // Another caller has already failed over.
-            return true;
-        }
-        // Connecting needs tokio, which the caller's thread may not have.
-        let Ok(Some(next)) = spawn(&self.runtime(), reconnect()).await else { return false };
-        *self.inner.connection.lock().unwrap_or_else(PoisonError::into_inner) = next;
-        *generation += 1;
-        true
+    /// How many calls may be in flight before further ones queue.
+    pub(crate) fn max_calls(&self) -> usize {
+        self.connection().max_calls()
     }
 
     /// Like [`Eval::eval`], but on a miss the node calls `on_miss` with a completion callback.
@@ -461,14 +411,16 @@ impl Host {
         delay: impl Fn() -> Duration,
     ) -> Result<Answer, EvalError> {
         let (request, was_made) = (self.apply_accept(request), AtomicBool::new(false));
-        self.with_failover(async |connection| {
+        let attempt = async |connection: Connection| {
             if was_made.swap(true, Ordering::Relaxed) {
                 self.sleep(delay()).await;
             }
             let (request, on_miss) = (request.clone(), on_miss.clone());
-            connection.eval_by(request, move |_, done| on_miss(done), || self.runtime()).await
-        })
-        .await
+            let asking =
+                connection.eval_by(request, move |_, done| on_miss(done), || self.runtime());
+            Ok(asking.await.map_err(CallError::Eval)?)
+        };
+        Ok(self.inner.node.repeat(attempt).await?)
     }
 
     /// The same node, for values that need no trust because a caller checks them.
@@ -477,20 +429,6 @@ impl Host {
         let mut host = self.clone();
         host.settings.accept = host.settings.accept.map(|_| Accept::Members);
         host
-    }
-
-    /// How streams reach the node.
-    pub(crate) fn site(&self) -> Site {
-        let host = self.clone();
-        Site::new(self.inner.runtime.clone(), move |call| {
-            let host = host.clone();
-            async move { host.call(call).await.map_err(eval_error) }
-        })
-    }
-
-    /// Whether the node runs in this process.
-    pub(crate) fn runs_node(&self) -> bool {
-        self.connection().local().is_some()
     }
 
     /// What [`Self::accept`] has set.
@@ -512,8 +450,13 @@ impl Host {
     }
 
     async fn answer(&self, request: Request) -> Result<Answer, EvalError> {
-        self.with_failover(async |node| Ok(node.eval(request.clone(), || self.runtime()).await?))
-            .await
+        let node = &self.inner.node;
+        let answer = if calls::is_repeatable(&request) {
+            node.repeat(async |node| node.eval(request.clone(), || self.runtime()).await).await
+        } else {
+            Box::pin(node.live_connection()).await?.eval(request, || self.runtime()).await
+        };
+        Ok(answer?)
     }
 
     /// The digest of the answer to a question, if it is recorded and not retracted.

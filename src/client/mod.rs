@@ -1,12 +1,17 @@
 //! The way from a caller to its node, which runs in this process or in another one.
+//!
+//! Tools, commands, streams and the command line all use a [`Host`]. It makes the typed calls of
+//! `node::control::calls` over a `connection`, which `failover` replaces when its node ends.
 
 mod connection;
+mod failover;
 mod host;
 pub(crate) mod policy;
 mod silence;
 pub(crate) mod stream_reader;
 mod warning;
 
+#[cfg(any(feature = "cli", feature = "sim"))]
 pub(crate) use self::connection::Connection;
 pub use self::host::Host;
 pub use self::policy::Policy;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 use super::warning::warn_user;
+use crate::node::Pending;
 use crate::node::control::{Client, ClientError};
-use crate::node::spawn;
 
 /// How long a node may take to greet a client before it is reported.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -48,5 +48,6 @@ pub(crate) async fn watch(directory: &Path, is_waiting: impl Fn() -> Option<bool
 
 /// Waits on the timers of `runtime`. Returns `false` at once if it has none, or has ended.
 pub(crate) async fn sleep(runtime: &Handle, duration: Duration) -> bool {
-    spawn(runtime, async move { tokio::time::sleep(duration).await }).await.is_ok()
+    let sleeping = async move { tokio::time::sleep(duration).await };
+    duration.is_zero() || Pending::spawn(runtime, sleeping).await.is_ok()
 }

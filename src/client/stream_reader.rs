@@ -8,69 +8,30 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt};
 use futures::{Stream, stream};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use super::Host;
 use crate::error::{EvalError, LimitHit};
 use crate::evaluator::live::Live;
 use crate::id::ContentId;
 use crate::node::Clock;
-use crate::node::Pending;
-use crate::node::control::{Call, Response};
-use crate::node::streams::{StreamCall, StreamResponse, timeline_id};
+use crate::node::control::calls;
+use crate::node::streams::timeline_id;
 use crate::reply::{Payload, Reply};
 use crate::request::Accept;
 use crate::stream::protocol::{Cursor, Op, Outcome};
 use crate::stream::{Chunk, Event, Limit, Limits, Profile, Receiver, Replay, Timeline};
 
-type Caller = dyn Fn(Call) -> BoxFuture<'static, Result<Response, EvalError>> + Send + Sync;
-
-/// A node in this or another process, and a runtime with timers.
-#[derive(Clone)]
-pub(crate) struct Site {
-    call: Arc<Caller>,
-    runtime: Handle,
-}
-
-impl Site {
-    pub(crate) fn new<F>(runtime: Handle, call: impl Fn(Call) -> F + Send + Sync + 'static) -> Self
-    where
-        F: Future<Output = Result<Response, EvalError>> + Send + 'static,
-    {
-        Self { call: Arc::new(move |it| call(it).boxed()), runtime }
-    }
-
-    pub(crate) async fn call(&self, call: StreamCall) -> Result<StreamResponse, EvalError> {
-        match (self.call)(Call::Stream(call)).await? {
-            Response::Stream(response) => Ok(response),
-            _ => Err(StreamResponse::unexpected()),
-        }
-    }
-
+impl Host {
+    /// Carries out an operation on a stream, wherever that is.
     pub(crate) async fn operate(
         &self,
         stream: ContentId,
         accept: Option<Accept>,
         op: Op,
     ) -> Result<Outcome, EvalError> {
-        match self.call(StreamCall::Op(stream, accept, op)).await? {
-            StreamResponse::Outcome(outcome) => Ok(outcome),
-            _ => Err(StreamResponse::unexpected()),
-        }
-    }
-
-    /// Returns `false` at once if the runtime has ended or has no timers.
-    pub(crate) async fn sleep(&self, time: Duration) -> bool {
-        let sleeping = async move { tokio::time::sleep(time).await };
-        time.is_zero() || Pending::spawn(&self.runtime, sleeping).await.is_ok()
-    }
-}
-
-impl StreamResponse {
-    pub(crate) fn unexpected() -> EvalError {
-        EvalError::Failed("unexpected response from the node".to_owned())
+        Ok(self.call(calls::operate(stream, accept, op)).await?)
     }
 }
 
@@ -92,7 +53,7 @@ type ReplyOf<R> = fn(&R) -> Option<(&Reply, Option<ContentId>)>;
 
 /// How to read a stream whose outcome is an `R`.
 pub(crate) struct Reading<R> {
-    pub(crate) site: Site,
+    pub(crate) host: Host,
     pub(crate) accept: Option<Accept>,
     pub(crate) limits: Limits,
     pub(crate) profile: Profile,
@@ -150,7 +111,7 @@ impl<R, F: Future<Output = R>> Reader<R, F> {
         loop {
             if let Some(event) = self.receiver.events.pop_front() {
                 if let (Event::Chunk(chunk), true) = (&event, self.keeps_pace) {
-                    self.reading.site.sleep(chunk.at.saturating_sub(self.clock.now().0)).await;
+                    self.reading.host.sleep(chunk.at.saturating_sub(self.clock.now().0)).await;
                 }
                 return Some(event);
             }
@@ -167,12 +128,12 @@ impl<R, F: Future<Output = R>> Reader<R, F> {
 
     /// Waits for the next thing to happen while there is no outcome.
     async fn watch(&mut self, outcome: Pin<&mut F>) -> Option<R> {
-        let Reading { site, accept, limits, profile, .. } = &self.reading;
+        let Reading { host, accept, limits, profile, .. } = &self.reading;
         let (source, now) = (self.sources.borrow_and_update().clone(), self.clock.now().0);
         let (cursor, pause) = (self.receiver.cursor(), self.next_read.saturating_sub(now));
         let pulling = async {
-            site.sleep(pause).await.then_some(())?;
-            Some(pull(site, &source, accept.clone(), cursor?).await)
+            host.sleep(pause).await.then_some(())?;
+            Some(pull(host, &source, accept.clone(), cursor?).await)
         };
         let pulled = tokio::select! {
             biased;
@@ -182,7 +143,7 @@ impl<R, F: Future<Output = R>> Reader<R, F> {
                 self.next_read = self.clock.now().0 + READ_INTERVAL;
                 return None;
             }
-            true = site.sleep(limits.duration.saturating_sub(now)) => {
+            true = host.sleep(limits.duration.saturating_sub(now)) => {
                 self.receiver.exceed(Limit::Duration);
                 let ms = limits.duration.as_millis().try_into().unwrap_or(u64::MAX);
                 return Some((self.reading.failure)(LimitHit::Deadline { ms }.into()));
@@ -226,8 +187,8 @@ impl<R, F: Future<Output = R>> Reader<R, F> {
         let timeline = match id.filter(|_| !reply.is_empty()) {
             Some(id) => tokio::select! {
                 biased;
-                found = timeline(&self.reading.site, timeline_id(id, &reply)) => found,
-                true = self.reading.site.sleep(self.reading.timeline_wait) => None,
+                found = timeline(&self.reading.host, timeline_id(id, &reply)) => found,
+                true = self.reading.host.sleep(self.reading.timeline_wait) => None,
             },
             None => None,
         };
@@ -252,15 +213,15 @@ impl<R, F: Future<Output = R>> Reader<R, F> {
 
 /// The next chunks of a source. Never completes if it has no more.
 async fn pull(
-    site: &Site,
+    host: &Host,
     source: &Source,
     accept: Option<Accept>,
     cursor: Cursor,
 ) -> Result<Outcome, EvalError> {
     match source {
-        Source::Node(stream) => site.operate(*stream, accept, Op::Next(cursor)).await,
+        Source::Node(stream) => host.operate(*stream, accept, Op::Next(cursor)).await,
         #[cfg(feature = "cli")]
-        Source::Unseeded(stream) => site.operate(*stream, accept, Op::Next(cursor)).await,
+        Source::Unseeded(stream) => host.operate(*stream, accept, Op::Next(cursor)).await,
         Source::Own(_, live) => match live.read(&cursor).await {
             Some(outcome) => Ok(outcome),
             None => std::future::pending().await,
@@ -269,8 +230,8 @@ async fn pull(
     }
 }
 
-async fn timeline(site: &Site, id: ContentId) -> Option<Timeline> {
-    let Ok(Response::Answer(found)) = (site.call)(Call::Get(id)).await else { return None };
+async fn timeline(host: &Host, id: ContentId) -> Option<Timeline> {
+    let found = host.get(id).await.ok()?;
     postcard::from_bytes(found.reply.stdout.as_ref().and_then(Payload::bytes)?).ok()
 }
 

@@ -14,7 +14,8 @@ use crate::error::{EvalError, Refusal};
 use crate::eval::{Answer, Eval};
 use crate::id::{ContentId, NodeId};
 use crate::node::Pending;
-use crate::node::streams::{StreamCall, StreamResponse, random_name};
+use crate::node::control::calls;
+use crate::node::streams::random_name;
 use crate::placement::{Place, Report};
 use crate::request::{self, Request};
 use crate::stream::protocol::Op;
@@ -104,12 +105,11 @@ impl Ask {
         has_input: bool,
         found: Option<Found>,
     ) -> Result<(Answer, Report), EvalError> {
-        let site = self.host.site();
         if let Some(profile) = self.options.profile {
             if profile == Profile::Realtime && matches!(self.place, Place::Node(_) | Place::Home) {
                 return Err(Refusal::Capability(profile.name().to_string()).into());
             }
-            site.call(StreamCall::Offers(profile)).await?;
+            self.host.call(calls::require_profile(profile)).await?;
             self.request.options.compute_locally |= profile == Profile::Realtime;
         }
         let Self { host, request, place, .. } = self;
@@ -129,8 +129,7 @@ impl Ask {
         }
         let session = random_name()?;
         let _source = found.map(|found| found.at(session, None));
-        let request = Box::new(request);
-        answer_in(site.call(StreamCall::Run { session, place, request, has_input }).await?)
+        Ok(host.call(calls::run(session, place, request, has_input)).await?)
     }
 }
 
@@ -164,12 +163,12 @@ impl Found {
 }
 
 pub(super) fn follow(host: &Host, id: ContentId) -> Events {
-    let (site, accept) = (host.site(), host.accepted());
+    let (follower, accept) = (host.clone(), host.accepted());
     let metadata = Metadata { id: None, kind: None, arguments: String::new() };
     start(host, metadata, accept.clone(), Options::default(), move |found| async move {
         let session = random_name()?;
         let _source = found.at(session, Some(id));
-        Ok(answer_in(site.call(StreamCall::Follow { session, id, accept }).await?)?.0)
+        Ok(follower.call(calls::follow(session, id, accept)).await?)
     })
 }
 
@@ -186,10 +185,10 @@ where
 {
     let ((source, sources), (id, known_id)) = (watch::channel(Source::Nowhere), oneshot::channel());
     let (answering, cancelled) = (answer(Found { source, id }), Arc::<Notify>::default());
-    let control = Control { site: host.site(), accept, source: sources.clone(), cancelled };
+    let control = Control { host: host.clone(), accept, source: sources.clone(), cancelled };
     let outcome = control.spawn(host, answering, Err);
     let reading = Reading {
-        site: host.site(),
+        host: host.clone(),
         accept: control.accept.clone(),
         limits,
         profile: profile.unwrap_or(Profile::Preview),
@@ -267,13 +266,6 @@ impl Drop for Input {
         if !self.is_closed {
             self.control.cancelled.notify_one();
         }
-    }
-}
-
-fn answer_in(response: StreamResponse) -> Result<(Answer, Report), EvalError> {
-    match response {
-        StreamResponse::Answer(answer, report) => Ok((*answer, *report)),
-        _ => Err(StreamResponse::unexpected()),
     }
 }
 

@@ -9,7 +9,8 @@ use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use tokio::sync::{Notify, watch};
 
-use crate::client::stream_reader::{Site, Source};
+use crate::client::Host;
+use crate::client::stream_reader::Source;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::request::Accept;
@@ -27,7 +28,7 @@ pub struct Events<C = Chunk, R = Result<Answer, EvalError>> {
 /// What the operations on a stream need.
 #[derive(Clone)]
 pub(crate) struct Control {
-    pub(crate) site: Site,
+    pub(crate) host: Host,
     pub(crate) accept: Option<Accept>,
     pub(crate) source: watch::Receiver<Source>,
     /// Ends the caller's request.
@@ -41,7 +42,7 @@ impl Control {
             source.wait_for(|it| !matches!(it, Source::Nowhere)).await.map(|it| it.clone());
         match source {
             Ok(Source::Node(stream) | Source::Own(stream, _)) => {
-                self.site.operate(stream, self.accept.clone(), op).await
+                self.host.operate(stream, self.accept.clone(), op).await
             }
             _ => Ok(Outcome::Unknown),
         }

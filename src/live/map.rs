@@ -8,7 +8,7 @@ use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::id::NodeId;
-use crate::node::streams::{StreamCall, StreamResponse};
+use crate::node::control::calls;
 use crate::node::{Node, Pending};
 use crate::placement::{Offer, Place, Report};
 use crate::request::Request;
@@ -35,7 +35,7 @@ impl Node {
 type Placed = Result<(Answer, Report), EvalError>;
 
 impl Host {
-    /// As [`Node::map`]. If another process runs the node, at most 16 requests are under way.
+    /// As [`Node::map`].
     pub fn map<I>(&self, requests: I) -> impl Stream<Item = Placed> + Unpin + use<I>
     where
         I: IntoIterator<Item = Request>,
@@ -46,10 +46,8 @@ impl Host {
 
     /// As [`Node::offers`].
     pub async fn offers(&self) -> Result<Vec<(NodeId, Offer)>, EvalError> {
-        match self.site().call(StreamCall::Workers { asks_peers: true }).await? {
-            StreamResponse::Workers(all) => Ok(all.into_iter().map(|it| (it.0, it.1)).collect()),
-            _ => Err(StreamResponse::unexpected()),
-        }
+        let workers = self.call(calls::workers(true)).await?;
+        Ok(workers.into_iter().map(|(node, offer, _)| (node, offer)).collect())
     }
 
     /// Runs enough tasks at once to keep the fleet busy, also while the stream is not read.
@@ -68,7 +66,7 @@ impl Host {
         let host = self.clone();
         let results = async move {
             let jobs = host.offers().await.unwrap_or_default().into_iter().map(|it| it.1.jobs);
-            let most = if host.runs_node() { usize::MAX } else { MAX_CLIENT_TASKS };
+            let most = host.max_calls() / CALLS_PER_TASK;
             let permits = Arc::new(Semaphore::new(tasks_for(jobs).min(most)));
             // An input is taken only when it can start.
             let permits = stream::repeat(permits).then(Semaphore::acquire_owned);
@@ -92,5 +90,5 @@ pub(crate) fn tasks_for(jobs: impl Iterator<Item = u32>) -> usize {
 
 /// How many results wait for an earlier one at most.
 pub(crate) const MAX_AHEAD: usize = 1024;
-/// A task makes up to three of the 64 calls that a client may have in flight.
-const MAX_CLIENT_TASKS: usize = 16;
+/// A task has up to three calls in flight that wait for each other. Others need room too.
+const CALLS_PER_TASK: usize = 4;

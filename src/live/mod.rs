@@ -43,7 +43,7 @@ use crate::client::Host;
 use crate::error::EvalError;
 use crate::id::{ContentId, NodeId};
 use crate::node::Node;
-use crate::node::streams::{StreamCall, StreamResponse};
+use crate::node::control::calls;
 use crate::request::Request;
 use crate::stream::{Metadata, Stats};
 
@@ -84,9 +84,7 @@ impl Host {
 
     /// As [`Node::in_flight`].
     pub async fn in_flight(&self) -> Result<Vec<(Metadata, Stats)>, EvalError> {
-        let StreamResponse::List(mut all) = self.site().call(StreamCall::List).await? else {
-            return Err(StreamResponse::unexpected());
-        };
+        let mut all = self.call(calls::in_flight()).await?;
         for (metadata, _) in &mut all {
             metadata.arguments = self.redact(&metadata.arguments);
         }

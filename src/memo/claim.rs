@@ -88,7 +88,7 @@ impl Host {
         tokio::select! {
             biased;
             answer = &mut request => match answer {
-                Err(EvalError::Cancelled) => Ok(Lookup::Abandoned),
+                Err(EvalError::CLAIM_ABANDONED) => Ok(Lookup::Abandoned),
                 answer => answer.map(Lookup::Hit),
             },
             () = handover.granted.notified() => {
@@ -107,7 +107,7 @@ impl Claim {
     /// Records nothing. The callers who wait ask again, and one of them gets the claim.
     pub(crate) async fn abandon(self, reason: impl std::fmt::Display) {
         tracing::debug!(%reason, "a claim is abandoned");
-        drop(self.end(Err(EvalError::Cancelled)).await);
+        drop(self.end(Err(EvalError::CLAIM_ABANDONED)).await);
     }
 
     /// Records nothing, and fails the callers who wait with this error.
@@ -132,6 +132,6 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.handover.finish(Err(EvalError::Cancelled));
+        self.handover.finish(Err(EvalError::CLAIM_ABANDONED));
     }
 }

@@ -14,6 +14,7 @@ pub(crate) mod activity;
 mod argument_copies;
 mod blocking;
 mod builder;
+mod cancellations;
 mod clock;
 pub(crate) mod config;
 #[cfg_attr(doc, doc(hidden))]
@@ -240,11 +241,12 @@ impl Node {
     pub async fn wait_until_unused(&self, idle_timeout: Duration, is_used: impl Fn() -> bool) {
         let mut state = self.inner.clients.state.subscribe();
         loop {
-            let control::ClientState { connected, stop_requested } = *state.borrow_and_update();
+            let control::ClientState { connected, stop_requested } =
+                state.borrow_and_update().clone();
             if stop_requested {
                 return;
             }
-            let needed = connected > 0 || self.status().await.fleet.is_some();
+            let needed = !connected.is_empty() || self.status().await.fleet.is_some();
             let changed = tokio::time::timeout(idle_timeout, state.changed()).await;
             if changed.is_err() && !needed && !is_used() {
                 return;

@@ -144,7 +144,7 @@ impl Evaluator for ToolCalls {
         Ok(())
     }
 
-    /// Runs the oldest offer for the question. If all were withdrawn, `done` gets `Cancelled`.
+    /// Runs the oldest offer for the question. If all were withdrawn, the claim is abandoned.
     fn start(&self, job: Job, done: Done) {
         let run = self.offers().by_question.get_mut(&job.id).and_then(Callers::take_next);
         let (calls, id) = (self.clone(), job.id);
@@ -161,7 +161,7 @@ impl Evaluator for ToolCalls {
     }
 }
 
-/// A completion callback that reports `Cancelled` if it is dropped without being called.
+/// A completion callback that abandons its claim if it is dropped without being called.
 struct CancelOnDrop(Option<Done>);
 
 impl CancelOnDrop {
@@ -175,7 +175,7 @@ impl CancelOnDrop {
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
-            done(Err(EvalError::Cancelled));
+            done(Err(EvalError::CLAIM_ABANDONED));
         }
     }
 }

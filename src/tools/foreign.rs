@@ -60,7 +60,7 @@ impl Foreign<'_> {
                     return Ok(Reply::ok(value.bytes));
                 }
                 if !call.is_memoised() {
-                    return Err(EvalError::Cancelled);
+                    return Err(EvalError::CLAIM_ABANDONED);
                 }
                 // After an error, the callers who wait would fail too. This way they run the tool.
                 call.prevent_recording();

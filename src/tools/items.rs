@@ -10,7 +10,8 @@ use crate::client::Host;
 use crate::error::EvalError;
 use crate::evaluator::live::Live;
 use crate::id::{ContentId, NodeId};
-use crate::node::streams::{Items, StreamCall, StreamResponse};
+use crate::node::control::calls;
+use crate::node::streams::Items;
 use crate::stream::protocol::{Cursor, Outcome, RunName};
 use crate::stream::{Limits, Profile, Spool};
 
@@ -45,11 +46,11 @@ pub(super) async fn forward<T>(
         let encoded = batch.pieces.into_iter().map(|piece| piece.data).collect();
         let (writer, is_shared) = (*writer.get_or_insert_with(random), is_recorded());
         let items = Items { id, writer, first: cursor.position, encoded, is_shared };
-        match host.site().call(StreamCall::Emit(items)).await {
-            Ok(StreamResponse::Emitted(count)) => cursor.position = count,
+        match host.call(calls::emit(items)).await.map_err(EvalError::from) {
+            Ok(count) => cursor.position = count,
             // After a failover the claim is renewed in a moment.
-            Err(EvalError::Cancelled) if host.sleep(RENEWAL_PAUSE).await => {}
-            _ => break,
+            Err(EvalError::CLAIM_UNKNOWN) if host.sleep(RENEWAL_PAUSE).await => {}
+            Err(_) => break,
         }
     }
     std::future::pending().await

@@ -285,7 +285,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             }
             Ok((question, recorded)) => recorded.map(|answer| Hit { question, answer }),
             // A tool with that question encloses this call, or has given up.
-            Err(EvalError::Limit(LimitHit::Depth { .. }) | EvalError::Cancelled) => {
+            Err(EvalError::Limit(LimitHit::Depth { .. }) | EvalError::CLAIM_ABANDONED) => {
                 Err(NotHeld::NeverSeen)
             }
             Err(error) => return Err(error),
@@ -349,7 +349,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let mut fingerprints: Fingerprints = self.host.blocking(read_all).await?;
         if !self.workspace.unknown_variables().is_empty() {
             // The program that runs the tool sends them, and asks again.
-            return Err(EvalError::Cancelled);
+            return Err(EvalError::VARIABLES_NEEDED);
         }
         if let Some(fingerprint) = fingerprints.get_mut(&Dependency::machine()) {
             *fingerprint = self.host.machine_secret()?;

@@ -23,7 +23,8 @@ use crate::id::ContentId;
 use crate::memo::dependency::Dependency;
 use crate::node::Pending;
 use crate::node::activity::Reason;
-use crate::node::streams::{StreamCall, StreamResponse, random_name};
+use crate::node::control::calls;
+use crate::node::streams::random_name;
 use crate::placement::{Place, tool_key};
 use crate::stream::protocol::{Op, Outcome};
 
@@ -48,20 +49,20 @@ where
             return Err(Refusal::Arguments(why).into());
         }
         let key = tool_key(&self.asked(Encoded::new(&())?, true).await?.first.request);
-        let (offer, site) = (random_name()?, self.host.site());
+        let (offer, host) = (random_name()?, self.host.clone());
         let tool = self.place(Place::Here).in_dir(format!("/nonexistent-{offer}"));
-        site.call(StreamCall::Take { offer, key }).await?;
+        host.call(calls::take_call(offer, key)).await?;
         let serve = async move {
-            let mut calls = JoinSet::new();
+            let mut serving = JoinSet::new();
             loop {
-                while calls.try_join_next().is_some() {}
-                match site.call(StreamCall::Take { offer, key }).await {
-                    Ok(StreamResponse::Call(Some((number, arguments)))) => {
-                        calls.spawn(tool.clone().serve(offer, number, arguments));
+                while serving.try_join_next().is_some() {}
+                match host.call(calls::take_call(offer, key)).await {
+                    Ok(Some((number, arguments))) => {
+                        serving.spawn(tool.clone().serve(offer, number, arguments));
                     }
-                    Ok(_) => {}
+                    Ok(None) => {}
                     // Another process may be taking the node over.
-                    Err(_) if site.sleep(Duration::from_secs(1)).await => {}
+                    Err(_) if host.sleep(Duration::from_secs(1)).await => {}
                     Err(_) => break,
                 }
             }
@@ -82,7 +83,7 @@ where
             },
         };
         let error = error.map(str::to_owned);
-        drop(self.host.site().call(StreamCall::Finish { offer, number, error }).await);
+        drop(self.host.call(calls::finish_call(offer, number, error)).await);
     }
 
     /// Calls the tool with each of the arguments, here and on all members that
@@ -115,27 +116,22 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
 
     /// As `shared_answer`, once a peer has computed the result or this node has a free job.
     pub(super) async fn placed_answer(&self, asked: &Asked) -> Result<Answered, NoAnswer> {
-        let (site, session) = (self.host.site(), random_name()?);
+        let (host, session) = (&self.host, random_name()?);
         let mut request = asked.first.request.clone();
         request.options.accept = self.host.accepted();
         if let Some(watcher) = &self.watcher {
             watcher.send_replace(Source::Node(session));
         }
-        let run = StreamCall::Run {
-            session,
-            place: self.place,
-            request: request.into(),
-            has_input: false,
-        };
+        let run = calls::run(session, self.place, request, false);
         // The job is taken for as long as this call lasts.
-        let mut placing = std::pin::pin!(site.call(run));
+        let mut placing = std::pin::pin!(host.call(run));
         let turn = async {
-            while site.operate(session, None, Op::Wait).await.is_ok_and(|it| it != Outcome::Done) {}
+            while host.operate(session, None, Op::Wait).await.is_ok_and(|it| it != Outcome::Done) {}
         };
         let fetched_from = tokio::select! {
             biased;
             placed = &mut placing => match placed {
-                Ok(StreamResponse::Answer(answer, report)) => {
+                Ok((answer, report)) => {
                     if report.node.is_some() && matches!(answer.origin, Origin::Peer(_)) {
                         asked.missed.get_or_init(|| Reason::New);
                     }
@@ -146,8 +142,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     }
                     Some(answer.origin)
                 }
-                Err(error) if self.place != Place::Anywhere => return Err(error.into()),
-                _ => None,
+                Err(error) if self.place != Place::Anywhere => return Err(EvalError::from(error).into()),
+                Err(_) => None,
             },
             () = turn => None,
         };

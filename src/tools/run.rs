@@ -206,7 +206,7 @@ impl Run {
         let task = spawn(&runtime, work.instrument(Span::current()));
         let _abort = (!must_finish).then(|| AbortOnDrop(task.abort_handle()));
         // Joining fails if the runtime shuts down.
-        task.await.unwrap_or(Err(EvalError::Cancelled))
+        task.await.unwrap_or(Err(EvalError::CLAIM_ABANDONED))
     }
 
     /// Whether the tool keeps running when its caller is cancelled. An observation, such as a model

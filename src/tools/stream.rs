@@ -73,14 +73,14 @@ where
         I: DeserializeOwned + Send + 'static,
     {
         let (watcher, sources) = watch::channel(Source::Nowhere);
-        let (site, accept) = (self.host.site(), self.host.accepted());
+        let (host, accept) = (self.host.clone(), self.host.accepted());
         let (source, cancelled) = (sources.clone(), Arc::default());
-        let control = Control { site: site.clone(), accept: accept.clone(), source, cancelled };
+        let control = Control { host: host.clone(), accept: accept.clone(), source, cancelled };
         let answering = answering(Self { watcher: Some(watcher), ..self.clone() });
         let failure = |error| Err(NoAnswer::Node(error));
         let outcome = control.spawn(&self.host, answering, failure);
         let reading = Reading {
-            site,
+            host,
             accept,
             limits: Limits::default(),
             profile: Profile::Preview,

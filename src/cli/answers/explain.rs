@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use crate::cassette::Selection;
-use crate::cli::command_node::{CommandNode, NodeArgs};
 use crate::cli::names::Names;
+use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, Format, exit, print_text, runtime};
 #[cfg(unix)]
 use crate::commands;
 use crate::id::ContentId;
-use crate::node::control::{Call, Response};
+use crate::node::control::calls;
 use crate::node::{ArgumentCopies, unix_micros};
 use crate::record::{Record, RootKind};
 use crate::tools;
@@ -43,16 +43,13 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     let (record, dependants) = runtime()?.block_on(async {
         // Connects to a node or starts one. No program will run, so it grants no capabilities.
-        let node = CommandNode::find(&args.node, &std::collections::BTreeSet::new()).await?;
+        let node = args.node.open(&std::collections::BTreeSet::new()).await?;
         let record = node.explain(args.id).await;
         // `From` selects the records that used an answer to this question as an input.
-        let dependants = node.call(Call::Select(Selection::From(args.id), MAX_DEPENDANTS)).await;
-        node.close();
+        let dependants = node.call(calls::select(Selection::From(args.id), MAX_DEPENDANTS)).await;
+        node.close().await;
         Ok::<_, Failure>((record?, dependants?))
     })?;
-    let Response::Records(dependants) = dependants else {
-        return Err(Failure::unexpected(&dependants));
-    };
     let dependants: Vec<_> = dependants.iter().map(|record| record.request.to_string()).collect();
     let mut inputs = compare(&record, &args.dir);
     // The record of a tool or command does not have its arguments.

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use super::hold::hold;
-use crate::cli::command_node::{CommandNode, NodeArgs};
+use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, note, print_text, runtime};
+use crate::client::Host;
 use crate::id::ContentId;
-use crate::node::control::{Call, Response};
+use crate::node::control::calls;
 use crate::tools::Forget;
 
 /// How many different answers to one question are fetched in order to retract them.
@@ -47,19 +48,15 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
         (None, None) => unreachable!("one of them is required"),
     };
     runtime()?.block_on(async {
-        let node = CommandNode::find(&args.node, &BTreeSet::new()).await?;
+        let node = args.node.open(&BTreeSet::new()).await?;
         let outcome = retract(&node, what, args.id.filter(|_| !args.only_dependants)).await;
-        node.close();
+        node.close().await;
         outcome.map(|()| exit::OK)
     })
 }
 
 /// Retracts answers and says so. The answers to `question` are fetched if only peers have them.
-async fn retract(
-    node: &CommandNode,
-    what: Forget,
-    question: Option<ContentId>,
-) -> Result<(), Failure> {
+async fn retract(node: &Host, what: Forget, question: Option<ContentId>) -> Result<(), Failure> {
     let mut retracted = Vec::new();
     for _ in 0..MAX_ROUNDS {
         let is_held = match question {
@@ -69,10 +66,7 @@ async fn retract(
         if !is_held && !retracted.is_empty() {
             break;
         }
-        let ids = match node.call(Call::Forget(what.clone())).await? {
-            Response::Forgotten(ids) => ids,
-            other => return Err(Failure::unexpected(&other)),
-        };
+        let ids = node.forget(what.clone()).await?;
         // Retracting an observation may uncover an older one on a peer.
         let may_be_more = question.is_some_and(|id| ids.contains(&id));
         retracted.extend(ids);
@@ -82,16 +76,14 @@ async fn retract(
     }
     let count = retracted.len();
     print_text(&format!("{count} answer{} retracted\n", if count == 1 { "" } else { "s" }))?;
-    note_reach(node.call(Call::RetractedHereOnly(retracted)).await.ok());
+    note_reach(node, retracted).await;
     Ok(())
 }
 
-/// Warns of retractions that other nodes do not obey. `response` is that to
-/// [`Call::RetractedHereOnly`], which older nodes lack.
-pub(crate) fn note_reach(response: Option<Response>) {
-    if let Some(Response::Forgotten(ids)) = response
-        && !ids.is_empty()
-    {
+/// Warns of retractions that other nodes do not obey. Older nodes cannot tell.
+pub(crate) async fn note_reach(node: &Host, retracted: Vec<ContentId>) {
+    let ids = node.call(calls::retracted_here_only(retracted)).await.unwrap_or_default();
+    if !ids.is_empty() {
         let which =
             if ids.len() == 1 { "1 answer".to_owned() } else { format!("{} answers", ids.len()) };
         note!("evalmesh: for {which} of another node, that holds on this machine only");

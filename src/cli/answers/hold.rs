@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::cli::Failure;
-use crate::cli::command_node::CommandNode;
-use crate::cli::exit::NOT_HELD;
+use crate::client::Host;
+use crate::error::EvalError;
 use crate::id::ContentId;
 
 /// A fetched answer is written in the background. This is how long that is awaited.
@@ -12,7 +12,7 @@ const WRITE_POLLS: u32 = 1000;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Fetches the answer from a peer unless the node has it. Returns whether it has it then.
-pub(crate) async fn hold(node: &CommandNode, id: ContentId) -> Result<bool, Failure> {
+pub(crate) async fn hold(node: &Host, id: ContentId) -> Result<bool, Failure> {
     if is_found(node.explain(id).await)? {
         return Ok(true);
     }
@@ -28,9 +28,9 @@ pub(crate) async fn hold(node: &CommandNode, id: ContentId) -> Result<bool, Fail
     Ok(false)
 }
 
-fn is_found<T>(result: Result<T, Failure>) -> Result<bool, Failure> {
+fn is_found<T>(result: Result<T, EvalError>) -> Result<bool, EvalError> {
     match result {
-        Err(failure) if failure.code == NOT_HELD => Ok(false),
+        Err(EvalError::NotHeld { .. } | EvalError::InputMissing(_)) => Ok(false),
         result => result.map(|_| true),
     }
 }

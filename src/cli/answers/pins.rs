@@ -7,12 +7,10 @@
 use std::collections::BTreeSet;
 
 use super::hold::hold;
-use crate::cli::command_node::CommandNode;
+use crate::cli::node_args::running_node;
 use crate::cli::{DataDir, Failure, exit, print_text, runtime};
-use crate::client::Connection;
 use crate::id::ContentId;
 use crate::ledger::{FileStorage, Inspector, OpenError, Visit, pins};
-use crate::node::control::Client;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ChangeArgs {
@@ -59,8 +57,7 @@ fn unknown(args: &ChangeArgs) -> Result<BTreeSet<ContentId>, Failure> {
     let (storage, directory) = (open(&args.data)?, args.data.resolve()?);
     let mut unknown: BTreeSet<_> = args.ids.iter().copied().collect();
     let is_running = runtime()?.block_on(async {
-        let Ok(client) = Client::connect(&directory).await else { return Ok(false) };
-        let node = CommandNode::from(Connection::from(client));
+        let Ok(node) = running_node(&directory).await else { return Ok(false) };
         for id in &args.ids {
             if hold(&node, *id).await? {
                 unknown.remove(id);

@@ -22,9 +22,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::text::{one_line, summary};
-use super::command_node::NodeArgs;
 use super::names::Names;
-use super::{Failure, background, exit, note, print_text, runtime};
+use super::node_args::NodeArgs;
+use super::{Failure, exit, note, print_text, runtime};
 use crate::commands;
 use crate::commands::explain;
 use crate::commands::{
@@ -33,7 +33,6 @@ use crate::commands::{
 };
 use crate::error::EvalError;
 use crate::id::Digest;
-use crate::node::control::{Call, Client};
 use crate::observe;
 use crate::record::Record;
 use crate::request::{Accept, Name};
@@ -87,13 +86,8 @@ impl Options {
     }
 
     /// The `Host` that looks up and records answers through a node.
-    fn host(
-        &self,
-        client: Arc<Client>,
-        accept: Option<Accept>,
-        data_dir: &Path,
-    ) -> Result<Host, Failure> {
-        let host = Host::from(client).max_age(self.max_age.unwrap_or(DEFAULT_MAX_AGE));
+    fn host(&self, node: &Host, accept: Option<Accept>, data_dir: &Path) -> Result<Host, Failure> {
+        let host = node.max_age(self.max_age.unwrap_or(DEFAULT_MAX_AGE));
         let host = if let Some(accept) = accept { host.accept(accept) } else { host };
         Ok(if self.local { host.scope(local_scope(data_dir)?) } else { host })
     }
@@ -182,8 +176,8 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
         runtime => runtime?,
     };
     runtime.block_on(async {
-        let client = match connect(node, &data_dir).await {
-            Ok(client) => Arc::new(client),
+        let host = match node.connect().await {
+            Ok(host) => host,
             Err(error) if must_not_run => return Err(error),
             Err(error) => {
                 let reason = error.to_string();
@@ -194,12 +188,12 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             }
         };
         let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
-        let host = options.host(Arc::clone(&client), accept, &data_dir)?;
+        let host = options.host(&host, accept, &data_dir)?;
         if options.explain {
             return print_explanation(&host, &data_dir, &question).await;
         }
         if options.forget {
-            return forget(&client, &host, &data_dir, &question).await;
+            return forget(&host, &data_dir, &question).await;
         }
         let on_wait = |runner: &str| {
             if is_verbose {
@@ -214,7 +208,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
                 {
                     drop(fs::File::create(marker));
                 }
-                conclude(&client, &data_dir, &question, &outcome, is_verbose).await
+                conclude(&host, &data_dir, &question, &outcome, is_verbose).await
             }
             Err(error @ (RunError::Node(_) | RunError::Unobservable(_))) if !must_not_run => {
                 uncached(&error.to_string(), false)
@@ -240,28 +234,23 @@ async fn print_explanation(
     print_text(&lines.collect::<Vec<_>>().concat()).map(|()| exit::OK)
 }
 
-async fn forget(
-    client: &Client,
-    host: &Host,
-    data_dir: &Path,
-    question: &Question,
-) -> Result<u8, Failure> {
+async fn forget(host: &Host, data_dir: &Path, question: &Question) -> Result<u8, Failure> {
     let ids = commands::forget(host, data_dir, question).await?;
     print_text(if ids.is_empty() { "there was no answer\n" } else { "retracted\n" })?;
-    super::answers::forget::note_reach(client.call(Call::RetractedHereOnly(ids)).await.ok());
+    super::answers::forget::note_reach(host, ids).await;
     Ok(exit::OK)
 }
 
 /// Fetches what the [`report`] of an outcome needs, and makes it.
 async fn conclude(
-    client: &Client,
+    host: &Host,
     data_dir: &Path,
     question: &Question,
     outcome: &Outcome,
     is_verbose: bool,
 ) -> Result<u8, Failure> {
     let record = match outcome.provenance {
-        Provenance::Replayed { id, .. } if is_verbose => client.explain(id).await.ok(),
+        Provenance::Replayed { id, .. } if is_verbose => host.explain(id).await.ok(),
         _ => None,
     };
     let names = record.as_ref().map(|_| Names::saved(data_dir));
@@ -331,8 +320,8 @@ pub(super) fn observe_build(
         .filter(|_| observe::is_allowed() && !commands::limits_file_sizes())?;
     let (question, data_dir) = (Arc::new(question), node.data.resolve().ok()?);
     let outcome = runtime().ok()?.block_on(async {
-        let client = if options.no_parts { None } else { connect(node, &data_dir).await.ok() };
-        let host = client.and_then(|it| options.host(Arc::new(it), None, &data_dir).ok());
+        let host = if options.no_parts { None } else { node.connect().await.ok() };
+        let host = host.and_then(|it| options.host(&it, None, &data_dir).ok());
         let parts = host.and_then(|host| options.part_cache(&host, Policy::Normal));
         commands::observe_build(&data_dir, &question, parts).await.ok()
     })?;
@@ -343,15 +332,6 @@ pub(super) fn observe_build(
 fn is_news(data_dir: &Path, marker: &str) -> bool {
     let marker = fs::File::create_new(data_dir.join(marker));
     !marker.is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
-}
-
-/// Connects to the node. Starts one if there is none, unless `--no-daemon` was given.
-async fn connect(node: &NodeArgs, data_dir: &Path) -> Result<Client, Failure> {
-    if node.may_start_daemon() {
-        background::connect(data_dir).await
-    } else {
-        Ok(Client::connect(data_dir).await?)
-    }
 }
 
 /// The namespace for `--local`, derived from the node's secret key. It is hashed into the id of

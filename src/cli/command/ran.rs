@@ -6,20 +6,18 @@
 //! "Green" means exit status 0, and "red" any other.
 
 use std::ffi::OsString;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
 
 use super::text::age_and_node;
-use super::{DEFAULT_MAX_AGE, connect, local_scope, parse_question};
-use crate::cli::command_node::NodeArgs;
+use super::{DEFAULT_MAX_AGE, local_scope, parse_question};
 use crate::cli::names::{Names, Whose};
+use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, print_text, printable, runtime};
 use crate::commands::explain;
 use crate::commands::explain::Ran;
 use crate::record::Record;
-use crate::tools::Host;
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -55,16 +53,14 @@ pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
     };
     // The verdict with its record, or the reasons why there is none.
     let found = runtime()?.block_on(async {
-        let client = Arc::new(connect(&args.node, &data_dir).await?);
-        // The `Host` looks up cached results through the node.
-        let host = Host::from(Arc::clone(&client)).max_age(args.max_age.unwrap_or(DEFAULT_MAX_AGE));
+        let host = args.node.connect().await?.max_age(args.max_age.unwrap_or(DEFAULT_MAX_AGE));
         let accept = Whose::resolve(args.accept.as_ref(), &args.node.data)?;
         let host = if let Some(accept) = accept { host.accept(accept) } else { host };
         // `run --local` stores verdicts in a namespace (scope) that only this machine can compute.
         let host = if args.local { host.scope(local_scope(&data_dir)?) } else { host };
         Ok::<_, Failure>(match explain::ran(&host, &data_dir, &question).await? {
             // `explain` fetches the record.
-            Ok(ran) => Ok((client.explain(ran.id).await?, ran)),
+            Ok(ran) => Ok((host.explain(ran.id).await?, ran)),
             Err(reasons) => Err(reasons),
         })
     })?;

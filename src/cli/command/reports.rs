@@ -6,19 +6,18 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::connect;
 use super::text::{age_and_node, format_duration};
 use crate::cassette::Selection;
-use crate::cli::command_node::NodeArgs;
 use crate::cli::names::Names;
+use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, overview, print_text, printable, runtime};
-use crate::client::Connection;
 use crate::commands::explain;
 use crate::commands::saved;
 use crate::error::EvalError;
 use crate::memo::FLAKY;
 use crate::node::ArgumentCopies;
 use crate::node::activity::ActivityCall;
+use crate::node::control::calls;
 use crate::record::{Record, RootKind};
 use crate::serve::proxy::usage;
 use crate::serve::proxy::usage::{Tally, Usage};
@@ -50,8 +49,8 @@ pub(in crate::cli) fn saved(args: &SavedArgs) -> Result<u8, Failure> {
     let data_dir: PathBuf = args.node.data.resolve()?;
     if args.fleet {
         let machines = runtime()?.block_on(async {
-            let node = Connection::from(connect(&args.node, &data_dir).await?);
-            Ok::<_, Failure>(node.activity(&ActivityCall::Machines).await?)
+            let node = args.node.connect().await?;
+            Ok::<_, Failure>(node.call(calls::activity(&ActivityCall::Machines)).await?)
         })?;
         return print_text(&overview::saved_by_fleet(machines, args.json)).map(|()| exit::OK);
     }
@@ -100,8 +99,8 @@ pub(in crate::cli) fn flaky(args: &Args) -> Result<u8, Failure> {
     let data_dir = args.node.data.resolve()?;
     let kind = FLAKY.parse().map_err(EvalError::from)?;
     let records = runtime()?.block_on(async {
-        let client = connect(&args.node, &data_dir).await?;
-        Ok::<_, Failure>(client.select(Selection::Kind(kind), MAX_FLAKY).await?)
+        let node = args.node.connect().await?;
+        Ok::<_, Failure>(node.call(calls::select(Selection::Kind(kind), MAX_FLAKY)).await?)
     })?;
     let names = Names::saved(&data_dir);
     let row = |record: &Record| {

@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::cli::command_node::NodeArgs;
 use crate::cli::names::{Names, roughly};
+use crate::cli::node_args::{NodeArgs, running_node};
 use crate::cli::output::new_table;
 use crate::cli::{DataDir, Failure, Format, exit, note, print_text, runtime};
+use crate::client::Host;
 use crate::id::NodeId;
 use crate::membership::Role;
-use crate::node::control::{Call, Client, ClientError, Response};
-use crate::node::fleet::calls::{FleetCall, FleetRefusal, FleetResponse, OpenInvitation};
+use crate::node::control::ClientError;
+use crate::node::control::calls::{self, Refusable};
+use crate::node::fleet::calls::{FleetRefusal, OpenInvitation};
 use crate::node::fleet::machines::Machine;
 use crate::node::status::Expelled;
 use crate::node::unix_micros;
@@ -62,12 +64,11 @@ pub(in crate::cli) struct LeaveArgs {
 }
 
 /// Makes a call. A refusal is an error.
-pub(super) async fn call(client: &Client, call: FleetCall) -> Result<FleetResponse, Failure> {
-    let refusal = match client.call(Call::Fleet(call)).await? {
-        Response::Fleet(FleetResponse::Refused(refusal)) => refusal,
-        Response::Fleet(response) => return Ok(response),
-        other => return Err(Failure::unexpected(&other)),
-    };
+pub(super) async fn call<T>(node: &Host, call: Refusable<T>) -> Result<T, Failure> {
+    node.call(call).await?.map_err(|refusal| refused(&refusal))
+}
+
+fn refused(refusal: &FleetRefusal) -> Failure {
     let hint = match refusal {
         FleetRefusal::NoFleet => "`evalmesh invite` founds one, and `evalmesh join` joins one",
         FleetRefusal::NotFounder(_) => "run it there; `evalmesh peers --all` shows the founder",
@@ -79,36 +80,29 @@ pub(super) async fn call(client: &Client, call: FleetCall) -> Result<FleetRespon
             "run `evalmesh invite list` on the machine that made it"
         }
     };
-    let code = if refusal == FleetRefusal::NoFleet { exit::NO_FLEET } else { exit::NOT_ALLOWED };
-    Err(Failure::new(code, refusal.to_string(), hint))
+    let code = if *refusal == FleetRefusal::NoFleet { exit::NO_FLEET } else { exit::NOT_ALLOWED };
+    Failure::new(code, refusal.to_string(), hint)
 }
 
 /// Makes a call to the node, which is started if necessary.
-fn call_node(node: &NodeArgs, what: FleetCall) -> Result<FleetResponse, Failure> {
+fn call_node<T>(node: &NodeArgs, what: Refusable<T>) -> Result<T, Failure> {
     runtime()?.block_on(async { call(&super::connect(node).await?, what).await })
-}
-
-pub(super) fn unexpected(response: FleetResponse) -> Failure {
-    Failure::unexpected(&Response::Fleet(response))
 }
 
 pub(in crate::cli) fn expel(args: &ExpelArgs) -> Result<u8, Failure> {
     let directory = args.whom.data.resolve()?;
-    let (node, is_dry_run) = (args.whom.node.clone(), args.dry_run);
+    let (whom, is_dry_run) = (&args.whom.node, args.dry_run);
     let (expelled, doubtful, names) = runtime()?.block_on(async {
-        let client = Client::connect(&directory).await?;
-        let names = Names::ask(&client).await?;
-        let what = Call::Fleet(FleetCall::Expel { node: node.clone(), is_dry_run });
-        match client.call(what).await {
-            Ok(Response::Fleet(FleetResponse::Expelled(expelled, doubtful))) => {
-                Ok((expelled, doubtful, names))
-            }
-            Ok(other) => Err(Failure::unexpected(&other)),
+        let node = running_node(&directory).await?;
+        let names = Names::ask(&node).await?;
+        let response = node.call(calls::expel_by_name(whom.clone(), is_dry_run)).await;
+        let (expelled, doubtful) = match response {
             Err(ClientError::OtherVersion { .. }) if !is_dry_run => {
-                Ok((client.expel(node).await?, Vec::new(), names))
+                (node.call(calls::expel(whom.clone())).await?, Vec::new())
             }
-            Err(error) => Err(Failure::from(error)),
-        }
+            response => response?.map_err(|refusal| refused(&refusal))?,
+        };
+        Ok::<_, Failure>((expelled, doubtful, names))
     })?;
     // A node stays in the fleet as long as one member that invited it does.
     if !expelled.vouched_by.is_empty() {
@@ -154,12 +148,11 @@ fn expulsion_text(
 
 pub(in crate::cli) fn set_administrator(args: &NodeChoice, is_one: bool) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
-    let what = if is_one { FleetCall::Promote } else { FleetCall::Demote }(args.node.clone());
-    let (response, names) = runtime()?.block_on(async {
-        let client = Client::connect(&directory).await?;
-        Ok::<_, Failure>((call(&client, what).await?, Names::ask(&client).await?))
+    let (node, names) = runtime()?.block_on(async {
+        let host = running_node(&directory).await?;
+        let changed = call(&host, calls::set_administrator(args.node.clone(), is_one)).await?;
+        Ok::<_, Failure>((changed, Names::ask(&host).await?))
     })?;
-    let FleetResponse::Changed(node) = response else { return Err(unexpected(response)) };
     note!("{} is {} administrator", names.label(node), if is_one { "an" } else { "no" });
     if is_one && names.machine(node).is_some_and(|machine| machine.is_old) {
         note!("it is too old to act as one; upgrade it");
@@ -168,8 +161,7 @@ pub(in crate::cli) fn set_administrator(args: &NodeChoice, is_one: bool) -> Resu
 }
 
 pub(super) fn list(args: &ListArgs) -> Result<u8, Failure> {
-    let response = call_node(&args.node, FleetCall::Invitations)?;
-    let FleetResponse::Invitations(open) = response else { return Err(unexpected(response)) };
+    let open = call_node(&args.node, calls::invitations())?;
     let mut table = new_table(["invitation", "admits", "used", "expires in"]);
     let mut lines = String::new();
     for OpenInvitation { id, role, member_for, used, uses, expires } in open {
@@ -193,15 +185,13 @@ pub(super) fn list(args: &ListArgs) -> Result<u8, Failure> {
 }
 
 pub(super) fn revoke(args: &RevokeArgs) -> Result<u8, Failure> {
-    let response = call_node(&args.node, FleetCall::Revoke(args.invitation.clone()))?;
-    let FleetResponse::Revoked(id) = response else { return Err(unexpected(response)) };
+    let id = call_node(&args.node, calls::revoke(args.invitation.clone()))?;
     note!("revoked {}; machines that have joined with it stay in the fleet", id.short());
     Ok(exit::OK)
 }
 
 pub(in crate::cli) fn leave(args: &LeaveArgs) -> Result<u8, Failure> {
-    let response = call_node(&args.node, FleetCall::Leave { is_forced: args.force })?;
-    let FleetResponse::Left { is_heard } = response else { return Err(unexpected(response)) };
+    let is_heard = call_node(&args.node, calls::leave(args.force))?;
     note!("left the fleet");
     if !is_heard {
         note!("no member was reached, so they still list this node; expel it there");

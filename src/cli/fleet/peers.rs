@@ -19,11 +19,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::cli::names::{Names, last_seen, version};
+use crate::cli::node_args::running_node;
 use crate::cli::output::new_table;
 use crate::cli::{DataDir, Failure, Format, exit, fleet, note, print_text, runtime};
 use crate::id::{ContentId, NodeId};
 use crate::membership::Role;
-use crate::node::control::{Client, ClientError};
+use crate::node::control::{ClientError, calls};
 use crate::node::fleet::machines::Standing;
 use crate::node::status::{AbsentNode, HolderStatus, PeerStatus};
 
@@ -74,9 +75,9 @@ pub(crate) fn peers(args: &PeersArgs) -> Result<u8, Failure> {
     }
     let directory = args.data.resolve()?;
     let (status, mut absent, names) = runtime()?.block_on(async {
-        let client = Client::connect(&directory).await?;
-        let absent = if args.all { client.absent().await? } else { Vec::new() };
-        Ok::<_, ClientError>((client.status().await?, absent, Names::ask(&client).await?))
+        let node = running_node(&directory).await?;
+        let absent = if args.all { node.call(calls::absent()).await? } else { Vec::new() };
+        Ok::<_, ClientError>((node.call(calls::status()).await?, absent, Names::ask(&node).await?))
     })?;
     if args.format == Format::Json {
         let peers = status.peers.iter().map(|it| with_machine(peer_json(it), it.node, &names));
@@ -157,8 +158,8 @@ fn peers_text(peers: &[PeerStatus], absent: &[AbsentNode], names: &Names) -> Str
 pub(crate) fn holders(args: &HoldersArgs) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
     let (holders, names) = runtime()?.block_on(async {
-        let client = Client::connect(&directory).await?;
-        Ok::<_, ClientError>((client.holders(args.id).await?, Names::ask(&client).await?))
+        let node = running_node(&directory).await?;
+        Ok::<_, ClientError>((node.call(calls::holders(args.id)).await?, Names::ask(&node).await?))
     })?;
     let caveat = "this node does not know of everything that others hold";
     if holders.nodes.is_empty() {

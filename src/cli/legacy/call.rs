@@ -10,11 +10,11 @@ use std::time::Instant;
 use clap::Parser;
 
 use super::{read, show, with_node};
-use crate::cli::command_node::CommandNode;
 use crate::cli::operate::up::PeerArgs;
 use crate::cli::programs::slots;
 use crate::cli::{DataDir, Failure};
-use crate::node::control::{Call, Response};
+use crate::client::Host;
+use crate::node::control::calls::{self, Typed};
 use crate::request::Name;
 use crate::slot::SlotKind;
 
@@ -49,11 +49,8 @@ impl Args {
 pub(in crate::cli) fn run(args: Args) -> Result<u8, Failure> {
     let input = Some(args.input.as_deref().map(read).transpose()?.unwrap_or_default().into());
     let start = Instant::now();
-    let call = Call::Invoke { slot: args.name, kind: args.kind, args: Vec::new(), input };
-    match call_node(&args.data, call)? {
-        Response::Answer(answer) => show(&answer, start.elapsed()),
-        other => Err(Failure::unexpected(&other)),
-    }
+    let answer = call_node(&args.data, calls::call_slot(args.name, args.kind, Vec::new(), input))?;
+    show(&answer, start.elapsed())
 }
 
 /// Also `true` if the node cannot say, so that today's `call` reports why. Creates no directory.
@@ -61,11 +58,11 @@ fn is_command_slot(data: &DataDir, name: &Name) -> bool {
     if !data.resolve().is_ok_and(|directory| directory.exists()) {
         return false;
     }
-    let Ok(Response::Slots(slots)) = call_node(data, Call::Slots) else { return true };
+    let Ok(slots) = call_node(data, calls::slots()) else { return true };
     slots.iter().any(|slot| slot.name == *name && slot.kind == SlotKind::Command)
 }
 
-fn call_node(data: &DataDir, call: Call) -> Result<Response, Failure> {
+fn call_node<T>(data: &DataDir, call: Typed<T>) -> Result<T, Failure> {
     let alone = PeerArgs { peers: Vec::new(), peers_file: None };
-    with_node(data, &alone, &BTreeSet::new(), async |node: &CommandNode| node.call(call).await)
+    with_node(data, &alone, &BTreeSet::new(), async |node: &Host| Ok(node.call(call).await?))
 }

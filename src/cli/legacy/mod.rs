@@ -9,7 +9,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::command_node::CommandNode;
+use super::node_args::running_node;
 use super::operate::up::PeerArgs;
 use super::programs::answer::{print_data, print_summary};
 use super::programs::files;
@@ -18,12 +18,12 @@ use super::programs::files::Mounts;
 use super::programs::gpu;
 use super::programs::limits::{Limits, warn_of_fuel};
 use super::{DataDir, Failure, exit, runtime};
-use crate::client::Connection;
-use crate::eval::Answer;
+use crate::client::Host;
+use crate::eval::{Answer, Eval};
 use crate::id::ContentId;
 use crate::net::PeerAddr;
 use crate::node::config::Config;
-use crate::node::control::{Client, ClientError};
+use crate::node::control::ClientError;
 use crate::node::{Network, Node, NodeBuilder};
 use crate::reply::{Payload, Status, TrapCode};
 use crate::request::{AnswerFrom, Name, Program, Request};
@@ -124,7 +124,7 @@ pub(super) fn eval(args: &EvalArgs) -> Result<u8, Failure> {
             return Ok(answer);
         }
         // Without `--input`, a program reads an empty input.
-        node.eval(request.stdin(Vec::new())).await
+        Ok(node.eval(request.stdin(Vec::new())).await?)
     })?;
     if let Some(log) = answer.reply.stderr.as_ref().and_then(Payload::bytes).filter(|_| args.log) {
         // There is nowhere to report a failure to write to stderr.
@@ -183,7 +183,7 @@ pub(super) fn get(
     }
     let peers = PeerArgs { peers: args.peers.clone(), peers_file: args.peers_file.clone() };
     let start = Instant::now();
-    let answer = with_node(data, &peers, &BTreeSet::new(), async |node| node.get(id).await);
+    let answer = with_node(data, &peers, &BTreeSet::new(), async |node| Ok(node.get(id).await?));
     Some(answer.and_then(|answer| show(&answer, start.elapsed())))
 }
 
@@ -204,21 +204,20 @@ fn with_node<T>(
     data: &DataDir,
     peers: &PeerArgs,
     capabilities: &BTreeSet<Name>,
-    work: impl AsyncFnOnce(&CommandNode) -> Result<T, Failure>,
+    work: impl AsyncFnOnce(&Host) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let directory = data.resolve()?;
     runtime()?.block_on(async {
-        let node = match Client::connect(&directory).await {
+        let node = match running_node(&directory).await {
             Err(ClientError::NotRunning(_)) => {
                 let builder = Node::builder().configured(Config::load(&directory)?);
                 let builder = capabilities.iter().cloned().fold(builder, NodeBuilder::grant);
-                Connection::InProcess(start_node(builder, &peers.all_peers()?).await?)
+                Host::from(start_node(builder, &peers.all_peers()?).await?)
             }
-            client => client?.into(),
+            node => node?,
         };
-        let node = CommandNode::from(node);
         let result = work(&node).await;
-        node.close();
+        node.close().await;
         result
     })
 }

@@ -5,22 +5,21 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::cli::overview::{activity_rows, ask, brief, health_rows, one_line};
+use crate::cli::node_args::running_node;
+use crate::cli::overview::{activity_rows, brief, health_rows, one_line};
 use crate::cli::{DataDir, Failure, Format, background, exit, print_text, runtime};
 use crate::id::NodeId;
 use crate::membership::Role;
 use crate::node::Copies;
 use crate::node::activity::{ActivityCall, Overview, millis};
-use crate::node::control::{Call, Client, ClientError, Response};
+use crate::node::control::calls;
 use crate::node::status::{
     AnswerCounts, FleetStatus, IndexStatus, LeaseCounts, LedgerStatus, PeerState, Status,
     TrafficCounts,
 };
-use crate::node::streams::{StreamCall, StreamResponse};
 use crate::stream::{Metadata, Stats};
 
 /// `evalmesh peers` lists them all.
@@ -46,13 +45,18 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
             tokio::time::sleep(super::doctor::PATIENCE).await;
             crate::cli::note!("evalmesh: still waiting for the node (hint: run `evalmesh doctor`)");
         });
-        let client = Arc::new(Client::connect(&directory).await?);
-        let (status, commit) = (client.status().await?, commit(&client).await?);
-        let (names, overview) =
-            (client.names().await?, ask(&client, ActivityCall::Overview).await?);
-        let copies = client.copies().await?;
+        let node = running_node(&directory).await?;
+        let status = node.call(calls::status()).await?;
+        let commit = match node.call_if_known(calls::commit()).await? {
+            Some(commit) => commit.map_or(Commit::Unknown, Commit::Known),
+            None => Commit::NodeTooOld,
+        };
+        let names = node.call_if_known(calls::names()).await?.unwrap_or_default();
+        let overview: Option<Overview> =
+            node.call_if_known(calls::activity(&ActivityCall::Overview)).await?;
+        let copies = node.call_if_known(calls::copies()).await?.flatten();
         if args.format == Format::Json {
-            let running = running(&client).await?;
+            let running = node.call_if_known(calls::in_flight()).await?.unwrap_or_default();
             return json(&status, &commit, &names, &running, copies, overview.as_ref());
         }
         let mut text = head(&status, &names, copies, overview.as_ref());
@@ -107,25 +111,6 @@ enum Commit {
     /// The node was built without git, or is part of another program.
     Unknown,
     NodeTooOld,
-}
-
-async fn commit(client: &Client) -> Result<Commit, Failure> {
-    match client.call(Call::Commit).await {
-        Ok(Response::Commit(commit)) => Ok(commit.map_or(Commit::Unknown, Commit::Known)),
-        Ok(other) => Err(Failure::unexpected(&other)),
-        Err(ClientError::OtherVersion { .. }) => Ok(Commit::NodeTooOld),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// The evaluations on the node. An older one does not tell.
-async fn running(client: &Client) -> Result<Vec<(Metadata, Stats)>, Failure> {
-    match client.call(Call::Stream(StreamCall::List)).await {
-        Ok(Response::Stream(StreamResponse::List(running))) => Ok(running),
-        Ok(other) => Err(Failure::unexpected(&other)),
-        Err(ClientError::OtherVersion { .. }) => Ok(Vec::new()),
-        Err(error) => Err(error.into()),
-    }
 }
 
 fn running_json((metadata, stats): &(Metadata, Stats)) -> serde_json::Value {

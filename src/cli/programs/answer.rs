@@ -14,8 +14,8 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::files::Mounts;
-use crate::cli::command_node::{CommandNode, NodeArgs};
 use crate::cli::names::Names;
+use crate::cli::node_args::NodeArgs;
 use crate::cli::{DataDir, Failure, exit, note, print_bytes, printable, runtime};
 use crate::eval::{Answer, Origin};
 use crate::id::ContentId;
@@ -50,10 +50,10 @@ pub(crate) struct GetArgs {
 pub(crate) fn get(args: &GetArgs) -> Result<u8, Failure> {
     let (answer, took) = runtime()?.block_on(async {
         // The empty set grants no capabilities to programs, since none will run.
-        let node = CommandNode::find(&args.node, &BTreeSet::new()).await?;
+        let node = args.node.open(&BTreeSet::new()).await?;
         let start = std::time::Instant::now();
         let answer = node.get(args.id).await;
-        node.close();
+        node.close().await;
         Ok::<_, Failure>((answer?, start.elapsed()))
     })?;
     args.printing.show(&answer, took, &Mounts::default(), true, &args.node.data)?;

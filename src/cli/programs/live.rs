@@ -10,15 +10,17 @@ use tokio::sync::watch;
 use super::answer::{print_outputs, print_summary};
 use super::files::read_stdin;
 use super::spinner::Spinner;
-use crate::cli::command_node::{CommandNode, NodeArgs};
 use crate::cli::names::Whose;
+use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, note, print_bytes, runtime};
+use crate::client::Host;
 use crate::client::stream_reader::{Reading, Source, TIMELINE_WAIT};
 use crate::error::EvalError;
-use crate::eval::Answer;
+use crate::eval::{Answer, Eval};
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::id::ContentId;
-use crate::node::streams::{StreamCall, StreamResponse, random_name};
+use crate::node::control::calls;
+use crate::node::streams::random_name;
 use crate::reply::{Payload, Status, TrapCode};
 use crate::request::{Accept, Request, Slot};
 use crate::stream::{Channel, Chunk, Diagnostic, Event, Limits, Profile};
@@ -45,14 +47,13 @@ pub(crate) struct FollowArgs {
 pub(crate) fn follow(args: &FollowArgs) -> Result<u8, Failure> {
     let whose = Whose::resolve(args.accept.as_ref(), &args.node.data)?;
     let (answer, took) = runtime()?.block_on(async {
-        let node = CommandNode::find(&args.node, &BTreeSet::new()).await?;
+        let node = args.node.open(&BTreeSet::new()).await?;
         let session = random_name()?;
-        let (started, site, accept) = (Stopwatch::start(), node.site(), whose.clone());
+        let started = Stopwatch::start();
         let outcome = async {
-            let call = StreamCall::Follow { session, id: args.id, accept };
-            match site.call(call).await {
-                Ok(StreamResponse::Answer(answer, _)) => Ok((*answer, started.elapsed())),
-                Ok(_) => Err(StreamResponse::unexpected().into()),
+            let call = calls::follow(session, args.id, whose.clone());
+            match node.call(call).await.map_err(EvalError::from) {
+                Ok(answer) => Ok((answer, started.elapsed())),
                 Err(error @ EvalError::NotHeld { .. }) => {
                     let hint = "nothing with this id is running; see `evalmesh status`";
                     Err(Failure::new(exit::NOT_HELD, error.to_string(), hint))
@@ -68,7 +69,7 @@ pub(crate) fn follow(args: &FollowArgs) -> Result<u8, Failure> {
         };
         let events = reading.events(watch::channel(Source::Node(session)).1, outcome);
         let printed = print(events, &Spinner::default()).await;
-        node.close();
+        node.close().await;
         printed
     })?;
     if io::stderr().is_terminal() {
@@ -81,7 +82,7 @@ pub(crate) fn follow(args: &FollowArgs) -> Result<u8, Failure> {
 ///
 /// As in `eval_with_lazy_stdin`, the first attempt has no input, and a program that wants one runs
 /// again. What it has printed is not printed twice.
-pub(crate) async fn run(node: &CommandNode, request: Request) -> Timed {
+pub(crate) async fn run(node: &Host, request: Request) -> Timed {
     let ((source, sources), spinner) = (watch::channel(Source::Nowhere), Spinner::default());
     let attempt = async |request: Request| {
         let (started, hashed) = (Stopwatch::start(), request.clone());
@@ -94,7 +95,7 @@ pub(crate) async fn run(node: &CommandNode, request: Request) -> Timed {
             std::future::pending().await
         };
         tokio::select! {
-            answer = spinner.during(node.eval(request)) => answer.map(|it| (it, started.elapsed())),
+            answer = spinner.during(node.eval(request)) => Timed::Ok((answer?, started.elapsed())),
             never = watching => never,
         }
     };
@@ -124,9 +125,9 @@ fn source_of(request: &Request) -> Option<Source> {
     ))
 }
 
-fn reading(node: &CommandNode, accept: Option<Accept>) -> Reading<Timed> {
+fn reading(node: &Host, accept: Option<Accept>) -> Reading<Timed> {
     Reading {
-        site: node.site(),
+        host: node.clone(),
         accept,
         // A limit would cut the output.
         limits: Limits {

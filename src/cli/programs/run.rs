@@ -20,10 +20,11 @@ use super::gpu;
 use super::limits::{LIMITS, Limits};
 use super::live;
 use super::spinner::Spinner;
-use crate::cli::command_node::{CommandNode, NodeArgs};
 use crate::cli::names::Whose;
+use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, runtime};
-use crate::eval::Answer;
+use crate::client::Host;
+use crate::eval::{Answer, Eval};
 use crate::reply::{Payload, Status, TrapCode};
 use crate::request::{AnswerFrom, Engine, Name, Program, Request, Slot, Source};
 #[cfg(unix)]
@@ -166,18 +167,19 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     }
     let is_live = request.program.engine == Engine::Wasm && !args.printing.is_json();
     let (answer, took) = runtime()?.block_on(async {
-        let node = CommandNode::find(&args.node, &request.capabilities).await?;
+        let node = args.node.open(&request.capabilities).await?;
         let request = on_device(request, on_best_device, &node).await?;
         let evaluate = async |input: Option<Bytes>| {
             let request = request.clone();
-            node.eval(if let Some(input) = input { request.stdin(input) } else { request }).await
+            let request = if let Some(input) = input { request.stdin(input) } else { request };
+            Ok(node.eval(request).await?)
         };
         let result = if is_live {
             live::run(&node, request.clone()).await
         } else {
             eval_with_lazy_stdin(evaluate).await
         };
-        node.close();
+        node.close().await;
         #[cfg(feature = "gpu")]
         let result = result.map_err(|failure| gpu::locate(Path::new(&args.command[0]), failure));
         result
@@ -191,7 +193,7 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
 pub(crate) async fn on_device(
     request: Request,
     on_best_device: bool,
-    node: &CommandNode,
+    node: &Host,
 ) -> Result<Request, Failure> {
     #[cfg(feature = "gpu")]
     if on_best_device {

@@ -15,10 +15,10 @@ use super::answer::PrintArgs;
 use super::files::{self, read};
 use super::limits::{Limits, warn_of_fuel};
 use super::run::eval_with_lazy_stdin;
-use crate::cli::command_node::{CommandNode, NodeArgs};
+use crate::cli::node_args::NodeArgs;
 use crate::cli::{DataDir, Failure, Format, exit, note, print_text, runtime};
 use crate::error::EvalError;
-use crate::node::control::{Call, Response};
+use crate::node::control::calls::{self, Typed};
 use crate::node::status::SlotStatus;
 use crate::request::Name;
 use crate::slot::{Reconciled, Registration, SlotKind, SlotLimits};
@@ -127,20 +127,13 @@ fn set(args: SetArgs) -> Result<u8, Failure> {
     let probe = args.probe.as_deref().map(read).transpose()?.map(Into::into);
     let code = read(&args.program)?.into();
     let registration = Registration { name: args.name, kind: args.kind, code, limits, probe };
-    match call_node(&args.node, Call::SetSlot(Box::new(registration)))? {
-        Response::Slot(slot) => {
-            note!("{} is version {} of {} ({})", slot.digest, slot.number, slot.name, slot.kind);
-            Ok(exit::OK)
-        }
-        other => Err(Failure::unexpected(&other)),
-    }
+    let slot = call_node(&args.node, calls::set_slot(registration))?;
+    note!("{} is version {} of {} ({})", slot.digest, slot.number, slot.name, slot.kind);
+    Ok(exit::OK)
 }
 
 fn list(args: &ListArgs) -> Result<u8, Failure> {
-    let slots = match call_node(&args.node, Call::Slots)? {
-        Response::Slots(slots) => slots,
-        other => return Err(Failure::unexpected(&other)),
-    };
+    let slots = call_node(&args.node, calls::slots())?;
     let text = match args.format {
         Format::Text => slots.iter().fold(String::new(), |mut text, slot| {
             // Writing to a string cannot fail.
@@ -169,21 +162,14 @@ fn json(slots: &[SlotStatus]) -> Result<String, Failure> {
 }
 
 fn remove(args: &RemoveArgs) -> Result<u8, Failure> {
-    match call_node(&args.node, Call::RemoveSlot(args.name.clone()))? {
-        Response::SlotRemoved(existed) => {
-            let what = if existed { "removed" } else { "there is no slot" };
-            note!("{what} {}", args.name);
-            Ok(exit::OK)
-        }
-        other => Err(Failure::unexpected(&other)),
-    }
+    let existed = call_node(&args.node, calls::remove_slot(args.name.clone()))?;
+    let what = if existed { "removed" } else { "there is no slot" };
+    note!("{what} {}", args.name);
+    Ok(exit::OK)
 }
 
 fn reconcile(args: &ReconcileArgs) -> Result<u8, Failure> {
-    let changes = match call_node(&args.node, Call::ReconcileSlots(list_file::read(&args.file)?))? {
-        Response::Reconciled(changes) => changes,
-        other => return Err(Failure::unexpected(&other)),
-    };
+    let changes = call_node(&args.node, calls::reconcile_slots(list_file::read(&args.file)?))?;
     let Reconciled { added, replaced, unchanged, evicted } = changes;
     let groups =
         [("added", added), ("replaced", replaced), ("unchanged", unchanged), ("removed", evicted)];
@@ -199,31 +185,27 @@ pub(crate) fn call(args: &CallArgs) -> Result<u8, Failure> {
     let slot: Name = slot.parse().map_err(EvalError::from)?;
     let (answer, took) = runtime()?.block_on(async {
         // The empty set: no capabilities (extra permissions) are requested for programs.
-        let node = CommandNode::find(&args.node, &BTreeSet::new()).await?;
+        let node = args.node.open(&BTreeSet::new()).await?;
         // The first attempt has no `input`. Stdin is read only if the program tries to read it.
         let result = eval_with_lazy_stdin(async |input: Option<Bytes>| {
-            let (slot, kind, args) = (slot.clone(), args.kind, program_args.to_vec());
-            match node.call(Call::Invoke { slot, kind, args, input }).await? {
-                Response::Answer(answer) => Ok(*answer),
-                other => Err(Failure::unexpected(&other)),
-            }
+            let call = calls::call_slot(slot.clone(), args.kind, program_args.to_vec(), input);
+            Ok(node.call(call).await?)
         });
         let result = result.await;
-        node.close();
+        node.close().await;
         result
     })?;
     args.printing.show(&answer, took, &files::Mounts::default(), true, &args.node.data)?;
     Ok(exit::of_program(answer.reply.status))
 }
 
-/// Sends one control request to the node, which is started if none runs. A `Call` is any such
-/// request, not only the call of a slot.
-fn call_node(node: &NodeArgs, call: Call) -> Result<Response, Failure> {
+/// Sends one control request to the node, which is started if none runs.
+fn call_node<T>(node: &NodeArgs, call: Typed<T>) -> Result<T, Failure> {
     runtime()?.block_on(async {
         // The empty set: no capabilities (extra permissions) are requested for programs.
-        let node = CommandNode::find(node, &BTreeSet::new()).await?;
+        let node = node.open(&BTreeSet::new()).await?;
         let response = node.call(call).await;
-        node.close();
-        response
+        node.close().await;
+        Ok(response?)
     })
 }

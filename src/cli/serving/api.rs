@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::door;
-use crate::cli::command_node::NodeArgs;
+use crate::cli::node_args::{NodeArgs, running_node};
 use crate::cli::{Failure, Format, background, exit, note, print_text, runtime};
 use crate::client::Host;
 use crate::node::Node;
-use crate::node::control::Client;
 use crate::serve::door::{Purpose, Requests};
 use crate::serve::routes::{self, Address, Routes};
 
@@ -87,20 +86,20 @@ async fn serve_in_memory(format: Format) -> Result<(), Failure> {
 /// Serves the door until the node ends or nobody uses it.
 async fn serve_for_owner(directory: &Path) -> Result<(), Failure> {
     background::detach();
-    let client = Arc::new(Client::connect(directory).await?);
-    let (host, usage) = (Host::from(Arc::clone(&client)), Arc::<Requests>::default());
+    let host = running_node(directory).await?;
+    let usage = Arc::<Requests>::default();
     let had_request = usage.watch();
     let pause = async || tokio::time::sleep(POLL_INTERVAL).await;
     let unused = async {
         let mut idle = Duration::ZERO;
-        while idle < background::IDLE_TIMEOUT && client.status().await.is_ok() {
+        while idle < background::IDLE_TIMEOUT && host.status().await.is_ok() {
             let is_used = had_request() || door::is_kept_open(directory);
             idle = if is_used { Duration::ZERO } else { idle + POLL_INTERVAL };
             pause().await;
         }
     };
     tokio::select! {
-        () = routes::serve_while_open(host, directory, None, &usage, pause) => {}
+        () = routes::serve_while_open(host.clone(), directory, None, &usage, pause) => {}
         () = unused => {}
     }
     Ok(())

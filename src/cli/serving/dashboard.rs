@@ -7,11 +7,10 @@ use std::process::{Command, Stdio};
 use serde_json::json;
 
 use super::door;
-use crate::cli::command_node::NodeArgs;
+use crate::cli::node_args::{NodeArgs, running_node};
 use crate::cli::{Failure, Format, exit, note, print_text, runtime};
-use crate::client::Connection;
 use crate::node::activity::ActivityCall;
-use crate::node::control::Client;
+use crate::node::control::calls;
 use crate::private_files;
 use crate::serve::dashboard;
 use crate::serve::door::Purpose;
@@ -78,8 +77,10 @@ fn open_in_browser(directory: &Path, url: &str) -> io::Result<()> {
 pub(crate) fn metrics(args: &MetricsArgs) -> Result<u8, Failure> {
     let text = runtime()?.block_on(async {
         if !args.scrape_config {
-            let node = Connection::from(Client::connect(&args.node.data.resolve()?).await?);
-            return Ok::<String, Failure>(node.activity(&ActivityCall::Metrics).await?);
+            let node = running_node(&args.node.data.resolve()?).await?;
+            return Ok::<String, Failure>(
+                node.call(calls::activity(&ActivityCall::Metrics)).await?,
+            );
         }
         let address = door::open(&args.node).await?;
         Ok(format!(

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
-use crate::cli::command_node::NodeArgs;
+use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, background, exit};
 use crate::node::control::{Client, ClientError};
 use crate::node::random;

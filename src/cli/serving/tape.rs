@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::door;
-use crate::cli::command_node::NodeArgs;
+use crate::cli::node_args::NodeArgs;
 use crate::cli::runtime::stop_signal;
 use crate::cli::{Failure, Format, background, exit, print_text, runtime};
 use crate::client::Host;

@@ -3,13 +3,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
-
-use crate::client::Connection;
 use crate::client::Host;
+use crate::client::connection::Connection;
 use crate::client::silence::sleep;
 use crate::error::EvalError;
 use crate::node::activity::{ActivityCall, Lookup};
+use crate::node::control::calls;
 use crate::node::spawn;
 
 /// The calls that the node of another process has not been told about.
@@ -23,16 +22,7 @@ impl Host {
     /// As [`Node::metrics`](crate::node::Node::metrics).
     pub async fn metrics(&self) -> Result<String, EvalError> {
         self.send_counts().await;
-        self.activity(ActivityCall::Metrics).await
-    }
-
-    /// Makes a call whose response has the type `T`.
-    pub(crate) async fn activity<T: DeserializeOwned>(
-        &self,
-        call: ActivityCall,
-    ) -> Result<T, EvalError> {
-        let call = &call;
-        self.with_failover(|node| async move { Ok(node.activity(call).await?) }).await
+        Ok(self.call(calls::activity(&ActivityCall::Metrics)).await?)
     }
 
     /// Counts a call without waiting. Another process is told in batches.
@@ -71,7 +61,10 @@ impl Host {
     #[cfg(all(unix, feature = "cli"))]
     pub(crate) async fn tell(&self, call: ActivityCall) {
         let connection = self.connection();
-        drop(tokio::time::timeout(PATIENCE, connection.activity::<()>(&call)).await);
+        drop(
+            tokio::time::timeout(PATIENCE, connection.call(calls::activity::<()>(&call).call))
+                .await,
+        );
     }
 }
 
@@ -87,7 +80,7 @@ async fn send(connection: &Connection, queue: &Mutex<Uncounted>, is_task: bool) 
     if lookups.is_empty() {
         return false;
     }
-    drop(connection.activity::<()>(&ActivityCall::Count(lookups)).await);
+    drop(connection.call(calls::activity::<()>(&ActivityCall::Count(lookups)).call).await);
     true
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::client::Connection;
 use crate::client::Host;
 use crate::client::{Policy, Redaction};
 use crate::error::EvalError;
@@ -16,13 +15,13 @@ use crate::evaluator::gpu::Devices;
 use crate::id::{ContentId, Digest};
 #[cfg(feature = "net")]
 use crate::membership::Role;
-#[cfg(feature = "net")]
-use crate::node::Invitation;
-use crate::node::control::{Call, CallError, ClientError, Response};
+use crate::node::control::{CallError, ClientError, calls};
 #[cfg(feature = "net")]
 use crate::node::status::{AbsentNode, Expelled};
 use crate::node::status::{Holders, SlotStatus, Status};
-use crate::node::{FleetError, Forget, Node, block_on};
+#[cfg(feature = "net")]
+use crate::node::{FleetError, Invitation};
+use crate::node::{Forget, Node, block_on};
 use crate::record::Record;
 use crate::reply::{BlobRef, Reply};
 use crate::request::{Accept, Name, Request};
@@ -88,23 +87,17 @@ impl Host {
 
     /// A recorded answer of this node or a peer; see [`Node::get`].
     pub async fn get(&self, id: ContentId) -> Result<Answer, EvalError> {
-        self.with_failover(async |node| Ok(node.get(id).await?)).await
+        Ok(self.inner.node.repeat(async |node| node.get(id).await).await?)
     }
 
     /// Who gave an answer, when, and from what; see [`Node::explain`].
     pub async fn explain(&self, id: ContentId) -> Result<Record, EvalError> {
-        match self.call(Call::Explain(id)).await.map_err(eval_error)? {
-            Response::Explained(record) => Ok(*record),
-            other => Err(unexpected(&other)),
-        }
+        Ok(self.call(calls::explain(id)).await?)
     }
 
     /// The other nodes that have an answer; see [`Node::holders`].
     pub async fn holders(&self, id: ContentId) -> Result<Holders, EvalError> {
-        match self.call(Call::Holders(id)).await.map_err(eval_error)? {
-            Response::Holders(holders) => Ok(holders),
-            other => Err(unexpected(&other)),
-        }
+        Ok(self.call(calls::holders(id)).await?)
     }
 
     /// Records a reply that was made elsewhere; see [`Node::record`].
@@ -118,31 +111,22 @@ impl Host {
         request: Request,
         evaluated: Evaluated,
     ) -> Result<ContentId, EvalError> {
-        match self.call(Call::Record(Box::new((request, evaluated)))).await.map_err(eval_error)? {
-            Response::Recorded(id) => Ok(id),
-            other => Err(unexpected(&other)),
-        }
+        Ok(self.call(calls::record(request, evaluated)).await?)
     }
 
     /// Stops the node from serving the answer with this digest; see [`Node::retract`].
     pub async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), EvalError> {
-        self.call(Call::Retract(id, answer)).await.map(drop).map_err(eval_error)
+        Ok(self.call(calls::retract(id, answer)).await?)
     }
 
     /// Retracts answers, so that they are no longer served; see [`Node::forget`].
     pub async fn forget(&self, what: Forget) -> Result<Vec<ContentId>, EvalError> {
-        match self.call(Call::Forget(what)).await.map_err(eval_error)? {
-            Response::Forgotten(ids) => Ok(ids),
-            other => Err(unexpected(&other)),
-        }
+        Ok(self.call(calls::forget(what)).await?)
     }
 
     /// How many answers there are of each kind (such as a tool's name); see [`Node::kinds`].
     pub async fn kinds(&self) -> Result<BTreeMap<Name, u64>, EvalError> {
-        match self.call(Call::Kinds).await.map_err(eval_error)? {
-            Response::Kinds(kinds) => Ok(kinds),
-            other => Err(unexpected(&other)),
-        }
+        Ok(self.call(calls::kinds()).await?)
     }
 
     /// Stores a payload of any length; see [`Node::write_payload`]. Fails with
@@ -151,7 +135,7 @@ impl Host {
         &self,
         payload: impl AsyncRead + Unpin + Send,
     ) -> Result<BlobRef, EvalError> {
-        self.live_connection().await?.write_payload(payload).await
+        self.inner.node.live_connection().await?.write_payload(payload).await
     }
 
     /// Copies a payload that the node holds into `to`. Fails with [`EvalError::Closed`] if the
@@ -161,23 +145,17 @@ impl Host {
         blob: BlobRef,
         to: impl AsyncWrite + Unpin + Send,
     ) -> Result<(), EvalError> {
-        self.live_connection().await?.copy_payload(blob, to).await
+        self.inner.node.live_connection().await?.copy_payload(blob, to).await
     }
 
     /// The status of the node, with its id; see [`Node::status`].
     pub async fn status(&self) -> Result<Status, EvalError> {
-        match self.call(Call::Status).await.map_err(eval_error)? {
-            Response::Status(status) => Ok(*status),
-            other => Err(unexpected(&other)),
-        }
+        Ok(self.call(calls::status()).await?)
     }
 
     /// The GPUs of the node, with the results of their tests.
     pub async fn devices(&self) -> Result<Devices, EvalError> {
-        match self.call(Call::Devices).await.map_err(eval_error)? {
-            Response::Devices(devices) => Ok(*devices),
-            other => Err(unexpected(&other)),
-        }
+        Ok(self.call(calls::devices()).await?)
     }
 }
 
@@ -187,22 +165,16 @@ impl Host {
     pub async fn register_slot(&self, wanted: &Registration) -> Result<SlotStatus, SlotError> {
         let refused =
             |source| SlotError::Refused { slot: wanted.name.clone(), kind: wanted.kind, source };
-        let response = self.call(Call::SetSlot(Box::new(wanted.clone()))).await;
-        match response.map_err(|error| slot_error(error, refused))? {
-            Response::Slot(slot) => Ok(*slot),
-            other => Err(refused(unexpected(&other))),
-        }
+        let response = self.call(calls::set_slot(wanted.clone())).await;
+        response.map_err(|error| slot_error(error, refused))
     }
 
     /// Removes a slot. `false` if there was none.
     pub async fn evict_slot(&self, name: &Name) -> Result<bool, SlotError> {
         let stays =
             |error: EvalError| SlotError::NotKept { slot: name.clone(), why: error.to_string() };
-        let response = self.call(Call::RemoveSlot(name.clone())).await;
-        match response.map_err(|error| slot_error(error, stays))? {
-            Response::SlotRemoved(existed) => Ok(existed),
-            other => Err(stays(unexpected(&other))),
-        }
+        let response = self.call(calls::remove_slot(name.clone())).await;
+        response.map_err(|error| slot_error(error, stays))
     }
 
     /// Registers all of these programs and removes every other slot. If one of them is refused,
@@ -212,19 +184,13 @@ impl Host {
             slot: "all".parse().expect("a name"),
             why: error.to_string(),
         };
-        let response = self.call(Call::ReconcileSlots(wanted.to_vec())).await;
-        match response.map_err(|error| slot_error(error, unchanged))? {
-            Response::Reconciled(changes) => Ok(changes),
-            other => Err(unchanged(unexpected(&other))),
-        }
+        let response = self.call(calls::reconcile_slots(wanted.to_vec())).await;
+        response.map_err(|error| slot_error(error, unchanged))
     }
 
     /// The slots of the node, by name.
     pub async fn slots(&self) -> Result<Vec<SlotStatus>, EvalError> {
-        match self.call(Call::Slots).await.map_err(eval_error)? {
-            Response::Slots(slots) => Ok(slots),
-            other => Err(unexpected(&other)),
-        }
+        Ok(self.call(calls::slots()).await?)
     }
 
     /// Calls the program in a slot. `args` are for slots that hold a WASI command. Fails if `kind`
@@ -238,11 +204,8 @@ impl Host {
     ) -> Result<Answer, SlotError> {
         let called_as = kind.unwrap_or(SlotKind::Command);
         let failed = |source| SlotError::Call { slot: name.clone(), kind: called_as, source };
-        let response = self.call(Call::Invoke { slot: name.clone(), kind, args, input }).await;
-        match response.map_err(|error| slot_error(error, failed))? {
-            Response::Answer(answer) => Ok(*answer),
-            other => Err(failed(unexpected(&other))),
-        }
+        let response = self.call(calls::call_slot(name.clone(), kind, args, input)).await;
+        response.map_err(|error| slot_error(error, failed))
     }
 }
 
@@ -256,83 +219,36 @@ impl Host {
         uses: u32,
         lifetime: Duration,
     ) -> Result<Invitation, FleetError> {
-        match self.call(Call::Invite(role, uses, lifetime)).await.map_err(fleet_error)? {
-            Response::Invitation(line) => line.parse(),
-            other => Err(unexpected(&other).into()),
-        }
+        self.call(calls::invite(role, uses, lifetime)).await.map_err(fleet_error)?.parse()
     }
 
     /// Has the node join a fleet; see [`Node::join`].
     pub async fn join(&self, invitation: &Invitation) -> Result<(), FleetError> {
-        self.call(Call::Join(invitation.to_string())).await.map(drop).map_err(fleet_error)
+        self.call(calls::join(invitation.to_string())).await.map_err(fleet_error)
     }
 
     /// Expels the node whose id starts with `id_prefix`; see [`Node::expel`].
     pub async fn expel(&self, id_prefix: &str) -> Result<Expelled, FleetError> {
-        match self.call(Call::Expel(id_prefix.to_owned())).await.map_err(fleet_error)? {
-            Response::Expelled(expelled) => Ok(expelled),
-            other => Err(unexpected(&other).into()),
-        }
+        self.call(calls::expel(id_prefix.to_owned())).await.map_err(fleet_error)
     }
 
     /// The nodes of the fleet that are not connected; see [`Node::absent`].
     pub async fn absent(&self) -> Result<Vec<AbsentNode>, FleetError> {
-        match self.call(Call::Absent).await.map_err(fleet_error)? {
-            Response::Absent(nodes) => Ok(nodes),
-            other => Err(unexpected(&other).into()),
-        }
+        self.call(calls::absent()).await.map_err(fleet_error)
     }
 }
 
-impl Host {
-    /// Makes a call, and again on the node's successor if the node has stopped.
-    pub(super) async fn call(&self, call: Call) -> Result<Response, CallError> {
-        let attempt = |node: Connection| {
-            let call = call.clone();
-            async move {
-                match node.call(call).await {
-                    Ok(response) => Ok(Ok(response)),
-                    Err(ClientError::Call(
-                        CallError::Eval(error)
-                        | CallError::Fleet(FleetError::Node(error))
-                        | CallError::Slot(SlotError::Call {
-                            source: error @ EvalError::Closed, ..
-                        }),
-                    )) => Err(error),
-                    Err(ClientError::Call(error)) => Ok(Err(error)),
-                    Err(error) => Err(error.into()),
-                }
-            }
-        };
-        self.with_failover(attempt).await?
-    }
-
-    /// A connection that has just worked, for an operation that cannot be repeated.
-    async fn live_connection(&self) -> Result<Connection, EvalError> {
-        self.status().await?;
-        Ok(self.connection())
-    }
-}
-
-pub(super) fn unexpected(response: &Response) -> EvalError {
-    EvalError::Failed(format!("unexpected response from the node: {response:?}"))
-}
-
-pub(super) fn eval_error(error: CallError) -> EvalError {
-    ClientError::Call(error).into()
-}
-
-fn slot_error(error: CallError, wrap: impl FnOnce(EvalError) -> SlotError) -> SlotError {
+fn slot_error(error: ClientError, wrap: impl FnOnce(EvalError) -> SlotError) -> SlotError {
     match error {
-        CallError::Slot(error) => error,
-        other => wrap(eval_error(other)),
+        ClientError::Call(CallError::Slot(error)) => error,
+        other => wrap(other.into()),
     }
 }
 
 #[cfg(feature = "net")]
-fn fleet_error(error: CallError) -> FleetError {
+fn fleet_error(error: ClientError) -> FleetError {
     match error {
-        CallError::Fleet(error) => error,
-        other => eval_error(other).into(),
+        ClientError::Call(CallError::Fleet(error)) => error,
+        other => EvalError::from(other).into(),
     }
 }

@@ -32,6 +32,7 @@ use self::metrics::Counters;
 #[cfg(feature = "cli")]
 pub(crate) use self::overview::{Disk, Machine, Overview, Problem, Summary, TURN_KIND};
 use super::Node;
+use super::control::{ClientError, calls, handle_call};
 use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
 use crate::id::ContentId;
@@ -50,6 +51,12 @@ pub(crate) enum ActivityCall {
     Machines,
     /// Gives the text of [`Node::metrics`].
     Metrics,
+}
+
+impl ActivityCall {
+    pub(crate) fn adds_counts(&self) -> bool {
+        matches!(self, Self::Count(_))
+    }
 }
 
 /// A command that runs in another process. Its texts are redacted.
@@ -219,8 +226,9 @@ impl Node {
     /// The node's counters and gauges in the `OpenMetrics` text format, which Prometheus reads.
     /// `docs/reference/metrics.md` lists them.
     pub async fn metrics(&self) -> Result<String, EvalError> {
-        let json = self.activity_call(r#""Metrics""#).await?;
-        serde_json::from_str(&json).map_err(malformed)
+        let call = calls::activity(&ActivityCall::Metrics);
+        let response = handle_call(self, call.call).await;
+        Ok(response.and_then(call.read).map_err(ClientError::Call)?)
     }
 
     async fn encode_metrics(&self) -> String {
@@ -240,7 +248,7 @@ impl Node {
     }
 }
 
-pub(crate) fn malformed(error: impl std::fmt::Display) -> EvalError {
+fn malformed(error: impl std::fmt::Display) -> EvalError {
     EvalError::Failed(format!("a message about the node's activity is malformed: {error}"))
 }
 

@@ -25,12 +25,12 @@ use tokio::task::JoinSet;
 use self::connection::{Connection, RunningCall};
 pub use self::error::ClientError;
 use self::error::broken;
+use super::calls::{self, Typed};
 use super::endpoint::{self, Stream};
 use super::protocol::{
     self, Call, CallError, DATA_WINDOW, Greeting, OLDEST_VERSION, Response, ToClient, ToNode,
     VERSION,
 };
-use crate::cassette::Selection;
 use crate::error::EvalError;
 use crate::eval::{Answer, AnswerFuture, Eval};
 use crate::evaluator::gpu::Devices;
@@ -47,8 +47,8 @@ use crate::request::{Code, Name, Request, Slot, Source};
 /// A larger payload is first sent by reference; see [`Client::ask`].
 const MAX_INLINE_BYTES: usize = 64 * 1024;
 
-/// A connection to a running node. It may have several calls in flight. Dropping the future of a
-/// call cancels it.
+/// A connection to a running node. It may have thousands of calls in flight, and further ones
+/// queue. Dropping the future of a call cancels it.
 pub struct Client {
     connection: Arc<Connection>,
     /// The version of the protocol that both sides speak.
@@ -132,7 +132,8 @@ impl Client {
             }
             Greeting::Ending => return Err(ClientError::NotRunning(path)),
         };
-        let (connection, task) = Connection::spawn(path, stream);
+        let (connection, task) =
+            Connection::spawn(path, stream, protocol::calls_for_client(version));
         Ok(Self { connection, version, task: Arc::new(task) })
     }
 
@@ -151,33 +152,12 @@ impl Client {
 
     /// The status of the node.
     pub async fn status(&self) -> Result<Status, ClientError> {
-        match self.call(Call::Status).await? {
-            Response::Status(status) => Ok(*status),
-            other => Err(self.unexpected(&other)),
-        }
+        self.call(calls::status()).await
     }
 
-    /// The names of the node's machine and of those of its connected peers. Older versions have
-    /// none.
-    #[cfg(feature = "cli")]
-    pub(crate) async fn names(&self) -> Result<BTreeMap<crate::id::NodeId, String>, ClientError> {
-        match self.call(Call::Names).await {
-            Ok(Response::Names(names)) => Ok(names),
-            Ok(other) => Err(self.unexpected(&other)),
-            Err(ClientError::OtherVersion { .. }) => Ok(BTreeMap::new()),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// How many answers have only one holder. `None` if the node is alone, or too old to tell.
-    #[cfg(feature = "cli")]
-    pub(crate) async fn copies(&self) -> Result<Option<crate::node::Copies>, ClientError> {
-        match self.call(Call::Copies).await {
-            Ok(Response::Copies(copies)) => Ok(copies),
-            Ok(other) => Err(self.unexpected(&other)),
-            Err(ClientError::OtherVersion { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+    /// How many calls it has in flight at most.
+    pub(crate) fn max_calls(&self) -> usize {
+        protocol::calls_for_client(self.version)
     }
 
     /// Answers a request, like [`Eval::eval`] but with a more detailed error.
@@ -187,25 +167,25 @@ impl Client {
     /// too, it is uploaded and stored for later requests before a third attempt.
     pub async fn ask(&self, request: Request) -> Result<Answer, ClientError> {
         let Some(by_ref) = with_large_payloads_by_ref(&request).await? else {
-            return self.answer(Call::Eval(Box::new(request))).await;
+            return self.call(calls::eval(request)).await;
         };
-        let first_attempt = self.answer(Call::Eval(Box::new(by_ref.clone()))).await;
+        let first_attempt = self.call(calls::eval(by_ref.clone())).await;
         if !is_payload_missing(&first_attempt) {
             return first_attempt;
         }
         let Code::Bytes(Payload::Inline(code)) = &request.program.code else {
-            return self.answer(Call::Eval(Box::new(request))).await;
+            return self.call(calls::eval(request)).await;
         };
         let program = by_ref.program;
         let with_inputs = Request { program, ..request.clone() };
-        let with_inputs = || Call::Eval(Box::new(with_inputs.clone()));
-        let answer = self.answer(with_inputs()).await;
+        let with_inputs = || calls::eval(with_inputs.clone());
+        let answer = self.call(with_inputs()).await;
         if is_payload_missing(&answer) {
             // If the program cannot be stored, for example because the disk is full, it is sent
             // with each request.
             return match self.write_payload(&code[..]).await {
-                Ok(_) => self.answer(with_inputs()).await,
-                Err(_) => self.answer(Call::Eval(Box::new(request))).await,
+                Ok(_) => self.call(with_inputs()).await,
+                Err(_) => self.call(calls::eval(request)).await,
             };
         }
         answer
@@ -213,23 +193,17 @@ impl Client {
 
     /// A recorded answer, from the node or its peers.
     pub async fn get(&self, id: ContentId) -> Result<Answer, ClientError> {
-        self.answer(Call::Get(id)).await
+        self.call(calls::get(id)).await
     }
 
     /// The other nodes that have an answer, as far as the node knows.
     pub async fn holders(&self, id: ContentId) -> Result<Holders, ClientError> {
-        match self.call(Call::Holders(id)).await? {
-            Response::Holders(holders) => Ok(holders),
-            other => Err(self.unexpected(&other)),
-        }
+        self.call(calls::holders(id)).await
     }
 
     /// The GPUs of the node.
     pub async fn devices(&self) -> Result<Devices, ClientError> {
-        match self.call(Call::Devices).await? {
-            Response::Devices(devices) => Ok(*devices),
-            other => Err(self.unexpected(&other)),
-        }
+        self.call(calls::devices()).await
     }
 
     /// Records a reply that was made elsewhere; as [`Node::record`](crate::node::Node::record).
@@ -243,10 +217,7 @@ impl Client {
         request: Request,
         evaluated: Evaluated,
     ) -> Result<ContentId, ClientError> {
-        match self.call(Call::Record(Box::new((request, evaluated)))).await? {
-            Response::Recorded(id) => Ok(id),
-            other => Err(self.unexpected(&other)),
-        }
+        self.call(calls::record(request, evaluated)).await
     }
 
     /// As [`Eval::eval`]. If nobody has an answer and nobody is computing it, `run` is called to
@@ -285,7 +256,7 @@ impl Client {
                 }
                 ToClient::End(result) => match result.map_err(ClientError::from)? {
                     Response::Answer(answer) => return Ok(*answer),
-                    other => return Err(self.unexpected(&other).into()),
+                    other => return Err(ClientError::from(calls::unexpected(&other)).into()),
                 },
                 ToClient::Data(_) | ToClient::Ack => {}
             }
@@ -295,46 +266,25 @@ impl Client {
     /// Withdraws the answer with this digest, so that the node never serves it again; as
     /// [`Node::retract`](crate::node::Node::retract).
     pub async fn retract(&self, id: ContentId, answer: Digest) -> Result<(), ClientError> {
-        self.call(Call::Retract(id, answer)).await.map(drop)
+        self.call(calls::retract(id, answer)).await
     }
 
     /// Retracts a set of answers, so that they are no longer served; as
     /// [`Node::forget`](crate::node::Node::forget).
     pub async fn forget(&self, what: Forget) -> Result<Vec<ContentId>, ClientError> {
-        match self.call(Call::Forget(what)).await? {
-            Response::Forgotten(ids) => Ok(ids),
-            other => Err(self.unexpected(&other)),
-        }
+        self.call(calls::forget(what)).await
     }
 
     /// How many answers there are of each kind (such as a tool's name); as
     /// [`Node::kinds`](crate::node::Node::kinds).
     pub async fn kinds(&self) -> Result<BTreeMap<Name, u64>, ClientError> {
-        match self.call(Call::Kinds).await? {
-            Response::Kinds(kinds) => Ok(kinds),
-            other => Err(self.unexpected(&other)),
-        }
-    }
-
-    /// The newest records that match `selection`, at most `max`.
-    pub(crate) async fn select(
-        &self,
-        selection: Selection,
-        max: usize,
-    ) -> Result<Vec<Record>, ClientError> {
-        match self.call(Call::Select(selection, max)).await? {
-            Response::Records(records) => Ok(records),
-            other => Err(self.unexpected(&other)),
-        }
+        self.call(calls::kinds()).await
     }
 
     /// The record of an answer: who produced it, when, and from what; as
     /// [`Node::explain`](crate::node::Node::explain).
     pub async fn explain(&self, id: ContentId) -> Result<Record, ClientError> {
-        match self.call(Call::Explain(id)).await? {
-            Response::Explained(record) => Ok(*record),
-            other => Err(self.unexpected(&other)),
-        }
+        self.call(calls::explain(id)).await
     }
 
     /// Makes an invitation to the node's fleet: a line of text for [`Client::join`], with which up
@@ -345,33 +295,24 @@ impl Client {
         uses: u32,
         lifetime: Duration,
     ) -> Result<String, ClientError> {
-        match self.call(Call::Invite(role, uses, lifetime)).await? {
-            Response::Invitation(line) => Ok(line),
-            other => Err(self.unexpected(&other)),
-        }
+        self.call(calls::invite(role, uses, lifetime)).await
     }
 
     /// Has the node join the fleet of an invitation; as [`Node::join`](crate::node::Node::join).
     pub async fn join(&self, invitation: String) -> Result<(), ClientError> {
-        self.call(Call::Join(invitation)).await.map(drop)
+        self.call(calls::join(invitation)).await
     }
 
     /// The nodes of the fleet that are not connected with this one; as
     /// [`Node::absent`](crate::node::Node::absent).
     pub async fn absent(&self) -> Result<Vec<AbsentNode>, ClientError> {
-        match self.call(Call::Absent).await? {
-            Response::Absent(nodes) => Ok(nodes),
-            other => Err(self.unexpected(&other)),
-        }
+        self.call(calls::absent()).await
     }
 
     /// Expels the node whose id starts with `id_prefix`; as
     /// [`Node::expel`](crate::node::Node::expel).
     pub async fn expel(&self, id_prefix: String) -> Result<Expelled, ClientError> {
-        match self.call(Call::Expel(id_prefix)).await? {
-            Response::Expelled(expelled) => Ok(expelled),
-            other => Err(self.unexpected(&other)),
-        }
+        self.call(calls::expel(id_prefix)).await
     }
 
     /// Reads a payload that the node holds.
@@ -401,7 +342,7 @@ impl Client {
                 match running.next().await? {
                     ToClient::End(result) => match result? {
                         Response::Payload(blob) => return Ok(blob),
-                        other => return Err(self.unexpected(&other)),
+                        other => return Err(calls::unexpected(&other).into()),
                     },
                     _ => unacknowledged -= 1,
                 }
@@ -409,16 +350,13 @@ impl Client {
         }
     }
 
-    async fn answer(&self, call: Call) -> Result<Answer, ClientError> {
-        match self.call(call).await? {
-            Response::Answer(answer) => Ok(*answer),
-            other => Err(self.unexpected(&other)),
-        }
+    pub(crate) async fn call<T>(&self, call: Typed<T>) -> Result<T, ClientError> {
+        Ok((call.read)(self.send(call.call).await?)?)
     }
 
     /// Makes a call with a single response. One that the node is too old for is not sent: it fails
     /// with [`ClientError::OtherVersion`], and the connection stays usable.
-    pub(crate) async fn call(&self, call: Call) -> Result<Response, ClientError> {
+    pub(crate) async fn send(&self, call: Call) -> Result<Response, ClientError> {
         if call.since() > self.version {
             let path = self.connection.data_dir.clone();
             return Err(ClientError::OtherVersion { path, node_is_older: true });
@@ -429,11 +367,6 @@ impl Client {
                 return Ok(result?);
             }
         }
-    }
-
-    fn unexpected(&self, response: &Response) -> ClientError {
-        let message = format!("an answer of another kind: {response:?}");
-        broken(&self.connection.data_dir, io::Error::new(io::ErrorKind::InvalidData, message))
     }
 }
 

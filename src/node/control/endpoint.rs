@@ -85,11 +85,17 @@ impl Listener {
         Ok(Self { kind: Kind::Tcp(TcpListener::from_std(listener)?), file, secret: Some(secret) })
     }
 
-    pub(super) async fn accept(&self) -> io::Result<Box<dyn Stream>> {
+    /// The next client, with its process id if the system tells it.
+    pub(super) async fn accept(&self) -> io::Result<(Box<dyn Stream>, Option<u32>)> {
         match &self.kind {
             #[cfg(unix)]
-            Kind::Unix(listener) => Ok(Box::new(listener.accept().await?.0)),
-            Kind::Tcp(listener) => Ok(Box::new(listener.accept().await?.0)),
+            Kind::Unix(listener) => {
+                let (stream, _) = listener.accept().await?;
+                // A process of another PID namespace may have the id 0.
+                let pid = stream.peer_cred().ok().and_then(|peer| peer.pid()).filter(|it| *it > 0);
+                Ok((Box::new(stream), pid.map(i32::cast_unsigned)))
+            }
+            Kind::Tcp(listener) => Ok((Box::new(listener.accept().await?.0), None)),
         }
     }
 }

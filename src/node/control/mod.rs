@@ -4,9 +4,10 @@
 //! `protocol` defines the wire format. Other processes use a [`Client`], whose methods mirror those
 //! of [`Node`].
 //!
-//! [`Client`] sends a `Call`; `server` receives it and passes it to `handle_call`. A `Connection`
-//! with a node of the same process calls `handle_call` directly.
+//! `calls` makes a `Call`, and [`Client`] sends it; `server` receives it and passes it to
+//! `handle_call`. A caller in the node's own process uses `handle_call` directly.
 
+pub(crate) mod calls;
 mod client;
 mod endpoint;
 mod protocol;
@@ -44,10 +45,10 @@ pub(super) struct Clients {
 }
 
 /// What a background node watches to decide when to exit.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct ClientState {
-    /// How many clients are connected.
-    pub(super) connected: usize,
+    /// The process id of each connection, where the system tells it.
+    pub(super) connected: Vec<Option<u32>>,
     /// Whether one of them asks the node to end.
     pub(super) stop_requested: bool,
 }
@@ -57,16 +58,20 @@ impl Clients {
         Self { state: watch::Sender::default(), in_background }
     }
 
-    /// Counts a client until the result is dropped.
-    fn track_connection(&self) -> impl Drop {
-        struct ConnectionGuard<'a>(&'a watch::Sender<ClientState>);
+    /// Lists a client until the result is dropped.
+    fn track_connection(&self, pid: Option<u32>) -> impl Drop {
+        struct ConnectionGuard<'a>(&'a watch::Sender<ClientState>, Option<u32>);
         impl Drop for ConnectionGuard<'_> {
             fn drop(&mut self) {
-                self.0.send_modify(|state| state.connected -= 1);
+                self.0.send_modify(|state| {
+                    if let Some(index) = state.connected.iter().position(|pid| *pid == self.1) {
+                        state.connected.remove(index);
+                    }
+                });
             }
         }
-        self.state.send_modify(|state| state.connected += 1);
-        ConnectionGuard(&self.state)
+        self.state.send_modify(|state| state.connected.push(pid));
+        ConnectionGuard(&self.state, pid)
     }
 }
 
@@ -140,6 +145,7 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         Call::Copies => Response::Copies(node.copies().await?),
         Call::Kinds => Response::Kinds(node.kinds().await?),
         Call::Commit => Response::Commit(COMMIT.get().cloned()),
+        Call::Clients => Response::Clients(node.inner.clients.state.borrow().connected.clone()),
         Call::Names => Response::Names(node.inspect(|driver| driver.fabric.names()).await?),
         Call::Stream(call) => Response::Stream(node.stream_call(call).await?),
         Call::Activity(call) => Response::Activity(node.activity_call(&call).await?),

@@ -46,11 +46,11 @@ use crate::request::{Name, Request};
 use crate::slot::{Reconciled, Registration, SlotError, SlotKind};
 
 /// The newest version of the protocol; see [`Call::since`].
-pub(super) const VERSION: u8 = 13;
+pub(super) const VERSION: u8 = 14;
 /// The oldest version that nodes and clients speak. It is released, and never raised.
 pub(super) const OLDEST_VERSION: u8 = 11;
-/// The maximum number of calls in flight on one connection.
-pub(super) const MAX_CALLS: usize = 64;
+/// The maximum number of calls in flight on one connection; see [`calls_for_client`].
+pub(super) const MAX_CALLS: usize = 4096;
 /// How many `Data` messages of one call may be sent and not yet confirmed with `Ack`.
 pub(super) const DATA_WINDOW: usize = 4;
 /// The largest frame: all payloads of one request or reply, and room for the rest.
@@ -117,6 +117,8 @@ pub(crate) enum Call {
     Fleet(FleetCall),
     /// An `ActivityCall`, as JSON.
     Activity(String),
+    /// The process id of each connected client, where the system tells it. The oldest is first.
+    Clients,
 }
 
 impl Call {
@@ -131,6 +133,7 @@ impl Call {
             | Self::RetractedHereOnly(_)
             | Self::Fleet(_)
             | Self::Activity(_) => 13,
+            Self::Clients => 14,
             _ => OLDEST_VERSION,
         }
     }
@@ -163,6 +166,7 @@ pub(crate) enum Response {
     Copies(Option<Copies>),
     Fleet(FleetResponse),
     Activity(String),
+    Clients(Vec<Option<u32>>),
 }
 
 /// Why a node did not do what a client asked.
@@ -182,7 +186,7 @@ pub enum CallError {
     #[error("not in this build: the node runs an evalmesh without the feature `{0}`")]
     NotInThisBuild(String),
     /// The connection has as many calls in flight as it may have.
-    #[error("busy: {MAX_CALLS} calls are in flight on this connection")]
+    #[error("busy: too many calls are in flight on this connection")]
     TooManyCalls,
 }
 
@@ -215,6 +219,14 @@ pub(super) enum ToClient {
     Evaluate,
     /// The end of the call.
     End(Result<Response, CallError>),
+}
+
+/// How many calls a client has in flight with a node of this version. Further ones queue.
+pub(super) fn calls_for_client(version: u8) -> usize {
+    /// A node still counts a call for a moment after it has sent its end, on each of its threads.
+    const ENDING: usize = 4;
+    const MAX_CALLS_BEFORE_14: usize = 64;
+    (if version < 14 { MAX_CALLS_BEFORE_14 } else { MAX_CALLS }) - ENDING
 }
 
 /// The codec that delimits frames, in both directions.

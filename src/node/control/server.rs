@@ -90,10 +90,10 @@ async fn listen(node: Node, listener: Listener, mut stopped: oneshot::Receiver<(
             _ = &mut stopped => break,
             Some(_) = clients.join_next(), if !clients.is_empty() => {}
             accepted = listener.accept(), if clients.len() < MAX_CLIENTS => match accepted {
-                Ok(stream) => {
+                Ok((stream, pid)) => {
                     let (node, secret) = (node.clone(), listener.secret);
                     clients.spawn(async move {
-                        if let Err(error) = serve_client(&node, stream, secret).await {
+                        if let Err(error) = serve_client(&node, stream, pid, secret).await {
                             debug!(%error, "the connection of a client ended");
                         }
                     });
@@ -110,7 +110,7 @@ async fn listen(node: Node, listener: Listener, mut stopped: oneshot::Receiver<(
 /// Serves a client in a simulated fleet.
 #[cfg(feature = "sim")]
 pub(in crate::node) async fn serve_in_memory(node: Node, stream: tokio::io::DuplexStream) {
-    drop(serve_client(&node, Box::new(stream), None).await);
+    drop(serve_client(&node, Box::new(stream), None, None).await);
 }
 
 /// Serves one connection. The client must present `secret`, which is `None` if file permissions
@@ -118,6 +118,7 @@ pub(in crate::node) async fn serve_in_memory(node: Node, stream: tokio::io::Dupl
 async fn serve_client(
     node: &Node,
     mut stream: Box<dyn Stream>,
+    pid: Option<u32>,
     secret: Option<[u8; 32]>,
 ) -> io::Result<()> {
     let clients = &node.inner.clients;
@@ -127,7 +128,7 @@ async fn serve_client(
         clients.state.send_modify(|state| state.stop_requested = true);
         return Ok(());
     }
-    let _connected = clients.track_connection();
+    let _connected = clients.track_connection(pid);
     let (read, write) = tokio::io::split(stream);
     let (outgoing, queue) = mpsc::channel(OUTGOING_CAPACITY);
     tokio::select! {
@@ -142,7 +143,8 @@ struct Calls {
     node: Node,
     /// Encoded frames on their way to the client.
     outgoing: mpsc::Sender<Bytes>,
-    tasks: JoinSet<()>,
+    /// Each ends with the number of its call.
+    tasks: JoinSet<u32>,
     /// By call number, which the client chooses.
     running: BTreeMap<u32, RunningCall>,
 }
@@ -199,9 +201,7 @@ impl Calls {
 
     /// Starts the task of a call, or refuses the call.
     async fn begin(&mut self, number: u32, opening: ToNode) -> io::Result<()> {
-        // Forgets calls that have ended.
-        while self.tasks.try_join_next().is_some() {}
-        self.running.retain(|_, call| !call.task.is_finished());
+        self.forget_ended();
         let send_window = Arc::new(Semaphore::new(DATA_WINDOW));
         let responder = Responder {
             number,
@@ -224,10 +224,26 @@ impl Calls {
                 _ => write_payload(&node, data, &responder).await,
             };
             responder.send(&ToClient::End(result)).await;
+            number
         });
         match self.running.insert(number, RunningCall { task, send_window, input }) {
             None => Ok(()),
             Some(_) => Err(io::Error::other(format!("call {number} is in flight already"))),
+        }
+    }
+
+    fn forget_ended(&mut self) {
+        while let Some(ended) = self.tasks.try_join_next() {
+            match ended {
+                // After a cancellation, another call may have this number.
+                Ok(number) if self.running.get(&number).is_some_and(|it| it.task.is_finished()) => {
+                    self.running.remove(&number);
+                }
+                Err(error) if error.is_panic() => {
+                    self.running.retain(|_, call| !call.task.is_finished());
+                }
+                _ => {}
+            }
         }
     }
 }
@@ -274,7 +290,7 @@ async fn eval_by(
         outcome = data.recv() => outcome,
     };
     let decode = |bytes: Bytes| postcard::from_bytes(&bytes).ok();
-    done(outcome.and_then(decode).unwrap_or(Err(EvalError::Cancelled)));
+    done(outcome.and_then(decode).unwrap_or(Err(EvalError::CLAIM_ABANDONED)));
     Ok(Response::Answer(Box::new(answering.await?)))
 }
 

@@ -187,14 +187,14 @@ async fn a_node_serves_version_11_beside_newer_calls() {
     let new = running.client().await;
     let answer = old.ask(request("bytes", 5)).await.expect("an answer");
     assert_eq!(new.get(answer.id).await.expect("held").reply, answer.reply);
-    assert_eq!(new.call(Call::Commit).await.expect("a response"), Response::Commit(None));
+    assert_eq!(new.call(calls::commit()).await.expect("a response"), None);
 }
 
 /// Stands before a node, and like a node of version 11 refuses the greeting of any other version.
 async fn accept_only_version_11(listener: endpoint::Listener, node: &std::path::Path) {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     loop {
-        let mut client = listener.accept().await.expect("a client");
+        let (mut client, _) = listener.accept().await.expect("a client");
         let mut greeting = [0; 41];
         client.read_exact(&mut greeting).await.expect("a greeting");
         if greeting[8] != 11 {
@@ -214,7 +214,7 @@ async fn a_client_uses_a_node_of_version_11_as_far_as_it_can() {
     let listener = endpoint::Listener::bind(folder.path()).expect("a socket");
     let calls = async {
         let client = Client::connect(folder.path()).await.expect("a node");
-        let error = client.call(Call::Commit).await.unwrap_err();
+        let error = client.call(calls::commit()).await.unwrap_err();
         assert!(matches!(error, ClientError::OtherVersion { node_is_older: true, .. }), "{error}");
         client.ask(request("bytes", 5)).await.expect("the connection still works");
     };

@@ -200,7 +200,7 @@ impl Streams {
             running.resolved.request.program.engine == Engine::Tool
                 && *running.writer.get_or_init(|| writer) == writer
         };
-        let running = self.find(id, None).filter(is_of_writer).ok_or(EvalError::Cancelled)?;
+        let running = self.find(id, None).filter(is_of_writer).ok_or(EvalError::CLAIM_UNKNOWN)?;
         let is_memoised = running.resolved.request.class.is_memoised();
         if !running.is_shared.swap(is_shared && is_memoised, Ordering::Relaxed) && is_shared {
             self.wake_readers();

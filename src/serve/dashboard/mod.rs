@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::node::activity::{ActivityCall, Overview};
+use crate::node::control::calls;
 use crate::serve::door::{Body, Purpose, http};
 
 /// The path of the page.
@@ -85,7 +86,8 @@ impl Dashboard {
     async fn get(&self, path: &str, token: &str) -> Result<Response<Body>, EvalError> {
         if path == "/health" {
             // It needs no token, so it gives no details.
-            let overview: Overview = self.host.activity(ActivityCall::Overview).await?;
+            let overview: Overview =
+                self.host.call(calls::activity(&ActivityCall::Overview)).await?;
             let is_healthy = overview.summary.is_healthy();
             let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
             return Ok(text(status, if is_healthy { "ok" } else { "failing" }));
@@ -102,8 +104,12 @@ impl Dashboard {
             None => {
                 return Ok(http::whole(StatusCode::OK, OPEN_METRICS, self.host.metrics().await?));
             }
-            Some("data/overview") => self.host.activity(ActivityCall::Overview).await?,
-            Some("data/machines") => self.host.activity(ActivityCall::Machines).await?,
+            Some("data/overview") => {
+                self.host.call(calls::activity(&ActivityCall::Overview)).await?
+            }
+            Some("data/machines") => {
+                self.host.call(calls::activity(&ActivityCall::Machines)).await?
+            }
             Some("data/flaky") => json!(records::flaky(&self.host).await?),
             Some(other) => match other.strip_prefix("data/answers/").map(str::parse) {
                 Some(Ok(id)) => records::answer(&self.host, id).await?,

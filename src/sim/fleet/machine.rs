@@ -235,7 +235,7 @@ async fn open_as_client(backlog: Arc<Mutex<Vec<DuplexStream>>>) -> Host {
         }
     };
     let connection = connect().await;
-    let reconnect = Box::new(move || connect().map(Some).boxed());
+    let reconnect = Box::new(move || connect().map(Ok).boxed());
     Host::new(Handle::current(), None, Some(reconnect), connection)
 }
 

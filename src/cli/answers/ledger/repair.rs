@@ -9,12 +9,12 @@ use std::time::Duration;
 use super::{LedgerDir, byte_progress, is_damage, no_ledger, open_failure};
 use crate::cassette::{CassetteOptions, CassetteWriter, Dropped};
 use crate::cli::answers::hold::hold;
-use crate::cli::command_node::{CommandNode, NodeArgs};
+use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, background, exit, note, print_text, runtime};
 use crate::id::{ContentId, EpochId};
 use crate::identity::{Ed25519, MemoVerifier, Signer};
 use crate::ledger::{FileStorage, Finding, Inspector, LedgerError, OpenError, OpenParams, Visit};
-use crate::node::control::{Call, ClientError, Response};
+use crate::node::control::ClientError;
 use crate::node::{random, unix_micros};
 
 /// For how many rounds a node that has just started looks for its peers and their answers.
@@ -115,9 +115,9 @@ async fn fetch(
     args: &NodeArgs,
     mut missing: BTreeSet<ContentId>,
 ) -> Result<BTreeSet<ContentId>, Failure> {
-    let node = CommandNode::find(args, &BTreeSet::new()).await?;
+    let node = args.open(&BTreeSet::new()).await?;
     for round in 0..FETCH_ROUNDS {
-        let Response::Status(status) = node.call(Call::Status).await? else { break };
+        let status = node.status().await?;
         for id in missing.clone() {
             if hold(&node, id).await? {
                 missing.remove(&id);
@@ -133,6 +133,6 @@ async fn fetch(
         }
         tokio::time::sleep(ROUND).await;
     }
-    node.close();
+    node.close().await;
     Ok(missing)
 }

@@ -115,15 +115,15 @@ pub(super) fn check_disk(findings: &mut Findings, directory: &Path, summary: Opt
 pub(super) async fn check_gpus(
     findings: &mut Findings,
     config: &Config,
-    client: Option<&crate::node::control::Client>,
+    node: Option<&crate::client::Host>,
 ) {
     use crate::evaluator::gpu::{GpuConfig, GpuEvaluator, Verdict};
 
     if super::fleet::setting(config, "gpu").and_then(toml::Value::as_bool) == Some(false) {
         return findings.ok("gpu", "turned off in the settings");
     }
-    let devices = match client {
-        Some(client) => client.devices().await.unwrap_or_default(),
+    let devices = match node {
+        Some(node) => node.devices().await.unwrap_or_default(),
         None => GpuEvaluator::new(GpuConfig { spare: false, ..GpuConfig::default() }).devices(),
     };
     findings.ok("gpu", devices.summary());

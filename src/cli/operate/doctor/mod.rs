@@ -7,19 +7,19 @@ mod machine;
 
 use std::fmt::Write;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::json;
 
 use crate::cli::background::LOG_FILE;
-use crate::cli::overview;
-use crate::cli::overview::{ask, one_line};
+use crate::cli::node_args::running_node;
+use crate::cli::overview::{self, one_line};
 use crate::cli::{DataDir, Failure, Format, exit, print_text, runtime};
+use crate::client::Host;
 use crate::node::activity::{ActivityCall, Machine, Problem};
 use crate::node::config::Config;
-use crate::node::control::{Client, ClientError};
+use crate::node::control::{ClientError, calls};
 use crate::node::status::Status;
 
 /// How long the node may take to respond.
@@ -50,7 +50,7 @@ struct Findings(Vec<Finding>);
 /// What the running node says.
 struct Running {
     #[cfg_attr(not(feature = "gpu"), expect(dead_code, reason = "it is asked for its GPUs"))]
-    client: Arc<Client>,
+    node: Host,
     status: Status,
     /// This node first. Empty if the node is an older version.
     machines: Vec<Machine>,
@@ -91,7 +91,7 @@ async fn examine(directory: &Path) -> Findings {
     if let Ok(config) = &config {
         fleet::check(&mut findings, directory, config, running.as_ref());
         #[cfg(feature = "gpu")]
-        machine::check_gpus(&mut findings, config, running.as_ref().map(|it| &*it.client)).await;
+        machine::check_gpus(&mut findings, config, running.as_ref().map(|it| &it.node)).await;
     }
     for problem in summary.iter().flat_map(|summary| &summary.problems) {
         findings.add(problem.clone());
@@ -101,9 +101,10 @@ async fn examine(directory: &Path) -> Findings {
 
 async fn check_node(findings: &mut Findings, directory: &Path) -> Option<Running> {
     let asking = async {
-        let client = Arc::new(Client::connect(directory).await?);
-        let machines = ask(&client, ActivityCall::Machines).await?.unwrap_or_default();
-        Ok::<_, ClientError>(Running { status: client.status().await?, client, machines })
+        let node = running_node(directory).await?;
+        let machines = node.call_if_known(calls::activity(&ActivityCall::Machines)).await?;
+        let status = node.call(calls::status()).await?;
+        Ok::<_, ClientError>(Running { node, status, machines: machines.unwrap_or_default() })
     };
     match tokio::time::timeout(PATIENCE, asking).await {
         Ok(Ok(running)) if running.machines.is_empty() => {

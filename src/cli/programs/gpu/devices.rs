@@ -5,9 +5,10 @@
 
 use std::fmt::Write;
 
+use crate::cli::node_args::running_node;
 use crate::cli::{DataDir, Failure, Format, exit, print_text, runtime};
 use crate::evaluator::gpu::{DeviceReport, Devices, GpuConfig, GpuEvaluator, Verdict};
-use crate::node::control::{Client, ClientError};
+use crate::node::control::{ClientError, calls};
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Args {
@@ -23,7 +24,7 @@ pub(in crate::cli) struct Args {
 pub(in crate::cli) fn run(args: &Args) -> Result<u8, Failure> {
     let directory = args.data.resolve()?;
     let response =
-        runtime()?.block_on(async { Client::connect(&directory).await?.devices().await });
+        runtime()?.block_on(async { running_node(&directory).await?.call(calls::devices()).await });
     let devices = match response {
         Ok(devices) => devices,
         Err(ClientError::NotRunning(_)) => {

@@ -14,7 +14,6 @@ use serde_json::json;
 
 use super::template::{fill, has_placeholder};
 use super::{Job, MapArgs, Runner};
-use crate::cli::command_node::CommandNode;
 use crate::cli::programs::run;
 use crate::cli::{Failure, exit};
 
@@ -42,10 +41,10 @@ impl Commands {
         words.extend((!is_used).then(|| "{}".to_owned()));
         if args.run.node.may_start_daemon() {
             // Once, instead of by all jobs at the same time. Without a node they run uncached.
-            drop(CommandNode::find(&args.run.node, &BTreeSet::new()).await);
+            drop(args.run.node.open(&BTreeSet::new()).await);
         }
         let data_dir = args.run.node.data.resolve()?;
-        let executable = std::env::current_exe();
+        let executable = crate::cli::background::executable();
         let executable =
             executable.map_err(|error| Failure::unreadable(Path::new("evalmesh"), &error))?;
         let mut options: Vec<_> = std::env::args_os().skip(1).collect();

@@ -107,7 +107,7 @@ pub(crate) fn run(args: &MapArgs) -> Result<u8, Failure> {
         } else {
             let programs = program::Programs::new(args, words).await?;
             let result = run_all(args, listed, &programs).await;
-            programs.close();
+            programs.close().await;
             result
         }
     })

@@ -3,34 +3,35 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_json::json;
 
 use super::template::{fill, has_placeholder};
 use super::{Job, MapArgs, Runner};
 use crate::cli::Failure;
-use crate::cli::command_node::CommandNode;
 use crate::cli::programs::answer::{answer_json, data};
 use crate::cli::programs::files;
 use crate::cli::programs::files::Mounts;
 use crate::cli::programs::run;
+use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::id::NodeId;
 use crate::live::tasks_for;
-use crate::node::control::{Call, Response};
-use crate::node::streams::{StreamCall, StreamResponse, random_name};
-use crate::placement::{Offer, Place, Report, find_node};
+use crate::node::control::{CallError, ClientError, calls};
+use crate::node::streams::random_name;
+use crate::placement::{Place, Report, find_node};
 use crate::reply::{Payload, Status, TrapCode};
 use crate::request::Request;
 
 pub(super) struct Programs<'a> {
     args: &'a MapArgs,
-    /// Connections with the one node, each with the number of its jobs.
-    nodes: Vec<(CommandNode, AtomicUsize)>,
+    node: Host,
+    /// The payloads of `request` that were stored on the node.
+    stored: Vec<Bytes>,
     names: BTreeMap<NodeId, String>,
     capacity: usize,
     place: Place,
@@ -52,42 +53,33 @@ impl<'a> Programs<'a> {
         args.run.refuse_command_options()?;
         let mounts = files::parse_mounts(&args.run.dirs)?;
         let (request, on_best_device) = run::build_request(&args.run, &[], &shared, &mounts)?;
-        let node = CommandNode::find(&args.run.node, &request.capabilities).await?;
+        let node = args.run.node.open(&request.capabilities).await?;
         let mut request = run::on_device(request, on_best_device, &node).await?;
+        let mut stored = Vec::new();
         for payload in request.payloads_mut().filter(|payload| payload.len() > MAX_INLINE_BYTES) {
             // Stored once instead of sent with each job, unless the disk is full.
             if let Some(bytes) = payload.bytes()
-                && let Ok(blob) = node.write_payload(bytes).await
+                && let Ok(blob) = node.write_payload(&bytes[..]).await
             {
+                stored.push(bytes.clone());
                 *payload = Payload::Stored(blob);
             }
         }
-        let workers = workers(&node, true).await?;
-        let Response::Names(names) = node.call(Call::Names).await? else {
-            return Err(StreamResponse::unexpected().into());
-        };
+        let workers = node.call(calls::workers(true)).await?;
+        let names = node.call(calls::names()).await?;
         let place = match args.on.as_deref() {
             None | Some("anywhere") => Place::Anywhere,
-            Some("here") => Place::Node(node.id().await?),
+            Some("here") => Place::Node(node.status().await?.node),
             Some("home") => Place::Home,
             Some(name) => Place::Node(find_node(&names, name).map_err(EvalError::from)?),
         };
         let for_fleet = || tasks_for(workers.iter().map(|(_, offer, _)| offer.jobs));
         let capacity = args.jobs.map_or_else(for_fleet, |jobs| jobs.get().into());
-        let mut nodes = vec![node];
-        while !nodes[0].is_in_process()
-            && nodes.len() * JOBS_PER_CONNECTION < capacity.min(super::MAX_AHEAD)
-        {
-            nodes.push(CommandNode::find(&args.run.node, &request.capabilities).await?);
-        }
-        let nodes = nodes.into_iter().map(|node| (node, AtomicUsize::new(0))).collect();
-        Ok(Self { args, nodes, names, capacity, place, request, mounts, arguments, files })
+        Ok(Self { args, node, stored, names, capacity, place, request, mounts, arguments, files })
     }
 
-    pub(super) fn close(self) {
-        for (node, _) in self.nodes {
-            node.close();
-        }
+    pub(super) async fn close(self) {
+        self.node.close().await;
     }
 
     fn request(&self, input: &str) -> Result<Request, Failure> {
@@ -109,16 +101,6 @@ impl<'a> Programs<'a> {
     }
 }
 
-async fn workers(
-    node: &CommandNode,
-    asks_peers: bool,
-) -> Result<Vec<(NodeId, Offer, u32)>, Failure> {
-    match node.call(Call::Stream(StreamCall::Workers { asks_peers })).await? {
-        Response::Stream(StreamResponse::Workers(workers)) => Ok(workers),
-        other => Err(Failure::unexpected(&other)),
-    }
-}
-
 impl Runner for Programs<'_> {
     type Done = (Answer, Report, Duration);
 
@@ -127,20 +109,22 @@ impl Runner for Programs<'_> {
     }
 
     async fn run(&self, input: &str) -> Result<Self::Done, Failure> {
-        let (session, request, started) =
-            (random_name()?, self.request(input)?.into(), Stopwatch::start());
-        let call = StreamCall::Run { session, place: self.place, request, has_input: false };
-        let least_busy = self.nodes.iter().min_by_key(|(_, jobs)| jobs.load(Ordering::Relaxed));
-        let (node, jobs) = least_busy.expect("there is a connection");
-        jobs.fetch_add(1, Ordering::Relaxed);
-        let response = node.call(Call::Stream(call)).await;
-        jobs.fetch_sub(1, Ordering::Relaxed);
-        match response? {
-            Response::Stream(StreamResponse::Answer(answer, report)) => {
-                Ok((*answer, *report, started.elapsed()))
+        let (request, started) = (self.request(input)?, Stopwatch::start());
+        let place = async |request| {
+            let session = random_name().map_err(CallError::Eval)?;
+            self.node.call(calls::run(session, self.place, request, false)).await
+        };
+        let (answer, report) = match place(request.clone()).await {
+            // A payload that no answer refers to may be evicted, or be gone with its node.
+            Err(ClientError::Call(CallError::Eval(EvalError::InputMissing(_)))) => {
+                for bytes in &self.stored {
+                    self.node.write_payload(&bytes[..]).await?;
+                }
+                place(request).await?
             }
-            other => Err(Failure::unexpected(&other)),
-        }
+            placed => placed?,
+        };
+        Ok((answer, report, started.elapsed()))
     }
 
     fn judge((answer, report, _): &Self::Done) -> (bool, bool) {
@@ -186,7 +170,7 @@ impl Runner for Programs<'_> {
 
     async fn places(&self) -> String {
         let mut text = String::new();
-        for (node, _, jobs) in workers(&self.nodes[0].0, false).await.unwrap_or_default() {
+        for (node, _, jobs) in self.node.call(calls::workers(false)).await.unwrap_or_default() {
             if jobs > 0 {
                 // Writing to a string cannot fail.
                 let _ = write!(text, " {jobs} on {}", self.name(node));
@@ -196,6 +180,4 @@ impl Runner for Programs<'_> {
     }
 }
 
-/// A client may have 64 calls in flight.
-const JOBS_PER_CONNECTION: usize = 60;
 const MAX_INLINE_BYTES: u64 = 16 * 1024;

@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 use self::tools::Tool;
 use crate::build_cache::{Rights, ScopeError, Secret, Server};
-use crate::cli::command_node::NodeArgs;
+use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, background, exit, note, print_text, runtime};
 use crate::node::activity::Problem;
 use crate::node::control::{Client, ClientError};

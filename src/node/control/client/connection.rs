@@ -20,7 +20,7 @@ use tokio_util::codec::FramedRead;
 
 use super::error::{ClientError, broken};
 use crate::node::control::endpoint::Stream;
-use crate::node::control::protocol::{self, CallError, DATA_WINDOW, MAX_CALLS, ToClient, ToNode};
+use crate::node::control::protocol::{self, CallError, DATA_WINDOW, ToClient, ToNode};
 use crate::node::control::write_frames;
 
 /// What all calls of a client share.
@@ -35,19 +35,27 @@ pub(super) struct Connection {
     next_number: AtomicU32,
     /// Limits the calls in flight.
     permits: Arc<Semaphore>,
+    /// Limits those among them that may become claims. A claim lasts while its tool runs, so some
+    /// room must be left for the calls that the tool makes.
+    claim_permits: Arc<Semaphore>,
 }
 
 impl Connection {
     /// Spawns the task that reads and writes `stream`. Dropping the `JoinSet` aborts it.
-    pub(super) fn spawn(data_dir: PathBuf, stream: Box<dyn Stream>) -> (Arc<Self>, JoinSet<()>) {
+    pub(super) fn spawn(
+        data_dir: PathBuf,
+        stream: Box<dyn Stream>,
+        max_calls: usize,
+    ) -> (Arc<Self>, JoinSet<()>) {
         let (read, write) = tokio::io::split(stream);
-        let (outgoing, queue) = mpsc::channel(2 * MAX_CALLS);
+        let (outgoing, queue) = mpsc::channel(2 * max_calls);
         let connection = Arc::new(Connection {
             data_dir,
             outgoing,
             calls: Mutex::default(),
             next_number: AtomicU32::new(0),
-            permits: Arc::new(Semaphore::new(MAX_CALLS)),
+            permits: Arc::new(Semaphore::new(max_calls)),
+            claim_permits: Arc::new(Semaphore::new(max_calls - max_calls / 8)),
         });
         let shared = Arc::clone(&connection);
         let mut task = JoinSet::new();
@@ -70,6 +78,11 @@ impl Connection {
         first_message: &ToNode,
     ) -> Result<RunningCall, ClientError> {
         let connection = Arc::clone(self);
+        let mut claim_permit = None;
+        if matches!(first_message, ToNode::EvalBy(_)) {
+            let permit = Arc::clone(&connection.claim_permits).acquire_owned().await;
+            claim_permit = Some(permit.map_err(|_| connection.closed())?);
+        }
         let permit = Arc::clone(&connection.permits).acquire_owned().await;
         let permit = permit.map_err(|_| connection.closed())?;
         let cancel = connection.outgoing.clone().reserve_owned().await;
@@ -78,7 +91,14 @@ impl Connection {
         // Room for a full window of `Data`, and for the `End` of the call.
         let (sender, messages) = mpsc::channel(DATA_WINDOW + 1);
         connection.calls().insert(number, sender);
-        let running = RunningCall { connection, number, messages, cancel, _permit: permit };
+        let running = RunningCall {
+            connection,
+            number,
+            messages,
+            cancel,
+            _permit: permit,
+            _claim_permit: claim_permit,
+        };
         running.send(first_message).await?;
         Ok(running)
     }
@@ -116,6 +136,7 @@ pub(super) struct RunningCall {
     cancel: Option<mpsc::OwnedPermit<Bytes>>,
     /// Counts it among the calls in flight.
     _permit: OwnedSemaphorePermit,
+    _claim_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl RunningCall {

@@ -22,6 +22,8 @@ const ADDED: &[(&str, u8)] = &[
     ("Response::Fleet", 13),
     ("Call::Activity", 13),
     ("Response::Activity", 13),
+    ("Call::Clients", 14),
+    ("Response::Clients", 14),
 ];
 
 /// The messages of type `T` that a version has, by name.

@@ -1,0 +1,89 @@
+//! Finds or starts the node to which a subcommand sends its requests.
+//!
+//! If a node runs on the data directory, the subcommand connects to its control socket. Otherwise
+//! it starts one in the background, or with `--no-daemon` inside its own process.
+//! Platforms that do not support background nodes behave as with `--no-daemon`.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use tokio::runtime::Handle;
+
+use super::{DataDir, Failure, background};
+use crate::client::{Connection, Host};
+use crate::node::config::Config;
+use crate::node::control::{Client, ClientError};
+use crate::node::{Node, NodeBuilder};
+use crate::request::Name;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct NodeArgs {
+    #[command(flatten)]
+    pub(super) data: DataDir,
+    /// If no node is running, do not start one in the background: use the data directory directly,
+    /// without peers.
+    #[arg(long, env = "EVALMESH_NO_DAEMON", value_parser = clap::builder::FalseyValueParser::new())]
+    no_daemon: bool,
+}
+
+impl NodeArgs {
+    /// Whether a node is started in the background if none runs.
+    pub(super) fn may_start_daemon(&self) -> bool {
+        !self.no_daemon && background::IS_SUPPORTED
+    }
+
+    /// Connects to the node, which is started in the background if that is allowed. If it ends, as
+    /// with `evalmesh stop` or an upgrade, the work goes on with a node that is found in the same
+    /// way.
+    pub(super) async fn connect(&self) -> Result<Host, Failure> {
+        let directory = self.data.resolve()?;
+        let client = connect(&directory, self.may_start_daemon()).await?;
+        Ok(self.with_failover(&directory, client))
+    }
+
+    /// As [`Self::connect`], but with `--no-daemon` a missing node is started in this process. Only
+    /// such a node is granted the `capabilities`: permissions for programs, such as making nested
+    /// requests. The caller must close the result.
+    pub(super) async fn open(&self, capabilities: &BTreeSet<Name>) -> Result<Host, Failure> {
+        if self.may_start_daemon() {
+            return self.connect().await;
+        }
+        let directory = self.data.resolve()?;
+        match Client::connect(&directory).await {
+            Err(ClientError::NotRunning(_)) => {
+                let builder = Node::builder().configured(Config::load(&directory)?);
+                let granted = capabilities.iter().cloned();
+                Ok(granted.fold(builder, NodeBuilder::grant).start()?.into())
+            }
+            client => Ok(self.with_failover(&directory, client?)),
+        }
+    }
+
+    fn with_failover(&self, directory: &Path, client: Client) -> Host {
+        let (directory, may_start) = (directory.to_owned(), self.may_start_daemon());
+        let reconnect = move || {
+            let directory = directory.clone();
+            async move {
+                let client = connect(&directory, may_start).await;
+                client.map(Connection::from).map_err(|failure| failure.to_string())
+            }
+            .boxed()
+        };
+        Host::new(Handle::current(), None, Some(Box::new(reconnect)), client.into())
+    }
+}
+
+/// The node that runs on this directory. None is started, now or later.
+pub(super) async fn running_node(directory: &Path) -> Result<Host, ClientError> {
+    Ok(Arc::new(Client::connect(directory).await?).into())
+}
+
+async fn connect(directory: &Path, may_start: bool) -> Result<Client, Failure> {
+    if may_start {
+        background::connect(directory).await
+    } else {
+        Ok(Client::connect(directory).await?)
+    }
+}
