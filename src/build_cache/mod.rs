@@ -32,8 +32,6 @@ use self::http::HttpHandler;
 use self::store::Store;
 pub use self::tokens::{Rights, ScopeError, Secret};
 use self::usage::Usage;
-#[cfg(feature = "cli")]
-pub(crate) use self::usage::{Counts, read_usage};
 use crate::node::Node;
 use crate::serve::door::Body;
 
@@ -44,8 +42,7 @@ const MAX_CONNECTIONS: usize = 512;
 /// from `secret`. A token names the scopes (namespaces such as `main` or `pr-17`) that its owner
 /// may read or write.
 pub async fn serve(node: Node, listener: TcpListener, secret: Secret) {
-    let server = Server::new(node, secret).await;
-    tokio::join!(server.serve(listener), server.save_usage());
+    Server::new(node, secret).serve(listener).await;
 }
 
 /// The cache of a node, which may be served at several addresses.
@@ -57,8 +54,8 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) async fn new(node: Node, secret: Secret) -> Arc<Self> {
-        let usage = Usage::new(node.clone()).await;
+    pub(crate) fn new(node: Node, secret: Secret) -> Arc<Self> {
+        let usage = Usage::new(node.clone());
         let store = Store::new(node.into());
         Arc::new(Self {
             #[cfg(feature = "remote-api")]
@@ -73,11 +70,6 @@ impl Server {
         let server = Arc::clone(self);
         let handler = move |request| Arc::clone(&server).handle(request);
         crate::serve::door::serve(listener, MAX_CONNECTIONS, Arc::default(), handler).await;
-    }
-
-    /// Keeps the counts of hits and misses on disk up to date, until the future is dropped.
-    pub(crate) async fn save_usage(&self) {
-        Arc::clone(&self.usage).keep_saved().await;
     }
 
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {

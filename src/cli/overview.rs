@@ -1,11 +1,28 @@
 //! A node's activity as text: the head of `evalmesh status`, and `evalmesh saved --fleet`.
 
+use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
 
-use super::printable;
-use crate::node::activity::{Disk, Machine, Overview, Tally};
+use super::node_args::running_node;
+use super::{Failure, printable, runtime};
+use crate::node::activity::{ActivityCall, Disk, Machine, Overview, Savings, Tally};
+use crate::node::control::calls;
+
+/// How long a report waits for the node before it shows what that has last written.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The counts of the running node, or else those in its file. No node is started.
+pub(super) fn savings(data_dir: &Path) -> Result<Savings, Failure> {
+    let asking =
+        async { running_node(data_dir).await?.call(calls::activity(&ActivityCall::Savings)).await };
+    match runtime()?.block_on(async { tokio::time::timeout(PATIENCE, asking).await }) {
+        Ok(Ok(savings)) => Ok(savings),
+        // There is no node, or it is suspended or older. The file is all there is to know.
+        _ => Savings::read(data_dir).map_err(|error| Failure::unreadable(data_dir, &error)),
+    }
+}
 
 /// The rows about health, each a name and a value.
 pub(super) fn health_rows(overview: &Overview) -> Vec<(&'static str, String)> {

@@ -12,8 +12,8 @@ mod counting;
 mod node_methods;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -64,7 +64,7 @@ struct Inner {
     /// Counts the running tools that must finish even if their callers are cancelled, such as a
     /// paid model call. Shutdown waits for them.
     costly_calls: CostlyCalls,
-    uncounted: Arc<Mutex<counting::Uncounted>>,
+    uncounted: Arc<counting::Uncounted>,
 }
 
 impl Node {

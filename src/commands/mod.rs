@@ -24,7 +24,6 @@ mod parts;
 mod progress;
 mod reasons;
 mod record;
-pub(crate) mod saved;
 mod timer;
 mod watcher;
 mod workspace;
@@ -54,7 +53,7 @@ pub(crate) use self::reasons::doubt::Doubt;
 pub(crate) use self::reasons::unrecordable::Unrecordable;
 pub(crate) use self::reasons::unreplayable::Unreplayable;
 use self::record::answer::{Manifest, ReplayError};
-use self::workspace::history::{History, LastRun};
+use self::workspace::history::{History, LastRun, Warmth};
 use crate::client::{Host, Policy};
 use crate::error::EvalError;
 use crate::id::ContentId;
@@ -165,6 +164,7 @@ async fn run_with(
     let is_recorded = !matches!(outcome.provenance, Provenance::Ran(Err(_)));
     let id = cache.answer.filter(|_| is_recorded).map(|(id, _)| id);
     progress::count(host, question, id, outcome.took, counted).await;
+    progress::credit_parts(host, question, outcome.parts.saved).await;
     Ok(outcome)
 }
 
@@ -193,9 +193,6 @@ async fn steps(
                 Provenance::Replayed { bare, .. } => bare.saturating_sub(outcome.took),
                 Provenance::Ran(_) => Duration::ZERO,
             };
-            if let Some(data_dir) = data_dir {
-                let _ = saved::add(data_dir, cache.host.redact(&question.line()), saved);
-            }
             let source = cache.answer.map_or(activity::Source::Disk, |(_, origin)| origin.into());
             return Ok((*outcome, activity::Outcome::Hit { source, saved }));
         }
@@ -207,7 +204,6 @@ async fn steps(
     let execution = observe(question, &history, own_turn, progress.clone(), parts).await?;
     let Execution { status, timed_out, took, output_error, answer, parts, tool_variables } =
         execution;
-    note_saved(cache.host, data_dir, question, &parts);
     let doubt = answer.as_ref().ok().and_then(|answer| answer.doubt.clone());
     let mut why = (Reason::Forced, String::new());
     if let (Ok(answer), Policy::Normal) = (&answer, policy) {
@@ -279,7 +275,9 @@ pub(crate) async fn observe_build(
     let host = parts.as_ref().map(|parts| parts.host.clone());
     let Execution { status, took, output_error, answer, parts, tool_variables, .. } =
         observe(question, &history, None, Progress::default(), parts).await?;
-    host.inspect(|host| note_saved(host, Some(data_dir), question, &parts));
+    if let Some(host) = &host {
+        progress::credit_parts(host, question, parts.saved).await;
+    }
     let kept = answer.map(drop);
     if let Err(reason) = &kept
         && reason.is_due_to_observation()
@@ -300,13 +298,6 @@ pub(crate) async fn observe_build(
         parts,
         tool_variables,
     })
-}
-
-fn note_saved(host: &Host, data_dir: Option<&Path>, question: &Question, parts: &Tally) {
-    if let Some(data_dir) = data_dir.filter(|_| parts.cached > 0) {
-        let line = format!("parts of {}", host.redact(&question.line()));
-        let _ = saved::add(data_dir, line, parts.saved);
-    }
 }
 
 /// Retracts the answers recorded for a command with the current state of its inputs, and those of
@@ -404,10 +395,12 @@ async fn replay(
             }
             Err(error) => return Err(error.into()),
         };
-        // A command that has run in this checkout has left its caches there.
         let key = cache.question.key();
-        let is_warm = history.runs().iter().any(|run| run.key == key);
-        let bare = if is_warm { manifest.cost.warm } else { manifest.cost.as_found };
+        let warmth = history.warmth(key);
+        if matches!(warmth, Warmth::Cold) {
+            history.add_hit(key);
+        }
+        let bare = manifest.cost.here(warmth);
         return Ok(Some(Outcome {
             status: shell_status(status),
             signal: status.signal(),

@@ -1,4 +1,4 @@
-//! Tells the node that a command runs, and how it ended, for `evalmesh status` and the dashboard.
+//! Tells the node that a command runs, how it ended, and what that saved.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,8 @@ use super::now;
 use crate::client::Host;
 use crate::id::{ContentId, Digest};
 use crate::node::activity::{
-    self, ActivityCall, Lookup, OUTPUT_TAIL_BYTES, Outcome, PROGRESS_INTERVAL, Reason, millis,
+    self, ActivityCall, Credit, Lookup, OUTPUT_TAIL_BYTES, Outcome, PROGRESS_INTERVAL, Reason,
+    millis,
 };
 use crate::record::Record;
 
@@ -99,6 +100,14 @@ pub(super) async fn count(
     }
     let (kind, name) = (activity::Kind::Command, host.redact(&question.line()).into());
     host.tell(ActivityCall::Count(vec![Lookup { kind, name, id, took, outcome }])).await;
+}
+
+/// Counts what cached parts have saved of a run.
+pub(super) async fn credit_parts(host: &Host, question: &Question, saved: Option<Duration>) {
+    if let Some(saved) = saved {
+        let name = host.redact(&question.line()).into();
+        host.tell(ActivityCall::Credit(vec![Credit::Parts { name, saved }])).await;
+    }
 }
 
 /// Why a run with these inputs did not use the answer that was recorded before it. Reads no file.

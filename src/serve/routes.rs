@@ -191,8 +191,7 @@ pub(crate) async fn serve_while_open(
                 changed().await;
             }
         };
-        let mut routes = Routes::new(host.clone(), address.secret);
-        routes.proxy.data_dir = Some(directory.to_owned());
+        let routes = Routes::new(host.clone(), address.secret);
         tokio::select! {
             () = routes.serve(listener, Arc::clone(usage)) => {}
             () = replaced => {}

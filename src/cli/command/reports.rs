@@ -6,21 +6,18 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::text::{age_and_node, format_duration};
+use super::text::{age_and_node, format_duration, one_line};
 use crate::cassette::Selection;
 use crate::cli::names::Names;
 use crate::cli::node_args::NodeArgs;
-use crate::cli::{Failure, exit, overview, print_text, printable, runtime};
+use crate::cli::{Failure, exit, overview, print_text, runtime};
 use crate::commands::explain;
-use crate::commands::saved;
 use crate::error::EvalError;
 use crate::memo::FLAKY;
 use crate::node::ArgumentCopies;
-use crate::node::activity::ActivityCall;
+use crate::node::activity::{ActivityCall, Model, ModelTally, SavedCommand, Savings};
 use crate::node::control::calls;
 use crate::record::{Record, RootKind};
-use crate::serve::proxy::usage;
-use crate::serve::proxy::usage::{Tally, Usage};
 
 /// Maximum number of entries that `flaky` lists.
 const MAX_FLAKY: usize = 100;
@@ -54,27 +51,17 @@ pub(in crate::cli) fn saved(args: &SavedArgs) -> Result<u8, Failure> {
         })?;
         return print_text(&overview::saved_by_fleet(machines, args.json)).map(|()| exit::OK);
     }
-    let saved = saved::read(&data_dir).map_err(|error| Failure::unreadable(&data_dir, &error))?;
-    let mut rows: Vec<_> = saved.into_iter().collect();
-    rows.sort_by_key(|(_, saved)| std::cmp::Reverse(saved.time));
-    let total: Duration = rows.iter().map(|(_, saved)| saved.time).sum();
-    let models = usage::read(&data_dir).map_err(|error| Failure::unreadable(&data_dir, &error))?;
+    let Savings { saved_ms, commands, models, .. } = overview::savings(&data_dir)?;
     if args.json {
-        let row = |(command, saved): &(String, saved::Saved)| {
-            let ms = saved.time.as_millis();
-            json!({ "command": command, "hits": saved.answers, "saved_ms": ms })
-        };
-        let commands: Vec<_> = rows.iter().map(row).collect();
-        let object =
-            json!({ "saved_ms": total.as_millis(), "commands": commands, "models": models });
+        let object = json!({ "saved_ms": saved_ms, "commands": commands, "models": models });
         return print_text(&format!("{object}\n")).map(|()| exit::OK);
     }
-    let row = |(command, saved): &(String, saved::Saved)| {
-        let command = printable(command);
-        format!("{:>12}  {:>6} x  {command}\n", format_duration(saved.time), saved.answers)
+    let time = |ms| format_duration(Duration::from_millis(ms));
+    let row = |SavedCommand { command, hits, saved_ms }: &SavedCommand| {
+        format!("{:>12}  {hits:>6} x  {}\n", time(*saved_ms), one_line(command))
     };
-    let rows: String = rows.iter().map(row).collect();
-    let commands = format!("{rows}{:>12}  in all\n", format_duration(total));
+    let rows: String = commands.iter().map(row).collect();
+    let commands = format!("{rows}{:>12}  in all\n", time(saved_ms));
     print_text(&match (models.is_empty(), rows.is_empty()) {
         (true, _) => commands,
         (false, true) => model_table(&models),
@@ -83,11 +70,13 @@ pub(in crate::cli) fn saved(args: &SavedArgs) -> Result<u8, Failure> {
     .map(|()| exit::OK)
 }
 
-fn model_table(models: &[Usage]) -> String {
-    let cells = |Tally { calls, input_tokens, output_tokens }| {
+fn model_table(models: &[Model]) -> String {
+    let cells = |ModelTally { calls, input_tokens, output_tokens }| {
         format!("{calls:>13}  {input_tokens:>11}  {output_tokens:>11}")
     };
-    let row = |it: &Usage| format!("{}  {}  {}\n", cells(it.spent), cells(it.avoided), it.model);
+    let row = |Model { model, usage }: &Model| {
+        format!("{}  {}  {}\n", cells(usage.spent), cells(usage.avoided), one_line(model))
+    };
     let [spent, avoided] = ["calls spent", "calls avoided"]
         .map(|calls| format!("{calls:>13}  {:>11}  {:>11}", "tokens in", "tokens out"));
     format!("{spent}  {avoided}  model\n{}", models.iter().map(row).collect::<String>())

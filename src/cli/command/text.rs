@@ -66,8 +66,7 @@ pub(super) fn parts(tally: &Tally) -> Vec<String> {
         declined.iter().map(|(line, why)| format!("part not replayed: `{}`: {why}", short(line)));
     let uncached =
         uncached.iter().map(|(line, why)| format!("part not cached: `{}`: {why}", short(line)));
-    let saved =
-        if *cached > 0 { format!("; saved {}", format_duration(*saved)) } else { String::new() };
+    let saved = saved.map(|time| format!("; saved {}", format_duration(time))).unwrap_or_default();
     let sum = (ran + cached > 0).then(|| format!("parts: {ran} ran, {cached} cached{saved}"));
     declined.take(MAX_NAMED).chain(uncached.take(MAX_NAMED)).chain(sum).collect()
 }

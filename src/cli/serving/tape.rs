@@ -145,14 +145,14 @@ async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> 
     let options = args.options()?;
     let failed = |error: io::Error| Failure::new(exit::FAILED, error.to_string(), None);
     let session = session(&options)?.counted().map_err(failed)?;
-    let (host, data_dir) = if let Some(tape) = &options.tape {
-        (host_for_tape(tape).await?, None)
+    let host = if let Some(tape) = &options.tape {
+        host_for_tape(tape).await?
     } else {
         let directory = args.node.data.resolve()?;
         if args.node.may_start_daemon() {
             drop(background::connect(&directory).await?);
         }
-        (Node::open(&directory).await?, Some(directory))
+        Node::open(&directory).await?
     };
     let (address, listener) = door::temporary().await?;
     command
@@ -166,7 +166,7 @@ async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> 
         command.envs(missing.map(|name| (name, PLACEHOLDER_KEY)));
     }
     let mut routes = Routes::new(host.clone(), address.secret);
-    (routes.proxy.data_dir, routes.proxy.defaults) = (data_dir, options);
+    routes.proxy.defaults = options;
     let result = tokio::select! {
         // The command starts first, so that it does not inherit the door's limit of open files.
         biased;

@@ -1,21 +1,33 @@
 //! Tells the node about the hits and misses of this process. Failures are ignored.
+//!
+//! Counts go to the present node, without a failover. They are not worth starting a node, and a
+//! repetition could count a call twice.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::client::Host;
+use super::{Host, Inner};
 use crate::client::connection::Connection;
 use crate::client::silence::sleep;
 use crate::error::EvalError;
-use crate::node::activity::{ActivityCall, Lookup};
+use crate::node::activity::{ActivityCall, Credit, Lookup};
 use crate::node::control::calls;
 use crate::node::spawn;
 
-/// The calls that the node of another process has not been told about.
+/// What the node of another process has not been told about.
 #[derive(Default)]
 pub(super) struct Uncounted {
+    queue: Mutex<Queue>,
+    /// Locked while a batch is on its way, so that closing can wait for it.
+    sending: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct Queue {
     lookups: Vec<Lookup>,
-    is_sending: bool,
+    credits: Vec<Credit>,
+    /// Whether a task is going to send them.
+    has_sender: bool,
 }
 
 impl Host {
@@ -27,29 +39,36 @@ impl Host {
 
     /// Counts a call without waiting. Another process is told in batches.
     pub(crate) fn count(&self, lookup: Lookup) {
-        let connection = self.connection();
-        if let Some(node) = connection.local() {
-            return node.count(lookup);
-        }
-        let mut uncounted = lock(&self.inner.uncounted);
-        if uncounted.lookups.len() < MAX_UNCOUNTED {
-            uncounted.lookups.push(lookup);
-        }
-        if !std::mem::replace(&mut uncounted.is_sending, true) {
-            let (queue, runtime) = (Arc::clone(&self.inner.uncounted), self.inner.runtime.clone());
-            drop(spawn(&self.inner.runtime, async move {
-                while send(&connection, &queue, true).await {
-                    sleep(&runtime, BATCH_INTERVAL).await;
-                }
-            }));
+        match self.connection() {
+            Connection::InProcess(node) => node.count(lookup),
+            Connection::OtherProcess(_) => self.enqueue(|queue| queue.lookups.push(lookup)),
         }
     }
 
-    /// Sends what [`Self::count`] has queued.
+    /// As [`Self::count`].
+    #[cfg(feature = "cli")]
+    pub(crate) fn credit(&self, credit: Credit) {
+        match self.connection() {
+            Connection::InProcess(node) => node.credit(credit),
+            Connection::OtherProcess(_) => self.enqueue(|queue| queue.credits.push(credit)),
+        }
+    }
+
+    fn enqueue(&self, push: impl FnOnce(&mut Queue)) {
+        let mut queue = self.inner.uncounted.queue();
+        if queue.lookups.len() + queue.credits.len() < MAX_UNCOUNTED {
+            push(&mut queue);
+        }
+        if !std::mem::replace(&mut queue.has_sender, true) {
+            drop(spawn(&self.inner.runtime, keep_sending(Arc::clone(&self.inner))));
+        }
+    }
+
+    /// Sends what is queued.
     pub(super) async fn send_counts(&self) {
-        let (connection, queue) = (self.connection(), Arc::clone(&self.inner.uncounted));
+        let (connection, uncounted) = (self.connection(), Arc::clone(&self.inner.uncounted));
         let runtime = self.runtime();
-        let sending = spawn(&runtime, async move { send(&connection, &queue, false).await });
+        let sending = spawn(&runtime, async move { uncounted.send(&connection).await });
         tokio::select! {
             biased;
             _ = sending => {}
@@ -57,35 +76,48 @@ impl Host {
         }
     }
 
-    /// Makes a call that has no result. It does not fail over, which a held claim could delay.
+    /// Makes a call that has no result, and waits a moment for it.
     #[cfg(all(unix, feature = "cli"))]
     pub(crate) async fn tell(&self, call: ActivityCall) {
-        let connection = self.connection();
-        drop(
-            tokio::time::timeout(PATIENCE, connection.call(calls::activity::<()>(&call).call))
-                .await,
-        );
+        drop(tokio::time::timeout(PATIENCE, tell(&self.connection(), &call)).await);
     }
 }
 
-/// Returns whether there was anything to send. If not, the task that sends batches must end.
-async fn send(connection: &Connection, queue: &Mutex<Uncounted>, is_task: bool) -> bool {
-    let lookups = {
-        let mut uncounted = lock(queue);
-        if is_task {
-            uncounted.is_sending = !uncounted.lookups.is_empty();
+/// Sends batches until there is nothing left.
+async fn keep_sending(host: Arc<Inner>) {
+    loop {
+        host.uncounted.send(&host.node.connection()).await;
+        sleep(&host.runtime, BATCH_INTERVAL).await;
+        let mut queue = host.uncounted.queue();
+        if queue.lookups.is_empty() && queue.credits.is_empty() {
+            queue.has_sender = false;
+            return;
         }
-        std::mem::take(&mut uncounted.lookups)
-    };
-    if lookups.is_empty() {
-        return false;
     }
-    drop(connection.call(calls::activity::<()>(&ActivityCall::Count(lookups)).call).await);
-    true
 }
 
-fn lock(queue: &Mutex<Uncounted>) -> MutexGuard<'_, Uncounted> {
-    queue.lock().unwrap_or_else(PoisonError::into_inner)
+impl Uncounted {
+    async fn send(&self, connection: &Connection) {
+        let _alone = self.sending.lock().await;
+        let lookups = std::mem::take(&mut self.queue().lookups);
+        if !lookups.is_empty() {
+            tell(connection, &ActivityCall::Count(lookups)).await;
+        }
+        let credits = std::mem::take(&mut self.queue().credits);
+        if !credits.is_empty() {
+            tell(connection, &ActivityCall::Credit(credits)).await;
+        }
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn tell(connection: &Connection, call: &ActivityCall) {
+    if let Err(error) = connection.call(calls::activity::<()>(call).call).await {
+        tracing::debug!(%error, "the node has not taken the counts");
+    }
 }
 
 /// A process that exits without [`Host::close`] may lose the counts of this long.

@@ -14,6 +14,7 @@ mod choice;
 mod events;
 mod message;
 mod running;
+mod shares;
 mod stand_in;
 mod store;
 
@@ -25,6 +26,7 @@ use std::time::Duration;
 pub(crate) use self::message::Terms;
 use self::message::{Begin, End, Order};
 use self::running::Running;
+use self::shares::Shares;
 pub(crate) use self::stand_in::stand_in;
 pub(crate) use self::store::PartCache;
 use self::store::Store;
@@ -53,8 +55,8 @@ const FORKS_OF_STAND_IN: i32 = 2;
 pub(crate) struct Tally {
     pub(crate) ran: usize,
     pub(crate) cached: usize,
-    /// The time that the cached ones would have taken.
-    pub(crate) saved: Duration,
+    /// The time that the cached ones would have taken. `None` if there are none.
+    pub(crate) saved: Option<Duration>,
     /// The command lines of those that ran and were not recorded, with the reasons.
     pub(crate) uncached: Vec<(String, Unrecordable)>,
     /// The same for those that ran although they had an answer.
@@ -80,6 +82,7 @@ pub(super) struct Parts<'a, 'w> {
     expected: BTreeMap<usize, String>,
     /// By the number of the stand-in.
     running: BTreeMap<usize, Running>,
+    shares: Shares,
     /// The checks that have begun. One that is repeated within a command is meant to run again.
     checks: HashSet<(Digest, Digest)>,
     tally: Tally,
@@ -121,6 +124,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             current: 0,
             expected: BTreeMap::new(),
             running: BTreeMap::new(),
+            shares: Shares::new(now()),
             checks: HashSet::new(),
             tally: Tally::default(),
         }
@@ -175,7 +179,8 @@ impl<'a, 'w> Parts<'a, 'w> {
             match self.replay(&question, kind, &used, &manifest) {
                 Ok(order) => {
                     self.tally.cached += 1;
-                    self.tally.saved += manifest.cost.as_found.saturating_sub(started.elapsed());
+                    let saved = manifest.cost.as_found.saturating_sub(started.elapsed());
+                    *self.tally.saved.get_or_insert_default() += saved;
                     return Some(order);
                 }
                 Err(reason) => cache.declined = cache.declined.or(Some(reason)),
@@ -187,6 +192,8 @@ impl<'a, 'w> Parts<'a, 'w> {
         let running = Running::new(Arc::clone(&question), origins, cache.states, mark);
         self.running.insert(self.current, running);
         let known = &mut self.processes[self.current];
+        let outer = known.parts.iter().map(|(part, _)| *part).collect();
+        self.shares.begin(self.current, outer, now());
         known.parts.push((self.current, 0));
         if !question.is_implicit() {
             known.forks = Some(-FORKS_OF_STAND_IN);
@@ -227,6 +234,7 @@ impl<'a, 'w> Parts<'a, 'w> {
     /// Records the part of the current process, if it can be replayed.
     fn end(&mut self, end: End) -> Option<()> {
         let mut running = self.running.remove(&self.current)?;
+        let share = self.shares.end(self.current, now());
         // The observer does not follow signals to a stand-in.
         if end.untracked.contains(&Untracked::Signal) {
             self.on_untracked(Untracked::Signal);
@@ -245,7 +253,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             self.cheap.add(line);
             return None;
         }
-        match running.finish(end, self.writes) {
+        match running.finish(end, share, self.writes) {
             Ok(answer) => {
                 let kind = question.part_kind()?;
                 let inputs = || answer.inputs.keys().chain(answer.for_replay.keys());

@@ -74,7 +74,13 @@ impl Running {
     }
 
     /// The part's answer. Unlike that of a command, it must hold wherever its inputs match.
-    pub(super) fn finish(&mut self, end: End, writes: &Writes) -> Result<Answer, Unrecordable> {
+    /// `share` is what `Shares::end` returns.
+    pub(super) fn finish(
+        &mut self,
+        end: End,
+        share: f64,
+        writes: &Writes,
+    ) -> Result<Answer, Unrecordable> {
         let (began, ended) = (self.began, writes.mark());
         let (run, took) = (self.started - FILE_CLOCK_LAG..wall_clock(), self.took());
         self.watcher.with_dependent_mut(|(question, _), watcher| {
@@ -88,7 +94,7 @@ impl Running {
             if end.left_running {
                 return Err(Unrecordable::LeftRunning);
             }
-            let (cost, output) = (watcher.cost(), watcher.take_output());
+            let (cost, output) = (watcher.cost().shared(share), watcher.take_output());
             let mut observed = watcher.finish()?;
             if let Some(what) = observed.not_understood {
                 return Err(Unrecordable::NotUnderstood(what));

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use crate::commands::now;
+use crate::commands::workspace::history::Warmth;
 
 /// How long a command takes unobserved.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -13,6 +14,24 @@ pub(crate) struct Cost {
     pub(crate) as_found: Duration,
     /// With nothing to compile.
     pub(crate) warm: Duration,
+}
+
+impl Cost {
+    /// How long the user of a checkout would wait for the command.
+    pub(crate) fn here(self, warmth: Warmth) -> Duration {
+        match warmth {
+            Warmth::Cold => self.as_found,
+            Warmth::Replayed | Warmth::Ran(None) => self.warm,
+            // The recorded run may have filled caches that no profile knows of.
+            Warmth::Ran(Some(took)) => self.warm.min(took),
+        }
+    }
+
+    /// The cost of a part whose run accounts for only this share of the time that it took, because
+    /// others ran beside it.
+    pub(crate) fn shared(self, share: f64) -> Self {
+        Self { as_found: self.as_found.mul_f64(share), warm: self.warm.mul_f64(share) }
+    }
 }
 
 /// Measures a run. It must stay on the thread that observes.

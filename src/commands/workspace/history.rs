@@ -25,7 +25,7 @@ use crate::node::unix_micros;
 use crate::private_files;
 
 /// The subdirectory of the data directory that holds the files.
-pub(crate) const STATE_DIR: &str = "workspaces";
+const STATE_DIR: &str = "workspaces";
 /// The length of the files' names, which are prefixes of hashes.
 const FILE_NAME_LEN: usize = 16;
 /// Limit on the files of all workspaces. The least recently written one is evicted.
@@ -80,6 +80,17 @@ impl LastRun {
             is_unobservable: not_kept.is_some_and(Unrecordable::is_due_to_observation),
         }
     }
+}
+
+/// Whether a command would find its caches in this checkout, had it never been replayed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Warmth {
+    /// It has not been used here.
+    Cold,
+    /// It has been replayed here. Without evalmesh, that would have been a run.
+    Replayed,
+    /// It has run here. If its last run was complete, it took this long.
+    Ran(Option<Duration>),
 }
 
 /// The files of one workspace.
@@ -141,6 +152,26 @@ impl History {
             runs.remove(oldest.map_or(MAX_RUNS, |index| index + 1));
         }
         let _ = self.write("runs 1", &runs);
+    }
+
+    pub(crate) fn warmth(&self, key: Digest) -> Warmth {
+        match self.runs().into_iter().find(|run| run.key == key) {
+            Some(run) => Warmth::Ran(run.not_kept.is_none().then_some(run.took)),
+            None if self.hits().contains(&key) => Warmth::Replayed,
+            None => Warmth::Cold,
+        }
+    }
+
+    /// Notes that the command with this key has been replayed.
+    pub(crate) fn add_hit(&self, key: Digest) {
+        let mut hits = self.hits();
+        hits.push_front(key);
+        hits.truncate(MAX_RUNS);
+        let _ = self.write("hits 1", &hits);
+    }
+
+    fn hits(&self) -> VecDeque<Digest> {
+        self.read("hits 1")
     }
 
     pub(crate) fn origins(&self) -> Origins {

@@ -9,7 +9,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 
-use super::lookup::{Hex, Kind, Lookup, Outcome, Reason, Source};
+use super::lookup::{Credit, Hex, Kind, Lookup, Outcome, Reason, Source};
 use super::millis;
 use crate::id::ContentId;
 use crate::private_files;
@@ -24,9 +24,12 @@ pub(super) struct History {
     /// By the start of the period. Periods without calls are missing.
     pub(super) minutes: BTreeMap<u64, Tally>,
     pub(super) hours: BTreeMap<u64, Tally>,
-    names: BTreeMap<Kind, BTreeMap<SmolStr, Usage>>,
+    pub(super) names: BTreeMap<Kind, BTreeMap<SmolStr, Usage>>,
+    pub(super) models: BTreeMap<SmolStr, ModelUsage>,
     /// The newest first.
     pub(super) misses: VecDeque<Miss>,
+    /// Whether the files of earlier releases are included; see `former_files`.
+    pub(super) has_imported: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -46,10 +49,41 @@ pub(crate) struct Tally {
 pub(crate) struct Usage {
     kind: Kind,
     name: SmolStr,
-    tally: Tally,
+    pub(super) tally: Tally,
+    /// The share of `tally.saved_ms` that is due to cached parts.
+    #[serde(default)]
+    pub(super) parts: PartsTally,
+    /// What a build tool has transferred.
+    #[serde(default)]
+    pub(super) read_bytes: u64,
+    #[serde(default)]
+    pub(super) written_bytes: u64,
     /// When it was last called, and its newest answer.
     at: u64,
     id: Option<Hex<ContentId>>,
+}
+
+/// The runs of a command in which parts were cached.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct PartsTally {
+    pub(super) runs: u64,
+    pub(super) saved_ms: f64,
+}
+
+/// The calls of one model.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct ModelUsage {
+    /// Those that the upstream answered.
+    pub(crate) spent: ModelTally,
+    /// Those that got a recorded answer, or that of another caller.
+    pub(crate) avoided: ModelTally,
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct ModelTally {
+    pub(crate) calls: u64,
+    pub(crate) input_tokens: u64,
+    pub(crate) output_tokens: u64,
 }
 
 /// The last of `count` misses with the same name and cause.
@@ -62,6 +96,29 @@ pub(crate) struct Miss {
     count: u64,
     at: u64,
     id: Option<Hex<ContentId>>,
+}
+
+impl ModelTally {
+    pub(super) fn add(&mut self, other: Self) {
+        self.calls = self.calls.saturating_add(other.calls);
+        self.input_tokens = self.input_tokens.saturating_add(other.input_tokens);
+        self.output_tokens = self.output_tokens.saturating_add(other.output_tokens);
+    }
+}
+
+impl Usage {
+    pub(super) fn new(kind: Kind, name: SmolStr, at: u64) -> Self {
+        Self {
+            kind,
+            name,
+            tally: Tally::default(),
+            parts: PartsTally::default(),
+            read_bytes: 0,
+            written_bytes: 0,
+            at,
+            id: None,
+        }
+    }
 }
 
 impl Tally {
@@ -97,7 +154,7 @@ impl History {
     pub(super) fn add(&mut self, lookup: Lookup, now_micros: u64) {
         let Lookup { kind, name, id, took, outcome } = lookup;
         let (at, id) = (now_micros / 1_000_000, id.map(Hex));
-        let name = if name.len() > MAX_TEXT_BYTES { shortened(&name).into() } else { name };
+        let name = short_name(name);
         let tally = match outcome {
             Outcome::Hit { source, saved } => {
                 let from_peers = u64::from(source == Source::Peer);
@@ -109,24 +166,63 @@ impl History {
                 Tally { misses: 1, spent_ms: millis(took), ..Tally::default() }
             }
         };
-        self.kinds.entry(kind).or_default().add(&tally);
+        let usage = self.add_tally(kind, name, &tally, at);
+        usage.id = id.or(usage.id);
+    }
+
+    pub(super) fn credit(&mut self, credit: Credit, now_micros: u64) {
+        let at = now_micros / 1_000_000;
+        match credit {
+            Credit::Parts { name, saved } => {
+                let tally = Tally { saved_ms: millis(saved), ..Tally::default() };
+                let parts = &mut self.add_tally(Kind::Command, short_name(name), &tally, at).parts;
+                parts.runs = parts.runs.saturating_add(1);
+                parts.saved_ms += tally.saved_ms;
+            }
+            Credit::Model { name, is_avoided, input_tokens, output_tokens } => {
+                let mut name = short_name(name);
+                if self.models.len() >= MAX_NAMES && !self.models.contains_key(&name) {
+                    name = OTHER_MODELS.into();
+                }
+                let usage = self.models.entry(name).or_default();
+                let tally = if is_avoided { &mut usage.avoided } else { &mut usage.spent };
+                tally.add(ModelTally { calls: 1, input_tokens, output_tokens });
+            }
+            Credit::Transfer { tool, read_bytes, written_bytes } => {
+                let usage = self.usage(Kind::BuildCache, tool, at);
+                usage.read_bytes = usage.read_bytes.saturating_add(read_bytes);
+                usage.written_bytes = usage.written_bytes.saturating_add(written_bytes);
+            }
+        }
+    }
+
+    /// Adds to all tables, and returns the row of the name.
+    fn add_tally(&mut self, kind: Kind, name: SmolStr, tally: &Tally, at: u64) -> &mut Usage {
+        self.kinds.entry(kind).or_default().add(tally);
         for (periods, length, kept) in
             [(&mut self.minutes, 60, MINUTES_KEPT), (&mut self.hours, HOUR, HOURS_KEPT)]
         {
-            periods.entry(at - at % length).or_default().add(&tally);
+            periods.entry(at - at % length).or_default().add(tally);
             if periods.len() > kept {
                 periods.pop_first();
             }
         }
+        let usage = self.usage(kind, name, at);
+        usage.tally.add(tally);
+        usage
+    }
+
+    /// The row of a name that is used at this time.
+    fn usage(&mut self, kind: Kind, name: SmolStr, at: u64) -> &mut Usage {
         let names = self.names.entry(kind).or_default();
         if names.len() >= MAX_NAMES && !names.contains_key(&name) {
-            let oldest = names.values().min_by_key(|usage| usage.at).map(|it| it.name.clone());
-            names.remove(&oldest.unwrap_or_default());
+            let worth = |usage: &&Usage| (usage.tally.hits > 0 || usage.parts.runs > 0, usage.at);
+            let least = names.values().min_by_key(worth).map(|it| it.name.clone());
+            names.remove(&least.unwrap_or_default());
         }
-        let new = || Usage { kind, name: name.clone(), tally: Tally::default(), at, id };
-        let usage = names.entry(name.clone()).or_insert_with(new);
-        usage.tally.add(&tally);
-        (usage.at, usage.id) = (at, id.or(usage.id));
+        let usage = names.entry(name.clone()).or_insert_with(|| Usage::new(kind, name, at));
+        usage.at = at;
+        usage
     }
 
     fn add_miss(&mut self, mut miss: Miss) {
@@ -172,6 +268,10 @@ impl History {
     }
 }
 
+pub(super) fn short_name(name: SmolStr) -> SmolStr {
+    if name.len() > MAX_TEXT_BYTES { shortened(&name).into() } else { name }
+}
+
 fn shortened(text: &str) -> String {
     let end = text.floor_char_boundary(MAX_TEXT_BYTES);
     format!("{}{}", &text[..end], if end < text.len() { "…" } else { "" })
@@ -181,8 +281,10 @@ const FILE: &str = "activity.json";
 const HOUR: u64 = 3600;
 const MINUTES_KEPT: usize = 61;
 const HOURS_KEPT: usize = 31 * 24;
-/// For each kind. The name that was called longest ago makes room.
-const MAX_NAMES: usize = 256;
+/// For each kind. The name that was called longest ago makes room, first among those without hits.
+const MAX_NAMES: usize = 1024;
+/// The name of all further models.
+const OTHER_MODELS: &str = "other";
 /// The rows of the tables of misses and of costly calls.
 const MAX_LISTED: usize = 20;
 const MAX_TEXT_BYTES: usize = 300;

@@ -1,4 +1,4 @@
-//! One counted call, and the words that describe it in JSON and in the labels of metrics.
+//! What is counted, and the words that describe it in JSON and in the labels of metrics.
 
 use std::fmt::{self, Write};
 use std::str::FromStr;
@@ -34,6 +34,17 @@ pub(crate) enum Outcome {
         /// A redacted sentence for people. It may be empty.
         detail: String,
     },
+}
+
+/// What is counted besides calls.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Credit {
+    /// Cached parts have shortened a run of the command with this redacted line.
+    Parts { name: SmolStr, saved: Duration },
+    /// A model was called, or a recorded response was used in its place.
+    Model { name: SmolStr, is_avoided: bool, input_tokens: u64, output_tokens: u64 },
+    /// A build tool has read from the build cache, or written to it.
+    Transfer { tool: SmolStr, read_bytes: u64, written_bytes: u64 },
 }
 
 macro_rules! words {

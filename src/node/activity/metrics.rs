@@ -13,7 +13,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
-use super::lookup::{Kind, Lookup, Outcome, Reason, Source};
+use super::lookup::{Credit, Kind, Lookup, Outcome, Reason, Source};
 use super::overview::Summary;
 use crate::node::status::{PeerState, Status};
 
@@ -73,6 +73,13 @@ impl Counters {
                 self.misses.get_or_create(&MissLabels { kind, reason }).inc();
                 self.miss_times.get_or_create(&KindLabel { kind }).observe(took);
             }
+        }
+    }
+
+    pub(super) fn credit(&self, credit: &Credit) {
+        if let Credit::Parts { saved, .. } = credit {
+            let label = KindLabel { kind: Kind::Command };
+            self.saved.get_or_create(&label).inc_by(saved.as_secs_f64());
         }
     }
 

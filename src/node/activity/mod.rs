@@ -3,16 +3,19 @@
 //! A [`Lookup`] is one call as its user sees it, however many requests it makes of the node. The
 //! node counts programs itself. Commands and tools are counted by the process that calls them.
 //!
-//! - `history` has the counts that last, and their file.
+//! - `history` has the counts that last, and their file. It is the only place that counts.
+//! - `savings` lists them by command, model and build tool.
 //! - `overview` puts them together with the node's health, and asks peers for theirs.
 //! - `metrics` has the counts since the start, in the `OpenMetrics` format.
 //!
 //! Invariant: counting never fails a call, and names and output never leave the machine.
 
+mod former_files;
 mod history;
 mod lookup;
 mod metrics;
 mod overview;
+mod savings;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -24,13 +27,15 @@ use tokio::sync::Notify;
 
 use self::history::History;
 #[cfg(feature = "cli")]
-pub(crate) use self::history::Tally;
+pub(crate) use self::history::{ModelTally, Tally};
 #[cfg(feature = "build-cache")]
 pub(crate) use self::lookup::Source;
-pub(crate) use self::lookup::{Kind, Lookup, Outcome, Reason};
+pub(crate) use self::lookup::{Credit, Kind, Lookup, Outcome, Reason};
 use self::metrics::Counters;
 #[cfg(feature = "cli")]
 pub(crate) use self::overview::{Disk, Machine, Overview, Problem, Summary, TURN_KIND};
+#[cfg(feature = "cli")]
+pub(crate) use self::savings::{BuildTool, Model, SavedCommand, Savings};
 use super::Node;
 use super::control::{ClientError, calls, handle_call};
 use crate::error::EvalError;
@@ -43,6 +48,7 @@ use crate::request::{Engine, Request};
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ActivityCall {
     Count(Vec<Lookup>),
+    Credit(Vec<Credit>),
     /// The command with this random number still runs, or has ended.
     Progress(u64, Option<Progress>),
     /// Gives an `Overview`.
@@ -51,11 +57,13 @@ pub(crate) enum ActivityCall {
     Machines,
     /// Gives the text of [`Node::metrics`].
     Metrics,
+    /// Gives `Savings`.
+    Savings,
 }
 
 impl ActivityCall {
     pub(crate) fn adds_counts(&self) -> bool {
-        matches!(self, Self::Count(_))
+        matches!(self, Self::Count(_) | Self::Credit(_))
     }
 }
 
@@ -95,8 +103,14 @@ struct State {
 
 impl Activity {
     pub(super) fn open(data_dir: Option<&Path>) -> Arc<Self> {
+        let mut history = History::load(data_dir, super::unix_micros());
+        if let Some(directory) = data_dir
+            && let Err(error) = import_former_files(&mut history, directory)
+        {
+            tracing::warn!(%error, "cannot import the counts of an earlier version");
+        }
         let state = State {
-            history: History::load(data_dir, super::unix_micros()),
+            history,
             is_saved: true,
             counters: Counters::default(),
             commands: BTreeMap::new(),
@@ -148,20 +162,42 @@ impl Activity {
         }
     }
 
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state();
+        change(&mut state);
+        if std::mem::replace(&mut state.is_saved, false) {
+            self.changed.notify_one();
+        }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
+fn import_former_files(history: &mut History, directory: &Path) -> std::io::Result<()> {
+    if former_files::import(history, directory)? {
+        history.save(directory)?;
+        former_files::remove(directory);
+    }
+    Ok(())
+}
+
 impl Node {
     pub(crate) fn count(&self, lookup: Lookup) {
-        let (activity, now) = (&self.inner.activity, self.unix_micros());
-        let mut state = activity.state();
-        state.counters.add(&lookup);
-        state.history.add(lookup, now);
-        if std::mem::replace(&mut state.is_saved, false) {
-            activity.changed.notify_one();
-        }
+        let now = self.unix_micros();
+        self.inner.activity.change(|state| {
+            state.counters.add(&lookup);
+            state.history.add(lookup, now);
+        });
+    }
+
+    pub(crate) fn credit(&self, credit: Credit) {
+        let now = self.unix_micros();
+        self.inner.activity.change(|state| {
+            state.counters.credit(&credit);
+            state.history.credit(credit, now);
+        });
     }
 
     /// Returns a function that counts the answer to this request. Its flag says that a node was
@@ -210,6 +246,16 @@ impl Node {
                         node.count(lookup);
                     }
                     serde_json::to_string(&())
+                }
+                ActivityCall::Credit(credits) => {
+                    for credit in credits {
+                        node.credit(credit);
+                    }
+                    serde_json::to_string(&())
+                }
+                ActivityCall::Savings => {
+                    let savings = savings::Savings::of(&node.inner.activity.state().history);
+                    serde_json::to_string(&savings)
                 }
                 ActivityCall::Progress(number, progress) => {
                     node.set_progress(number, progress);
@@ -267,6 +313,6 @@ pub(crate) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How much of the end of an output is shown.
 pub(crate) const OUTPUT_TAIL_BYTES: usize = 2048;
 /// A crash loses the counts of at most this long.
-const SAVE_DELAY: Duration = Duration::from_mins(1);
+const SAVE_DELAY: Duration = Duration::from_secs(10);
 /// Further running commands are not listed.
 const MAX_COMMANDS: usize = 256;

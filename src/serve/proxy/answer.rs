@@ -2,7 +2,6 @@
 //! call of its own.
 
 use std::future::ready;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -23,8 +22,8 @@ use super::recording::{self, Ending, Outgoing, Own, Recorded, Unrecorded, break_
 use super::refusal::Refusal;
 use super::samples::Sample;
 use super::upstream::Download;
-use super::usage::{self, Tally, Usage};
 use crate::live::Events;
+use crate::node::activity::Credit;
 use crate::serve::door::{Body, http};
 use crate::stream::{Diagnostic, Event};
 use crate::tools::{Call, Called, Host, Miss, Redaction, ToolFailure};
@@ -36,19 +35,14 @@ const TOOL_IDENTITY: &str = "evalmesh/proxy";
 
 type Outcome = Result<Called<Recorded>, ToolFailure<Unrecorded>>;
 
-/// Where the answers of a run are, and where its calls are counted.
-#[derive(Clone)]
-pub(super) struct Store {
-    pub(super) host: Host,
-    pub(super) data_dir: Option<PathBuf>,
-}
-
-impl Store {
-    fn count(&self, usage: Usage) {
-        if let Some(data_dir) = &self.data_dir {
-            usage::add(&self.host, data_dir, usage);
-        }
-    }
+/// Counts a call of a model that was made or avoided, for `evalmesh saved`.
+fn count(host: &Host, model: &str, tokens: Tokens, is_avoided: bool) {
+    host.credit(Credit::Model {
+        name: model.into(),
+        is_avoided,
+        input_tokens: tokens.input,
+        output_tokens: tokens.output,
+    });
 }
 
 /// The request, until the tool's function or the first event of another caller's call takes it. So
@@ -61,25 +55,25 @@ fn take(unsent: &Unsent) -> Option<(Outgoing, oneshot::Sender<Own>)> {
 
 /// One request in progress.
 struct Exchange {
-    store: Store,
+    host: Host,
     model: String,
     sample: Sample,
 }
 
 pub(super) async fn answer(
-    store: Store,
+    host: Host,
     key: Key,
     sample: Sample,
     outgoing: Outgoing,
 ) -> Result<Response<Body>, Refusal> {
-    let exchange = Exchange { store, model: key.model(), sample };
+    let exchange = Exchange { host, model: key.model(), sample };
     let (sender, mut own) = oneshot::channel();
     let redaction = outgoing
         .credentials
         .iter()
         .fold(Redaction::default(), |rules, secret| rules.secret_value(secret));
     let unsent = Arc::new(Mutex::new(Some((outgoing, sender))));
-    let outline = exchange.store.host.tape_path().is_none().then(|| outline(&key));
+    let outline = exchange.host.tape_path().is_none().then(|| outline(&key));
     let mut events = exchange.start(&key, outline.as_deref(), redaction, Arc::clone(&unsent));
     loop {
         let event = tokio::select! {
@@ -116,18 +110,16 @@ impl Exchange {
         redaction: Redaction,
         unsent: Unsent,
     ) -> Events<String, Outcome> {
-        let (store, model) = (self.store.clone(), self.model.clone());
+        let (host, model) = (self.host.clone(), self.model.clone());
         let function = move |call: Call, _: Value| {
-            let (store, model, unsent) = (store.clone(), model.clone(), take(&unsent));
+            let (host, model, unsent) = (host.clone(), model.clone(), take(&unsent));
             async move {
                 let (outgoing, own) = unsent.ok_or(Unrecorded)?;
-                let spend = |tokens| {
-                    store.count(Usage { model, spent: Tally::one(tokens), ..Usage::default() });
-                };
+                let spend = |tokens| count(&host, &model, tokens, false);
                 recording::record(call, outgoing, own, spend).await
             }
         };
-        let tool = self.store.host.tool(TOOL_NAME, TOOL_VERSION, function);
+        let tool = self.host.tool(TOOL_NAME, TOOL_VERSION, function);
         let tool = tool.observed().new_identity(TOOL_IDENTITY).sample(self.sample.number);
         match outline {
             Some(outline) => tool.key(&key.digest.to_string()).stream(&outline.into()),
@@ -206,8 +198,7 @@ impl Exchange {
     }
 
     fn avoid(&self, tokens: Tokens) {
-        let (model, avoided) = (self.model.clone(), Tally::one(tokens));
-        self.store.count(Usage { model, avoided, ..Usage::default() });
+        count(&self.host, &self.model, tokens, true);
     }
 
     fn explain(&self, failure: ToolFailure<Unrecorded>, outline: Option<&str>) -> Refusal {

@@ -16,10 +16,8 @@ mod refusal;
 mod samples;
 mod session;
 mod upstream;
-pub(crate) mod usage;
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -29,7 +27,6 @@ use hyper::http::request;
 use hyper::{Method, Request, Response, StatusCode};
 use serde_json::{Value, json};
 
-use self::answer::Store;
 use self::key::{Endpoint, Key};
 use self::recording::Outgoing;
 use self::refusal::Refusal;
@@ -60,8 +57,6 @@ type Responded = Result<Response<Body>, Refusal>;
 pub(crate) struct Proxy {
     host: Host,
     secret: [u8; 32],
-    /// Where calls are counted.
-    pub(crate) data_dir: Option<PathBuf>,
     /// The upstreams and the timeout of new sessions.
     pub(crate) defaults: Options,
     /// By the segment of their URLs. The first was used last.
@@ -71,13 +66,13 @@ pub(crate) struct Proxy {
 /// The state of a session.
 #[derive(Clone)]
 struct Run {
-    store: Store,
+    host: Host,
     samples: Option<Samples>,
 }
 
 impl Proxy {
     pub(crate) fn new(host: Host, secret: [u8; 32]) -> Self {
-        Self { host, secret, data_dir: None, defaults: Options::default(), runs: Mutex::default() }
+        Self { host, secret, defaults: Options::default(), runs: Mutex::default() }
     }
 
     /// Answers a request whose path begins with [`PREFIX`].
@@ -134,16 +129,15 @@ impl Proxy {
         };
         let (credentials, timeout) = (key::credentials(&head.headers), session.timeout);
         let outgoing = Outgoing { endpoint, head, body, timeout, credentials };
-        answer::answer(run.store, key, sample, outgoing).await
+        answer::answer(run.host, key, sample, outgoing).await
     }
 
     fn run(&self, segment: &str, session: &Session) -> Run {
         let mut runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
         let known = runs.iter().position(|(name, _)| name == segment);
         let (name, run) = known.and_then(|index| runs.remove(index)).unwrap_or_else(|| {
-            let store =
-                Store { host: session.applied_to(&self.host), data_dir: self.data_dir.clone() };
-            (segment.to_owned(), Run { store, samples: session.run.map(|_| Samples::default()) })
+            let host = session.applied_to(&self.host);
+            (segment.to_owned(), Run { host, samples: session.run.map(|_| Samples::default()) })
         });
         runs.push_front((name, run.clone()));
         runs.truncate(MAX_RUNS);
@@ -191,7 +185,7 @@ async fn bypass(
     upload: Upload,
     why: &str,
 ) -> Responded {
-    if !run.store.host.may_run().await.map_err(|error| Refusal::tape(&error))? {
+    if !run.host.may_run().await.map_err(|error| Refusal::tape(&error))? {
         if let Upload::Streamed(body) = upload {
             // Most clients look at the response only when they have sent everything.
             drop(http::read_body(body, 0).await);

@@ -246,10 +246,10 @@ pub(crate) async fn serve_while_on(node: &Node, directory: &Path, is_on: &Atomic
         node.set_problem(SETTINGS_FILE, None);
         let serving = async {
             let Some(settings) = &settings else { return std::future::pending().await };
-            let server = Server::new(node.clone(), settings.secret).await;
+            let server = Server::new(node.clone(), settings.secret);
             let addresses = settings.listen_addresses().into_iter();
             let listeners = addresses.map(|address| listen(node, &server, address));
-            tokio::join!(futures::future::join_all(listeners), server.save_usage());
+            futures::future::join_all(listeners).await;
         };
         let changed = async {
             while Settings::read(directory) == settings {

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 
-use crate::build_cache::{Counts, read_usage};
-use crate::cli::{Failure, print_text};
+use crate::cli::{Failure, overview, print_text};
+use crate::node::activity::BuildTool;
 
 pub(super) fn print(data_dir: &Path, as_json: bool) -> Result<(), Failure> {
-    let tools = read_usage(data_dir).map_err(|error| Failure::unreadable(data_dir, &error))?;
+    let tools = overview::savings(data_dir)?.build_tools;
     if as_json {
         return print_text(&format!("{}\n", serde_json::json!({ "tools": tools })));
     }
     let line = |[tool, hits, misses, read, written, saved]: [&str; 6]| {
         format!("{tool:<8} {hits:>8} {misses:>8} {read:>10} {written:>10}  {saved}\n")
     };
-    let row = |(tool, counts): (&String, &Counts)| {
+    let row = |(tool, counts): (&String, &BuildTool)| {
         // Milliseconds matter only in a short time.
         let millis = counts.saved_ms;
         let saved =
