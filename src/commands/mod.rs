@@ -36,6 +36,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use tokio::time::{sleep, timeout};
+use tracing::debug;
 
 pub(crate) use self::config::project::{Project, SettingsError};
 use self::execute::{Execution, execute};
@@ -185,6 +186,7 @@ async fn steps(
     };
 
     // 2. Look up.
+    debug!(command = %cache.host.redact(&question.line()), key = %question.key(), "looking up");
     let turn = match look_up(cache, &history, policy, &on_wait).await? {
         Found::Miss(turn) => turn,
         Found::Hit(outcome) => {
@@ -199,6 +201,7 @@ async fn steps(
     };
 
     // 3. Observe and classify.
+    debug!(lists = cache.states.len(), "no answer is usable; running");
     progress.set_waits_for(None);
     let own_turn = turn.as_ref().map(|(turn, _)| turn);
     let execution = observe(question, &history, own_turn, progress.clone(), parts).await?;
@@ -216,8 +219,7 @@ async fn steps(
         history.add_clues(question, &answer.inputs);
         let always_runs = answer.always_runs.take();
         let committed = timeout(RECORD_TIMEOUT, Box::pin(cache.commit(answer))).await;
-        let silent = || Err(Unrecordable::Node("the node does not respond".to_owned()));
-        let committed = committed.unwrap_or_else(|_| silent());
+        let committed = committed.unwrap_or_else(|_| Err(Unrecordable::silent_node()));
         always_runs.map_or(committed, |option| Err(Unrecordable::AlwaysRuns(option)))
     };
     let kept = commit.await;
@@ -234,6 +236,7 @@ async fn steps(
         Ok(_) => why,
         Err(why) => (Reason::Uncacheable, format!("{why}{}", why.hint())),
     };
+    debug!(status, is_cached = kept.is_ok(), ?reason, %detail, "ran");
     let provenance = Provenance::Ran(kept.map(drop));
     let outcome = Outcome {
         status,
@@ -351,13 +354,23 @@ async fn look_up<'a>(
             Ok(Ok(Asked::Abandoned)) => {}
             Ok(Ok(Asked::Answered { list, has_waited })) => {
                 for attempt in 0..if has_waited { LOOKUPS_AFTER_WAITING } else { 1 } {
-                    sleep(LOOKUP_INTERVAL * u32::from(attempt > 0)).await;
+                    if attempt > 0 {
+                        sleep(LOOKUP_INTERVAL).await;
+                    }
                     if let Some(outcome) = replay(cache, Some(list), history, started).await? {
                         return Ok(Found::Hit(Box::new(outcome)));
                     }
                 }
             }
-            Ok(Ok(Asked::Nobody) | Err(_)) | Err(_) => break,
+            Ok(Ok(Asked::Nobody)) => break,
+            Ok(Err(error)) => {
+                debug!(%error, "cannot wait for another run of the command");
+                break;
+            }
+            Err(_) => {
+                debug!("another run of the command takes too long");
+                break;
+            }
         }
     }
     Ok(Found::Miss(None))
@@ -379,6 +392,7 @@ async fn replay(
         let plan = match manifest.plan(cache.question, history) {
             Ok(plan) => plan,
             Err(reason) => {
+                debug!(%id, %reason, "not replayed");
                 cache.declined.get_or_insert(reason);
                 continue;
             }
@@ -395,6 +409,7 @@ async fn replay(
             }
             Err(error) => return Err(error.into()),
         };
+        debug!(%id, "replayed");
         let key = cache.question.key();
         let warmth = history.warmth(key);
         if matches!(warmth, Warmth::Cold) {

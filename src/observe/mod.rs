@@ -246,6 +246,8 @@ pub(crate) trait EventSink {
     fn wants_stand_in(&mut self) -> bool {
         false
     }
+    /// The stand-in that was wanted for the current process does not come.
+    fn on_no_stand_in(&mut self, _why: NoStandIn) {}
     /// Replies to the current process's [`ask_observer`]. From the `unwatched` descriptors, its
     /// program could get data without an event.
     fn on_message(&mut self, _message: &[u8], _unwatched: &[RawFd]) -> Option<Vec<u8>> {
@@ -286,6 +288,30 @@ pub(crate) enum Obstacle {
     Refused,
 }
 
+/// Why a process cannot be redirected to a stand-in. "It" is the program of that process.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NoStandIn {
+    #[error("parts need Linux on x86-64")]
+    Platform,
+    /// Another program that offers the command line may not know the name of a stand-in.
+    #[error("the name of this executable does not begin with `evalmesh`")]
+    Renamed,
+    #[error("{0} is set, which would also change how evalmesh is loaded in its place")]
+    LoaderVariable(String),
+    #[error("a debugger or tracer is attached to it")]
+    Traced,
+    #[error("it has another user, root directory or namespace")]
+    OtherSurroundings,
+    #[error("its resource limits are too tight for evalmesh to run in its place")]
+    TightLimits,
+    #[error("a process of the command has confined itself")]
+    Sandbox,
+    #[error("it is not started by the dynamic loader of glibc")]
+    NoLoader,
+    #[error("it cannot be redirected: {0}")]
+    Failed(String),
+}
+
 /// What a [`WriteWatch`] has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Interference {
@@ -323,6 +349,11 @@ pub(crate) fn is_open(path: &Path, how: Opened) -> bool {
 /// Whether a process runs this program, so that the file cannot be opened for writing.
 pub(crate) fn is_running(path: &Path) -> bool {
     system::is_running(path)
+}
+
+/// Fails if the programs that this process starts could not be redirected to stand-ins.
+pub(crate) fn check_stand_ins() -> Result<(), NoStandIn> {
+    system::check_stand_ins()
 }
 
 /// Whether the resource limits of this process let it be a stand-in.

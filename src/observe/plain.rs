@@ -101,6 +101,10 @@ pub(super) fn leads_process_group() -> bool {
     false
 }
 
+pub(super) fn check_stand_ins() -> Result<(), super::NoStandIn> {
+    Err(super::NoStandIn::Platform)
+}
+
 /// Always `false`: there are no stand-ins on these systems.
 pub(super) fn has_room_for_stand_in(_: u32) -> bool {
     false

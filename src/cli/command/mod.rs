@@ -13,18 +13,20 @@ pub(super) mod ran;
 pub(super) mod reports;
 pub(super) mod stand_in;
 mod text;
+mod unobserved;
 
 use std::ffi::OsString;
 use std::fs;
-use std::io;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use self::text::{one_line, summary};
+use self::unobserved::Unobserved;
 use super::names::Names;
 use super::node_args::NodeArgs;
-use super::{Failure, exit, note, print_text, runtime};
+use super::{Failure, exit, logging, note, print_text, runtime};
 use crate::commands;
 use crate::commands::explain;
 use crate::commands::{
@@ -148,44 +150,39 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     let withheld = question.as_ref().map(Question::withheld_variables).unwrap_or_default();
     // Which tools it starts is not known then.
     let for_tools = question.as_ref().map(|it| it.unlisted_among(&it.all_tool_variables()));
-    let unobserved = || {
+    // Within another run, a terminal does not ask for messages: they would be that run's output.
+    let is_verbose = is_verbose && !(is_nested && io::stderr().is_terminal());
+    let uncached = |why: Unobserved, is_news: bool| {
+        tracing::debug!(%why, "running unobserved");
+        if is_verbose || is_news {
+            note!("evalmesh: not cached: {}", one_line(&why.to_string()));
+        }
         note_withheld(&for_tools.clone().unwrap_or_default());
         run_unobserved(argv, timeout, &withheld)
     };
-    let uncached = |reason: &str, is_news: bool| {
-        if is_verbose || is_news {
-            note!("evalmesh: not cached: {}", one_line(reason.trim_start_matches("evalmesh: ")));
-        }
-        unobserved()
-    };
-    let Some(mut question) = question.filter(|it| !is_nested && it.is_cacheable()) else {
-        if must_not_run {
-            let message = "this command cannot be cached here, so it has no answer";
+    let mut question = match cacheable(question, is_nested, has_own_terms) {
+        Ok(question) => question,
+        Err(why) if must_not_run => {
+            let message = format!("this command cannot be cached here, so it has no answer: {why}");
             return Err(Failure::new(exit::NOT_HELD, message, None));
         }
-        return unobserved();
+        Err(why) => return uncached(why, false),
     };
     if commands::limits_file_sizes() && !must_not_run {
-        return uncached("`ulimit -f` leaves evalmesh no room for its own files", false);
+        return uncached(Unobserved::FileSizeLimit, false);
     }
     question.timeout = timeout;
     let question = Arc::new(question);
     let data_dir = node.data.resolve()?;
     let runtime = match runtime() {
-        Err(error) if !must_not_run => return uncached(&error.to_string(), true),
+        Err(error) if !must_not_run => return uncached(error.into(), true),
         runtime => runtime?,
     };
     runtime.block_on(async {
         let host = match node.connect().await {
             Ok(host) => host,
             Err(error) if must_not_run => return Err(error),
-            Err(error) => {
-                let reason = error.to_string();
-                return uncached(
-                    reason.lines().next().unwrap_or_default(),
-                    is_news(&data_dir, UNREACHABLE_MARKER),
-                );
-            }
+            Err(error) => return uncached(error.into(), is_news(&data_dir, UNREACHABLE_MARKER)),
         };
         let _ = fs::remove_file(data_dir.join(UNREACHABLE_MARKER));
         let host = options.host(&host, accept, &data_dir)?;
@@ -201,7 +198,8 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             }
         };
         let parts = options.part_cache(&host, policy);
-        match Box::pin(commands::run(&host, &data_dir, &question, policy, parts, &on_wait)).await {
+        let running = Box::pin(commands::run(&host, &data_dir, &question, policy, parts, &on_wait));
+        match logging::apart_from_output(running).await {
             Ok(outcome) => {
                 if let (Provenance::Replayed { .. }, Some(marker)) =
                     (&outcome.provenance, hit_marker)
@@ -211,7 +209,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
                 conclude(&host, &data_dir, &question, &outcome, is_verbose).await
             }
             Err(error @ (RunError::Node(_) | RunError::Unobservable(_))) if !must_not_run => {
-                uncached(&error.to_string(), false)
+                uncached(error.into(), false)
             }
             Err(RunError::Node(error)) => Err(error.into()),
             Err(RunError::Missing) => {
@@ -222,6 +220,21 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
             Err(error) => Err(Failure::new(exit::FAILED, error.to_string(), None)),
         }
     })
+}
+
+/// The question of a command line, if it can have an answer here.
+fn cacheable(
+    question: Option<Question>,
+    is_nested: bool,
+    has_own_terms: bool,
+) -> Result<Question, Unobserved> {
+    match question {
+        None => Err(Unobserved::NotText),
+        Some(_) if is_nested && has_own_terms => Err(Unobserved::OwnTerms),
+        Some(_) if is_nested => Err(Unobserved::NoPart),
+        Some(question) if !question.is_cacheable() => Err(Unobserved::Platform),
+        Some(question) => Ok(question),
+    }
 }
 
 async fn print_explanation(
@@ -315,17 +328,40 @@ pub(super) fn observe_build(
     options: &Options,
     node: &NodeArgs,
 ) -> Option<Result<u8, Failure>> {
-    let question = parse_question(argv)
-        .ok()?
-        .filter(|_| observe::is_allowed() && !commands::limits_file_sizes())?;
-    let (question, data_dir) = (Arc::new(question), node.data.resolve().ok()?);
-    let outcome = runtime().ok()?.block_on(async {
-        let host = if options.no_parts { None } else { node.connect().await.ok() };
-        let host = host.and_then(|it| options.host(&it, None, &data_dir).ok());
-        let parts = host.and_then(|host| options.part_cache(&host, Policy::Normal));
-        commands::observe_build(&data_dir, &question, parts).await.ok()
+    logging::init_for_run();
+    match try_to_observe_build(argv, options, node) {
+        Ok((outcome, question)) => Some(report(&outcome, &question, None, false)),
+        Err(why) => {
+            tracing::debug!(%why, "running unobserved");
+            None
+        }
+    }
+}
+
+fn try_to_observe_build(
+    argv: &[OsString],
+    options: &Options,
+    node: &NodeArgs,
+) -> Result<(Outcome, Arc<Question>), Unobserved> {
+    let question = Arc::new(parse_question(argv)?.ok_or(Unobserved::NotText)?);
+    if let Some(obstacle) = observe::obstacle() {
+        return Err(Unobserved::Obstacle(obstacle));
+    }
+    if commands::limits_file_sizes() {
+        return Err(Unobserved::FileSizeLimit);
+    }
+    let data_dir = node.data.resolve()?;
+    let outcome = runtime()?.block_on(async {
+        let mut parts = None;
+        if !options.no_parts {
+            match node.connect().await.and_then(|it| options.host(&it, None, &data_dir)) {
+                Ok(host) => parts = options.part_cache(&host, Policy::Normal),
+                Err(error) => tracing::debug!(%error, "the build has no parts"),
+            }
+        }
+        logging::apart_from_output(commands::observe_build(&data_dir, &question, parts)).await
     })?;
-    Some(report(&outcome, &question, None, false))
+    Ok((outcome, question))
 }
 
 /// Whether the user has not been told yet what this marker stands for. Creates the marker.

@@ -56,7 +56,7 @@ pub(super) fn summary(outcome: &Outcome, record: Option<(&Record, &Names)>) -> S
 pub(super) fn parts(tally: &Tally) -> Vec<String> {
     const MAX_NAMED: usize = 3;
     const MAX_LINE_CHARS: usize = 60;
-    let Tally { ran, cached, saved, uncached, declined, .. } = tally;
+    let Tally { ran, cached, saved, uncached, declined, lost, .. } = tally;
     let short = |line: &str| -> String {
         // Paths make up most of such a line.
         let words: Vec<_> = line.split(' ').filter_map(|word| word.rsplit('/').next()).collect();
@@ -68,7 +68,8 @@ pub(super) fn parts(tally: &Tally) -> Vec<String> {
         uncached.iter().map(|(line, why)| format!("part not cached: `{}`: {why}", short(line)));
     let saved = saved.map(|time| format!("; saved {}", format_duration(time))).unwrap_or_default();
     let sum = (ran + cached > 0).then(|| format!("parts: {ran} ran, {cached} cached{saved}"));
-    declined.take(MAX_NAMED).chain(uncached.take(MAX_NAMED)).chain(sum).collect()
+    let lost = lost.iter().map(|why| format!("parts: turned off during the run: {why}"));
+    declined.take(MAX_NAMED).chain(uncached.take(MAX_NAMED)).chain(lost).chain(sum).collect()
 }
 
 /// The note after a failure of a command that did not get these variables.

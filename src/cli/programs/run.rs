@@ -22,7 +22,7 @@ use super::live;
 use super::spinner::Spinner;
 use crate::cli::names::Whose;
 use crate::cli::node_args::NodeArgs;
-use crate::cli::{Failure, exit, runtime};
+use crate::cli::{Failure, exit, logging, runtime};
 use crate::client::Host;
 use crate::eval::{Answer, Eval};
 use crate::reply::{Payload, Status, TrapCode};
@@ -149,6 +149,7 @@ impl Args {
 
 /// `evalmesh run`. Returns the exit status for this process.
 pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
+    logging::init_for_run();
     if is_native_command(Path::new(&args.command[0])) {
         return run_native(args, None);
     }

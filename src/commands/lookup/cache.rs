@@ -151,6 +151,7 @@ impl<'a> Cache<'a> {
             }
             let fingerprinted = inputs.iter().map(|input| (input, self.fingerprints[input]));
             let state = State { scope, digest: state_of(key, fingerprinted) };
+            tracing::trace!(?scope, %list, inputs = inputs.len(), "fingerprinted a list");
             self.states.push(state);
             self.latest = Some(((scope, list), inputs));
             return Ok(Some(state));

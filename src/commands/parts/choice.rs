@@ -6,10 +6,11 @@ use super::message::Begin;
 use super::{Known, Parts};
 use crate::commands::config::part::{PartKind, PartRule};
 use crate::commands::config::profile::{Profile, Profiles};
+use crate::commands::reasons::no_part::NoPart;
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::compile::Given;
 use crate::memo::entry::Key;
-use crate::observe::Program;
+use crate::observe::{NoStandIn, Program};
 
 impl<'a> Parts<'a, '_> {
     /// Gives the current process the rule by which the program that it has started is a part.
@@ -29,16 +30,22 @@ impl<'a> Parts<'a, '_> {
         let name = program.path.to_string_lossy();
         let hash = args.iter().fold(Key::new("part").with(&*name), Key::with).finish();
         // The command itself is cached as a whole.
-        if self.current <= 1 || self.cheap.contains(hash) {
+        if self.current <= 1 {
             return;
         }
         let line = format!("{name} {}", args.join(" "));
+        if self.cheap.contains(hash) {
+            return self.store.decline(line, Unrecordable::NoPart(NoPart::TooQuick));
+        }
         let given = Given::of(rule, &args, &program.env, &self.question.dirs);
         let objection = match (&rule.never, given.unknown) {
-            (Some(why), _) => Unrecordable::NoPart(why.clone()),
+            (Some(why), _) => Unrecordable::NoPart(NoPart::Never(why.clone())),
             (_, Some(what)) => Unrecordable::NotUnderstood(what),
             _ if rule.kind == PartKind::Test && known.forks != Some(1) => {
-                no_part("another program runs its runner, and may set time limits or retry")
+                Unrecordable::NoPart(NoPart::ForeignRunner)
+            }
+            _ if program.args.iter().any(|arg| arg.to_str().is_none()) => {
+                Unrecordable::NoPart(NoPart::NotText)
             }
             _ => {
                 known.rule = Some((rule, hash));
@@ -46,7 +53,7 @@ impl<'a> Parts<'a, '_> {
                 return;
             }
         };
-        self.store.uncached.push((line, objection));
+        self.store.decline(line, objection);
     }
 
     /// The rule for the command of a nested `evalmesh run`.
@@ -59,35 +66,35 @@ impl<'a> Parts<'a, '_> {
         rule.filter(|rule| rule.never.is_none()).cloned().unwrap_or_default()
     }
 
-    /// Notes the parts whose stand-ins have not appeared.
+    /// Notes why the stand-in of a process does not come.
+    pub(super) fn note_no_stand_in(&mut self, process: usize, why: NoStandIn) {
+        if let Some(line) = self.expected.remove(&process) {
+            self.store.decline(line, Unrecordable::NoPart(NoPart::NoStandIn(why)));
+        }
+    }
+
+    /// Notes the parts for which the observer has not even tried a stand-in.
     pub(super) fn note_missing_stand_ins(&mut self) {
-        let why = "it cannot be redirected: it is static, traced or confined, or has tight limits";
-        let missing = std::mem::take(&mut self.expected).into_values();
-        if !self.store.is_lost {
-            self.store.uncached.extend(missing.map(|line| (line, no_part(why))));
+        // After the loss of the node, none was wanted.
+        while self.store.lost.is_none()
+            && let Some(process) = self.expected.keys().next().copied()
+        {
+            self.note_no_stand_in(process, NoStandIn::NoLoader);
         }
     }
 }
 
 /// Why a program must not run under its stand-in, which has these `unwatched` descriptors.
-pub(super) fn objection(
-    rule: &PartRule,
-    begin: &Begin,
-    unwatched: &[RawFd],
-) -> Option<Unrecordable> {
+pub(super) fn objection(rule: &PartRule, begin: &Begin, unwatched: &[RawFd]) -> Option<NoPart> {
     if unwatched.contains(&0) {
-        return Some(no_part("its standard input is a pipe or a file"));
+        return Some(NoPart::Stdin);
     }
     if !unwatched.is_empty() && !rule.ignores_descriptors {
-        return Some(no_part("it inherits open files beside the standard streams"));
+        return Some(NoPart::Descriptors);
     }
     if begin.terms.may_read_own_output {
-        return Some(no_part("its output goes to a file that it may read"));
+        return Some(NoPart::OwnOutput);
     }
     let is_own_code = matches!(rule.kind, PartKind::Test | PartKind::Script);
-    (begin.is_leader && is_own_code).then(|| no_part("it leads a process group"))
-}
-
-fn no_part(why: &str) -> Unrecordable {
-    Unrecordable::NoPart(why.to_owned())
+    (begin.is_leader && is_own_code).then_some(NoPart::GroupLeader)
 }

@@ -7,7 +7,7 @@ use super::message::Message;
 use super::{Known, Parts};
 use crate::commands::reasons::unrecordable::Unrecordable;
 use crate::commands::watcher::Watcher;
-use crate::observe::{Access, Change, Channel, EventSink, Process, Untracked};
+use crate::observe::{Access, Change, Channel, EventSink, NoStandIn, Process, Untracked};
 
 impl EventSink for Parts<'_, '_> {
     fn on_process(&mut self, process: Process) {
@@ -100,15 +100,22 @@ impl EventSink for Parts<'_, '_> {
 
     fn wants_stand_in(&mut self) -> bool {
         let Some(known) = self.processes.get_mut(self.current) else { return false };
-        let is_wanted = known.rule.is_some() && !self.store.is_lost;
+        let is_wanted = known.rule.is_some() && self.store.lost.is_none();
         known.is_stand_in = is_wanted;
         is_wanted
+    }
+
+    fn on_no_stand_in(&mut self, why: NoStandIn) {
+        self.note_no_stand_in(self.current, why);
     }
 
     fn on_message(&mut self, message: &[u8], unwatched: &[RawFd]) -> Option<Vec<u8>> {
         match postcard::from_bytes(message).ok()? {
             Message::Begin(begin) => postcard::to_stdvec(&self.begin(begin, unwatched)?).ok(),
-            Message::End(end) => self.end(end).and(None),
+            Message::End(end) => {
+                self.end(end);
+                None
+            }
         }
     }
 

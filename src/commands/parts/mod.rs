@@ -23,6 +23,8 @@ use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tracing::debug;
+
 pub(crate) use self::message::Terms;
 use self::message::{Begin, End, Order};
 use self::running::Running;
@@ -33,6 +35,7 @@ use self::store::Store;
 use super::config::part::{PartKind, PartRule};
 use super::key::question::Question;
 use super::lookup::cache::{Cache, Used};
+use super::reasons::no_part::NoPart;
 use super::reasons::unrecordable::Unrecordable;
 use super::reasons::unreplayable::Unreplayable;
 use super::record::answer::Manifest;
@@ -61,6 +64,8 @@ pub(crate) struct Tally {
     pub(crate) uncached: Vec<(String, Unrecordable)>,
     /// The same for those that ran although they had an answer.
     pub(crate) declined: Vec<(String, Unreplayable)>,
+    /// Why there were no parts from some moment on.
+    pub(crate) lost: Option<Unrecordable>,
     /// The ids of their answers.
     pub(super) ids: Vec<ContentId>,
 }
@@ -135,7 +140,10 @@ impl<'a, 'w> Parts<'a, 'w> {
         self.store.wait_for_all_but(0);
         self.note_missing_stand_ins();
         self.history.save_cheap_parts(&self.cheap);
-        Tally { ids: self.store.ids, uncached: self.store.uncached, ..self.tally }
+        let Store { ids, mut uncached, lost, .. } = self.store;
+        // Only the first few are shown.
+        uncached.sort_by_key(|(_, why)| matches!(why, Unrecordable::NoPart(it) if it.is_routine()));
+        Tally { ids, uncached, lost, ..self.tally }
     }
 
     /// Looks up the part of the current process. `None` if it is no part after all.
@@ -145,11 +153,11 @@ impl<'a, 'w> Parts<'a, 'w> {
         known.is_stand_in = true;
         let rule = known.rule.map(|(rule, _)| rule.clone());
         let rule = rule.unwrap_or_else(|| self.rule_of_nested(&begin));
-        if self.store.is_lost {
+        if self.store.lost.is_some() {
             return None;
         }
         if let Some(reason) = choice::objection(&rule, &begin, unwatched) {
-            self.store.uncached.push((begin.argv.join(" "), reason));
+            self.store.decline(begin.argv.join(" "), Unrecordable::NoPart(reason));
             return None;
         }
         let Begin { program, argv, env, cwd, streams, identity, descriptors, terms, .. } = begin;
@@ -178,6 +186,7 @@ impl<'a, 'w> Parts<'a, 'w> {
             };
             match self.replay(&question, kind, &used, &manifest) {
                 Ok(order) => {
+                    debug!(part = %host.redact(&question.line()), id = %used.id, "replayed");
                     self.tally.cached += 1;
                     let saved = manifest.cost.as_found.saturating_sub(started.elapsed());
                     *self.tally.saved.get_or_insert_default() += saved;
@@ -186,6 +195,7 @@ impl<'a, 'w> Parts<'a, 'w> {
                 Err(reason) => cache.declined = cache.declined.or(Some(reason)),
             }
         }
+        debug!(part = %host.redact(&question.line()), must_run, "runs");
         self.tally.declined.extend(cache.declined.take().map(|why| (question.line(), why)));
         self.store.call(cache.find_all_states())?;
         let (origins, mark) = (Arc::clone(&self.origins), self.writes.mark());
@@ -232,8 +242,8 @@ impl<'a, 'w> Parts<'a, 'w> {
     }
 
     /// Records the part of the current process, if it can be replayed.
-    fn end(&mut self, end: End) -> Option<()> {
-        let mut running = self.running.remove(&self.current)?;
+    fn end(&mut self, end: End) {
+        let Some(mut running) = self.running.remove(&self.current) else { return };
         let share = self.shares.end(self.current, now());
         // The observer does not follow signals to a stand-in.
         if end.untracked.contains(&Untracked::Signal) {
@@ -242,7 +252,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         let question = Arc::clone(running.question());
         // A failed check is noted, so that a later success is known to be luck.
         if end.code != Some(0) && !question.is_check {
-            return None;
+            return self.store.decline(question.line(), Unrecordable::NoPart(NoPart::Failed));
         }
         if let Some((rule, line)) = self.processes[self.current].rule
             && rule.kind != PartKind::Compiler
@@ -251,17 +261,16 @@ impl<'a, 'w> Parts<'a, 'w> {
             && running.took() < MIN_DURATION
         {
             self.cheap.add(line);
-            return None;
+            return self.store.decline(question.line(), Unrecordable::NoPart(NoPart::TooQuick));
         }
         match running.finish(end, share, self.writes) {
             Ok(answer) => {
-                let kind = question.part_kind()?;
+                let kind = question.part_kind().unwrap_or_default();
                 let inputs = || answer.inputs.keys().chain(answer.for_replay.keys());
                 self.each_watcher(|watcher| watcher.adopt_conditions(kind, inputs()));
                 self.store.record(question, running.states, answer);
             }
-            Err(reason) => self.store.uncached.push((question.line(), reason)),
+            Err(reason) => self.store.decline(question.line(), reason),
         }
-        Some(())
     }
 }

@@ -40,8 +40,8 @@ type Commit = JoinHandle<Result<Option<ContentId>, Unrecordable>>;
 pub(super) struct Store {
     pub(super) cache: PartCache,
     runtime: Handle,
-    /// Whether the node has failed.
-    pub(super) is_lost: bool,
+    /// How the node has failed. From then on there are no parts.
+    pub(super) lost: Option<Unrecordable>,
     pending: VecDeque<(Arc<Question>, Commit)>,
     /// The ids of the answers that were replayed or recorded.
     pub(super) ids: Vec<ContentId>,
@@ -56,7 +56,7 @@ impl Store {
         Self {
             cache,
             runtime: Handle::current(),
-            is_lost: false,
+            lost: None,
             pending: VecDeque::new(),
             ids,
             uncached,
@@ -68,15 +68,30 @@ impl Store {
         &mut self,
         call: impl Future<Output = Result<T, EvalError>>,
     ) -> Option<T> {
-        let result = self.runtime.block_on(async { timeout(NODE_TIMEOUT, call).await.ok()?.ok() });
-        self.is_lost |= result.is_none();
-        result
+        let result = self.runtime.block_on(async { timeout(NODE_TIMEOUT, call).await });
+        match result {
+            Ok(Ok(value)) => return Some(value),
+            Ok(Err(error)) => self.lose(error.into()),
+            Err(_) => self.lose(Unrecordable::silent_node()),
+        }
+        None
+    }
+
+    /// Notes why the part with this command line is not recorded.
+    pub(super) fn decline(&mut self, line: String, why: Unrecordable) {
+        tracing::debug!(part = %self.cache.host.redact(&line), %why, "not cached");
+        self.uncached.push((line, why));
+    }
+
+    fn lose(&mut self, why: Unrecordable) {
+        tracing::debug!(%why, "the rest of the command has no parts");
+        self.lost.get_or_insert(why);
     }
 
     /// Begins to record an answer. `states` are those that its lookup found.
     pub(super) fn record(&mut self, question: Arc<Question>, states: Vec<State>, answer: Answer) {
         self.wait_for_all_but(MAX_PENDING - 1);
-        if self.is_lost {
+        if self.lost.is_some() {
             return;
         }
         let (host, runtime, own) =
@@ -84,7 +99,7 @@ impl Store {
         let commit = async move || {
             let mut cache = Cache::new(&host, &own);
             cache.states = states;
-            let silent = |_| Unrecordable::Node("the node does not respond".to_owned());
+            let silent = |_| Unrecordable::silent_node();
             timeout(NODE_TIMEOUT, Box::pin(cache.commit(answer))).await.map_err(silent)??;
             Ok(cache.answer.map(|(id, _)| id))
         };
@@ -95,14 +110,16 @@ impl Store {
     /// Waits until no more than `count` answers are still being recorded.
     pub(super) fn wait_for_all_but(&mut self, count: usize) {
         let excess = self.pending.len().saturating_sub(count);
-        for (question, commit) in self.pending.drain(..excess) {
+        for (question, commit) in self.pending.drain(..excess).collect::<Vec<_>>() {
             match self.runtime.block_on(commit) {
                 Ok(Ok(id)) => self.ids.extend(id),
                 Ok(Err(reason)) => {
-                    self.is_lost |= matches!(reason, Unrecordable::Node(_));
-                    self.uncached.push((question.line(), reason));
+                    if matches!(reason, Unrecordable::Node(_)) {
+                        self.lose(reason.clone());
+                    }
+                    self.decline(question.line(), reason);
                 }
-                Err(_) => self.is_lost = true,
+                Err(error) => self.lose(Unrecordable::Node(error.to_string())),
             }
         }
     }

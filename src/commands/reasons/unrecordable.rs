@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use super::doubt::Doubt;
+use super::no_part::NoPart;
 use crate::observe::{Obstacle, Untracked};
 
 /// Limit on the inputs of a command.
@@ -29,7 +30,7 @@ pub(crate) enum Unrecordable {
     /// It is a part, and a compiler got this argument, variable or file, which may do anything.
     NotUnderstood(String),
     /// It could be a part, but runs plainly for this reason.
-    NoPart(String),
+    NoPart(NoPart),
     /// It used something other than files, such as the network.
     Untracked(Untracked),
     /// Another process changed one of its inputs or outputs during the run.
@@ -77,6 +78,10 @@ pub(crate) enum Unrecordable {
 }
 
 impl Unrecordable {
+    pub(crate) fn silent_node() -> Self {
+        Self::Node("the node does not respond".to_owned())
+    }
+
     /// Whether observation has changed what the command does.
     pub(crate) fn is_due_to_observation(&self) -> bool {
         use Untracked::{InterruptedCall, IoUring, Setuid};

@@ -56,7 +56,7 @@ pub(super) use self::mailbox::{ask, become_stand_in};
 use self::observer::Observer;
 pub(super) use self::obstacles::obstacle;
 use self::output::{Captured, Outputs, Streams};
-pub(super) use self::redirect::has_room_for_stand_in;
+pub(super) use self::redirect::{check_stand_ins, has_room_for_stand_in};
 use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};
 use self::sys::Listener;
 pub(super) use self::sys::end_with_signal;

@@ -8,16 +8,17 @@
 //!
 //! Invariant: whatever fails, the process runs the program that it asked for.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
+use std::io;
 use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::process::{Stat, auxiliary_value, read_proc, read_proc_link, status_field};
 use super::sys::{self, Notification};
-use crate::observe::{Program, STAND_IN_NAME};
+use crate::observe::{NoStandIn, Program, STAND_IN_NAME};
 
 /// No dynamic loader is larger.
 const MAX_LOADER_BYTES: u64 = 512 * 1024;
@@ -29,35 +30,75 @@ const OWN_LIBRARIES: [&str; 6] =
     ["libc.so.6", "libm.so.6", "libgcc_s.so.1", "libdl.so.2", "libpthread.so.0", "librt.so.1"];
 
 /// Redirects a process that is suspended in its first call after starting `program`. If this
-/// returns `None`, the process is unchanged.
+/// fails, the process is unchanged.
 pub(super) fn to_stand_in(
     listener: BorrowedFd<'_>,
     call: &Notification,
     program: &Program,
-) -> Option<()> {
-    let pid = call.pid;
-    let offset = call.return_address.checked_sub(auxiliary_value(pid, libc::AT_BASE)?)?;
-    // Another program that offers the command line may not know the name of a stand-in.
-    let stand_in = std::env::current_exe().ok().filter(|it| has_name(it, b"evalmesh"))?;
-    let is_possible = cfg!(target_arch = "x86_64")
-        && offset < MAX_LOADER_BYTES
-        && !disturbs_loader(program)
-        && status_field(pid, "TracerPid")? == "0"
-        && shares_surroundings(pid)
-        && has_room_for_stand_in(pid);
-    if !is_possible {
-        return None;
+) -> Result<(), NoStandIn> {
+    let stand_in = stand_in_for(call.pid, &program.env)?;
+    let loader = auxiliary_value(call.pid, libc::AT_BASE);
+    let offset = loader.and_then(|loader| call.return_address.checked_sub(loader));
+    if offset.is_none_or(|offset| offset >= MAX_LOADER_BYTES) {
+        return Err(NoStandIn::NoLoader);
     }
+    write_exec(listener, call, program, &stand_in).map_err(|it| NoStandIn::Failed(it.to_string()))
+}
+
+/// See [`crate::observe::check_stand_ins`].
+pub(in crate::observe) fn check_stand_ins() -> Result<(), NoStandIn> {
+    stand_in_for(std::process::id(), &std::env::vars_os().collect::<Vec<_>>()).map(drop)
+}
+
+/// The executable that can stand in for a process with these variables.
+fn stand_in_for(pid: u32, env: &[(OsString, OsString)]) -> Result<PathBuf, NoStandIn> {
+    if !cfg!(target_arch = "x86_64") {
+        return Err(NoStandIn::Platform);
+    }
+    let stand_in = std::env::current_exe().map_err(|it| NoStandIn::Failed(it.to_string()))?;
+    if !has_name(&stand_in, b"evalmesh") {
+        return Err(NoStandIn::Renamed);
+    }
+    if !stand_in.exists() {
+        return Err(NoStandIn::Failed("evalmesh was replaced while it ran".to_owned()));
+    }
+    if let Some((name, _)) = env.iter().find(|(name, value)| disturbs_loader(name, value)) {
+        return Err(NoStandIn::LoaderVariable(name.to_string_lossy().into_owned()));
+    }
+    if !shares_surroundings(pid) {
+        return Err(NoStandIn::OtherSurroundings);
+    }
+    if status_field(pid, "TracerPid").is_none_or(|tracer| tracer != "0") {
+        return Err(NoStandIn::Traced);
+    }
+    if !has_room_for_stand_in(pid) {
+        return Err(NoStandIn::TightLimits);
+    }
+    Ok(stand_in)
+}
+
+/// Writes the code and the arguments with which the process executes `stand_in`.
+fn write_exec(
+    listener: BorrowedFd<'_>,
+    call: &Notification,
+    program: &Program,
+    stand_in: &Path,
+) -> io::Result<()> {
+    let pid = call.pid;
+    let has_ended = || io::Error::other("the process has ended");
     // For a script, the arguments are already those of its interpreter.
-    let is_script = program.path.canonicalize().ok()? != program.executable;
+    let is_script = program.path.canonicalize()? != program.executable;
     let original = if is_script { &program.executable } else { &program.path };
 
     // The stack begins with `argc`, and the addresses of the arguments and of the variables.
-    let memory = File::options().read(true).write(true).open(format!("/proc/{pid}/mem")).ok()?;
-    let (stack, count) = (Stat::of(pid)?.stack, program.args.len() as u64);
+    let memory = File::options().read(true).write(true).open(format!("/proc/{pid}/mem"))?;
+    let stack = Stat::of(pid).ok_or_else(has_ended)?.stack;
+    let count = program.args.len() as u64;
     let mut word = [0; 8];
-    memory.read_exact_at(&mut word, stack).ok()?;
-    (u64::from_ne_bytes(word) == count).then_some(())?;
+    memory.read_exact_at(&mut word, stack)?;
+    if u64::from_ne_bytes(word) != count {
+        return Err(io::Error::other("its arguments are not at the start of its stack"));
+    }
     let (args, env) = (stack + WORD_BYTES, stack + (count + 2) * WORD_BYTES);
 
     // Two more arguments go before them, and their texts further down.
@@ -71,16 +112,17 @@ pub(super) fn to_stand_in(
     // The code goes into the other half of the page, which is sure to be executable.
     let (from, half) = (call.return_address, PAGE_BYTES / 2);
     let to = ((from / half * half) ^ half) + half / 2;
-    let distance = i32::try_from(to.cast_signed() - (from + 5).cast_signed()).ok()?;
+    let distance =
+        i32::try_from(to.cast_signed() - (from + 5).cast_signed()).map_err(io::Error::other)?;
     // If the call is still suspended, `pid` has been its process all along, and `memory` is that of
     // no other process even if the id is reused from now on; see seccomp_unotify(2).
     if !sys::is_waiting(listener, call.id) {
-        return None;
+        return Err(has_ended());
     }
     // Only the first write can be refused, unless the process has died.
-    memory.write_all_at(&code, to).ok()?;
-    memory.write_all_at(&[&[0xe9][..], &distance.to_le_bytes()].concat(), from).ok()?; // jmp
-    memory.write_all_at(&data, at(0)).ok()
+    memory.write_all_at(&code, to)?;
+    memory.write_all_at(&[&[0xe9][..], &distance.to_le_bytes()].concat(), from)?; // jmp
+    memory.write_all_at(&data, at(0))
 }
 
 /// Whether paths, permissions and the host name mean the same to a process as to this one.
@@ -117,14 +159,14 @@ fn is_roomy(table: &str) -> bool {
     })
 }
 
-/// Whether the program's variables would change which code the stand-in loads.
-fn disturbs_loader(program: &Program) -> bool {
-    program.env.iter().any(|(name, value)| match name.as_bytes() {
+/// Whether a variable would change which code the stand-in loads.
+fn disturbs_loader(name: &OsStr, value: &OsStr) -> bool {
+    match name.as_bytes() {
         b"LD_LIBRARY_PATH" => std::env::split_paths(value)
             .any(|dir| OWN_LIBRARIES.iter().any(|library| dir.join(library).exists())),
         b"LD_RUN_PATH" => false,
         name => name.starts_with(b"LD_") && !value.is_empty(),
-    })
+    }
 }
 
 fn has_name(path: &Path, name: &[u8]) -> bool {

@@ -74,6 +74,8 @@ pub(super) fn check_commands(findings: &mut Findings, directory: &Path) {
             }
         };
         findings.fault("observation", what, remedy);
+    } else {
+        check_parts(findings);
     }
     let wrappers = crate::cli::wrap::check(directory);
     let names: Vec<_> = wrappers.iter().map(|(name, _)| name.as_str()).collect();
@@ -85,6 +87,24 @@ pub(super) fn check_commands(findings: &mut Findings, directory: &Path) {
                           into your shell's profile";
             findings.fault("wrappers", format!("{name} is not cached, because {problem}"), remedy);
         }
+    }
+}
+
+/// Whether the compilers and tests within a command can be cached on their own.
+#[cfg(unix)]
+fn check_parts(findings: &mut Findings) {
+    use crate::observe::{self, NoStandIn};
+
+    findings.ok("parts", "compilers and tests within a command can be cached");
+    if let Err(why) = observe::check_stand_ins() {
+        let remedy = match &why {
+            NoStandIn::Renamed => "rename it, or copy it to `evalmesh`".to_owned(),
+            NoStandIn::LoaderVariable(name) => format!("unset {name}"),
+            NoStandIn::TightLimits => "raise the limits that `ulimit -a` shows".to_owned(),
+            _ => "whole commands are still cached; see docs/reference/parts.md".to_owned(),
+        };
+        let what = format!("a compiler or test within a command is not cached on its own: {why}");
+        findings.warn("parts", what, remedy);
     }
 }
 

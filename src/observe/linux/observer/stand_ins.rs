@@ -6,11 +6,11 @@ use std::ops::ControlFlow;
 use std::os::fd::AsFd;
 
 use super::Observer;
-use crate::observe::EventSink;
 use crate::observe::system::calls::Syscall;
 use crate::observe::system::sys::Notification;
 use crate::observe::system::tree::Role;
 use crate::observe::system::{mailbox, redirect};
+use crate::observe::{EventSink, NoStandIn};
 
 impl Observer {
     /// Breaks if a call of process `pid` is dealt with, with the errno with which it must fail.
@@ -25,11 +25,21 @@ impl Observer {
         let is_exec = matches!(call, Some(Syscall::Execute(_)));
         let listener = self.listener.fd.as_fd();
         let mut errno = None;
-        member.role = match std::mem::take(&mut member.role) {
-            Role::Wanted(program)
-                if !self.has_sandbox
-                    && redirect::to_stand_in(listener, notification, &program).is_some() =>
-            {
+        let role = std::mem::take(&mut member.role);
+        let mut is_redirected = false;
+        if let Role::Wanted(program) = &role {
+            let redirected = if self.has_sandbox {
+                Err(NoStandIn::Sandbox)
+            } else {
+                redirect::to_stand_in(listener, notification, program)
+            };
+            match redirected {
+                Ok(()) => is_redirected = true,
+                Err(why) => sink.on_no_stand_in(why),
+            }
+        }
+        member.role = match role {
+            _ if is_redirected => {
                 errno = Some(libc::ENOSYS);
                 Role::Redirected
             }

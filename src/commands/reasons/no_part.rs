@@ -1,0 +1,36 @@
+//! The reasons why a program that a profile knows runs without being cached as a part.
+
+use crate::observe::NoStandIn;
+
+/// "It" is the program.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NoPart {
+    /// The text is that of `never` in a profile.
+    #[error("{0}")]
+    Never(String),
+    #[error("another program runs its runner, and may set time limits or retry")]
+    ForeignRunner,
+    #[error("its standard input is a pipe or a file")]
+    Stdin,
+    #[error("it inherits open files beside the standard streams")]
+    Descriptors,
+    #[error("its output goes to a file that it may read")]
+    OwnOutput,
+    #[error("it leads a process group")]
+    GroupLeader,
+    #[error("an argument is not UTF-8")]
+    NotText,
+    #[error(transparent)]
+    NoStandIn(NoStandIn),
+    #[error("it failed")]
+    Failed,
+    #[error("it ends sooner than a lookup would")]
+    TooQuick,
+}
+
+impl NoPart {
+    /// Whether this happens in ordinary builds, and leaves the user nothing to change.
+    pub(crate) fn is_routine(&self) -> bool {
+        matches!(self, Self::Failed | Self::TooQuick)
+    }
+}
