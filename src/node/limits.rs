@@ -26,3 +26,6 @@ pub(super) const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(10);
 pub(super) fn queue_full_error() -> EvalError {
     EvalError::Busy { what: "the node's queue".to_owned(), bound: EVENT_QUEUE_CAPACITY as u64 }
 }
+
+/// How long an operation on a stream waits for the stream, or for news of it.
+pub(super) const POLL_TIME: Duration = Duration::from_secs(1);

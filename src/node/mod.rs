@@ -38,6 +38,7 @@ mod peer_streams;
 mod placement;
 mod records;
 pub(crate) mod redaction;
+mod rpc;
 #[cfg(feature = "wasm")]
 mod slots;
 mod start;
@@ -129,6 +130,8 @@ struct Inner {
     waits: Arc<nested::WaitGraph>,
     /// The evaluations that can be watched.
     streams: streams::Streams,
+    /// The calls to and from peers.
+    peer_calls: rpc::PeerCalls,
     /// The work that this node gives to peers, and takes from them.
     placement: placement::Placement,
     /// The loop's queue.

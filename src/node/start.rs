@@ -139,6 +139,7 @@ impl NodeBuilder {
     ) -> Node {
         let data_dir = self.data_dir.take();
         let inner = Arc::new(Inner {
+            peer_calls: super::rpc::PeerCalls::new(),
             activity: Activity::open(data_dir.as_deref()),
             waits: Arc::default(),
             placement: Placement::new(identity.node(), self),

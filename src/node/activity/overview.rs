@@ -19,7 +19,7 @@ use crate::node::Node;
 use crate::node::control::COMMIT;
 use crate::node::redaction::Redaction;
 use crate::node::status::{PeerState, PeerStatus, Status};
-use crate::stream::protocol::{Op, Outcome};
+use crate::stream::protocol::Outcome;
 
 /// All that a node knows of its own activity. Times without a unit are seconds since 1970.
 #[derive(Debug, Serialize, Deserialize)]
@@ -160,7 +160,7 @@ impl Node {
         }
     }
 
-    /// The response to a member's [`Op::Summary`].
+    /// The response to a member's `Op::Summary`.
     pub(in crate::node) async fn summary_for_peer(&self) -> Outcome {
         let json = serde_json::to_vec(&self.summary().await);
         json.map_or(Outcome::Unknown, |json| Outcome::Bytes(json.into()))
@@ -217,8 +217,7 @@ impl Node {
     /// A member's summary, and how far its clock is ahead.
     async fn ask_summary(&self, peer: NodeId) -> Option<(Summary, f64)> {
         let asked_at = self.unix_micros();
-        let asking = self.send_operation(peer, ContentId::of(b""), Op::Summary);
-        let Outcome::Bytes(json) = timeout(PEER_PATIENCE, asking).await.ok()? else { return None };
+        let json = timeout(PEER_PATIENCE, self.ask_summary_json(peer)).await.ok()??;
         let now = Duration::from_micros(asked_at.midpoint(self.unix_micros()));
         let summary: Summary =
             serde_json::from_slice(json.get(..MAX_SUMMARY).unwrap_or(&json)).ok()?;

@@ -145,7 +145,7 @@ impl NodeEffects {
                 });
             }
             Input::ComputedForPeer(id, _) => drop(self.work_for_peers.remove(id)),
-            Input::PeerDown(peer) => self.node.inner.streams.fail_operations_on(*peer),
+            Input::PeerDown(peer) => self.node.inner.peer_calls.fail_calls_to(*peer),
             _ => {}
         }
     }
@@ -216,7 +216,7 @@ impl ExtendedEffects for NodeEffects {
     }
 
     fn stream_message(&mut self, from: Caller, message: StreamMessage) {
-        self.node.on_stream_message(from, message);
+        self.node.on_peer_call(from, message);
     }
 
     fn send_retractions(&mut self, to: NodeId, from: u64) {

@@ -292,7 +292,7 @@ impl Node {
             fn drop(&mut self) {
                 let Some((node, name, peer)) = self.0 else { return };
                 let asker = node.clone();
-                let cancel = async move { asker.send_operation(peer, name, Op::Cancel).await };
+                let cancel = async move { asker.call_peer(peer, name, Op::Cancel).await };
                 spawn(&node.inner.runtime, cancel);
             }
         }
@@ -300,13 +300,12 @@ impl Node {
         let request = PeerRequest::try_from(request).map_err(|error| (None, error.into()))?;
         let (name, has_input) = (opened.name, opened.session.has_input());
         let mut cancel = CancelOnDrop(Some((self, name, peer)));
-        let setback =
-            match self.send_operation(peer, name, Op::Open(request.into(), has_input)).await {
-                Outcome::Done => None,
-                outcome @ Outcome::Busy => Some((Setback::Busy, outcome)),
-                outcome @ Outcome::Lost => Some((Setback::Unreachable, outcome)),
-                outcome => Some((Setback::Declined, outcome)),
-            };
+        let setback = match self.call_peer(peer, name, Op::Open(request.into(), has_input)).await {
+            Outcome::Done => None,
+            outcome @ Outcome::Busy => Some((Setback::Busy, outcome)),
+            outcome @ Outcome::Lost => Some((Setback::Unreachable, outcome)),
+            outcome => Some((Setback::Declined, outcome)),
+        };
         if let Some((setback, outcome)) = setback {
             // A late cancellation would hit the next attempt on this peer.
             cancel.0.take_if(|_| setback == Setback::Busy);
@@ -314,7 +313,7 @@ impl Node {
         }
         opened.move_to(Location::Peer(peer, name));
         loop {
-            match self.send_operation(peer, name, Op::Wait).await {
+            match self.call_peer(peer, name, Op::Wait).await {
                 Outcome::Pending => {}
                 Outcome::Answered(digest, limits) => return Ok((digest, limits)),
                 lost @ (Outcome::Lost | Outcome::Unknown) => {

@@ -26,7 +26,6 @@ use super::{Node, NodeBuilder};
 use crate::id::{ContentId, NodeId};
 use crate::placement::{Bounds, DEVICE, Dispatcher, OPEN, Offer};
 use crate::request::Name;
-use crate::stream::protocol::{Op, Outcome};
 
 /// A node's settings and state for placement.
 pub(super) struct Placement {
@@ -157,12 +156,11 @@ impl Node {
         }
         let began = self.inner.clock.now().0;
         let members = self.inspect(|driver| driver.fabric.live_peers().collect::<Vec<_>>()).await;
-        let ask =
-            async |peer| (peer, self.send_operation(peer, ContentId::of(b""), Op::Offer).await);
+        let ask = async |peer| (peer, self.ask_offer(peer).await);
         let mut responses: FuturesUnordered<_> = members.into_iter().flatten().map(ask).collect();
         let mut offering = BTreeSet::new();
-        while let Some((peer, outcome)) = responses.next().await {
-            if let Outcome::Offer(offer) = outcome {
+        while let Some((peer, offer)) = responses.next().await {
+            if let Some(offer) = offer {
                 offering.insert(peer);
                 self.dispatch(|state| state.dispatcher.set_offer(peer, offer));
             }

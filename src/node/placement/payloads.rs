@@ -145,7 +145,7 @@ impl Node {
             };
             let mut bytes = Vec::new();
             while (bytes.len() as u64) < blob.len {
-                match self.send_operation(peer, session, Op::Read(blob, bytes.len() as u64)).await {
+                match self.call_peer(peer, session, Op::Read(blob, bytes.len() as u64)).await {
                     Outcome::Bytes(piece) if !piece.is_empty() => bytes.extend_from_slice(&piece),
                     _ => return Err(EvalError::InputMissing(blob)),
                 }

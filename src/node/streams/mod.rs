@@ -6,28 +6,27 @@
 //! - `evaluation` gives each evaluation of this node a spool, and records its timeline.
 //! - `serve` carries out the operations of readers, here or on the peer that has the stream.
 //! - `session` runs the requests whose stream is not simply named by their id.
-//! - `peers` sends operations to peers, and answers theirs.
 //!
-//! `node::stream_reader` is the other side, in the caller's process. It turns all that into events.
+//! Operations travel between nodes through `node::rpc`. `client::stream_reader` is the other side,
+//! in the caller's process. It turns all that into events.
 
 mod evaluation;
-mod peers;
 mod serve;
 mod session;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::Notify;
 
 use self::evaluation::Running;
 pub(crate) use self::evaluation::timeline_id;
 use self::session::Session;
 pub(super) use self::session::{ANNOUNCEMENT_TIME, Location, Opened};
+use super::limits::POLL_TIME;
 use super::{Node, Pending, unix_micros};
 use crate::error::{EvalError, Refusal};
 use crate::eval::Answer;
@@ -104,10 +103,6 @@ struct State {
     /// By the name of the stream and the number of the run.
     running: BTreeMap<(ContentId, u64), Arc<Running>>,
     sessions: BTreeMap<ContentId, Arc<Session>>,
-    /// Bounds the operations that are being carried out for each connected peer.
-    serving: BTreeMap<NodeId, Arc<Semaphore>>,
-    /// The operations that were sent to peers, by peer and number.
-    sent: BTreeMap<(NodeId, u64), oneshot::Sender<Outcome>>,
 }
 
 impl Streams {
@@ -191,6 +186,3 @@ pub(crate) fn random_name() -> Result<ContentId, EvalError> {
     let bytes = super::random().map_err(|error| EvalError::Failed(error.to_string()))?;
     Ok(ContentId::from_bytes(bytes))
 }
-
-/// How long an operation waits for its stream, or for news of it.
-const POLL_TIME: Duration = Duration::from_secs(1);

@@ -24,7 +24,7 @@ enum Route {
 }
 
 impl Node {
-    pub(super) async fn serve(
+    pub(in crate::node) async fn serve(
         &self,
         caller: Caller,
         stream: ContentId,
@@ -42,18 +42,8 @@ impl Node {
                     return Outcome::Refused(cursor.profile.name());
                 }
             }
-            Op::Open(request, has_input) if let Caller::Member(peer) = caller => {
-                return self.open_for_peer(peer, stream, (*request).into(), has_input).await;
-            }
-            Op::Open(..) => return Outcome::Unknown,
-            Op::Offer => return Outcome::Offer(self.own_offer().await),
-            Op::Summary => return self.summary_for_peer().await,
-            Op::Read(blob, offset) => {
-                let Some(payload) = streams.lent(stream, caller, blob) else {
-                    return Outcome::Unknown;
-                };
-                return self.read_lent(payload, offset).await;
-            }
+            // Only peers make these, and `node::rpc` answers them.
+            Op::Open(..) | Op::Offer | Op::Summary | Op::Read(..) => return Outcome::Unknown,
             _ => {}
         }
         let deadline = Instant::now() + POLL_TIME;
@@ -70,7 +60,7 @@ impl Node {
                 _ => match self.route(caller, stream, session.as_deref()).await {
                     Some(Route::Here(running)) => read(&running, caller, &op, deadline).await,
                     Some(Route::Peer(peer, name)) if accept.allows(peer) => {
-                        Some(self.send_operation(peer, name, op.clone()).await)
+                        Some(self.call_peer(peer, name, op.clone()).await)
                     }
                     _ => None,
                 },

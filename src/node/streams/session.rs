@@ -118,7 +118,12 @@ impl Streams {
     }
 
     /// A payload of the session of this name, if it was lent to this caller.
-    pub(super) fn lent(&self, name: ContentId, caller: Caller, blob: BlobRef) -> Option<Payload> {
+    pub(in crate::node) fn lent(
+        &self,
+        name: ContentId,
+        caller: Caller,
+        blob: BlobRef,
+    ) -> Option<Payload> {
         let session = self.session(name, Caller::Local)?;
         let lent = session.lent.lock().unwrap_or_else(PoisonError::into_inner);
         lent.as_ref().filter(|(peer, _)| Caller::Member(*peer) == caller)?.1.get(&blob).cloned()
@@ -196,7 +201,7 @@ impl Node {
             }
         }
         let Location::Peer(peer, _) = location else { return Some(Outcome::Done) };
-        let outcome = self.send_operation(peer, name, op).await;
+        let outcome = self.call_peer(peer, name, op).await;
         if outcome != Outcome::Done {
             // The peer's input is no longer the one that was pushed.
             session.cancelled.notify_one();
@@ -306,7 +311,7 @@ impl Node {
             }
             let Some(peer) = self.find_producer(id, &accept).await else { return Err(miss) };
             opened.move_to(Location::Peer(peer, id));
-            while let Outcome::Metadata(_) = self.send_operation(peer, id, Op::Metadata).await {
+            while let Outcome::Metadata(_) = self.call_peer(peer, id, Op::Metadata).await {
                 sleep(SEARCH_INTERVAL).await;
             }
             patience = ANNOUNCEMENT_TIME;
@@ -316,7 +321,7 @@ impl Node {
     /// Asks all accepted members whether they evaluate a request.
     async fn find_producer(&self, id: ContentId, accept: &Accept) -> Option<NodeId> {
         let members = self.inspect(|driver| driver.fabric.live_peers().collect::<Vec<_>>()).await;
-        let ask = async |peer| (peer, self.send_operation(peer, id, Op::Metadata).await);
+        let ask = async |peer| (peer, self.call_peer(peer, id, Op::Metadata).await);
         let members = members.ok()?.into_iter().filter(|peer| accept.allows(*peer));
         let mut responses: FuturesUnordered<_> = members.map(ask).collect();
         while let Some((peer, outcome)) = responses.next().await {
