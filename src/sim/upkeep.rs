@@ -1,5 +1,5 @@
 //! The keepers and signed retractions of a simulated run, and their checks. They exist only in the
-//! scenarios named `keepers` and `retractions`.
+//! scenarios with `keepers`.
 //!
 //! This is not part of the [`History`](super::History), which is released and cannot grow. The
 //! checks decide by themselves which records a retraction covers.

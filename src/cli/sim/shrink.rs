@@ -44,14 +44,13 @@ pub(super) fn run(args: &Args) -> Result<u8, Failure> {
     // Run the result once more, to list the faults that remain.
     let minimal =
         new_simulation(shrunk.scenario.clone(), plant).skip(shrunk.skip.iter().copied()).run()?;
-    let toml = toml::to_string(&shrunk.scenario).map_err(|error| {
+    let toml = shrunk.scenario.to_toml().map_err(|error| {
         Failure::new(exit::FAILED, format!("cannot print the scenario: {error}"), None)
     })?;
     let skip: Vec<_> = shrunk.skip.iter().map(ToString::to_string).collect();
-    let file = shrunk.scenario.file_name();
     let output = format!(
-        "{}after {} runs {} faults are left. Save this scenario as {file}:\n\n{toml}\n\
-         evalmesh sim replay {} --scenario {file}{}{}\n",
+        "{}after {} runs {} faults are left. Save this scenario as small.toml:\n\n{toml}\n\
+         evalmesh sim replay {} --scenario small.toml{}{}\n",
         text::details(&minimal),
         shrunk.runs,
         shrunk.remaining_faults,

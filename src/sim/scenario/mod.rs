@@ -8,15 +8,16 @@
 //! A scenario and a seed determine a run completely. Invariant: a scenario that passes
 //! [`Scenario::validate`] can be run.
 
+mod extras;
 mod lie;
 mod sections;
 mod validate;
 
-use std::path::Path;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
+use self::extras::{Extra, ScenarioFile};
 pub use self::lie::Lie;
 pub use self::sections::{
     Asks, Clock, Compute, Devices, Disk, Faults, Liars, Network, Pattern, Questions, Workspaces,
@@ -29,12 +30,12 @@ use super::span;
 use crate::limits::{MESH_PEERS, ROUND_TRIPS_WORTH_A_LEASE};
 
 /// A scenario. Every field has a default, so a file lists only what matters to it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Scenario {
     /// Its name: the file's name without the extension.
     pub name: String,
-    /// One line that describes it.
+    /// One line that describes it. What a file lists under `with` is appended to it, as in
+    /// `[with keepers, streams]`, and takes effect from there.
     pub about: String,
     /// The first seed.
     pub seed: u64,
@@ -79,6 +80,12 @@ pub struct Scenario {
     pub faults: Faults,
     /// Nodes that lie.
     pub liars: Liars,
+}
+
+impl<'de> Deserialize<'de> for Scenario {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        ScenarioFile::deserialize(deserializer).map(ScenarioFile::into_scenario)
+    }
 }
 
 impl Default for Scenario {
@@ -139,40 +146,28 @@ impl Scenario {
         (0..count).map(|number| number * self.nodes / count).collect()
     }
 
-    /// Whether a node speaks only protocol 9: every second one in a scenario named `mixed`, and
+    /// Whether a node speaks only protocol 9: every second one in a scenario with old nodes, and
     /// in every eighth seed of one with streams or keepers.
     pub(super) fn is_old(&self, node: NodeIndex) -> bool {
         let has_extensions = self.has_streams() || self.has_upkeep();
         let has_old_nodes =
-            self.is_named("mixed") || (has_extensions && self.seed.is_multiple_of(8));
+            self.has(Extra::OldNodes) || (has_extensions && self.seed.is_multiple_of(8));
         has_old_nodes && node % 2 == 1
     }
 
     /// Whether callers watch their answers being made.
     pub(super) fn has_streams(&self) -> bool {
-        self.is_named("streams")
+        self.has(Extra::Streams)
     }
 
     /// Whether there are keepers, and retractions are signed.
     pub(super) fn has_upkeep(&self) -> bool {
-        self.is_named("keepers") || self.is_named("retractions")
+        self.has(Extra::Keepers)
     }
 
     /// How many of the last nodes begin outside the fleet, and are invited and expelled.
     pub(super) fn guests(&self) -> usize {
-        if self.is_named("administrators") { self.nodes / 3 } else { 0 }
-    }
-
-    /// A name for a file from which this scenario is loaded with all its settings.
-    #[cfg(feature = "cli")]
-    pub(crate) fn file_name(&self) -> String {
-        let names = ["administrators", "keepers", "retractions", "streams"];
-        format!("{}.toml", names.into_iter().find(|name| self.is_named(name)).unwrap_or("small"))
-    }
-
-    /// Some settings follow from the name, because this struct is released and cannot gain a field.
-    fn is_named(&self, name: &str) -> bool {
-        Path::new(&self.name).file_stem().is_some_and(|stem| stem == name)
+        if self.has(Extra::Administrators) { self.nodes / 3 } else { 0 }
     }
 
     /// Whether the fleet is expected to evaluate each question on one node only. Nodes agree on

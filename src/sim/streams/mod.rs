@@ -1,5 +1,5 @@
 //! The streams of a simulated run: what evaluations wrote, and what each caller read. They exist
-//! only in a scenario named `streams`. `node::streams` moves the chunks, and `check` judges them.
+//! only in a scenario with `streams`. `node::streams` moves the chunks, and `check` judges them.
 //!
 //! This is not part of the [`History`](super::History), which is released and cannot grow.
 
