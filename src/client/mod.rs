@@ -9,6 +9,8 @@ mod host;
 pub(crate) mod policy;
 mod silence;
 pub(crate) mod stream_reader;
+#[cfg(test)]
+mod tests;
 mod warning;
 
 #[cfg(any(feature = "cli", feature = "sim"))]
