@@ -25,7 +25,7 @@ pub enum Policy {
     /// Returns the recorded result. A miss is an error.
     Replay,
     /// Records one session and replays it afterwards: `Normal` if the node has no answers at the
-    /// first call, otherwise `Replay`. Decided once per [`Host::with`](crate::client::Host::with) or
+    /// first call, otherwise `Replay`. Decided once per [`Host::with`](super::Host::with) or
     /// [`Tool::with`](crate::tools::Tool::with).
     Once,
 }

@@ -96,7 +96,7 @@ async fn hundreds_of_claims_can_be_held_at_once_and_leave_room_for_other_calls()
     let claim = |number: usize| async move {
         let mut request = Request::new(Program::host("tool", 1).unwrap()).arg(number.to_string());
         request.program.engine = crate::request::Engine::Tool;
-        let (grant, mut granted) = tokio::sync::mpsc::channel(1);
+        let (grant, mut granted) = tokio::sync::mpsc::channel::<crate::evaluator::Done>(1);
         let on_miss = move |done| drop(grant.try_send(done));
         let compute = async {
             let done = granted.recv().await.unwrap();

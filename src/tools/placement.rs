@@ -142,7 +142,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     }
                     Some(answer.origin)
                 }
-                Err(error) if self.place != Place::Anywhere => return Err(EvalError::from(error).into()),
+                Err(error) if self.place != Place::Anywhere => {
+                    return Err(EvalError::from(error).into());
+                }
                 Err(_) => None,
             },
             () = turn => None,

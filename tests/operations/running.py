@@ -143,12 +143,17 @@ class Reasons(unittest.TestCase):
     def test_the_log_is_not_recorded_as_output(self):
         machine = Machine(self)
         (machine.project / "a.c").write_text("int a;")
-        line = ["run", "sh", "-c", f"cc -c a.c; {EVALMESH} run echo nested; echo own >&2"]
+        line = ["run", "sh", "-c", "cc -c a.c; echo own >&2"]
         to_file = ["sh", "-c", f'"$@" >{machine.home}/out 2>&1', "-"]
         machine.run(*line, prefix=to_file, EVALMESH_LOG="evalmesh=debug")
-        self.assertRegex((machine.home / "out").read_text(), "^nested\nown\n.*DEBUG")
+        self.assertRegex((machine.home / "out").read_text(), "^own\n.*DEBUG")
         machine.run("run", "--cached-only", *line[1:], prefix=to_file)
-        self.assertEqual((machine.home / "out").read_text(), "nested\nown\n")
+        self.assertEqual((machine.home / "out").read_text(), "own\n")
+
+        line = ["run", "sh", "-c", f"echo nested | {EVALMESH} run cat"]
+        machine.run(*line, EVALMESH_LOG="evalmesh=debug")
+        replayed = machine.attempt("run", "--cached-only", *line[1:])
+        self.assertEqual((replayed.stdout, replayed.stderr), ("nested\n", ""))
 
     def test_a_command_that_is_not_observed_says_why(self):
         machine = Machine(self)

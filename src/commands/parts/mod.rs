@@ -143,7 +143,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         let Store { ids, mut uncached, lost, .. } = self.store;
         // Only the first few are shown.
         uncached.sort_by_key(|(_, why)| matches!(why, Unrecordable::NoPart(it) if it.is_routine()));
-        Tally { ids, uncached, lost, ..self.tally }
+        Tally { uncached, lost, ids, ..self.tally }
     }
 
     /// Looks up the part of the current process. `None` if it is no part after all.
