@@ -3,6 +3,8 @@
 //! These rules are applied to the command line before the tool has read its settings. A command
 //! that gets such an argument from an alias is therefore never replayed.
 
+use std::ffi::OsString;
+
 use toml::{Table, Value};
 
 use super::profile::{Profile, find_option};
@@ -14,7 +16,30 @@ const MAX_DEPTH: usize = 8;
 pub(crate) fn hiding_rules(profile: &Profile, settings: &str, args: &[String]) -> Option<String> {
     let name = profile.build.as_ref()?.alias_table.as_ref()?;
     let settings: Table = settings.parse().ok()?;
-    let aliases = settings.get(name)?.as_table()?;
+    find(profile, settings.get(name)?.as_table()?, args)
+}
+
+/// The argument that is such an alias in a variable, as `t` is with `CARGO_ALIAS_T`.
+pub(crate) fn hiding_rules_in_variables(
+    profile: &Profile,
+    env: &[(OsString, OsString)],
+    args: &[String],
+) -> Option<String> {
+    let prefix = profile.build.as_ref()?.alias_prefix.as_ref()?;
+    let mut aliases = Table::new();
+    for (name, value) in env {
+        let Some(alias) = name.to_str().and_then(|name| name.strip_prefix(prefix)) else {
+            continue;
+        };
+        // The name of a variable has `_` for `-` too.
+        for alias in [alias.to_lowercase(), alias.to_lowercase().replace('_', "-")] {
+            aliases.insert(alias, value.to_string_lossy().into_owned().into());
+        }
+    }
+    find(profile, &aliases, args)
+}
+
+fn find(profile: &Profile, aliases: &Table, args: &[String]) -> Option<String> {
     let hides_rules = |arg: &&String| {
         let words = expand(aliases, arg, MAX_DEPTH);
         // The alias may also take the name of a check for something else.

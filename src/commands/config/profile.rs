@@ -191,6 +191,8 @@ pub(crate) struct Build {
     pub(crate) not_settings: Vec<String>,
     /// The TOML table in these files that defines further subcommands.
     pub(crate) alias_table: Option<String>,
+    /// The beginning of the names of variables that define one.
+    pub(crate) alias_prefix: Option<String>,
 }
 
 /// Where a build tool's outputs are.

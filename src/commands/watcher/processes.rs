@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::FastMap;
+use crate::commands::config::aliases;
 use crate::commands::config::part::{PartKind, PartRule};
 use crate::commands::config::patterns::any_matches;
 use crate::commands::config::profile::{Build, GitUse, Profile, Profiles, find_option, is_check};
@@ -299,7 +300,10 @@ impl<'a> Processes<'a> {
             if let Some(rule) = profile.parts.iter().find(|rule| rule.drives(parent.compiler)) {
                 (traits.compiler, traits.is_driver) = (Some(rule), true);
             }
-            let found = profile.always_runs_with(own_args, &variable);
+            let found = profile.always_runs_with(own_args, &variable).or_else(|| {
+                let alias = aliases::hiding_rules_in_variables(profile, &program.env, own_args)?;
+                Some(format!("the alias {alias}"))
+            });
             self.always_runs = self.always_runs.take().or(found);
             traits.overwrites_outputs |= profile.overwrites_outputs;
             if find_option(&profile.git_matters, own_args).is_none() {

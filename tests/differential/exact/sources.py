@@ -78,3 +78,11 @@ class Sources(Case):
             self.passes("cargo t")
             self.assertTrue((self.here / "target").exists())
             self.prepare("rm -r target")
+
+    @needs("cargo")
+    def test_so_does_an_alias_in_a_variable(self):
+        self.checkout(crate({"src/lib.rs": ""}))
+        for _ in range(2):
+            self.passes("env 'CARGO_ALIAS_T=test --no-run' cargo t")
+            self.assertTrue((self.here / "target").exists())
+            self.prepare("rm -r target")
