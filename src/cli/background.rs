@@ -37,6 +37,10 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_mins(15);
 pub(super) const LOG_FILE: &str = "background.log";
 /// A lock file. Whoever starts the node holds the lock, so that only one command starts it.
 const START_LOCK_FILE: &str = "starting";
+/// Each `evalmesh run` that observes a command has a shared lock on this file.
+const OBSERVERS_LOCK_FILE: &str = "observers";
+/// How long a client within an observed command waits for its observer to start a node.
+const OBSERVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The file that contains the [`LaunchInfo`] of the running node.
 const LAUNCH_INFO_FILE: &str = "starter.json";
 /// The node gets the environment variables whose names begin with one of these texts.
@@ -162,6 +166,7 @@ pub(super) async fn connect(directory: &Path) -> Result<Client, Failure> {
     // It has the lock while it stops an old one too, whose clients would start that again.
     let mut start_lock = None;
     let mut restarts = 0;
+    let mut observer_polls = OBSERVER_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
     loop {
         let outdated = match Client::connect(directory).await {
             Ok(client) if spawned.is_some() => {
@@ -186,6 +191,12 @@ pub(super) async fn connect(directory: &Path) -> Result<Client, Failure> {
                 restarts += 1;
                 spawned = None;
             }
+        } else if observer_polls > 0 && is_left_to_observer(directory) {
+            match outdated {
+                Some(client) => return Ok(client?),
+                None => observer_polls -= 1,
+            }
+            start_lock = None;
         } else if let Some(start_lock) = start_lock.take() {
             // A foreground node refuses to stop, and is used as it is.
             if let Some(client) = outdated
@@ -204,6 +215,27 @@ pub(super) async fn connect(directory: &Path) -> Result<Client, Failure> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Tells clients within an observed command that this process starts the next node if one ends,
+/// until the result is dropped.
+#[cfg(unix)]
+pub(super) fn promise_to_restart(directory: &Path) -> Option<File> {
+    let path = directory.join(OBSERVERS_LOCK_FILE);
+    let lock = private_files::options().read(true).write(true).create(true).open(path).ok()?;
+    lock.lock_shared().is_ok().then_some(lock)
+}
+
+/// Whether this process is observed, probably by one that has made that promise. A node that it
+/// started would be observed too, and would fail with the observer. A test suite with data
+/// directories of its own has to start their nodes all the same.
+fn is_left_to_observer(directory: &Path) -> bool {
+    #[cfg(unix)]
+    let is_observed = std::env::var_os(crate::commands::NESTED_RUN_VAR).is_some();
+    #[cfg(not(unix))]
+    let is_observed = false;
+    is_observed
+        && File::open(directory.join(OBSERVERS_LOCK_FILE)).is_ok_and(|it| it.try_lock().is_err())
 }
 
 /// Called by a starting node to write its [`LaunchInfo`]. A foreground node is never replaced, so
@@ -275,21 +307,34 @@ fn cannot_start(directory: &Path, error: &std::io::Error) -> Failure {
     )
 }
 
-/// The path of this executable. After an upgrade, it leads to the new version.
-pub(super) fn executable() -> std::io::Result<PathBuf> {
+/// A path by which this executable can be started, or the version that has replaced it.
+fn executable() -> std::io::Result<PathBuf> {
     let path = std::env::current_exe()?;
-    // Linux marks the path of a file that was replaced; see proc(5).
-    match path.to_str().and_then(|path| path.strip_suffix(" (deleted)")) {
-        Some(replaced) if !path.exists() => Ok(replaced.into()),
-        _ => Ok(path),
+    // Linux marks the path of a file that was replaced or removed; see proc(5).
+    match path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map(Path::new) {
+        Some(replaced) if replaced.exists() => Ok(replaced.to_owned()),
+        Some(_) => Ok("/proc/self/exe".into()),
+        None => Ok(path),
     }
+}
+
+/// A command that starts this executable again.
+pub(super) fn own_command() -> std::io::Result<Command> {
+    #[cfg_attr(not(unix), expect(unused_mut, reason = "the name cannot be set"))]
+    let mut command = Command::new(executable()?);
+    // Under another name it would take itself for the shim of a tool.
+    #[cfg(unix)]
+    if command.get_program() == "/proc/self/exe" {
+        std::os::unix::process::CommandExt::arg0(&mut command, "evalmesh");
+    }
+    Ok(command)
 }
 
 /// Spawns a background node.
 fn spawn(directory: &Path, start_lock: File) -> std::io::Result<Spawned> {
     let log = logging::open(&directory.join(LOG_FILE))?;
     let log_start = log.metadata()?.len();
-    let mut command = Command::new(executable()?);
+    let mut command = own_command()?;
     sys::inherit_only(&mut command, &[]);
     command
         .args(["up", "--background", "--data"])

@@ -12,7 +12,7 @@ use futures::FutureExt;
 use tokio::runtime::Handle;
 
 use super::{DataDir, Failure, background};
-use crate::client::{Connection, Host};
+use crate::client::{Connection, Host, Reconnect};
 use crate::node::config::Config;
 use crate::node::control::{Client, ClientError};
 use crate::node::{Node, NodeBuilder};
@@ -61,17 +61,38 @@ impl NodeArgs {
         }
     }
 
+    /// As [`Node::open`], which tools need, but a node in the background is preferred to one in
+    /// this process. The caller must close the result.
+    pub(super) async fn open_for_tools(&self) -> Result<Host, Failure> {
+        let directory = self.data.resolve()?;
+        if !self.may_start_daemon() {
+            return Ok(Node::open(directory).await?);
+        }
+        let client = background::connect(&directory).await?;
+        let reconnect = self.reconnect(&directory);
+        Ok(Host::opened(directory, reconnect, client.into())?)
+    }
+
+    /// See [`background::promise_to_restart`]. `None` if this process starts no node.
+    #[cfg(unix)]
+    pub(super) fn promise_to_restart(&self, directory: &Path) -> Option<std::fs::File> {
+        self.may_start_daemon().then(|| background::promise_to_restart(directory)).flatten()
+    }
+
     fn with_failover(&self, directory: &Path, client: Client) -> Host {
+        Host::new(Handle::current(), None, Some(self.reconnect(directory)), client.into())
+    }
+
+    fn reconnect(&self, directory: &Path) -> Reconnect {
         let (directory, may_start) = (directory.to_owned(), self.may_start_daemon());
-        let reconnect = move || {
+        Box::new(move || {
             let directory = directory.clone();
             async move {
                 let client = connect(&directory, may_start).await;
                 client.map(Connection::from).map_err(|failure| failure.to_string())
             }
             .boxed()
-        };
-        Host::new(Handle::current(), None, Some(Box::new(reconnect)), client.into())
+        })
     }
 }
 

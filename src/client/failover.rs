@@ -3,7 +3,7 @@
 //! One caller connects to the successor, or starts it, while the others wait. Then each makes its
 //! call again, unless the call is one that must not be carried out twice.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -29,30 +29,41 @@ pub(crate) type Reconnect =
 pub(super) struct Failover {
     /// The async runtime for callers who have none.
     runtime: Handle,
-    /// `None` if the node has no successor.
-    reconnect: Option<Reconnect>,
-    connection: Mutex<Connection>,
-    /// The number of failovers so far. Locked during a failover, so that only one caller performs
-    /// it.
-    generation: tokio::sync::Mutex<u64>,
+    shared: Arc<Shared>,
     /// Each operation that waits for the node of another process holds a clone.
     pub(super) waiting: Arc<()>,
 }
 
+struct Shared {
+    /// `None` if the node has no successor.
+    reconnect: Option<Reconnect>,
+    current: Mutex<Current>,
+    /// Locked during a failover, so that only one caller performs it.
+    replacing: tokio::sync::Mutex<()>,
+}
+
+#[derive(Clone)]
+struct Current {
+    connection: Connection,
+    /// The number of failovers so far.
+    generation: u64,
+}
+
 impl Failover {
     pub(super) fn new(runtime: Handle, connection: Connection, next: Option<Reconnect>) -> Self {
-        Self {
-            runtime,
-            reconnect: next,
-            connection: Mutex::new(connection),
-            generation: tokio::sync::Mutex::default(),
-            waiting: Arc::default(),
-        }
+        let current = Mutex::new(Current { connection, generation: 0 });
+        let shared = Shared { reconnect: next, current, replacing: tokio::sync::Mutex::default() };
+        Self { runtime, shared: Arc::new(shared), waiting: Arc::default() }
     }
 
     /// The present connection. Its node may have ended.
     pub(super) fn connection(&self) -> Connection {
-        self.connection.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.current().connection.clone()
+    }
+
+    /// The number of failovers so far.
+    pub(super) fn generation(&self) -> u64 {
+        self.shared.current().generation
     }
 
     pub(super) async fn call(
@@ -71,7 +82,11 @@ impl Failover {
     pub(super) async fn live_connection(&self) -> Result<Connection, ClientError> {
         self.repeat(async |node| {
             if node.local().is_none() {
-                node.call(Call::Status).await?;
+                // The cheapest call, or else one that every version knows.
+                match node.call(Call::Commit).await {
+                    Err(ClientError::OtherVersion { .. }) => node.call(Call::Status).await?,
+                    response => response?,
+                };
             }
             Ok(node)
         })
@@ -88,8 +103,7 @@ impl Failover {
     {
         let mut failovers = 0;
         loop {
-            let generation = *self.generation.lock().await;
-            let connection = self.connection();
+            let Current { connection, generation } = self.shared.current().clone();
             let is_other_process = connection.local().is_none();
             let _waiting = is_other_process.then(|| Arc::clone(&self.waiting));
             let result = operation(connection).await;
@@ -107,25 +121,37 @@ impl Failover {
 
     /// Replaces the connection of this generation. Returns whether a node is available.
     async fn replace(&self, failed_generation: u64) -> bool {
+        // A task does it, so that a caller who gives up or is not polled holds up no other. And
+        // connecting needs tokio, which the caller's thread may not have.
+        let runtime = Handle::try_current().unwrap_or_else(|_| self.runtime.clone());
+        let replacing = Arc::clone(&self.shared).replace(failed_generation);
+        spawn(&runtime, replacing).await.unwrap_or(false)
+    }
+}
+
+impl Shared {
+    fn current(&self) -> MutexGuard<'_, Current> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn replace(self: Arc<Self>, failed_generation: u64) -> bool {
         let Some(reconnect) = &self.reconnect else { return false };
-        let mut generation = self.generation.lock().await;
-        if *generation != failed_generation {
+        let _alone = self.replacing.lock().await;
+        if self.current().generation != failed_generation {
             // Another caller has already failed over.
             return true;
         }
         tracing::debug!("the node has ended; connecting to its successor");
-        // Connecting needs tokio, which the caller's thread may not have.
-        let runtime = Handle::try_current().unwrap_or_else(|_| self.runtime.clone());
-        let next = spawn(&runtime, reconnect()).await;
-        match next.unwrap_or_else(|error| Err(error.to_string())) {
-            Ok(next) => *self.connection.lock().unwrap_or_else(PoisonError::into_inner) = next,
+        match reconnect().await {
+            Ok(connection) => {
+                *self.current() = Current { connection, generation: failed_generation + 1 };
+                true
+            }
             Err(error) => {
                 tracing::warn!(%error, "the node has ended, and has no successor");
-                return false;
+                false
             }
         }
-        *generation += 1;
-        true
     }
 }
 

@@ -42,6 +42,10 @@ use crate::simulated;
 const MAX_POLLS: u32 = 2000;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// After a failover, a follower looks for its request for ten seconds.
+const MAX_FOLLOW_POLLS: u32 = 100;
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
+
 /// How many recent records are examined to explain a cache miss.
 const MAX_SELECTED: usize = 32;
 
@@ -64,7 +68,7 @@ struct Inner {
     /// Counts the running tools that must finish even if their callers are cancelled, such as a
     /// paid model call. Shutdown waits for them.
     costly_calls: CostlyCalls,
-    uncounted: Arc<counting::Uncounted>,
+    uncounted: counting::Uncounted,
 }
 
 impl Node {
@@ -81,13 +85,9 @@ impl NodeBuilder {
     /// whenever this process runs the node. [`Self::accept`] also holds for the tools and requests
     /// of the handle while another process runs it.
     pub async fn open(self, directory: impl Into<PathBuf>) -> Result<Host, StartError> {
-        let (runtime, directory) = (Handle::current(), directory.into());
-        let mut settings = Settings::default();
+        let directory = directory.into();
+        let mut settings = Settings::of_environment()?;
         settings.accept = self.accepted().cloned();
-        settings.follow_environment().map_err(|why| StartError::System {
-            what: "the policy in EVALMESH_TAPE_POLICY",
-            source: std::io::Error::other(why),
-        })?;
         let connection = connect_or_start(&directory, &self).await?;
         let own_directory = directory.clone();
         let reconnect: Reconnect = Box::new(move || {
@@ -95,7 +95,20 @@ impl NodeBuilder {
             async move { connect_or_start(&directory, &builder).await.map_err(|it| it.to_string()) }
                 .boxed()
         });
-        Ok(Host { settings, ..Host::new(runtime, Some(directory), Some(reconnect), connection) })
+        let host = Host::new(Handle::current(), Some(directory), Some(reconnect), connection);
+        Ok(Host { settings, ..host })
+    }
+}
+
+impl Settings {
+    /// The tape and the policy that `evalmesh tape` has set for this process.
+    fn of_environment() -> Result<Self, StartError> {
+        let mut settings = Self::default();
+        settings.follow_environment().map_err(|why| StartError::System {
+            what: "the policy in EVALMESH_TAPE_POLICY",
+            source: std::io::Error::other(why),
+        })?;
+        Ok(settings)
     }
 }
 
@@ -149,7 +162,13 @@ impl Host {
     ) -> Self {
         let costly_calls = connection.local().map(Node::costly_calls).unwrap_or_default();
         let node = Failover::new(runtime.clone(), connection, reconnect);
-        let inner = Inner { runtime, directory, node, costly_calls, uncounted: Arc::default() };
+        let inner = Inner {
+            runtime,
+            directory,
+            node,
+            costly_calls,
+            uncounted: counting::Uncounted::default(),
+        };
         if let Some(directory) = inner.directory.clone() {
             let waiting = Arc::downgrade(&inner.node.waiting);
             let is_waiting =
@@ -160,6 +179,17 @@ impl Host {
             ));
         }
         Self { inner: Arc::new(inner), settings: Settings::default() }
+    }
+
+    /// As [`Node::open`], for a caller that finds the node and its successors in a way of its own.
+    #[cfg(feature = "cli")]
+    pub(crate) fn opened(
+        directory: PathBuf,
+        reconnect: Reconnect,
+        connection: Connection,
+    ) -> Result<Self, StartError> {
+        let host = Self::new(Handle::current(), Some(directory), Some(reconnect), connection);
+        Ok(Self { settings: Settings::of_environment()?, ..host })
     }
 
     /// The same node, with another caching policy (such as read-only) for its tools and notes.
@@ -393,6 +423,29 @@ impl Host {
         match self.call(call).await {
             Err(ClientError::OtherVersion { .. }) => Ok(None),
             response => response.map(Some),
+        }
+    }
+
+    /// Waits for the answer to a request that any node evaluates; see `StreamCall::Follow`.
+    pub(crate) async fn follow_answer(
+        &self,
+        session: ContentId,
+        id: ContentId,
+        accept: Option<Accept>,
+    ) -> Result<Answer, EvalError> {
+        let generation = self.inner.node.generation();
+        let mut polls = 0;
+        loop {
+            match self.call(calls::follow(session, id, accept.clone())).await.map_err(Into::into) {
+                // The caller that runs the request may not have reached the new node yet.
+                Err(EvalError::NotHeld { .. })
+                    if self.inner.node.generation() != generation && polls < MAX_FOLLOW_POLLS =>
+                {
+                    polls += 1;
+                    self.sleep(FOLLOW_INTERVAL).await;
+                }
+                answer => return answer,
+            }
         }
     }
 

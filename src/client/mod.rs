@@ -15,6 +15,8 @@ mod warning;
 
 #[cfg(any(feature = "cli", feature = "sim"))]
 pub(crate) use self::connection::Connection;
+#[cfg(feature = "cli")]
+pub(crate) use self::failover::Reconnect;
 pub use self::host::Host;
 pub use self::policy::Policy;
 pub(crate) use self::warning::warn_user;

@@ -12,12 +12,12 @@ use tokio::time::timeout;
 use super::Host;
 use crate::error::EvalError;
 use crate::eval::Eval;
-use crate::evaluator::Job;
 use crate::evaluator::host::HostEvaluator;
+use crate::evaluator::{Done, Job};
 use crate::node::control::calls;
 use crate::node::{Node, NodeBuilder};
 use crate::reply::Reply;
-use crate::request::{Class, Program, Request};
+use crate::request::{Class, Code, Engine, Program, Request};
 use crate::thread_pool::ThreadPool;
 
 const PATIENCE: Duration = Duration::from_mins(2);
@@ -94,9 +94,11 @@ async fn hundreds_of_claims_can_be_held_at_once_and_leave_room_for_other_calls()
     let (_owner, host) = owner_and_client(folder.path(), Node::builder()).await;
     let (host, all_held) = (&host, &Barrier::new(CLAIMS));
     let claim = |number: usize| async move {
-        let mut request = Request::new(Program::host("tool", 1).unwrap()).arg(number.to_string());
-        request.program.engine = crate::request::Engine::Tool;
-        let (grant, mut granted) = tokio::sync::mpsc::channel::<crate::evaluator::Done>(1);
+        let key = number.to_string().into();
+        let code = Code::Opaque { key, kind: "tool".parse().unwrap(), version: 1 };
+        let request =
+            Request::new(Program { engine: Engine::Tool, abi: 1, code, entry: "main".to_owned() });
+        let (grant, mut granted) = tokio::sync::mpsc::channel::<Done>(1);
         let on_miss = move |done| drop(grant.try_send(done));
         let compute = async {
             let done = granted.recv().await.unwrap();
@@ -108,4 +110,20 @@ async fn hundreds_of_claims_can_be_held_at_once_and_leave_room_for_other_calls()
     };
     let answers = timeout(PATIENCE, join_all((0..CLAIMS).map(claim))).await.unwrap();
     assert!(answers.iter().all(Result::is_ok));
+}
+
+#[tokio::test]
+async fn a_follower_waits_for_a_request_to_reach_the_next_node() {
+    let (folder, runs) = (tempfile::tempdir().unwrap(), Arc::<Runs>::default());
+    runs.count.store(1, Ordering::Relaxed);
+    let (owner, host) = owner_and_client(folder.path(), builder(&Class::Portable, &runs)).await;
+    let request = Request::new(Program::host("once", 1).unwrap()).class(Class::Portable);
+    let id = request.id().unwrap();
+    owner.shutdown();
+    let late = async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        host.eval(request).await.unwrap()
+    };
+    let (followed, answer) = tokio::join!(host.follow_answer(id, id, None), late);
+    assert_eq!(followed.unwrap().reply, answer.reply);
 }

@@ -236,7 +236,7 @@ async fn steps(
         Ok(_) => why,
         Err(why) => (Reason::Uncacheable, format!("{why}{}", why.hint())),
     };
-    debug!(status, is_cached = kept.is_ok(), ?reason, %detail, "ran");
+    debug!(status, is_cached = kept.is_ok(), ?reason, detail = %cache.host.redact(&detail), "ran");
     let provenance = Provenance::Ran(kept.map(drop));
     let outcome = Outcome {
         status,
@@ -276,8 +276,12 @@ pub(crate) async fn observe_build(
         return Err(RunError::Unobservable(reason));
     }
     let host = parts.as_ref().map(|parts| parts.host.clone());
-    let Execution { status, took, output_error, answer, parts, tool_variables, .. } =
-        observe(question, &history, None, Progress::default(), parts).await?;
+    let progress = Progress::default();
+    let running = observe(question, &history, None, progress.clone(), parts);
+    let Execution { status, took, output_error, answer, parts, tool_variables, .. } = match &host {
+        Some(host) => progress.during(host, question, running).await?,
+        None => running.await?,
+    };
     if let Some(host) = &host {
         progress::credit_parts(host, question, parts.saved).await;
     }

@@ -45,7 +45,8 @@ impl Progress {
         state.is_cut |= excess > 0;
     }
 
-    /// Reports the command for as long as `work` takes. A quick one is never reported.
+    /// Reports the command for as long as `work` takes. A quick one is never reported. If the node
+    /// ends meanwhile, the next report starts its successor.
     pub(super) async fn during<T>(
         &self,
         host: &Host,

@@ -168,7 +168,7 @@ pub(super) fn follow(host: &Host, id: ContentId) -> Events {
     start(host, metadata, accept.clone(), Options::default(), move |found| async move {
         let session = random_name()?;
         let _source = found.at(session, Some(id));
-        Ok(follower.call(calls::follow(session, id, accept)).await?)
+        follower.follow_answer(session, id, accept).await
     })
 }
 

@@ -118,8 +118,7 @@ impl Claim {
     /// Completes if the request ends while the claim is held: a slow peer had the answer after all,
     /// or the node failed and has no successor. The claim must then be dropped.
     ///
-    /// The claim is renewed after a failover only while this is polled. Other calls of the host
-    /// may wait for that, so once it was polled, the claim must be ended before they are awaited.
+    /// The claim is renewed after a failover only while this is polled.
     pub(crate) async fn superseded(&mut self) -> Result<Answer, EvalError> {
         (&mut self.request).await
     }

@@ -10,6 +10,7 @@ import shutil
 import signal
 import subprocess
 import unittest
+from pathlib import Path
 
 from operate import EVALMESH, QUEENS, Machine
 
@@ -55,7 +56,42 @@ class LosingTheNode(unittest.TestCase):
         installed.unlink()
         shutil.copy(EVALMESH, installed)
         machine.run("stop")
-        self.assertEqual(process.communicate("6\n"), ("4\n", ""))
+        print(6, file=process.stdin, flush=True)
+        self.assertEqual(process.stdout.readline(), "4\n")
+        # Some package managers install the next version under another path.
+        installed.unlink()
+        machine.run("stop")
+        self.assertEqual(process.communicate("5\n"), ("10\n", ""))
+
+    def test_a_client_within_a_command_leaves_the_start_of_a_node_to_its_observer(self):
+        machine = Machine(self)
+        queens = " ".join(map(str, QUEENS))
+        script = f"{EVALMESH} stop; {EVALMESH} {queens} 4"
+        self.assertEqual(machine.run("run", "sh", "-c", script), "2\n")
+
+        def filters(pid):
+            return re.findall("Seccomp_filters.*", Path(f"/proc/{pid}/status").read_text())
+
+        self.assertEqual(filters(machine.json("status")["pid"]), filters("self"))
+
+    def test_a_tape_goes_on_with_a_node_in_the_background(self):
+        machine = Machine(self)
+        ask = "import os, urllib.request as u; u.urlopen(os.getenv('EVALMESH_API_URL')+'/health')"
+        script = f'{EVALMESH} stop && python3 -c "{ask}" && {EVALMESH} stop'
+        machine.run("tape", "--", "sh", "-c", script)
+
+    def test_a_hit_is_counted_on_the_next_node(self):
+        machine = Machine(self)
+        line = ["run", "seq", "100000"]
+        machine.run(*line)
+        process = spawn(machine, *line)
+        # The rest of the output does not fit into the pipe.
+        process.stdout.readline()
+        machine.run("stop")
+        machine.run("run", "true")
+        process.communicate()
+        self.assertEqual([it["command"] for it in machine.json("saved")["commands"]],
+                         ["seq 100000"])
 
     def test_a_command_records_its_answer_on_the_next_node(self):
         machine = Machine(self)
@@ -143,7 +179,7 @@ class Reasons(unittest.TestCase):
     def test_the_log_is_not_recorded_as_output(self):
         machine = Machine(self)
         (machine.project / "a.c").write_text("int a;")
-        line = ["run", "sh", "-c", "cc -c a.c; echo own >&2"]
+        line = ["run", "sh", "-c", f"cc -c a.c; {EVALMESH} run echo own >&2"]
         to_file = ["sh", "-c", f'"$@" >{machine.home}/out 2>&1', "-"]
         machine.run(*line, prefix=to_file, EVALMESH_LOG="evalmesh=debug")
         self.assertRegex((machine.home / "out").read_text(), "^own\n.*DEBUG")
@@ -154,6 +190,21 @@ class Reasons(unittest.TestCase):
         machine.run(*line, EVALMESH_LOG="evalmesh=debug")
         replayed = machine.attempt("run", "--cached-only", *line[1:])
         self.assertEqual((replayed.stdout, replayed.stderr), ("nested\n", ""))
+
+    def test_the_log_has_no_secrets(self):
+        machine = Machine(self)
+        (machine.project / "a.c").write_text("int a;")
+        (machine.project / "build").write_text("cc -c a.c --api-key=planted-secret; true")
+        said = machine.attempt("run", "sh", "build", EVALMESH_LOG="evalmesh=trace").stderr
+        logged = "".join(re.findall(".* (?:DEBUG|TRACE) .*", said))
+        self.assertIn("does not know what --api-key=<secret>", logged)
+        self.assertNotIn("planted-secret", logged)
+
+    def test_a_nested_run_does_not_use_a_descriptor_by_inheriting_it(self):
+        machine = Machine(self)
+        said = machine.attempt("run", "-v", EVALMESH, "run", "--timeout", "9s", "true",
+                               prefix=["bash", "-c", '"$@" 20</dev/null', "-"]).stderr
+        self.assertRegex(said, "ran, [^,]*, cached")
 
     def test_a_command_that_is_not_observed_says_why(self):
         machine = Machine(self)

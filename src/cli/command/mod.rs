@@ -17,7 +17,7 @@ mod unobserved;
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, IsTerminal};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,6 +108,17 @@ fn parse_percent(text: &str) -> Result<f64, String> {
     if (0.0..=100.0).contains(&number) { Ok(number) } else { Err("0 to 100".to_owned()) }
 }
 
+/// How much is said about a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verbosity {
+    /// Only what the user has to act on.
+    Quiet,
+    /// Standard error is a terminal.
+    Terminal,
+    /// `--verbose` is given.
+    Asked,
+}
+
 /// The command line of `evalmesh run`.
 pub(super) struct Invocation<'a> {
     /// The command and its arguments.
@@ -120,14 +131,14 @@ pub(super) struct Invocation<'a> {
     pub(super) options: &'a Options,
     /// Where the node's data directory is, and whether a node may be started.
     pub(super) node: &'a NodeArgs,
-    pub(super) is_verbose: bool,
+    pub(super) verbosity: Verbosity,
     /// A file that is created if the answer is cached.
     pub(super) hit_marker: Option<&'a Path>,
 }
 
 /// Runs a command or replays its cached answer. Returns the command's exit status.
 pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
-    let Invocation { argv, mut policy, accept, timeout, options, node, is_verbose, hit_marker } =
+    let Invocation { argv, mut policy, accept, timeout, options, node, verbosity, hit_marker } =
         invocation;
     // `--verify` skips the lookup at random, so that the command runs again. If its outcome differs
     // from the cached one, `evalmesh flaky` lists it.
@@ -151,7 +162,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
     // Which tools it starts is not known then.
     let for_tools = question.as_ref().map(|it| it.unlisted_among(&it.all_tool_variables()));
     // Within another run, a terminal does not ask for messages: they would be that run's output.
-    let is_verbose = is_verbose && !(is_nested && io::stderr().is_terminal());
+    let is_verbose = verbosity >= if is_nested { Verbosity::Asked } else { Verbosity::Terminal };
     let uncached = |why: Unobserved, is_news: bool| {
         tracing::debug!(%why, "running unobserved");
         if is_verbose || is_news {
@@ -197,6 +208,7 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
                 note!("evalmesh: waiting for the same command in {}", one_line(runner));
             }
         };
+        let _promise = node.promise_to_restart(&data_dir);
         let parts = options.part_cache(&host, policy);
         let running = Box::pin(commands::run(&host, &data_dir, &question, policy, parts, &on_wait));
         match logging::apart_from_output(running).await {
@@ -206,20 +218,26 @@ pub(super) fn run(invocation: Invocation<'_>) -> Result<u8, Failure> {
                 {
                     drop(fs::File::create(marker));
                 }
-                conclude(&host, &data_dir, &question, &outcome, is_verbose).await
+                conclude(&host, &data_dir, &question, &outcome, verbosity).await
             }
             Err(error @ (RunError::Node(_) | RunError::Unobservable(_))) if !must_not_run => {
                 uncached(error.into(), false)
             }
-            Err(RunError::Node(error)) => Err(error.into()),
             Err(RunError::Missing) => {
                 let reasons = explain::explain(&host, &data_dir, &question).await?.join(", ");
                 Err(Failure::new(exit::NOT_HELD, reasons, "run it without --cached-only"))
             }
-            Err(RunError::Start(error)) => Err(Failure::no_program(Path::new(&argv[0]), &error)),
-            Err(error) => Err(Failure::new(exit::FAILED, error.to_string(), None)),
+            Err(error) => Err(failure(error, Path::new(&argv[0]))),
         }
     })
+}
+
+fn failure(error: RunError, program: &Path) -> Failure {
+    match error {
+        RunError::Node(error) => error.into(),
+        RunError::Start(error) => Failure::no_program(program, &error),
+        error => Failure::new(exit::FAILED, error.to_string(), None),
+    }
 }
 
 /// The question of a command line, if it can have an answer here.
@@ -231,6 +249,7 @@ fn cacheable(
     match question {
         None => Err(Unobserved::NotText),
         Some(_) if is_nested && has_own_terms => Err(Unobserved::OwnTerms),
+        Some(_) if is_nested && !observe::has_room_for_stand_in() => Err(Unobserved::TightLimits),
         Some(_) if is_nested => Err(Unobserved::NoPart),
         Some(question) if !question.is_cacheable() => Err(Unobserved::Platform),
         Some(question) => Ok(question),
@@ -260,8 +279,9 @@ async fn conclude(
     data_dir: &Path,
     question: &Question,
     outcome: &Outcome,
-    is_verbose: bool,
+    verbosity: Verbosity,
 ) -> Result<u8, Failure> {
+    let is_verbose = verbosity > Verbosity::Quiet;
     let record = match outcome.provenance {
         Provenance::Replayed { id, .. } if is_verbose => host.explain(id).await.ok(),
         _ => None,
@@ -270,7 +290,8 @@ async fn conclude(
     let is_unobserved =
         matches!(outcome.provenance, Provenance::Ran(Err(Unrecordable::Obstacle(_))));
     let is_told = is_verbose || is_unobserved && is_news(data_dir, OBSTACLE_MARKER);
-    report(outcome, question, record.as_ref().zip(names.as_ref()), is_told)
+    let verbosity = if is_told { verbosity.max(Verbosity::Terminal) } else { verbosity };
+    report(outcome, question, record.as_ref().zip(names.as_ref()), verbosity)
 }
 
 /// Says what happened, and returns the exit status. What the user has to act on is said even
@@ -279,8 +300,9 @@ fn report(
     outcome: &Outcome,
     question: &Question,
     record: Option<(&Record, &Names)>,
-    is_verbose: bool,
+    verbosity: Verbosity,
 ) -> Result<u8, Failure> {
+    let is_verbose = verbosity > Verbosity::Quiet;
     if outcome.status != 0 && outcome.signal.is_none() {
         let mut names = question.unlisted_variables();
         let for_tools = question.unlisted_among(&outcome.tool_variables);
@@ -297,7 +319,9 @@ fn report(
     if let Some(reason) = outcome.declined.as_ref().filter(|_| is_verbose) {
         note!("evalmesh: not replayed: {}", one_line(&reason.to_string()));
     }
-    for line in text::parts(&outcome.parts).iter().filter(|_| is_verbose) {
+    for line in
+        text::parts(&outcome.parts, verbosity == Verbosity::Asked).iter().filter(|_| is_verbose)
+    {
         note!("evalmesh: {}", one_line(line));
     }
     if is_verbose || is_urgent {
@@ -330,7 +354,7 @@ pub(super) fn observe_build(
 ) -> Option<Result<u8, Failure>> {
     logging::init_for_run();
     match try_to_observe_build(argv, options, node) {
-        Ok((outcome, question)) => Some(report(&outcome, &question, None, false)),
+        Ok((outcome, question)) => Some(report(&outcome, &question, None, Verbosity::Quiet)),
         Err(why) => {
             tracing::debug!(%why, "running unobserved");
             None
@@ -359,7 +383,9 @@ fn try_to_observe_build(
                 Err(error) => tracing::debug!(%error, "the build has no parts"),
             }
         }
-        logging::apart_from_output(commands::observe_build(&data_dir, &question, parts)).await
+        let _promise = parts.as_ref().and_then(|_| node.promise_to_restart(&data_dir));
+        let running = Box::pin(commands::observe_build(&data_dir, &question, parts));
+        logging::apart_from_output(running).await
     })?;
     Ok((outcome, question))
 }

@@ -20,9 +20,12 @@ pub(in crate::cli) fn run_if_redirected() -> Option<Result<u8, Failure>> {
 
 /// Like [`run`], for the command line of a nested `evalmesh run`.
 pub(super) fn run_nested(argv: &[OsString], is_fresh: bool) -> Option<Result<u8, Failure>> {
-    let terms = Terms { is_fresh, may_read_own_output: may_read_own_output(argv) };
     let withheld = commands::embedded::withheld_variables(Path::new(".")).ok()?;
-    run(&commands::find_program(Path::new(argv.first()?))?, argv, &withheld, terms)
+    let program = commands::find_program(Path::new(argv.first()?))?;
+    // Or the file behind the output would become an input of the outer command.
+    observe::become_stand_in();
+    let terms = Terms { is_fresh, may_read_own_output: may_read_own_output(argv) };
+    run(&program, argv, &withheld, terms)
 }
 
 /// Whether output goes to a file that an argument names, or to one below such a directory. `grep`

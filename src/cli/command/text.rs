@@ -52,8 +52,9 @@ pub(super) fn summary(outcome: &Outcome, record: Option<(&Record, &Names)>) -> S
     }
 }
 
-/// The lines for `--verbose` about the parts of a command, if it had any.
-pub(super) fn parts(tally: &Tally) -> Vec<String> {
+/// The lines for `--verbose` about the parts of a command, if it had any. A terminal gets
+/// them without asking, so routine reasons need `is_asked`.
+pub(super) fn parts(tally: &Tally, is_asked: bool) -> Vec<String> {
     const MAX_NAMED: usize = 3;
     const MAX_LINE_CHARS: usize = 60;
     let Tally { ran, cached, saved, uncached, declined, lost, .. } = tally;
@@ -64,8 +65,8 @@ pub(super) fn parts(tally: &Tally) -> Vec<String> {
     };
     let declined =
         declined.iter().map(|(line, why)| format!("part not replayed: `{}`: {why}", short(line)));
-    let uncached =
-        uncached.iter().map(|(line, why)| format!("part not cached: `{}`: {why}", short(line)));
+    let uncached = uncached.iter().filter(|(_, why)| is_asked || !why.is_routine());
+    let uncached = uncached.map(|(line, why)| format!("part not cached: `{}`: {why}", short(line)));
     let saved = saved.map(|time| format!("; saved {}", format_duration(time))).unwrap_or_default();
     let sum = (ran + cached > 0).then(|| format!("parts: {ran} ran, {cached} cached{saved}"));
     let lost = lost.iter().map(|why| format!("parts: turned off during the run: {why}"));

@@ -13,6 +13,8 @@ pub(super) enum Unobserved {
     Platform,
     #[error("it is within another run, and cannot be a part of that; `-v` there may say why")]
     NoPart,
+    #[error("it is within another run, and its resource limits are too tight for a part")]
+    TightLimits,
     #[error("it is within another run, and has --accept, --timeout, --max-age or --local")]
     OwnTerms,
     #[error("`ulimit -f` leaves evalmesh no room for its own files")]

@@ -32,7 +32,7 @@ pub(crate) struct PrintArgs {
     json: bool,
     /// Report on stderr where the answer came from. This is the default if stderr is a terminal.
     #[arg(long, short)]
-    verbose: bool,
+    pub(super) verbose: bool,
 }
 
 #[derive(Debug, clap::Args)]

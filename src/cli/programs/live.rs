@@ -19,7 +19,6 @@ use crate::error::EvalError;
 use crate::eval::{Answer, Eval};
 use crate::evaluator::stopwatch::Stopwatch;
 use crate::id::ContentId;
-use crate::node::control::calls;
 use crate::node::streams::random_name;
 use crate::reply::{Payload, Status, TrapCode};
 use crate::request::{Accept, Request, Slot};
@@ -51,8 +50,7 @@ pub(crate) fn follow(args: &FollowArgs) -> Result<u8, Failure> {
         let session = random_name()?;
         let started = Stopwatch::start();
         let outcome = async {
-            let call = calls::follow(session, args.id, whose.clone());
-            match node.call(call).await.map_err(EvalError::from) {
+            match node.follow_answer(session, args.id, whose.clone()).await {
                 Ok(answer) => Ok((answer, started.elapsed())),
                 Err(error @ EvalError::NotHeld { .. }) => {
                     let hint = "nothing with this id is running; see `evalmesh status`";

@@ -20,6 +20,8 @@ use super::gpu;
 use super::limits::{LIMITS, Limits};
 use super::live;
 use super::spinner::Spinner;
+#[cfg(unix)]
+use crate::cli::command::{self, Verbosity};
 use crate::cli::names::Whose;
 use crate::cli::node_args::NodeArgs;
 use crate::cli::{Failure, exit, logging, runtime};
@@ -226,14 +228,21 @@ pub(crate) fn run_native(args: &Args, hit_marker: Option<&Path>) -> Result<u8, F
         (_, true) => Policy::Replay,
         _ => Policy::Normal,
     };
-    crate::cli::command::run(crate::cli::command::Invocation {
+    let verbosity = if args.printing.verbose {
+        Verbosity::Asked
+    } else if args.printing.is_verbose() {
+        Verbosity::Terminal
+    } else {
+        Verbosity::Quiet
+    };
+    command::run(command::Invocation {
         argv: &args.command,
         policy,
         accept: Whose::resolve(args.accept.as_ref(), &args.node.data)?,
         timeout: args.timeout,
         options: &args.command_options,
         node: &args.node,
-        is_verbose: args.printing.is_verbose(),
+        verbosity,
         hit_marker,
     })
 }

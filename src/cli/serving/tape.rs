@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::door;
 use crate::cli::node_args::NodeArgs;
 use crate::cli::runtime::stop_signal;
-use crate::cli::{Failure, Format, background, exit, print_text, runtime};
+use crate::cli::{Failure, Format, exit, print_text, runtime};
 use crate::client::Host;
 use crate::node::Node;
 use crate::serve::door::Purpose;
@@ -148,11 +148,7 @@ async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> 
     let host = if let Some(tape) = &options.tape {
         host_for_tape(tape).await?
     } else {
-        let directory = args.node.data.resolve()?;
-        if args.node.may_start_daemon() {
-            drop(background::connect(&directory).await?);
-        }
-        Node::open(&directory).await?
+        args.node.open_for_tools().await?
     };
     let (address, listener) = door::temporary().await?;
     command

@@ -1,7 +1,4 @@
 //! Tells the node about the hits and misses of this process. Failures are ignored.
-//!
-//! Counts go to the present node, without a failover. They are not worth starting a node, and a
-//! repetition could count a call twice.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -60,15 +57,14 @@ impl Host {
             push(&mut queue);
         }
         if !std::mem::replace(&mut queue.has_sender, true) {
-            drop(spawn(&self.inner.runtime, keep_sending(Arc::clone(&self.inner))));
+            drop(spawn(&self.inner.runtime, Arc::clone(&self.inner).keep_sending()));
         }
     }
 
     /// Sends what is queued.
     pub(super) async fn send_counts(&self) {
-        let (connection, uncounted) = (self.connection(), Arc::clone(&self.inner.uncounted));
-        let runtime = self.runtime();
-        let sending = spawn(&runtime, async move { uncounted.send(&connection).await });
+        let (host, runtime) = (Arc::clone(&self.inner), self.runtime());
+        let sending = spawn(&runtime, async move { host.send_counts().await });
         tokio::select! {
             biased;
             _ = sending => {}
@@ -79,44 +75,47 @@ impl Host {
     /// Makes a call that has no result, and waits a moment for it.
     #[cfg(all(unix, feature = "cli"))]
     pub(crate) async fn tell(&self, call: ActivityCall) {
-        drop(tokio::time::timeout(PATIENCE, tell(&self.connection(), &call)).await);
+        drop(tokio::time::timeout(PATIENCE, self.inner.tell(&call)).await);
     }
 }
 
-/// Sends batches until there is nothing left.
-async fn keep_sending(host: Arc<Inner>) {
-    loop {
-        host.uncounted.send(&host.node.connection()).await;
-        sleep(&host.runtime, BATCH_INTERVAL).await;
-        let mut queue = host.uncounted.queue();
-        if queue.lookups.is_empty() && queue.credits.is_empty() {
-            queue.has_sender = false;
-            return;
+impl Inner {
+    /// Sends batches until there is nothing left.
+    async fn keep_sending(self: Arc<Self>) {
+        loop {
+            self.send_counts().await;
+            sleep(&self.runtime, BATCH_INTERVAL).await;
+            let mut queue = self.uncounted.queue();
+            if queue.lookups.is_empty() && queue.credits.is_empty() {
+                queue.has_sender = false;
+                return;
+            }
+        }
+    }
+
+    async fn send_counts(&self) {
+        let _alone = self.uncounted.sending.lock().await;
+        let lookups = std::mem::take(&mut self.uncounted.queue().lookups);
+        if !lookups.is_empty() {
+            self.tell(&ActivityCall::Count(lookups)).await;
+        }
+        let credits = std::mem::take(&mut self.uncounted.queue().credits);
+        if !credits.is_empty() {
+            self.tell(&ActivityCall::Credit(credits)).await;
+        }
+    }
+
+    async fn tell(&self, call: &ActivityCall) {
+        let call = calls::activity::<()>(call);
+        if let Err(error) = self.node.call(call.call, call.is_repeatable).await {
+            tracing::debug!(%error, "the node has not taken the counts");
         }
     }
 }
 
 impl Uncounted {
-    async fn send(&self, connection: &Connection) {
-        let _alone = self.sending.lock().await;
-        let lookups = std::mem::take(&mut self.queue().lookups);
-        if !lookups.is_empty() {
-            tell(connection, &ActivityCall::Count(lookups)).await;
-        }
-        let credits = std::mem::take(&mut self.queue().credits);
-        if !credits.is_empty() {
-            tell(connection, &ActivityCall::Credit(credits)).await;
-        }
-    }
-
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-async fn tell(connection: &Connection, call: &ActivityCall) {
-    if let Err(error) = connection.call(calls::activity::<()>(call).call).await {
-        tracing::debug!(%error, "the node has not taken the counts");
     }
 }
 

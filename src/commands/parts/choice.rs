@@ -24,10 +24,17 @@ impl<'a> Parts<'a, '_> {
         let args = program.args.iter().skip(1).map(|arg| arg.to_string_lossy().into_owned());
         let args: Vec<_> = args.collect();
         let own = self.whole.profiles();
-        let Some(rule) = Profiles::part_rule(&own, launchers, &program.path, &args) else { return };
+        let name = program.path.to_string_lossy();
+        let Some(rule) = Profiles::part_rule(&own, launchers, &program.path, &args) else {
+            let mut rules = own.iter().flat_map(|profile| &profile.parts);
+            if self.current > 1 && rules.any(|rule| rule.children.is_empty()) {
+                let line = format!("{name} {}", args.join(" "));
+                self.store.decline(line, Unrecordable::NoPart(NoPart::Arguments));
+            }
+            return;
+        };
         known.is_in_leaf = rule.kind == PartKind::Test || rule.never.is_some();
 
-        let name = program.path.to_string_lossy();
         let hash = args.iter().fold(Key::new("part").with(&*name), Key::with).finish();
         // The command itself is cached as a whole.
         if self.current <= 1 {

@@ -142,7 +142,7 @@ impl<'a, 'w> Parts<'a, 'w> {
         self.history.save_cheap_parts(&self.cheap);
         let Store { ids, mut uncached, lost, .. } = self.store;
         // Only the first few are shown.
-        uncached.sort_by_key(|(_, why)| matches!(why, Unrecordable::NoPart(it) if it.is_routine()));
+        uncached.sort_by_key(|(_, why)| why.is_routine());
         Tally { uncached, lost, ids, ..self.tally }
     }
 

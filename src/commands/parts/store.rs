@@ -79,7 +79,8 @@ impl Store {
 
     /// Notes why the part with this command line is not recorded.
     pub(super) fn decline(&mut self, line: String, why: Unrecordable) {
-        tracing::debug!(part = %self.cache.host.redact(&line), %why, "not cached");
+        let redact = |text: &str| self.cache.host.redact(text);
+        tracing::debug!(part = %redact(&line), why = %redact(&why.to_string()), "not cached");
         self.uncached.push((line, why));
     }
 

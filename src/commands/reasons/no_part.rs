@@ -22,6 +22,8 @@ pub(crate) enum NoPart {
     NotText,
     #[error(transparent)]
     NoStandIn(NoStandIn),
+    #[error("its arguments do not ask for a build that can be cached")]
+    Arguments,
     #[error("it failed")]
     Failed,
     #[error("it ends sooner than a lookup would")]
@@ -31,6 +33,6 @@ pub(crate) enum NoPart {
 impl NoPart {
     /// Whether this happens in ordinary builds, and leaves the user nothing to change.
     pub(crate) fn is_routine(&self) -> bool {
-        matches!(self, Self::Failed | Self::TooQuick)
+        matches!(self, Self::Arguments | Self::Failed | Self::TooQuick)
     }
 }

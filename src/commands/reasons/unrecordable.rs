@@ -78,6 +78,11 @@ pub(crate) enum Unrecordable {
 }
 
 impl Unrecordable {
+    /// See [`NoPart::is_routine`].
+    pub(crate) fn is_routine(&self) -> bool {
+        matches!(self, Self::NoPart(why) if why.is_routine())
+    }
+
     pub(crate) fn silent_node() -> Self {
         Self::Node("the node does not respond".to_owned())
     }

@@ -155,11 +155,14 @@ impl History {
     }
 
     pub(crate) fn warmth(&self, key: Digest) -> Warmth {
-        match self.runs().into_iter().find(|run| run.key == key) {
-            Some(run) => Warmth::Ran(run.not_kept.is_none().then_some(run.took)),
-            None if self.hits().contains(&key) => Warmth::Replayed,
-            None => Warmth::Cold,
+        let runs = self.runs();
+        if let Some(run) = runs.iter().find(|run| run.key == key) {
+            return Warmth::Ran(run.not_kept.is_none().then_some(run.took));
         }
+        let hits = self.hits();
+        // A list that is full may have lost the key.
+        let is_unknown = runs.len() >= MAX_RUNS || hits.len() >= MAX_RUNS;
+        if is_unknown || hits.contains(&key) { Warmth::Replayed } else { Warmth::Cold }
     }
 
     /// Notes that the command with this key has been replayed.

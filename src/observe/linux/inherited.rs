@@ -178,12 +178,17 @@ pub(super) fn inputs_of(command: &Command) -> Vec<(RawFd, Vec<u8>)> {
 /// See [`crate::observe::low_descriptors`].
 pub(in crate::observe) fn low_descriptors(env: &[(OsString, OsString)]) -> Vec<RawFd> {
     // Shells can name no higher ones, and editors leave higher ones open by accident.
-    extra_descriptors(env).into_keys().filter(|fd| *fd <= 9).collect()
+    // A look at a higher one would count as its use if this process is itself observed.
+    descriptors_up_to(9, env).into_keys().collect()
 }
 
 /// The descriptors above 2 that the command inherits, with their names. Those of a jobserver are
 /// left out: they only limit how many processes run at once.
 fn extra_descriptors(env: &[(OsString, OsString)]) -> BTreeMap<RawFd, Vec<u8>> {
+    descriptors_up_to(RawFd::MAX, env)
+}
+
+fn descriptors_up_to(last: RawFd, env: &[(OsString, OsString)]) -> BTreeMap<RawFd, Vec<u8>> {
     let variables = env.iter().filter(|(name, _)| name == "MAKEFLAGS" || name == "CARGO_MAKEFLAGS");
     let flags = variables.filter_map(|(_, value)| value.to_str());
     // The jobserver is a pipe, given by its two ends: `--jobserver-auth=3,4`.
@@ -195,6 +200,7 @@ fn extra_descriptors(env: &[(OsString, OsString)]) -> BTreeMap<RawFd, Vec<u8>> {
         pairs.flat_map(|pair| pair.split(',')).filter_map(|fd| fd.parse().ok()).collect();
     inheritable_fds()
         .into_iter()
+        .filter(|fd| *fd <= last)
         .filter_map(|fd| Some((fd, name_of(&fd)?)))
         // The variables may have outlived the jobserver.
         .filter(|(fd, name)| !(job_server.contains(fd) && name.starts_with(b"pipe:")))

@@ -74,6 +74,10 @@ pub(super) fn check_commands(findings: &mut Findings, directory: &Path) {
             }
         };
         findings.fault("observation", what, remedy);
+    } else if crate::commands::limits_file_sizes() {
+        let what =
+            "commands are not cached, because `ulimit -f` leaves no room for evalmesh's files";
+        findings.warn("observation", what, "raise that limit");
     } else {
         check_parts(findings);
     }
@@ -96,7 +100,13 @@ fn check_parts(findings: &mut Findings) {
     use crate::observe::{self, NoStandIn};
 
     findings.ok("parts", "compilers and tests within a command can be cached");
-    if let Err(why) = observe::check_stand_ins() {
+    let is_on = |value: std::ffi::OsString| {
+        let values = ["", "0", "n", "no", "f", "false", "off"];
+        !values.iter().any(|off| value.eq_ignore_ascii_case(off))
+    };
+    if std::env::var_os("EVALMESH_NO_PARTS").is_some_and(is_on) {
+        findings.warn("parts", "they are turned off", "unset EVALMESH_NO_PARTS");
+    } else if let Err(why) = observe::check_stand_ins() {
         let remedy = match &why {
             NoStandIn::Renamed => "rename it, or copy it to `evalmesh`".to_owned(),
             NoStandIn::LoaderVariable(name) => format!("unset {name}"),

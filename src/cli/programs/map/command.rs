@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::json;
@@ -15,10 +15,9 @@ use serde_json::json;
 use super::template::{fill, has_placeholder};
 use super::{Job, MapArgs, Runner};
 use crate::cli::programs::run;
-use crate::cli::{Failure, exit};
+use crate::cli::{Failure, background, exit};
 
 pub(super) struct Commands {
-    executable: PathBuf,
     /// The options of this process, as they were typed.
     options: Vec<OsString>,
     /// The command, with placeholders.
@@ -44,15 +43,12 @@ impl Commands {
             drop(args.run.node.open(&BTreeSet::new()).await);
         }
         let data_dir = args.run.node.data.resolve()?;
-        let executable = crate::cli::background::executable();
-        let executable =
-            executable.map_err(|error| Failure::unreadable(Path::new("evalmesh"), &error))?;
         let mut options: Vec<_> = std::env::args_os().skip(1).collect();
         options.truncate(options.len() - args.run.command.len());
         let cores = || std::thread::available_parallelism().map_or(1, NonZero::get);
         let jobs = args.jobs.map_or_else(cores, |jobs| jobs.get().into());
         let (started, ended) = Default::default();
-        Ok(Self { executable, options, words, data_dir, jobs, started, ended })
+        Ok(Self { options, words, data_dir, jobs, started, ended })
     }
 }
 
@@ -73,11 +69,14 @@ impl Runner for Commands {
     }
 
     async fn run(&self, input: &str) -> Result<Self::Done, Failure> {
+        let cannot_start = |error: std::io::Error| {
+            Failure::new(exit::FAILED, format!("cannot start it: {error}"), None)
+        };
         let number = self.started.fetch_add(1, Ordering::Relaxed);
         let marker = self.data_dir.join(format!("map-{}-{number}", std::process::id()));
         let after_map = self.options.iter().position(|word| word == "map").map_or(0, |at| at + 1);
         let (before, after) = self.options.split_at(after_map);
-        let mut command = Command::new(&self.executable);
+        let mut command = background::own_command().map_err(cannot_start)?;
         command.args(before).arg("--part").arg(&marker).args(after);
         // An input that is the command itself must not be taken for an option.
         command.args(after.last().is_none_or(|last| last != "--").then_some("--"));
@@ -85,9 +84,7 @@ impl Runner for Commands {
         let output = tokio::task::spawn_blocking(move || command.output()).await;
         self.ended.fetch_add(1, Ordering::Relaxed);
         let output = output.unwrap_or_else(|error| Err(error.into()));
-        let output = output.map_err(|error| {
-            Failure::new(exit::FAILED, format!("cannot start it: {error}"), None)
-        })?;
+        let output = output.map_err(cannot_start)?;
         Ok((output, std::fs::remove_file(marker).is_ok()))
     }
 
