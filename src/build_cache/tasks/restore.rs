@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bazel_remote_apis::build::bazel::remote::execution::v2 as api;
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::stream::{FuturesUnordered, StreamExt};
 use prost::Message;
 
 use super::client::{CONCURRENT_TRANSFERS, Client};
@@ -74,10 +74,7 @@ pub(super) async fn restore(
     let plan = Arc::new(plan);
     let shared_plan = Arc::clone(&plan);
     super::blocking(move || shared_plan.create_dirs()).await?;
-    let files = stream::iter(&plan.entries)
-        .map(|(path, entry)| create_file(client, path, entry, &local))
-        .buffer_unordered(CONCURRENT_TRANSFERS);
-    files.try_collect::<()>().await?;
+    create_files(client, &plan, &local).await?;
     let workspace = workspace.to_owned();
     super::blocking(move || {
         plan.create_symlinks_and_set_modes()?;
@@ -93,6 +90,26 @@ pub(super) async fn restore(
         moved
     })
     .await
+}
+
+/// After an error no further file is begun, but those under way are finished. Otherwise one could
+/// appear while the staging directory is being removed, which would then stay.
+async fn create_files(client: &Client, plan: &Plan, local: &Blobs) -> Result<(), TaskError> {
+    let mut waiting = plan.entries.iter();
+    let mut running = FuturesUnordered::new();
+    let mut result = Ok(());
+    loop {
+        while result.is_ok()
+            && running.len() < CONCURRENT_TRANSFERS
+            && let Some((path, entry)) = waiting.next()
+        {
+            running.push(create_file(client, path, entry, local));
+        }
+        match running.next().await {
+            Some(created) => result = result.and(created),
+            None => return result,
+        }
+    }
 }
 
 /// Validates `result` and lists what to create. Downloads directory listings, but writes nothing.
