@@ -29,7 +29,9 @@ static OWN_EXE: OnceLock<PathBuf> = OnceLock::new();
 /// Records that this executable can be started as a worker.
 pub(super) fn register_own_exe() {
     if let Ok(exe) = std::env::current_exe() {
-        let _ = OWN_EXE.set(exe);
+        // A client whose file an upgrade has removed starts its next node through this link.
+        let is_removed = cfg!(target_os = "linux") && !exe.exists();
+        let _ = OWN_EXE.set(if is_removed { "/proc/self/exe".into() } else { exe });
     }
 }
 
