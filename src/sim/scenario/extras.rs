@@ -170,6 +170,11 @@ mod tests {
     }
 
     #[test]
+    fn guests_do_not_ask() {
+        assert_eq!(load("mine", "with = ['administrators']\nnodes = 6").askers(), [0, 1, 2, 3]);
+    }
+
+    #[test]
     fn the_name_counts_only_if_the_file_is_silent() {
         for (text, expected) in [
             ("", &[Extra::Keepers][..]),

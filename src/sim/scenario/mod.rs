@@ -82,7 +82,11 @@ pub struct Scenario {
     pub liars: Liars,
 }
 
-impl<'de> Deserialize<'de> for Scenario {
+// The bound is that of the released, derived implementation.
+impl<'de> Deserialize<'de> for Scenario
+where
+    Scenario: Default,
+{
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         ScenarioFile::deserialize(deserializer).map(ScenarioFile::into_scenario)
     }
@@ -140,10 +144,12 @@ impl Scenario {
         Self { seed, ..self.clone() }
     }
 
-    /// The nodes at which questions are asked, spread evenly over the indexes.
+    /// The nodes at which questions are asked, spread evenly over the indexes. Guests do not ask:
+    /// a copy of their answers would stay announced after their expulsion.
     pub(super) fn askers(&self) -> Vec<NodeIndex> {
         let count = self.workload.askers.unwrap_or(self.nodes);
-        (0..count).map(|number| number * self.nodes / count).collect()
+        let spread = (0..count).map(|number| number * self.nodes / count);
+        spread.filter(|node| *node < self.nodes - self.guests()).collect()
     }
 
     /// Whether a node speaks only protocol 9: every second one in a scenario with old nodes, and
