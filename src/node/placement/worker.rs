@@ -66,6 +66,9 @@ impl Node {
         if !request.class.is_memoised() {
             return Outcome::Failed("only reusable answers are computed for a peer".to_owned());
         }
+        if let Some(outcome) = self.inner.streams.reopen(name, Caller::Member(peer)) {
+            return outcome;
+        }
         let mut limits = Bounds::of(&request.options);
         if request.program.engine == Engine::Wasm {
             limits = limits.within(self.inner.placement.wasm_bounds);

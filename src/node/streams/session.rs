@@ -117,6 +117,21 @@ impl Streams {
         self.state().sessions.get(&name).filter(|session| session.opener == caller).cloned()
     }
 
+    /// What to tell a caller that opens a session which it has already. Its node has restarted, and
+    /// repeats the call. `None` if there is no such session.
+    pub(in crate::node) fn reopen(&self, name: ContentId, caller: Caller) -> Option<Outcome> {
+        let session = self.session(name, caller)?;
+        let is_usable =
+            matches!(*session.outcome.borrow(), Outcome::Pending | Outcome::Answered(..));
+        if is_usable && !session.has_input() {
+            session.wanted.notify_one();
+            return Some(Outcome::Done);
+        }
+        // It may have failed because the caller was away. The caller's next attempt starts anew.
+        session.cancelled.notify_one();
+        Some(Outcome::Busy)
+    }
+
     /// A payload of the session of this name, if it was lent to this caller.
     pub(in crate::node) fn lent(
         &self,
