@@ -27,7 +27,8 @@ impl<'a> Parts<'a, '_> {
         let name = program.path.to_string_lossy();
         let Some(rule) = Profiles::part_rule(&own, launchers, &program.path, &args) else {
             let mut rules = own.iter().flat_map(|profile| &profile.parts);
-            if self.current > 1 && rules.any(|rule| rule.children.is_empty()) {
+            let is_compiler = rules.any(|rule| rule.kind == PartKind::Compiler);
+            if self.current > 1 && is_compiler {
                 let line = format!("{name} {}", args.join(" "));
                 self.store.decline(line, Unrecordable::NoPart(NoPart::Arguments));
             }
