@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use crate::node::control::COMMIT;
+use crate::node::COMMIT;
 
 /// As [`main`](super::main), for the `evalmesh` binary, which knows its commit.
 #[doc(hidden)]

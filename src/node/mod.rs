@@ -55,7 +55,7 @@ pub(crate) mod wasm_in_client;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -94,6 +94,10 @@ use crate::fabric::Input;
 use crate::id::NodeId;
 use crate::identity::Identity;
 use crate::request::{Accept, Name};
+
+/// The commit from which this executable was built. Only the `evalmesh` binary sets it, so that a
+/// new commit does not recompile the library.
+pub(crate) static COMMIT: OnceLock<String> = OnceLock::new();
 
 /// A handle on a running node. See the module's front page.
 #[derive(Clone)]

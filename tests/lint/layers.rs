@@ -56,7 +56,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         &["wire", "ledger", "evaluator", "fabric", "cassette", "node", "client", "memo", "tools"],
     ),
     ("node", &["thread_pool", "wire", "ledger", "evaluator", "fabric", "cassette", "net"]),
-    ("client", &["evaluator", "node"]),
+    ("client", &["thread_pool", "evaluator", "node"]),
     ("memo", &["evaluator", "node", "client"]),
     ("live", &["thread_pool", "evaluator", "node", "client", "memo"]),
     ("tools", &["evaluator", "node", "client", "memo", "live", "commands"]),

@@ -37,7 +37,6 @@ pub(crate) use self::overview::{Disk, Machine, Overview, Problem, Summary, TURN_
 #[cfg(feature = "cli")]
 pub(crate) use self::savings::{BuildTool, Model, SavedCommand, Savings};
 use super::Node;
-use super::control::{ClientError, calls, handle_call};
 use crate::error::EvalError;
 use crate::eval::{Answer, Origin};
 use crate::id::ContentId;
@@ -64,6 +63,16 @@ pub(crate) enum ActivityCall {
 impl ActivityCall {
     pub(crate) fn adds_counts(&self) -> bool {
         matches!(self, Self::Count(_) | Self::Credit(_))
+    }
+}
+
+#[cfg(feature = "cli")]
+impl Savings {
+    /// What the last node of a data directory has written.
+    pub(crate) fn read(data_dir: &Path) -> std::io::Result<Self> {
+        let mut history = History::load(Some(data_dir), 0);
+        former_files::import(&mut history, data_dir)?;
+        Ok(Self::of(&history))
     }
 }
 
@@ -272,9 +281,8 @@ impl Node {
     /// The node's counters and gauges in the `OpenMetrics` text format, which Prometheus reads.
     /// `docs/reference/metrics.md` lists them.
     pub async fn metrics(&self) -> Result<String, EvalError> {
-        let call = calls::activity(&ActivityCall::Metrics);
-        let response = handle_call(self, call.call).await;
-        Ok(response.and_then(call.read).map_err(ClientError::Call)?)
+        let call = serde_json::to_string(&ActivityCall::Metrics).map_err(malformed)?;
+        serde_json::from_str(&self.activity_call(&call).await?).map_err(malformed)
     }
 
     async fn encode_metrics(&self) -> String {

@@ -88,14 +88,6 @@ impl Savings {
             build_tools: build_tools.collect(),
         }
     }
-
-    /// What the last node of a data directory has written.
-    #[cfg(feature = "cli")]
-    pub(crate) fn read(data_dir: &std::path::Path) -> std::io::Result<Self> {
-        let mut history = History::load(Some(data_dir), 0);
-        super::former_files::import(&mut history, data_dir)?;
-        Ok(Self::of(&history))
-    }
 }
 
 /// Whole milliseconds. A sum of floats may be slightly below its true value, so the time is first

@@ -16,7 +16,6 @@ mod server;
 mod tests;
 
 use std::io;
-use std::sync::OnceLock;
 
 use bytes::Bytes;
 use futures::SinkExt;
@@ -30,12 +29,8 @@ pub(crate) use self::protocol::{Call, Response};
 pub(crate) use self::server::ControlServer;
 #[cfg(feature = "sim")]
 pub(super) use self::server::serve_in_memory;
-use super::Node;
+use super::{COMMIT, Node};
 use crate::eval::Eval;
-
-/// The commit from which this executable was built. Only the `evalmesh` binary sets it, so that a
-/// new commit does not recompile the library.
-pub(crate) static COMMIT: OnceLock<String> = OnceLock::new();
 
 /// Tracks the connections to a node's control socket.
 pub(super) struct Clients {
