@@ -61,6 +61,7 @@ use self::supervisor::{CLOSE_OUTPUT, Supervisor, WaitStatus};
 use self::sys::Listener;
 pub(super) use self::sys::end_with_signal;
 pub(super) use self::sys::files::{is_mount_point, is_open, is_running};
+use self::sys::last_call::LastCall;
 pub(super) use self::sys::startup::{
     ignored_signals, leads_process_group, restore_startup_state, was_closed,
 };
@@ -141,21 +142,35 @@ fn run_in(
         }
     }
     let stdin_before = InputPosition::of(streams[0]);
+    let last_call = Arc::new(LastCall::new()?);
     thread::scope(|scope| {
         let (listener_sender, listener_receiver) = sync_channel(1);
+        let observers_last_call = Arc::clone(&last_call);
         let spawner =
             thread::Builder::new().name("start".into()).spawn_scoped(scope, move || {
                 let listener =
                     install_listener((!is_of_stand_in).then_some(filter), &listener_sender);
-                let supervisor =
-                    Supervisor { control_reader, status_writer, listener, outputs: relays };
+                let supervisor = Supervisor {
+                    control_reader,
+                    status_writer,
+                    listener,
+                    last_call,
+                    outputs: relays,
+                };
                 let child = spawn(command, streams[0], child_fds, supervisor, is_embedded)?;
                 cancellation.inspect(|it| it.set_supervisor(child.id()));
                 io::Result::Ok(child)
             })?;
         let listener = listener_receiver.recv().ok().flatten();
         let observer = listener.map(|listener| {
-            Observer::new(command, listener, filter.clone(), inherited, is_embedded)
+            Observer::new(
+                command,
+                listener,
+                observers_last_call,
+                filter.clone(),
+                inherited,
+                is_embedded,
+            )
         });
 
         let event_loop = EventLoop {

@@ -20,6 +20,7 @@ use std::ops::ControlFlow;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::calls::{self, LAST_KNOWN_SYSCALL, PathArg, Syscall, has_flag, int_arg};
 use super::filter::{Filter, NATIVE_ARCH};
@@ -29,6 +30,7 @@ use super::process::{MemoryReader, read_proc_link};
 use super::programs;
 use super::signals::SignalWatch;
 use super::sockets::Sockets;
+use super::sys::last_call::LastCall;
 use super::sys::{self, Listener, Notification};
 use super::tracer::ERESTARTNOINTR;
 use super::tree::ProcessTree;
@@ -37,6 +39,7 @@ use crate::observe::{Access, Change, Command, EventSink, Untracked};
 /// The decoding state for one running command.
 pub(super) struct Observer {
     listener: Listener,
+    last_call: Arc<LastCall>,
     /// The table of intercepted calls, indexed by system call number.
     calls: Vec<Option<Syscall>>,
     /// The command's executable.
@@ -72,6 +75,7 @@ impl Observer {
     pub(super) fn new(
         command: &Command,
         listener: Listener,
+        last_call: Arc<LastCall>,
         filter: Filter,
         inherited: InheritedFiles,
         is_embedded: bool,
@@ -83,6 +87,7 @@ impl Observer {
         sys::enable_sync_wakeup(listener.fd.as_fd());
         Self {
             listener,
+            last_call,
             calls,
             program: join(command.cwd.clone(), command.program.as_os_str().as_bytes()).path,
             root_pid: None,
@@ -109,6 +114,7 @@ impl Observer {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return self.signals.on_gap(),
             Err(_) => return,
         };
+        self.last_call.set(call.id);
         let errno = self.dispatch(&call, sink);
         sys::respond(self.listener(), call.id, errno);
     }

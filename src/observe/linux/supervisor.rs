@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::sys::last_call::LastCall;
 use super::sys::{self, Reaped};
 use crate::observe::streams::write_all;
 
@@ -32,6 +33,7 @@ pub(super) struct Supervisor {
     pub(super) status_writer: OwnedFd,
     /// The descriptor on which seccomp notifications arrive. `None` if the command runs unobserved.
     pub(super) listener: Option<Arc<OwnedFd>>,
+    pub(super) last_call: Arc<LastCall>,
     /// Standard output and error of the command. `None` if a stream is not relayed or was closed.
     pub(super) outputs: [Option<Relay>; 2],
 }
@@ -164,6 +166,9 @@ impl Supervisor {
     /// Replaces the observer until the last process exits: resumes system calls and relays output.
     fn take_over(&mut self, signalfd: &OwnedFd) -> ! {
         leave_process_group();
+        if let Some(listener) = &self.listener {
+            self.last_call.resume(listener.as_fd());
+        }
         loop {
             // The command's pid is not tracked any more: nobody is left to read its status.
             let has_processes = self.reap(&mut None);

@@ -9,6 +9,7 @@
 #![expect(unsafe_code, reason = "these system calls have no safe interface")]
 
 pub(super) mod files;
+pub(super) mod last_call;
 pub(super) mod ptrace;
 pub(super) mod startup;
 

@@ -157,6 +157,18 @@ class Processes(Case):
         })
         self.prepare("./job", RUN=f"{EVALMESH} run")
 
+    @needs("flock")
+    def test_sigkill_leaves_no_process_waiting_in_a_system_call(self):
+        # Each of them has the lock, and is nearly always in a call that is observed.
+        busy = "until [ -e gates/end ]; do :; done &"
+        self.checkout({
+            "lock": "",
+            "step": sh("exec 9< lock", "flock 9", busy, busy, busy, "./pause locked", "wait"),
+            "job": sh("$RUN ./step &", wait_for("locked"), "kill -KILL $!", "wait $!",
+                      ": > gates/end", "flock --wait 20 lock true"),
+        })
+        self.prepare("./job", RUN=f"{EVALMESH} run")
+
     @needs("cargo")
     def test_the_limit_on_file_sizes_does_not_apply_to_a_pipe(self):
         self.checkout(crate({
