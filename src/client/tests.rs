@@ -89,7 +89,8 @@ async fn calls_beyond_the_limit_of_a_connection_queue() {
 
 #[tokio::test]
 async fn hundreds_of_claims_can_be_held_at_once_and_leave_room_for_other_calls() {
-    const CLAIMS: usize = 300;
+    // In unit tests, the queue of a node has room for 256 events.
+    const CLAIMS: usize = 200;
     let folder = tempfile::tempdir().unwrap();
     let (_owner, host) = owner_and_client(folder.path(), Node::builder()).await;
     let (host, all_held) = (&host, &Barrier::new(CLAIMS));
@@ -106,10 +107,11 @@ async fn hundreds_of_claims_can_be_held_at_once_and_leave_room_for_other_calls()
             host.call(calls::commit()).await.unwrap();
             done(Ok(Reply::ok("").into()));
         };
-        tokio::join!(host.eval_by(request, on_miss, || Duration::ZERO), compute).0
+        let asking = async { host.eval_by(request, on_miss, || Duration::ZERO).await.unwrap() };
+        tokio::join!(asking, compute).0
     };
     let answers = timeout(PATIENCE, join_all((0..CLAIMS).map(claim))).await.unwrap();
-    assert!(answers.iter().all(Result::is_ok));
+    assert!(answers.iter().all(|answer| answer.recorded));
 }
 
 #[tokio::test]

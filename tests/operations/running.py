@@ -5,6 +5,7 @@
 """
 
 import json
+import os
 import re
 import shutil
 import signal
@@ -12,7 +13,7 @@ import subprocess
 import unittest
 from pathlib import Path
 
-from operate import EVALMESH, QUEENS, Machine
+from operate import EVALMESH, QUEENS, Machine, wait_for
 
 
 def spawn(machine, *args, program=EVALMESH, **options):
@@ -46,6 +47,16 @@ class LosingTheNode(unittest.TestCase):
         self.assertEqual(process.communicate(), ("", ""))
         self.assertEqual(process.returncode, 0)
         self.assertEqual(machine.attempt("stop").stderr, "stopped\n")
+
+    def test_a_map_on_a_peer_goes_on_when_its_own_node_is_killed(self):
+        alpha, beta = Machine(self), Machine(self, "beta")
+        # So alpha has stored beta's address. Its own port will change.
+        beta.let_in(alpha)
+        wait_for("the two to meet", lambda: alpha.row("fleet") == "connected with beta")
+        process = spawn(alpha, "map", "--on", "beta", *QUEENS[1:], ":::", "15")
+        wait_for("the work to begin", lambda: beta.row("running"))
+        os.kill(alpha.json("status")["pid"], signal.SIGKILL)
+        self.assertEqual(process.communicate(), ("2279184\n", ""))
 
     def test_a_map_goes_on_when_its_own_executable_is_upgraded(self):
         machine = Machine(self)
