@@ -18,7 +18,7 @@ use crate::node::Pending;
 use crate::node::control;
 use crate::node::control::{Call, CallError, Client, ClientError, Response};
 use crate::reply::BlobRef;
-use crate::request::Request;
+use crate::request::{Request, Terms};
 
 /// Where a node runs. When it has ended, operations fail.
 #[derive(Clone)]
@@ -89,14 +89,15 @@ impl Connection {
     pub(crate) async fn eval_by(
         &self,
         request: Request,
+        terms: Terms,
         run: impl FnOnce(Bytes, Done) + Send + 'static,
         runtime: impl FnOnce() -> Handle,
     ) -> Result<Answer, EvalError> {
         match self {
-            Self::InProcess(node) => node.eval_by(request, run).await,
+            Self::InProcess(node) => node.eval_by(request, terms, run).await,
             Self::OtherProcess(client) => {
                 let client = Arc::clone(client);
-                let asking = async move { client.eval_by(request, run).await };
+                let asking = async move { client.eval_by(request, terms, run).await };
                 Pending::spawn(&runtime(), asking).await?
             }
         }

@@ -8,9 +8,11 @@
 //! one starts a new node and the rest reconnect. This file has what tools need; `node_methods` has
 //! the rest of a node.
 
+mod ages;
 mod counting;
 mod node_methods;
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,8 +36,8 @@ use crate::node::{
     spawn_blocking,
 };
 use crate::record::Record;
-use crate::request::{Accept, AnswerFrom, Name, Request};
-use crate::simulated;
+use crate::request::{Accept, AnswerFrom, Name, Request, Terms};
+use crate::simulated::{self, Statics};
 
 /// Limit on polls, ten seconds in total, for the data directory's lock or for a record to be
 /// written.
@@ -59,6 +61,15 @@ pub struct Host {
     settings: Settings,
 }
 
+impl fmt::Debug for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Host")
+            .field("directory", &self.inner.directory)
+            .field("is_in_this_process", &self.connection().local().is_some())
+            .finish_non_exhaustive()
+    }
+}
+
 struct Inner {
     /// The async runtime for callers who have none.
     runtime: Handle,
@@ -69,6 +80,8 @@ struct Inner {
     /// paid model call. Shutdown waits for them.
     costly_calls: CostlyCalls,
     uncounted: counting::Uncounted,
+    /// What `tools` keeps about the tools that this process has defined on the node.
+    tool_definitions: Arc<Statics>,
 }
 
 impl Node {
@@ -161,6 +174,7 @@ impl Host {
         connection: Connection,
     ) -> Self {
         let costly_calls = connection.local().map(Node::costly_calls).unwrap_or_default();
+        let tool_definitions = connection.local().map(Node::tool_definitions).unwrap_or_default();
         let node = Failover::new(runtime.clone(), connection, reconnect);
         let inner = Inner {
             runtime,
@@ -168,6 +182,7 @@ impl Host {
             node,
             costly_calls,
             uncounted: counting::Uncounted::default(),
+            tool_definitions,
         };
         if let Some(directory) = inner.directory.clone() {
             let waiting = Arc::downgrade(&inner.node.waiting);
@@ -263,6 +278,10 @@ impl Host {
         }
     }
 
+    pub(crate) fn tool_definitions(&self) -> &Statics {
+        &self.inner.tool_definitions
+    }
+
     /// A value that no other node knows.
     pub(crate) fn machine_secret(&self) -> Result<Digest, EvalError> {
         let secret = match (self.connection().local(), &self.inner.directory) {
@@ -303,40 +322,14 @@ impl Host {
         self.settings.plan(Box::pin(is_empty)).await
     }
 
+    /// Whether the policy lets calls return recorded answers.
+    pub(crate) fn reads_cache(&self) -> bool {
+        self.plan_if(false).reads_cache
+    }
+
     /// As [`Self::plan`], for a tape that was empty or not.
     pub(crate) fn plan_if(&self, was_empty: bool) -> Plan {
         self.settings.plan_if(was_empty)
-    }
-
-    /// Whether the answer with this digest to question `id` is within [`Self::max_age`].
-    pub(crate) async fn is_fresh(&self, id: ContentId, answer: Digest) -> Result<bool, EvalError> {
-        if self.settings.max_age.is_none() {
-            return Ok(true);
-        }
-        for _ in 0..MAX_POLLS {
-            if let Some(record) = self.record_of(id).await? {
-                return Ok(self.is_recent(&record) && record.answer() == answer);
-            }
-            // The answer came from a peer, and its record is not yet written locally.
-            if simulated::current().is_some() {
-                self.sleep(POLL_INTERVAL).await;
-            } else {
-                self.blocking(|| std::thread::sleep(POLL_INTERVAL)).await?;
-            }
-        }
-        Ok(false)
-    }
-
-    /// Whether this node has an answer to question `id` that is within [`Self::max_age`].
-    pub(crate) async fn has_fresh(&self, id: ContentId) -> Result<bool, EvalError> {
-        Ok(self.record_of(id).await?.is_some_and(|record| self.is_recent(&record)))
-    }
-
-    fn is_recent(&self, record: &Record) -> bool {
-        let now =
-            self.connection().local().map_or_else(crate::node::unix_micros, Node::unix_micros);
-        let age = Duration::from_micros(now.saturating_sub(record.observed_at));
-        self.settings.max_age.is_none_or(|max_age| age <= max_age)
     }
 
     /// The newest records that match a filter.
@@ -456,10 +449,12 @@ impl Host {
 
     /// Like [`Eval::eval`], but on a miss the node calls `on_miss` with a completion callback.
     /// Concurrent callers share one run. After a failover the request is made again, after the time
-    /// that `delay` returns, so `on_miss` may be called once by each node.
+    /// that `delay` returns and on the terms of that moment, so `on_miss` may be called once by
+    /// each node.
     pub(crate) async fn eval_by(
         &self,
         request: Request,
+        terms: impl Fn() -> Terms,
         on_miss: impl Fn(Done) + Clone + Send + Sync + 'static,
         delay: impl Fn() -> Duration,
     ) -> Result<Answer, EvalError> {
@@ -469,8 +464,12 @@ impl Host {
                 self.sleep(delay()).await;
             }
             let (request, on_miss) = (request.clone(), on_miss.clone());
-            let asking =
-                connection.eval_by(request, move |_, done| on_miss(done), || self.runtime());
+            let asking = connection.eval_by(
+                request,
+                terms(),
+                move |_, done| on_miss(done),
+                || self.runtime(),
+            );
             Ok(asking.await.map_err(CallError::Eval)?)
         };
         Ok(self.inner.node.repeat(attempt).await?)
@@ -510,15 +509,6 @@ impl Host {
             Box::pin(node.live_connection()).await?.eval(request, || self.runtime()).await
         };
         Ok(answer?)
-    }
-
-    /// The digest of the answer to a question, if it is recorded and not retracted.
-    pub(crate) async fn answer_of(&self, id: ContentId) -> Result<Option<Digest>, EvalError> {
-        match self.get(id).await {
-            Ok(answer) => Ok(Some(answer.reply.answer())),
-            Err(EvalError::NotHeld { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
     }
 
     /// Runs work that may wait for the disk.

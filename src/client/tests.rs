@@ -107,7 +107,11 @@ async fn hundreds_of_claims_can_be_held_at_once_and_leave_room_for_other_calls()
             host.call(calls::commit()).await.unwrap();
             done(Ok(Reply::ok("").into()));
         };
-        let asking = async { host.eval_by(request, on_miss, || Duration::ZERO).await.unwrap() };
+        let asking = async {
+            host.eval_by(request, crate::request::Terms::default, on_miss, || Duration::ZERO)
+                .await
+                .unwrap()
+        };
         tokio::join!(asking, compute).0
     };
     let answers = timeout(PATIENCE, join_all((0..CLAIMS).map(claim))).await.unwrap();

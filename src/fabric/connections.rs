@@ -62,6 +62,7 @@ impl Fabric {
     pub(super) fn on_peer_down(&mut self, step: &mut Step<'_>, peer: NodeId) {
         if let Some(gone) = self.peers.remove(&peer) {
             self.forget_link(gone.link);
+            self.note_lost(step.now, peer, &gone);
             if let Some(round_trip) = gone.round_trip {
                 self.scores.save_round_trip(peer, round_trip);
             }
@@ -155,6 +156,9 @@ impl Fabric {
         let Some(peer) = self.peers.get_mut(&sender) else { return };
         (peer.role, peer.last_received_at) = (Some(role), step.now);
         peer.protocol = newest.min(ours_newest);
+        let known_epoch = self.holders.epoch_and_length(sender).map(|(known, _)| known.epoch);
+        peer.has_restarted |=
+            known_epoch.is_some() && known_epoch != lineage.last().map(|it| it.epoch);
         if role == Role::Reader {
             // Retractions withdraw wrong or outdated answers. The peer may have missed some.
             self.send_recent_retractions(step, sender);
@@ -169,6 +173,7 @@ impl Fabric {
             self.send_manifest(step, sender);
         }
         self.ask_new_peer(step, sender);
+        self.continue_polls(step);
         self.send_recent_retractions(step, sender);
         // A lease lets one node compute an answer while others wait. Its coordinator (owner) is
         // chosen by hashing over the connected members, so some leases move to the new peer.

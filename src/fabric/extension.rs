@@ -16,13 +16,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::effects::perform_one;
-use super::{Config, Effects, Fabric, Input, Output, Step, Time};
-use crate::id::NodeId;
+use super::{CallerQuestion, Config, Effects, Fabric, Input, Output, Step, Time};
+use crate::id::{ContentId, Digest, NodeId};
 use crate::membership::Members;
 use crate::message::{
     AskId, CheckedRetractions, EXTENDED_PROTOCOL, Extension, Frame, ListedAnswer, Listing,
-    MAX_BUILD, PROTOCOL, Retraction, StoredRetractions,
+    MAX_BUILD, NEWEST_PROTOCOL, PROTOCOL, Retraction, StoredRetractions,
 };
+use crate::request::Terms;
 use crate::stream::protocol::{Caller, StreamMessage};
 
 /// A peer, and when its connection opened.
@@ -33,6 +34,10 @@ pub(crate) type PeerConnection = (NodeId, Time);
 pub(crate) enum ExtendedInput {
     /// An input of the public interface.
     Public(Input),
+    /// As [`Input::Eval`], with the caller's terms.
+    Eval(CallerQuestion, Terms),
+    /// A caller has recorded an observation that no flight has computed.
+    Observed(ContentId, Digest),
     /// A peer sent an extension.
     Extension(NodeId, Extension),
     /// Signed retractions were loaded at the start, or made by this node's user.
@@ -181,6 +186,8 @@ impl Fabric {
         let step = &mut Step { now, out: &mut out.public, private: &mut out.private };
         match input {
             ExtendedInput::Public(input) => self.on_input(step, input),
+            ExtendedInput::Eval(question, terms) => self.on_eval(step, &question, terms),
+            ExtendedInput::Observed(id, answer) => self.on_observed(step, id, answer),
             ExtendedInput::Extension(peer, extension) => self.on_extension(step, peer, extension),
             ExtendedInput::OwnRetractions(stored) => self.on_own_retractions(step, &stored),
             ExtendedInput::RetractionsChecked(from, checked) => {
@@ -201,7 +208,7 @@ impl Fabric {
 
     /// The newest protocol version that this fabric speaks.
     pub(super) fn newest_protocol(&self) -> u16 {
-        if self.build.is_some() { EXTENDED_PROTOCOL } else { PROTOCOL }
+        if self.build.is_some() { NEWEST_PROTOCOL } else { PROTOCOL }
     }
 
     /// Sends an extension, unless the protocol in use with the peer lacks it.
@@ -246,6 +253,7 @@ impl Fabric {
                 self.on_listing_message(step, from, message);
             }
             Extension::Listing(_) => self.counters.ignored_messages += 1,
+            Extension::Sharing(message) => self.on_sharing(step, from, message),
         }
     }
 }

@@ -33,6 +33,7 @@ impl Fabric {
     pub(super) fn on_tick(&mut self, step: &mut Step<'_>) {
         self.timers.set(step.now + HEARTBEAT, Timer::Tick);
         self.banned_until.retain(|_, until| step.now < *until);
+        self.absences.expire(step.now);
         // Free some removed entries of `holders`, the index of which peer has which answer.
         self.holders.sweep(SWEEP_PAGES);
         self.retry_log_requests(step);

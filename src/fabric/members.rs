@@ -106,6 +106,7 @@ impl Fabric {
         for (node, _) in before.admissions().filter(|(node, _)| !members.is_member(*node)) {
             self.forget_log(node);
         }
+        self.absences.note_joined(step.now);
         step.out.push(Output::MembersChanged(members));
     }
 

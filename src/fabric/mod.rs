@@ -32,8 +32,10 @@
 //! The *fleet* is the group of nodes that share answers. Each is a *member*, whose answers are
 //! trusted, or a *reader*, which may only ask. Signed *grants* assign these roles (`members`).
 //! `connections`, `heartbeat` and `discovery` handle handshakes, failure detection and addresses.
-//! `extension` has the messages, inputs and outputs that were added after protocol 9.
+//! `absent` says which members are worth waiting for. `extension` has the messages, inputs and
+//! outputs that were added after protocol 9.
 
+mod absent;
 mod connections;
 mod discovery;
 mod effects;
@@ -64,6 +66,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::absent::Absences;
 use self::discovery::PeerDiscovery;
 pub use self::effects::{Delivery, Disconnect, Effects, Output, perform};
 use self::extension::PrivateOutput;
@@ -102,7 +105,7 @@ use crate::id::{ContentId, NodeId};
 use crate::limits::{HEARTBEAT, INDEX_BYTES, MAX_LINEAGE, MAX_PEERS, MESH_PEERS};
 use crate::membership::Members;
 use crate::message::{Addresses, AskId, EpochStart, Message, Row};
-use crate::request::Accept;
+use crate::request::{Accept, Terms};
 
 /// The settings and initial state of a [`Fabric`].
 #[derive(Debug, Clone)]
@@ -165,6 +168,10 @@ enum Timer {
     Hedge(FlightId),
     /// A request for a lease has timed out.
     Claim(FlightId),
+    /// Repeat what a poll has had no response to, or end the poll.
+    Poll(FlightId),
+    /// Check whether the flights that wait for the first peers can go on.
+    WarmUp,
     /// A request for an answer has timed out.
     AskTimeout(AskId),
     /// Check the download of a large answer for stalled holders.
@@ -196,6 +203,7 @@ pub struct Fabric {
     heartbeat_batch_size: usize,
     /// Peers that sent something invalid, and until when their connections are refused.
     banned_until: BTreeMap<NodeId, Time>,
+    absences: Absences,
     holders: HolderIndex,
     own_log: OwnLog,
     log_sync: LogSync,
@@ -282,6 +290,7 @@ impl Fabric {
             heartbeats_due: VecDeque::new(),
             heartbeat_batch_size: 0,
             banned_until: BTreeMap::new(),
+            absences: Absences::default(),
             holders: HolderIndex::new(config.index_bytes),
             config,
             flights: BTreeMap::new(),
@@ -322,7 +331,7 @@ impl Fabric {
     /// that the driver did for the fabric: verifying, reading from disk and signing.
     fn on_input(&mut self, step: &mut Step<'_>, input: Input) {
         match input {
-            Input::Eval(question) => self.on_eval(step, &question),
+            Input::Eval(question) => self.on_eval(step, &question, Terms::default()),
             Input::Abandon(caller) => self.on_abandon(step, caller),
             Input::PeerUp(peer, address) => self.on_peer_up(step, peer, address),
             Input::PeerDown(peer) => self.on_peer_down(step, peer),
@@ -396,6 +405,8 @@ impl Fabric {
                 Timer::LocalFallback(flight) => self.on_fallback_due(step, flight),
                 Timer::Hedge(flight) => self.on_hedge(step, flight),
                 Timer::Claim(flight) => self.on_claim_timeout(step, flight),
+                Timer::Poll(flight) => self.on_poll_due(step, flight),
+                Timer::WarmUp => self.on_warm_up_due(step),
                 Timer::AskTimeout(ask) => self.on_ask_timeout(step, ask),
                 Timer::Transfer(flight) => self.on_transfer_check(step, flight),
                 Timer::Graft(author) => self.on_graft_due(step, author),

@@ -57,6 +57,8 @@ pub(super) struct Peer {
     pub(super) retractions: RetractionExchange,
     /// When the connection opened.
     pub(super) connected_at: Time,
+    /// Whether it has been started again since this node last heard of its log.
+    pub(super) has_restarted: bool,
     /// When the last message arrived, or the connection opened.
     pub(super) last_received_at: Time,
     /// The seconds between two of its heartbeats.
@@ -101,6 +103,7 @@ impl Peer {
         Self {
             address,
             connected_at: now,
+            has_restarted: false,
             role: None,
             protocol: OLDEST_PROTOCOL,
             build: None,

@@ -13,7 +13,7 @@ use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::{Done, Evaluated};
-use crate::request::Request;
+use crate::request::{Request, Terms};
 
 /// How long the holder of a claim has to renew it after a failover.
 const HEAD_START: Duration = Duration::from_secs(1);
@@ -79,12 +79,20 @@ impl Handover {
 
 impl Host {
     /// Looks an answer up. If another caller holds the claim to it, waits for that caller.
-    pub(crate) async fn lookup_or_claim(&self, request: Request) -> Result<Lookup, EvalError> {
+    pub(crate) async fn lookup_or_claim(
+        &self,
+        request: Request,
+        terms: Terms,
+    ) -> Result<Lookup, EvalError> {
         let (host, handover) = (self.clone(), Arc::<Handover>::default());
         let (granting, asking) = (Arc::clone(&handover), Arc::clone(&handover));
         let on_miss = move |done| granting.grant(done);
         let delay = move || if asking.state().was_granted { Duration::ZERO } else { HEAD_START };
-        let mut request = Box::pin(async move { host.eval_by(request, on_miss, delay).await });
+        let resuming = Arc::clone(&handover);
+        let terms =
+            move || Terms { is_resumed: terms.is_resumed || resuming.state().was_granted, ..terms };
+        let mut request =
+            Box::pin(async move { host.eval_by(request, terms, on_miss, delay).await });
         tokio::select! {
             biased;
             answer = &mut request => match answer {

@@ -31,6 +31,13 @@ const MACHINE: &str = "=machine";
 /// How the name of the dependency on all inputs of a command begins.
 pub(crate) const COMMAND_INPUTS: &str = "=command ";
 
+/// The name of the dependency of all results whose tool has asked other tools. 490660e6 recorded
+/// these without it, and without what is needed to check them.
+pub(crate) const NESTED: &str = "=nested";
+
+/// How the name of the dependency on the definitions of a nested tool begins.
+pub(crate) const NESTED_TOOL: &str = "=tool ";
+
 /// Something that a tool or command read, such as a file's content or a directory listing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Dependency {
@@ -47,6 +54,21 @@ impl Dependency {
     /// The dependency named [`MACHINE`].
     pub(crate) fn machine() -> Self {
         Self { kind: RootKind::External, name: MACHINE.to_owned() }
+    }
+
+    /// The dependency named [`NESTED`].
+    pub(crate) fn nested() -> Self {
+        Self { kind: RootKind::External, name: NESTED.to_owned() }
+    }
+
+    /// The dependency on the definitions of the tools with this name.
+    pub(crate) fn on_tool(name: &str) -> Self {
+        Self { kind: RootKind::External, name: format!("{NESTED_TOOL}{name}") }
+    }
+
+    /// The name that was given to [`Self::on_tool`].
+    pub(crate) fn tool(&self) -> Option<&str> {
+        self.name.strip_prefix(NESTED_TOOL).filter(|_| self.kind == RootKind::External)
     }
 
     /// Encodes a dependency list as a reply. Unlike a tool's reply, it has no stdout.

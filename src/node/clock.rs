@@ -26,6 +26,12 @@ impl Clock {
         Time(simulated::now().saturating_duration_since(self.start))
     }
 
+    /// Sets the clock back, as if it had stood still for this long.
+    #[cfg(feature = "sim")]
+    pub(super) fn skip(&mut self, time: std::time::Duration) {
+        self.start += time;
+    }
+
     /// Converts a time of this clock to an `Instant`, for tokio's timers.
     pub(crate) fn instant(&self, at: Time) -> Instant {
         self.start + at.0

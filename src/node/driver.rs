@@ -25,7 +25,7 @@ use crate::node::limits::SHUTDOWN_GRACE_PERIOD;
 #[cfg(feature = "net")]
 use crate::node::peer_streams::PeerStreams;
 use crate::node::peer_streams::{PeerEvent, PeerEvents};
-use crate::request::AnswerFrom;
+use crate::request::{AnswerFrom, Terms};
 
 /// What a caller gets: the answer and where it came from, or an error.
 pub(super) type Outcome = Result<Delivery, EvalError>;
@@ -33,7 +33,7 @@ pub(super) type Outcome = Result<Delivery, EvalError>;
 /// What is sent to the loop.
 pub(super) enum Event {
     /// A caller asks; the outcome is sent back through the channel.
-    Ask(CallerQuestion, oneshot::Sender<Outcome>),
+    Ask(CallerQuestion, Terms, oneshot::Sender<Outcome>),
     /// A caller has stopped waiting.
     Abandon(CallerId),
     /// An input for the fabric. Most are results of background tasks.
@@ -170,7 +170,7 @@ impl Driver {
 
     fn on_event(&mut self, event: Event) {
         match event {
-            Event::Ask(question, outcome_tx) => self.on_ask(question, outcome_tx),
+            Event::Ask(question, terms, outcome_tx) => self.on_ask(question, terms, outcome_tx),
             Event::Abandon(caller) => {
                 self.effects.callers.remove(&caller);
                 self.apply(Input::Abandon(caller));
@@ -184,24 +184,29 @@ impl Driver {
         }
     }
 
-    fn on_ask(&mut self, question: CallerQuestion, outcome_tx: oneshot::Sender<Outcome>) {
+    fn on_ask(
+        &mut self,
+        question: CallerQuestion,
+        terms: Terms,
+        outcome_tx: oneshot::Sender<Outcome>,
+    ) {
         if outcome_tx.is_closed() || self.shutdown_deadline.is_some() {
             // If the caller still waits, it gets `EvalError::Closed`: its channel is dropped.
             return;
         }
-        if let Some(delivery) = self.recorded_meanwhile(&question) {
+        if let Some(delivery) = self.recorded_meanwhile(&question, terms) {
             // A caller that has gone away needs no answer.
             drop(outcome_tx.send(Ok(delivery)));
             return;
         }
         self.effects.callers.insert(question.caller, outcome_tx);
-        self.apply(Input::Eval(question));
+        self.apply(ExtendedInput::Eval(question, terms));
     }
 
     /// The answer to a question, if it was recorded after the caller had looked for it. Without
     /// this look-up it would be computed twice. Looks only in the memory cache of the cassette (the
     /// answer store), so that it does not block.
-    fn recorded_meanwhile(&self, question: &CallerQuestion) -> Option<Delivery> {
+    fn recorded_meanwhile(&self, question: &CallerQuestion, terms: Terms) -> Option<Delivery> {
         // The request's class says whether answers may be reused; not if it has side effects, for
         // example. There is no request if the caller knows only the id, and so wants a recorded
         // answer.
@@ -210,8 +215,11 @@ impl Driver {
             return None;
         }
         let cached = self.effects.node.cassette().lookup_cached(question.id)?;
-        // The caller may trust only the answers of certain nodes.
-        if !cached.record().is_accepted(self.effects.node.id(), &question.accept) {
+        // The caller may trust only the answers of certain nodes, or only recent ones.
+        let record = cached.record();
+        if !record.is_accepted(self.effects.node.id(), &question.accept)
+            || record.observed_at < terms.not_before
+        {
             return None;
         }
         Some(Delivery { reply: cached.into_reply(), origin: Origin::Ram, recorded: true })

@@ -11,12 +11,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
 use super::blocking::block_on;
 use super::driver::Event;
 use super::limits::{MAX_INLINE_HASH_BYTES, queue_full_error};
+use super::nested::max_depth;
 use super::{Node, inputs, records};
 use crate::cassette::{Lookup, Memo, Tier};
 use crate::error::{EvalError, NotHeld, Refusal};
@@ -25,7 +27,7 @@ use crate::fabric::{CallerId, CallerQuestion, Delivery};
 use crate::id::ContentId;
 use crate::record::{Record, Resolved};
 use crate::reply::{BlobRef, Payload};
-use crate::request::{Accept, AnswerFrom, Class, Engine, Request};
+use crate::request::{Accept, AnswerFrom, Class, Engine, Request, Terms};
 use crate::simulated::{Ended, Operation, Traced};
 
 impl Eval for Node {
@@ -75,14 +77,36 @@ impl Node {
         id: ContentId,
         accept: Accept,
     ) -> Result<Answer, EvalError> {
-        let traced = Traced::begin(Operation::Ask(id, None));
-        ended(traced, self.look_up_or_fetch(id, accept).await)
+        self.look_up_or_fetch(id, accept, Terms::default(), None).await
     }
 
-    async fn look_up_or_fetch(&self, id: ContentId, accept: Accept) -> Result<Answer, EvalError> {
-        let miss = match self.look_up(id, &accept).await? {
-            Ok(answer) => return Ok(answer),
-            Err(miss) => miss,
+    /// Like [`Self::get`], for a caller that checks an answer which a tool has used. Without
+    /// `accept`, the node's own setting holds.
+    pub(crate) async fn get_on_terms(
+        &self,
+        id: ContentId,
+        accept: Option<Accept>,
+        terms: Terms,
+    ) -> Result<Answer, EvalError> {
+        /// Such a caller waits for an evaluation that is under way. That may in turn wait for the
+        /// caller, and no graph of waits knows of it.
+        const TIMEOUT: Duration = Duration::from_mins(1);
+        let accept = accept.unwrap_or_else(|| self.inner.accept.clone());
+        self.look_up_or_fetch(id, accept, terms, Some(TIMEOUT)).await
+    }
+
+    async fn look_up_or_fetch(
+        &self,
+        id: ContentId,
+        accept: Accept,
+        terms: Terms,
+        timeout: Option<Duration>,
+    ) -> Result<Answer, EvalError> {
+        let traced = Traced::begin(Operation::Ask(id, None));
+        let miss = match self.look_up(id, &accept, terms).await {
+            Ok(Err(miss)) => miss,
+            Ok(Ok(answer)) => return ended(traced, Ok(answer)),
+            Err(error) => return ended(traced, Err(error)),
         };
         let question = CallerQuestion {
             caller: self.next_caller_id(),
@@ -90,10 +114,10 @@ impl Node {
             request: None,
             answer_from: AnswerFrom::HeldOnly,
             accept,
-            timeout: None,
+            timeout,
             is_nested: false,
         };
-        self.ask_loop(question, miss).await
+        ended(traced, self.ask_loop(question, terms, miss).await)
     }
 
     /// Answers a caller's request, and counts the hit or miss.
@@ -131,19 +155,35 @@ impl Node {
         id: ContentId,
         resolved: Arc<Resolved>,
     ) -> Result<Answer, EvalError> {
+        // The callers of tools state their terms.
+        let Request { class, program, .. } = &resolved.request;
+        let is_paid = *class == Class::Observed
+            && program.engine != Engine::Tool
+            && resolved.request.options.answer_from != AnswerFrom::HeldOnly;
+        self.answer_on_terms(id, resolved, Terms { is_paid, ..Terms::default() }).await
+    }
+
+    /// As [`Self::answer_resolved`], on these terms.
+    pub(super) async fn answer_on_terms(
+        &self,
+        id: ContentId,
+        resolved: Arc<Resolved>,
+        terms: Terms,
+    ) -> Result<Answer, EvalError> {
         let traced = Traced::begin(Operation::Ask(id, Some(&resolved.request)));
-        ended(traced, self.look_up_or_ask(id, resolved).await)
+        ended(traced, self.look_up_or_ask(id, resolved, terms).await)
     }
 
     async fn look_up_or_ask(
         &self,
         id: ContentId,
         resolved: Arc<Resolved>,
+        terms: Terms,
     ) -> Result<Answer, EvalError> {
         let accept = resolved.request.options.accept.clone().unwrap_or_default();
         let mut miss = NotHeld::NeverSeen;
         if resolved.request.accepts_recorded() {
-            match self.look_up(id, &accept).await? {
+            match self.look_up(id, &accept, terms).await? {
                 Ok(answer) => return Ok(answer),
                 Err(why) => miss = why,
             }
@@ -169,7 +209,7 @@ impl Node {
             let question = CallerQuestion::new(self.next_caller_id(), id, resolved);
             let question =
                 CallerQuestion { answer_from: AnswerFrom::HeldOnly, request: None, ..question };
-            return match self.ask_loop(question, miss).await {
+            return match self.ask_loop(question, terms, miss).await {
                 Err(EvalError::NotHeld { .. }) => Err(EvalError::InputMissing(missing)),
                 answer => answer,
             };
@@ -180,9 +220,11 @@ impl Node {
         let parent = resolved.request.options.parent;
         // If a running program made this request, add an edge to the wait-for graph until it is
         // answered. This fails if the edge would close a cycle.
-        let _edge = parent.map(|outer| self.inner.waits.add_edge(outer, id)).transpose()?;
+        let max_depth = max_depth(resolved.request.program.engine);
+        let _edge =
+            parent.map(|outer| self.inner.waits.add_edge(outer, id, max_depth)).transpose()?;
         let question = CallerQuestion::new(self.next_caller_id(), id, resolved);
-        self.ask_loop(CallerQuestion { is_nested: parent.is_some(), ..question }, miss).await
+        self.ask_loop(CallerQuestion { is_nested: parent.is_some(), ..question }, terms, miss).await
     }
 
     /// A program or input that the request gives by digest and that this node cannot read. Probes
@@ -229,9 +271,12 @@ impl Node {
         &self,
         id: ContentId,
         accept: &Accept,
+        terms: Terms,
     ) -> Result<Result<Answer, NotHeld>, EvalError> {
         let (cassette, me, accept) = (self.cassette().clone(), self.id(), accept.clone());
-        let accepts = move |record: &Record| record.is_accepted(me, &accept);
+        let accepts = move |record: &Record| {
+            record.is_accepted(me, &accept) && record.observed_at >= terms.not_before
+        };
         let cached = cassette.lookup_cached(id).filter(|held| accepts(held.record()));
         let held = if let Some(held) = cached {
             held
@@ -269,11 +314,16 @@ impl Node {
 
     /// Passes a question to the event loop and waits for the answer. `miss` says why the cassette
     /// has none, and becomes the reason in a `NotHeld` error.
-    async fn ask_loop(&self, question: CallerQuestion, miss: NotHeld) -> Result<Answer, EvalError> {
+    async fn ask_loop(
+        &self,
+        question: CallerQuestion,
+        terms: Terms,
+        miss: NotHeld,
+    ) -> Result<Answer, EvalError> {
         let id = question.id;
         let mut guard =
             AbandonOnDrop { events: &self.inner.events, caller_id: Some(question.caller) };
-        let outcome = self.call(|responder| Event::Ask(question, responder)).await;
+        let outcome = self.call(|responder| Event::Ask(question, terms, responder)).await;
         guard.caller_id = None;
         match outcome.flatten() {
             Ok(delivery) => Ok(self.answer(id, delivery)),

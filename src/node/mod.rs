@@ -80,6 +80,7 @@ pub(crate) use self::fleet::file::check_fleet_file;
 #[cfg(feature = "net")]
 pub use self::fleet::invitation::Invitation;
 pub use self::forget::Forget;
+pub(crate) use self::nested::MAX_TOOL_DEPTH;
 pub use self::node_key::KeyError;
 pub(crate) use self::node_key::machine_secret_in;
 #[cfg(all(unix, feature = "cli"))]
@@ -90,7 +91,7 @@ pub(crate) use self::tool_calls::{CostlyCallGuard, CostlyCalls};
 pub(crate) use crate::cassette::Selection;
 use crate::cassette::{Cassette, RecorderHandle};
 use crate::error::EvalError;
-use crate::fabric::Input;
+use crate::fabric::ExtendedInput;
 use crate::id::NodeId;
 use crate::identity::Identity;
 use crate::request::{Accept, Name};
@@ -283,8 +284,8 @@ impl Node {
     }
 
     /// Queues an input for the fabric, the node's protocol state machine.
-    async fn tell_fabric(&self, input: Input) -> Result<(), EvalError> {
-        self.inner.events.send(Event::Fabric(input)).await.map_err(|_| EvalError::Closed)
+    async fn tell_fabric(&self, input: impl Into<ExtendedInput>) -> Result<(), EvalError> {
+        self.inner.events.send(Event::Extended(input.into())).await.map_err(|_| EvalError::Closed)
     }
 
     /// Runs work that may block on one of the node's I/O threads.

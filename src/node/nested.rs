@@ -3,7 +3,7 @@
 //!
 //! [`WaitGraph`] is the graph of which evaluation on this node waits for which. Concurrent callers
 //! of the same question (request id) share one evaluation, so a cycle would be a deadlock. A
-//! request is refused if it would close a cycle, or nest deeper than [`MAX_GRAPH_DEPTH`].
+//! request is refused if it would close a cycle, or nest deeper than [`max_depth`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,7 +16,16 @@ use crate::eval::{Answer, Eval};
 use crate::evaluator::Asker;
 use crate::id::ContentId;
 use crate::limits::MAX_GRAPH_DEPTH;
-use crate::request::{Accept, Request};
+use crate::request::{Accept, Engine, Request};
+
+/// How many tools may wait for each other in a row. Unlike a program, a waiting tool holds none of
+/// the node's threads.
+pub(crate) const MAX_TOOL_DEPTH: usize = 1000;
+
+/// How deep a request for this engine may be nested.
+pub(super) fn max_depth(engine: Engine) -> usize {
+    if engine == Engine::Tool { MAX_TOOL_DEPTH } else { MAX_GRAPH_DEPTH }
+}
 
 /// Which evaluation waits for which, as a graph. Each is named by the id of its question.
 #[derive(Default)]
@@ -50,11 +59,12 @@ impl WaitGraph {
         self: &Arc<Self>,
         from: ContentId,
         to: ContentId,
+        max_depth: usize,
     ) -> Result<Edge, EvalError> {
         let mut graph = self.graph();
         let depth = graph.get(&from).map_or(0, |vertex| vertex.depth) + 1;
-        if depth > MAX_GRAPH_DEPTH || has_path(&graph, to, from) {
-            return Err(LimitHit::Depth { bound: MAX_GRAPH_DEPTH as u64 }.into());
+        if depth > max_depth || has_path(&graph, to, from) {
+            return Err(LimitHit::Depth { bound: max_depth as u64 }.into());
         }
         let waiting = graph.entry(from).or_default();
         *waiting.waits_for.entry(to).or_default() += 1;
@@ -155,18 +165,19 @@ mod tests {
     fn cycles_and_long_paths_are_refused_and_dropped_edges_leave_nothing() {
         let waits = Arc::new(WaitGraph::default());
         let too_deep = EvalError::Limit(LimitHit::Depth { bound: MAX_GRAPH_DEPTH as u64 });
-        let refused = |from, to| waits.add_edge(from, to).map(drop).unwrap_err();
+        let add_edge = |from, to| waits.add_edge(from, to, MAX_GRAPH_DEPTH);
+        let refused = |from, to| add_edge(from, to).map(drop).unwrap_err();
         assert_eq!(refused(id(0), id(0)), too_deep, "itself");
         let chain: Vec<_> =
-            (0..MAX_GRAPH_DEPTH).map(|n| waits.add_edge(id(n), id(n + 1)).unwrap()).collect();
+            (0..MAX_GRAPH_DEPTH).map(|n| add_edge(id(n), id(n + 1)).unwrap()).collect();
         assert_eq!(waits.depth(id(MAX_GRAPH_DEPTH)), MAX_GRAPH_DEPTH);
         assert_eq!(refused(id(MAX_GRAPH_DEPTH), id(1_000)), too_deep, "one deeper");
         assert_eq!(refused(id(3), id(1)), too_deep, "a cycle");
-        let again = waits.add_edge(id(1), id(2)).unwrap();
+        let again = add_edge(id(1), id(2)).unwrap();
         drop(again);
         assert_eq!(refused(id(2), id(1)), too_deep, "the first edge is still there");
         drop(chain);
         assert!(waits.graph().is_empty());
-        drop(waits.add_edge(id(2), id(1)).unwrap());
+        drop(add_edge(id(2), id(1)).unwrap());
     }
 }

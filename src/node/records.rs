@@ -20,10 +20,10 @@ use tokio::sync::oneshot;
 use super::{Node, inputs};
 use crate::cassette::{Cassette, Lookup};
 use crate::error::EvalError;
-use crate::fabric::Input;
+use crate::fabric::{ExtendedInput, Input};
 use crate::id::{ContentId, Digest};
 use crate::ledger::{Blob, LedgerError};
-use crate::record::{Evaluated, Observation, Record};
+use crate::record::{Evaluated, Observation, Record, RootKind};
 use crate::reply::{BlobRef, Payload, Reply};
 use crate::request::{Class, Request};
 use crate::simulated::{Ended, Operation, Traced};
@@ -78,9 +78,19 @@ impl Node {
             .await?;
         let (answer, is_reused) = (record.answer(), record.class.is_memoised());
         Traced::begin(Operation::Record(id)).end(|| Ended::computed(answer, false));
+        let is_of_a_tool = record
+            .trace
+            .iter()
+            .flat_map(|it| &it.roots)
+            .any(|root| root.kind == RootKind::Question);
+        let must_settle = is_of_a_tool && record.class == Class::Observed;
         // Sent first, so that it cannot cancel a later retraction. Fails only during shutdown.
         drop(self.tell_fabric(Input::Produced(id, answer)).await);
         self.append(record, payloads).await?;
+        if must_settle {
+            // Members may have announced other observations before there was one to compare.
+            drop(self.tell_fabric(ExtendedInput::Observed(id, answer)).await);
+        }
         Traced::begin(Operation::Record(id)).end(|| Ended::computed(answer, is_reused));
         Ok(id)
     }

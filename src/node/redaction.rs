@@ -100,6 +100,11 @@ impl Redaction {
         parts.any(|part| name.contains(part))
     }
 
+    /// As [`Self::is_secret_name`], for a field or header. Cookies are secrets only there.
+    pub(crate) fn is_secret_field(&self, name: &str) -> bool {
+        self.is_secret_name(name) || is_cookie(name)
+    }
+
     /// Whether the text has a configured secret, or the value of a secret variable.
     pub(crate) fn has_known_value(&self, text: &str) -> bool {
         !self.known_values(text).is_empty()
@@ -113,7 +118,8 @@ impl Redaction {
     /// Where the configured values and those of secret variables are, plain or escaped as in JSON.
     fn known_values(&self, text: &str) -> Vec<Range<usize>> {
         let variables = std::env::vars_os().filter_map(|(name, value)| {
-            let is_secret = self.is_secret_name(name.to_str()?) && value.len() >= MIN_SECRET_LEN;
+            let may_occur = (MIN_SECRET_LEN..=text.len()).contains(&value.len());
+            let is_secret = may_occur && self.is_secret_name(name.to_str()?);
             value.into_string().ok().filter(|_| is_secret)
         });
         let mut found = Vec::new();
@@ -126,29 +132,37 @@ impl Redaction {
         found
     }
 
-    /// The secret that a word announces, as in `token=..`, `"token":".."`, `--token ..` or
-    /// `Bearer ..`.
+    /// The secret that a word announces, as in `token=..`, `"token":".."`, `--token ..`,
+    /// `["token",".."]` or `Bearer ..`.
     fn value_after(&self, text: &str, word: Range<usize>) -> Option<Range<usize>> {
         let (name, rest) = (&text[word.clone()], &text[word.end..]);
         let is_scheme = name == "Bearer";
-        if !is_scheme && !self.is_secret_name(name) {
+        if !is_scheme && !self.is_secret_field(name) {
             return None;
         }
-        let value = rest.trim_start_matches([' ', '"', '\'', '\\']);
+        let quotes = [' ', '"', '\'', '\\'];
+        let value = rest.trim_start_matches(quotes);
+        let begins_pair = rest.starts_with(['"', '\'', '\\'])
+            && text[..word.start].trim_end_matches(quotes).ends_with(['[', '(']);
         let value = match value.strip_prefix([':', '=']).or_else(|| value.strip_prefix("is ")) {
             Some(value) => value,
             None if is_scheme || name.starts_with('-') => value.strip_prefix(',').unwrap_or(value),
+            None if begins_pair => value.strip_prefix(',')?,
             None => return None,
         };
         let value = value.trim_start_matches(' ');
-        // The value of this header has a space in it.
-        let within = extent(value, normalized(name).contains("AUTHORIZATION"));
+        // The values of these headers have spaces in them.
+        let within = extent(value, normalized(name).contains("AUTHORIZATION") || is_cookie(name));
         // `max_tokens` is a number, and no secret.
         let is_count = normalized(name).contains("TOKENS")
             && value[within.clone()].bytes().all(|byte| byte.is_ascii_digit());
         let start = text.len() - value.len();
         (!is_count).then(|| start + within.start..start + within.end)
     }
+}
+
+fn is_cookie(name: &str) -> bool {
+    matches!(&*normalized(name), "COOKIE" | "COOKIES" | "SET_COOKIE")
 }
 
 fn normalized(name: &str) -> String {

@@ -232,7 +232,8 @@ impl NodeBuilder {
         let used = self.keeps.then(|| Compactor::new(ledger.clone()).disk_bytes());
         let effects = NodeEffects::new(node, signer);
         let name = self.name.take().unwrap_or_else(super::config::default_name);
-        let mut fabric = Fabric::extended(config, env!("CARGO_PKG_VERSION")).named(name);
+        let mut fabric =
+            Fabric::extended(config, env!("CARGO_PKG_VERSION")).named(name).warming_up();
         if let Some(used) = used {
             fabric = fabric.keeping(self.disk_budget.unwrap_or(u64::MAX), used.unwrap_or(u64::MAX));
         }

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::io::DuplexStream;
@@ -79,6 +79,17 @@ impl SteppedNode {
 
     pub(crate) fn has_events(&self) -> bool {
         self.driver.has_events()
+    }
+
+    /// Whether the loop has nothing to do but to exchange signs of life with its peers.
+    pub(crate) fn only_waits(&self) -> bool {
+        self.driver.fabric.only_waits()
+    }
+
+    /// Has the loop disregard a time in which no node of the fleet was stepped.
+    pub(crate) fn skip(&mut self, time: Duration) {
+        self.driver.clock.skip(time);
+        self.driver.fabric.note_skipped(time);
     }
 
     pub(crate) fn in_flight(&self) -> usize {

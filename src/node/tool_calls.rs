@@ -15,10 +15,11 @@ use super::Node;
 use super::argument_copies::ArgumentCopies;
 use super::limits::SHUTDOWN_GRACE_PERIOD;
 use crate::error::EvalError;
-use crate::eval::{Answer, Eval};
+use crate::eval::Answer;
 use crate::evaluator::{Done, Evaluated, Evaluator, Job};
 use crate::id::ContentId;
-use crate::request::{Engine, Request};
+use crate::request::{Engine, Request, Terms};
+use crate::simulated::Statics;
 
 /// The caller's function. Gets the standard input of the request, and a callback for the result.
 type ToolFn = Box<dyn FnOnce(Bytes, Done) + Send>;
@@ -59,6 +60,8 @@ pub(super) struct ToolCalls {
     pub(super) costly_calls: CostlyCalls,
     /// Used by a node without a data directory.
     argument_copies: ArgumentCopies,
+    /// What the layers above keep for the tools that this process has defined on the node.
+    definitions: Arc<Statics>,
 }
 
 #[derive(Default)]
@@ -186,6 +189,10 @@ impl Node {
         self.inner.evaluators.tools.costly_calls.clone()
     }
 
+    pub(crate) fn tool_definitions(&self) -> Arc<Statics> {
+        Arc::clone(&self.inner.evaluators.tools.definitions)
+    }
+
     /// The redacted arguments of the tool calls that were made on this machine.
     pub(crate) fn argument_copies(&self) -> ArgumentCopies {
         match &self.inner.data_dir {
@@ -199,14 +206,17 @@ impl Node {
         self.inner.machine_secret
     }
 
-    /// As [`Eval::eval`]. If no answer is recorded or being computed, `run` is called with the
-    /// request's standard input and a callback for the result.
+    /// As [`Eval::eval`](crate::Eval::eval). If no answer is recorded or being computed, `run` is
+    /// called with the request's standard input and a callback for the result.
     pub(crate) async fn eval_by(
         &self,
         request: Request,
+        terms: Terms,
         run: impl FnOnce(Bytes, Done) + Send + 'static,
     ) -> Result<Answer, EvalError> {
-        let _offer = self.inner.evaluators.tools.offer(request.id()?, Box::new(run));
-        self.eval(request).await
+        let resolved = Arc::new(self.resolve(request, 0).await?);
+        let id = self.id_of(&resolved).await?;
+        let _offer = self.inner.evaluators.tools.offer(id, Box::new(run));
+        self.answer_on_terms(id, resolved, terms).await
     }
 }

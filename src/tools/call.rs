@@ -5,34 +5,25 @@
 //! fingerprints match. A dependency has a name, such as a path, and a `RootKind`, which says what
 //! was read there.
 
+mod ask;
 pub(super) mod command;
 
+use std::fmt;
 use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use super::items::Emitted;
-use super::question::{Answered, CallStack};
+use super::nested::{DefinitionsByName, UsedAnswers};
+use super::question::CallStack;
+use super::variants::Catalog;
 use super::workspace::{self, Workspace};
-use super::{Called, Tool, ToolFailure, decode};
 use crate::client::Host;
 use crate::id::Digest;
 use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::memo::fingerprint;
 use crate::record::RootKind;
-
-impl<A, T, E> Tool<A, T, E> {
-    /// The same tool for a nested call: it uses the calling tool's directory, call stack and tape.
-    pub(super) fn nested_in(&self, call: &Call) -> Self {
-        let host = call.host.tape_path().map_or_else(|| self.host.clone(), |it| self.host.tape(it));
-        let (workspace, callers) = (Arc::clone(&call.workspace), call.callers.clone());
-        Self { host, workspace, callers, ..self.clone() }
-    }
-}
 
 /// What a tool has read so far.
 #[derive(Debug, Default)]
@@ -42,13 +33,26 @@ pub(super) struct Tracked {
     /// Whether the tool's reply may differ the next time, although all fingerprints are the same.
     /// For example, the tool asked for the time, or a file changed while the tool ran.
     pub(super) is_volatile: bool,
+    /// The calls that have begun, and have not told what they depend on. The tool may have dropped
+    /// them, as a timeout does, or they have failed. Either may go otherwise the next time.
+    pub(super) unfinished: usize,
+    /// The definitions of the tools that it has asked, directly or not.
+    pub(super) tools: DefinitionsByName,
+    pub(super) used: UsedAnswers,
+    /// A tool that it has asked, and whose definition a lookup cannot know.
+    pub(super) unknown_tool: Option<String>,
     pub(super) items: Emitted,
 }
 
 impl Tracked {
-    fn insert(&mut self, dependency: Dependency, fingerprint: Digest) {
+    pub(super) fn insert(&mut self, dependency: Dependency, fingerprint: Digest) {
         let known = *self.all.entry(dependency).or_insert(fingerprint);
         self.is_volatile |= known != fingerprint;
+    }
+
+    /// Ends a call. One that outlives its tool finds the count reset.
+    pub(super) fn finish(&mut self) {
+        self.unfinished = self.unfinished.saturating_sub(1);
     }
 }
 
@@ -57,31 +61,26 @@ impl Tracked {
 #[derive(Clone)]
 pub struct Call {
     /// The tool's directory.
-    workspace: Arc<Workspace>,
-    /// The node that the tool uses. Here it only runs blocking work.
-    host: Host,
-    tracked: Arc<Mutex<Tracked>>,
+    pub(super) workspace: Arc<Workspace>,
+    /// The node that the tool uses, with the tool's settings.
+    pub(super) host: Host,
+    pub(super) tracked: Arc<Mutex<Tracked>>,
     /// The tools that are waiting in nested calls.
-    callers: CallStack,
+    pub(super) callers: CallStack,
     /// The number of the tool's sample. `None` if the tool must run for each call.
-    sample: Option<u32>,
+    pub(super) sample: Option<u32>,
+    pub(super) catalog: Catalog,
+    /// The definitions of nested tools that the lookup has found.
+    pub(super) known_tools: Arc<DefinitionsByName>,
+}
+
+impl fmt::Debug for Call {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Call").field("dir", &self.workspace.root()).finish_non_exhaustive()
+    }
 }
 
 impl Call {
-    pub(super) fn new(
-        workspace: Arc<Workspace>,
-        host: Host,
-        tracked: Arc<Mutex<Tracked>>,
-        callers: CallStack,
-    ) -> Self {
-        Self { workspace, host, tracked, callers, sample: None }
-    }
-
-    /// Lets the tool's commands be cached, apart from those of other samples.
-    pub(super) fn of_sample(self, sample: Option<u32>) -> Self {
-        Self { sample, ..self }
-    }
-
     /// The content of a file.
     pub async fn read(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
         let read = |path: &Path| fs::read(path);
@@ -147,6 +146,12 @@ impl Call {
         self.tracked().is_volatile = true;
     }
 
+    /// The tool's directory.
+    #[cfg(feature = "cli")]
+    pub(crate) fn dir(&self) -> &Path {
+        self.workspace.root()
+    }
+
     /// Whether the tool's answers may be reused.
     #[cfg(feature = "cli")]
     pub(super) fn is_memoised(&self) -> bool {
@@ -164,37 +169,6 @@ impl Call {
     pub fn random<const N: usize>(&self) -> io::Result<[u8; N]> {
         self.tracked().is_volatile = true;
         crate::node::random()
-    }
-
-    /// Calls another tool. This tool then depends on the other's reply and on all its dependencies.
-    pub async fn ask<A, T, E>(
-        &self,
-        tool: &Tool<A, T, E>,
-        arguments: &A,
-    ) -> Result<Called<T>, ToolFailure<E>>
-    where
-        A: Serialize,
-        T: DeserializeOwned,
-        E: DeserializeOwned,
-    {
-        let answered = tool.nested_in(self).answer(arguments).await;
-        let answered = answered.inspect_err(|_| self.prevent_recording())?;
-        self.depend_on(&answered);
-        let (reply, origin, question) = answered;
-        decode(&reply, origin, question.map(|question| question.id))
-    }
-
-    /// Tracks the reply of a nested call, and all that it depends on.
-    pub(super) fn depend_on(&self, (reply, _, question): &Answered) {
-        // If the reply is not recorded, a later lookup could not validate it.
-        let Some(question) = question else { return self.prevent_recording() };
-        let mut tracked = self.tracked();
-        let dependency = Dependency { kind: RootKind::Reply, name: question.id.to_string() };
-        // `Reply::answer` is the reply's digest.
-        tracked.insert(dependency, reply.answer());
-        for (dependency, fingerprint) in question.fingerprints.iter() {
-            tracked.insert(dependency.clone(), *fingerprint);
-        }
     }
 
     /// Waits for the result of one of the other methods. Only for
@@ -224,14 +198,16 @@ impl Call {
         result
     }
 
-    /// Runs work that may wait for the disk. If this fails, the tool's reply must not be recorded.
+    /// Runs work that may wait for the disk. If this fails or is dropped, the tool's reply must not
+    /// be recorded.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        let done = self.host.blocking(work).await;
-        self.tracked().is_volatile |= done.is_err();
-        done.map_err(io::Error::other)
+        self.tracked().unfinished += 1;
+        let done = self.host.blocking(work).await.map_err(io::Error::other)?;
+        self.tracked().finish();
+        Ok(done)
     }
 
     pub(super) fn tracked(&self) -> std::sync::MutexGuard<'_, Tracked> {

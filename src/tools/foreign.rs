@@ -13,7 +13,9 @@ use super::encoding::{Any, Encoded};
 use super::function::Function;
 use super::identity::Identity;
 use super::question::Answered;
-use super::workspace::{Variables, Workspace};
+use super::variants::{Catalog, Running};
+pub(crate) use super::variants::{Sent, Variant};
+use super::workspace::{Choice, Variables, Workspace};
 use super::{Called, NoAnswer, Tool, ToolFailure, decode};
 use crate::client::Host;
 use crate::error::EvalError;
@@ -27,32 +29,63 @@ pub(crate) type ForeignTool = Tool<(), Any, Any>;
 pub(crate) type ForeignEvent = Event<Any, Result<Called<Any>, ToolFailure<Any>>>;
 
 /// What a program says of its tool.
-pub(crate) struct Foreign<'a> {
-    pub(crate) name: &'a str,
+pub(crate) struct Foreign {
+    /// The node, with the tool's settings.
+    pub(crate) host: Host,
+    pub(crate) name: String,
     pub(crate) version: u32,
-    pub(crate) identity: &'a str,
+    pub(crate) identity: String,
     pub(crate) keys: Vec<Encoded>,
+    /// `None` is that of a tool that is recorded only if it reads something.
+    pub(crate) class: Option<Class>,
+    pub(crate) sample: u32,
+    pub(crate) is_strict: bool,
     pub(crate) dir: PathBuf,
+    /// Whether it keeps its directory in a nested call.
+    pub(crate) has_own_dir: bool,
+}
+
+/// What a program says of one call.
+pub(crate) struct Surroundings<'a> {
     /// The variables whose values the program has sent. `None` is one that is not set.
     pub(crate) variables: BTreeMap<String, Option<String>>,
+    pub(crate) tools: Sent,
+    /// What the lookup of the parent finds of this tool; see `variants`.
+    pub(crate) variant: Option<Arc<Variant>>,
+    /// Whether the function runs already, under the claim of a node that has ended.
+    pub(crate) is_resumed: bool,
     /// The call of the tool that asks this one.
     pub(crate) parent: Option<&'a Call>,
 }
 
-impl Foreign<'_> {
-    /// The tool. `function` has the program compute a result, or returns `None` if it has none.
-    pub(crate) fn tool<F>(
-        self,
-        host: &Host,
-        function: impl Fn(Call) -> F + Send + Sync + 'static,
-    ) -> ForeignTool
-    where
-        F: Future<Output = Option<Encoded>> + Send + 'static,
-    {
-        let mut identity = Identity::of_foreign(self.name, self.version, self.identity);
+impl Foreign {
+    pub(crate) fn into_variant(self) -> Variant {
+        let mut identity = Identity::of_foreign(&self.name, self.version, &self.identity);
         for key in &self.keys {
             identity.add_key(Some(Digest::of(&key.bytes)));
         }
+        identity.sample = self.sample;
+        let choice = if self.has_own_dir { Choice::Own } else { Choice::Default };
+        Variant {
+            host: self.host,
+            identity,
+            records_without_dependencies: self.class.is_some(),
+            class: self.class.unwrap_or(Class::Portable),
+            workspace: Arc::new(Workspace::new(self.dir).chosen(choice).strict(self.is_strict)),
+            defined_in: Running::default(),
+            number: None,
+        }
+    }
+
+    /// The tool. `function` has the program compute a result, or returns `None` if it has none.
+    pub(crate) fn tool<F>(
+        self,
+        Surroundings { variables, tools, variant, is_resumed, parent }: Surroundings<'_>,
+        function: impl Fn(Call) -> F + Send + Sync + 'static,
+    ) -> Result<ForeignTool, EvalError>
+    where
+        F: Future<Output = Option<Encoded>> + Send + 'static,
+    {
         let function: Function = Arc::new(move |call: Call, _| {
             let running = function(call.clone());
             Box::pin(async move {
@@ -67,13 +100,22 @@ impl Foreign<'_> {
                 Ok(Reply { status: Status::Exit(1), ..Reply::ok("null") })
             })
         });
-        let tool = Tool::new(host, identity, function);
-        let tool = match self.parent {
-            Some(parent) => tool.nested_in(parent),
-            None => Tool { workspace: Arc::new(Workspace::new(self.dir)), ..tool },
+        let own = self.into_variant();
+        let mut tool = Tool {
+            class: own.class.clone(),
+            records_without_dependencies: own.records_without_dependencies,
+            workspace: Arc::clone(&own.workspace),
+            variant,
+            is_resumed,
+            catalog: Catalog::Sent(Arc::new(tools)),
+            ..Tool::new(&own.host, own.identity.clone(), function)
         };
-        let workspace = tool.workspace.as_ref().clone().with(Variables::new(self.variables));
-        Tool { workspace: Arc::new(workspace), ..tool }
+        if let Some(parent) = parent {
+            tool = tool.nested_in(parent)?;
+        }
+        // `depend_on` must know whether the directory was this tool's choice.
+        let workspace = tool.workspace.as_ref().clone().chosen(own.workspace.choice());
+        Ok(Tool { workspace: Arc::new(workspace.with(Variables::new(variables))), ..tool })
     }
 }
 
@@ -81,17 +123,11 @@ impl<A, T, E> Tool<A, T, E> {
     /// As [`Self::identity`], for a tool that no release had, so that a miss needs one lookup.
     pub(crate) fn new_identity(self, identity: &str) -> Self {
         let renewed = |old: Identity| Identity::of_foreign(old.name(), old.version(), identity);
-        Self { identity: self.identity.map(renewed), ..self }
+        Self { identity: self.identity.map(renewed), ..self }.changed()
     }
 }
 
 impl ForeignTool {
-    /// Sets the class. `None` is that of a tool that is recorded only if it reads something.
-    pub(crate) fn of_class(self, class: Option<Class>) -> Self {
-        let records_without_dependencies = class.is_some();
-        Self { class: class.unwrap_or(Class::Portable), records_without_dependencies, ..self }
-    }
-
     /// Calls the tool. The events have its items if `with_items` is set. If its answer is recorded,
     /// `parent` comes to depend on it.
     pub(crate) fn call_encoded(
@@ -103,7 +139,8 @@ impl ForeignTool {
         let answering = move |tool: Self| async move {
             let answered = tool.answer_encoded(arguments).await?;
             if let Some(parent) = parent {
-                parent.depend_on(&answered);
+                let has_own_dir = tool.workspace.choice() == Choice::Own;
+                parent.depend_on(&tool, has_own_dir, &answered).await?;
             }
             Ok::<Answered, NoAnswer>(answered)
         };

@@ -9,7 +9,7 @@
 use std::any::{TypeId, type_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::Location;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ use crate::request::{Code, Engine, Name, Program, Request};
 /// The identity of a tool.
 #[derive(Clone)]
 pub(super) struct Identity {
-    definition: Arc<Definition>,
+    definition: Arc<Shared>,
     /// Stands for the function.
     pub(super) explicit: Option<String>,
     /// The hashes of the tool's keys.
@@ -34,7 +34,7 @@ pub(super) struct Identity {
 }
 
 /// What all copies of a tool have in common.
-struct Definition {
+struct Shared {
     name: String,
     /// The name as records show it.
     kind: Name,
@@ -45,6 +45,8 @@ struct Definition {
     uses: Arc<Mutex<Uses>>,
     /// Set once the node knows the closure.
     label: tokio::sync::Mutex<Option<Labelled>>,
+    /// See [`Identity::copy`].
+    copy: OnceLock<Digest>,
 }
 
 /// What this process has done with one name, version and path.
@@ -102,7 +104,8 @@ impl Identity {
         uses: Arc<Mutex<Uses>>,
     ) -> Self {
         let (kind, name, label) = (kind_of(name), name.to_owned(), tokio::sync::Mutex::default());
-        let definition = Definition { name, kind, version, path, captures, closure, uses, label };
+        let copy = OnceLock::new();
+        let definition = Shared { name, kind, version, path, captures, closure, uses, label, copy };
         Self {
             definition: Arc::new(definition),
             explicit: None,
@@ -118,6 +121,21 @@ impl Identity {
 
     pub(super) fn version(&self) -> u32 {
         self.definition.version
+    }
+
+    /// A random name of the function with the values that it has captured.
+    pub(super) fn copy(&self) -> Result<Digest, EvalError> {
+        if let Some(copy) = self.definition.copy.get() {
+            return Ok(*copy);
+        }
+        let random = crate::node::random().map_err(|it| EvalError::Failed(it.to_string()))?;
+        Ok(*self.definition.copy.get_or_init(|| Digest::from_bytes(random)))
+    }
+
+    /// Whether both tools were defined by the same line of code.
+    pub(super) fn has_site_of(&self, other: &Self) -> bool {
+        let (own, other) = (&self.definition.closure, &other.definition.closure);
+        (own.type_id, own.site) == (other.type_id, other.site)
     }
 
     /// Whether c804c23 may have had this tool.
@@ -145,7 +163,7 @@ impl Identity {
         host: &Host,
         may_record: bool,
     ) -> Result<Request, EvalError> {
-        let Definition { path, captures, .. } = *self.definition;
+        let Shared { path, captures, .. } = *self.definition;
         if captures && !self.is_capture_declared {
             self.warn_once(CAPTURES);
         }
@@ -180,8 +198,17 @@ impl Identity {
     pub(super) fn warn_once(&self, warning: &'static str) {
         let is_new = self.uses().warnings.insert(warning);
         if is_new {
-            let Definition { name, closure, .. } = &*self.definition;
+            let Shared { name, closure, .. } = &*self.definition;
             warn_user(&format!("the tool `{name}` {warning} ({})", closure.site));
+        }
+    }
+
+    /// Warns once per process about a nested call of the tool `inner`. Other programs warn their
+    /// users themselves.
+    pub(super) fn warn_about(&self, inner: &str, warning: &'static str) {
+        let Shared { name, closure, path, .. } = &*self.definition;
+        if *path != FOREIGN && self.uses().warnings.insert(warning) {
+            warn_user(&format!("the tool `{name}` asks `{inner}`, {warning} ({})", closure.site));
         }
     }
 
@@ -202,7 +229,7 @@ impl Identity {
     }
 
     fn with_entry(&self, entry: String) -> Request {
-        let Definition { name, kind, version, .. } = &*self.definition;
+        let Shared { name, kind, version, .. } = &*self.definition;
         // The node treats the code as opaque. `key` will accumulate the fingerprints.
         let code = Code::Opaque { key: Bytes::new(), kind: kind.clone(), version: *version };
         let mut request = Request::new(Program { engine: Engine::Tool, abi: 1, code, entry });

@@ -10,7 +10,9 @@
 //! Answers are stored on a node, which `self.host` connects to. Note that `reply.answer()` is a
 //! digest that identifies the reply, not an `Answer`.
 
+mod shared;
 mod taped;
+mod usable;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -21,25 +23,22 @@ use tracing::Instrument;
 use super::call::command;
 use super::encoding::Encoded;
 use super::identity::{ASKS_AGAIN, Identity};
+use super::nested::DefinitionsByName;
 use super::question::{Answered, MAX_CHAIN_LEN, Question};
 use super::run::Run;
 use super::tape::Tape;
+use super::variants::{self, outer};
 use super::{NoAnswer, Tool};
-use crate::client::stream_reader::Source;
 use crate::error::{EvalError, LimitHit, NotHeld};
 use crate::eval::{Answer, Origin};
 use crate::id::{ContentId, Digest};
-use crate::memo::Lookup;
 use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::node::activity::{self, Kind, Outcome, Reason};
 use crate::node::unix_micros;
 use crate::placement::Place;
 use crate::record::RootKind;
-use crate::request::{AnswerFrom, Class};
+use crate::request::Class;
 use crate::simulated::{Ended, Operation, Traced};
-
-/// How often a caller tries to share a run with concurrent callers before it runs the tool alone.
-const MAX_SHARING_ATTEMPTS: usize = 2;
 
 /// A call of a tool.
 pub(super) struct Asked {
@@ -48,6 +47,10 @@ pub(super) struct Asked {
     arguments: Encoded,
     /// Why the tool has run for this call, if it has.
     pub(super) missed: OnceLock<Reason>,
+    /// When it began, in microseconds since 1970. Ages are measured from then.
+    began: u64,
+    /// Whether the tool would run on a miss. If not, an answer that cannot be checked is used too.
+    may_run: bool,
 }
 
 /// A recorded reply of a tool.
@@ -55,6 +58,9 @@ pub(super) struct Hit {
     pub(super) question: Question,
     answer: Answer,
 }
+
+/// The last question of a chain, with the tool's reply or the reason for the miss.
+type Walked = (Question, Result<Answer, NotHeld>);
 
 impl Asked {
     /// Why the call misses at this question of its chain.
@@ -99,6 +105,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let is_memoised = self.class.is_memoised();
             // With `Once`, a recorded label without an answer would pass for a recorded session.
             let asked = self.asked(arguments, is_memoised && plan.records && !plan.is_once).await?;
+            let asked = Asked { may_run: plan.runs, ..asked };
             if is_memoised && plan.reads_cache && plan.runs && plan.records {
                 let answered = match self.place {
                     Place::Here => self.shared_answer(&asked).await?,
@@ -117,7 +124,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 (asked.first.clone(), Err(NotHeld::NeverSeen))
             };
             let recorded = match recorded {
-                Ok(hit) if plan.reads_cache && self.is_fresh(&hit).await? => {
+                Ok(hit) if plan.reads_cache && self.is_usable(&hit, &asked).await? => {
                     return Ok(self.counted(hit.answered(), None, started));
                 }
                 recorded => recorded,
@@ -184,65 +191,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     ) -> Result<Asked, EvalError> {
         let request = self.checked_identity()?.request(&self.host, may_record).await?;
         let first = Question::first(self, request, arguments.bytes.clone())?;
-        Ok(Asked { first, arguments, missed: OnceLock::new() })
-    }
-
-    /// The default policy: returns the recorded reply, or runs the tool once for all concurrent
-    /// callers.
-    pub(super) async fn shared_answer(&self, asked: &Asked) -> Result<Answered, EvalError> {
-        // The question that has no fresh answer, and the answer that is too old.
-        let (mut missed, mut replaced) = (asked.first.clone(), None);
-        for _ in 0..MAX_SHARING_ATTEMPTS {
-            let (question, found) = match self.walk_to_claim(asked.first.clone()).await {
-                // Joining would deadlock: the other run is waiting for this caller.
-                Err(EvalError::Limit(LimitHit::Depth { .. })) => break,
-                found => found?,
-            };
-            let (mut claim, hit) = match found {
-                Lookup::Hit(answer) => (None, Some(Hit { question: question.clone(), answer })),
-                Lookup::Claim(claim) => (Some(claim), self.find_former(asked).await?.ok()),
-                Lookup::Abandoned => (None, self.find_former(asked).await?.ok()),
-            };
-            let hit = match hit {
-                Some(hit) if self.is_fresh(&hit).await? => return Ok(hit.answered()),
-                too_old => too_old,
-            };
-            replaced = hit.map(|hit| hit.key());
-            if replaced.is_some_and(|(id, _)| id == question.id) {
-                // The old answer stays in use until there is a new one.
-                let anew = question.request.clone().answer_from(AnswerFrom::ComputedOnly);
-                match Box::pin(self.host.lookup_or_claim(anew)).await? {
-                    Lookup::Hit(answer) if Dependency::decode_list(&answer.reply).is_none() => {
-                        return Ok(Hit { question, answer }.answered());
-                    }
-                    Lookup::Claim(granted) => {
-                        // Another caller may have replaced it since the lookup.
-                        let is_replaced = self.host.has_fresh(question.id).await?;
-                        claim = (!is_replaced).then_some(granted);
-                    }
-                    _ => {}
-                }
-            }
-            if let Some(claim) = claim {
-                asked.missed.get_or_init(|| asked.reason(&question, replaced.is_some()));
-                let run = Run::new(self, question.clone(), &asked.arguments, replaced);
-                if let Some((reply, question)) = run.with_claim(claim).await? {
-                    return Ok((reply, Origin::Computed, question));
-                }
-            }
-            if replaced.is_some() {
-                missed = question;
-            }
-        }
-        asked.missed.get_or_init(|| asked.reason(&missed, replaced.is_some()));
-        let (reply, question) =
-            Run::new(self, missed, &asked.arguments, replaced).alone(true).await?;
-        Ok((reply, Origin::Computed, question))
-    }
-
-    async fn is_fresh(&self, Hit { question, answer }: &Hit) -> Result<bool, EvalError> {
-        Ok(answer.origin == Origin::Computed
-            || self.host.is_fresh(question.id, answer.reply.answer()).await?)
+        Ok(Asked {
+            first,
+            arguments,
+            missed: OnceLock::new(),
+            began: self.host.now(),
+            may_run: false,
+        })
     }
 
     /// Looks for the reply without claiming anything. Also returns the last question of the call's
@@ -251,7 +206,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         &self,
         asked: &Asked,
     ) -> Result<(Question, Result<Hit, NotHeld>), EvalError> {
-        let (question, recorded) = self.walk(asked.first.clone()).await?;
+        let (question, recorded) = self.walk(asked.first.clone(), asked.may_run).await?;
         let found = match recorded {
             Ok(answer) => Ok(Hit { question: question.clone(), answer }),
             Err(NotHeld::NeverSeen) => self.find_former(asked).await?,
@@ -274,7 +229,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             if first.id == asked.first.id {
                 return Ok((first, Err(NotHeld::NeverSeen)));
             }
-            self.walk(first).await
+            self.walk(first, asked.may_run).await
         };
         Ok(match Box::pin(walk).await {
             Ok((_, recorded)) if is_shared => {
@@ -292,28 +247,33 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         })
     }
 
-    /// Follows the chain of questions to the tool's reply, or to the claim to compute it.
-    async fn walk_to_claim(&self, mut question: Question) -> Result<(Question, Lookup), EvalError> {
-        for _ in 0..MAX_CHAIN_LEN {
-            if let Some(watcher) = &self.watcher {
-                watcher.send_replace(Source::Node(question.id));
-            }
-            let found = self.host.lookup_or_claim(question.request.clone()).await?;
-            let Lookup::Hit(answer) = &found else { return Ok((question, found)) };
-            let Some(dependencies) = Dependency::decode_list(&answer.reply) else {
-                return Ok((question, found));
-            };
-            question = question.extended(self.current_fingerprints(dependencies).await?)?;
-        }
-        Ok((question, Lookup::Abandoned))
-    }
-
     /// Follows the chain of questions without claiming anything. Returns the last one, with the
     /// tool's reply or the reason for the miss.
-    pub(super) async fn walk(
-        &self,
-        mut question: Question,
-    ) -> Result<(Question, Result<Answer, NotHeld>), EvalError> {
+    async fn walk(&self, mut question: Question, may_run: bool) -> Result<Walked, EvalError> {
+        // Where the chain of 490660e6 goes on, while there may be no other.
+        let mut former = None;
+        for _ in 0..MAX_CHAIN_LEN {
+            let answer = match self.host.lookup(question.request.clone()).await {
+                Err(EvalError::NotHeld { why, .. }) => {
+                    return match former.filter(|_| !may_run) {
+                        Some(former) => Box::pin(self.walk_as_listed(former)).await,
+                        None => Ok((question, Err(why))),
+                    };
+                }
+                answer => answer?,
+            };
+            let Some(dependencies) = Dependency::decode_list(&answer.reply) else {
+                return Ok((question, Ok(answer)));
+            };
+            former = question.has_unchecked_calls(&dependencies).then(|| question.clone());
+            question = self.next_question(&question, dependencies).await?;
+        }
+        Ok((question, Err(NotHeld::NeverSeen)))
+    }
+
+    /// As [`Self::walk`], but takes each list as it is. That is right for notes, whose sources
+    /// have no definitions.
+    pub(super) async fn walk_as_listed(&self, mut question: Question) -> Result<Walked, EvalError> {
         for _ in 0..MAX_CHAIN_LEN {
             let answer = match self.host.lookup(question.request.clone()).await {
                 Err(EvalError::NotHeld { why, .. }) => return Ok((question, Err(why))),
@@ -327,8 +287,49 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok((question, Err(NotHeld::NeverSeen)))
     }
 
-    /// Fingerprints dependencies in their current state. A dependency on another tool's reply is
-    /// named by the id of its question, and its fingerprint is the digest of that reply.
+    /// The question that follows one whose answer is this list.
+    async fn next_question(
+        &self,
+        question: &Question,
+        list: Vec<Dependency>,
+    ) -> Result<Question, EvalError> {
+        // Such a list leads to a result that may be stale, so a new chain branches off before it.
+        let list =
+            if question.has_unchecked_calls(&list) { vec![Dependency::nested()] } else { list };
+        let (fingerprints, tools) = self.current_state(list).await?;
+        Ok(question.extended(fingerprints)?.with_tools(tools))
+    }
+
+    /// As [`Self::current_fingerprints`], also for dependencies on nested tools.
+    async fn current_state(
+        &self,
+        dependencies: Vec<Dependency>,
+    ) -> Result<(Fingerprints, DefinitionsByName), EvalError> {
+        let (on_tools, others): (Vec<_>, Vec<_>) =
+            dependencies.into_iter().partition(|dependency| dependency.tool().is_some());
+        let mut tools = DefinitionsByName::new();
+        for dependency in &on_tools {
+            let name = dependency.tool().unwrap_or_default();
+            let Some(variants) = self.catalog.variants(&self.host, name) else {
+                self.workspace.ask_program_for(&dependency.name);
+                continue;
+            };
+            let may_record = self.host.tape_path().is_none() && self.host.plan_if(false).records;
+            // Boxed, or the future of every call would grow.
+            let definitions = Box::pin(variants::definitions(&variants, may_record)).await?;
+            tools.insert(name.to_owned(), definitions);
+        }
+        let mut fingerprints = self.current_fingerprints(others).await?;
+        for (name, definitions) in &tools {
+            let outer =
+                outer(&self.host, &self.workspace, &self.catalog, self.checked_identity()?)?;
+            fingerprints.insert(Dependency::on_tool(name), definitions.fingerprint(&outer));
+        }
+        Ok((fingerprints, tools))
+    }
+
+    /// Fingerprints dependencies in their current state. A dependency on the answer of a command or
+    /// tool is named by the id of its question, and its fingerprint is the digest of that answer.
     pub(super) async fn current_fingerprints(
         &self,
         dependencies: Vec<Dependency>,
@@ -355,14 +356,17 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             *fingerprint = self.host.machine_secret()?;
         }
         for dependency in commands {
-            let fingerprint = command::fingerprint(&self.host, &self.workspace, &dependency.name);
+            let located = self.workspace.locate(&dependency);
+            let (workspace, plain) =
+                located.as_ref().map_or((&*self.workspace, &dependency), |(at, it)| (at, it));
+            let fingerprint = command::fingerprint(&self.host, workspace, &plain.name);
             // Boxed, or the future of every call would grow.
             let fingerprint = Box::pin(fingerprint).await?;
             fingerprints.insert(dependency, fingerprint);
         }
         for dependency in replies {
             let fingerprint = match dependency.name.parse() {
-                Ok(id) => self.host.answer_of(id).await?,
+                Ok(id) => Box::pin(self.current_answer(id)).await?,
                 Err(_) => None,
             };
             // A retracted answer gets a fingerprint that matches no real one.

@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use super::call::command;
 use super::question::Question;
+use super::workspace::elsewhere;
 use super::{Tool, Workspace};
 use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
-use crate::memo::dependency::Dependency;
+use crate::memo::dependency::{Dependency, NESTED_TOOL};
 use crate::node::{ArgumentCopies, Selection};
 use crate::record::{Record, Root, RootKind};
 use crate::request::Name;
@@ -137,7 +138,8 @@ impl<A, T, E> Tool<A, T, E> {
                 differs.extend(roots.map(|root| label(root.kind, &root.name)));
             }
             if differs.is_empty() {
-                // All roots match, so the answer of a nested tool was retracted or replaced.
+                // All roots match, so the answer of a nested tool was retracted or replaced,
+                // or is too old.
                 differs.extend(record.upstream.iter().map(|it| format!("answer {}", it.request)));
             }
             if differs.is_empty() {
@@ -178,6 +180,12 @@ fn recent_calls(copies: &ArgumentCopies, kind: &Name) -> Vec<(ContentId, String)
 pub(super) fn label(kind: RootKind, name: &str) -> String {
     match kind {
         _ if command::is_inputs(kind, name) => "an input or variable of a command".to_owned(),
+        RootKind::External if let Some(tool) = name.strip_prefix(NESTED_TOOL) => {
+            format!("the definition of the tool {tool}")
+        }
+        RootKind::External if let Some((dir, inner)) = elsewhere(kind, name) => {
+            dir.join(label(inner.kind, &inner.name)).display().to_string()
+        }
         RootKind::External => format!("variable {name}"),
         RootKind::Reply => format!("answer {name}"),
         _ => name.to_owned(),
@@ -213,6 +221,7 @@ fn compare_in(record: &Record, workspace: &Workspace) -> Vec<Compared> {
         let is_uncheckable =
             matches!(root.kind, RootKind::Reply | RootKind::Question | RootKind::Tree)
                 || command::is_inputs(root.kind, &root.name)
+                || dependency.tool().is_some()
                 || dependency == Dependency::machine();
         Compared {
             kind: root.kind,

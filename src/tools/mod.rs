@@ -28,12 +28,14 @@ mod identity;
 mod items;
 mod lookup;
 mod miss;
+mod nested;
 mod notes;
 mod placement;
 mod question;
 mod run;
 mod stream;
 mod tape;
+mod variants;
 mod workspace;
 
 use std::fmt;
@@ -64,7 +66,8 @@ pub use self::notes::{Notes, Sources};
 pub use self::placement::Offered;
 use self::question::{CallStack, MAX_CHAIN_LEN};
 use self::tape::Tape;
-use self::workspace::Workspace;
+use self::variants::{Catalog, Running, Variant};
+use self::workspace::{Choice, Workspace};
 use crate::client::stream_reader::Source;
 pub use crate::client::{Host, Policy, Redaction};
 use crate::error::EvalError;
@@ -96,6 +99,14 @@ pub struct Tool<A, T, E> {
     /// The enclosing tools, if this one is called through [`Call::ask`]. They serve to detect
     /// cycles.
     callers: CallStack,
+    /// What the lookup of a tool that asks this one finds. `None` if it finds nothing.
+    variant: Option<Arc<Variant>>,
+    /// Its settings, if a running tool has derived it. Only tools of the same run see them.
+    derived: Option<Arc<Variant>>,
+    /// Where its own lookup finds the tools that it asks.
+    catalog: Catalog,
+    /// Whether another program runs the function already, and has lost its claim with the node.
+    is_resumed: bool,
     place: Place,
     /// Set for a call that is streamed. It is told where the items are.
     watcher: Option<watch::Sender<Source>>,
@@ -112,10 +123,24 @@ impl<A, T, E> Clone for Tool<A, T, E> {
             workspace: Arc::clone(&self.workspace),
             function: Arc::clone(&self.function),
             callers: self.callers.clone(),
+            variant: self.variant.clone(),
+            derived: self.derived.clone(),
+            catalog: self.catalog.clone(),
+            is_resumed: self.is_resumed,
             place: self.place,
             watcher: self.watcher.clone(),
             types: PhantomData,
         }
+    }
+}
+
+impl<A, T, E> fmt::Debug for Tool<A, T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut tool = f.debug_struct("Tool");
+        if let Ok(identity) = &self.identity {
+            tool.field("name", &identity.name()).field("version", &identity.version());
+        }
+        tool.field("class", &self.class).finish_non_exhaustive()
     }
 }
 
@@ -140,9 +165,10 @@ impl fmt::Display for ToolError {
     }
 }
 
-impl<E: std::error::Error> From<E> for ToolError {
+/// Converts any error, and any text.
+impl<'a, E: Into<Box<dyn std::error::Error + 'a>>> From<E> for ToolError {
     fn from(error: E) -> Self {
-        Self(error.to_string())
+        Self(error.into().to_string())
     }
 }
 
@@ -221,6 +247,7 @@ impl Host {
         R: Future<Output = Result<T, E>> + Send + 'static,
     {
         Tool::new(self, Identity::of::<F>(name, version), function::with_encoding(function))
+            .registered(Running::current())
     }
 
     /// As [`Node::blocking_tool`].
@@ -234,7 +261,7 @@ impl Host {
         F: Fn(&Call, A) -> Result<T, E> + Send + Sync + 'static,
     {
         let function = function::with_encoding(function::on_a_thread(function));
-        Tool::new(self, Identity::of::<F>(name, version), function)
+        Tool::new(self, Identity::of::<F>(name, version), function).registered(Running::current())
     }
 }
 
@@ -248,10 +275,49 @@ impl<A, T, E> Tool<A, T, E> {
             workspace: Arc::new(Workspace::new(PathBuf::from("."))),
             function,
             callers: CallStack::default(),
+            variant: None,
+            derived: None,
+            catalog: Catalog::Registry(Running::current()),
+            is_resumed: false,
             place: Place::Here,
             watcher: None,
             types: PhantomData,
         }
+    }
+
+    /// The tool as it is now, without its function. `None` if its key is invalid.
+    fn to_variant(&self, defined_in: Running) -> Option<Variant> {
+        Some(Variant {
+            host: self.host.clone(),
+            identity: self.identity.clone().ok()?,
+            class: self.class.clone(),
+            records_without_dependencies: self.records_without_dependencies,
+            workspace: Arc::clone(&self.workspace),
+            defined_in,
+            number: None,
+        })
+    }
+
+    fn registered(self, defined_in: Running) -> Self {
+        Self { variant: self.to_variant(defined_in).map(Variant::register), ..self }
+    }
+
+    /// Must be called after a setting was changed that a nested call would follow.
+    fn changed(self) -> Self {
+        let Some(variant) = self.variant.as_ref().filter(|it| it.number.is_some()) else {
+            return self;
+        };
+        let running = Running::current();
+        if running.is_under_way() && !running.is(&variant.defined_in) {
+            // A running tool derives it from one that existed before; see `variants`.
+            return Self { derived: self.to_variant(running).map(Variant::register), ..self };
+        }
+        self.registered(running)
+    }
+
+    /// As [`Self::with`], for one call. Lookups of other tools do not see it.
+    fn for_one_call(&self, policy: Policy) -> Self {
+        Self { host: self.host.with(policy), ..self.clone() }
     }
 
     fn checked_identity(&self) -> Result<&Identity, EvalError> {
@@ -264,7 +330,7 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     /// is then recorded even if the tool read nothing.
     #[must_use]
     pub fn pure(self) -> Self {
-        Self { class: Class::Portable, records_without_dependencies: true, ..self }
+        Self { class: Class::Portable, records_without_dependencies: true, ..self }.changed()
     }
 
     /// Declares that the tool queries something nondeterministic, such as a language model or a web
@@ -272,20 +338,20 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     /// Errors are not recorded.
     #[must_use]
     pub fn observed(self) -> Self {
-        Self { class: Class::Observed, records_without_dependencies: true, ..self }
+        Self { class: Class::Observed, records_without_dependencies: true, ..self }.changed()
     }
 
     /// Declares that the tool must run for each call. Nothing is recorded.
     #[must_use]
     pub fn volatile(self) -> Self {
-        Self { class: Class::Volatile, records_without_dependencies: true, ..self }
+        Self { class: Class::Volatile, records_without_dependencies: true, ..self }.changed()
     }
 
     /// Declares that the tool has side effects. It runs to completion once per call, even if the
     /// caller is cancelled. Its results are recorded for later inspection, but never reused.
     #[must_use]
     pub fn effectful(self) -> Self {
-        Self { class: Class::Effectful, records_without_dependencies: true, ..self }
+        Self { class: Class::Effectful, records_without_dependencies: true, ..self }.changed()
     }
 
     /// Adds a value that the answers depend on and that is not an argument, such as the name of a
@@ -306,7 +372,7 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
             identity.add_key(key.map(Digest::of));
             Ok(identity)
         });
-        self
+        self.changed()
     }
 
     /// Identifies the function by this text, such as `example.com/review`, instead of by its place
@@ -317,7 +383,7 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         if let Ok(known) = &mut self.identity {
             known.set_explicit(identity);
         }
-        self
+        self.changed()
     }
 
     /// The same tool with answers of its own for each number, for several observations of one
@@ -328,14 +394,18 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
         if let Ok(identity) = &mut tool.identity {
             identity.sample = number;
         }
-        tool
+        tool.changed()
     }
 
-    /// The same tool with another working directory.
+    /// The same tool with another working directory. It keeps that in a nested call.
     #[must_use]
     pub fn in_dir(&self, dir: impl Into<PathBuf>) -> Self {
-        let workspace = Workspace::new(dir.into()).strict(self.workspace.is_strict());
-        Self { workspace: Arc::new(workspace), ..self.clone() }
+        let dir = dir.into();
+        // No lookup would notice if a running tool got another current directory.
+        let is_untraceable = dir.is_relative() && Running::current().is_under_way();
+        let workspace = Workspace::new(dir).chosen(Choice::Own).strict(self.workspace.is_strict());
+        let variant = self.variant.clone().filter(|_| !is_untraceable);
+        Self { workspace: Arc::new(workspace), variant, ..self.clone() }.changed()
     }
 
     /// The same tool, but it hashes its files at every lookup. By default an unchanged size and
@@ -343,31 +413,32 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     #[must_use]
     pub fn strict(&self) -> Self {
         Self { workspace: Arc::new(self.workspace.as_ref().clone().strict(true)), ..self.clone() }
+            .changed()
     }
 
     /// The same tool with another policy, which says whether calls reuse answers, run the function
     /// and record its result.
     #[must_use]
     pub fn with(&self, policy: Policy) -> Self {
-        Self { host: self.host.with(policy), ..self.clone() }
+        self.for_one_call(policy).changed()
     }
 
     /// The same tool, but it ignores recorded answers that are older than `age`.
     #[must_use]
     pub fn max_age(&self, age: Duration) -> Self {
-        Self { host: self.host.max_age(age), ..self.clone() }
+        Self { host: self.host.max_age(age), ..self.clone() }.changed()
     }
 
     /// The same tool, but it trusts only answers recorded by the nodes that `accept` names.
     #[must_use]
     pub fn accept(&self, accept: Accept) -> Self {
-        Self { host: self.host.accept(accept), ..self.clone() }
+        Self { host: self.host.accept(accept), ..self.clone() }.changed()
     }
 
     /// The same tool in a namespace, for example that of a project. Namespaces share no answers.
     #[must_use]
     pub fn scope(&self, scope: Name) -> Self {
-        Self { host: self.host.scope(scope), ..self.clone() }
+        Self { host: self.host.scope(scope), ..self.clone() }.changed()
     }
 
     /// The same tool with other rules for the local copy of its arguments, which explains misses.
@@ -386,7 +457,7 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
     /// arguments are new, a dependency differs, or the answer was retracted, for example by
     /// `forget`.
     pub async fn lookup(&self, arguments: &A) -> Result<Called<T>, ToolFailure<E>> {
-        self.with(Policy::Replay).call(arguments).await
+        self.for_one_call(Policy::Replay).call(arguments).await
     }
 
     /// Retracts the answer for these arguments and the current files, so that the next call runs
@@ -415,7 +486,7 @@ impl<A: Serialize, T: DeserializeOwned, E: DeserializeOwned> Tool<A, T, E> {
 
     /// Runs the tool unconditionally. The result replaces the recorded one.
     pub async fn refresh(&self, arguments: &A) -> Result<Called<T>, ToolFailure<E>> {
-        self.with(Policy::WriteOnly).call(arguments).await
+        self.for_one_call(Policy::WriteOnly).call(arguments).await
     }
 }
 

@@ -169,7 +169,8 @@ impl Notes {
     /// The note with this key, if what it was made from is the same. Otherwise the error says what
     /// differs, that there never was a note, or that it was retracted.
     pub async fn lookup(&self, key: impl AsRef<[u8]>) -> Result<Bytes, NoAnswer> {
-        let (question, recorded) = self.0.walk(self.first_question(key.as_ref())?).await?;
+        let (question, recorded) =
+            self.0.walk_as_listed(self.first_question(key.as_ref())?).await?;
         match recorded {
             Ok(answer) => Ok(value_of(&answer.reply)),
             Err(why) => {
@@ -236,6 +237,8 @@ fn dependencies_of(record: &Record) -> Fingerprints {
     let roots = roots.filter(|root| root.kind != RootKind::Question);
     let roots = roots
         .map(|root| (Dependency { kind: root.kind, name: root.name.clone() }, root.fingerprint));
+    // A note is made from an answer, whatever becomes of the tools that gave it.
+    let roots = roots.filter(|(it, _)| it.tool().is_none() && *it != Dependency::nested());
     let reply = |id: ContentId, answer| {
         (Dependency { kind: RootKind::Reply, name: id.to_string() }, answer)
     };

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use super::encoding::{self, Encoded};
 use super::lookup::Asked;
 use super::question::Answered;
+use super::workspace::{Choice, Workspace};
 use super::{Called, NoAnswer, Tool, ToolFailure, decode};
 use crate::client::stream_reader::Source;
 use crate::error::{EvalError, Refusal};
@@ -50,7 +51,8 @@ where
         }
         let key = tool_key(&self.asked(Encoded::new(&())?, true).await?.first.request);
         let (offer, host) = (random_name()?, self.host.clone());
-        let tool = self.place(Place::Here).in_dir(format!("/nonexistent-{offer}"));
+        let nowhere = Workspace::new(format!("/nonexistent-{offer}").into()).chosen(Choice::Sealed);
+        let tool = Self { workspace: Arc::new(nowhere), ..self.place(Place::Here) };
         host.call(calls::take_call(offer, key)).await?;
         let serve = async move {
             let mut serving = JoinSet::new();

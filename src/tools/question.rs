@@ -16,14 +16,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Tool;
+use super::nested::{DefinitionsByName, has_unchecked_calls};
 use crate::error::{EvalError, LimitHit};
 use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
-use crate::limits::MAX_GRAPH_DEPTH;
-use crate::memo::dependency::Fingerprints;
+use crate::memo::dependency::{Dependency, Fingerprints};
+use crate::node::MAX_TOOL_DEPTH;
 use crate::record::{Root, RootKind};
 use crate::reply::Reply;
-use crate::request::{Code, Request};
+use crate::request::{Class, Code, Request};
 
 /// Limit on the questions in a chain. Only a tool whose dependencies keep changing reaches it.
 pub(super) const MAX_CHAIN_LEN: usize = 32;
@@ -42,6 +43,8 @@ pub(super) struct Question {
     pub(super) first: ContentId,
     /// All dependencies that were added since the first question.
     pub(super) fingerprints: Arc<Fingerprints>,
+    /// What the fingerprints of nested tools among them were made from.
+    pub(super) tools: Arc<DefinitionsByName>,
 }
 
 impl Question {
@@ -57,7 +60,7 @@ impl Question {
         let id = request.id()?;
         // Naming the enclosing question lets the node detect deadlocks between callers.
         request.options.parent = tool.callers.check(id)?;
-        Ok(Self { id, first: id, request, fingerprints: Arc::default() })
+        Ok(Self { id, first: id, request, fingerprints: Arc::default(), tools: Arc::default() })
     }
 
     /// The entry of a record's trace that identifies the call: the id of the first question. After
@@ -78,6 +81,11 @@ impl Question {
         let encoded = postcard::to_stdvec(&(&*key, &added))
             .map_err(|error| EvalError::Failed(format!("cannot encode dependencies: {error}")))?;
         *key = Bytes::copy_from_slice(Digest::of(&encoded).as_bytes());
+        if added.contains_key(&Dependency::nested()) && next.request.class.is_memoised() {
+            // Even a pure tool gets a new result when an inner answer is replaced. This is the
+            // class in which the latest answer wins.
+            next.request.class = Class::Observed;
+        }
         next.id = next.request.id()?;
         // `self.fingerprints` is usually the smaller map, so it is the one that is copied.
         added.extend(
@@ -88,6 +96,20 @@ impl Question {
         next.fingerprints = Arc::new(added);
         Ok(next)
     }
+
+    /// Whether this list would add nested calls that cannot be checked.
+    pub(super) fn has_unchecked_calls(&self, list: &[Dependency]) -> bool {
+        list.iter().any(|dependency| dependency.kind == RootKind::Reply)
+            && has_unchecked_calls(self.fingerprints.keys().chain(list))
+    }
+
+    /// Notes the definitions of further nested tools.
+    pub(super) fn with_tools(mut self, tools: DefinitionsByName) -> Self {
+        if !tools.is_empty() {
+            Arc::make_mut(&mut self.tools).extend(tools);
+        }
+        self
+    }
 }
 
 /// The stack of tools that are waiting in nested calls, outermost first.
@@ -95,22 +117,25 @@ impl Question {
 pub(super) struct CallStack {
     /// For each tool, the id of its first question: the one with its arguments only.
     first_questions: Vec<ContentId>,
-    /// The id of the question that the innermost tool is answering.
+    /// The question of the innermost tool for which other callers may wait.
     innermost: Option<ContentId>,
 }
 
 impl CallStack {
     /// Adds the tool that runs to answer `question`.
-    pub(super) fn push(mut self, question: &Question) -> Self {
+    pub(super) fn push(mut self, question: &Question, has_claim: bool) -> Self {
         self.first_questions.push(question.first);
-        Self { innermost: Some(question.id), ..self }
+        if has_claim {
+            self.innermost = Some(question.id);
+        }
+        self
     }
 
     /// Fails if a call with this first question would be recursive or nested too deeply. Otherwise
-    /// returns the question that the innermost tool is answering.
+    /// returns the question that waits for the call.
     pub(super) fn check(&self, first: ContentId) -> Result<Option<ContentId>, EvalError> {
-        if self.first_questions.len() > MAX_GRAPH_DEPTH || self.first_questions.contains(&first) {
-            return Err(LimitHit::Depth { bound: MAX_GRAPH_DEPTH as u64 }.into());
+        if self.first_questions.len() > MAX_TOOL_DEPTH || self.first_questions.contains(&first) {
+            return Err(LimitHit::Depth { bound: MAX_TOOL_DEPTH as u64 }.into());
         }
         Ok(self.innermost)
     }

@@ -13,6 +13,9 @@
 //!
 //! Invariant: a reply is recorded only under its full question.
 
+mod record;
+
+use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,37 +27,48 @@ use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::task::AbortHandle;
 use tracing::{Instrument, Span};
 
+pub(super) use self::record::record;
 use super::call::{Call, Tracked};
 use super::encoding::{Encoded, is_cbor};
 use super::function::Function;
 use super::identity::Identity;
+use super::nested::has_unchecked_calls;
 use super::question::{CallStack, Question};
 use super::tape::{Entry, Heading, Tape};
+use super::variants::{Catalog, Running, outer};
 use super::workspace::Workspace;
 use super::{Tool, items};
 use crate::client::stream_reader::Source;
 use crate::client::{Host, warn_user};
-use crate::error::EvalError;
+use crate::error::{EvalError, LimitHit};
 use crate::evaluator::Evaluated;
 use crate::id::{ContentId, Digest};
-use crate::limits::MAX_RECORD;
 use crate::memo::Claim;
 use crate::memo::dependency::{Dependency, Fingerprints, RESULT_ENCODING};
 use crate::node::{spawn, unix_micros};
-use crate::record::{LOCAL_EVALUATOR, Root, RootKind, Trace, Upstream};
+use crate::record::RootKind;
 use crate::reply::{Facts, Payload, Reply};
 use crate::request::Class;
 use crate::simulated::{Ended, Operation, Traced};
 use crate::stream::{Spool, add_items};
 
-/// The approximate encoded size of a [`Root`] (a dependency in a record), excluding its name.
-const ROOT_OVERHEAD_BYTES: usize = 40;
+/// What those who wait for an observation are told if it has succeeded and cannot be cached. They
+/// would otherwise go on taking turns. Clients of 490660e6 run alone on any error of this kind.
+pub(super) const UNCACHEABLE: EvalError = EvalError::Limit(LimitHit::Depth { bound: 0 });
+
+const UNKNOWN_TOOL: &str = "which it defines itself or which belongs to another node, so it runs \
+    for each call; define both tools beforehand, on one node";
+const AMBIGUOUS_TOOL: &str = "and several different tools have that name, so its answers are not \
+    reused by other processes; drop the unused ones, or give them different names";
 
 /// One run of a tool, for a question that has no answer.
 pub(super) struct Run {
     host: Host,
     function: Function,
     identity: Option<Identity>,
+    /// That of the tool. The question has another one if the tool has asked others.
+    class: Class,
+    catalog: Catalog,
     /// The directory against which the tool's relative paths are resolved.
     workspace: Arc<Workspace>,
     /// The enclosing tools of a nested call.
@@ -79,7 +93,16 @@ pub(super) struct Run {
 pub(super) type Returned = (Reply, Option<Question>);
 
 /// The answer to the question that missed and the full question, or why nothing is recorded.
-type Recording = Result<(Evaluated, Question), &'static str>;
+type Recording = Result<(Evaluated, Question), NotRecorded>;
+
+/// Why a reply is not recorded.
+#[derive(Clone, Copy)]
+enum NotRecorded {
+    /// The next run may well be.
+    ThisTime(&'static str),
+    /// The next run will hardly be either.
+    Uncacheable(&'static str),
+}
 
 impl Run {
     pub(super) fn new<A, T, E>(
@@ -92,6 +115,8 @@ impl Run {
             host: tool.host.clone(),
             function: Arc::clone(&tool.function),
             identity: tool.identity.clone().ok(),
+            class: tool.class.clone(),
+            catalog: tool.catalog.clone(),
             workspace: Arc::clone(&tool.workspace),
             callers: tool.callers.clone(),
             records_without_dependencies: tool.records_without_dependencies,
@@ -142,7 +167,14 @@ impl Run {
                         claim.commit(answer).await.is_ok() || full_question.id != run.question.id;
                     Ok(Some((reply, is_recorded.then_some(full_question))))
                 }
-                Ok((reply, Err(reason))) => {
+                Ok((reply, Err(NotRecorded::Uncacheable(_)))) if run.class == Class::Observed => {
+                    claim.fail(UNCACHEABLE).await;
+                    Ok(Some((reply, None)))
+                }
+                Ok((
+                    reply,
+                    Err(NotRecorded::ThisTime(reason) | NotRecorded::Uncacheable(reason)),
+                )) => {
                     claim.abandon(reason).await;
                     Ok(Some((reply, None)))
                 }
@@ -176,8 +208,10 @@ impl Run {
         self.spawn(async move |run| {
             let _turn = turn;
             let (reply, mut tracked) = run.call_function().await?;
+            run.add_nested_calls(&mut tracked)?;
             let Ok(inputs) = run.classify(&reply, &mut tracked) else { return Ok((reply, None)) };
-            let (host, question) = (run.host.clone(), run.question.extended(inputs)?);
+            let question = run.question.extended(inputs)?.with_tools(tracked.tools);
+            let host = run.host.clone();
             let add = move || {
                 let added = Entry::new(&host, heading, &question, &reply)
                     .and_then(|entry| tape.add(entry, replaced).map_err(|it| it.to_string()));
@@ -212,40 +246,92 @@ impl Run {
     /// Whether the tool keeps running when its caller is cancelled. An observation, such as a model
     /// call, may already have cost money, and a side effect must not be left half done.
     fn must_finish(&self) -> bool {
-        matches!(self.question.request.class, Class::Observed | Class::Effectful)
+        matches!(self.class, Class::Observed | Class::Effectful)
     }
 
     /// Calls the function, and records its reply under the full question if that has further
     /// dependencies. Retracts the answer that it replaces.
     async fn evaluate(&self, records: bool) -> Result<(Reply, Recording), EvalError> {
-        let (reply, mut tracked) = self.call_function().await?;
-        let recording = match self.classify(&reply, &mut tracked) {
-            _ if !records => Err("the policy forbids recording"),
-            Err(reason) => Err(reason),
-            Ok(new) => record(
-                &self.host,
-                &self.question,
-                self.preview.clone(),
-                new,
-                tracked.all,
-                reply.clone(),
-            )
-            .await
-            .map_err(|_| "the node failed to record the reply"),
-        };
-        if let Ok((_, full)) = &recording
-            && full.request.class.is_reproducible()
-        {
-            Traced::begin(Operation::PureResult(self.name(), full.id))
-                .end(|| Ended::computed(reply.answer(), false));
+        let (mut reply, mut tracked) = self.call_function().await?;
+        if !records {
+            return Ok((reply, Err(NotRecorded::Uncacheable("the policy forbids recording"))));
         }
-        if recording.is_ok()
-            && let Some((id, answer)) = self.replaced
+        self.add_nested_calls(&mut tracked)?;
+        let new = match self.classify(&reply, &mut tracked) {
+            Ok(new) => new,
+            Err(reason) => return Ok((reply, Err(reason))),
+        };
+        let Tracked { mut all, used, tools, .. } = tracked;
+        if !used.answers.is_empty() {
+            all.extend(used.fingerprints());
+            used.add_to(&mut reply);
+        }
+        let preview = self.preview.clone();
+        let recorded = record(&self.host, &self.question, preview, new, all, reply.clone()).await;
+        let Ok((answer, full)) = recorded else {
+            return Ok((
+                reply,
+                Err(NotRecorded::Uncacheable("the node failed to record the reply")),
+            ));
+        };
+        if self.class.is_reproducible() && !used.is_uncheckable {
+            let operation = Operation::PureResult(self.name(), used.with_question(full.id));
+            Traced::begin(operation).end(|| Ended::computed(reply.answer(), false));
+        }
+        if let Some((id, answer)) = self.replaced
             && self.host.retract(id, answer).await.is_err()
         {
-            return Ok((reply, Err("the node failed to retract the old answer")));
+            let reason = NotRecorded::Uncacheable("the node failed to retract the old answer");
+            return Ok((reply, Err(reason)));
         }
-        Ok((reply, recording))
+        Ok((reply, Ok((answer, full.with_tools(tools)))))
+    }
+
+    /// Adds the dependencies on the tools that were asked; see `nested`.
+    fn add_nested_calls(&self, tracked: &mut Tracked) -> Result<(), EvalError> {
+        let has_asked = !tracked.used.answers.is_empty();
+        let is_taped = self.host.tape_path().is_some();
+        if let Some(identity) = self.identity.as_ref().filter(|_| has_asked) {
+            let outer = outer(&self.host, &self.workspace, &self.catalog, identity)?;
+            let warn = |inner: &str, warning| {
+                if self.class.is_memoised() {
+                    identity.warn_about(inner, warning);
+                }
+            };
+            if let Some(name) = &tracked.unknown_tool {
+                warn(name, UNKNOWN_TOOL);
+            }
+            for (name, definitions) in &tracked.tools {
+                let is_ambiguous = definitions.is_ambiguous(&outer);
+                if is_ambiguous {
+                    warn(name, AMBIGUOUS_TOOL);
+                }
+                if is_ambiguous && is_taped {
+                    // A tape is for other processes, so it cannot name this copy of the tool.
+                    tracked.used.is_uncheckable = true;
+                } else {
+                    tracked.all.insert(Dependency::on_tool(name), definitions.fingerprint(&outer));
+                }
+            }
+        }
+        if is_taped {
+            let answers: Vec<_> = tracked.used.fingerprints().collect();
+            for (dependency, answer) in answers {
+                tracked.insert(dependency, answer);
+            }
+            if tracked.used.is_uncheckable {
+                return Ok(());
+            }
+        }
+        // Commands, too, can add up to a key that a lookup would take for one of 490660e6.
+        let key: BTreeSet<_> =
+            self.question.fingerprints.keys().chain(tracked.all.keys()).collect();
+        if has_asked || has_unchecked_calls(key) {
+            let nested = Dependency::nested();
+            let fingerprint = self.workspace.fingerprint(&nested);
+            tracked.all.insert(nested, fingerprint);
+        }
+        Ok(())
     }
 
     fn name(&self) -> &str {
@@ -256,11 +342,17 @@ impl Run {
     async fn call_function(&self) -> Result<(Reply, Tracked), EvalError> {
         let began_micros = unix_micros();
         let tracked = Arc::<Mutex<Tracked>>::default();
-        let (workspace, callers) = (Arc::clone(&self.workspace), self.callers.clone());
-        let callers = callers.push(&self.question);
-        let call = Call::new(workspace, self.host.clone(), Arc::clone(&tracked), callers);
-        let call = call.of_sample(self.sample);
-        let running = AssertUnwindSafe((self.function)(call, self.arguments.clone()));
+        let call = Call {
+            workspace: Arc::clone(&self.workspace),
+            host: self.host.clone(),
+            tracked: Arc::clone(&tracked),
+            callers: self.callers.clone().push(&self.question, self.has_claim),
+            sample: self.sample,
+            catalog: self.catalog.clone(),
+            known_tools: Arc::clone(&self.question.tools),
+        };
+        let running =
+            AssertUnwindSafe(Running::start((self.function)(call, self.arguments.clone())));
         let operation = Traced::begin(Operation::Run(self.name()));
         let running = running.catch_unwind().map(|result| {
             operation.end(|| match &result {
@@ -290,7 +382,8 @@ impl Run {
         }
         let is_recorded = || {
             let tracked = tracked();
-            !tracked.is_volatile && (self.records_without_dependencies || !tracked.all.is_empty())
+            let has_read = !tracked.all.is_empty() || !tracked.used.answers.is_empty();
+            !tracked.is_volatile && (self.records_without_dependencies || has_read)
         };
         let mut reply = tokio::select! {
             biased;
@@ -302,24 +395,30 @@ impl Run {
     }
 
     /// The dependencies that the question lacks, or why the reply must not be recorded.
-    fn classify(&self, reply: &Reply, tracked: &mut Tracked) -> Result<Fingerprints, &'static str> {
-        let class = &self.question.request.class;
-        // The records of effectful tools are never reused.
-        if tracked.is_volatile && *class != Class::Effectful {
-            return Err("the reply is not determined by what the tool read");
+    fn classify(&self, reply: &Reply, tracked: &mut Tracked) -> Result<Fingerprints, NotRecorded> {
+        use NotRecorded::{ThisTime, Uncacheable};
+        if self.class == Class::Observed && !reply.status.is_ok() {
+            return Err(ThisTime("a failed observation may succeed the next time"));
         }
-        if *class == Class::Observed && !reply.status.is_ok() {
-            return Err("a failed observation may succeed the next time");
+        // The records of effectful tools are never reused.
+        if self.class != Class::Effectful {
+            if tracked.unfinished > 0 {
+                return Err(ThisTime("a call of the tool was dropped, or has failed"));
+            }
+            if tracked.is_volatile {
+                return Err(Uncacheable("the reply is not determined by what the tool read"));
+            }
         }
         if !self.records_without_dependencies && tracked.all.is_empty() {
-            return Err("the tool read nothing through its call");
+            return Err(Uncacheable("the tool read nothing through its call"));
         }
         if reply.stdout.as_ref().and_then(Payload::bytes).is_some_and(|result| is_cbor(result)) {
             let encoding = Dependency { kind: RootKind::External, name: RESULT_ENCODING.into() };
             let fingerprint = self.workspace.fingerprint(&encoding);
             tracked.all.insert(encoding, fingerprint);
         }
-        new_dependencies(&self.question, &tracked.all).ok_or("an input changed after the lookup")
+        new_dependencies(&self.question, &tracked.all)
+            .ok_or(ThisTime("an input changed after the lookup"))
     }
 
     /// Records the answer to the question without a claim. Returns the full question if that
@@ -356,71 +455,4 @@ fn new_dependencies(question: &Question, all_deps: &Fingerprints) -> Option<Fing
         }
     }
     Some(new_deps)
-}
-
-/// Records a reply under the full question, which is `question` plus `new_deps`. `all_deps` has
-/// every dependency that the tool read. A redacted copy of `arguments` stays on this machine.
-///
-/// Returns the answer that the caller still has to record for `question`, and the full question.
-/// That answer is the list of new dependencies. If there are none, it is the reply itself, and
-/// nothing is recorded here.
-pub(super) async fn record(
-    host: &Host,
-    question: &Question,
-    arguments: String,
-    new_deps: Fingerprints,
-    all_deps: Fingerprints,
-    mut reply: Reply,
-) -> Result<(Evaluated, Question), EvalError> {
-    if all_deps.contains_key(&Dependency::machine()) {
-        reply.facts.evaluator = LOCAL_EVALUATOR.into();
-    }
-    let (trace, upstream) = provenance(question, all_deps);
-    let evaluated = Evaluated { reply, trace: Some(trace), upstream };
-    let dependencies: Vec<Dependency> = new_deps.keys().cloned().collect();
-    let full_question = question.extended(new_deps)?;
-    let (local, kind, id) = (host.clone(), question.request.kind(), full_question.id);
-    let keep = move || local.argument_copies().add(&kind, id, &local.redact(&arguments));
-    drop(host.blocking(keep).await);
-    if dependencies.is_empty() {
-        return Ok((evaluated, full_question));
-    }
-    host.record_evaluated(full_question.request.clone(), evaluated).await?;
-    let mut list = Dependency::encode_list(&dependencies)?;
-    if question.fingerprints.contains_key(&Dependency::machine()) {
-        list.facts.evaluator = LOCAL_EVALUATOR.into();
-    }
-    Ok((list.into(), full_question))
-}
-
-/// Converts dependencies to the provenance stored in a record: answers of other tools become
-/// [`Upstream`] entries, and the rest form the [`Trace`]. It is not part of the key. It serves, for
-/// example, to explain a miss and to find the answers that depend on a file.
-fn provenance(question: &Question, all_deps: Fingerprints) -> (Trace, Vec<Upstream>) {
-    // The first root identifies the call itself; the others are its dependencies.
-    let (mut roots, mut upstream) = (vec![question.root()], Vec::new());
-    // A record has at most `MAX_RECORD` bytes. Leave half for its other fields.
-    let (mut bytes_left, mut all_fit) = (MAX_RECORD / 2, true);
-    for (Dependency { kind, name }, fingerprint) in all_deps {
-        // A dependency on another tool's reply is named by the id of that tool's question.
-        if kind == RootKind::Reply
-            && let Ok(request) = name.parse()
-        {
-            upstream.push(Upstream { request, answer: fingerprint });
-            continue;
-        }
-        match bytes_left.checked_sub(name.len() + ROOT_OVERHEAD_BYTES) {
-            Some(rest) => {
-                bytes_left = rest;
-                roots.push(Root { kind, name, fingerprint });
-            }
-            None => all_fit = false,
-        }
-    }
-    if !all_fit {
-        // A root for the whole workspace, with a dummy fingerprint, stands for the omitted ones.
-        let (name, fingerprint) = (String::new(), Digest::of(b""));
-        roots.push(Root { kind: RootKind::Tree, name, fingerprint });
-    }
-    (Trace { roots }, upstream)
 }

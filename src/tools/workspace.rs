@@ -12,11 +12,14 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use globset::GlobBuilder;
+use serde::{Deserialize, Serialize};
 use walkdir::WalkDir;
 
 use crate::id::Digest;
 use crate::memo::contents::file_hash;
-use crate::memo::dependency::{Dependency, RESULT_ENCODING, WORKSPACE_LOCATION};
+use crate::memo::dependency::{
+    COMMAND_INPUTS, Dependency, NESTED, RESULT_ENCODING, WORKSPACE_LOCATION,
+};
 use crate::memo::fingerprint::{of_bytes, of_names, of_type, of_variable};
 #[cfg(unix)]
 use crate::memo::state::BaseDirs;
@@ -26,6 +29,7 @@ use crate::record::RootKind;
 #[derive(Debug, Clone)]
 pub(crate) struct Workspace {
     root: PathBuf,
+    choice: Choice,
     /// Resolves the dependencies of commands, which a note gets from an answer among its sources.
     #[cfg(unix)]
     dirs: BaseDirs,
@@ -33,6 +37,42 @@ pub(crate) struct Workspace {
     is_strict: bool,
     /// `None` if the tool has the variables of this process.
     variables: Option<Arc<Variables>>,
+}
+
+/// Why a tool has its directory. That decides which one it has in a nested call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Choice {
+    /// Nobody has chosen one, so it takes that of its caller.
+    Default,
+    /// The user has chosen it, so it keeps it.
+    Own,
+    /// It runs for a peer, and must find no files. Nor must the tools that it asks.
+    Sealed,
+}
+
+/// How the name of a dependency begins that a nested tool has in another workspace. The rest is an
+/// [`Elsewhere`] as JSON.
+const ELSEWHERE: &str = "=in ";
+
+#[derive(Serialize, Deserialize)]
+struct Elsewhere {
+    /// Relative to the outer workspace, if it is inside.
+    dir: PathBuf,
+    strict: bool,
+    #[serde(flatten)]
+    dependency: Dependency,
+}
+
+impl Elsewhere {
+    fn parse(kind: RootKind, name: &str) -> Option<Self> {
+        let json = name.strip_prefix(ELSEWHERE).filter(|_| kind == RootKind::External)?;
+        serde_json::from_str(json).ok()
+    }
+}
+
+/// The directory and the dependency that [`Workspace::adopt`] has combined, if it has.
+pub(super) fn elsewhere(kind: RootKind, name: &str) -> Option<(PathBuf, Dependency)> {
+    Elsewhere::parse(kind, name).map(|it| (it.dir, it.dependency))
 }
 
 /// The variables of the program that runs a tool. It sends only those that lookups need.
@@ -52,9 +92,13 @@ impl Variables {
         let value = self.known.get(name);
         // Names with `=` stand for dependencies that are no variables.
         if value.is_none() && !name.starts_with('=') {
-            self.unknown.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
+            self.ask_for(name);
         }
         value?.clone()
+    }
+
+    fn ask_for(&self, name: &str) {
+        self.unknown.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
     }
 }
 
@@ -70,10 +114,76 @@ impl Workspace {
         let dirs = BaseDirs::new(&root);
         Self {
             root,
+            choice: Choice::Default,
             #[cfg(unix)]
             dirs,
             is_strict: false,
             variables: None,
+        }
+    }
+
+    pub(super) fn chosen(self, choice: Choice) -> Self {
+        Self { choice, ..self }
+    }
+
+    pub(super) fn choice(&self) -> Choice {
+        self.choice
+    }
+
+    pub(super) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// The directory, if the user has chosen it.
+    pub(super) fn own_dir(&self) -> Option<&Path> {
+        (self.choice == Choice::Own).then_some(&self.root)
+    }
+
+    /// How this workspace names a directory: relative to itself if it is inside, so that copies of
+    /// both share their answers.
+    pub(super) fn relative<'a>(&self, dir: &'a Path) -> &'a Path {
+        dir.strip_prefix(&self.root).unwrap_or(dir)
+    }
+
+    /// What a dependency of a tool in the workspace `inner` is called in this one. `None` if the
+    /// path of that workspace is not UTF-8.
+    pub(super) fn adopt(&self, inner: &Self, dependency: &Dependency) -> Option<Dependency> {
+        let Dependency { kind, name } = dependency;
+        let is_of_a_directory = match kind {
+            RootKind::Reply => false,
+            RootKind::External => {
+                name == WORKSPACE_LOCATION
+                    || name.starts_with(COMMAND_INPUTS)
+                    || name.starts_with(ELSEWHERE)
+            }
+            _ => true,
+        };
+        let is_same = inner.root == self.root && (self.is_strict || !inner.is_strict);
+        if is_same || !is_of_a_directory {
+            return Some(dependency.clone());
+        }
+        let (dir, strict, dependency) = match Elsewhere::parse(*kind, name) {
+            Some(it) => (inner.root.join(it.dir), it.strict || inner.is_strict, it.dependency),
+            None => (inner.root.clone(), inner.is_strict, dependency.clone()),
+        };
+        let dir = self.relative(&dir).components().collect();
+        let json = serde_json::to_string(&Elsewhere { dir, strict, dependency }).ok()?;
+        Some(Dependency { kind: RootKind::External, name: format!("{ELSEWHERE}{json}") })
+    }
+
+    /// The reverse of [`Self::adopt`]. `None` for a dependency of this workspace.
+    pub(super) fn locate(&self, dependency: &Dependency) -> Option<(Self, Dependency)> {
+        let Elsewhere { dir, strict, dependency } =
+            Elsewhere::parse(dependency.kind, &dependency.name)?;
+        let other = Self::new(self.root.join(dir).components().collect());
+        let (is_strict, variables) = (strict || self.is_strict, self.variables.clone());
+        Some((Self { is_strict, variables, ..other }, dependency))
+    }
+
+    /// Has the program that runs the tool send a value, as it does for variables.
+    pub(super) fn ask_program_for(&self, name: &str) {
+        if let Some(variables) = &self.variables {
+            variables.ask_for(name);
         }
     }
 
@@ -174,6 +284,9 @@ impl Workspace {
     /// says which aspect counts. The `of_*` functions hash what was read, or the failure to read
     /// it.
     pub(crate) fn fingerprint(&self, dependency: &Dependency) -> Digest {
+        if let Some((other, dependency)) = self.locate(dependency) {
+            return other.fingerprint(&dependency);
+        }
         let path = self.path(&dependency.name);
         match dependency.kind {
             RootKind::Content if self.is_strict => of_bytes(fs::read(path).as_deref()),
@@ -186,6 +299,7 @@ impl Workspace {
                 of_variable(self.root.to_str())
             }
             RootKind::External if dependency.name == RESULT_ENCODING => of_variable(Some("cbor")),
+            RootKind::External if dependency.name == NESTED => of_variable(Some("checked")),
             RootKind::External => of_variable(self.variable(&dependency.name).as_deref()),
             // What a traced command saw: all of a path's state, a listing, or whether it exists.
             #[cfg(unix)]
@@ -228,6 +342,24 @@ mod tests {
         }
         for path in ["../a", "/etc/hosts", "a/../../b"] {
             assert_eq!(name(path), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn an_adopted_dependency_moves_with_the_workspace_that_contains_it() {
+        let at = |dir: &str| Workspace::new(PathBuf::from(dir));
+        let file = Dependency { kind: RootKind::Content, name: "file".to_owned() };
+        assert_eq!(at("/a").adopt(&at("/a"), &file), Some(file.clone()));
+        for (middle, inner, in_copy) in [
+            ("/a", "/a/b", "/copy/b"),
+            ("/a/b", "/a/b/c", "/copy/b/c"),
+            ("/other", "/a/b", "/copy/b"),
+            ("/a/b", "/other", "/other"),
+        ] {
+            let adopted = at(middle).adopt(&at(inner), &file).unwrap();
+            let adopted = at("/a").adopt(&at(middle), &adopted).unwrap();
+            let (workspace, dependency) = at("/copy").locate(&adopted).unwrap();
+            assert_eq!((workspace.root(), &dependency), (Path::new(in_copy), &file), "{inner}");
         }
     }
 }

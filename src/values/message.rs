@@ -23,6 +23,7 @@ mod listing;
 mod log;
 mod placement;
 mod retraction;
+mod sharing;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,7 +32,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::extension::{
-    EXTENDED_PROTOCOL, Extension, Frame, MAX_BUILD, MAX_MACHINE_NAME,
+    EXTENDED_PROTOCOL, Extension, Frame, MAX_BUILD, MAX_MACHINE_NAME, NEWEST_PROTOCOL,
+    SHARING_PROTOCOL,
 };
 pub use self::lease::Lease;
 pub(crate) use self::listing::{LISTING_POSITIONS, ListedAnswer, Listing, ListingMessage};
@@ -42,6 +44,7 @@ pub use self::placement::{Placement, Work};
 pub(crate) use self::retraction::{
     CheckedRetractions, Retraction, RetractionMessage, RetractionSummary, StoredRetractions,
 };
+pub(crate) use self::sharing::{MAX_WAITING, SharingMessage};
 use crate::bao::ChunkProof;
 use crate::id::{ContentId, Digest, EpochId, NodeId, Token};
 use crate::limits::{MAX_OUTPUT_FILES, MAX_RETRACTED, at_most};

@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::options::Terms;
 pub use self::options::{Accept, AnswerFrom, Options};
 pub use self::text::{Name, RelPath};
 use crate::id::ContentId;

@@ -35,7 +35,10 @@ pub(crate) fn decode_extended(frame: &[u8]) -> Result<Frame, WireError> {
         Extension::Build(build) => ("build", build.len(), MAX_BUILD),
         Extension::Name(name) => ("name", name.len(), MAX_MACHINE_NAME),
         // Their lists are bounded while they are decoded.
-        Extension::Stream(_) | Extension::Retractions(_) | Extension::Listing(_) => {
+        Extension::Stream(_)
+        | Extension::Retractions(_)
+        | Extension::Listing(_)
+        | Extension::Sharing(_) => {
             return Ok(Frame::Extension(extension));
         }
     };

@@ -101,10 +101,13 @@ def tools(client):
     least = {"name": "least", "identity": "example.com/tool", "dir": str(project)}
     tagged = [{"$bytes": "aGk="}, {"$float": "inf"}, {"$int": "9007199254740993"},
               {"$map": [[1, "a"]]}, {"$set": [1, 2]}]
+    # An outer call hits only if its client describes the inner tool. 490660e6 ignores that.
+    inner = {"name": "least", "identity": least["identity"], "class": "pure"}
+    described = {"=tool least": json.dumps([inner])}
     most = {**least, "name": "most", "version": 1, "keys": [1], "class": "observed", "sample": 1,
             "policy": "normal", "run": "run", "max_age": 86400, "scope": "scope",
-            "accept": "members", "strict": True, "env": {"MODE": "fast"}, "stream": True,
-            "arguments": tagged}
+            "accept": "members", "strict": True, "env": {"MODE": "fast", **described},
+            "stream": True, "arguments": tagged}
 
     def compute(claim):
         path = f"/v1/claims/{claim}"
@@ -114,7 +117,8 @@ def tools(client):
         client.json("read of a variable", f"{path}/read",
                     {"kind": "env", "name": "MODE", "value": "fast"})
         client.json("items", f"{path}/items", {"items": [tagged]})
-        client.call("a nested call", {**least, "class": "pure", "parent": claim})
+        env = {**described, "=variant": json.dumps(inner)}
+        client.call("a nested call", {**least, "class": "pure", "parent": claim, "env": env})
 
     def read_the_clock(claim):
         client.json("read of the clock", f"/v1/claims/{claim}/read", {"kind": "volatile"})

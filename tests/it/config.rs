@@ -144,7 +144,7 @@ async fn an_unknown_key_stops_every_kind_of_node_and_names_the_nearest() {
         assert!(text(&output.stderr).contains(expected), "{args:?}: {}", text(&output.stderr));
         assert_eq!(output.status.code(), Some(20), "{args:?}");
     }
-    let error = Node::open(&data).await.err().expect("it is refused");
+    let error = Node::open(&data).await.expect_err("it is refused");
     assert!(error.to_string().contains(expected), "{error}");
 }
 

@@ -5,6 +5,7 @@ mod arguments;
 mod commands;
 mod forget;
 mod identity;
+mod nested;
 mod notes;
 #[cfg(unix)]
 mod owners;

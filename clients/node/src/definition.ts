@@ -1,11 +1,12 @@
 /** A function with its options, and how its calls become requests. */
 
-import { createHash } from "node:crypto";
-import { parse, resolve } from "node:path";
+import { createHash, randomUUID } from "node:crypto";
+import { isAbsolute, parse, resolve } from "node:path";
 
 import type { Call } from "./call.js";
 import { messageOf, warnOnce } from "./errors.js";
 import { encode, wrap } from "./values.js";
+import { Registry, type Variant, running } from "./variants.js";
 
 export type Policy = "normal" | "read-only" | "write-only" | "disabled" | "replay" | "once";
 
@@ -23,7 +24,7 @@ export interface Options {
   accept?: string;
   /** Reads files at each lookup, even if their size and times are unchanged. */
   strict?: boolean;
-  /** The directory of the tool's files. The default is the current one. */
+  /** The directory of the tool's files. The default is the calling tool's, or the current one. */
   dir?: string;
   /** A file to use in place of the node's cache. The default is `EVALMESH_TAPE`. */
   tape?: string;
@@ -64,6 +65,9 @@ export interface Definition {
   name: string;
   function: ToolFunction;
   isStream: boolean;
+  /** Whether its answers may be reused. */
+  isMemoised: boolean;
+  isObserved: boolean;
   /** Whether it has an explicit identity, so that other languages may read its results. */
   isShared: boolean;
   /** The members of a request that never change, as JSON without braces. */
@@ -71,7 +75,15 @@ export interface Definition {
   options: Options;
   /** The variables that lookups need. */
   variables: Set<string>;
+  /** A random name of the function with the values that it has captured. */
+  copy: string;
+  /** What the lookup of a tool that asks this one finds. */
+  variant?: Variant<Definition>;
+  /** Its options, if a running tool has derived it. Only tools of the same run see them. */
+  derived?: Variant<Definition>;
 }
+
+export const registry = new Registry<Definition>();
 
 const CLASSES = ["pure", "observed", "volatile", "effectful"] as const;
 const OPTIONS = ["policy", "sample", "maxAge", "scope", "accept", "strict", "dir", "tape"];
@@ -99,7 +111,8 @@ export function define(
   const fixed = { name, version, identity, class: classes[0] ?? "tracked", stream: isStream };
   const keys = key === undefined || key === null ? "" : encode(key);
   const fields = `${JSON.stringify(fixed).slice(1, -1)},"keys":[${keys}]`;
-  if (key === undefined && !options.volatile && !options.effectful) {
+  const isMemoised = !options.volatile && !options.effectful;
+  if (key === undefined && isMemoised) {
     if (!keyless.has(fields)) keyless.set(fields, toolFunction);
     if (keyless.get(fields) !== toolFunction) {
       warnOnce(
@@ -111,7 +124,9 @@ export function define(
   const rest = Object.entries(options).filter(([option]) => !FIXED_OPTIONS.includes(option));
   const [isShared, variables] = [options.identity !== undefined, new Set<string>()];
   const definition = { name, function: toolFunction, isStream, isShared, fields, variables };
-  return withOptions({ ...definition, options: {} }, Object.fromEntries(rest));
+  const isObserved = classes[0] === "observed";
+  const bare = { ...definition, isMemoised, isObserved, copy: randomUUID(), options: {} };
+  return withOptions(bare, Object.fromEntries(rest), true);
 }
 
 function sourceHash(name: string, toolFunction: ToolFunction): string {
@@ -130,14 +145,42 @@ function callerFile(callee: (...args: never[]) => unknown): string {
   return parse(file ?? "").name;
 }
 
-export function withOptions(definition: Definition, options: Options): Definition {
+export function withOptions(definition: Definition, options: Options, isNew = false): Definition {
   const unknown = Object.keys(options).filter((option) => !OPTIONS.includes(option));
   if (unknown.length > 0) throw new TypeError(`unknown option ${unknown.join(", ")}`);
   const { dir, tape, ...rest } = { ...definition.options, ...options };
-  return {
+  const other = {
     ...definition,
     options: { ...rest, dir: dir && resolve(dir), tape: tape && resolve(tape) },
   };
+  const run = running();
+  if (run && options.dir !== undefined && !isAbsolute(options.dir)) {
+    // No lookup would notice if the running tool got another current directory.
+    other.variant = undefined;
+  } else if (isNew || !run || definition.variant?.definedIn === run) {
+    other.variant = registry.register(other.name, other);
+  } else {
+    other.derived = registry.register(other.name, other, true);
+  }
+  return other;
+}
+
+/** The members of a request that describe a tool, as JSON without braces. */
+export function describe({ fields, options }: Definition, dir = options.dir): string {
+  const { maxAge, tape, ...rest } = options;
+  const { EVALMESH_TAPE } = process.env;
+  const settings = JSON.stringify({
+    ...rest,
+    max_age: maxAge,
+    dir,
+    policy: policyOf(options),
+    tape: tape ?? (EVALMESH_TAPE ? resolve(EVALMESH_TAPE) : undefined),
+  });
+  return settings === "{}" ? fields : `${fields},${settings.slice(1, -1)}`;
+}
+
+export function policyOf(options: Options): string | undefined {
+  return options.policy ?? (process.env.EVALMESH_TAPE_POLICY || undefined);
 }
 
 /** As in Rust: `null` for no parameter, the value for one, and a list for several. */

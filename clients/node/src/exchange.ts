@@ -4,17 +4,19 @@
  * Invariant: once the function has run, its caller gets the result, whatever becomes of the node.
  */
 
-import { AsyncLocalStorage } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
-import { resolve } from "node:path";
+import { setTimeout } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 
 import { Call, type Outcome, type Read, readLocally } from "./call.js";
-import { type Answer, type Definition, encodeArguments } from "./definition.js";
+import type { Answer, Definition } from "./definition.js";
+import { describe, encodeArguments, policyOf } from "./definition.js";
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
+import { asNested, variable } from "./nested.js";
 import { type Address, type Event, type Response, post, postTo } from "./node.js";
 import { Permits } from "./permits.js";
 import { decode, encode } from "./values.js";
+import { current, running } from "./variants.js";
 
 interface End {
   value?: unknown;
@@ -25,12 +27,13 @@ interface End {
 
 /** Tells the node for which calls the policy `once` decides together. */
 const RUN = randomUUID();
-/** The innermost call whose function is running. */
-const current = new AsyncLocalStorage<Exchange>();
+/** How long a caller that only waits leaves the next node to the one whose function runs. */
+const HEAD_START_MILLIS = 1000;
 const outermost = new Permits();
 
 export class Exchange {
   answer?: Answer<unknown>;
+  isClosed = false;
   /** The members of the request that say what is asked, as JSON without braces. */
   readonly question: string;
   readonly #tool: Definition;
@@ -40,36 +43,29 @@ export class Exchange {
   #parent?: Exchange;
   #children?: Permits;
   #response?: Response;
+  /** The same call on the next node, made while the function still ran. */
+  #resumed?: Promise<Response | undefined>;
   #claim?: { address: Address; id: string };
-  #isClosed = false;
   #hasGivenItems = false;
   #isVolatile = false;
   /** Whether the claim ended during the run: the node exited, or another caller was faster. */
   #isLost = false;
   #hasChildren = false;
+  /** The nested calls whose results the function has not been given. */
+  readonly #openChildren = new Set<Exchange>();
   /** What another node must be told if this one is lost. */
   readonly #reads: [Read, Promise<Outcome>][] = [];
   readonly #items: string[] = [];
 
   constructor(tool: Definition, args: unknown[]) {
     [this.#tool, this.#args] = [tool, args];
-    const { maxAge, dir, tape, policy, ...options } = tool.options;
-    const { EVALMESH_TAPE, EVALMESH_TAPE_POLICY } = process.env;
-    const parent = current.getStore();
-    // Work that a tool started may outlive it.
-    if (parent && !parent.#isClosed) [this.#parent, parent.#hasChildren] = [parent, true];
-    this.#dir = this.#parent ? this.#parent.#dir : (dir ?? process.cwd());
-    this.#policy = policy ?? (EVALMESH_TAPE_POLICY || undefined);
-    const settings = JSON.stringify({
-      ...options,
-      max_age: maxAge,
-      dir: this.#dir,
-      policy: this.#policy,
-      run: this.#policy === "once" ? RUN : undefined,
-      tape: tape ?? (EVALMESH_TAPE ? resolve(EVALMESH_TAPE) : undefined),
-    });
-    const encoded = encodeArguments(tool, args);
-    this.question = `${tool.fields},${settings.slice(1, -1)},"arguments":${encoded}`;
+    const parent = running();
+    if (parent instanceof Exchange) [this.#parent, parent.#hasChildren] = [parent, true];
+    if (this.#parent) this.#parent.#openChildren.add(this);
+    this.#dir = tool.options.dir ?? (this.#parent ? this.#parent.#dir : process.cwd());
+    this.#policy = policyOf(tool.options);
+    const run = this.#policy === "once" ? `"run":"${RUN}",` : "";
+    this.question = `${describe(tool, this.#dir)},${run}"arguments":${encodeArguments(tool, args)}`;
   }
 
   /** Limits concurrent calls. Those of one parent have their own limit, against deadlocks. */
@@ -79,8 +75,10 @@ export class Exchange {
 
   close(): void {
     this.#hangUp();
-    this.#isClosed = true;
+    this.isClosed = true;
+    void this.#resumed?.then((response) => response?.close());
     if (this.#parent && !this.answer?.id) this.#parent.#isVolatile = true;
+    if (this.#parent) this.#parent.#openChildren.delete(this);
   }
 
   /** Returns a cached item. Without one, `answer` is set, or else the function must run. */
@@ -92,7 +90,10 @@ export class Exchange {
       const wasConnected = this.#response !== undefined;
       this.#hangUp();
       if (!hasKind(error, "unavailable") || this.#hasGivenItems) throw error;
-      if (mayRetry && wasConnected) return this.lookUp(false);
+      if (mayRetry && wasConnected) {
+        if (this.#isPaid) await setTimeout(HEAD_START_MILLIS);
+        return this.lookUp(false);
+      }
       if (this.#policy === "replay" || this.#policy === "once") {
         const message = `cannot replay \`${this.#tool.name}\`: ${messageOf(error)}`;
         throw new EvalmeshError("unavailable", message);
@@ -101,6 +102,7 @@ export class Exchange {
       return undefined;
     }
     if (event.name === "end") this.answer = this.#answerOf(event.data as End);
+    if (event.name === "claim" && this.#isPaid) this.#response?.onBroken(() => this.#resume());
     if (event.name !== "item") return undefined;
     this.#hasGivenItems = true;
     return { item: decode(event.data) };
@@ -133,6 +135,7 @@ export class Exchange {
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     this.answer = { value, origin: "computed", id: null };
+    if (this.#openChildren.size > 0) this.#isVolatile = true;
     // Other languages have no `undefined`.
     const json = this.#encode(this.#tool.isShared ? (value ?? null) : value);
     if (json === undefined) return this.answer;
@@ -158,6 +161,21 @@ export class Exchange {
     return env ? this.forget() : forgotten;
   }
 
+  /** Whether other machines may wait for this call, and would otherwise pay themselves. */
+  get #isPaid(): boolean {
+    return this.#tool.isObserved && !this.#isTaped;
+  }
+
+  get #isTaped(): boolean {
+    const hasTape = Boolean(this.#tool.options.tape ?? process.env.EVALMESH_TAPE);
+    return hasTape || (this.#parent !== undefined && this.#parent.#isTaped);
+  }
+
+  /** Claims the call from the next node, so that those who wait for it go on waiting. */
+  #resume(): void {
+    if (!this.answer) this.#resumed = post("/v1/calls", this.#body(true)).catch(() => undefined);
+  }
+
   /** Abandons the claim, if there is one. */
   #hangUp(): void {
     this.#response?.close();
@@ -180,10 +198,14 @@ export class Exchange {
     }
   }
 
-  #body(): string {
-    const variables = [...this.#tool.variables].map((it) => [it, process.env[it] ?? null] as const);
-    const parent = this.#parent && this.#parent.#claim?.id;
-    const rest = JSON.stringify({ env: Object.fromEntries(variables), parent });
+  #body(isResumed = false): string {
+    const tool = this.#tool;
+    const variables = [...tool.variables].map((it) => [it, variable(it, tool)] as const);
+    const parent = this.#parent && !isResumed ? this.#parent.#claim?.id : undefined;
+    const nested = this.#parent && parent ? asNested(tool, this.#parent.#tool) : {};
+    const own = { "=copy": tool.copy, "=resumed": isResumed ? "yes" : undefined };
+    const env = { ...Object.fromEntries(variables), ...nested, ...own };
+    const rest = JSON.stringify({ env, parent });
     return `{${this.question},${rest.slice(1)}`;
   }
 
@@ -267,6 +289,7 @@ export class Exchange {
       if (!hasKind(error, "unavailable") || this.#hasChildren) throw error;
     }
     this.#hangUp();
+    [this.#response, this.#resumed] = [await this.#resumed, undefined];
     const end = await this.#end();
     this.#isLost = end !== undefined;
     if (end) return end;

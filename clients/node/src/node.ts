@@ -30,6 +30,7 @@ const addresses = new Map<string, Promise<Address>>();
 export class Response {
   readonly #message: IncomingMessage;
   readonly #events = this.#read();
+  #isClosed = false;
 
   constructor(
     readonly address: Address,
@@ -55,7 +56,13 @@ export class Response {
     await this.#events.next().catch(() => undefined);
   }
 
+  /** Calls a function if the connection breaks before the response is complete or closed. */
+  onBroken(listener: () => void): void {
+    this.#message.once("error", () => this.#isClosed || listener());
+  }
+
   close(): void {
+    this.#isClosed = true;
     this.#message.destroy();
   }
 

@@ -264,3 +264,23 @@ for (const edited of ["a", "c"]) {
     deepEqual([await collect(cached()), ran.length], [[edited, "b"], edited === "a" ? 1 : 2]);
   });
 }
+
+test("a run is still shared after the node died", async () => {
+  const kill = await mortalNode();
+  let isResumed = false;
+  async function pay(): Promise<string> {
+    if (ran.push(1) > 1) return "again";
+    await kill();
+    // Nobody else has a reason to start the next node.
+    while (spawnSync(PROGRAM, ["api", "--no-daemon"]).status !== 0) await setTimeout(50);
+    await setTimeout(1000);
+    isResumed = true;
+    await setTimeout(500);
+    return "dear";
+  }
+  const paid = tool("paid", pay, { ...observed, key: null });
+  const first = paid();
+  while (!isResumed) await setTimeout(20);
+  const second = paid();
+  deepEqual([await first, await second, ran.length], ["dear", "dear", 1]);
+});

@@ -3,13 +3,14 @@
 import multiprocessing
 import os
 import signal
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from support import evalmesh_command, python, ran
+from support import PROGRAM, evalmesh_command, python, ran
 
 import evalmesh
 from evalmesh import Call, tool
@@ -152,12 +153,37 @@ def test_a_stream_is_recorded_although_the_node_died(mortal):
 def test_a_result_is_returned_if_no_node_comes_back(mortal, monkeypatch):
     @tool(observed=True, key=None)
     def paid() -> str:
-        mortal()
         monkeypatch.setenv("EVALMESH", "/dev/null/absent")
+        mortal()
         return "dear"
 
     with pytest.warns(evalmesh.CacheWarning, match="not cached"):
         assert paid() == "dear"
+
+
+def test_a_run_is_still_shared_after_the_node_died(mortal):
+    has_died, may_end = threading.Event(), threading.Event()
+
+    @tool(observed=True, key=None)
+    def paid() -> str:
+        ran.append(1)
+        if len(ran) == 1:
+            mortal()
+            has_died.set()
+            may_end.wait()
+        return "dear"
+
+    with ThreadPoolExecutor() as pool:
+        first = pool.submit(paid)
+        has_died.wait()
+        # Nobody else has a reason to start the next node.
+        while subprocess.run([PROGRAM, "api", "--no-daemon"], check=False).returncode != 0:
+            time.sleep(0.05)
+        time.sleep(1)
+        second = pool.submit(paid)
+        time.sleep(0.5)
+        may_end.set()
+        assert (first.result(), second.result(), len(ran)) == ("dear", "dear", 1)
 
 
 def test_a_caller_that_waits_outlives_the_node(mortal):

@@ -118,6 +118,8 @@ fn deleted_segments_are_reported() {
         recorder.record(record, bytes, |result| assert!(result.is_ok()));
     }
     while entries.recv_timeout(PATIENCE).expect("the deletion is reported").start == 0 {}
+    // Or the recorder would wait for room in the channel while it is closed.
+    drop(entries);
 }
 
 #[test]

@@ -80,6 +80,14 @@ impl Eval for Host {
 
 /// Programs and their answers.
 impl Host {
+    /// The id of the node; see [`Node::id`].
+    pub async fn id(&self) -> Result<crate::id::NodeId, EvalError> {
+        match self.connection().local().map(Node::id) {
+            Some(id) => Ok(id),
+            None => Ok(self.status().await?.node),
+        }
+    }
+
     /// As [`Node::eval_blocking`]. Another thread must drive the runtime that opened this handle.
     pub fn eval_blocking(&self, request: Request) -> Result<Answer, EvalError> {
         block_on(self.eval(request))

@@ -24,6 +24,7 @@ use crate::memo::entry::{Entry, Key, decode, encode};
 use crate::memo::{Claim, Lookup};
 use crate::node::activity::TURN_KIND;
 use crate::node::unix_micros;
+use crate::request::Terms;
 
 /// The longest wait for a command whose duration is not known.
 const DEFAULT_WAIT: Duration = Duration::from_mins(1);
@@ -84,8 +85,9 @@ impl<'a> Turn<'a> {
     /// Takes the turn, or waits for whoever has it. `on_wait` is told who that is.
     pub(crate) async fn ask(&mut self, on_wait: &dyn Fn(&str)) -> Result<Asked, EvalError> {
         let asked_at = unix_micros();
+        let request = self.entry(TURN_KIND)?.request;
         let found = tokio::select! {
-            found = self.host.lookup_or_claim(self.entry(TURN_KIND)?.request) => found?,
+            found = self.host.lookup_or_claim(request, Terms::default()) => found?,
             silent = self.until_silent(on_wait) => return silent.map(|()| Asked::Nobody),
         };
         Ok(match found {

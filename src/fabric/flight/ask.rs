@@ -43,7 +43,7 @@ pub(super) struct OpenAsk {
     /// Whether the response permits this node to announce itself as a further holder. The answer's
     /// producer limits how many nodes do.
     may_announce: bool,
-    kind: AskKind,
+    pub(super) kind: AskKind,
 }
 
 /// What an [`OpenAsk`] waits for.
@@ -54,6 +54,8 @@ pub(super) enum AskKind {
     /// An answer that the peer is still computing (see `lease`). The wait includes the evaluation,
     /// so it does not count towards the peer's latency.
     Follow,
+    /// Either of them, from a peer that may well have neither (see `lease/poll`).
+    Poll,
 }
 
 /// Why an ask brought no answer.
@@ -80,6 +82,10 @@ impl Fabric {
         if has_started || !flight.accepts_recorded() || flight.accept.is_own_only() {
             return;
         }
+        if self.await_peers(step, flight_id) {
+            return;
+        }
+        let flight = &self.flights[&flight_id];
         let recorded_only = !flight.waiters.values().any(Waiter::accepts_computed);
         let mut holders = self.holders.holders(flight.question_id.fingerprint());
         let disconnected = holders
@@ -105,7 +111,8 @@ impl Fabric {
         }
         // A peer may hold the answer although the holder index does not say so. If no caller
         // accepts a computed answer, this is the only chance, so some peers are asked anyway.
-        let ask_anybody = holders.is_empty() && recorded_only;
+        // A paid flight polls them all instead.
+        let ask_anybody = holders.is_empty() && recorded_only && !flight.is_paid();
         if ask_anybody {
             holders = self.live_peers().collect();
             holders.sort_by_key(|peer| (!accept.lists(*peer), self.holder_rank(step.now, *peer)));
@@ -208,7 +215,7 @@ impl Fabric {
     /// computing.
     pub(super) fn extend_ask(&mut self, now: Time, from: NodeId, ask: AskId) {
         let Some((_, open_ask)) = self.open_ask_mut(from, ask) else { return };
-        if open_ask.kind == AskKind::Lookup {
+        if open_ask.kind != AskKind::Follow {
             return;
         }
         let old_timer = open_ask.timeout;
@@ -286,8 +293,12 @@ impl Fabric {
         }
         let Some((flight_id, open_ask)) = self.open_ask_mut(from, ask) else { return };
         let may_announce = open_ask.may_announce;
-        let accept = &self.flights[&flight_id].accept;
-        let is_accepted = |checked: &Checked| checked.record().is_accepted(self.config.me, accept);
+        let flight = &self.flights[&flight_id];
+        let is_accepted = |checked: &Checked| {
+            let record = checked.record();
+            record.is_accepted(self.config.me, &flight.accept)
+                && flight.accepts_observed_at(record.observed_at)
+        };
         if result.as_ref().is_ok_and(|checked| !is_accepted(checked)) {
             return self.fail_ask(step, ask, AskFailure::NotAccepted);
         }
@@ -302,6 +313,7 @@ impl Fabric {
                 }
                 self.remove_ask(ask);
                 self.start_transfer(step, flight_id, from, &record, (evidence, may_announce));
+                self.review_poll(step, flight_id);
             }
             Err(why) => {
                 self.fail_ask(step, ask, AskFailure::NotHeld);
@@ -324,6 +336,7 @@ impl Fabric {
         // `observations` handles questions to which nodes have recorded different answers.
         self.on_fetched(step, flight_id, from, &verified);
         let fingerprint = verified.record().request.fingerprint();
+        let observed_at = verified.record().observed_at;
         let reply = verified.reply().clone();
         let delivery = Delivery { reply, origin: Origin::Peer(from), recorded: true };
         // Even with the sender's permission, do not announce if this node already knows enough
@@ -333,14 +346,29 @@ impl Fabric {
         let may_announce = may_announce || self.keeper.is_some();
         // Recorded first, so that a caller that asks again after the delivery finds it in memory.
         step.out.push(Output::RecordFetched(verified, may_announce));
-        // Other nodes may be waiting for this node's answer (see `lease`).
-        self.note_recorded(step, flight_id);
-        self.cancel_asks(step, flight_id);
+        let wants_newer = |waiter: &Waiter| observed_at < waiter.terms.not_before;
+        let flight = self.flights.get(&flight_id);
+        let goes_on = flight.is_some_and(|flight| flight.waiters.values().any(wants_newer));
+        if !goes_on {
+            // Other nodes may be waiting for this node's answer (see `lease`).
+            self.note_recorded(step, flight_id);
+            self.cancel_asks(step, flight_id);
+        }
         self.drop_transfer(flight_id);
         self.resolve_waiters(step, flight_id, |waiter| {
-            waiter.accepts_recorded().then(|| Ok(delivery.clone()))
+            let stays = goes_on && waiter.follower.is_some();
+            (waiter.accepts_observed_at(observed_at) && !stays).then(|| Ok(delivery.clone()))
         });
+        if goes_on && let Some(ask) = self.open_ask_to(flight_id, from) {
+            self.fail_ask(step, ask, AskFailure::NotAccepted);
+        }
         self.advance_flight(step, flight_id);
+    }
+
+    /// The ask of a flight whose response from `peer` has been verified.
+    fn open_ask_to(&self, flight_id: FlightId, peer: NodeId) -> Option<AskId> {
+        let mut asks = self.flights.get(&flight_id)?.asks.iter();
+        asks.find(|(_, it)| it.peer == peer && it.is_verifying).map(|(ask, _)| *ask)
     }
 
     /// Handles `NotHeld` and `Busy`. The same two messages refuse requests for an answer, for a
@@ -353,12 +381,12 @@ impl Fabric {
         why: AskFailure,
     ) {
         if let Some((_, open_ask)) = self.open_ask_mut(from, ask) {
-            let is_following = open_ask.kind == AskKind::Follow;
+            let is_repeated = open_ask.kind != AskKind::Lookup;
             // No send time: a refusal may bypass the peer's queue, so it does not show how far the
             // peer has got.
             self.note_response(step.now, from, None);
-            if is_following && why == AskFailure::Busy {
-                // Not a failure: a `Follow` request is repeated every second anyway.
+            if is_repeated && why == AskFailure::Busy {
+                // Not a failure: the request is repeated anyway.
                 self.extend_ask(step.now, from, ask);
             } else {
                 self.fail_ask(step, ask, why);
@@ -386,7 +414,14 @@ impl Fabric {
         let Some(&flight_id) = self.flight_of_ask.get(&ask) else { return };
         let flight = &self.flights[&flight_id];
         let fingerprint = flight.question_id.fingerprint();
-        let peer = flight.asks.get(&ask).map(|open_ask| open_ask.peer);
+        let asked = flight.asks.get(&ask).map(|open_ask| (open_ask.peer, open_ask.kind));
+        let (polled, peer) = match asked {
+            Some((peer, AskKind::Poll)) => (Some(peer), None),
+            other => (None, other.map(|(peer, _)| peer)),
+        };
+        if let Some(peer) = polled.filter(|_| why != AskFailure::Unanswered) {
+            self.note_poll_refused(flight_id, peer);
+        }
         if why == AskFailure::Unanswered {
             self.cancel_ask(step, ask);
         } else {
@@ -444,7 +479,11 @@ impl Fabric {
     }
 
     /// The open ask with this id, if it was sent to the peer `from`.
-    fn open_ask_mut(&mut self, from: NodeId, ask: AskId) -> Option<(FlightId, &mut OpenAsk)> {
+    pub(super) fn open_ask_mut(
+        &mut self,
+        from: NodeId,
+        ask: AskId,
+    ) -> Option<(FlightId, &mut OpenAsk)> {
         let flight_id = *self.flight_of_ask.get(&ask)?;
         let open_ask = self.flights.get_mut(&flight_id)?.asks.get_mut(&ask)?;
         (open_ask.peer == from).then_some((flight_id, open_ask))

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use super::waiter::Waiter;
-use crate::fabric::{CallerId, Fabric, Output, Step, Time, Timer};
+use crate::fabric::{CallerId, Fabric, FlightId, Output, Step, Time, Timer};
 use crate::id::{ContentId, NodeId};
 use crate::limits::{DURABILITY_POLL_INTERVAL, DURABILITY_TIMEOUT, MAX_FOLLOWERS, MAX_LEASES};
 use crate::message::{AskId, Lease, Message};
@@ -35,6 +35,11 @@ pub(in crate::fabric) struct Followers {
 impl Followers {
     pub(super) fn count(&self) -> usize {
         self.caller_ids.len()
+    }
+
+    /// The waiter of a peer's request.
+    pub(super) fn caller_id(&self, peer: NodeId, ask: AskId) -> Option<CallerId> {
+        self.caller_ids.get(&(peer, ask)).copied()
     }
 
     /// Notes that an answer will be synced to disk soon. If the map is full (it borrows the limit
@@ -70,19 +75,28 @@ impl Fabric {
         if is_served || self.followers.caller_ids.contains_key(&(from, ask)) {
             return step.out.push(Output::Send(from, Message::Lease(Lease::Coming(ask))));
         }
-        let caller = self.fresh_internal_caller_id();
-        // Only flights that accept the answer of any member of the fleet can have followers.
+        // A lease is only claimed by a flight that accepts the answer of any member of the fleet.
         let flight_id = self.joinable_flights.get(&(question, Accept::Members)).copied();
-        let flight = flight_id.and_then(|flight_id| self.flights.get_mut(&flight_id));
-        let Some((flight_id, flight)) =
-            flight_id.zip(flight).filter(|(_, flight)| flight.may_be_followed())
-        else {
+        match flight_id.filter(|flight_id| self.flights[flight_id].may_be_followed()) {
+            Some(flight_id) => self.add_follower(step, flight_id, from, ask),
             // This node is not computing the answer, but may have recorded it already.
-            return self.on_ask(step, from, ask, question);
-        };
+            None => self.on_ask(step, from, ask, question),
+        }
+    }
+
+    /// Lets a peer's request wait for a flight, and confirms that with `Coming`.
+    pub(super) fn add_follower(
+        &mut self,
+        step: &mut Step<'_>,
+        flight_id: FlightId,
+        from: NodeId,
+        ask: AskId,
+    ) {
         if self.followers.count() >= MAX_FOLLOWERS {
             return step.out.push(Output::Send(from, Message::Busy { ask }));
         }
+        let caller = self.fresh_internal_caller_id();
+        let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.waiters.insert(caller, Waiter::follower(from, ask));
         self.flight_of_caller.insert(caller, flight_id);
         self.followers.caller_ids.insert((from, ask), caller);

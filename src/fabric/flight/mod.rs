@@ -9,6 +9,7 @@
 //! - [`Compute`]: evaluate the request locally (`compute`), or on a peer that has the required GPU
 //!   (`placement`). The flight usually claims a fleet-wide *lease* first. If another node has the
 //!   lease, the flight *follows* that node, that is, waits for its answer (`lease`, `followers`).
+//!   Before it computes an answer that may cost money, it also *polls* all members (`lease/poll`).
 //!
 //! This file adds and removes callers, and picks the next step in [`Fabric::advance_flight`].
 //!
@@ -25,17 +26,21 @@
 pub(super) mod ask;
 mod compute;
 pub(super) mod followers;
+#[cfg(all(feature = "sim", feature = "node"))]
+mod idle;
 pub(super) mod lease;
 pub(super) mod observations;
 pub(super) mod placement;
 mod timeouts;
 mod transfer;
 mod waiter;
+mod warm_up;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use self::ask::OpenAsk;
+use self::lease::poll::Poll;
 use self::lease::{LeaseOutcome, LeaseState};
 use self::placement::Placed;
 use self::transfer::Transfer;
@@ -48,13 +53,15 @@ use crate::limits::{MAX_FLIGHTS, MAX_WAITERS};
 use crate::message::AskId;
 use crate::record::Resolved;
 use crate::reply::Reply;
-use crate::request::{Accept, AnswerFrom, Class};
+use crate::request::{Accept, AnswerFrom, Class, Terms};
 
 /// The state of fetching the answer from a holder.
 #[derive(Debug)]
 enum Fetch {
     /// Holders have not been looked up, because no caller has accepted a recorded answer so far.
     NotStarted,
+    /// The node has just started, and does not know the holders yet.
+    AwaitingPeers,
     /// Holders have a head start. Computing (the fallback) starts when the timer fires or all asks
     /// have failed.
     HoldersFirst(TimerKey),
@@ -73,6 +80,8 @@ enum Compute {
     /// Waiting for the response to a claim of the lease. Holds the request to evaluate; `Resolved`
     /// means that inputs which are outputs of other requests have been filled in.
     Claiming(Arc<Resolved>),
+    /// All members are being asked, because the answer would cost money.
+    Polling(Box<Poll>),
     /// Another node is computing the answer. `ask`, one of `Flight::asks`, waits for it.
     Following { leaseholder: NodeId, ask: AskId },
     /// An evaluation runs on this node.
@@ -153,7 +162,27 @@ impl Flight {
 
     /// Whether an answer may still come from a holder.
     fn is_fetching(&self) -> bool {
-        !self.asks.is_empty() || self.transfer().is_some()
+        !self.asks.is_empty()
+            || self.transfer().is_some()
+            || matches!(self.fetch, Fetch::AwaitingPeers)
+    }
+
+    /// Whether computing the answer may cost money.
+    fn is_paid(&self) -> bool {
+        self.waiters.values().any(|waiter| waiter.terms.is_paid)
+    }
+
+    /// Whether a recorded answer with this time of observation is of use. Followers count only if
+    /// nobody else waits: they want what this node's own callers get.
+    fn accepts_observed_at(&self, observed_at: u64) -> bool {
+        // Its own answer is being paid for. Another one might only lead its callers on to a further
+        // question, for which they would pay at the same time.
+        if self.is_paid() && matches!(self.compute, Compute::Running(_) | Compute::Recording { .. })
+        {
+            return false;
+        }
+        let mut own = self.waiters.values().filter(|waiter| waiter.follower.is_none()).peekable();
+        own.peek().is_none() || own.any(|waiter| observed_at >= waiter.terms.not_before)
     }
 
     /// Whether some caller accepts a previously recorded answer.
@@ -168,12 +197,13 @@ impl Flight {
             return None;
         }
         let holders_first = match &self.fetch {
-            Fetch::HoldersFirst(_) => true,
-            Fetch::Transferring(transfer) => !transfer.is_slow,
+            Fetch::AwaitingPeers | Fetch::HoldersFirst(_) => true,
+            Fetch::Transferring(transfer) => !transfer.is_slow || self.is_paid(),
             Fetch::NotStarted | Fetch::FallbackAllowed => false,
         };
         let needs_it_now = |waiter: &&Waiter| {
-            let waits_for_holders = waiter.accepts_recorded() && holders_first;
+            let waits_for_holders =
+                holders_first && waiter.accepts_recorded() && !waiter.terms.is_resumed;
             waiter.wants_computed() && !waits_for_holders
         };
         self.waiters.values().filter(needs_it_now).find_map(|waiter| waiter.request.clone())
@@ -211,7 +241,7 @@ impl Fabric {
     }
 
     /// Adds a caller to the flight of its question, starting the flight if there is none.
-    pub(super) fn on_eval(&mut self, step: &mut Step<'_>, question: &CallerQuestion) {
+    pub(super) fn on_eval(&mut self, step: &mut Step<'_>, question: &CallerQuestion, terms: Terms) {
         self.counters.asked += 1;
         // A question without a request is a pure look-up by id, which can always be shared.
         let is_shared =
@@ -236,7 +266,7 @@ impl Fabric {
         });
         // Volatile and effectful questions are computed for each caller, never fetched.
         let answer_from = if is_shared { question.answer_from } else { AnswerFrom::ComputedOnly };
-        let waiter = Waiter::new(question, answer_from, deadline);
+        let waiter = Waiter::new(question, answer_from, terms, deadline);
         let flight = self.flights.get_mut(&flight_id).expect("found or inserted above");
         flight.waiters.insert(question.caller, waiter);
         self.flight_of_caller.insert(question.caller, flight_id);
@@ -275,6 +305,7 @@ impl Fabric {
         if let Some(request) = flight.request_to_compute() {
             self.claim_or_compute(step, flight_id, request);
         }
+        self.poll_before_miss(step, flight_id);
         let Some(flight) = self.flights.get(&flight_id) else { return };
         let (fetching, idle) = (flight.is_fetching(), matches!(flight.compute, Compute::Idle));
         let miss = EvalError::NotHeld { id: flight.question_id, why: NotHeld::NeverSeen };
@@ -368,6 +399,7 @@ impl Fabric {
 
     /// Ends a flight without waiters: timers, asks and the evaluation are cancelled.
     fn end_flight(&mut self, step: &mut Step<'_>, flight_id: FlightId) {
+        self.end_poll(step, flight_id);
         self.cancel_asks(step, flight_id);
         self.drop_transfer(flight_id);
         self.cancel_placed(step, flight_id);

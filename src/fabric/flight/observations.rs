@@ -89,7 +89,12 @@ impl Fabric {
 
     /// Fetches the competing answers after this node has computed an observation for the question
     /// `id`. `answer` is its digest.
-    pub(super) fn on_observed(&mut self, step: &mut Step<'_>, id: ContentId, answer: Digest) {
+    pub(in crate::fabric) fn on_observed(
+        &mut self,
+        step: &mut Step<'_>,
+        id: ContentId,
+        answer: Digest,
+    ) {
         // `holders` says which peers have an answer, but not which one, so ask them all.
         for holder in self.holders.holders(id.fingerprint()) {
             self.fetch_answers(step, holder, vec![id]);

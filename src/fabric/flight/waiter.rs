@@ -14,7 +14,7 @@ use crate::fabric::time::TimerKey;
 use crate::id::NodeId;
 use crate::message::AskId;
 use crate::record::Resolved;
-use crate::request::{AnswerFrom, Options};
+use crate::request::{AnswerFrom, Options, Terms};
 
 /// One caller that waits.
 #[derive(Debug)]
@@ -24,6 +24,9 @@ pub(in crate::fabric) struct Waiter {
     pub(super) request: Option<Arc<Resolved>>,
     /// Whether the answer must be a recorded one (`HeldOnly`), a new one, or may be either.
     answer_from: AnswerFrom,
+    pub(super) terms: Terms,
+    /// Whether all members have been asked for a recorded answer since the caller came.
+    pub(super) has_polled: bool,
     /// The timer that ends the wait, and how long the caller wanted to wait in all.
     pub(super) deadline: Option<(TimerKey, Duration)>,
     /// Why the answer cannot be computed. The caller gets this error if no peer has the answer.
@@ -33,6 +36,8 @@ pub(in crate::fabric) struct Waiter {
     /// Set if the caller is a peer that waits for this node's evaluation: the peer and the id of
     /// its request.
     pub(super) follower: Option<(NodeId, AskId)>,
+    /// For such a peer: the questions that wait for it; see `lease/circles`.
+    pub(super) waiting_questions: Vec<u64>,
     /// Set for a background fetch. There is no caller; the waiter only keeps the flight alive.
     pub(in crate::fabric) is_placeholder: bool,
 }
@@ -41,10 +46,11 @@ impl Waiter {
     pub(super) fn new(
         question: &CallerQuestion,
         answer_from: AnswerFrom,
+        terms: Terms,
         deadline: Option<(TimerKey, Duration)>,
     ) -> Self {
         let (request, is_nested) = (question.request.clone(), question.is_nested);
-        Self { request, deadline, is_nested, ..Self::without_request(answer_from) }
+        Self { request, terms, deadline, is_nested, ..Self::without_request(answer_from) }
     }
 
     /// A peer that waits for this node's evaluation.
@@ -61,10 +67,13 @@ impl Waiter {
         Self {
             request: None,
             answer_from,
+            terms: Terms::default(),
+            has_polled: false,
             deadline: None,
             failure: None,
             is_nested: false,
             follower: None,
+            waiting_questions: Vec::new(),
             is_placeholder: false,
         }
     }
@@ -72,6 +81,11 @@ impl Waiter {
     /// Whether an answer that was recorded earlier, here or by a peer, is accepted.
     pub(super) fn accepts_recorded(&self) -> bool {
         self.answer_from != AnswerFrom::ComputedOnly
+    }
+
+    /// Whether a recorded answer with this time of observation is accepted.
+    pub(super) fn accepts_observed_at(&self, observed_at: u64) -> bool {
+        self.accepts_recorded() && observed_at >= self.terms.not_before
     }
 
     /// Whether an answer that is computed now is accepted.

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::fabric::extension::{ExtendedInput, Outputs, PrivateOutput};
-use crate::message::{EXTENDED_PROTOCOL, Extension};
+use crate::message::{Extension, NEWEST_PROTOCOL};
 
 /// Gives an input to the fabric, and returns the private outputs.
 fn give(fabric: &mut Fabric, input: impl Into<ExtendedInput>) -> Vec<PrivateOutput> {
@@ -39,7 +39,7 @@ fn the_extension_with_the_build_is_reported_once_and_only_after_admission() {
     give(&mut fabric, Input::PeerUp(peer.node(), address()));
     assert_eq!(give(&mut fabric, build()), []);
     give(&mut fabric, hello(&peer, u16::MAX));
-    let reported = PrivateOutput::PeerBuild(peer.node(), EXTENDED_PROTOCOL, "theirs".to_owned());
+    let reported = PrivateOutput::PeerBuild(peer.node(), NEWEST_PROTOCOL, "theirs".to_owned());
     assert_eq!(give(&mut fabric, build()), [reported]);
     assert_eq!(give(&mut fabric, build()), []);
 }

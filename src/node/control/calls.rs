@@ -30,7 +30,7 @@ use crate::node::streams::{Items, StreamCall, StreamResponse};
 use crate::node::{Copies, Forget};
 use crate::placement::{Offer, Place, Report};
 use crate::record::{Evaluated, Record};
-use crate::request::{Accept, Class, Engine, Name, Request};
+use crate::request::{Accept, Class, Engine, Name, Request, Terms};
 use crate::slot::{Reconciled, Registration, SlotKind};
 use crate::stream::protocol::{Op, Outcome};
 use crate::stream::{Metadata, Profile, Stats};
@@ -118,6 +118,10 @@ pub(crate) fn eval(request: Request) -> Typed<Answer> {
 
 pub(crate) fn get(id: ContentId) -> Typed<Answer> {
     typed!(Call::Get(id), Response::Answer(answer) => *answer)
+}
+
+pub(crate) fn get_on_terms(id: ContentId, accept: Option<Accept>, terms: Terms) -> Typed<Answer> {
+    typed!(Call::GetOnTerms(id, accept, terms), Response::Answer(answer) => *answer)
 }
 
 pub(crate) fn explain(id: ContentId) -> Typed<Record> {

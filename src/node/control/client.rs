@@ -28,8 +28,8 @@ use self::error::broken;
 use super::calls::{self, Typed};
 use super::endpoint::{self, Stream};
 use super::protocol::{
-    self, Call, CallError, DATA_WINDOW, Greeting, OLDEST_VERSION, Response, ToClient, ToNode,
-    VERSION,
+    self, Call, CallError, DATA_WINDOW, Greeting, OLDEST_VERSION, Response, TERMS_VERSION,
+    ToClient, ToNode, VERSION,
 };
 use crate::error::EvalError;
 use crate::eval::{Answer, AnswerFuture, Eval};
@@ -42,7 +42,7 @@ use crate::node::Forget;
 use crate::node::status::{AbsentNode, Expelled, Holders, Status};
 use crate::record::Record;
 use crate::reply::{BlobRef, Payload, Reply};
-use crate::request::{Code, Name, Request, Slot, Source};
+use crate::request::{AnswerFrom, Code, Name, Request, Slot, Source, Terms};
 
 /// A larger payload is first sent by reference; see [`Client::ask`].
 const MAX_INLINE_BYTES: usize = 64 * 1024;
@@ -226,13 +226,22 @@ impl Client {
     pub(crate) async fn eval_by(
         &self,
         request: Request,
+        terms: Terms,
         run: impl FnOnce(Bytes, Done) + Send + 'static,
     ) -> Result<Answer, EvalError> {
         let input = match request.inputs.get(&Slot::Stdin) {
             Some(Source::Payload(Payload::Inline(input))) => input.clone(),
             _ => Bytes::new(),
         };
-        let mut running = self.connection.start(&ToNode::EvalBy(Box::new(request))).await?;
+        let opening = if self.version >= TERMS_VERSION {
+            ToNode::EvalOnTerms(Box::new(request), terms)
+        } else if terms.not_before > 0 {
+            // An older node cannot tell a recent answer from others.
+            ToNode::EvalBy(Box::new(request.answer_from(AnswerFrom::ComputedOnly)))
+        } else {
+            ToNode::EvalBy(Box::new(request))
+        };
+        let mut running = self.connection.start(&opening).await?;
         // On a miss the node sends `Evaluate`, once. That consumes `run` and `done`. The result
         // then arrives on `evaluated`, and goes back as `Data`.
         let (mut run, (done, mut evaluated)) = (Some(run), oneshot::channel());

@@ -91,6 +91,9 @@ pub(crate) async fn handle_call(node: &Node, call: Call) -> Result<Response, Cal
         Call::Status => Response::Status(Box::new(node.status().await)),
         Call::Eval(request) => Response::Answer(Box::new(node.eval(*request).await?)),
         Call::Get(id) => Response::Answer(Box::new(node.get(id).await?)),
+        Call::GetOnTerms(id, accept, terms) => {
+            Response::Answer(Box::new(node.get_on_terms(id, accept, terms).await?))
+        }
         Call::Holders(id) => Response::Holders(node.holders(id).await?),
         #[cfg(feature = "gpu")]
         Call::Devices => Response::Devices(Box::new(node.devices().await?)),

@@ -42,13 +42,15 @@ use crate::node::streams::{StreamCall, StreamResponse};
 use crate::node::{Copies, FleetError, Forget};
 use crate::record::{Evaluated, Record};
 use crate::reply::BlobRef;
-use crate::request::{Name, Request};
+use crate::request::{Accept, Name, Request, Terms};
 use crate::slot::{Reconciled, Registration, SlotError, SlotKind};
 
 /// The newest version of the protocol; see [`Call::since`].
 pub(super) const VERSION: u8 = 14;
 /// The oldest version that nodes and clients speak. It is released, and never raised.
 pub(super) const OLDEST_VERSION: u8 = 11;
+/// The version that added [`ToNode::EvalOnTerms`].
+pub(super) const TERMS_VERSION: u8 = 14;
 /// The maximum number of calls in flight on one connection; see [`calls_for_client`].
 pub(super) const MAX_CALLS: usize = 4096;
 /// How many `Data` messages of one call may be sent and not yet confirmed with `Ack`.
@@ -119,6 +121,8 @@ pub(crate) enum Call {
     Activity(String),
     /// The process id of each connected client, where the system tells it. The oldest is first.
     Clients,
+    /// As `Get`. Without an `Accept`, the node's own holds.
+    GetOnTerms(ContentId, Option<Accept>, Terms),
 }
 
 impl Call {
@@ -133,7 +137,7 @@ impl Call {
             | Self::RetractedHereOnly(_)
             | Self::Fleet(_)
             | Self::Activity(_) => 13,
-            Self::Clients => 14,
+            Self::Clients | Self::GetOnTerms(..) => 14,
             _ => OLDEST_VERSION,
         }
     }
@@ -207,6 +211,8 @@ pub(super) enum ToNode {
     Ack,
     /// Cancels the call.
     Cancel,
+    /// As `EvalBy`. It came with version [`TERMS_VERSION`].
+    EvalOnTerms(Box<Request>, Terms),
 }
 
 /// A message about a call to the client.

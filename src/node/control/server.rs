@@ -34,7 +34,7 @@ use super::{handle_call, write_frames};
 use crate::error::EvalError;
 use crate::node::Node;
 use crate::reply::BlobRef;
-use crate::request::Request;
+use crate::request::{Request, Terms};
 
 /// The maximum number of connected clients. Further ones wait to be accepted.
 const MAX_CLIENTS: usize = 256;
@@ -218,7 +218,12 @@ impl Calls {
         let task = self.tasks.spawn(async move {
             let result = match opening {
                 ToNode::Call(call) => handle_call(&node, call).await,
-                ToNode::EvalBy(request) => eval_by(&node, *request, data, &responder).await,
+                ToNode::EvalBy(request) => {
+                    eval_by(&node, *request, Terms::default(), data, &responder).await
+                }
+                ToNode::EvalOnTerms(request, terms) => {
+                    eval_by(&node, *request, terms, data, &responder).await
+                }
                 ToNode::ReadPayload(blob) => read_payload(&node, blob, &responder).await,
                 // `WritePayload`: no other message begins a call.
                 _ => write_payload(&node, data, &responder).await,
@@ -272,12 +277,14 @@ impl Responder {
 async fn eval_by(
     node: &Node,
     request: Request,
+    terms: Terms,
     mut data: mpsc::Receiver<Bytes>,
     responder: &Responder,
 ) -> Result<Response, CallError> {
     // The node calls this function if the client has to evaluate. `done` takes the outcome.
     let (report_miss, mut on_miss) = oneshot::channel();
-    let mut answering = pin!(node.eval_by(request, move |_, done| drop(report_miss.send(done))));
+    let mut answering =
+        pin!(node.eval_by(request, terms, move |_, done| drop(report_miss.send(done))));
     let done = tokio::select! {
         biased;
         answer = &mut answering => return Ok(Response::Answer(Box::new(answer?))),

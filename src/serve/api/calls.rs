@@ -1,6 +1,7 @@
 //! Calls of clients' tools: the lookup, and the events that the client gets.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,10 +20,12 @@ use super::{ApiError, Responded};
 use crate::client::{Host, Policy};
 use crate::error::EvalError;
 use crate::eval::Origin;
+use crate::id::Digest;
+use crate::memo::dependency::NESTED_TOOL;
 use crate::request::{Accept, Class, Name};
 use crate::serve::door::http;
 use crate::stream::{Diagnostic, Event};
-use crate::tools::foreign::{Foreign, ForeignEvent, ForeignTool};
+use crate::tools::foreign::{Foreign, ForeignEvent, ForeignTool, Sent, Surroundings, Variant};
 use crate::tools::{Any, Called, Encoded, ToolFailure};
 
 /// How many calls may be open. Each needs two connections, and the door has more than that, so that
@@ -31,7 +34,14 @@ const MAX_CALLS: usize = 1500;
 /// For how many runs of clients the decision of the policy `once` is kept.
 const MAX_RUNS: usize = 1024;
 
-/// The body of a call.
+// These are among the variables of a client, because a node of 490660e6 ignores unknown variables
+// and refuses unknown fields. `docs/reference/api.md` describes them.
+const VARIANT: &str = "=variant";
+const OWN_DIR: &str = "=dir";
+const RESUMED: &str = "=resumed";
+const COPY: &str = "=copy";
+
+/// The body of a call. Without arguments, it describes a tool.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Asked {
@@ -53,6 +63,8 @@ pub(super) struct Asked {
     accept: Option<String>,
     #[serde(default)]
     strict: bool,
+    /// Empty only in the description of a tool that has no directory of its own.
+    #[serde(default)]
     dir: PathBuf,
     #[serde(default)]
     env: BTreeMap<String, Option<String>>,
@@ -122,33 +134,28 @@ impl Calls {
 
     async fn prepare(
         self: &Arc<Self>,
-        asked: Asked,
+        mut asked: Asked,
         parent: Option<Arc<Claim>>,
     ) -> Result<Prepared, ApiError> {
         if asked.tape.iter().chain([&asked.dir]).any(|path| path.is_relative()) {
             return Err(invalid("`dir` and `tape` must be absolute paths"));
         }
-        let host = self.host_for(&asked)?;
-        host.check_tape().await.map_err(|error| match error {
+        let (mut variables, arguments) = (take(&mut asked.env), take(&mut asked.arguments));
+        let has_own_dir = variables.remove(OWN_DIR).is_some()
+            || parent.as_ref().is_some_and(|parent| parent.call.dir() != asked.dir);
+        let foreign = Foreign { has_own_dir, ..self.foreign(asked)? };
+        foreign.host.check_tape().await.map_err(|error| match error {
             EvalError::Failed(why) => ApiError::Tape(why),
             other => other.into(),
         })?;
-        let class = match asked.class.as_deref() {
-            None | Some("tracked") => None,
-            Some("pure") => Some(Class::Portable),
-            Some("observed") => Some(Class::Observed),
-            Some("volatile") => Some(Class::Volatile),
-            Some("effectful") => Some(Class::Effectful),
-            Some(other) => return Err(invalid(format_args!("`{other}` is not a class"))),
-        };
-        let keys = asked.keys.into_iter().map(Encoded::from_tagged);
-        let foreign = Foreign {
-            name: &asked.name,
-            version: asked.version,
-            identity: &asked.identity,
-            keys: keys.collect::<Result<_, _>>().map_err(invalid)?,
-            dir: asked.dir,
-            variables: asked.env,
+        let variant = variables.remove(VARIANT).flatten();
+        let variant =
+            variant.map(|json| self.variant(serde_json::from_str(&json).map_err(invalid)?));
+        let surroundings = Surroundings {
+            variant: variant.transpose()?,
+            is_resumed: variables.remove(RESUMED).is_some(),
+            tools: self.sent_tools(&mut variables)?,
+            variables,
             parent: parent.as_ref().map(|parent| &parent.call),
         };
         let (client, granted) = mpsc::channel(1);
@@ -159,10 +166,57 @@ impl Calls {
             let calls = Arc::clone(&calls);
             async move { calls.claims.grant(call, client?).await }
         };
-        let tool = foreign.tool(&host, function).of_class(class).sample(asked.sample);
-        let tool = if asked.strict { tool.strict() } else { tool };
-        let arguments = Encoded::from_tagged(asked.arguments).map_err(invalid)?;
+        let tool = foreign.tool(surroundings, function)?;
+        let arguments = Encoded::from_tagged(arguments).map_err(invalid)?;
         Ok(Prepared { tool, arguments, parent, granted })
+    }
+
+    /// The tool that a call or a description names.
+    fn foreign(&self, asked: Asked) -> Result<Foreign, ApiError> {
+        let host = self.host_for(&asked)?;
+        let class = match asked.class.as_deref() {
+            None | Some("tracked") => None,
+            Some("pure") => Some(Class::Portable),
+            Some("observed") => Some(Class::Observed),
+            Some("volatile") => Some(Class::Volatile),
+            Some("effectful") => Some(Class::Effectful),
+            Some(other) => return Err(invalid(format_args!("`{other}` is not a class"))),
+        };
+        let keys = asked.keys.into_iter().map(Encoded::from_tagged);
+        Ok(Foreign {
+            host,
+            name: asked.name,
+            version: asked.version,
+            identity: asked.identity,
+            keys: keys.collect::<Result<_, _>>().map_err(invalid)?,
+            class,
+            sample: asked.sample,
+            is_strict: asked.strict,
+            has_own_dir: !asked.dir.as_os_str().is_empty(),
+            dir: asked.dir,
+        })
+    }
+
+    fn variant(&self, description: Asked) -> Result<Arc<Variant>, ApiError> {
+        Ok(Arc::new(self.foreign(description)?.into_variant()))
+    }
+
+    /// Takes what the client says of its tools out of its variables.
+    fn sent_tools(
+        &self,
+        variables: &mut BTreeMap<String, Option<String>>,
+    ) -> Result<Sent, ApiError> {
+        let copy = Digest::of(variables.remove(COPY).flatten().unwrap_or_default().as_bytes());
+        let mut by_name = BTreeMap::new();
+        for (name, json) in variables.extract_if(.., |name, _| name.starts_with(NESTED_TOOL)) {
+            // A client of 490660e6 takes the name for that of a variable, which is not set.
+            let all: Vec<Asked> =
+                serde_json::from_str(json.as_deref().unwrap_or("[]")).map_err(invalid)?;
+            let variants = all.into_iter().map(|description| self.variant(description));
+            by_name
+                .insert(name[NESTED_TOOL.len()..].to_owned(), variants.collect::<Result<_, _>>()?);
+        }
+        Ok(Sent { by_name, copy })
     }
 
     /// The node with the settings of a call.

@@ -48,6 +48,10 @@ pub(super) struct Machine<'a> {
     backlog: Arc<Mutex<Vec<DuplexStream>>>,
     pub(super) agents: Vec<Program>,
     pub(super) paused_until: Duration,
+    /// Whether the loop of the node is left alone; see `world/idle`.
+    pub(super) is_dozing: bool,
+    /// Set when a process has given the node something to do.
+    pub(super) has_had_work: bool,
 }
 
 /// A node and its process, which is dropped first.
@@ -56,6 +60,8 @@ pub(super) struct Running {
     pub(super) node: SteppedNode,
     /// When the disk has done the recorder's next write.
     written_at: Option<Duration>,
+    /// Until when the node needs no step, unless a process gives it work.
+    idle_until: Duration,
 }
 
 impl<'a> Machine<'a> {
@@ -85,6 +91,8 @@ impl<'a> Machine<'a> {
             backlog: Arc::default(),
             agents: Vec::new(),
             paused_until: Duration::ZERO,
+            is_dozing: false,
+            has_had_work: false,
         }
     }
 
@@ -123,7 +131,8 @@ impl<'a> Machine<'a> {
         let builder = Node::builder().jobs(jobs).memory_budget(scenario.disk.ram * 1024);
         let (index, mut process) = (self.index, self.process(Some(self.index)));
         let node = process.enter(|| SteppedNode::start(configure(index, builder), parts, adapt))?;
-        self.running = Some(Running { process, node, written_at: None });
+        self.running =
+            Some(Running { process, node, written_at: None, idle_until: Duration::ZERO });
         if self.clients.is_none() {
             self.clients = has_daemons.then(|| self.process(Some(index)));
             for agent in std::mem::take(&mut self.agents) {
@@ -170,7 +179,8 @@ impl<'a> Machine<'a> {
 
     /// Calls a function with the node, as part of its process.
     pub(super) fn with_node(&mut self, function: impl FnOnce(&mut SteppedNode)) {
-        if let Some(Running { process, node, .. }) = &mut self.running {
+        if let Some(Running { process, node, idle_until, .. }) = &mut self.running {
+            *idle_until = Duration::ZERO;
             process.enter(|| function(node));
         }
     }
@@ -183,24 +193,34 @@ impl<'a> Machine<'a> {
 
     /// Does all that can be done now. Returns whether a process ran, and when to call this again.
     pub(super) fn run(&mut self) -> (bool, Option<Duration>) {
-        let mut has_run = false;
+        let (mut has_run, mut node_due) = (false, self.step_node());
         loop {
-            let node_due = self.step_node();
             let of_node = self.running.as_mut().map(|running| &mut running.process);
             let mut processes = [of_node, self.clients.as_mut()];
             let Some(process) = processes.iter_mut().flatten().find(|it| it.is_due()) else {
                 let checks = processes.iter().flatten().filter_map(|process| process.check_at());
                 return (has_run, checks.chain(node_due).min());
             };
-            process.run();
-            has_run = true;
+            // Most runs only find that no timer has fired.
+            if process.run() {
+                (has_run, node_due) = (true, self.step_node());
+            }
         }
     }
 
     /// Moves the loop and the recorder of the node. Returns when one of them is due again.
     fn step_node(&mut self) -> Option<Duration> {
-        let Running { process, node, written_at } = self.running.as_mut()?;
+        let Running { process, node, written_at, idle_until } = self.running.as_mut()?;
         let (trace, now) = (&self.trace, self.trace.now());
+        let has_work =
+            node.has_events() || node.recorder.due().is_some() || !lock(&self.backlog).is_empty();
+        self.has_had_work |= has_work;
+        if self.is_dozing {
+            return None;
+        }
+        if !has_work && now < *idle_until {
+            return Some(*idle_until);
+        }
         process.enter(|| {
             for client in std::mem::take(&mut *lock(&self.backlog)) {
                 node.accept(client);
@@ -214,7 +234,8 @@ impl<'a> Machine<'a> {
                 let takes = self.rng.within(&self.settings.scenario.disk.write);
                 *written_at = Some(now + takes * self.disk_slowdown);
             }
-            Some(written_at.or(write_at).map_or(wake_at, |at| at.min(wake_at)))
+            *idle_until = written_at.or(write_at).map_or(wake_at, |at| at.min(wake_at));
+            Some(*idle_until)
         })
     }
 }

@@ -87,7 +87,8 @@ pub struct FleetTest {
 type Body<'a> = &'a dyn Fn(Fleet) -> LocalBoxFuture<'a, ()>;
 
 impl FleetTest {
-    /// How many seeds are played; by default as the scenario says, which is 20.
+    /// How many seeds are played; by default as the scenario says, which is 20. The variable
+    /// `EVALMESH_SIM_SEEDS` overrides both.
     pub fn seeds(mut self, count: u64) -> Self {
         self.seeds = Some(count);
         self
@@ -170,6 +171,7 @@ impl FleetTest {
         let replay = Replay::from_environment().map_err(refused)?;
         let workspaces = Workspaces::create(self.nodes).map_err(refused)?;
         trace::catch_panics();
+        let count = replay.seeds.unwrap_or(count);
         let (first, count) = replay.seed.map_or((first, count), |seed| (seed, 1));
         (0..count).try_for_each(|number| {
             let seed = Seed::new(&self.settings, &workspaces, first.wrapping_add(number), body);

@@ -106,8 +106,8 @@ impl<'a> Process<'a> {
             || self.check_at.is_some_and(|at| at <= self.context.trace.now())
     }
 
-    /// Runs all tasks that are ready, and those whose timers are due.
-    pub(super) fn run(&mut self) {
+    /// Runs all tasks that are ready, and those whose timers are due. Returns whether any ran.
+    pub(super) fn run(&mut self) -> bool {
         let now = self.context.trace.now();
         if self.check_at.is_none_or(|at| at <= now) {
             self.busy_ticks = if self.polls_left == 0 { self.busy_ticks + 1 } else { 0 };
@@ -118,12 +118,14 @@ impl<'a> Process<'a> {
             self.context.fail(BUSY, message);
         }
         self.enter(|| ());
-        if self.run_until_idle() {
+        let has_run = self.run_until_idle();
+        if has_run {
             self.active_at = now;
         }
         let slack = (now.saturating_sub(self.active_at) / SLACK_DIVISOR).clamp(TICK, MAX_SLACK);
         let has_tasks = !self.tasks.is_empty() || self.metrics.num_alive_tasks() > 0;
         self.check_at = (has_tasks || self.polls_left == 0).then(|| whole_ticks(now + slack));
+        has_run
     }
 
     /// Returns whether any task ran.

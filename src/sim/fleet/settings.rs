@@ -51,8 +51,10 @@ impl Settings {
     }
 }
 
-/// The failure that the environment asks for.
+/// The seeds or the failure that the environment asks for.
 pub(super) struct Replay {
+    /// How many seeds are played.
+    pub(super) seeds: Option<u64>,
     pub(super) seed: Option<u64>,
     /// The numbers of the planned faults that happen.
     pub(super) faults: Option<BTreeSet<usize>>,
@@ -68,7 +70,11 @@ impl Replay {
             let numbers = text.split_terminator(',').map(str::parse).collect::<Result<_, _>>();
             numbers.map_err(|_| format!("{FAULTS} is `{text}`, it must be a list such as 0,3"))
         });
-        Ok(Self { seed: seed.transpose()?, faults: faults.transpose()? })
+        let seeds = text(SEEDS).map(|text| {
+            let count = text.parse().ok().filter(|count| *count > 0);
+            count.ok_or_else(|| format!("{SEEDS} is `{text}`, it must be a number above 0"))
+        });
+        Ok(Self { seeds: seeds.transpose()?, seed: seed.transpose()?, faults: faults.transpose()? })
     }
 }
 
@@ -114,6 +120,7 @@ impl Drop for Workspaces {
 }
 
 pub(super) const SEED: &str = "EVALMESH_SIM_SEED";
+const SEEDS: &str = "EVALMESH_SIM_SEEDS";
 pub(super) const FAULTS: &str = "EVALMESH_SIM_FAULTS";
 pub(super) const TIMELINE: &str = "EVALMESH_SIM_TIMELINE";
 /// The connections of each node where a full mesh is too large.

@@ -3,6 +3,7 @@
 
 mod checks;
 mod faults;
+mod idle;
 mod links;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,6 +57,7 @@ pub(super) struct World<'a> {
     runs: Vec<Option<Key>>,
     /// Whether an [`Event::Scan`] is queued.
     will_scan: bool,
+    idle: idle::Idle,
     /// The planned faults, and then those of the test.
     episodes: Vec<Episode>,
     history: History,
@@ -87,6 +89,8 @@ enum Event {
     Fault(Action),
     /// The scenario's network stops losing, repeating and reordering frames.
     Calm,
+    /// See whether the nodes can doze, or must wake.
+    CheckIdle,
 }
 
 /// What happened in a play.
@@ -131,6 +135,7 @@ impl<'a> World<'a> {
             scheduled: 0,
             runs: vec![None; ids.len() + 1],
             will_scan: false,
+            idle: idle::Idle::default(),
             episodes: Vec::new(),
             history: History { nodes, ..History::default() },
             frames: None,
@@ -221,6 +226,7 @@ impl<'a> World<'a> {
             self.schedule(at, Event::Fault(action));
         }
         self.schedule(self.scenario.faulty, Event::Calm);
+        self.check_idle();
     }
 
     fn handle(&mut self, event: Event) {
@@ -232,6 +238,11 @@ impl<'a> World<'a> {
             Event::Connect(a, b) => paused_until(a).max(paused_until(b)),
             _ => None,
         };
+        match event {
+            Event::Connect(..) | Event::Disconnected { .. } | Event::Fault(_) => self.note_work(),
+            Event::Frame { .. } => self.wake(),
+            _ => {}
+        }
         match (event, resume_at.filter(|at| *at > self.trace.now())) {
             (Event::Run(node), Some(at)) => self.run_at(node, Some(at)),
             (event, Some(at)) => drop(self.schedule(at, event)),
@@ -257,6 +268,7 @@ impl<'a> World<'a> {
             (Event::Disconnected { node, peer }, _) => self.notice_disconnect(node, peer),
             (Event::Fault(action), _) => self.inject(action),
             (Event::Calm, _) => self.calm(),
+            (Event::CheckIdle, _) => self.check_idle(),
         }
     }
 
@@ -264,6 +276,9 @@ impl<'a> World<'a> {
     fn run_machine(&mut self, node: NodeIndex) {
         let (has_run, next) = self.machines[node].run();
         self.run_at(node, next);
+        if std::mem::take(&mut self.machines[node].has_had_work) {
+            self.note_work();
+        }
         self.send_outgoing(node);
         if has_run {
             self.scan_soon();
@@ -325,7 +340,10 @@ impl<'a> World<'a> {
                 self.run_soon(node);
             }
             Order::Alarm(at, alarm) => drop(self.schedule(at, Event::Alarm(alarm))),
-            fault => self.cause(fault),
+            fault => {
+                self.note_work();
+                self.cause(fault);
+            }
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::error::EvalError;
 use crate::id::Digest;
 use crate::memo::dependency::COMMAND_INPUTS;
 use crate::record::RootKind;
-use crate::tools::workspace::Workspace;
+use crate::tools::workspace::{Workspace, elsewhere};
 
 /// A child process that a tool is about to run; see [`Call::command`].
 #[must_use = "a command runs only when `output` is awaited"]
@@ -145,6 +145,7 @@ struct Pending {
 
 impl Pending {
     fn new(call: &Call) -> Self {
+        call.tracked().unfinished += 1;
         Self { call: call.clone(), is_cancelled: Arc::default(), is_tracked: false }
     }
 }
@@ -152,13 +153,18 @@ impl Pending {
 impl Drop for Pending {
     fn drop(&mut self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
-        self.call.tracked().is_volatile |= !self.is_tracked;
+        let mut tracked = self.call.tracked();
+        tracked.is_volatile |= !self.is_tracked;
+        tracked.finish();
     }
 }
 
 /// Whether a dependency stands for all inputs of a command.
 pub(in crate::tools) fn is_inputs(kind: RootKind, name: &str) -> bool {
-    kind == RootKind::External && name.starts_with(COMMAND_INPUTS)
+    match elsewhere(kind, name) {
+        Some((_, inner)) => is_inputs(inner.kind, &inner.name),
+        None => kind == RootKind::External && name.starts_with(COMMAND_INPUTS),
+    }
 }
 
 /// The present fingerprint of such a dependency.

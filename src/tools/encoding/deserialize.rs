@@ -67,6 +67,25 @@ impl<'de> Deserializer<'de> for Value {
         }
     }
 
+    /// Gives two fields in the order of their declaration. If the content of an enum came before
+    /// its tag, serde would buffer it, and that buffer has no 128-bit integers.
+    fn deserialize_struct<V: Visitor<'de>>(
+        mut self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        let is_second =
+            |key: &Self| matches!(key, Self::Text(key) if fields.get(1) == Some(&&**key));
+        if let Self::Map(entries) | Self::Ordered(entries) = &mut self
+            && entries.len() == 2
+            && is_second(&entries[0].0)
+        {
+            entries.swap(0, 1);
+        }
+        self.deserialize_any(visitor)
+    }
+
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,
@@ -75,7 +94,7 @@ impl<'de> Deserializer<'de> for Value {
     ) -> Result<V::Value, Error> {
         match self {
             Self::Text(variant) => visitor.visit_enum(variant.into_deserializer()),
-            Self::Map(entry) if entry.len() == 1 => {
+            Self::Map(entry) | Self::Ordered(entry) if entry.len() == 1 => {
                 let entry = MapDeserializer::new(entry.into_iter());
                 visitor.visit_enum(MapAccessDeserializer::new(entry))
             }
@@ -85,6 +104,6 @@ impl<'de> Deserializer<'de> for Value {
 
     serde::forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit
-        unit_struct seq tuple tuple_struct map struct identifier ignored_any
+        unit_struct seq tuple tuple_struct map identifier ignored_any
     }
 }

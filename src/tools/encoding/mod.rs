@@ -78,6 +78,10 @@ pub(super) fn decode<T: DeserializeOwned>(encoded: &Bytes) -> Result<T, Error> {
     if is_cbor(encoded) {
         T::deserialize(cbor::read(encoded.clone())?)
     } else {
-        Ok(serde_json::from_slice(encoded)?)
+        serde_json::from_slice(encoded).or_else(|error| {
+            // The type may need its fields in another order than the sorted one.
+            let Any(value) = serde_json::from_slice(encoded)?;
+            T::deserialize(value).map_err(|_| error)
+        })
     }
 }

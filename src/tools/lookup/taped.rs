@@ -17,6 +17,7 @@ use crate::record::RootKind;
 use crate::reply::Reply;
 use crate::tools::encoding::Encoded;
 use crate::tools::miss::label;
+use crate::tools::nested::has_unchecked_calls;
 use crate::tools::question::{Answered, Question};
 use crate::tools::run::Run;
 use crate::tools::tape::{Entry, Heading, Tape, nearest};
@@ -57,7 +58,7 @@ impl<A, T, E> Tool<A, T, E> {
     /// The same tool, but it records into a file and replays from it; see [`Host::tape`].
     #[must_use]
     pub fn tape(&self, path: impl Into<PathBuf>) -> Self {
-        Self { host: self.host.tape(path), ..self.clone() }
+        Self { host: self.host.tape(path), ..self.clone() }.changed()
     }
 }
 
@@ -70,6 +71,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     ) -> Result<Answered, NoAnswer> {
         let plan = self.host.plan_if(self.host.was_tape_empty(&tape).await?);
         let asked = self.asked(arguments, false).await?;
+        let asked = Asked { may_run: plan.runs, ..asked };
         let (reads, records) = (
             self.class.is_memoised() && plan.reads_cache,
             self.class.is_memoised() && plan.records,
@@ -78,7 +80,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let found =
             if reads || records { self.find_on(&tape, &asked).await? } else { Found::Miss(None) };
         let replaced = match found {
-            Found::Hit(hit) if reads => return Ok((hit.0, Origin::Disk, Some(hit.1))),
+            Found::Hit(hit)
+                if reads && !(plan.runs && has_unchecked_calls(hit.1.fingerprints.keys())) =>
+            {
+                return Ok((hit.0, Origin::Disk, Some(hit.1)));
+            }
             Found::Hit(hit) => Some(hit.1.id),
             Found::Miss(_) if plan.runs => None,
             Found::Miss(Some(nearest)) => return Err(Miss::RootsDiffer(nearest).into()),
@@ -123,10 +129,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let tape = Arc::clone(tape);
         let entries = self.host.blocking(move || tape.entries()).await??;
         let mut nearest: Option<Nearest> = None;
-        for entry in entries.iter().filter(|entry| entry.key == asked.first.id) {
+        let mut candidates: Vec<_> = entries.iter().filter(|it| it.key == asked.first.id).collect();
+        // Those whose nested calls can be checked come first.
+        candidates.sort_by_key(|entry| has_unchecked_calls(entry.inputs.keys()));
+        for entry in candidates {
             let is_answer = |dependency: &Dependency| dependency.kind == RootKind::Reply;
             let others = entry.inputs.keys().filter(|it| !is_answer(it)).cloned().collect();
-            let now = self.current_fingerprints(others).await?;
+            let (now, tools) = self.current_state(others).await?;
             let changed = entry.inputs.iter().filter(|(input, then)| {
                 if !is_answer(input) {
                     return now.get(input) != Some(then);
@@ -137,7 +146,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let differs: Vec<_> =
                 changed.map(|(input, _)| label(input.kind, &input.name)).collect();
             if differs.is_empty() {
-                let question = asked.first.extended(entry.inputs.clone())?;
+                let question = asked.first.extended(entry.inputs.clone())?.with_tools(tools);
                 // Otherwise the entry was edited.
                 if question.id == entry.id {
                     return Ok(Found::Hit(Box::new((entry.reply.clone(), question))));

@@ -47,10 +47,22 @@ fn redacted(host: &Host, field: &str, json: Json, levels: usize) -> Json {
     match json {
         _ if levels == 0 => "<nested>".into(),
         Json::String(_) if field == "$bytes" => "<bytes>".into(),
-        Json::String(_) if host.redaction_rules().is_secret_name(field) => "<secret>".into(),
+        Json::String(_) if host.redaction_rules().is_secret_field(field) => "<secret>".into(),
         Json::String(text) => host.redact(&text).into(),
         Json::Array(items) => {
-            items.into_iter().map(|item| redacted(host, field, item, levels - 1)).collect()
+            // A header is often a pair of its name and its value.
+            let header = match &items[..] {
+                [Json::String(name), _] if !name.contains(char::is_whitespace) => {
+                    Some(name.clone())
+                }
+                _ => None,
+            };
+            let header = header.filter(|name| host.redaction_rules().is_secret_field(name));
+            let item = |(at, item)| {
+                let field = header.as_deref().filter(|_| at == 1).unwrap_or(field);
+                redacted(host, field, item, levels - 1)
+            };
+            items.into_iter().enumerate().map(item).collect()
         }
         Json::Object(object) => {
             let entry = |(name, value): (String, Json)| {

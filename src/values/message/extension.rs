@@ -6,11 +6,15 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ListingMessage, Message, RetractionMessage};
+use super::{ListingMessage, Message, RetractionMessage, SharingMessage};
 use crate::stream::protocol::StreamMessage;
 
-/// The newest protocol version of a node that sends and receives [`Extension`]s.
+/// The first protocol version that has [`Extension`]s.
 pub(crate) const EXTENDED_PROTOCOL: u16 = 10;
+/// The first protocol version that has [`Extension::Sharing`].
+pub(crate) const SHARING_PROTOCOL: u16 = 11;
+/// The newest protocol version of a node.
+pub(crate) const NEWEST_PROTOCOL: u16 = SHARING_PROTOCOL;
 /// Bytes of the longest [`Extension::Build`].
 pub(crate) const MAX_BUILD: usize = 128;
 /// Bytes of the longest [`Extension::Name`].
@@ -30,11 +34,13 @@ pub(crate) enum Extension {
     Retractions(RetractionMessage),
     /// A keeper asks which answers a member has, or is told.
     Listing(ListingMessage),
+    /// A node is about to pay for an answer, or waits for one.
+    Sharing(SharingMessage),
 }
 
 impl Extension {
     /// The number of variants. A receiver skips a frame with a later one.
-    pub(crate) const KINDS: u32 = 5;
+    pub(crate) const KINDS: u32 = 6;
 
     /// The first protocol version that has this message.
     pub(crate) fn since(&self) -> u16 {
@@ -43,7 +49,8 @@ impl Extension {
             | Self::Name(_)
             | Self::Stream(_)
             | Self::Retractions(_)
-            | Self::Listing(_) => 10,
+            | Self::Listing(_) => EXTENDED_PROTOCOL,
+            Self::Sharing(_) => SHARING_PROTOCOL,
         }
     }
 }

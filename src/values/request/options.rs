@@ -103,3 +103,23 @@ pub struct Options {
     /// uses it to detect cycles, which would deadlock.
     pub parent: Option<ContentId>,
 }
+
+/// What a caller asks of a node beyond [`Options`], which is released and cannot grow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    /// Computing the answer may cost money, so a miss is worth some seconds of asking around.
+    pub(crate) is_paid: bool,
+    /// Answers that were observed earlier are ignored. In microseconds since 1970.
+    pub(crate) not_before: u64,
+    /// The caller is computing the answer already, for a node that has ended.
+    pub(crate) is_resumed: bool,
+}
+
+impl Terms {
+    /// The earliest time of an answer that is at most `max_age` old at `now`.
+    #[cfg(feature = "node")]
+    pub(crate) fn earliest(now: u64, max_age: Option<Duration>) -> u64 {
+        let micros = max_age.map_or(u64::MAX, |age| age.as_micros().try_into().unwrap_or(u64::MAX));
+        now.saturating_sub(micros)
+    }
+}

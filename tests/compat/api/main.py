@@ -13,6 +13,10 @@ from pathlib import Path
 from surface import Facts, Surface
 
 MANIFEST = "Cargo.toml"
+# Released facts, each with the start of a wider one that implies it.
+WIDENED = {
+    "impl<E, E: error::Error> From<E> for tools::ToolError": "impl<'a, E, E: Into<",
+}
 
 
 def main(action: str, rustdoc_json: str, manifest: str, *lists: str) -> int:
@@ -66,6 +70,7 @@ def breaks(released: Facts, present: Facts) -> Iterator[str]:
         # Unlike other facts, a trait's requirements may go, and none may be added.
         lost = {fact for fact in facts - present[path] if not fact.startswith("requires ")}
         new = present[path] - facts
+        lost -= {old for old, wider in WIDENED.items() if any(it.startswith(wider) for it in new)}
         if lost or any(fact.startswith("requires ") for fact in new):
             yield path
             yield from (f"  - {fact}" for fact in sorted(lost))

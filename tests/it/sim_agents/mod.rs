@@ -2,7 +2,9 @@
 
 mod failures;
 mod faults;
+mod generated;
 mod node_logic;
+mod paid;
 mod planted;
 #[cfg(feature = "wasm")]
 mod wasm;

@@ -76,6 +76,11 @@ fn redaction_removes_what_looks_like_a_secret_and_nothing_else() {
         (r#"["--token","abc","x"]"#, r#"["--token","<secret>","x"]"#),
         ("PIN_CODE=1234 x?access_token=a&b=c", "PIN_CODE=<secret> x?access_token=<secret>&b=c"),
         ("Authorization: Basic abc\nBearer abc d", "Authorization: <secret>\nBearer <secret> d"),
+        (
+            r#"[["x-api-key","a"],["Cookie","b=1; c"]]"#,
+            r#"[["x-api-key","<secret>"],["Cookie","<secret>"]]"#,
+        ),
+        ("Cookie: a=1; b=2\n(a cookie, b)", "Cookie: <secret>\n(a cookie, b)"),
         ("my password is abc and", "my password is <secret> and"),
         (r"one\nghp_abcdefgh1", r"one\n<secret>"),
         ("postgres://me:p@ss@db/x@y", "postgres://<secret>@db/x@y"),

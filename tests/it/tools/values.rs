@@ -181,3 +181,15 @@ async fn cbor_is_standard_and_out_of_the_sight_of_the_release() {
     let roots = node.explain(id).await.expect("a record").trace.expect("a trace").roots;
     assert!(roots.iter().any(|root| root.name == "=encoding"), "{roots:?}");
 }
+
+#[tokio::test]
+async fn a_tagged_enum_keeps_its_large_integers() {
+    #[derive(Debug, Serialize, Deserialize)]
+    #[serde(tag = "type", content = "content")]
+    enum Amount {
+        Plain(u128),
+        Signed { value: i128 },
+    }
+    assert_exact([Amount::Plain(1), Amount::Plain(u128::MAX), Amount::Signed { value: i128::MIN }])
+        .await;
+}

@@ -12,7 +12,7 @@ from collections import abc
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, Literal, TypedDict, TypeVar
 
-from . import _identity
+from . import _identity, _variants
 from ._call import Call
 from ._errors import Error, warn_once
 from ._values import decode, difference, encode
@@ -43,7 +43,7 @@ class Options(TypedDict, total=False):
     strict: bool
     """Reads files at each lookup, even if their size and times are unchanged."""
     dir: str | os.PathLike[str]
-    """The directory of the tool's files. The default is the current one."""
+    """The directory of the tool's files. The default is the calling tool's, or the current one."""
     tape: str | os.PathLike[str]
     """A file to use in place of the node's cache. The default is `EVALMESH_TAPE`."""
 
@@ -94,6 +94,12 @@ class Definition:
         }
         self.options: dict[str, Any] = {}
         self.variables: set[str] = set()
+        self.variant: _variants.Variant | None = None
+        # A random name of the function with the values that it has captured.
+        self.copy = os.urandom(16).hex()
+        self._is_new = True
+        # Its options, if a running tool has derived it. Only tools of the same run see them.
+        self._derived: _variants.Variant | None = None
         self._hints: dict[str, Any] | None = None
         self._read_signature(set(ignore))
         captured = ["self"] * inspect.ismethod(function) + _identity.captured(inner)
@@ -130,16 +136,41 @@ class Definition:
         other.options = {**self.options, **options}
         for name in options.keys() & {"dir", "tape"}:
             other.options[name] = os.path.abspath(other.options[name])
+        other._is_new, run = False, _variants.running()
+        code = self.inner.__code__
+        description = self.fields | other.options
+        description["identity"] += self._implied_arguments()
+        variant = _variants.Variant(description, (code.co_filename, code.co_firstlineno))
+        if self._is_new or not run or (self.variant and self.variant.defined_in() is run):
+            other.variant = variant
+        else:
+            other._derived = variant
+        if run and "dir" in options and not os.path.isabs(options["dir"]):
+            # No lookup would notice if the running tool got another current directory.
+            other.variant = None
         return other
+
+    def _implied_arguments(self) -> str:
+        """What the signature adds to the key of a call, or leaves out of it."""
+        implied = []
+        for name, parameter in self.signature.parameters.items():
+            if name not in self.keyed:
+                implied.append(f" without {name}")
+            elif parameter.default is not parameter.empty:
+                # A call that uses such a default is refused.
+                with contextlib.suppress(TypeError, RecursionError):
+                    implied.append(f" {name}={to_json(encode(parameter.default, named=True))}")
+        return "".join(implied)
+
+    def warn_about(self, inner: "Definition", warning: str) -> None:
+        """Warns of a nested call that keeps this tool's answers from being reused."""
+        if not {self.fields["class"], inner.fields["class"]} & {"volatile", "effectful"}:
+            warn_once(f"the tool `{self.name}` asks `{inner.name}`, {warning}")
 
     def request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
         """The body of a call, without its directory, variables and parent."""
         request = {**self.fields, "arguments": self._arguments(args, kwargs)}
-        if tape := os.environ.get("EVALMESH_TAPE"):
-            request["tape"] = os.path.abspath(tape)
-        if policy := os.environ.get("EVALMESH_TAPE_POLICY"):
-            request["policy"] = policy
-        return request | self.options
+        return with_environment(request | self.options)
 
     def _arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         if kwargs or len(args) != self._plain_count:
@@ -203,6 +234,16 @@ class Definition:
         if change := difference(value, decoded):
             raise TypeError(f"{change}; annotate the return type")
         return data, decoded
+
+
+def with_environment(request: dict[str, Any]) -> dict[str, Any]:
+    """Adds the tape and the policy of `evalmesh tape`, unless the tool has its own."""
+    defaults = {}
+    if tape := os.environ.get("EVALMESH_TAPE"):
+        defaults["tape"] = os.path.abspath(tape)
+    if policy := os.environ.get("EVALMESH_TAPE_POLICY"):
+        defaults["policy"] = policy
+    return defaults | request
 
 
 def _signature(function: Callable[..., Any]) -> inspect.Signature:

@@ -6,13 +6,14 @@ Invariant: once the function has run, its caller gets the result, whatever becom
 import contextlib
 import contextvars
 import os
+import time
 import weakref
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from . import _http, _node
+from . import _http, _node, _resume, _variants
 from ._call import Call, read_locally
-from ._definition import Answer, Definition, to_json
+from ._definition import Answer, Definition, to_json, with_environment
 from ._errors import Error, Missing, Unavailable, from_json, warn_once
 from ._http import Connection, finish
 
@@ -26,31 +27,38 @@ _MAX_CONCURRENT = 200
 _permits: "weakref.WeakValueDictionary[object, asyncio.Semaphore]" = weakref.WeakValueDictionary()
 # Tells the node for which calls the policy "once" decides together.
 _RUN = os.urandom(8).hex()
-# The innermost call whose function is running.
-_current: contextvars.ContextVar["Exchange | None"] = contextvars.ContextVar("call", default=None)
+_UNKNOWN = "which it defines itself, so it runs for each call; define both tools beforehand"
+_AMBIGUOUS = (
+    "and several different tools have that name, so its answers are not reused by other "
+    "processes, and a switch between them is not noticed; give them different names"
+)
 
 
 class Exchange:
-    _is_closed = False
+    is_closed = False
     _has_children = False
     _has_given_items = False
     _is_volatile = False
     # Whether the claim ended during the run: the node exited, or another caller was faster.
     _is_lost = False
+    _watch: _resume.Watch | None = None
 
     def __init__(
         self, tool: Definition, args: tuple[Any, ...], kwargs: dict[str, Any], blocking: bool
     ) -> None:
         self.tool, self._args, self._kwargs, self._blocking = tool, args, kwargs, blocking
         self.request = tool.request(args, kwargs)
-        parent = _current.get()
+        # The nested calls whose results the function has not been given.
+        self._open_children: set[Exchange] = set()
+        parent: Exchange | None = _variants.current.get()
         # A task that a tool started may outlive it.
-        self._parent = parent if parent and not parent._is_closed else None
+        self._parent = parent if parent and not parent.is_closed else None
+        self._has_own_dir = "dir" in self.request
+        if not self._has_own_dir:
+            self.request["dir"] = self._parent.request["dir"] if self._parent else os.getcwd()
         if self._parent:
-            self.request["dir"] = self._parent.request["dir"]
             self._parent._has_children = True
-        elif "dir" not in self.request:
-            self.request["dir"] = os.getcwd()
+            self._parent._open_children.add(self)
         self.answer: Answer[Any] | None = None
         self._response: Connection | None = None
         self._claim: tuple[_http.Address, str] | None = None
@@ -63,9 +71,13 @@ class Exchange:
 
     def __exit__(self, *_: object) -> None:
         self._hang_up()
-        self._is_closed = True
+        if self._watch and (resumed := self._watch.end()):
+            resumed.close()
+        self.is_closed = True
         if self._parent and not (self.answer and self.answer.id):
             self._parent._is_volatile = True
+        if self._parent:
+            self._parent._open_children.discard(self)
 
     def permits(self) -> "asyncio.Semaphore":
         """Limits concurrent calls. Those of one parent have their own limit, against deadlocks."""
@@ -80,15 +92,40 @@ class Exchange:
         if response:
             response.close()
 
-    def _body(self) -> str:
+    def _body(self, is_resumed: bool = False) -> str:
         body = self.request.copy()
         if body.get("policy") == "once":
             body["run"] = _RUN
-        if self.tool.variables:
-            body["env"] = {name: os.environ.get(name) for name in tuple(self.tool.variables)}
-        if self._parent and (claim := self._parent._claim):
+        env = {name: self._variable(name) for name in tuple(self.tool.variables)}
+        if is_resumed:
+            env["=resumed"] = "yes"
+        elif self._parent and (claim := self._parent._claim):
             body["parent"] = claim[1]
+            env |= self._as_nested(self._parent.tool)
+        body["env"] = env | {"=copy": self.tool.copy}
         return to_json(body)
+
+    def _variable(self, name: str) -> str | None:
+        """The value of a variable, or the definitions of the tools with a name."""
+        if not name.startswith(_variants.TOOL_PREFIX):
+            return os.environ.get(name)
+        variants = _variants.visible(name.removeprefix(_variants.TOOL_PREFIX), self.tool.variant)
+        return to_json([with_environment(it) for it in _variants.descriptions(variants)])
+
+    def _as_nested(self, outer: Definition) -> dict[str, str | None]:
+        """What the lookup of the outer tool will find of this one."""
+        told: dict[str, str | None] = {"=dir": "own"} if self._has_own_dir else {}
+        own, found = self.tool.variant, _variants.visible(self.tool.name, outer.variant)
+        descriptions = [with_environment(it) for it in _variants.descriptions(found)]
+        # A tool that the run has defined is as good as an equal one from the same line of code.
+        if own and any((it.site, it.description) == (own.site, own.description) for it in found):
+            told["=variant"] = to_json(with_environment(own.description))
+            told[_variants.TOOL_PREFIX + self.tool.name] = to_json(descriptions)
+            if any(it.description != own.description for it in found):
+                outer.warn_about(self.tool, _AMBIGUOUS)
+        else:
+            outer.warn_about(self.tool, _UNKNOWN)
+        return told
 
     async def _event(self) -> tuple[str, Any]:
         """The next `item`, `claim` or `end`. Sends the request first, if necessary."""
@@ -131,6 +168,7 @@ class Exchange:
                 if self._has_given_items:
                     raise
                 if may_retry and was_connected:
+                    await self._let_payer_go_first()
                     continue
                 if self.request.get("policy") in ("replay", "once"):
                     raise Unavailable(f"cannot replay `{self.tool.name}`: {error}") from None
@@ -143,8 +181,27 @@ class Exchange:
                 raise Error(f"the producer of the stream `{self.tool.name}` has failed")
             if name == "end":
                 self.answer = self._answer_of(data)
+            elif self._response and self._is_paid():
+                self._watch = _resume.Watch(self._response, lambda: self._body(is_resumed=True))
             break
         return []
+
+    def _is_paid(self) -> bool:
+        """Whether other machines may wait for this call, and would otherwise pay themselves."""
+        return self.request["class"] == "observed" and not self._is_taped()
+
+    def _is_taped(self) -> bool:
+        return "tape" in self.request or bool(self._parent and self._parent._is_taped())
+
+    async def _let_payer_go_first(self) -> None:
+        if not self._is_paid():
+            return
+        if self._blocking:
+            time.sleep(_resume.HEAD_START_SECONDS)
+        else:
+            import asyncio
+
+            await asyncio.sleep(_resume.HEAD_START_SECONDS)
 
     def _answer_of(self, end: dict[str, Any]) -> Answer[Any]:
         if "failure" in end:
@@ -162,15 +219,15 @@ class Exchange:
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
         """Makes this call the parent of the tools that are called meanwhile."""
-        token = _current.set(self)
+        token = _variants.current.set(self)
         try:
             yield
         finally:
-            _current.reset(token)
+            _variants.current.reset(token)
 
     def _context(self) -> contextvars.Context:
         context = contextvars.copy_context()
-        context.run(_current.set, self)
+        context.run(_variants.current.set, self)
         return context
 
     def _track(self, read: dict[str, Any]) -> dict[str, Any] | None:
@@ -219,6 +276,7 @@ class Exchange:
     async def commit(self, value: Any) -> Answer[Any]:
         """Records the result. If another caller was faster, its result counts."""
         end = None
+        self._is_volatile |= bool(self._open_children)
         if self._claim or self._is_lost:
             try:
                 data, value = self.tool.encode(value)
@@ -241,6 +299,9 @@ class Exchange:
             self._hang_up()
             if self._has_children:
                 raise
+        if self._watch and (resumed := self._watch.end()):
+            resumed.set_blocking(self._blocking)
+            self._response = resumed
         try:
             name, end = await self._next_claim_or_end()
         except Missing:

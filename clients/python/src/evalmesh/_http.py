@@ -8,6 +8,7 @@ without an event loop.
 import contextlib
 import json
 import os
+import selectors
 import socket
 import weakref
 from collections.abc import Coroutine
@@ -124,6 +125,21 @@ class Connection:
         with contextlib.suppress(Unavailable):
             while self._has_chunks:
                 await self._read_chunk()
+
+    def is_broken(self) -> bool:
+        """Whether the node has closed the connection. Another thread may call this."""
+        try:
+            with selectors.DefaultSelector() as selector:
+                selector.register(self._socket, selectors.EVENT_READ)
+                if not selector.select(0):
+                    return False
+            return not self._socket.recv(1, socket.MSG_PEEK | getattr(socket, "MSG_DONTWAIT", 0))
+        except (OSError, ValueError) as error:
+            return isinstance(error, ConnectionError)
+
+    def set_blocking(self, blocking: bool) -> None:
+        self.blocking = blocking
+        self._socket.setblocking(blocking)
 
     def close(self) -> None:
         """Keeps the connection for another request if its response is complete."""

@@ -7,17 +7,19 @@
 //! `Flight::asks`. The module `followers` has the leaseholder's side. Nothing here does I/O:
 //! messages are pushed to `step.out` for the node to send.
 //!
-//! Invariant: nodes never wait for each other in a cycle; see [`Flight::may_follow`].
+//! Invariant: nodes do not keep waiting for each other in a cycle; see [`Fabric::may_follow`].
 
 use std::sync::Arc;
 
+use crate::error::EvalError;
 use crate::fabric::flight::ask::AskKind;
 use crate::fabric::flight::waiter::Waiter;
 use crate::fabric::flight::{Compute, Fetch, Flight};
 use crate::fabric::{Fabric, FlightId, Output, Step};
 use crate::id::NodeId;
-use crate::limits::OWNER_TIMEOUT;
+use crate::limits::{FOLLOW_TIMEOUT, OWNER_TIMEOUT};
 use crate::message::{AskId, Lease, Message};
+use crate::request::Engine;
 
 impl Fabric {
     /// The node whose evaluation of a question this one waits for.
@@ -37,14 +39,14 @@ impl Fabric {
         flight_id: FlightId,
         leaseholder: NodeId,
     ) {
-        let is_connected = self.is_connected_member(leaseholder);
+        let may_follow =
+            self.is_connected_member(leaseholder) && self.may_follow(flight_id, leaseholder);
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        let may_follow = is_connected && flight.may_follow(self.config.me, leaseholder);
         match &flight.compute {
             // Following is not possible, so compute without the lease.
             Compute::Claiming(request) if !may_follow => {
                 let request = Arc::clone(request);
-                return self.start_evaluation(step, flight_id, request);
+                return self.poll_or_compute(step, flight_id, request);
             }
             Compute::Claiming(_) => {}
             // The evaluation started without waiting for the owner, but so recently that cancelling
@@ -56,16 +58,56 @@ impl Fabric {
             }
             _ => return,
         }
+        let question = flight.question_id;
         let ask = self.register_ask(step, flight_id, leaseholder, OWNER_TIMEOUT, AskKind::Follow);
+        step.out.push(Output::Send(leaseholder, Message::Lease(Lease::Follow(ask, question))));
+        self.start_following(step, flight_id, leaseholder, ask);
+    }
+
+    /// Lets a flight wait for the response to `ask`.
+    pub(super) fn start_following(
+        &mut self,
+        step: &mut Step<'_>,
+        flight_id: FlightId,
+        leaseholder: NodeId,
+        ask: AskId,
+    ) {
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
         flight.compute = Compute::Following { leaseholder, ask };
         flight.lease.times_followed += 1;
-        flight.lease.following_since = step.now;
+        (flight.lease.following_since, flight.lease.patience) = (step.now, FOLLOW_TIMEOUT);
         self.counters.followed += 1;
-        step.out.push(Output::Send(
-            leaseholder,
-            Message::Lease(Lease::Follow(ask, flight.question_id)),
-        ));
+        if self.detects_circles(flight_id, leaseholder) {
+            // They find the leaseholder themselves, so followers form no chain that could close.
+            self.resolve_waiters(step, flight_id, |waiter| {
+                waiter.follower.map(|_| Err(EvalError::Cancelled))
+            });
+        }
+    }
+
+    /// Whether a flight may wait for `leaseholder`.
+    ///
+    /// A running program can make nested requests, so evaluations on different nodes could
+    /// deadlock. Unless that would be detected, it is prevented as with lock ordering: a flight
+    /// that a program or a peer waits for may only follow a node with a lower id.
+    pub(super) fn may_follow(&self, flight_id: FlightId, leaseholder: NodeId) -> bool {
+        let Some(flight) = self.flights.get(&flight_id) else { return false };
+        let is_program_or_peer = |waiter: &Waiter| waiter.is_nested || waiter.follower.is_some();
+        let is_safe = leaseholder < self.config.me
+            || !flight.waiters.values().any(is_program_or_peer)
+            || self.detects_circles(flight_id, leaseholder);
+        leaseholder != self.config.me && is_safe && !flight.must_compute_here()
+    }
+
+    /// Whether a flight relies on `circles` when it follows this node. Detection takes seconds,
+    /// which only tools and paid evaluations are worth.
+    fn detects_circles(&self, flight_id: FlightId, leaseholder: NodeId) -> bool {
+        let is_worth_it = |waiter: &Waiter| {
+            let engine = waiter.request.as_ref().map(|it| it.request.program.engine);
+            waiter.terms.is_paid || engine == Some(Engine::Tool)
+        };
+        self.has_sharing(leaseholder)
+            && self.flights.get(&flight_id).is_some_and(|it| it.waiters.values().any(is_worth_it))
     }
 
     /// Returns a following flight to `Idle` if its ask has ended or it may no longer follow.
@@ -77,8 +119,9 @@ impl Fabric {
         leaseholder: NodeId,
         ask: AskId,
     ) {
+        let may_follow = self.may_follow(flight_id, leaseholder);
         let Some(flight) = self.flights.get_mut(&flight_id) else { return };
-        if !flight.may_follow(self.config.me, leaseholder) {
+        if !may_follow {
             // A caller has joined that may not wait for that node.
             flight.compute = Compute::Idle;
             return self.cancel_ask(step, ask);
@@ -104,23 +147,13 @@ impl Fabric {
 }
 
 impl Flight {
-    /// Whether this flight may wait for `leaseholder`.
-    ///
-    /// A running program can make nested requests, so evaluations on different nodes could
-    /// deadlock. As with lock ordering, a flight that a program or a peer waits for may only follow
-    /// a node with a lower id.
-    fn may_follow(&self, me: NodeId, leaseholder: NodeId) -> bool {
-        let is_program_or_peer = |waiter: &Waiter| waiter.is_nested || waiter.follower.is_some();
-        let is_deadlock_free = leaseholder < me || !self.waiters.values().any(is_program_or_peer);
-        leaseholder != me && is_deadlock_free && !self.must_compute_here()
-    }
-
     /// Whether peers may wait for this flight.
     pub(in crate::fabric::flight) fn may_be_followed(&self) -> bool {
         match self.compute {
             // A flight that has the lease but is not computing is fetching the answer, for example
             // from a peer that evaluated a GPU program for this node.
             Compute::Idle => self.lease.granted_by.is_some(),
+            Compute::Polling(ref poll) => poll.will_compute(),
             // Two nodes may have begun to follow each other at the same moment.
             Compute::Following { .. } => false,
             _ => true,

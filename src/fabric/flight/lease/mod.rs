@@ -17,10 +17,13 @@
 //! A lease only avoids duplicate work, so a node may always compute without one. If the owner does
 //! not respond within about a round trip, a reproducible evaluation simply starts. An *observation*
 //! (class `Observed`, such as a call of a language model) differs each time and may cost money, so
-//! it waits longer and then tries the next owner in hash order.
+//! it waits longer and then tries the next owner in hash order. Nodes need not agree on the owner,
+//! so a flight whose answer is paid for does not rely on its lease, and goes on to `poll`.
 
+mod circles;
 mod follow;
 pub(in crate::fabric) mod owner;
+pub(super) mod poll;
 mod renew;
 
 use std::sync::Arc;
@@ -39,6 +42,10 @@ use crate::message::{AskId, Lease, Message};
 use crate::record::Resolved;
 use crate::request::{Accept, Class};
 
+/// As [`MAX_FOLLOWED`], for an answer that may cost money. A provider that limits its rate fails
+/// many evaluations in a row, and the nodes must go on taking turns.
+const MAX_FOLLOWED_IF_PAID: usize = 256;
+
 /// The lease state of one flight.
 #[derive(Debug, Default)]
 pub(super) struct LeaseState {
@@ -53,6 +60,14 @@ pub(super) struct LeaseState {
     times_followed: usize,
     /// When it began to follow the latest one.
     following_since: Time,
+    /// How long it follows that one at most.
+    pub(super) patience: Duration,
+    /// How many polls have ended in a download.
+    downloads: usize,
+    /// Whether it waits for no other node any more, because one took too long or waits for it.
+    has_stopped_waiting: bool,
+    /// Whether it computes without a lease, and takes one as soon as there is an owner.
+    claims_later: bool,
     /// A leaseholder that was followed but sent no answer. The next claim reports it, so that the
     /// owner reassigns the lease.
     failed_leaseholder: Option<NodeId>,
@@ -96,8 +111,15 @@ impl Fabric {
         // answer. Do not delay them by another round trip if duplicate work is harmless.
         let has_waited = !flight.asks.is_empty();
         let computes_meanwhile = resolved.request.class.is_reproducible() && has_waited;
+        let is_resumed = flight.waiters.values().any(|waiter| waiter.terms.is_resumed);
+        let has_no_owner = || self.owner(step.now, flight.question_id, &[]).is_none();
+        let claims_later = flight.is_shared_with_members(&resolved)
+            && (is_resumed || (!flight.must_compute_here() && has_no_owner()));
         if !self.is_worth_a_claim(step.now, flight_id, &resolved) {
-            self.start_evaluation(step, flight_id, resolved);
+            if let Some(flight) = self.flights.get_mut(&flight_id) {
+                flight.lease.claims_later = claims_later;
+            }
+            self.poll_or_compute(step, flight_id, resolved);
         } else if computes_meanwhile {
             self.start_evaluation(step, flight_id, Arc::clone(&resolved));
             self.send_claim(step, flight_id, &resolved);
@@ -111,13 +133,7 @@ impl Fabric {
     fn is_worth_a_claim(&self, now: Time, flight_id: FlightId, resolved: &Resolved) -> bool {
         let Some(flight) = self.flights.get(&flight_id) else { return false };
         let class = &resolved.request.class;
-        // Following is useless if the callers trust only certain members, or if answers of this
-        // class are never reused. It is also given up after too many leaseholders have failed.
-        if flight.accept != Accept::Members
-            || !class.is_memoised()
-            || flight.must_compute_here()
-            || flight.lease.times_followed >= MAX_FOLLOWED
-        {
+        if !flight.is_shared_with_members(resolved) || !flight.may_wait_for_others() {
             return false;
         }
         // The empty list excludes no owner.
@@ -142,7 +158,7 @@ impl Fabric {
         // Set the state first: if this node is the owner, the response is handled synchronously.
         flight.compute = Compute::Claiming(Arc::clone(&resolved));
         if !self.send_claim(step, flight_id, &resolved) {
-            self.start_evaluation(step, flight_id, resolved);
+            self.poll_or_compute(step, flight_id, resolved);
         }
     }
 
@@ -223,8 +239,11 @@ impl Fabric {
                 // node as a follower again. Undo that.
                 step.out.push(Output::Send(sender, Message::Cancel { ask }));
             }
-            // The leaseholder is still computing: restart the timeout of the `Follow`.
-            Lease::Coming(ask) => self.extend_ask(step.now, sender, ask),
+            // The sender is computing: follow it, or restart the timeout of the `Follow`.
+            Lease::Coming(ask) => {
+                self.follow_polled(step, sender, ask);
+                self.extend_ask(step.now, sender, ask);
+            }
         }
     }
 
@@ -234,7 +253,7 @@ impl Fabric {
         flight.lease.granted_by = Some(owner);
         if let Compute::Claiming(resolved) = &flight.compute {
             let resolved = Arc::clone(resolved);
-            self.start_evaluation(step, flight_id, resolved);
+            self.poll_or_compute(step, flight_id, resolved);
         }
     }
 
@@ -258,7 +277,7 @@ impl Fabric {
                 claim.timer = timer;
             }
         } else if resolved.request.class.is_reproducible() {
-            self.start_evaluation(step, flight_id, resolved);
+            self.poll_or_compute(step, flight_id, resolved);
         } else {
             self.try_next_owner(step, flight_id);
         }
@@ -327,6 +346,7 @@ impl Fabric {
                     flight.lease.granted_by = owner;
                 }
             }
+            Compute::Polling(_) => self.review_poll(step, flight_id),
             Compute::Following { leaseholder, ask } => {
                 self.review_following(step, flight_id, leaseholder, ask)
             }
@@ -346,6 +366,7 @@ impl Fabric {
         if let Compute::Claiming(_) = flight.compute {
             flight.compute = Compute::Idle;
         }
+        flight.lease.claims_later = false;
         // An owner that has not responded to a claim may have granted the lease already.
         if let Some(owner) = flight.lease.granted_by.take().or(claimed_from) {
             let ended = Lease::Ended(flight.question_id, outcome == LeaseOutcome::Answered);
@@ -355,12 +376,26 @@ impl Fabric {
 }
 
 impl Flight {
-    /// Whether some caller rules out another node's answer, by requiring a local or a fresh
-    /// evaluation.
+    /// Whether any member's answer would do. If not, a lease is useless.
+    fn is_shared_with_members(&self, resolved: &Resolved) -> bool {
+        self.accept == Accept::Members && resolved.request.class.is_memoised()
+    }
+
+    /// Whether another node's evaluation would do, and too many have not failed yet.
+    fn may_wait_for_others(&self) -> bool {
+        let max_followed = if self.is_paid() { MAX_FOLLOWED_IF_PAID } else { MAX_FOLLOWED };
+        !self.must_compute_here() && self.lease.times_followed < max_followed
+    }
+
+    /// Whether another node's evaluation is ruled out, for example because a caller requires a
+    /// local or a fresh one.
     fn must_compute_here(&self) -> bool {
         let wants_local = |waiter: &Waiter| {
             waiter.request.as_ref().is_some_and(|resolved| resolved.request.options.compute_locally)
         };
-        self.waiters.values().any(|waiter| !waiter.accepts_recorded() || wants_local(waiter))
+        let insists = |waiter: &Waiter| {
+            !waiter.accepts_recorded() || wants_local(waiter) || waiter.terms.is_resumed
+        };
+        self.lease.has_stopped_waiting || self.waiters.values().any(insists)
     }
 }

@@ -16,7 +16,6 @@ use crate::fabric::flight::ask::AskFailure;
 use crate::fabric::flight::{Compute, Flight};
 use crate::fabric::{Fabric, Output, Step};
 use crate::id::NodeId;
-use crate::limits::FOLLOW_TIMEOUT;
 use crate::message::{AskId, Lease, Message};
 
 /// Which owners are sent a renewal.
@@ -34,9 +33,11 @@ impl Fabric {
         self.followers.expire_recently_recorded(step.now);
         self.send_renewals(step, Renew::AllOwners);
         let mut timed_out = Vec::new();
-        for flight in self.flights.values() {
+        for flight in self.flights.values_mut() {
             if let Compute::Following { leaseholder, ask } = flight.compute {
-                if step.now - flight.lease.following_since >= FOLLOW_TIMEOUT {
+                if step.now - flight.lease.following_since >= flight.lease.patience {
+                    // A poll would only find the same node again.
+                    flight.lease.has_stopped_waiting |= flight.is_paid();
                     timed_out.push(ask);
                 } else {
                     let follow = Lease::Follow(ask, flight.question_id);
@@ -47,6 +48,7 @@ impl Fabric {
         for ask in timed_out {
             self.fail_ask(step, ask, AskFailure::Unanswered);
         }
+        self.look_for_circles(step);
     }
 
     /// Renews the leases whose owner has changed because a member connected or disconnected.
@@ -58,7 +60,11 @@ impl Fabric {
     ///
     /// A renewal is a claim whose `AskId` is not remembered, so the response is ignored.
     fn send_renewals(&mut self, step: &mut Step<'_>, renew: Renew) {
-        let leased = self.flights.iter().filter(|(_, flight)| flight.lease.granted_by.is_some());
+        let wants_lease = |flight: &Flight| {
+            let is_running = matches!(flight.compute, Compute::Running(_));
+            flight.lease.granted_by.is_some() || (flight.lease.claims_later && is_running)
+        };
+        let leased = self.flights.iter().filter(|(_, flight)| wants_lease(flight));
         let leased: Vec<_> =
             leased.map(|(flight_id, flight)| (*flight_id, flight.question_id)).collect();
         for (flight_id, question) in leased {

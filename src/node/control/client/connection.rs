@@ -79,7 +79,7 @@ impl Connection {
     ) -> Result<RunningCall, ClientError> {
         let connection = Arc::clone(self);
         let mut claim_permit = None;
-        if matches!(first_message, ToNode::EvalBy(_)) {
+        if matches!(first_message, ToNode::EvalBy(_) | ToNode::EvalOnTerms(..)) {
             let permit = Arc::clone(&connection.claim_permits).acquire_owned().await;
             claim_permit = Some(permit.map_err(|_| connection.closed())?);
         }

@@ -24,6 +24,8 @@ const ADDED: &[(&str, u8)] = &[
     ("Response::Activity", 13),
     ("Call::Clients", 14),
     ("Response::Clients", 14),
+    ("Call::GetOnTerms", 14),
+    ("ToNode::EvalOnTerms", TERMS_VERSION),
 ];
 
 /// The messages of type `T` that a version has, by name.
@@ -67,7 +69,7 @@ fn every_message_has_the_bytes_of_its_version() {
 #[test]
 fn a_version_adds_only_calls_and_responses() {
     for (name, since) in ADDED {
-        let is_call = name.starts_with("Call::") || name.starts_with("Response::");
+        let is_call = ["Call::", "ToNode::", "Response::"].iter().any(|it| name.starts_with(it));
         assert!(is_call, "an old client could not read {name}");
         assert!((OLDEST_VERSION + 1..=VERSION).contains(since), "{name}");
     }

@@ -1,0 +1,67 @@
+/**
+ * Which tools exist at the moment, by name.
+ *
+ * The result of a tool holds only while the tools that it has asked are defined as they were. Its
+ * lookup does not run it, and so takes all tools with those names. A variant is a tool with all its
+ * options.
+ *
+ * What a running tool makes did not exist at its lookup. A tool that it derives with `options` or
+ * `sample` keeps the variant that it came from. One that it defines is hidden from all but its
+ * siblings. After the run it only counts beside others, since nothing tells whether it is in use.
+ */
+
+import { AsyncLocalStorage } from "node:async_hooks";
+
+export const TOOL_PREFIX = "=tool ";
+
+/** A call whose function may be running. */
+export interface Run {
+  readonly isClosed: boolean;
+}
+
+export interface Variant<D> {
+  definition: D;
+  /** Later variants have higher numbers. */
+  number: number;
+  /** The run that has defined the tool. */
+  definedIn?: Run;
+  /** Whether that run has only derived it from an earlier tool. */
+  isDerived: boolean;
+}
+
+/** The innermost call whose function is running. */
+export const current = new AsyncLocalStorage<Run>();
+
+/** The call whose function the present code is part of. Work that it starts may outlive it. */
+export function running(): Run | undefined {
+  const run = current.getStore();
+  return run?.isClosed ? undefined : run;
+}
+
+/** A variant stays registered until its tool has been collected. */
+export class Registry<D> {
+  readonly #byName = new Map<string, Set<WeakRef<Variant<D>>>>();
+  #count = 0;
+  readonly #collected = new FinalizationRegistry<() => void>((forget) => forget());
+
+  register(name: string, definition: D, isDerived = false): Variant<D> {
+    const variant = { definition, number: ++this.#count, definedIn: running(), isDerived };
+    const all = this.#byName.get(name) ?? new Set<WeakRef<Variant<D>>>();
+    const reference = new WeakRef(variant);
+    this.#byName.set(name, all.add(reference));
+    this.#collected.register(variant, () => {
+      all.delete(reference);
+      if (all.size === 0 && this.#byName.get(name) === all) this.#byName.delete(name);
+    });
+    return variant;
+  }
+
+  /** The variants with a name that the lookup of a tool finds. */
+  visible(name: string, to: Variant<D> | undefined): Variant<D>[] {
+    const all = [...(this.#byName.get(name) ?? [])].flatMap((it) => it.deref() ?? []);
+    const known = all.filter(({ definedIn }) => !definedIn || definedIn === to?.definedIn);
+    if (known.length === 0) return known;
+    // A run that has ended may have put its own tool in the place of a known one.
+    return all.filter((it) => known.includes(it) || (it.definedIn?.isClosed && !it.isDerived));
+  }
+}

@@ -1,0 +1,92 @@
+import { deepEqual, equal, match, notEqual } from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { mkdirSync, writeFileSync } from "node:fs";
+import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+
+import { type Tool, tool } from "evalmesh";
+
+import { ran, warnings } from "./support.js";
+
+test("a new source or key of the inner tool is used", () => {
+  for (const [key, suffix, printed] of [
+    ["null", "1", "outer\na1"],
+    ["null", "1", "a1"],
+    ["null", "2", "outer\na2"],
+    ["'large'", "2", "outer\na2"],
+    ["null", "1", "a1"],
+  ]) {
+    const source = `import { tool } from "${import.meta.resolve("evalmesh")}";
+      const inner = tool("inner", (_, text) => text + ${suffix}, { observed: true, key: ${key} });
+      const outer = tool("outer", (_, text) => (console.log("outer"), inner(text)));
+      console.log(await outer("a"));`;
+    writeFileSync("script.mjs", source);
+    const { stdout, stderr } = spawnSync(process.execPath, ["script.mjs"], { encoding: "utf8" });
+    deepEqual([stdout.trim(), stderr], [printed, ""]);
+  }
+});
+
+test("a variable that is bound anew gives the answers of its present tool", async () => {
+  const define = (version: number) => tool("bound", () => version, { pure: true, key: version });
+  let inner = define(1);
+  const outer = tool("of bound", () => inner());
+  for (const version of [1, 2, 1, 2]) {
+    inner = define(version);
+    equal(await outer(), version);
+  }
+  await warnings();
+});
+
+test("the age and the directory of the inner tool hold", async () => {
+  const price = tool("price", () => ran.push(0), { observed: true, maxAge: 0.2 });
+  const quote = tool("quote", () => price());
+  const first = await quote();
+  await setTimeout(300);
+  notEqual(await quote(), first);
+
+  mkdirSync("sub");
+  const below = tool("below", (call) => call.readText("file"), { dir: "sub" });
+  const above = tool("above", () => below());
+  for (const text of ["one", "other"]) {
+    writeFileSync("sub/file", text);
+    equal(await above(), text);
+    notEqual((await above.answer()).origin, "computed");
+  }
+});
+
+test("recursion goes deep", async () => {
+  const fib: Tool<[number], number> = tool(
+    "fib",
+    async (_, n: number) => (ran.push(n), n < 2 ? n : (await fib(n - 1)) + (await fib(n - 2))),
+    { pure: true },
+  );
+  deepEqual([await fib(60), await fib(60), ran.length], [1548008755920, 1548008755920, 61]);
+});
+
+test("a tool that defines its inner tool runs each time", async () => {
+  const one = () => 1;
+  const defines = tool("defines", () => (ran.push(0), tool("defined", one, { pure: true })()));
+  deepEqual([await defines(), await defines(), ran.length], [1, 1, 2]);
+  match((await warnings()).join(), /which it defines itself/);
+});
+
+test("a call that loses a race is not cached, although it is a hit", async () => {
+  const quick = tool("quick", () => "answer", { pure: true });
+  const races = tool("races", () => Promise.race([quick(), "timeout"]), { pure: true });
+  await quick();
+  const { value, id } = await races.answer();
+  deepEqual([value, id], ["timeout", null]);
+  await quick();
+});
+
+test("a tool that another tool has defined anew is used", async () => {
+  const define = (version: number) => tool("reloaded", () => version, { pure: true, key: version });
+  const first = define(1);
+  let inner = first;
+  const outer = tool("of reloaded", () => inner());
+  const reload = tool("reload", () => void (inner = define(2)), { effectful: true });
+  equal(await outer(), 1);
+  await reload();
+  deepEqual([await outer(), await first()], [2, 1]);
+  await warnings();
+});

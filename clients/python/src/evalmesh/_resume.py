@@ -1,0 +1,50 @@
+"""Claims a paid call again if the node ends while its function runs.
+
+Otherwise the other machines that wait for the result would take the call for lost, and pay too.
+"""
+
+import contextlib
+import threading
+from collections.abc import Callable
+
+from . import _node
+from ._errors import Error
+from ._http import Connection, finish
+
+_CHECK_SECONDS = 0.1
+# How long a caller that only waits leaves the next node to the one whose function runs.
+HEAD_START_SECONDS = 1
+
+
+class Watch:
+    """Watches the connection of a claim on a thread, since the function may block its own."""
+
+    def __init__(self, connection: Connection, body: Callable[[], str]) -> None:
+        self._has_ended = threading.Event()
+        self._lock = threading.Lock()
+        self._resumed: Connection | None = None
+        arguments = (connection, body)
+        # Without a thread, the call is made again at its end.
+        with contextlib.suppress(RuntimeError):
+            threading.Thread(target=self._run, args=arguments, name="evalmesh", daemon=True).start()
+
+    def _run(self, connection: Connection, body: Callable[[], str]) -> None:
+        while not connection.is_broken():
+            if self._has_ended.wait(_CHECK_SECONDS):
+                return
+        if self._has_ended.is_set():
+            return
+        with contextlib.suppress(Error):
+            resumed = finish(_node.post("/v1/calls", body(), blocking=True))
+            with self._lock:
+                if self._has_ended.is_set():
+                    resumed.close()
+                else:
+                    self._resumed = resumed
+
+    def end(self) -> Connection | None:
+        """The response of the next node, if the call has been made again."""
+        with self._lock:
+            self._has_ended.set()
+            resumed, self._resumed = self._resumed, None
+        return resumed

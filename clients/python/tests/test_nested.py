@@ -1,0 +1,175 @@
+"""A tool that another one calls behaves as if it were called directly."""
+
+import asyncio
+import time
+from pathlib import Path
+
+import pytest
+from support import python, ran
+
+from evalmesh import Call, tool
+
+pytestmark = pytest.mark.usefixtures("node")
+
+PROGRAM = """
+@evalmesh.tool(observed=True, {})
+def inner_of_script(text):
+    print("inner", end=" ")
+    return text + {!r}
+
+@evalmesh.tool
+def middle_of_script(text):
+    return inner_of_script(text)
+
+@evalmesh.tool
+def outer_of_script(text):
+    print("outer", end=" ")
+    return middle_of_script(text)
+
+print(outer_of_script("a"))
+"""
+
+
+def test_a_new_source_key_or_policy_of_the_inner_tool_is_used():
+    for options, suffix, printed in [
+        ("", "1", "outer inner a1"),
+        ("", "1", "a1"),
+        ("", "2", "outer inner a2"),
+        ("key='large'", "2", "outer inner a2"),
+        ("policy='disabled'", "2", "outer inner a2"),
+        ("policy='disabled'", "2", "outer inner a2"),
+        ("", "1", "a1"),
+    ]:
+        assert python(PROGRAM.format(options, suffix)).strip() == printed, (options, suffix)
+
+
+@tool(observed=True, max_age=0.2)
+def price() -> int:
+    ran.append("price")
+    return len(ran)
+
+
+@tool
+def quote() -> int:
+    return price()
+
+
+def test_the_age_of_the_inner_tool_holds():
+    first = quote()
+    time.sleep(0.3)
+    assert quote() != first
+
+
+def test_the_inner_tool_keeps_its_directory():
+    Path("sub").mkdir()
+    Path("file").write_text("top")
+
+    @tool(dir="sub")
+    def read_below(call: Call) -> str:
+        return call.read_text("file")
+
+    @tool(key=None)
+    def read_both(call: Call) -> str:
+        ran.append("both")
+        return f"{call.read_text('file')} {read_below()}"
+
+    for text, runs in [("one", 1), ("one", 1), ("other", 2)]:
+        Path("sub/file").write_text(text)
+        assert (read_both(), len(ran)) == (f"top {text}", runs)
+
+
+@tool(pure=True)
+def fib(n: int) -> int:
+    ran.append(n)
+    return n if n < 2 else fib(n - 1) + fib(n - 2)
+
+
+def test_recursion_goes_deep():
+    assert (fib(60), fib(60), len(ran)) == (1548008755920, 1548008755920, 61)
+
+
+@tool(observed=True)
+def draw() -> int:
+    ran.append("draw")
+    return len(ran)
+
+
+@tool
+def draws() -> list[int]:
+    ran.append("draws")
+    return [draw.sample(number)() for number in range(2)]
+
+
+def test_samples_that_the_outer_tool_takes_are_cached():
+    assert (draws(), draws(), len(ran)) == ([2, 3], [2, 3], 3)
+
+
+def test_a_tool_that_defines_its_inner_tool_runs_each_time():
+    @tool(key=None)
+    def defines() -> int:
+        ran.append("defines")
+        return tool(pure=True, name="defined")(lambda: 1)()
+
+    with pytest.warns(Warning, match="which it defines itself"):
+        assert (defines(), defines(), len(ran)) == (1, 1, 2)
+
+
+def test_a_timeout_is_not_cached():
+    @tool(observed=True)
+    async def slow() -> None:
+        await asyncio.sleep(60)
+
+    @tool(pure=True, key=None)
+    async def impatient() -> str:
+        try:
+            return await asyncio.wait_for(slow(), 0.1)
+        except asyncio.TimeoutError:
+            return "too slow"
+
+    assert asyncio.run(impatient.answer()).id is None
+
+
+def test_the_defaults_and_ignored_parameters_of_the_inner_tool_count():
+    program = """
+MODEL = {!r}
+
+@evalmesh.tool(observed=True, version=1, ignore={!r})
+def with_default(prompt, model=MODEL):
+    return model
+
+@evalmesh.tool
+def around_default(prompt):
+    return with_default(prompt)
+
+print(around_default("a"))
+"""
+    for model, ignore in [("small", ["model"]), ("medium", []), ("large", [])]:
+        assert python(program.format(model, ignore)).strip() == model
+
+
+def test_a_call_that_is_still_open_at_the_end_is_not_cached():
+    @tool(pure=True)
+    async def quick() -> int:
+        return 1
+
+    @tool(pure=True, key=None)
+    async def leaves() -> bool:
+        task = asyncio.create_task(quick())
+        await asyncio.sleep(0)
+        return task.done()
+
+    async def both():
+        await quick()
+        return await leaves.answer()
+
+    assert asyncio.run(both()).id is None
+
+
+@pytest.mark.filterwarnings("ignore:.*several different tools")
+def test_outer_tools_that_a_session_builds_around_samples_keep_them_apart():
+    @tool(volatile=True)
+    def session(number: int) -> int:
+        sample = draw.sample(number)
+        return tool(name="around sample", key=None)(lambda: sample())()
+
+    assert session(5) != session(6)

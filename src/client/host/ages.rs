@@ -1,0 +1,118 @@
+//! How old answers are, and lookups that ignore old ones. Times are in microseconds since 1970.
+
+use std::time::Duration;
+
+use super::{Host, MAX_POLLS, POLL_INTERVAL};
+use crate::error::{EvalError, LimitHit};
+use crate::eval::Answer;
+use crate::id::{ContentId, Digest};
+use crate::node::Node;
+use crate::node::control::{ClientError, calls};
+use crate::record::Record;
+use crate::request::{Accept, Terms};
+use crate::simulated;
+
+/// How often the record of a fetched answer is looked for while another answer's is in its place.
+const MAX_POLLS_FOR_TIME: u32 = 20;
+
+impl Host {
+    /// The node's wall clock.
+    pub(crate) fn now(&self) -> u64 {
+        self.connection().local().map_or_else(crate::node::unix_micros, Node::unix_micros)
+    }
+
+    /// What [`Self::max_age`] has set.
+    pub(crate) fn age_limit(&self) -> Option<Duration> {
+        self.settings.max_age
+    }
+
+    /// Whether the answer with this digest to question `id` is within [`Self::max_age`].
+    pub(crate) async fn is_fresh(&self, id: ContentId, answer: Digest) -> Result<bool, EvalError> {
+        if self.settings.max_age.is_none() {
+            return Ok(true);
+        }
+        for _ in 0..MAX_POLLS {
+            if let Some(record) = self.record_of(id).await? {
+                return Ok(self.is_recent(&record) && record.answer() == answer);
+            }
+            self.wait_for_record().await?;
+        }
+        Ok(false)
+    }
+
+    /// Whether this node has an answer to question `id` that is within [`Self::max_age`].
+    pub(crate) async fn has_fresh(&self, id: ContentId) -> Result<bool, EvalError> {
+        Ok(self.record_of(id).await?.is_some_and(|record| self.is_recent(&record)))
+    }
+
+    fn is_recent(&self, record: &Record) -> bool {
+        record.observed_at >= Terms::earliest(self.now(), self.settings.max_age)
+    }
+
+    /// The earliest time of an answer that replaces this one. The node may have that already.
+    pub(crate) async fn time_after(&self, answer: &Answer) -> Result<u64, EvalError> {
+        let mut preferred = None;
+        for _ in 0..MAX_POLLS_FOR_TIME {
+            preferred = self.record_of(answer.id).await?;
+            if let Some(record) = &preferred
+                && record.answer() == answer.reply.answer()
+            {
+                return Ok(record.observed_at.saturating_add(1));
+            }
+            self.wait_for_record().await?;
+        }
+        Ok(preferred.map_or_else(|| self.now(), |record| record.observed_at))
+    }
+
+    /// The answer came from a peer, and its record is not yet written locally.
+    async fn wait_for_record(&self) -> Result<(), EvalError> {
+        if simulated::current().is_some() {
+            self.sleep(POLL_INTERVAL).await;
+            return Ok(());
+        }
+        self.blocking(|| std::thread::sleep(POLL_INTERVAL)).await
+    }
+
+    /// The recorded answer to a question, if there is one on these terms.
+    pub(crate) async fn answer_on_terms(
+        &self,
+        id: ContentId,
+        accept: Option<Accept>,
+        terms: Terms,
+    ) -> Result<Option<Answer>, EvalError> {
+        let found = match self.call(calls::get_on_terms(id, accept.clone(), terms)).await {
+            Err(ClientError::OtherVersion { .. }) => {
+                return Box::pin(self.answer_of_older_node(id, accept, terms)).await;
+            }
+            found => found.map_err(EvalError::from),
+        };
+        found_or_none(found)
+    }
+
+    /// As [`Self::answer_on_terms`], from a node that knows no terms.
+    async fn answer_of_older_node(
+        &self,
+        id: ContentId,
+        accept: Option<Accept>,
+        terms: Terms,
+    ) -> Result<Option<Answer>, EvalError> {
+        let Some(answer) = found_or_none(self.get(id).await)? else { return Ok(None) };
+        if accept.is_none() && terms.not_before == 0 {
+            return Ok(Some(answer));
+        }
+        let (me, accept) = (self.id().await?, accept.unwrap_or_default());
+        let meets_terms = self.record_of(id).await?.is_some_and(|record| {
+            record.answer() == answer.reply.answer()
+                && record.observed_at >= terms.not_before
+                && record.is_accepted(me, &accept)
+        });
+        Ok(meets_terms.then_some(answer))
+    }
+}
+
+fn found_or_none(found: Result<Answer, EvalError>) -> Result<Option<Answer>, EvalError> {
+    match found {
+        Err(EvalError::NotHeld { .. } | EvalError::Limit(LimitHit::Deadline { .. })) => Ok(None),
+        found => found.map(Some),
+    }
+}

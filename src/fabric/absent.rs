@@ -1,0 +1,98 @@
+//! Which members are worth waiting for although they cannot be asked yet.
+//!
+//! A member whose connection has just broken, or that this node has not reached since its start,
+//! is probably back in a moment. One that has been away for longer probably is not.
+//!
+//! Invariant: each absence has a fixed end of waiting, so it delays no call that begins later.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::peer::Peer;
+use super::{Fabric, Liveness, Time};
+use crate::id::NodeId;
+
+/// How long a call that may cost money waits for members.
+pub(super) const PAID_PATIENCE: Duration = Duration::from_secs(5);
+/// How long after the start any other miss waits for members to connect.
+const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
+/// How long after the start it waits for the logs of those that have connected.
+const LOG_PATIENCE: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Default)]
+pub(super) struct Absences {
+    /// When this node started, or joined its fleet.
+    since: Time,
+    /// When the connection of each member broke. Entries last for [`PAID_PATIENCE`].
+    lost_at: BTreeMap<NodeId, Time>,
+    /// Whether misses still wait for the first peers; see [`Fabric::is_warming_up`].
+    is_warming_up: bool,
+}
+
+impl Absences {
+    pub(super) fn note_joined(&mut self, now: Time) {
+        self.since = now;
+        self.lost_at.clear();
+    }
+
+    pub(super) fn expire(&mut self, now: Time) {
+        self.lost_at.retain(|_, at| now - *at < PAID_PATIENCE);
+    }
+}
+
+impl Fabric {
+    /// The same fabric, whose first misses wait until it knows what the members hold.
+    #[cfg(feature = "node")]
+    pub(crate) fn warming_up(mut self) -> Self {
+        self.absences.is_warming_up = self.config.fallback_delay.is_none();
+        self
+    }
+
+    /// Called when a peer has been removed.
+    pub(super) fn note_lost(&mut self, now: Time, node: NodeId, peer: &Peer) {
+        // With enough peers, connections are closed on purpose and not dialed again.
+        if peer.is_member() && peer.liveness(now) != Liveness::Dead && self.wants_peers() {
+            self.absences.lost_at.insert(node, now);
+        }
+    }
+
+    /// The members that are not connected, but are expected within [`PAID_PATIENCE`].
+    pub(super) fn expected_members(&self, now: Time) -> BTreeSet<NodeId> {
+        let is_recent = |at: Time| now - at < PAID_PATIENCE;
+        let lost = self.absences.lost_at.iter().filter(|(_, at)| is_recent(**at));
+        let mut expected: BTreeSet<_> = lost.map(|(node, _)| *node).collect();
+        if is_recent(self.absences.since) {
+            expected.extend(self.other_members());
+        }
+        expected.retain(|node| {
+            self.fleet.members.is_member(*node)
+                && !self.is_connected_member(*node)
+                && !self.banned_until.contains_key(node)
+        });
+        expected
+    }
+
+    /// Whether this node has just started, and does not know yet what the members hold. Once
+    /// `false`, it stays so.
+    pub(super) fn is_warming_up(&mut self, now: Time) -> bool {
+        let age = now - Time::default();
+        let is_awaited = |node: NodeId| {
+            if self.is_connected_member(node) {
+                let is_behind =
+                    self.log_sync.reported_length(node) > self.holders.known_length(node);
+                is_behind && age < LOG_PATIENCE
+            } else {
+                age < CONNECT_PATIENCE
+            }
+        };
+        self.absences.is_warming_up =
+            self.absences.is_warming_up && self.other_members().any(is_awaited);
+        self.absences.is_warming_up
+    }
+
+    fn other_members(&self) -> impl Iterator<Item = NodeId> {
+        let members = &self.fleet.members;
+        let known = members.admissions().map(|(node, _)| node).chain([members.founder()]);
+        known.filter(|node| *node != self.config.me && members.is_member(*node))
+    }
+}

@@ -1,0 +1,170 @@
+//! Nested calls: what an inner tool takes from its caller, and what the caller then depends on.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::Call;
+use crate::error::{EvalError, Refusal};
+use crate::memo::dependency::{Dependency, WORKSPACE_LOCATION};
+use crate::tools::nested::{Definitions, UsedAnswer, has_unchecked_calls};
+use crate::tools::question::{Answered, Question};
+use crate::tools::variants::{self, Catalog};
+use crate::tools::workspace::{Choice, elsewhere};
+use crate::tools::{Called, Tool, ToolFailure, decode};
+
+impl<A, T, E> Tool<A, T, E> {
+    /// The same tool for a nested call. It gets the call stack and the tape of the calling tool,
+    /// and its directory unless it has one.
+    pub(in crate::tools) fn nested_in(&self, call: &Call) -> Result<Self, EvalError> {
+        let host = call.host.tape_path().map_or_else(|| self.host.clone(), |it| self.host.tape(it));
+        let workspace = match (self.workspace.choice(), call.workspace.choice()) {
+            (Choice::Own, Choice::Sealed) => {
+                let why = "a tool that runs for a peer cannot ask one that has a directory";
+                return Err(Refusal::Arguments(why.to_owned()).into());
+            }
+            (Choice::Own, _) => Arc::clone(&self.workspace),
+            _ if self.workspace.is_strict() => {
+                Arc::new(call.workspace.as_ref().clone().strict(true))
+            }
+            _ => Arc::clone(&call.workspace),
+        };
+        Ok(Self { host, workspace, callers: call.callers.clone(), ..self.clone() })
+    }
+}
+
+impl Call {
+    /// Calls another tool, which behaves as if it were called directly. This tool's result is then
+    /// used only while that call would give the same answer.
+    pub async fn ask<A, T, E>(
+        &self,
+        tool: &Tool<A, T, E>,
+        arguments: &A,
+    ) -> Result<Called<T>, ToolFailure<E>>
+    where
+        A: Serialize,
+        T: DeserializeOwned,
+        E: DeserializeOwned,
+    {
+        self.tracked().unfinished += 1;
+        let nested = tool.nested_in(self)?;
+        let answered = nested.answer(arguments).await?;
+        let has_own_dir = tool.workspace.choice() == Choice::Own;
+        // Boxed, or the future of every tool would grow.
+        Box::pin(self.depend_on(&nested, has_own_dir, &answered)).await?;
+        let (reply, origin, question) = answered;
+        // An observation that has failed may succeed the next time.
+        if question.is_some() || reply.status.is_ok() {
+            self.tracked().finish();
+        }
+        decode(&reply, origin, question.map(|question| question.id))
+    }
+
+    /// Tracks the answer of a nested call, and all that it depends on. `tool` is the result of
+    /// [`Tool::nested_in`].
+    pub(in crate::tools) async fn depend_on<A, T, E>(
+        &self,
+        tool: &Tool<A, T, E>,
+        has_own_dir: bool,
+        (reply, _, question): &Answered,
+    ) -> Result<(), EvalError> {
+        let Some(question) = question else {
+            // A later lookup could not check it.
+            self.tracked().is_volatile |= reply.status.is_ok() || self.workspace.is_foreign();
+            return Ok(());
+        };
+        let definitions = self.definitions_of(tool).await?;
+        let variant = tool.variant.as_deref();
+        // A session that records everything anew has one policy for both tools.
+        let is_rerecording =
+            !self.host.reads_cache() && variant.is_none_or(|variant| !variant.host.reads_cache());
+        let always_runs = !tool.class.is_memoised() || !(tool.host.reads_cache() || is_rerecording);
+        let is_stored_elsewhere = tool.host.tape_path() != self.host.tape_path();
+        if always_runs || is_stored_elsewhere {
+            self.prevent_recording();
+        }
+        if has_own_dir
+            && variant.and_then(|it| it.workspace.own_dir()) != Some(tool.workspace.root())
+        {
+            // This tool has chosen the directory, in a way that may not move with its own.
+            self.depend_on_location();
+        }
+        self.inherit(tool, question);
+
+        let name = tool.checked_identity()?.name();
+        let mut tracked = self.tracked();
+        let (max_age, accept) = (tool.host.age_limit(), tool.host.accepted());
+        let used = UsedAnswer { id: question.id, answer: reply.answer(), max_age, accept };
+        tracked.used.answers.insert(used);
+        tracked.used.is_uncheckable |= has_unchecked_calls(question.fingerprints.keys());
+        if definitions.is_none() {
+            tracked.used.is_uncheckable = true;
+            tracked.unknown_tool = Some(name.to_owned());
+        }
+        let own = definitions.map(|definitions| (name.to_owned(), definitions));
+        for (name, definitions) in question.tools.as_ref().clone().into_iter().chain(own) {
+            let known = tracked.tools.entry(name).or_insert_with(|| definitions.clone());
+            tracked.is_volatile |= *known != definitions;
+        }
+        Ok(())
+    }
+
+    /// Tracks the files and variables that a nested call depends on.
+    fn inherit<A, T, E>(&self, tool: &Tool<A, T, E>, question: &Question) {
+        for (dependency, fingerprint) in question.fingerprints.iter() {
+            if *dependency == Dependency::nested() || dependency.tool().is_some() {
+                // These are added at the end of the run, as this tool sees them.
+                continue;
+            }
+            let inner = elsewhere(dependency.kind, &dependency.name).map(|(_, inner)| inner);
+            if inner.as_ref().unwrap_or(dependency).name == WORKSPACE_LOCATION {
+                self.depend_on_location();
+            }
+            match self.workspace.adopt(&tool.workspace, dependency) {
+                Some(adopted) => self.tracked().insert(adopted, *fingerprint),
+                None => self.prevent_recording(),
+            }
+        }
+    }
+
+    fn depend_on_location(&self) {
+        let (dependency, fingerprint) = self.workspace.location();
+        self.tracked().insert(dependency, fingerprint);
+    }
+
+    /// The definitions that a lookup of this tool finds under the name of a nested one. `None` if
+    /// they would not show a change of that tool.
+    async fn definitions_of<A, T, E>(
+        &self,
+        tool: &Tool<A, T, E>,
+    ) -> Result<Option<Definitions>, EvalError> {
+        let Some(variant) = &tool.variant else { return Ok(None) };
+        let name = variant.identity.name();
+        let catalog = match &tool.catalog {
+            // The other program has sent them with the nested call.
+            sent @ Catalog::Sent(_) => sent,
+            Catalog::Registry(_) => &self.catalog,
+        };
+        let found = catalog.variants(&self.host, name).unwrap_or_default();
+        // A tool that this run has defined is as good as an equal one from the same line of code.
+        // That is how a recursive function often gets hold of itself.
+        let stands_for_it = |other: &Arc<variants::Variant>| {
+            Arc::ptr_eq(other, variant)
+                || matches!(catalog, Catalog::Sent(_))
+                || other.identity.has_site_of(&variant.identity)
+        };
+        if !found.iter().any(stands_for_it) {
+            return Ok(None);
+        }
+        let own = variant.definition(false).await?;
+        // Other variants may have come or gone since the lookup. They cannot matter to this run.
+        let earlier = self.known_tools.get(name).cloned();
+        let earlier = earlier.or_else(|| self.tracked().tools.get(name).cloned());
+        let definitions = match earlier.filter(|earlier| earlier.0.contains(&own)) {
+            Some(earlier) => earlier,
+            None => variants::definitions(&found, false).await?,
+        };
+        Ok(definitions.0.contains(&own).then_some(definitions))
+    }
+}

@@ -1,0 +1,184 @@
+//! The default policy: returns the recorded reply, or runs the tool once for all concurrent
+//! callers, on this node and others.
+//!
+//! If that run leaves no answer, those who waited start again, and one of them runs next. They stop
+//! taking turns when that only costs time: the tool is cheap to repeat, or cannot be cached.
+
+use serde::Serialize;
+
+use super::usable::Verdict;
+use super::{Asked, Hit};
+use crate::client::stream_reader::Source;
+use crate::error::{EvalError, LimitHit};
+use crate::eval::Origin;
+use crate::id::{ContentId, Digest};
+use crate::memo::dependency::Dependency;
+use crate::memo::{Claim, Lookup};
+use crate::request::{AnswerFrom, Class, Terms};
+use crate::tools::Tool;
+use crate::tools::question::{Answered, MAX_CHAIN_LEN, Question};
+use crate::tools::run::{Run, UNCACHEABLE};
+
+/// For how many runs in vain a caller waits before it runs the tool alone.
+const MAX_RUNS_IN_VAIN: usize = 2;
+/// The same for the failed runs of a tool that costs money. Each fails one caller, so this only
+/// bounds the loop.
+const MAX_FAILED_PAID_RUNS: usize = 4096;
+
+/// The result of one walk along the chain.
+enum Found {
+    Hit(Hit),
+    Miss(Missed),
+}
+
+struct Missed {
+    question: Question,
+    /// Whether the question has an answer that cannot be used.
+    is_unusable: bool,
+    /// An answer that would hide a new one, and must be retracted.
+    replaced: Option<(ContentId, Digest)>,
+    turn: Turn,
+}
+
+/// Who runs the tool.
+enum Turn {
+    Ours(Claim),
+    /// Another caller's run has failed, or was given up.
+    Abandoned,
+    /// Another caller's run has succeeded, but cannot be cached.
+    Uncacheable,
+    /// Waiting for others is of no use, or would deadlock.
+    Alone,
+}
+
+impl<A: Serialize, T, E> Tool<A, T, E> {
+    pub(in crate::tools) async fn shared_answer(
+        &self,
+        asked: &Asked,
+    ) -> Result<Answered, EvalError> {
+        let (mut in_vain, mut failed) = (0, 0);
+        loop {
+            let Missed { question, is_unusable, replaced, turn } = match self.search(asked).await? {
+                Found::Hit(hit) => return Ok(hit.answered()),
+                Found::Miss(missed) => missed,
+            };
+            let run = || {
+                asked.missed.get_or_init(|| asked.reason(&question, is_unusable));
+                Run::new(self, question.clone(), &asked.arguments, replaced)
+            };
+            match turn {
+                Turn::Ours(claim) => {
+                    if let Some((reply, question)) = run().with_claim(claim).await? {
+                        return Ok((reply, Origin::Computed, question));
+                    }
+                    in_vain += 1;
+                }
+                Turn::Abandoned if self.is_paid() => failed += 1,
+                Turn::Abandoned | Turn::Uncacheable => in_vain += 1,
+                Turn::Alone => in_vain = MAX_RUNS_IN_VAIN,
+            }
+            if in_vain >= MAX_RUNS_IN_VAIN || failed >= MAX_FAILED_PAID_RUNS {
+                let (reply, question) = run().alone(true).await?;
+                return Ok((reply, Origin::Computed, question));
+            }
+        }
+    }
+
+    /// Follows the chain of questions to a usable reply, or to the turn to compute one.
+    async fn search(&self, asked: &Asked) -> Result<Found, EvalError> {
+        let mut question = asked.first.clone();
+        // Raised while the answers to `question` turn out to be unusable.
+        let mut not_before = 0;
+        for _ in 0..MAX_CHAIN_LEN {
+            if let Some(watcher) = &self.watcher {
+                watcher.send_replace(Source::Node(question.id));
+            }
+            let terms = Terms { is_paid: self.is_paid(), not_before, is_resumed: self.is_resumed };
+            let found = self.host.lookup_or_claim(question.request.clone(), terms).await;
+            let answer = match answer_or_turn(found)? {
+                Ok(answer) => answer,
+                Err(turn) => return self.miss(asked, question, not_before > 0, turn).await,
+            };
+            if let Some(list) = Dependency::decode_list(&answer.reply) {
+                (question, not_before) = (self.next_question(&question, list).await?, 0);
+                continue;
+            }
+            let hit = Hit { question: question.clone(), answer };
+            let verdict = if not_before > 0 {
+                self.judge_calls(&hit.answer.reply, asked).await?
+            } else {
+                self.judge(&hit, asked).await?
+            };
+            let earliest = Terms::earliest(asked.began, self.host.age_limit()).max(1);
+            not_before = match verdict {
+                Verdict::Usable => return Ok(Found::Hit(hit)),
+                Verdict::Uncheckable => return Ok(Found::alone(question, true)),
+                _ if question.request.class != Class::Observed => {
+                    return Box::pin(self.claim_anew(hit)).await;
+                }
+                Verdict::TooOld => earliest,
+                Verdict::Outdated => earliest.max(self.host.time_after(&hit.answer).await?),
+            };
+        }
+        Ok(Found::alone(asked.first.clone(), false))
+    }
+
+    /// Ends a walk that has found no reply, unless c804c23 has recorded one.
+    async fn miss(
+        &self,
+        asked: &Asked,
+        question: Question,
+        is_unusable: bool,
+        turn: Turn,
+    ) -> Result<Found, EvalError> {
+        let former = match turn {
+            // These may be answered only once the caller's own run has ended.
+            Turn::Alone => None,
+            _ if is_unusable => None,
+            _ => self.find_former(asked).await?.ok(),
+        };
+        let replaced = match former {
+            Some(hit) if self.is_usable(&hit, asked).await? => return Ok(Found::Hit(hit)),
+            too_old => too_old.map(|hit| hit.key()),
+        };
+        let is_unusable = is_unusable || replaced.is_some();
+        Ok(Found::Miss(Missed { question, is_unusable, replaced, turn }))
+    }
+
+    /// Claims the replacement of a reproducible answer that is too old. Of such answers the first
+    /// wins, so the old one stays in use until it is retracted.
+    async fn claim_anew(&self, old: Hit) -> Result<Found, EvalError> {
+        let (replaced, question) = (Some(old.key()), old.question);
+        let anew = question.request.clone().answer_from(AnswerFrom::ComputedOnly);
+        let turn = match answer_or_turn(self.host.lookup_or_claim(anew, Terms::default()).await)? {
+            Ok(answer) if Dependency::decode_list(&answer.reply).is_none() => {
+                return Ok(Found::Hit(Hit { question, answer }));
+            }
+            // Another caller has replaced it, so the next walk finds that.
+            Ok(_) => Turn::Abandoned,
+            Err(Turn::Ours(_)) if self.host.has_fresh(question.id).await? => Turn::Abandoned,
+            Err(turn) => turn,
+        };
+        Ok(Found::Miss(Missed { question, is_unusable: true, replaced, turn }))
+    }
+}
+
+impl Found {
+    fn alone(question: Question, is_unusable: bool) -> Self {
+        Self::Miss(Missed { question, is_unusable, replaced: None, turn: Turn::Alone })
+    }
+}
+
+fn answer_or_turn(
+    found: Result<Lookup, EvalError>,
+) -> Result<Result<crate::eval::Answer, Turn>, EvalError> {
+    Ok(match found {
+        Ok(Lookup::Hit(answer)) => Ok(answer),
+        Ok(Lookup::Claim(claim)) => Err(Turn::Ours(claim)),
+        Ok(Lookup::Abandoned) => Err(Turn::Abandoned),
+        Err(UNCACHEABLE) => Err(Turn::Uncacheable),
+        // The other run is waiting for this caller.
+        Err(EvalError::Limit(LimitHit::Depth { .. })) => Err(Turn::Alone),
+        Err(error) => return Err(error),
+    })
+}

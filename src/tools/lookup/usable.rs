@@ -1,0 +1,106 @@
+//! Whether a recorded reply may still be used: its own age, and the answers of its nested calls.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use super::{Asked, Hit};
+use crate::error::EvalError;
+use crate::eval::Origin;
+use crate::id::{ContentId, Digest};
+use crate::reply::Reply;
+use crate::request::{Class, Terms};
+use crate::tools::Tool;
+use crate::tools::nested::{UsedAnswer, UsedAnswers};
+
+/// What a lookup finds out about a recorded reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Usable,
+    /// It is older than the tool allows.
+    TooOld,
+    /// A nested call would not give the answer that it was made from.
+    Outdated,
+    /// It cannot be known what a nested call would give.
+    Uncheckable,
+}
+
+impl<A: Serialize, T, E> Tool<A, T, E> {
+    /// Whether a miss may cost money.
+    pub(super) fn is_paid(&self) -> bool {
+        self.class == Class::Observed
+    }
+
+    pub(super) async fn is_usable(&self, hit: &Hit, asked: &Asked) -> Result<bool, EvalError> {
+        Ok(self.judge(hit, asked).await? == Verdict::Usable)
+    }
+
+    pub(super) async fn judge(&self, hit: &Hit, asked: &Asked) -> Result<Verdict, EvalError> {
+        let Hit { question, answer } = hit;
+        let is_fresh = answer.origin == Origin::Computed
+            || self.host.is_fresh(question.id, answer.reply.answer()).await?;
+        if is_fresh { self.judge_calls(&answer.reply, asked).await } else { Ok(Verdict::TooOld) }
+    }
+
+    /// As [`Self::judge`], for a reply that is known to be recent enough.
+    pub(super) async fn judge_calls(
+        &self,
+        reply: &Reply,
+        asked: &Asked,
+    ) -> Result<Verdict, EvalError> {
+        if reply.files.is_empty() {
+            return Ok(Verdict::Usable);
+        }
+        // Boxed, or the future of every call would grow.
+        Box::pin(self.check_calls(reply, asked.began, asked.may_run)).await
+    }
+
+    /// The digest of the answer to a question, unless it or one that it was made from has been
+    /// retracted or replaced. Ages do not count.
+    pub(super) async fn current_answer(&self, id: ContentId) -> Result<Option<Digest>, EvalError> {
+        let reply = match self.host.get(id).await {
+            Err(EvalError::NotHeld { .. }) => return Ok(None),
+            answer => answer?.reply,
+        };
+        // Nothing is too old at the beginning of time.
+        let is_current = self.check_calls(&reply, 0, false).await? == Verdict::Usable;
+        Ok(is_current.then(|| reply.answer()))
+    }
+
+    /// Checks the answers that a reply was made from, and theirs in turn, at the time `now`.
+    async fn check_calls(
+        &self,
+        reply: &Reply,
+        now: u64,
+        may_run: bool,
+    ) -> Result<Verdict, EvalError> {
+        let (mut pending, mut seen) = (vec![UsedAnswers::of(reply)], BTreeSet::new());
+        while let Some(used) = pending.pop() {
+            let Some(used) = used.filter(|used| !(used.is_uncheckable && may_run)) else {
+                return Ok(Verdict::Uncheckable);
+            };
+            for answer in used.answers.into_iter().filter(|answer| seen.insert(answer.clone())) {
+                match self.same_answer(answer, now).await? {
+                    Some(reply) => pending.push(UsedAnswers::of(&reply)),
+                    None => return Ok(Verdict::Outdated),
+                }
+            }
+        }
+        Ok(Verdict::Usable)
+    }
+
+    /// The reply that a nested call would get, if it is the one that it got before.
+    async fn same_answer(&self, used: UsedAnswer, now: u64) -> Result<Option<Reply>, EvalError> {
+        let not_before = Terms::earliest(now, used.max_age);
+        let terms = Terms { is_paid: self.is_paid(), not_before, is_resumed: false };
+        let mut found = self.host.answer_on_terms(used.id, used.accept.clone(), terms).await?;
+        if let Some(other) = found.as_ref().filter(|it| it.reply.answer() != used.answer)
+            && self.is_paid()
+        {
+            // The outer reply may have come from a member that has replaced this answer already.
+            let terms = Terms { not_before: self.host.time_after(other).await?, ..terms };
+            found = self.host.answer_on_terms(used.id, used.accept, terms).await?;
+        }
+        Ok(found.map(|found| found.reply).filter(|reply| reply.answer() == used.answer))
+    }
+}

@@ -1,0 +1,81 @@
+//! Stores a reply under its full question, with its provenance.
+
+use crate::client::Host;
+use crate::error::EvalError;
+use crate::evaluator::Evaluated;
+use crate::id::Digest;
+use crate::limits::MAX_RECORD;
+use crate::memo::dependency::{Dependency, Fingerprints};
+use crate::record::{LOCAL_EVALUATOR, Root, RootKind, Trace, Upstream};
+use crate::reply::Reply;
+use crate::tools::question::Question;
+
+/// The approximate encoded size of a [`Root`] (a dependency in a record), excluding its name.
+const ROOT_OVERHEAD_BYTES: usize = 40;
+
+/// Records a reply under the full question, which is `question` plus `new_deps`. `all_deps` has
+/// every dependency that the tool read. A redacted copy of `arguments` stays on this machine.
+///
+/// Returns the answer that the caller still has to record for `question`, and the full question.
+/// That answer is the list of new dependencies. If there are none, it is the reply itself, and
+/// nothing is recorded here.
+pub(in crate::tools) async fn record(
+    host: &Host,
+    question: &Question,
+    arguments: String,
+    new_deps: Fingerprints,
+    all_deps: Fingerprints,
+    mut reply: Reply,
+) -> Result<(Evaluated, Question), EvalError> {
+    if all_deps.contains_key(&Dependency::machine()) {
+        reply.facts.evaluator = LOCAL_EVALUATOR.into();
+    }
+    let (trace, upstream) = provenance(question, all_deps);
+    let evaluated = Evaluated { reply, trace: Some(trace), upstream };
+    let dependencies: Vec<Dependency> = new_deps.keys().cloned().collect();
+    let full_question = question.extended(new_deps)?;
+    let (local, kind, id) = (host.clone(), question.request.kind(), full_question.id);
+    let keep = move || local.argument_copies().add(&kind, id, &local.redact(&arguments));
+    drop(host.blocking(keep).await);
+    if dependencies.is_empty() {
+        return Ok((evaluated, full_question));
+    }
+    host.record_evaluated(full_question.request.clone(), evaluated).await?;
+    let mut list = Dependency::encode_list(&dependencies)?;
+    if question.fingerprints.contains_key(&Dependency::machine()) {
+        list.facts.evaluator = LOCAL_EVALUATOR.into();
+    }
+    Ok((list.into(), full_question))
+}
+
+/// Converts dependencies to the provenance stored in a record: answers of other tools become
+/// [`Upstream`] entries, and the rest form the [`Trace`]. It is not part of the key. It serves, for
+/// example, to explain a miss and to find the answers that depend on a file.
+fn provenance(question: &Question, all_deps: Fingerprints) -> (Trace, Vec<Upstream>) {
+    // The first root identifies the call itself; the others are its dependencies.
+    let (mut roots, mut upstream) = (vec![question.root()], Vec::new());
+    // A record has at most `MAX_RECORD` bytes. Leave half for its other fields.
+    let (mut bytes_left, mut all_fit) = (MAX_RECORD / 2, true);
+    for (Dependency { kind, name }, fingerprint) in all_deps {
+        // A dependency on another tool's reply is named by the id of that tool's question.
+        if kind == RootKind::Reply
+            && let Ok(request) = name.parse()
+        {
+            upstream.push(Upstream { request, answer: fingerprint });
+            continue;
+        }
+        match bytes_left.checked_sub(name.len() + ROOT_OVERHEAD_BYTES) {
+            Some(rest) => {
+                bytes_left = rest;
+                roots.push(Root { kind, name, fingerprint });
+            }
+            None => all_fit = false,
+        }
+    }
+    if !all_fit {
+        // A root for the whole workspace, with a dummy fingerprint, stands for the omitted ones.
+        let (name, fingerprint) = (String::new(), Digest::of(b""));
+        roots.push(Root { kind: RootKind::Tree, name, fingerprint });
+    }
+    (Trace { roots }, upstream)
+}

@@ -1,0 +1,193 @@
+//! Which tools exist at the moment, by name.
+//!
+//! An outer tool has captured its inner tools, and a lookup cannot see into a closure. But what is
+//! captured exists. So each node has a registry of this process's tools, and the lookup takes those
+//! with the inner tool's name. A *variant* is a tool with all its settings. It is registered for as
+//! long as a copy of the tool exists.
+//!
+//! What a running tool makes did not exist at its lookup:
+//!
+//! - A tool that it *derives*, as in `model.sample(n)`, keeps the variant that it came from. The
+//!   rest is the outer tool's own code, which its version covers. For the tools that the same run
+//!   defines, it is a variant of its own.
+//! - A tool that it *defines* is hidden until the run has ended, except from its siblings.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use super::identity::Identity;
+use super::nested::{Definition, Definitions, Outer};
+use super::workspace::Workspace;
+use crate::client::Host;
+use crate::error::EvalError;
+use crate::id::Digest;
+use crate::request::Class;
+
+tokio::task_local! {
+    /// The run of a tool to which the present code belongs.
+    static RUNNING: Running;
+}
+
+/// Stands for a run of a tool, which may have ended.
+#[derive(Clone, Default)]
+pub(super) struct Running(Weak<()>);
+
+impl Running {
+    pub(super) fn current() -> Self {
+        RUNNING.try_with(Clone::clone).unwrap_or_default()
+    }
+
+    /// Polls a future as a new run.
+    pub(super) async fn start<T>(function: impl Future<Output = T>) -> T {
+        let run = Arc::new(());
+        RUNNING.scope(Self(Arc::downgrade(&run)), function).await
+    }
+
+    /// Calls a function as part of this run, on another thread.
+    pub(super) fn enter<T>(self, function: impl FnOnce() -> T) -> T {
+        RUNNING.sync_scope(self, function)
+    }
+
+    pub(super) fn is(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
+    }
+
+    pub(super) fn is_under_way(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+}
+
+/// A tool without its function.
+pub(crate) struct Variant {
+    pub(super) host: Host,
+    pub(super) identity: Identity,
+    pub(super) class: Class,
+    pub(super) records_without_dependencies: bool,
+    pub(super) workspace: Arc<Workspace>,
+    pub(super) defined_in: Running,
+    /// Its place in the registry, if it has one.
+    pub(super) number: Option<u64>,
+}
+
+impl Variant {
+    /// `may_record` allows writing to the node.
+    pub(super) async fn definition(&self, may_record: bool) -> Result<Definition, EvalError> {
+        let mut request = self.identity.request(&self.host, may_record).await?;
+        (request.class, request.scope) = (self.class.clone(), self.host.scope_of_questions());
+        Ok(Definition {
+            id: request.id()?,
+            own_dir: self.workspace.own_dir().map(ToOwned::to_owned),
+            is_strict: self.workspace.is_strict(),
+            records_without_dependencies: self.records_without_dependencies,
+            max_age: self.host.age_limit(),
+            accept: self.host.accepted(),
+            reads_cache: self.host.reads_cache(),
+            has_tape: self.host.tape_path().is_some(),
+        })
+    }
+
+    /// Adds the variant to the registry of its node.
+    pub(super) fn register(mut self) -> Arc<Self> {
+        let registry = Registry::of(&self.host);
+        let mut registered = registry.lock();
+        registered.last_number += 1;
+        let number = registered.last_number;
+        self.number = Some(number);
+        let variant = Arc::new(self);
+        let name = variant.identity.name().to_owned();
+        registered.by_name.entry(name).or_default().insert(number, Arc::downgrade(&variant));
+        variant
+    }
+}
+
+impl Drop for Variant {
+    fn drop(&mut self) {
+        let Some(number) = self.number else { return };
+        let (registry, name) = (Registry::of(&self.host), self.identity.name());
+        let by_name = &mut registry.lock().by_name;
+        if let Some(variants) = by_name.get_mut(name) {
+            variants.remove(&number);
+            if variants.is_empty() {
+                by_name.remove(name);
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct Registry(Mutex<Registered>);
+
+#[derive(Default)]
+struct Registered {
+    by_name: BTreeMap<String, BTreeMap<u64, Weak<Variant>>>,
+    last_number: u64,
+}
+
+impl Registry {
+    fn of(host: &Host) -> Arc<Self> {
+        host.tool_definitions().get()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Registered> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What another program has said of its tools. It keeps a registry of its own.
+pub(crate) struct Sent {
+    pub(crate) by_name: BTreeMap<String, Vec<Arc<Variant>>>,
+    /// See `Outer::copy`.
+    pub(crate) copy: Digest,
+}
+
+/// Where a tool finds the variants of the tools that it may ask.
+#[derive(Clone)]
+pub(super) enum Catalog {
+    /// In the registry, as seen by a tool that was defined in this run.
+    Registry(Running),
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "other programs need the API"))]
+    Sent(Arc<Sent>),
+}
+
+impl Catalog {
+    /// The variants with a name. `None` if the other program has not sent them.
+    pub(super) fn variants(&self, host: &Host, name: &str) -> Option<Vec<Arc<Variant>>> {
+        let siblings = match self {
+            Self::Registry(defined_in) => defined_in,
+            Self::Sent(sent) => return sent.by_name.get(name).cloned(),
+        };
+        // Cloned under the lock and upgraded after it, since dropping a variant takes the lock.
+        let all = Registry::of(host).lock().by_name.get(name).cloned().unwrap_or_default();
+        let is_visible = |variant: &Arc<Variant>| {
+            !variant.defined_in.is_under_way() || variant.defined_in.is(siblings)
+        };
+        Some(all.values().filter_map(Weak::upgrade).filter(is_visible).collect())
+    }
+}
+
+/// A tool in its role as the outer one.
+pub(super) fn outer<'a>(
+    host: &Host,
+    workspace: &'a Workspace,
+    catalog: &Catalog,
+    identity: &Identity,
+) -> Result<Outer<'a>, EvalError> {
+    let copy = match catalog {
+        Catalog::Registry(_) => identity.copy()?,
+        Catalog::Sent(sent) => sent.copy,
+    };
+    let (reads_cache, has_tape) = (host.reads_cache(), host.tape_path().is_some());
+    Ok(Outer { workspace, reads_cache, has_tape, copy })
+}
+
+/// The definitions of some variants.
+pub(super) async fn definitions(
+    variants: &[Arc<Variant>],
+    may_record: bool,
+) -> Result<Definitions, EvalError> {
+    let mut all = std::collections::BTreeSet::new();
+    for variant in variants {
+        all.insert(variant.definition(may_record).await?);
+    }
+    Ok(Definitions(Arc::new(all)))
+}

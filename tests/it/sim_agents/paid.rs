@@ -1,0 +1,278 @@
+//! While the node that pays for an answer, or has paid, is up and can be reached, no other node
+//! pays for it.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use evalmesh::sim::{self, Agent, Fleet};
+use evalmesh::{Call, Host, Tool, ToolError};
+use tokio::time::sleep;
+
+async fn model(_: Call, (): ()) -> Result<(), ToolError> {
+    sleep(Duration::from_secs(20)).await;
+    Ok(())
+}
+
+fn ask(fleet: &Fleet, node: usize, after_ms: u64) -> Agent<()> {
+    fleet.spawn(node, move |node: Host| async move {
+        sleep(Duration::from_millis(after_ms)).await;
+        node.tool("model", 1, model).observed().call(&()).await.expect("an answer");
+    })
+}
+
+#[test]
+fn a_restarted_node_looks_for_its_peers_first() {
+    sim::fleet(3).seeds(5).run(async |fleet| {
+        ask(&fleet, 0, 1000).join().await;
+        fleet.crash(1);
+        fleet.sleep(Duration::from_secs(1)).await;
+        fleet.restart(1);
+        ask(&fleet, 1, 0).join().await;
+        assert_eq!(fleet.evaluations("model"), 1);
+    });
+}
+
+/// Node 0 begins while it is cut off. Node 1 asks eight seconds after the network has healed.
+fn late_asker(begins_ms: u64) {
+    sim::fleet(3).seeds(5).run(async |fleet| {
+        let agents = [ask(&fleet, 0, begins_ms), ask(&fleet, 1, 10_000)];
+        fleet.sleep(Duration::from_secs(1)).await;
+        fleet.partition(&[0], &[1, 2]);
+        fleet.sleep(Duration::from_secs(1)).await;
+        fleet.heal();
+        for agent in agents {
+            agent.join().await;
+        }
+        assert_eq!(fleet.evaluations("model"), 1);
+    });
+}
+
+#[test]
+fn a_run_that_began_without_peers_is_joined_later() {
+    late_asker(1500);
+}
+
+#[test]
+fn control_a_run_that_began_before_the_partition_is_joined_later() {
+    late_asker(500);
+}
+
+#[test]
+fn tools_on_three_nodes_that_ask_the_same_prompt_pay_once() {
+    sim::fleet(3).seeds(5).run(async |fleet| {
+        let agents = [0, 1, 2].map(|index| {
+            fleet.spawn(index, move |node: Host| async move {
+                let model = node.tool("model", 1, model).observed();
+                let step = node.tool("step", 1, move |call: Call, _: usize| {
+                    let model = model.clone();
+                    async move { call.ask(&model, &()).await.map(drop).map_err(ToolError::from) }
+                });
+                sleep(Duration::from_secs(2)).await;
+                step.key(&()).call(&index).await.unwrap();
+            })
+        });
+        for agent in agents {
+            agent.join().await;
+        }
+        assert_eq!(fleet.evaluations("model"), 1);
+    });
+}
+
+#[test]
+fn an_answer_that_is_too_old_is_replaced_once() {
+    sim::fleet(3).seeds(5).run(async |fleet| {
+        ask(&fleet, 0, 1000).join().await;
+        fleet.sleep(Duration::from_secs(70)).await;
+        let again = fleet.spawn_on_all(async |node| {
+            let model = node.tool("model", 1, model).observed();
+            model.max_age(Duration::from_mins(1)).call(&()).await.unwrap();
+        });
+        again.join().await;
+        assert_eq!(fleet.evaluations("model"), 2);
+    });
+}
+
+#[test]
+fn a_connection_that_breaks_for_a_moment_costs_nothing() {
+    sim::fleet(3).seeds(5).run(async |fleet| {
+        let agents = [ask(&fleet, 0, 1000), ask(&fleet, 1, 2000)];
+        fleet.sleep(Duration::from_secs(5)).await;
+        fleet.partition(&[0], &[1]);
+        fleet.heal();
+        for agent in agents {
+            agent.join().await;
+        }
+        assert_eq!(fleet.evaluations("model"), 1);
+    });
+}
+
+#[test]
+fn a_run_is_still_shared_after_its_node_has_failed_over() {
+    sim::fleet(3).daemons().seeds(5).run(async |fleet| {
+        let agents = [ask(&fleet, 0, 1000), ask(&fleet, 1, 2000)];
+        fleet.sleep(Duration::from_secs(5)).await;
+        fleet.kill_node(0);
+        for agent in agents {
+            agent.join().await;
+        }
+        assert_eq!(fleet.evaluations("model"), 1);
+    });
+}
+
+#[test]
+fn after_failures_all_callers_still_share_one_run() {
+    sim::fleet(4).seeds(5).run(async |fleet| {
+        let runs = Arc::new(AtomicU32::new(0));
+        let agents = fleet.spawn_on_all(move |node: Host| {
+            let runs = Arc::clone(&runs);
+            let limited = move |_: Call, (): ()| {
+                let run = runs.fetch_add(1, Ordering::Relaxed);
+                async move {
+                    sleep(Duration::from_millis(300)).await;
+                    if run < 5 { Err(ToolError::from("429")) } else { Ok(run) }
+                }
+            };
+            let limited = node.tool("limited", 1, limited).observed().key(&());
+            async move { futures::future::join_all((0..5).map(|_| limited.call(&()))).await }
+        });
+        let answers = agents.join().await.into_iter().flatten().flatten();
+        assert_eq!(answers.map(|it| it.value).collect::<Vec<_>>(), [5; 15]);
+        assert_eq!(fleet.evaluations("limited"), 6);
+    });
+}
+
+#[test]
+fn callers_of_an_observation_that_cannot_be_cached_do_not_take_turns() {
+    sim::fleet(1).seeds(1).run(async |fleet| {
+        let agent = fleet.spawn(0, async |node: Host| {
+            let timed = async |call: Call, (): ()| {
+                sleep(Duration::from_secs(10)).await;
+                Ok::<_, ToolError>(call.now())
+            };
+            let timed = node.tool("timed", 1, timed).observed();
+            futures::future::join_all((0..20).map(|_| timed.call(&()))).await;
+        });
+        agent.join().await;
+        assert_eq!(fleet.evaluations("timed"), 20);
+        assert!(fleet.now() < Duration::from_secs(35), "{:?}", fleet.now());
+    });
+}
+
+#[test]
+fn only_a_miss_waits_and_only_for_a_member_that_has_just_gone() {
+    sim::fleet(3).seeds(3).run(async |fleet| {
+        let takes = async |prompt: u32| {
+            let began = fleet.now();
+            let call = move |node: Host| async move {
+                let quick = async |_: Call, _: u32| Ok::<_, ToolError>(());
+                node.tool("quick", 1, quick).observed().call(&prompt).await.is_ok()
+            };
+            assert!(fleet.spawn(0, call).join().await);
+            fleet.now().saturating_sub(began).as_secs_f32().round()
+        };
+        let before = takes(1).await;
+        fleet.sleep(Duration::from_secs(10)).await;
+        fleet.crash(2);
+        fleet.sleep(Duration::from_secs(1)).await;
+        let after = [takes(1).await, takes(2).await, takes(3).await];
+        assert_eq!(format!("{before} {after:?}"), "0 [0.0, 4.0, 0.0]");
+    });
+}
+
+#[test]
+fn a_circle_over_three_nodes_is_an_error() {
+    type Step = Tool<usize, (), ToolError>;
+    sim::fleet(3).seeds(5).time_limit(Duration::from_mins(1)).run(async |fleet| {
+        let agents = [0, 1, 2].map(|index| {
+            fleet.spawn(index, move |node: Host| async move {
+                let itself = Arc::<OnceLock<Step>>::default();
+                let inner = Arc::downgrade(&itself);
+                let step = move |call: Call, index: usize| {
+                    let inner = inner.upgrade().and_then(|it| it.get().cloned()).unwrap();
+                    async move {
+                        sleep(Duration::from_secs(1)).await;
+                        call.ask(&inner, &((index + 1) % 3)).await?;
+                        Ok(())
+                    }
+                };
+                let step = itself.get_or_init(|| node.tool("step", 1, step).observed().key(&()));
+                step.call(&index).await.is_err()
+            })
+        });
+        for agent in agents {
+            assert!(agent.join().await);
+        }
+    });
+}
+
+#[test]
+fn observations_of_a_file_settle_although_the_clocks_differ() {
+    let review = async |node: Host| {
+        let review = async |call: Call, (): ()| {
+            call.exists("file").await?;
+            sleep(Duration::from_secs(10)).await;
+            Ok::<_, ToolError>(evalmesh::node::unix_micros())
+        };
+        node.tool("review", 1, review).observed().call(&()).await.unwrap().value
+    };
+    sim::fleet(2).seeds(5).run(async |fleet| {
+        fleet.jump_clock(0, 3600);
+        fleet.partition(&[0], &[1]);
+        let first = fleet.spawn(0, review);
+        fleet.sleep(Duration::from_secs(12)).await;
+        let second = fleet.spawn(1, review);
+        // The first has announced its answer when the second makes its own, with an earlier time.
+        fleet.sleep(Duration::from_secs(5)).await;
+        fleet.heal();
+        assert_ne!(first.join().await, second.join().await);
+        fleet.sleep(Duration::from_secs(5)).await;
+        let settled = fleet.spawn_on_all(review).join().await;
+        assert_eq!((settled[0], fleet.evaluations("review")), (settled[1], 2));
+    });
+}
+
+#[test]
+fn a_list_of_inputs_from_a_peer_does_not_start_a_second_run_on_the_payer() {
+    let review = async |node: Host| {
+        let review = async |call: Call, (): ()| {
+            let text = call.read_to_string("file").await?;
+            sleep(Duration::from_secs(10)).await;
+            Ok::<_, ToolError>(text)
+        };
+        node.tool("review", 1, review).observed().call(&()).await.unwrap().value
+    };
+    sim::fleet(2).seeds(3).run(async |fleet| {
+        for node in [0, 1] {
+            std::fs::write(fleet.workspace(node).join("file"), node.to_string()).unwrap();
+        }
+        fleet.partition(&[0], &[1]);
+        fleet.spawn(0, review).join().await;
+        let agents = [fleet.spawn(1, review), fleet.spawn(1, review)];
+        fleet.sleep(Duration::from_secs(2)).await;
+        fleet.heal();
+        for agent in agents {
+            assert_eq!(agent.join().await, "1");
+        }
+        assert_eq!(fleet.evaluations("review"), 2);
+    });
+}
+
+#[test]
+fn a_follower_gives_up_on_a_run_that_never_ends_although_time_is_skipped() {
+    sim::fleet(2).seeds(1).run(async |fleet| {
+        let ask = |hours: u64| {
+            move |node: Host| async move {
+                let slow = move |_: Call, (): ()| async move {
+                    sleep(Duration::from_hours(hours)).await;
+                    Ok::<_, ToolError>(hours)
+                };
+                node.tool("slow", 1, slow).observed().key(&()).call(&()).await.unwrap().value
+            }
+        };
+        drop(fleet.spawn(0, ask(10)));
+        fleet.sleep(Duration::from_secs(1)).await;
+        assert_eq!(fleet.spawn(1, ask(0)).join().await, 0);
+        assert!((30..32).contains(&(fleet.now().as_secs() / 60)), "{:?}", fleet.now());
+    });
+}
