@@ -8,6 +8,7 @@
 mod ask;
 pub(super) mod command;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::fs;
 use std::io;
@@ -17,10 +18,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::items::Emitted;
 use super::nested::{DefinitionsByName, UsedAnswers};
 use super::question::CallStack;
-use super::variants::Catalog;
+use super::variants::{Catalog, Running};
 use super::workspace::{self, Workspace};
 use crate::client::Host;
-use crate::id::Digest;
+use crate::id::{ContentId, Digest};
 use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::memo::fingerprint;
 use crate::record::RootKind;
@@ -38,6 +39,8 @@ pub(super) struct Tracked {
     pub(super) unfinished: usize,
     /// The definitions of the tools that it has asked, directly or not.
     pub(super) tools: DefinitionsByName,
+    /// The names and definitions of those that it has asked itself.
+    pub(super) asked: BTreeSet<(String, ContentId)>,
     pub(super) used: UsedAnswers,
     /// A tool that it has asked, and whose definition a lookup cannot know.
     pub(super) unknown_tool: Option<String>,
@@ -70,6 +73,7 @@ pub struct Call {
     /// The number of the tool's sample. `None` if the tool must run for each call.
     pub(super) sample: Option<u32>,
     pub(super) catalog: Catalog,
+    pub(super) running: Running,
     /// The definitions of nested tools that the lookup has found.
     pub(super) known_tools: Arc<DefinitionsByName>,
 }

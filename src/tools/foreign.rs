@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt, stream};
@@ -73,6 +73,8 @@ impl Foreign {
             class: self.class.unwrap_or(Class::Portable),
             workspace: Arc::new(Workspace::new(self.dir).chosen(choice).strict(self.is_strict)),
             defined_in: Running::default(),
+            sample_of: Weak::new(),
+            sampled_in: OnceLock::new(),
             number: None,
         }
     }

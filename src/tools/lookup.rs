@@ -37,7 +37,7 @@ use crate::node::activity::{self, Kind, Outcome, Reason};
 use crate::node::unix_micros;
 use crate::placement::Place;
 use crate::record::RootKind;
-use crate::request::Class;
+use crate::request::{Class, Terms};
 use crate::simulated::{Ended, Operation, Traced};
 
 /// A call of a tool.
@@ -119,7 +119,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             }
             // Even a write-only call walks the chain, to find the answer that it replaces.
             let (question, recorded) = if is_memoised && (plan.reads_cache || plan.records) {
-                self.find(&asked).await?
+                if plan.reads_cache && plan.runs && self.is_paid() {
+                    Box::pin(self.find_after_payers(&asked)).await?
+                } else {
+                    self.find(&asked).await?
+                }
             } else {
                 (asked.first.clone(), Err(NotHeld::NeverSeen))
             };
@@ -215,6 +219,32 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok((question, found))
     }
 
+    /// As [`Self::find`], but first waits for members that are paying for the answer.
+    async fn find_after_payers(
+        &self,
+        asked: &Asked,
+    ) -> Result<(Question, Result<Hit, NotHeld>), EvalError> {
+        let mut polled = None;
+        loop {
+            let (question, found) = self.find(asked).await?;
+            let not_before = Terms::earliest(asked.began, self.host.age_limit());
+            let terms = Terms { is_paid: true, not_before, is_resumed: false };
+            // The node could not tell if the payer were waiting for this call's own caller.
+            let may_wait = question.request.options.parent.is_none();
+            if !may_wait
+                || polled.replace(question.id) == Some(question.id)
+                || matches!(&found, Ok(hit) if self.is_usable(hit, asked).await?)
+                || self
+                    .host
+                    .answer_on_terms(question.id, self.host.accepted(), terms)
+                    .await?
+                    .is_none()
+            {
+                return Ok((question, found));
+            }
+        }
+    }
+
     /// Looks for the reply under the question that c804c23 asked, if that is another one.
     async fn find_former(&self, asked: &Asked) -> Result<Result<Hit, NotHeld>, EvalError> {
         let identity = self.checked_identity()?;
@@ -266,7 +296,10 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 return Ok((question, Ok(answer)));
             };
             former = question.has_unchecked_calls(&dependencies).then(|| question.clone());
-            question = self.next_question(&question, dependencies).await?;
+            question = self
+                .next_question(&question, dependencies)
+                .await?
+                .after(question.id, &answer.reply);
         }
         Ok((question, Err(NotHeld::NeverSeen)))
     }
@@ -306,20 +339,26 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         dependencies: Vec<Dependency>,
     ) -> Result<(Fingerprints, DefinitionsByName), EvalError> {
         let (on_tools, others): (Vec<_>, Vec<_>) =
-            dependencies.into_iter().partition(|dependency| dependency.tool().is_some());
-        let mut tools = DefinitionsByName::new();
+            dependencies.into_iter().partition(|it| it.tool().is_some() || it.variant().is_some());
+        let (mut tools, mut of_variants) = (DefinitionsByName::new(), Fingerprints::new());
         for dependency in &on_tools {
-            let name = dependency.tool().unwrap_or_default();
+            let name = dependency.variant().map(|(name, _)| name).or(dependency.tool());
+            let name = name.unwrap_or_default();
             let Some(variants) = self.catalog.variants(&self.host, name) else {
-                self.workspace.ask_program_for(&dependency.name);
+                self.workspace.ask_program_for(&Dependency::on_tool(name).name);
                 continue;
             };
             let may_record = self.host.tape_path().is_none() && self.host.plan_if(false).records;
             // Boxed, or the future of every call would grow.
             let definitions = Box::pin(variants::definitions(&variants, may_record)).await?;
-            tools.insert(name.to_owned(), definitions);
+            if let Some((_, id)) = dependency.variant() {
+                of_variants.insert(dependency.clone(), definitions.fingerprint_of(id));
+            } else {
+                tools.insert(name.to_owned(), definitions);
+            }
         }
         let mut fingerprints = self.current_fingerprints(others).await?;
+        fingerprints.append(&mut of_variants);
         for (name, definitions) in &tools {
             let outer =
                 outer(&self.host, &self.workspace, &self.catalog, self.checked_identity()?)?;

@@ -42,7 +42,7 @@ use std::fmt;
 use std::io;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -287,13 +287,17 @@ impl<A, T, E> Tool<A, T, E> {
 
     /// The tool as it is now, without its function. `None` if its key is invalid.
     fn to_variant(&self, defined_in: Running) -> Option<Variant> {
+        let identity = self.identity.clone().ok()?;
+        let original = self.variant.as_ref().filter(|it| it.identity.sample != identity.sample);
         Some(Variant {
             host: self.host.clone(),
-            identity: self.identity.clone().ok()?,
+            identity,
             class: self.class.clone(),
             records_without_dependencies: self.records_without_dependencies,
             workspace: Arc::clone(&self.workspace),
             defined_in,
+            sample_of: original.map_or_else(Weak::new, Arc::downgrade),
+            sampled_in: OnceLock::new(),
             number: None,
         })
     }

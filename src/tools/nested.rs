@@ -89,6 +89,11 @@ impl Definitions {
         let bytes = postcard::to_stdvec(&(distinct, copy));
         tagged(b"definitions", &bytes.expect("plain values encode into memory"))
     }
+
+    /// The fingerprint of the dependency on one of them.
+    pub(super) fn fingerprint_of(&self, id: ContentId) -> Digest {
+        tagged(b"variant", &[u8::from(self.0.iter().any(|definition| definition.id == id))])
+    }
 }
 
 /// The answer of a nested call, with the terms on which the inner tool uses answers.
@@ -98,6 +103,22 @@ pub(super) struct UsedAnswer {
     pub(super) answer: Digest,
     pub(super) max_age: Option<Duration>,
     pub(super) accept: Option<Accept>,
+    /// For an observation, the lists that have led to its question; see `Question::lists`. Another
+    /// run may have read other files, and its list then leads a call to another answer.
+    pub(super) lists: Vec<(ContentId, Digest)>,
+}
+
+impl UsedAnswer {
+    /// The lists as answers in their own right. They have no age.
+    pub(super) fn lists(&self) -> impl Iterator<Item = Self> {
+        self.lists.iter().map(|&(id, answer)| Self {
+            id,
+            answer,
+            max_age: None,
+            accept: self.accept.clone(),
+            lists: Vec::new(),
+        })
+    }
 }
 
 /// The answers of the calls that a tool has made itself. Each lists those of its own calls.

@@ -11,12 +11,14 @@
 //! Every question is an ordinary [`Request`], so nodes store and share its answer like any other.
 //! They store it with a *record*, whose *trace* lists what the tool read, one `Root` per item.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::Tool;
 use super::nested::{DefinitionsByName, has_unchecked_calls};
+use super::workspace::Workspace;
 use crate::error::{EvalError, LimitHit};
 use crate::eval::Origin;
 use crate::id::{ContentId, Digest};
@@ -45,6 +47,8 @@ pub(super) struct Question {
     pub(super) fingerprints: Arc<Fingerprints>,
     /// What the fingerprints of nested tools among them were made from.
     pub(super) tools: Arc<DefinitionsByName>,
+    /// The earlier questions of the chain, each with the digest of the list that led on from it.
+    pub(super) lists: Vec<(ContentId, Digest)>,
 }
 
 impl Question {
@@ -59,8 +63,9 @@ impl Question {
         request.scope = tool.host.scope_of_questions();
         let id = request.id()?;
         // Naming the enclosing question lets the node detect deadlocks between callers.
-        request.options.parent = tool.callers.check(id)?;
-        Ok(Self { id, first: id, request, fingerprints: Arc::default(), tools: Arc::default() })
+        request.options.parent = tool.callers.check(id, &tool.workspace)?;
+        let (fingerprints, tools, lists) = Default::default();
+        Ok(Self { id, first: id, request, fingerprints, tools, lists })
     }
 
     /// The entry of a record's trace that identifies the call: the id of the first question. After
@@ -103,6 +108,12 @@ impl Question {
             && has_unchecked_calls(self.fingerprints.keys().chain(list))
     }
 
+    /// Notes that this question follows from `list`, the answer to the question `earlier`.
+    pub(super) fn after(mut self, earlier: ContentId, list: &Reply) -> Self {
+        self.lists.push((earlier, list.answer()));
+        self
+    }
+
     /// Notes the definitions of further nested tools.
     pub(super) fn with_tools(mut self, tools: DefinitionsByName) -> Self {
         if !tools.is_empty() {
@@ -115,16 +126,22 @@ impl Question {
 /// The stack of tools that are waiting in nested calls, outermost first.
 #[derive(Clone, Default)]
 pub(super) struct CallStack {
-    /// For each tool, the id of its first question: the one with its arguments only.
-    first_questions: Vec<ContentId>,
+    /// For each tool, the id of its first question (the one with its arguments only) and its
+    /// directory.
+    calls: Vec<(ContentId, Arc<Workspace>)>,
     /// The question of the innermost tool for which other callers may wait.
     innermost: Option<ContentId>,
 }
 
 impl CallStack {
     /// Adds the tool that runs to answer `question`.
-    pub(super) fn push(mut self, question: &Question, has_claim: bool) -> Self {
-        self.first_questions.push(question.first);
+    pub(super) fn push(
+        mut self,
+        question: &Question,
+        workspace: &Arc<Workspace>,
+        has_claim: bool,
+    ) -> Self {
+        self.calls.push((question.first, Arc::clone(workspace)));
         if has_claim {
             self.innermost = Some(question.id);
         }
@@ -133,10 +150,20 @@ impl CallStack {
 
     /// Fails if a call with this first question would be recursive or nested too deeply. Otherwise
     /// returns the question that waits for the call.
-    pub(super) fn check(&self, first: ContentId) -> Result<Option<ContentId>, EvalError> {
-        if self.first_questions.len() > MAX_TOOL_DEPTH || self.first_questions.contains(&first) {
+    fn check(
+        &self,
+        first: ContentId,
+        workspace: &Workspace,
+    ) -> Result<Option<ContentId>, EvalError> {
+        let is_circle =
+            self.calls.iter().any(|(id, at)| *id == first && at.root() == workspace.root());
+        if self.calls.len() > MAX_TOOL_DEPTH || is_circle {
             return Err(LimitHit::Depth { bound: MAX_TOOL_DEPTH as u64 }.into());
         }
         Ok(self.innermost)
+    }
+
+    pub(super) fn first_questions(&self) -> BTreeSet<ContentId> {
+        self.calls.iter().map(|(first, _)| *first).collect()
     }
 }

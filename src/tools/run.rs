@@ -35,7 +35,7 @@ use super::identity::Identity;
 use super::nested::has_unchecked_calls;
 use super::question::{CallStack, Question};
 use super::tape::{Entry, Heading, Tape};
-use super::variants::{Catalog, Running, outer};
+use super::variants::{Began, Catalog, outer};
 use super::workspace::Workspace;
 use super::{Tool, items};
 use crate::client::stream_reader::Source;
@@ -56,8 +56,8 @@ use crate::stream::{Spool, add_items};
 /// would otherwise go on taking turns. Clients of 490660e6 run alone on any error of this kind.
 pub(super) const UNCACHEABLE: EvalError = EvalError::Limit(LimitHit::Depth { bound: 0 });
 
-const UNKNOWN_TOOL: &str = "which it defines itself or which belongs to another node, so it runs \
-    for each call; define both tools beforehand, on one node";
+const UNKNOWN_TOOL: &str = "which is defined while it runs or belongs to another node, so its \
+    answer is not reused; define both tools beforehand, on one node";
 const AMBIGUOUS_TOOL: &str = "and several different tools have that name, so its answers are not \
     reused by other processes; drop the unused ones, or give them different names";
 
@@ -307,8 +307,13 @@ impl Run {
                     warn(name, AMBIGUOUS_TOOL);
                 }
                 if is_ambiguous && is_taped {
-                    // A tape is for other processes, so it cannot name this copy of the tool.
+                    // A tape is for other processes, so it cannot name this copy of the tool. A
+                    // replay can still check that the tools that were asked exist.
                     tracked.used.is_uncheckable = true;
+                    for (_, id) in tracked.asked.iter().filter(|(asked, _)| asked == name) {
+                        let dependency = Dependency::on_variant(name, *id);
+                        tracked.all.insert(dependency, definitions.fingerprint_of(*id));
+                    }
                 } else {
                     tracked.all.insert(Dependency::on_tool(name), definitions.fingerprint(&outer));
                 }
@@ -342,17 +347,18 @@ impl Run {
     async fn call_function(&self) -> Result<(Reply, Tracked), EvalError> {
         let began_micros = unix_micros();
         let tracked = Arc::<Mutex<Tracked>>::default();
+        let began = Began::now(&self.host);
         let call = Call {
+            running: began.running(),
             workspace: Arc::clone(&self.workspace),
             host: self.host.clone(),
             tracked: Arc::clone(&tracked),
-            callers: self.callers.clone().push(&self.question, self.has_claim),
+            callers: self.callers.clone().push(&self.question, &self.workspace, self.has_claim),
             sample: self.sample,
             catalog: self.catalog.clone(),
             known_tools: Arc::clone(&self.question.tools),
         };
-        let running =
-            AssertUnwindSafe(Running::start((self.function)(call, self.arguments.clone())));
+        let running = AssertUnwindSafe(began.run((self.function)(call, self.arguments.clone())));
         let operation = Traced::begin(Operation::Run(self.name()));
         let running = running.catch_unwind().map(|result| {
             operation.end(|| match &result {

@@ -10,10 +10,12 @@
 //! - A tool that it *derives*, as in `model.sample(n)`, keeps the variant that it came from. The
 //!   rest is the outer tool's own code, which its version covers. For the tools that the same run
 //!   defines, it is a variant of its own.
+//! - A *sample* that another task or thread takes during the run counts as derived, once the run
+//!   asks it. Other settings do not: they may be those of a variable that was bound anew.
 //! - A tool that it *defines* is hidden until the run has ended, except from its siblings.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use super::identity::Identity;
 use super::nested::{Definition, Definitions, Outer};
@@ -30,17 +32,32 @@ tokio::task_local! {
 
 /// Stands for a run of a tool, which may have ended.
 #[derive(Clone, Default)]
-pub(super) struct Running(Weak<()>);
+pub(super) struct Running(Weak<Began>);
+
+/// Makes a run last until it is dropped.
+pub(super) struct Began {
+    /// The number of the last variant that was registered before the run.
+    last_number: u64,
+}
+
+impl Began {
+    pub(super) fn now(host: &Host) -> Arc<Self> {
+        Arc::new(Self { last_number: Registry::of(host).lock().last_number })
+    }
+
+    pub(super) fn running(self: &Arc<Self>) -> Running {
+        Running(Arc::downgrade(self))
+    }
+
+    /// Polls a future as this run.
+    pub(super) async fn run<T>(self: Arc<Self>, function: impl Future<Output = T>) -> T {
+        RUNNING.scope(self.running(), function).await
+    }
+}
 
 impl Running {
     pub(super) fn current() -> Self {
         RUNNING.try_with(Clone::clone).unwrap_or_default()
-    }
-
-    /// Polls a future as a new run.
-    pub(super) async fn start<T>(function: impl Future<Output = T>) -> T {
-        let run = Arc::new(());
-        RUNNING.scope(Self(Arc::downgrade(&run)), function).await
     }
 
     /// Calls a function as part of this run, on another thread.
@@ -55,6 +72,22 @@ impl Running {
     pub(super) fn is_under_way(&self) -> bool {
         self.0.strong_count() > 0
     }
+
+    /// The variant that existed before this run, if the given one is a later sample of it.
+    pub(super) fn original_of(&self, sample: &Variant) -> Option<Arc<Variant>> {
+        let last = Some(self.0.upgrade()?.last_number);
+        sample
+            .sample_of
+            .upgrade()
+            .filter(|original| original.number <= last && sample.number > last)
+    }
+
+    /// The variant that stands for one that this run asks.
+    pub(super) fn variant_for(&self, asked: &Arc<Variant>) -> Arc<Variant> {
+        let Some(original) = self.original_of(asked) else { return Arc::clone(asked) };
+        asked.sampled_in.get_or_init(|| self.clone());
+        original
+    }
 }
 
 /// A tool without its function.
@@ -65,6 +98,10 @@ pub(crate) struct Variant {
     pub(super) records_without_dependencies: bool,
     pub(super) workspace: Arc<Workspace>,
     pub(super) defined_in: Running,
+    /// If it is a sample, the variant that it was taken from.
+    pub(super) sample_of: Weak<Variant>,
+    /// The run that has turned out to have taken that sample.
+    pub(super) sampled_in: OnceLock<Running>,
     /// Its place in the registry, if it has one.
     pub(super) number: Option<u64>,
 }
@@ -159,7 +196,8 @@ impl Catalog {
         // Cloned under the lock and upgraded after it, since dropping a variant takes the lock.
         let all = Registry::of(host).lock().by_name.get(name).cloned().unwrap_or_default();
         let is_visible = |variant: &Arc<Variant>| {
-            !variant.defined_in.is_under_way() || variant.defined_in.is(siblings)
+            let run = variant.sampled_in.get().unwrap_or(&variant.defined_in);
+            !run.is_under_way() || run.is(siblings)
         };
         Some(all.values().filter_map(Weak::upgrade).filter(is_visible).collect())
     }

@@ -32,7 +32,9 @@ install_shellcheck() {
     mkdir -p "$work/lists/partial" "$work/cache/archives/partial"
     "${apt[@]}" update
     (cd "$work" && "${apt[@]}" download "shellcheck=$debian_shellcheck")
-    dpkg -x "$work"/shellcheck_*.deb "$folder"
+    # Moved once it is whole, since the next run takes what it finds there.
+    dpkg -x "$work"/shellcheck_*.deb "$work/unpacked"
+    mv "$work/unpacked" "$folder"
     rm -r "$work"
 }
 

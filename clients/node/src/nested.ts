@@ -4,7 +4,8 @@ import { type Definition, describe, registry } from "./definition.js";
 import { warnOnce } from "./errors.js";
 import { TOOL_PREFIX, type Variant } from "./variants.js";
 
-const UNKNOWN = "which it defines itself, so it runs for each call; define both tools beforehand";
+const UNKNOWN =
+  "which is defined while it runs, so its answer is not reused; define both beforehand";
 const AMBIGUOUS =
   "and several different tools have that name, so its answers are not reused by other " +
   "processes, and a switch between them is not noticed; give them different names";

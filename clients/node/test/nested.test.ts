@@ -67,12 +67,14 @@ test("a tool that defines its inner tool runs each time", async () => {
   const one = () => 1;
   const defines = tool("defines", () => (ran.push(0), tool("defined", one, { pure: true })()));
   deepEqual([await defines(), await defines(), ran.length], [1, 1, 2]);
-  match((await warnings()).join(), /which it defines itself/);
+  match((await warnings()).join(), /which is defined while it runs/);
 });
 
 test("a call that loses a race is not cached, although it is a hit", async () => {
   const quick = tool("quick", () => "answer", { pure: true });
-  const races = tool("races", () => Promise.race([quick(), "timeout"]), { pure: true });
+  const races = tool("races", () => Promise.race([quick(), Promise.resolve("timeout")]), {
+    pure: true,
+  });
   await quick();
   const { value, id } = await races.answer();
   deepEqual([value, id], ["timeout", null]);

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -104,13 +105,25 @@ def test_samples_that_the_outer_tool_takes_are_cached():
     assert (draws(), draws(), len(ran)) == ([2, 3], [2, 3], 3)
 
 
+@tool
+def draws_in_threads(call: Call) -> list[int]:
+    ran.append("draws")
+    with ThreadPoolExecutor() as pool:
+        return list(pool.map(lambda number: call.ask(draw.sample(number)), range(10, 14)))
+
+
+def test_samples_that_other_threads_take_are_cached():
+    assert draws_in_threads() == draws_in_threads()
+    assert ran.count("draws") == 1
+
+
 def test_a_tool_that_defines_its_inner_tool_runs_each_time():
     @tool(key=None)
     def defines() -> int:
         ran.append("defines")
         return tool(pure=True, name="defined")(lambda: 1)()
 
-    with pytest.warns(Warning, match="which it defines itself"):
+    with pytest.warns(Warning, match="which is defined while it runs"):
         assert (defines(), defines(), len(ran)) == (1, 1, 2)
 
 

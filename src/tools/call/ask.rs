@@ -8,6 +8,8 @@ use serde::de::DeserializeOwned;
 use super::Call;
 use crate::error::{EvalError, Refusal};
 use crate::memo::dependency::{Dependency, WORKSPACE_LOCATION};
+use crate::reply::Reply;
+use crate::request::{Accept, Class};
 use crate::tools::nested::{Definitions, UsedAnswer, has_unchecked_calls};
 use crate::tools::question::{Answered, Question};
 use crate::tools::variants::{self, Catalog};
@@ -30,7 +32,25 @@ impl<A, T, E> Tool<A, T, E> {
             }
             _ => Arc::clone(&call.workspace),
         };
-        Ok(Self { host, workspace, callers: call.callers.clone(), ..self.clone() })
+        let variant = self.variant.as_ref().map(|it| call.running.variant_for(it));
+        Ok(Self { host, workspace, variant, callers: call.callers.clone(), ..self.clone() })
+    }
+
+    /// Whether this tool would use one of its answers on other nodes too.
+    async fn is_accepted_elsewhere(
+        &self,
+        question: &Question,
+        reply: &Reply,
+    ) -> Result<bool, EvalError> {
+        let accept = self.host.accepted().unwrap_or_default();
+        if accept == Accept::Members || self.host.tape_path().is_some() {
+            return Ok(true);
+        }
+        // Without a record here, the answer has just come from a node that is accepted.
+        Ok(!accept.is_own_only()
+            && self.host.record_of(question.id).await?.is_none_or(|record| {
+                record.answer() == reply.answer() && accept.lists(record.producer)
+            }))
     }
 }
 
@@ -91,11 +111,17 @@ impl Call {
             self.depend_on_location();
         }
         self.inherit(tool, question);
+        if !always_runs && !tool.is_accepted_elsewhere(question, reply).await? {
+            // Each node has its own inner answer. They would replace one outer answer in turn.
+            let secret = self.host.machine_secret()?;
+            self.tracked().insert(Dependency::machine(), secret);
+        }
 
         let name = tool.checked_identity()?.name();
         let mut tracked = self.tracked();
         let (max_age, accept) = (tool.host.age_limit(), tool.host.accepted());
-        let used = UsedAnswer { id: question.id, answer: reply.answer(), max_age, accept };
+        let lists = if tool.class == Class::Observed { question.lists.clone() } else { Vec::new() };
+        let used = UsedAnswer { id: question.id, answer: reply.answer(), max_age, accept, lists };
         tracked.used.answers.insert(used);
         tracked.used.is_uncheckable |= has_unchecked_calls(question.fingerprints.keys());
         if definitions.is_none() {
@@ -115,6 +141,11 @@ impl Call {
         for (dependency, fingerprint) in question.fingerprints.iter() {
             if *dependency == Dependency::nested() || dependency.tool().is_some() {
                 // These are added at the end of the run, as this tool sees them.
+                continue;
+            }
+            if *dependency == Dependency::machine() || dependency.variant().is_some() {
+                // These belong to no directory.
+                self.tracked().insert(dependency.clone(), *fingerprint);
                 continue;
             }
             let inner = elsewhere(dependency.kind, &dependency.name).map(|(_, inner)| inner);
@@ -146,7 +177,8 @@ impl Call {
             sent @ Catalog::Sent(_) => sent,
             Catalog::Registry(_) => &self.catalog,
         };
-        let found = catalog.variants(&self.host, name).unwrap_or_default();
+        let mut found = catalog.variants(&self.host, name).unwrap_or_default();
+        found.retain(|other| self.running.original_of(other).is_none());
         // A tool that this run has defined is as good as an equal one from the same line of code.
         // That is how a recursive function often gets hold of itself.
         let stands_for_it = |other: &Arc<variants::Variant>| {
@@ -165,6 +197,10 @@ impl Call {
             Some(earlier) => earlier,
             None => variants::definitions(&found, false).await?,
         };
-        Ok(definitions.0.contains(&own).then_some(definitions))
+        if !definitions.0.contains(&own) {
+            return Ok(None);
+        }
+        self.tracked().asked.insert((name.to_owned(), own.id));
+        Ok(Some(definitions))
     }
 }

@@ -100,7 +100,8 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 Err(turn) => return self.miss(asked, question, not_before > 0, turn).await,
             };
             if let Some(list) = Dependency::decode_list(&answer.reply) {
-                (question, not_before) = (self.next_question(&question, list).await?, 0);
+                let next = self.next_question(&question, list).await?;
+                (question, not_before) = (next.after(question.id, &answer.reply), 0);
                 continue;
             }
             let hit = Hit { question: question.clone(), answer };

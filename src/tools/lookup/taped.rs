@@ -76,7 +76,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             self.class.is_memoised() && plan.reads_cache,
             self.class.is_memoised() && plan.records,
         );
-        let turn = if reads && records { Some(tape.turn(asked.first.id).await) } else { None };
+        let turn = if reads && records {
+            tape.turn(asked.first.id, self.callers.first_questions()).await
+        } else {
+            None
+        };
         let found =
             if reads || records { self.find_on(&tape, &asked).await? } else { Found::Miss(None) };
         let replaced = match found {

@@ -79,7 +79,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let Some(used) = used.filter(|used| !(used.is_uncheckable && may_run)) else {
                 return Ok(Verdict::Uncheckable);
             };
-            for answer in used.answers.into_iter().filter(|answer| seen.insert(answer.clone())) {
+            let lists: Vec<_> = used.answers.iter().flat_map(UsedAnswer::lists).collect();
+            let answers = lists.into_iter().chain(used.answers);
+            for answer in answers.filter(|answer| seen.insert(answer.clone())) {
                 match self.same_answer(answer, now).await? {
                     Some(reply) => pending.push(UsedAnswers::of(&reply)),
                     None => return Ok(Verdict::Outdated),

@@ -45,6 +45,7 @@ pub(in crate::tools) async fn record(
     if question.fingerprints.contains_key(&Dependency::machine()) {
         list.facts.evaluator = LOCAL_EVALUATOR.into();
     }
+    let full_question = full_question.after(question.id, &list);
     Ok((list.into(), full_question))
 }
 

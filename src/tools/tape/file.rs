@@ -3,7 +3,7 @@
 //!
 //! Invariant: a tape is replaced as a whole, under a lock, and never if it could not be read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -30,6 +30,27 @@ pub(in crate::tools) struct Tape {
     read: Mutex<Option<(Digest, Entries)>>,
     /// The calls that are running, by their first questions.
     running: Mutex<BTreeMap<ContentId, Weak<tokio::sync::Mutex<()>>>>,
+    waits: Mutex<Vec<Weak<Wait>>>,
+}
+
+/// A nested call that waits for its turn, and so holds up its callers.
+struct Wait {
+    callers: BTreeSet<ContentId>,
+    wanted: ContentId,
+}
+
+impl Wait {
+    fn closes_circle(&self, mut others: Vec<Arc<Self>>) -> bool {
+        let mut awaited = vec![self.wanted];
+        while let Some(id) = awaited.pop() {
+            if self.callers.contains(&id) {
+                return true;
+            }
+            let holding_up = others.extract_if(.., |other| other.callers.contains(&id));
+            awaited.extend(holding_up.map(|other| other.wanted));
+        }
+        false
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -43,16 +64,30 @@ impl Tape {
         Arc::clone(lock(&ALL).entry(path.to_owned()).or_insert_with(new))
     }
 
-    /// Waits until no other caller in this process holds the turn for this question.
-    pub(in crate::tools) async fn turn(&self, first: ContentId) -> OwnedMutexGuard<()> {
+    /// Waits until no other caller in this process holds the turn for the question `wanted`.
+    /// Returns `None` at once if the holder is waiting for one of `callers`, the enclosing calls.
+    pub(in crate::tools) async fn turn(
+        &self,
+        wanted: ContentId,
+        callers: BTreeSet<ContentId>,
+    ) -> Option<OwnedMutexGuard<()>> {
+        let wait = Arc::new(Wait { callers, wanted });
+        if !wait.callers.is_empty() {
+            let mut waits = lock(&self.waits);
+            waits.retain(|wait| wait.strong_count() > 0);
+            if wait.closes_circle(waits.iter().filter_map(Weak::upgrade).collect()) {
+                return None;
+            }
+            waits.push(Arc::downgrade(&wait));
+        }
         let turn = {
             let mut running = lock(&self.running);
             running.retain(|_, turn| turn.strong_count() > 0);
-            let turn = running.get(&first).and_then(Weak::upgrade).unwrap_or_default();
-            running.insert(first, Arc::downgrade(&turn));
+            let turn = running.get(&wanted).and_then(Weak::upgrade).unwrap_or_default();
+            running.insert(wanted, Arc::downgrade(&turn));
             turn
         };
-        turn.lock_owned().await
+        Some(turn.lock_owned().await)
     }
 
     /// Whether the tape had no entries when this process first read it.

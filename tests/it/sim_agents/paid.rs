@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use evalmesh::request::Accept;
 use evalmesh::sim::{self, Agent, Fleet};
-use evalmesh::{Call, Host, Tool, ToolError};
+use evalmesh::{Call, Host, Policy, Tool, ToolError};
 use tokio::time::sleep;
 
 async fn model(_: Call, (): ()) -> Result<(), ToolError> {
@@ -274,5 +275,68 @@ fn a_follower_gives_up_on_a_run_that_never_ends_although_time_is_skipped() {
         fleet.sleep(Duration::from_secs(1)).await;
         assert_eq!(fleet.spawn(1, ask(0)).join().await, 0);
         assert!((30..32).contains(&(fleet.now().as_secs() / 60)), "{:?}", fleet.now());
+    });
+}
+
+/// Asks a model that reads a file named after its node, and returns the number of that node.
+fn payer_seen_by(fleet: &Fleet, index: usize, is_nested: bool, accept: Accept) -> Agent<usize> {
+    let dir = fleet.workspace(index).to_owned();
+    fleet.spawn(index, move |node: Host| {
+        let (dir, accept) = (dir.clone(), accept.clone());
+        async move {
+            let function = move |call: Call, (): ()| async move {
+                call.exists(index.to_string()).await?;
+                Ok::<_, ToolError>(index)
+            };
+            let model =
+                node.tool("model", 1, function).observed().key(&()).accept(accept).in_dir(&dir);
+            if !is_nested {
+                return model.call(&()).await.expect("an answer").value;
+            }
+            let outer = node.tool("outer", 1, move |call: Call, (): ()| {
+                let model = model.clone();
+                async move { Ok::<_, ToolError>(call.ask(&model, &()).await?.value) }
+            });
+            outer.observed().key(&()).in_dir(&dir).call(&()).await.expect("an answer").value
+        }
+    })
+}
+
+#[test]
+fn an_outer_answer_follows_the_side_that_wins_although_the_sides_read_other_files() {
+    sim::fleet(2).seeds(3).run(async |fleet| {
+        let seen =
+            |index, is_nested| payer_seen_by(&fleet, index, is_nested, Accept::Members).join();
+        fleet.partition(&[0], &[1]);
+        assert_eq!((seen(0, true).await, seen(1, false).await), (0, 1));
+        fleet.heal();
+        fleet.sleep(Duration::from_mins(1)).await;
+        let settled = seen(1, false).await;
+        assert_eq!((seen(0, true).await, seen(1, true).await), (settled, settled));
+    });
+}
+
+#[test]
+fn nodes_that_trust_only_their_own_inner_answers_keep_their_outer_ones() {
+    sim::fleet(2).seeds(3).run(async |fleet| {
+        for index in [0, 1, 0, 1, 0, 1] {
+            let own = Accept::Only([].into());
+            assert_eq!(payer_seen_by(&fleet, index, true, own).join().await, index);
+        }
+        assert_eq!((fleet.evaluations("model"), fleet.evaluations("outer")), (2, 2));
+    });
+}
+
+#[test]
+fn a_caller_that_only_reads_waits_for_the_payer() {
+    sim::fleet(3).seeds(3).run(async |fleet| {
+        let payer = ask(&fleet, 0, 1000);
+        let reader = fleet.spawn(1, async |node: Host| {
+            sleep(Duration::from_secs(2)).await;
+            node.tool("model", 1, model).observed().with(Policy::ReadOnly).call(&()).await.unwrap();
+        });
+        reader.join().await;
+        payer.join().await;
+        assert_eq!(fleet.evaluations("model"), 1);
     });
 }

@@ -5,8 +5,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use evalmesh::request::Accept;
-use evalmesh::{Call, Node, Origin, Policy, Sources, Tool, ToolError};
+use evalmesh::{Call, Host, Node, Origin, Policy, Sources, Tool, ToolError};
 use futures::FutureExt;
+use tokio::sync::Barrier;
+use tokio::task::JoinSet;
 
 type Text = Tool<String, String, ToolError>;
 
@@ -280,4 +282,89 @@ async fn handles_can_be_printed_and_text_is_an_error() {
     assert!(error.starts_with("Call {"), "{error}");
     assert!(format!("{host:?} {refuses:?}").contains(r#"Tool { name: "refuses", version: 3"#));
     assert_eq!(ToolError::from("no").0, "no");
+}
+
+#[tokio::test]
+async fn a_replay_notices_a_new_version_although_the_name_was_ambiguous() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let taped = |inner| named(&node, "top", outer(&node, inner)).tape(top.path().join("tape"));
+    let other = model(&node, 1, "large");
+    value(&taped(model(&node, 1, "small"))).await;
+    drop(other);
+    assert_eq!(value(&taped(model(&node, 1, "small")).with(Policy::Replay)).await, "small 1");
+    let miss = taped(model(&node, 2, "small")).lookup(&"file".to_owned()).await.unwrap_err();
+    assert!(miss.to_string().contains("the definition of the tool model"), "{miss}");
+}
+
+#[tokio::test]
+async fn samples_that_other_tasks_take_are_followed() {
+    let node = Node::builder().start().unwrap();
+    let best_of = |inner: Text| -> Text {
+        let function = move |call: Call, text: String| {
+            let mut tasks = JoinSet::new();
+            for number in [1, 2] {
+                let (call, inner, text) = (call.clone(), inner.clone(), text.clone());
+                tasks.spawn(async move { call.ask(&inner.sample(number), &text).await });
+            }
+            tasks.join_all().map(|all| Ok(all.into_iter().map(|it| it.unwrap().value).collect()))
+        };
+        node.tool("best", 1, function).key(&())
+    };
+    assert_eq!(value(&best_of(model(&node, 1, "a"))).await, "a 1a 1");
+    assert_ne!(origin(&best_of(model(&node, 1, "a"))).await, Origin::Computed);
+    assert_eq!(value(&best_of(model(&node, 2, "a"))).await, "a 2a 2");
+}
+
+#[tokio::test]
+async fn two_callers_that_enter_a_circle_on_a_tape_get_errors() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let (itself, both) = (Arc::new(OnceLock::<Number>::new()), Arc::new(Barrier::new(2)));
+    let (captured, runs) = (Arc::clone(&itself), AtomicU64::new(0));
+    let function = move |call: Call, number: u64| {
+        let (itself, both) = (Arc::clone(&captured), Arc::clone(&both));
+        let is_entering = runs.fetch_add(1, SeqCst) < 2;
+        async move {
+            if is_entering {
+                both.wait().await;
+            }
+            let other = call.ask(itself.get().unwrap(), &(1 - number)).await;
+            Ok(other.map_err(|it| it.to_string())?.value)
+        }
+    };
+    let tool = node.tool("circle", 1, function).pure().key(&()).tape(top.path().join("tape"));
+    itself.set(tool.clone()).unwrap();
+    let (one, other) = tokio::join!(tool.call(&0), tool.call(&1));
+    assert!(one.unwrap_err().to_string().contains("circle"));
+    assert!(other.unwrap_err().to_string().contains("circle"));
+}
+
+#[tokio::test]
+async fn equal_arguments_in_another_directory_are_no_circle() {
+    for has_tape in [false, true] {
+        let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+        let below = top.path().join("below");
+        std::fs::create_dir(&below).unwrap();
+        std::fs::write(top.path().join("file"), "top ").unwrap();
+        let itself = Arc::new(OnceLock::<Text>::new());
+        let captured = (Arc::clone(&itself), below.clone());
+        let function = move |call: Call, file: String| {
+            let (itself, below) = captured.clone();
+            async move {
+                let mut text = call.read_to_string(&file).await?;
+                if call.exists("below").await? {
+                    let more = call.ask(&itself.get().unwrap().in_dir(below), &file).await;
+                    text += &more.map_err(|it| it.to_string())?.value;
+                }
+                Ok(text)
+            }
+        };
+        let host = Host::from(node);
+        let host = if has_tape { host.tape(top.path().join("tape")) } else { host };
+        let walk = host.tool("walk", 1, function).key(&()).in_dir(top.path());
+        itself.set(walk.clone()).unwrap();
+        for text in ["old", "newer"] {
+            std::fs::write(below.join("file"), text).unwrap();
+            assert_eq!(value(&walk).await, format!("top {text}"));
+        }
+    }
 }

@@ -8,6 +8,7 @@ import json
 import os
 import sys
 import typing
+import weakref
 from collections import abc
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, Literal, TypedDict, TypeVar
@@ -138,9 +139,11 @@ class Definition:
             other.options[name] = os.path.abspath(other.options[name])
         other._is_new, run = False, _variants.running()
         code = self.inner.__code__
-        description = self.fields | other.options
+        description: dict[str, Any] = {**self.fields, **other.options}
         description["identity"] += self._implied_arguments()
         variant = _variants.Variant(description, (code.co_filename, code.co_firstlineno))
+        if self.variant and options.keys() == {"sample"}:
+            variant.sample_of = weakref.ref(self.variant)
         if self._is_new or not run or (self.variant and self.variant.defined_in() is run):
             other.variant = variant
         else:

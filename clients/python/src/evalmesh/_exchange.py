@@ -27,7 +27,7 @@ _MAX_CONCURRENT = 200
 _permits: "weakref.WeakValueDictionary[object, asyncio.Semaphore]" = weakref.WeakValueDictionary()
 # Tells the node for which calls the policy "once" decides together.
 _RUN = os.urandom(8).hex()
-_UNKNOWN = "which it defines itself, so it runs for each call; define both tools beforehand"
+_UNKNOWN = "which is defined while it runs, so its answer is not reused; define both beforehand"
 _AMBIGUOUS = (
     "and several different tools have that name, so its answers are not reused by other "
     "processes, and a switch between them is not noticed; give them different names"
@@ -56,7 +56,9 @@ class Exchange:
         self._has_own_dir = "dir" in self.request
         if not self._has_own_dir:
             self.request["dir"] = self._parent.request["dir"] if self._parent else os.getcwd()
+        self.began, self._variant = _variants.next_number(), tool.variant
         if self._parent:
+            self._variant = tool.variant and tool.variant.asked_by(self._parent)
             self._parent._has_children = True
             self._parent._open_children.add(self)
         self.answer: Answer[Any] | None = None
@@ -101,7 +103,7 @@ class Exchange:
             env["=resumed"] = "yes"
         elif self._parent and (claim := self._parent._claim):
             body["parent"] = claim[1]
-            env |= self._as_nested(self._parent.tool)
+            env |= self._as_nested(self._parent)
         body["env"] = env | {"=copy": self.tool.copy}
         return to_json(body)
 
@@ -112,10 +114,12 @@ class Exchange:
         variants = _variants.visible(name.removeprefix(_variants.TOOL_PREFIX), self.tool.variant)
         return to_json([with_environment(it) for it in _variants.descriptions(variants)])
 
-    def _as_nested(self, outer: Definition) -> dict[str, str | None]:
+    def _as_nested(self, parent: "Exchange") -> dict[str, str | None]:
         """What the lookup of the outer tool will find of this one."""
         told: dict[str, str | None] = {"=dir": "own"} if self._has_own_dir else {}
-        own, found = self.tool.variant, _variants.visible(self.tool.name, outer.variant)
+        own, outer = self._variant, parent.tool
+        found = _variants.visible(self.tool.name, outer.variant)
+        found = [it for it in found if not it.original(parent)]
         descriptions = [with_environment(it) for it in _variants.descriptions(found)]
         # A tool that the run has defined is as good as an equal one from the same line of code.
         if own and any((it.site, it.description) == (own.site, own.description) for it in found):
@@ -197,7 +201,7 @@ class Exchange:
         if not self._is_paid():
             return
         if self._blocking:
-            time.sleep(_resume.HEAD_START_SECONDS)
+            time.sleep(_resume.HEAD_START_SECONDS)  # noqa: ASYNC251 (no event loop runs here)
         else:
             import asyncio
 

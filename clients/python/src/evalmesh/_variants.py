@@ -6,7 +6,8 @@ options.
 
 What a running tool makes did not exist at its lookup. A tool that it derives with `options` or
 `sample` keeps the variant that it came from. One that it defines is hidden until the run has
-ended, except from its siblings.
+ended, except from its siblings. A sample that another thread takes during a run counts as derived
+once the run asks it. Other options do not: they may be those of a variable that was bound anew.
 """
 
 import contextvars
@@ -23,6 +24,8 @@ class Run(Protocol):
     """A call whose function may be running."""
 
     is_closed: bool
+    # What `next_number` gave before the run.
+    began: int
 
 
 # The innermost call whose function is running.
@@ -42,6 +45,10 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_renew_lock)
 
 
+def next_number() -> int:
+    return next(_numbers)
+
+
 def running() -> Run | None:
     """The call whose function the present code is part of. A task may outlive that."""
     run: Run | None = current.get()
@@ -53,7 +60,8 @@ class Variant:
 
     def __init__(self, description: dict[str, Any], site: object) -> None:
         """`site` stands for the line of code that has defined the tool."""
-        self.description, self.site, self.number = description, site, next(_numbers)
+        self.description, self.site, self.number = description, site, next_number()
+        self.sample_of: weakref.ref[Variant] | None = None
         run = running()
         self._defined_in = weakref.ref(run) if run else None
         with _lock:
@@ -67,6 +75,18 @@ class Variant:
         """The run that has defined the tool, while that lasts."""
         run = self._defined_in() if self._defined_in else None
         return run if run and not run.is_closed else None
+
+    def original(self, run: Run) -> "Variant | None":
+        """The variant that existed before a run, if this one is a later sample of it."""
+        original = self.sample_of() if self.sample_of else None
+        return original if original and original.number < run.began < self.number else None
+
+    def asked_by(self, run: Run) -> "Variant":
+        """The variant that stands for this one in a nested call."""
+        if not (original := self.original(run)):
+            return self
+        self._defined_in = self._defined_in or weakref.ref(run)
+        return original
 
 
 def visible(name: str, to: Variant | None) -> list[Variant]:
