@@ -37,7 +37,7 @@ use crate::node::activity::{self, Kind, Outcome, Reason};
 use crate::node::unix_micros;
 use crate::placement::Place;
 use crate::record::RootKind;
-use crate::request::{Class, Terms};
+use crate::request::Class;
 use crate::simulated::{Ended, Operation, Traced};
 
 /// A call of a tool.
@@ -119,11 +119,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             }
             // Even a write-only call walks the chain, to find the answer that it replaces.
             let (question, recorded) = if is_memoised && (plan.reads_cache || plan.records) {
-                if plan.reads_cache && plan.runs && self.is_paid() {
-                    Box::pin(self.find_after_payers(&asked)).await?
-                } else {
-                    self.find(&asked).await?
-                }
+                self.find(&asked).await?
             } else {
                 (asked.first.clone(), Err(NotHeld::NeverSeen))
             };
@@ -140,6 +136,12 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     Err(why) => self.explain_miss(&question, arguments, Some(why)).await?,
                 };
                 return Err(miss.into());
+            }
+            if plan.reads_cache
+                && self.is_paid()
+                && let Some(hit) = Box::pin(self.answer_of_others(&asked)).await?
+            {
+                return Ok(self.counted(hit.answered(), None, started));
             }
             // An effectful tool's reply is still recorded, as history. A volatile tool's is not.
             let records = plan.records && self.class != Class::Volatile;
@@ -217,32 +219,6 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             Err(why) => self.find_former(asked).await?.map_err(|_| why),
         };
         Ok((question, found))
-    }
-
-    /// As [`Self::find`], but first waits for members that are paying for the answer.
-    async fn find_after_payers(
-        &self,
-        asked: &Asked,
-    ) -> Result<(Question, Result<Hit, NotHeld>), EvalError> {
-        let mut polled = None;
-        loop {
-            let (question, found) = self.find(asked).await?;
-            let not_before = Terms::earliest(asked.began, self.host.age_limit());
-            let terms = Terms { is_paid: true, not_before, is_resumed: false };
-            // The node could not tell if the payer were waiting for this call's own caller.
-            let may_wait = question.request.options.parent.is_none();
-            if !may_wait
-                || polled.replace(question.id) == Some(question.id)
-                || matches!(&found, Ok(hit) if self.is_usable(hit, asked).await?)
-                || self
-                    .host
-                    .answer_on_terms(question.id, self.host.accepted(), terms)
-                    .await?
-                    .is_none()
-            {
-                return Ok((question, found));
-            }
-        }
     }
 
     /// Looks for the reply under the question that c804c23 asked, if that is another one.

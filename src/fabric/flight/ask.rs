@@ -115,6 +115,8 @@ impl Fabric {
         let ask_anybody = holders.is_empty() && recorded_only && !flight.is_paid();
         if ask_anybody {
             holders = self.live_peers().collect();
+            // So slight a chance is not worth waiting for a silent peer.
+            holders.retain(|peer| self.liveness(step.now, *peer) == Liveness::Alive);
             holders.sort_by_key(|peer| (!accept.lists(*peer), self.holder_rank(step.now, *peer)));
             holders.truncate(MAX_ASKED_CACHED_ONLY);
         }

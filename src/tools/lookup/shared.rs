@@ -84,6 +84,18 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         }
     }
 
+    /// Waits for a run that is under way, on behalf of a caller that would not record its own.
+    pub(super) async fn answer_of_others(&self, asked: &Asked) -> Result<Option<Hit>, EvalError> {
+        match self.search(asked).await? {
+            Found::Hit(hit) => return Ok(Some(hit)),
+            Found::Miss(Missed { turn: Turn::Ours(claim), .. }) => {
+                claim.abandon("the policy forbids recording").await;
+            }
+            Found::Miss(_) => {}
+        }
+        Ok(None)
+    }
+
     /// Follows the chain of questions to a usable reply, or to the turn to compute one.
     async fn search(&self, asked: &Asked) -> Result<Found, EvalError> {
         let mut question = asked.first.clone();

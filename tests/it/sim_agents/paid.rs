@@ -340,3 +340,19 @@ fn a_caller_that_only_reads_waits_for_the_payer() {
         assert_eq!(fleet.evaluations("model"), 1);
     });
 }
+
+#[test]
+fn a_member_that_is_connected_but_long_silent_holds_up_no_miss() {
+    sim::fleet(3).seeds(3).run(async |fleet| {
+        fleet.sleep(Duration::from_secs(1)).await;
+        fleet.partition_one_way(&[1], &[0, 2]);
+        fleet.sleep(Duration::from_secs(12)).await;
+        let took = fleet.spawn(0, async |node: Host| {
+            let began = tokio::time::Instant::now();
+            let quick = node.tool("quick", 1, async |_: Call, (): ()| Ok::<_, ToolError>(()));
+            quick.observed().call(&()).await.unwrap();
+            began.elapsed()
+        });
+        assert!(took.join().await < Duration::from_secs(1));
+    });
+}
