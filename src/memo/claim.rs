@@ -13,7 +13,7 @@ use crate::client::Host;
 use crate::error::EvalError;
 use crate::eval::Answer;
 use crate::evaluator::{Done, Evaluated};
-use crate::request::{Request, Terms};
+use crate::request::{AnswerFrom, Request, Terms};
 
 /// How long the holder of a claim has to renew it after a failover.
 const HEAD_START: Duration = Duration::from_secs(1);
@@ -78,6 +78,22 @@ impl Handover {
 }
 
 impl Host {
+    /// As [`Self::lookup`].
+    pub(crate) async fn lookup_on_terms(
+        &self,
+        request: Request,
+        terms: Terms,
+    ) -> Result<Answer, EvalError> {
+        if terms == Terms::default() {
+            return self.lookup(request).await;
+        }
+        let request = request.answer_from(AnswerFrom::HeldOnly);
+        match Box::pin(self.lookup_or_claim(request, terms)).await? {
+            Lookup::Hit(answer) => Ok(answer),
+            Lookup::Claim(_) | Lookup::Abandoned => Err(EvalError::CLAIM_ABANDONED),
+        }
+    }
+
     /// Looks an answer up. If another caller holds the claim to it, waits for that caller.
     pub(crate) async fn lookup_or_claim(
         &self,

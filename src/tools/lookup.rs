@@ -37,7 +37,7 @@ use crate::node::activity::{self, Kind, Outcome, Reason};
 use crate::node::unix_micros;
 use crate::placement::Place;
 use crate::record::RootKind;
-use crate::request::Class;
+use crate::request::{Class, Terms};
 use crate::simulated::{Ended, Operation, Traced};
 
 /// A call of a tool.
@@ -212,17 +212,22 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         &self,
         asked: &Asked,
     ) -> Result<(Question, Result<Hit, NotHeld>), EvalError> {
-        let (question, recorded) = self.walk(asked.first.clone(), asked.may_run).await?;
+        let (question, recorded) =
+            self.walk(asked.first.clone(), asked.may_run, Terms::default()).await?;
         let found = match recorded {
             Ok(answer) => Ok(Hit { question: question.clone(), answer }),
-            Err(NotHeld::NeverSeen) => self.find_former(asked).await?,
-            Err(why) => self.find_former(asked).await?.map_err(|_| why),
+            Err(NotHeld::NeverSeen) => self.find_former(asked, Terms::default()).await?,
+            Err(why) => self.find_former(asked, Terms::default()).await?.map_err(|_| why),
         };
         Ok((question, found))
     }
 
     /// Looks for the reply under the question that c804c23 asked, if that is another one.
-    async fn find_former(&self, asked: &Asked) -> Result<Result<Hit, NotHeld>, EvalError> {
+    async fn find_former(
+        &self,
+        asked: &Asked,
+        terms: Terms,
+    ) -> Result<Result<Hit, NotHeld>, EvalError> {
         let identity = self.checked_identity()?;
         let is_shared = identity.is_path_shared().await;
         // Only an observation is worth a lookup for the sake of a warning.
@@ -235,7 +240,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             if first.id == asked.first.id {
                 return Ok((first, Err(NotHeld::NeverSeen)));
             }
-            self.walk(first, asked.may_run).await
+            self.walk(first, asked.may_run, terms).await
         };
         Ok(match Box::pin(walk).await {
             Ok((_, recorded)) if is_shared => {
@@ -255,11 +260,16 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
 
     /// Follows the chain of questions without claiming anything. Returns the last one, with the
     /// tool's reply or the reason for the miss.
-    async fn walk(&self, mut question: Question, may_run: bool) -> Result<Walked, EvalError> {
+    async fn walk(
+        &self,
+        mut question: Question,
+        may_run: bool,
+        terms: Terms,
+    ) -> Result<Walked, EvalError> {
         // Where the chain of 490660e6 goes on, while there may be no other.
         let mut former = None;
         for _ in 0..MAX_CHAIN_LEN {
-            let answer = match self.host.lookup(question.request.clone()).await {
+            let answer = match self.host.lookup_on_terms(question.request.clone(), terms).await {
                 Err(EvalError::NotHeld { why, .. }) => {
                     return match former.filter(|_| !may_run) {
                         Some(former) => Box::pin(self.walk_as_listed(former)).await,

@@ -277,7 +277,7 @@ impl<A, T, E> Tool<A, T, E> {
             callers: CallStack::default(),
             variant: None,
             derived: None,
-            catalog: Catalog::Registry(Running::current()),
+            catalog: Catalog::now(host),
             is_resumed: false,
             place: Place::Here,
             watcher: None,

@@ -55,6 +55,8 @@ use crate::stream::{Spool, add_items};
 /// What those who wait for an observation are told if it has succeeded and cannot be cached. They
 /// would otherwise go on taking turns. Clients of 490660e6 run alone on any error of this kind.
 pub(super) const UNCACHEABLE: EvalError = EvalError::Limit(LimitHit::Depth { bound: 0 });
+/// The same if it cannot be cached because a nested call was dropped or has failed.
+pub(super) const INCOMPLETE: EvalError = EvalError::Limit(LimitHit::Depth { bound: 1 });
 
 const UNKNOWN_TOOL: &str = "which is defined while it runs or belongs to another node, so its \
     answer is not reused; define both tools beforehand, on one node";
@@ -100,6 +102,8 @@ type Recording = Result<(Evaluated, Question), NotRecorded>;
 enum NotRecorded {
     /// The next run may well be.
     ThisTime(&'static str),
+    /// A call that the tool made was dropped, or has failed.
+    Incomplete,
     /// The next run will hardly be either.
     Uncacheable(&'static str),
 }
@@ -167,15 +171,16 @@ impl Run {
                         claim.commit(answer).await.is_ok() || full_question.id != run.question.id;
                     Ok(Some((reply, is_recorded.then_some(full_question))))
                 }
-                Ok((reply, Err(NotRecorded::Uncacheable(_)))) if run.class == Class::Observed => {
-                    claim.fail(UNCACHEABLE).await;
-                    Ok(Some((reply, None)))
-                }
-                Ok((
-                    reply,
-                    Err(NotRecorded::ThisTime(reason) | NotRecorded::Uncacheable(reason)),
-                )) => {
-                    claim.abandon(reason).await;
+                Ok((reply, Err(why))) => {
+                    let is_paid = run.class == Class::Observed;
+                    match why {
+                        NotRecorded::Uncacheable(_) if is_paid => claim.fail(UNCACHEABLE).await,
+                        NotRecorded::Incomplete if is_paid => claim.fail(INCOMPLETE).await,
+                        NotRecorded::Incomplete => claim.abandon("a call did not end").await,
+                        NotRecorded::ThisTime(reason) | NotRecorded::Uncacheable(reason) => {
+                            claim.abandon(reason).await;
+                        }
+                    }
                     Ok(Some((reply, None)))
                 }
                 Err(error) => {
@@ -409,7 +414,7 @@ impl Run {
         // The records of effectful tools are never reused.
         if self.class != Class::Effectful {
             if tracked.unfinished > 0 {
-                return Err(ThisTime("a call of the tool was dropped, or has failed"));
+                return Err(NotRecorded::Incomplete);
             }
             if tracked.is_volatile {
                 return Err(Uncacheable("the reply is not determined by what the tool read"));

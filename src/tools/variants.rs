@@ -12,7 +12,8 @@
 //!   defines, it is a variant of its own.
 //! - A *sample* that another task or thread takes during the run counts as derived, once the run
 //!   asks it. Other settings do not: they may be those of a variable that was bound anew.
-//! - A tool that it *defines* is hidden until the run has ended, except from its siblings.
+//! - A tool that it *defines* is hidden until the run has ended, except from the tools that may
+//!   have captured it: its siblings, and all that are defined later.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -180,24 +181,32 @@ pub(crate) struct Sent {
 /// Where a tool finds the variants of the tools that it may ask.
 #[derive(Clone)]
 pub(super) enum Catalog {
-    /// In the registry, as seen by a tool that was defined in this run.
-    Registry(Running),
+    /// In the registry, as seen by a tool that was defined in a run, after a numbered variant.
+    Registry { defined_in: Running, after: u64 },
     #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "other programs need the API"))]
     Sent(Arc<Sent>),
 }
 
 impl Catalog {
+    /// That of a tool that is being defined.
+    pub(super) fn now(host: &Host) -> Self {
+        Self::Registry {
+            defined_in: Running::current(),
+            after: Registry::of(host).lock().last_number,
+        }
+    }
+
     /// The variants with a name. `None` if the other program has not sent them.
     pub(super) fn variants(&self, host: &Host, name: &str) -> Option<Vec<Arc<Variant>>> {
-        let siblings = match self {
-            Self::Registry(defined_in) => defined_in,
+        let (siblings, after) = match self {
+            Self::Registry { defined_in, after } => (defined_in, Some(*after)),
             Self::Sent(sent) => return sent.by_name.get(name).cloned(),
         };
         // Cloned under the lock and upgraded after it, since dropping a variant takes the lock.
         let all = Registry::of(host).lock().by_name.get(name).cloned().unwrap_or_default();
         let is_visible = |variant: &Arc<Variant>| {
             let run = variant.sampled_in.get().unwrap_or(&variant.defined_in);
-            !run.is_under_way() || run.is(siblings)
+            !run.is_under_way() || run.is(siblings) || variant.number <= after
         };
         Some(all.values().filter_map(Weak::upgrade).filter(is_visible).collect())
     }
@@ -211,7 +220,7 @@ pub(super) fn outer<'a>(
     identity: &Identity,
 ) -> Result<Outer<'a>, EvalError> {
     let copy = match catalog {
-        Catalog::Registry(_) => identity.copy()?,
+        Catalog::Registry { .. } => identity.copy()?,
         Catalog::Sent(sent) => sent.copy,
     };
     let (reads_cache, has_tape) = (host.reads_cache(), host.tape_path().is_some());

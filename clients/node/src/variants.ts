@@ -6,8 +6,9 @@
  * options.
  *
  * What a running tool makes did not exist at its lookup. A tool that it derives with `options` or
- * `sample` keeps the variant that it came from. One that it defines is hidden from all but its
- * siblings. After the run it only counts beside others, since nothing tells whether it is in use.
+ * `sample` keeps the variant that it came from. One that it defines is hidden, except from the
+ * tools that may have captured it: its siblings, and all that are defined later. After the run it
+ * counts for the others too, but only beside another one, since nothing tells whether it is in use.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -59,7 +60,9 @@ export class Registry<D> {
   /** The variants with a name that the lookup of a tool finds. */
   visible(name: string, to: Variant<D> | undefined): Variant<D>[] {
     const all = [...(this.#byName.get(name) ?? [])].flatMap((it) => it.deref() ?? []);
-    const known = all.filter(({ definedIn }) => !definedIn || definedIn === to?.definedIn);
+    const known = all.filter(
+      (it) => !it.definedIn || !to || it.definedIn === to.definedIn || it.number < to.number,
+    );
     if (known.length === 0) return known;
     // A run that has ended may have put its own tool in the place of a known one.
     return all.filter((it) => known.includes(it) || (it.definedIn?.isClosed && !it.isDerived));

@@ -92,3 +92,13 @@ test("a tool that another tool has defined anew is used", async () => {
   deepEqual([await outer(), await first()], [2, 1]);
   await warnings();
 });
+
+test("outer tools that a nested tool builds around samples keep them apart", async () => {
+  const dice = tool("dice", () => Math.random(), { observed: true });
+  const around = (inner: typeof dice) => tool("around dice", () => inner(), { key: null })();
+  const inStep = (inner: typeof dice) => tool("step", () => around(inner), { volatile: true })();
+  const both = async () => [await inStep(dice.sample(1)), await inStep(dice.sample(2))];
+  const seen = await tool("session of dice", both, { volatile: true })();
+  deepEqual(seen, [await dice.sample(1)(), await dice.sample(2)()]);
+  await warnings();
+});

@@ -186,3 +186,70 @@ def test_outer_tools_that_a_session_builds_around_samples_keep_them_apart():
         return tool(name="around sample", key=None)(lambda: sample())()
 
     assert session(5) != session(6)
+
+
+@pytest.mark.filterwarnings("ignore:.*several different tools")
+def test_outer_tools_that_other_threads_build_around_samples_keep_them_apart():
+    def around(sample) -> int:
+        return tool(name="around sample in thread", key=None)(lambda: sample())()
+
+    @tool(volatile=True)
+    def session() -> list[int]:
+        with ThreadPoolExecutor(1) as pool:
+            return list(pool.map(around, [draw.sample(number) for number in (20, 21, 22)]))
+
+    around(draw)
+    assert len(set(session())) == 3
+
+
+def test_generators_and_coroutines_that_other_threads_ask_are_nested():
+    program = """
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
+@evalmesh.tool(pure=True, version={0})
+def streamed(): yield {0}
+@evalmesh.tool(pure=True, version={0})
+async def awaited(): return {0}
+@evalmesh.tool(pure=True, version={0})
+async def both(): yield {0}
+async def first(stream): return [it async for it in stream][0]
+
+@evalmesh.tool(pure=True, version=1)
+def asks_in_thread(call, how):
+    ways = [
+        lambda: list(call.ask(streamed))[0],
+        lambda: asyncio.run(call.ask(awaited)),
+        lambda: asyncio.run(first(call.ask(both))),
+    ]
+    with ThreadPoolExecutor() as pool:
+        return pool.submit(ways[how]).result()
+
+print([(asks_in_thread(how), asks_in_thread.answer(how).origin) for how in range(3)])
+"""
+    for version in (1, 2):
+        assert python(program.format(version)).strip() == str([(version, "memory")] * 3)
+
+
+def test_a_caught_error_in_the_arguments_of_the_inner_tool_is_not_cached():
+    @tool(pure=True)
+    def dispatch() -> str:
+        try:
+            return str(draw(unknown=1))
+        except TypeError:
+            return "refused"
+
+    assert dispatch.answer().id is None
+
+
+def test_a_default_of_the_inner_tool_counts_as_it_is_at_the_call():
+    settings = {"model": "small"}
+
+    @tool(observed=True, version=1)
+    def configured(settings=settings) -> str:
+        return settings["model"]
+
+    outer = tool(name="around configured", version=1, key=None)(lambda: configured())
+    assert outer() == "small"
+    settings["model"] = "large"
+    assert outer() == "large"

@@ -112,7 +112,8 @@ impl Fabric {
         // A peer may hold the answer although the holder index does not say so. If no caller
         // accepts a computed answer, this is the only chance, so some peers are asked anyway.
         // A paid flight polls them all instead.
-        let ask_anybody = holders.is_empty() && recorded_only && !flight.is_paid();
+        let is_announced = flight.waiters.values().all(|waiter| waiter.terms.is_announced);
+        let ask_anybody = holders.is_empty() && recorded_only && !flight.is_paid() && !is_announced;
         if ask_anybody {
             holders = self.live_peers().collect();
             // So slight a chance is not worth waiting for a silent peer.

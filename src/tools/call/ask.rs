@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::Call;
 use crate::error::{EvalError, Refusal};
+use crate::eval::Origin;
 use crate::memo::dependency::{Dependency, WORKSPACE_LOCATION};
 use crate::reply::Reply;
 use crate::request::{Accept, Class};
@@ -41,16 +42,18 @@ impl<A, T, E> Tool<A, T, E> {
         &self,
         question: &Question,
         reply: &Reply,
+        origin: Origin,
     ) -> Result<bool, EvalError> {
         let accept = self.host.accepted().unwrap_or_default();
         if accept == Accept::Members || self.host.tape_path().is_some() {
             return Ok(true);
         }
-        // Without a record here, the answer has just come from a node that is accepted.
-        Ok(!accept.is_own_only()
-            && self.host.record_of(question.id).await?.is_none_or(|record| {
-                record.answer() == reply.answer() && accept.lists(record.producer)
-            }))
+        if origin == Origin::Computed || accept.is_own_only() {
+            return Ok(accept.lists(self.host.id().await?));
+        }
+        // Without its record here, the answer has just come from a node that is accepted.
+        let record = self.host.record_of(question.id).await?;
+        Ok(record.is_none_or(|it| it.answer() != reply.answer() || accept.lists(it.producer)))
     }
 }
 
@@ -87,7 +90,7 @@ impl Call {
         &self,
         tool: &Tool<A, T, E>,
         has_own_dir: bool,
-        (reply, _, question): &Answered,
+        (reply, origin, question): &Answered,
     ) -> Result<(), EvalError> {
         let Some(question) = question else {
             // A later lookup could not check it.
@@ -111,7 +114,7 @@ impl Call {
             self.depend_on_location();
         }
         self.inherit(tool, question);
-        if !always_runs && !tool.is_accepted_elsewhere(question, reply).await? {
+        if !always_runs && !tool.is_accepted_elsewhere(question, reply, *origin).await? {
             // Each node has its own inner answer. They would replace one outer answer in turn.
             let secret = self.host.machine_secret()?;
             self.tracked().insert(Dependency::machine(), secret);
@@ -175,7 +178,7 @@ impl Call {
         let catalog = match &tool.catalog {
             // The other program has sent them with the nested call.
             sent @ Catalog::Sent(_) => sent,
-            Catalog::Registry(_) => &self.catalog,
+            Catalog::Registry { .. } => &self.catalog,
         };
         let mut found = catalog.variants(&self.host, name).unwrap_or_default();
         found.retain(|other| self.running.original_of(other).is_none());

@@ -17,13 +17,17 @@ use crate::memo::{Claim, Lookup};
 use crate::request::{AnswerFrom, Class, Terms};
 use crate::tools::Tool;
 use crate::tools::question::{Answered, MAX_CHAIN_LEN, Question};
-use crate::tools::run::{Run, UNCACHEABLE};
+use crate::tools::run::{INCOMPLETE, Run, UNCACHEABLE};
 
 /// For how many runs in vain a caller waits before it runs the tool alone.
 const MAX_RUNS_IN_VAIN: usize = 2;
 /// The same for the failed runs of a tool that costs money. Each fails one caller, so this only
 /// bounds the loop.
 const MAX_FAILED_PAID_RUNS: usize = 4096;
+
+/// The same for its runs that have succeeded without one of their nested calls. Some tools do that
+/// each time, for example by racing two models.
+const MAX_INCOMPLETE_PAID_RUNS: usize = 8;
 
 /// The result of one walk along the chain.
 enum Found {
@@ -47,6 +51,8 @@ enum Turn {
     Abandoned,
     /// Another caller's run has succeeded, but cannot be cached.
     Uncacheable,
+    /// Another caller's run has succeeded, but has dropped a call or seen one fail.
+    Incomplete,
     /// Waiting for others is of no use, or would deadlock.
     Alone,
 }
@@ -56,7 +62,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         &self,
         asked: &Asked,
     ) -> Result<Answered, EvalError> {
-        let (mut in_vain, mut failed) = (0, 0);
+        let (mut in_vain, mut failed, mut incomplete) = (0, 0, 0);
         loop {
             let Missed { question, is_unusable, replaced, turn } = match self.search(asked).await? {
                 Found::Hit(hit) => return Ok(hit.answered()),
@@ -75,9 +81,13 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 }
                 Turn::Abandoned if self.is_paid() => failed += 1,
                 Turn::Abandoned | Turn::Uncacheable => in_vain += 1,
+                Turn::Incomplete => incomplete += 1,
                 Turn::Alone => in_vain = MAX_RUNS_IN_VAIN,
             }
-            if in_vain >= MAX_RUNS_IN_VAIN || failed >= MAX_FAILED_PAID_RUNS {
+            if in_vain >= MAX_RUNS_IN_VAIN
+                || failed >= MAX_FAILED_PAID_RUNS
+                || incomplete >= MAX_INCOMPLETE_PAID_RUNS
+            {
                 let (reply, question) = run().alone(true).await?;
                 return Ok((reply, Origin::Computed, question));
             }
@@ -101,17 +111,27 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let mut question = asked.first.clone();
         // Raised while the answers to `question` turn out to be unusable.
         let mut not_before = 0;
+        // The first question whose list a new run can replace, should the chain be too long.
+        let mut replaceable = None;
         for _ in 0..MAX_CHAIN_LEN {
             if let Some(watcher) = &self.watcher {
                 watcher.send_replace(Source::Node(question.id));
             }
-            let terms = Terms { is_paid: self.is_paid(), not_before, is_resumed: self.is_resumed };
+            let terms = Terms {
+                is_paid: self.is_paid(),
+                not_before,
+                is_resumed: self.is_resumed,
+                is_announced: false,
+            };
             let found = self.host.lookup_or_claim(question.request.clone(), terms).await;
             let answer = match answer_or_turn(found)? {
                 Ok(answer) => answer,
                 Err(turn) => return self.miss(asked, question, not_before > 0, turn).await,
             };
             if let Some(list) = Dependency::decode_list(&answer.reply) {
+                if question.request.class == Class::Observed {
+                    replaceable.get_or_insert_with(|| question.clone());
+                }
                 let next = self.next_question(&question, list).await?;
                 (question, not_before) = (next.after(question.id, &answer.reply), 0);
                 continue;
@@ -133,7 +153,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 Verdict::Outdated => earliest.max(self.host.time_after(&hit.answer).await?),
             };
         }
-        Ok(Found::alone(asked.first.clone(), false))
+        Ok(Found::alone(replaceable.unwrap_or_else(|| asked.first.clone()), false))
     }
 
     /// Ends a walk that has found no reply, unless c804c23 has recorded one.
@@ -148,7 +168,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             // These may be answered only once the caller's own run has ended.
             Turn::Alone => None,
             _ if is_unusable => None,
-            _ => self.find_former(asked).await?.ok(),
+            _ => {
+                // A payer must not wait now, or what it has heard from the members would be stale.
+                let terms = Terms { is_announced: self.is_paid(), ..Terms::default() };
+                self.find_former(asked, terms).await?.ok()
+            }
         };
         let replaced = match former {
             Some(hit) if self.is_usable(&hit, asked).await? => return Ok(Found::Hit(hit)),
@@ -190,6 +214,7 @@ fn answer_or_turn(
         Ok(Lookup::Claim(claim)) => Err(Turn::Ours(claim)),
         Ok(Lookup::Abandoned) => Err(Turn::Abandoned),
         Err(UNCACHEABLE) => Err(Turn::Uncacheable),
+        Err(INCOMPLETE) => Err(Turn::Incomplete),
         // The other run is waiting for this caller.
         Err(EvalError::Limit(LimitHit::Depth { .. })) => Err(Turn::Alone),
         Err(error) => return Err(error),

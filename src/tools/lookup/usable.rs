@@ -38,6 +38,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     pub(super) async fn judge(&self, hit: &Hit, asked: &Asked) -> Result<Verdict, EvalError> {
         let Hit { question, answer } = hit;
         let is_fresh = answer.origin == Origin::Computed
+            || self.host.age_limit().is_none()
             || self.host.is_fresh(question.id, answer.reply.answer()).await?;
         if is_fresh { self.judge_calls(&answer.reply, asked).await } else { Ok(Verdict::TooOld) }
     }
@@ -94,7 +95,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
     /// The reply that a nested call would get, if it is the one that it got before.
     async fn same_answer(&self, used: UsedAnswer, now: u64) -> Result<Option<Reply>, EvalError> {
         let not_before = Terms::earliest(now, used.max_age);
-        let terms = Terms { is_paid: self.is_paid(), not_before, is_resumed: false };
+        let terms = Terms { is_paid: self.is_paid(), not_before, ..Terms::default() };
         let mut found = self.host.answer_on_terms(used.id, used.accept.clone(), terms).await?;
         if let Some(other) = found.as_ref().filter(|it| it.reply.answer() != used.answer)
             && self.is_paid()

@@ -113,6 +113,8 @@ pub(crate) struct Terms {
     pub(crate) not_before: u64,
     /// The caller is computing the answer already, for a node that has ended.
     pub(crate) is_resumed: bool,
+    /// The answer would be an old one, so peers that have not announced it are not asked.
+    pub(crate) is_announced: bool,
 }
 
 impl Terms {

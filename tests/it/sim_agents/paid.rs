@@ -347,12 +347,46 @@ fn a_member_that_is_connected_but_long_silent_holds_up_no_miss() {
         fleet.sleep(Duration::from_secs(1)).await;
         fleet.partition_one_way(&[1], &[0, 2]);
         fleet.sleep(Duration::from_secs(12)).await;
-        let took = fleet.spawn(0, async |node: Host| {
-            let began = tokio::time::Instant::now();
+        let began = fleet.now();
+        let quick = fleet.spawn(0, async |node: Host| {
             let quick = node.tool("quick", 1, async |_: Call, (): ()| Ok::<_, ToolError>(()));
             quick.observed().call(&()).await.unwrap();
-            began.elapsed()
         });
-        assert!(took.join().await < Duration::from_secs(1));
+        quick.join().await;
+        assert!(fleet.now() < began + Duration::from_secs(1));
+    });
+}
+
+#[test]
+fn callers_on_one_node_that_trust_different_members_pay_once() {
+    sim::fleet(2).seeds(3).run(async |fleet| {
+        let both = fleet.spawn(0, async |node: Host| {
+            let trusting = node.tool("model", 1, model).observed();
+            let wary = trusting.accept(Accept::Only([].into()));
+            let (one, other) = tokio::join!(trusting.call(&()), wary.call(&()));
+            assert!(one.is_ok() && other.is_ok());
+        });
+        both.join().await;
+        assert_eq!(fleet.evaluations("model"), 1);
+    });
+}
+
+#[test]
+fn callers_of_an_observation_that_always_drops_a_call_stop_taking_turns() {
+    sim::fleet(1).seeds(1).run(async |fleet| {
+        let callers = fleet.spawn(0, async |node: Host| {
+            let slow = node.tool("model", 1, model).volatile();
+            let hedged = node.tool("hedged", 1, move |call: Call, (): ()| {
+                let slow = slow.clone();
+                async move {
+                    let asked = tokio::time::timeout(Duration::from_secs(1), call.ask(&slow, &()));
+                    Ok::<_, ToolError>(asked.await.is_ok())
+                }
+            });
+            let hedged = hedged.observed().key(&());
+            futures::future::join_all((0..30).map(|_| hedged.call(&()))).await;
+        });
+        callers.join().await;
+        assert!(fleet.now() < Duration::from_secs(15), "{:?}", fleet.now());
     });
 }

@@ -368,3 +368,39 @@ async fn equal_arguments_in_another_directory_are_no_circle() {
         }
     }
 }
+
+#[tokio::test]
+async fn outer_tools_that_other_tasks_build_around_samples_keep_them_apart() {
+    let node = Node::builder().start().unwrap();
+    let captured = (node.clone(), counter(&node));
+    let session = node.tool("session", 1, move |_: Call, number: u32| {
+        let (node, sample) = (captured.0.clone(), captured.1.sample(number));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(async move { value(&outer(&node, sample)).await });
+        tasks.join_all().map(|values| Ok::<_, ToolError>(values.concat()))
+    });
+    let session = session.volatile().key(&());
+    for number in 1..=3 {
+        assert_eq!(session.call(&number).await.unwrap().value, number.to_string());
+    }
+}
+
+#[tokio::test]
+async fn an_outer_tool_whose_inputs_change_with_each_inner_answer_stays_cached() {
+    let node = Node::builder().start().unwrap();
+    let inner = counter(&node);
+    let captured = inner.clone();
+    let function = move |call: Call, text: String| {
+        let inner = captured.clone();
+        async move {
+            let file = call.ask(&inner, &text).await.map_err(|it| it.to_string())?.value;
+            Ok(call.exists(file).await?.to_string())
+        }
+    };
+    let outer: Text = node.tool("opens", 1, function).key(&());
+    for round in 0..40 {
+        inner.refresh(&"file".to_owned()).await.unwrap();
+        value(&outer).await;
+        assert_ne!(origin(&outer).await, Origin::Computed, "round {round}");
+    }
+}

@@ -6,9 +6,11 @@ import os
 import random
 import re
 import time
+import typing
 from collections.abc import Callable, Iterator
 from typing import Any, ParamSpec, TypeVar
 
+from . import _variants
 from ._values import decode, encode
 
 P = ParamSpec("P")
@@ -69,7 +71,9 @@ class Call:
 
     def ask(self, tool: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Calls another tool from another thread. In the tool's own thread, just call it."""
-        return self._context().run(tool, *args, **kwargs)
+        context = self._context()
+        result = context.run(tool, *args, **kwargs)
+        return typing.cast(T, _variants.continue_in(context[_variants.current], result))
 
     def _read(self, kind: str, path: StrPath) -> Any:
         path = os.fspath(path)

@@ -4,7 +4,6 @@ import contextlib
 import copy
 import dataclasses
 import inspect
-import json
 import os
 import sys
 import typing
@@ -16,7 +15,7 @@ from typing import Any, Generic, Literal, TypedDict, TypeVar
 from . import _identity, _variants
 from ._call import Call
 from ._errors import Error, warn_once
-from ._values import decode, difference, encode
+from ._values import decode, difference, encode, to_json
 
 T = TypeVar("T")
 
@@ -24,8 +23,6 @@ Policy = Literal["normal", "read-only", "write-only", "disabled", "replay", "onc
 NO_KEY: Any = ...
 _CLASSES = ("pure", "observed", "volatile", "effectful")
 _STREAMS = (abc.Iterator, abc.Iterable, abc.AsyncIterator, abc.AsyncIterable)
-
-to_json = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class Options(TypedDict, total=False):
@@ -103,6 +100,7 @@ class Definition:
         self._derived: _variants.Variant | None = None
         self._hints: dict[str, Any] | None = None
         self._read_signature(set(ignore))
+        self.identity = _identity.Identity(str(self.fields["identity"]), self.signature, self.keyed)
         captured = ["self"] * inspect.ismethod(function) + _identity.captured(inner)
         if captured and key is NO_KEY and not {"volatile", "effectful"} & set(chosen):
             warn_once(
@@ -139,9 +137,8 @@ class Definition:
             other.options[name] = os.path.abspath(other.options[name])
         other._is_new, run = False, _variants.running()
         code = self.inner.__code__
-        description: dict[str, Any] = {**self.fields, **other.options}
-        description["identity"] += self._implied_arguments()
-        variant = _variants.Variant(description, (code.co_filename, code.co_firstlineno))
+        site = (code.co_filename, code.co_firstlineno)
+        variant = _variants.Variant({**self.fields, **other.options}, self.identity, site)
         if self.variant and options.keys() == {"sample"}:
             variant.sample_of = weakref.ref(self.variant)
         if self._is_new or not run or (self.variant and self.variant.defined_in() is run):
@@ -152,18 +149,6 @@ class Definition:
             # No lookup would notice if the running tool got another current directory.
             other.variant = None
         return other
-
-    def _implied_arguments(self) -> str:
-        """What the signature adds to the key of a call, or leaves out of it."""
-        implied = []
-        for name, parameter in self.signature.parameters.items():
-            if name not in self.keyed:
-                implied.append(f" without {name}")
-            elif parameter.default is not parameter.empty:
-                # A call that uses such a default is refused.
-                with contextlib.suppress(TypeError, RecursionError):
-                    implied.append(f" {name}={to_json(encode(parameter.default, named=True))}")
-        return "".join(implied)
 
     def warn_about(self, inner: "Definition", warning: str) -> None:
         """Warns of a nested call that keeps this tool's answers from being reused."""

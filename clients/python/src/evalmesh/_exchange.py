@@ -8,14 +8,14 @@ import contextvars
 import os
 import time
 import weakref
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from . import _http, _node, _resume, _variants
 from ._call import Call, read_locally
-from ._definition import Answer, Definition, to_json, with_environment
+from ._definition import Answer, Definition, with_environment
 from ._errors import Error, Missing, Unavailable, from_json, warn_once
 from ._http import Connection, finish
+from ._values import to_json
 
 if TYPE_CHECKING:
     import asyncio
@@ -47,12 +47,17 @@ class Exchange:
         self, tool: Definition, args: tuple[Any, ...], kwargs: dict[str, Any], blocking: bool
     ) -> None:
         self.tool, self._args, self._kwargs, self._blocking = tool, args, kwargs, blocking
-        self.request = tool.request(args, kwargs)
         # The nested calls whose results the function has not been given.
         self._open_children: set[Exchange] = set()
         parent: Exchange | None = _variants.current.get()
         # A task that a tool started may outlive it.
         self._parent = parent if parent and not parent.is_closed else None
+        try:
+            self.request = tool.request(args, kwargs)
+        except BaseException:
+            if self._parent:
+                self._parent._is_volatile = True
+            raise
         self._has_own_dir = "dir" in self.request
         if not self._has_own_dir:
             self.request["dir"] = self._parent.request["dir"] if self._parent else os.getcwd()
@@ -220,14 +225,8 @@ class Exchange:
             args = (*args[:index], call, *args[index:])
         return self.tool.function(*args, **self._kwargs)
 
-    @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
-        """Makes this call the parent of the tools that are called meanwhile."""
-        token = _variants.current.set(self)
-        try:
-            yield
-        finally:
-            _variants.current.reset(token)
+    def running(self) -> contextlib.AbstractContextManager[None]:
+        return _variants.within(self)
 
     def _context(self) -> contextvars.Context:
         context = contextvars.copy_context()

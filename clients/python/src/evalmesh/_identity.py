@@ -10,6 +10,27 @@ import sys
 import types
 from typing import Any
 
+from ._values import encode, to_json
+
+
+class Identity:
+    """What stands for a tool's function in keys."""
+
+    def __init__(self, text: str, signature: inspect.Signature, keyed: list[str]) -> None:
+        self._text, self._signature, self._keyed = text, signature, keyed
+
+    def of_nested(self) -> str:
+        """With what the signature adds to the key of a call, or leaves out of it."""
+        implied = []
+        for name, parameter in self._signature.parameters.items():
+            if name not in self._keyed:
+                implied.append(f" without {name}")
+            elif parameter.default is not parameter.empty:
+                # A call that uses such a default is refused.
+                with contextlib.suppress(TypeError, RecursionError):
+                    implied.append(f" {name}={to_json(encode(parameter.default, named=True))}")
+        return self._text + "".join(implied)
+
 
 def path(function: Any) -> str:
     """The module and name. A script has the name under which it would be imported."""

@@ -7,9 +7,10 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Itera
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
 from ._call import Call
-from ._definition import NO_KEY, Answer, Definition, Options, to_json
+from ._definition import NO_KEY, Answer, Definition, Options
 from ._exchange import Exchange
 from ._http import finish
+from ._values import to_json
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack

@@ -9,6 +9,7 @@ import dataclasses
 import datetime
 import decimal
 import enum
+import json
 import math
 import pathlib
 import sys
@@ -24,6 +25,8 @@ _TEXTS = (pathlib.PurePath, decimal.Decimal, uuid.UUID)
 _SETS = (set, frozenset)
 _SCALARS = (str, int, float, bytes)
 _BUILT_IN: tuple[type, ...] = (*_SCALARS, tuple, list, dict, *_SETS)
+
+to_json = json.JSONEncoder(separators=(",", ":")).encode
 
 
 def encode(value: Any, named: bool = False) -> Any:

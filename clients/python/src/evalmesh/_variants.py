@@ -6,16 +6,22 @@ options.
 
 What a running tool makes did not exist at its lookup. A tool that it derives with `options` or
 `sample` keeps the variant that it came from. One that it defines is hidden until the run has
-ended, except from its siblings. A sample that another thread takes during a run counts as derived
-once the run asks it. Other options do not: they may be those of a variable that was bound anew.
+ended, except from the tools that may have captured it: its siblings, and all that are defined
+later. A sample that another thread takes during a run counts as derived once the run asks it. Other
+options do not: they may be those of a variable that was bound anew.
 """
 
+import contextlib
 import contextvars
+import inspect
 import itertools
 import os
 import threading
 import weakref
+from collections.abc import AsyncGenerator, Awaitable, Generator, Iterator
 from typing import Any, Protocol
+
+from ._identity import Identity
 
 TOOL_PREFIX = "=tool "
 
@@ -55,21 +61,79 @@ def running() -> Run | None:
     return run if run and not run.is_closed else None
 
 
+@contextlib.contextmanager
+def within(run: Run) -> Iterator[None]:
+    """Makes a run the parent of the tools that are called meanwhile."""
+    token = current.set(run)
+    try:
+        yield
+    finally:
+        current.reset(token)
+
+
+def continue_in(run: Run, result: Any) -> Any:
+    """Lets a coroutine or generator be part of a run. Its code has not begun yet."""
+    if inspect.iscoroutine(result):
+        return _await_in(run, result)
+    if inspect.isgenerator(result):
+        return _iterate_in(run, result)
+    return _iterate_async_in(run, result) if inspect.isasyncgen(result) else result
+
+
+async def _await_in(run: Run, awaitable: Awaitable[Any]) -> Any:
+    with within(run):
+        return await awaitable
+
+
+def _iterate_in(run: Run, generator: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
+    with contextlib.closing(generator):
+        sent = None
+        while True:
+            try:
+                with within(run):
+                    item = generator.send(sent)
+            except StopIteration as stop:
+                return stop.value
+            sent = yield item
+
+
+async def _iterate_async_in(
+    run: Run, generator: AsyncGenerator[Any, Any]
+) -> AsyncGenerator[Any, Any]:
+    async with contextlib.aclosing(generator):
+        sent = None
+        while True:
+            try:
+                item = await _await_in(run, generator.asend(sent))
+            except StopAsyncIteration:
+                return
+            sent = yield item
+
+
 class Variant:
     """It is registered for as long as its tool exists."""
 
-    def __init__(self, description: dict[str, Any], site: object) -> None:
+    def __init__(self, settings: dict[str, Any], identity: Identity, site: object) -> None:
         """`site` stands for the line of code that has defined the tool."""
-        self.description, self.site, self.number = description, site, next_number()
+        self.__setstate__((settings, identity, site))
+
+    def __getstate__(self) -> tuple[dict[str, Any], Identity, object]:
+        return self.settings, self.identity, self.site
+
+    def __setstate__(self, state: tuple[dict[str, Any], Identity, object]) -> None:
+        """Registers it, also in a worker that its tool is sent to."""
+        self.settings, self.identity, self.site = state
+        self.number = next_number()
         self.sample_of: weakref.ref[Variant] | None = None
         run = running()
         self._defined_in = weakref.ref(run) if run else None
         with _lock:
-            _by_name.setdefault(description["name"], weakref.WeakSet()).add(self)
+            _by_name.setdefault(self.settings["name"], weakref.WeakSet()).add(self)
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        """Registers it in the worker that its tool is sent to."""
-        return Variant, (self.description, self.site)
+    @property
+    def description(self) -> dict[str, Any]:
+        """The tool as it is now."""
+        return {**self.settings, "identity": self.identity.of_nested()}
 
     def defined_in(self) -> Run | None:
         """The run that has defined the tool, while that lasts."""
@@ -93,8 +157,10 @@ def visible(name: str, to: Variant | None) -> list[Variant]:
     """The variants with a name that the lookup of a tool finds."""
     with _lock:
         variants = list(_by_name.get(name, ()))
-    siblings = to.defined_in() if to else None
-    return [it for it in variants if it.defined_in() in (None, siblings)]
+    if to is None:
+        return variants
+    runs = (None, to.defined_in())
+    return [it for it in variants if it.number < to.number or it.defined_in() in runs]
 
 
 def descriptions(variants: list[Variant]) -> list[dict[str, Any]]:

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::LeaseOutcome;
+use crate::error::EvalError;
 use crate::fabric::absent::PAID_PATIENCE;
 use crate::fabric::flight::ask::AskKind;
 use crate::fabric::flight::waiter::Waiter;
@@ -39,6 +40,8 @@ pub(in crate::fabric) struct Poll {
     request: Option<Arc<Resolved>>,
     /// The members that have no usable answer, and compute none.
     refused: BTreeSet<NodeId>,
+    /// Whether it has waited for a run on this node; see [`Fabric::has_local_payer`].
+    has_waited_here: bool,
     until: Time,
     timer: TimerKey,
 }
@@ -93,7 +96,7 @@ impl Fabric {
         let patience = self.config.fallback_delay.unwrap_or(PAID_PATIENCE);
         let until = step.now + timeouts.fold(patience, Duration::min);
         let timer = self.timers.set(until.min(step.now + REPEAT_INTERVAL), Timer::Poll(flight_id));
-        let poll = Poll { request, refused: BTreeSet::new(), until, timer };
+        let poll = Poll { request, refused: BTreeSet::new(), has_waited_here: false, until, timer };
         flight.compute = Compute::Polling(Box::new(poll));
         self.review_poll(step, flight_id);
     }
@@ -114,6 +117,16 @@ impl Fabric {
             self.end_poll(step, flight_id);
             return;
         }
+        let has_waited_here = poll.has_waited_here;
+        if will_compute && self.has_local_payer(flight_id) {
+            return self.wait_for_local_payer(step.now, flight_id);
+        }
+        if has_waited_here {
+            // The callers ask again, and find what that run has recorded.
+            self.end_poll(step, flight_id);
+            return self
+                .resolve_waiters(step, flight_id, |_| Some(Err(EvalError::CLAIM_ABANDONED)));
+        }
         let awaited = self.awaited_by_poll(step.now, &self.flights[&flight_id]);
         if !awaited.is_empty() && !is_late {
             return self.ask_members(step, flight_id, awaited);
@@ -123,6 +136,26 @@ impl Fabric {
         }
         if let Some(request) = self.end_poll(step, flight_id) {
             self.start_evaluation(step, flight_id, request);
+        }
+    }
+
+    /// Whether this node is paying for a flight's question in another flight, whose callers trust
+    /// other members. All callers accept what their own node computes.
+    fn has_local_payer(&self, flight_id: FlightId) -> bool {
+        let flight = &self.flights[&flight_id];
+        let is_paying =
+            |other: &Flight| other.is_paid() && matches!(other.compute, Compute::Running(_));
+        // Nothing would detect it if that run were waiting for a nested caller.
+        !flight.waiters.values().any(|waiter| waiter.is_nested)
+            && self.flights_of(flight.question_id).any(|other| is_paying(&self.flights[&other]))
+    }
+
+    /// Keeps a poll open until its next repetition.
+    fn wait_for_local_payer(&mut self, now: Time, flight_id: FlightId) {
+        if let Some(flight) = self.flights.get_mut(&flight_id)
+            && let Compute::Polling(poll) = &mut flight.compute
+        {
+            (poll.has_waited_here, poll.until) = (true, now + PAID_PATIENCE);
         }
     }
 

@@ -16,7 +16,7 @@ pub(super) struct Spec {
     pub(super) version: u32,
     pub(super) is_paid: bool,
     pub(super) max_age: Option<Duration>,
-    reads_file: bool,
+    pub(super) reads_file: bool,
     takes: Duration,
     /// How many of its first runs in the fleet fail.
     failures: usize,

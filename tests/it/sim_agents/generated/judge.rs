@@ -105,6 +105,18 @@ impl Judge<'_> {
             let has_split = |it: &Outage| it.is_long() && it.from < second.began;
             !spec.asks.is_empty() && self.outages.iter().any(has_split)
         };
+        let has_other_chain = || {
+            let is_third = |run: &&Run| {
+                (run.made.tool, run.made.prompt) == (first.made.tool, first.made.prompt)
+                    && ![first.node, second.node].contains(&run.node)
+            };
+            let was_apart = |third: &Run| {
+                let separates = |it: &Outage| it.is_long() && it.node == third.node;
+                self.outages.iter().any(|it| separates(it) && it.covers(first.began))
+            };
+            let has_inputs = spec.reads_file || !spec.asks.is_empty();
+            has_inputs && self.runs.iter().filter(is_third).any(was_apart)
+        };
         if first.has_failed && has_ended {
             Some("the first has failed")
         } else if !first.made.is_whole() || !second.made.is_whole() {
@@ -119,6 +131,8 @@ impl Judge<'_> {
             Some("a crash has lost the first before it was on disk")
         } else if outages.any(were_apart) {
             Some("an outage has outlasted the wait")
+        } else if second.began <= ended + RECORDING && has_other_chain() {
+            Some("during such an outage, only one of them has got the list of inputs of a third")
         } else if has_ended && had_two_answers() {
             Some("after such an outage, outer and inner answer have settled on different sides")
         } else {
