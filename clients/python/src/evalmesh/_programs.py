@@ -7,10 +7,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
 from . import _node
-from ._definition import to_json
 from ._errors import Error, from_json
 from ._http import finish
-from ._values import decode, encode
+from ._values import decode, encode, to_json
 
 Module = str | os.PathLike[str] | bytes
 
