@@ -154,9 +154,12 @@ fn a_caller_watches_another_and_takes_over_when_that_one_leaves() {
 #[test]
 fn a_tool_depends_on_those_it_calls_and_is_not_cached_after_one_that_failed() {
     let home = Home::new();
-    let (door, outer) = (Door::of(&home), call(&home, "outer", json!({})));
+    let variant = json!({ "name": "inner", "identity": "test", "class": "observed" }).to_string();
+    let tools = format!("[{variant}]");
+    let outer = call(&home, "outer", json!({ "env": { "=tool inner": tools } }));
+    let (door, env) = (Door::of(&home), json!({ "=tool inner": tools, "=variant": variant }));
     let inner = |(_, claim): &(Response, String)| {
-        call(&home, "inner", json!({ "parent": claim.replace("claims/", "") }))
+        call(&home, "inner", json!({ "parent": claim.replace("claims/", ""), "env": env }))
     };
     let claim = door.claim(&outer);
     drop(door.claim(&inner(&claim)));

@@ -15,7 +15,7 @@ from typing import Any, Generic, Literal, TypedDict, TypeVar
 from . import _identity, _variants
 from ._call import Call
 from ._errors import Error, warn_once
-from ._values import decode, difference, encode, to_json
+from ._values import decode, difference, encode
 
 T = TypeVar("T")
 
