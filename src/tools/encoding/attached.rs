@@ -72,7 +72,9 @@ fn attach(value: &mut Value, attachments: &mut [Option<Bytes>]) {
     match value {
         Value::List(items) => items.iter_mut().for_each(|item| attach(item, attachments)),
         Value::Ordered(entries) => {
-            entries.iter_mut().for_each(|(_, item)| attach(item, attachments))
+            for (_, item) in entries {
+                attach(item, attachments);
+            }
         }
         _ => {}
     }
