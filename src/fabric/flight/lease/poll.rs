@@ -122,10 +122,9 @@ impl Fabric {
             return self.wait_for_local_payer(step.now, flight_id);
         }
         if has_waited_here {
-            // The callers ask again, and find what that run has recorded.
+            // The callers take this for an abandoned claim, ask again, and find that run's answer.
             self.end_poll(step, flight_id);
-            return self
-                .resolve_waiters(step, flight_id, |_| Some(Err(EvalError::CLAIM_ABANDONED)));
+            return self.resolve_waiters(step, flight_id, |_| Some(Err(EvalError::Cancelled)));
         }
         let awaited = self.awaited_by_poll(step.now, &self.flights[&flight_id]);
         if !awaited.is_empty() && !is_late {
