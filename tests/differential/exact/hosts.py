@@ -62,8 +62,8 @@ class Hosts(Case):
 
     @needs("cc", "x86-64")
     def test_a_part_does_not_escape_from_a_sandbox(self):
-        compile_it = "cc -pipe -c a.c"
-        self.checkout({"a.c": "int a;\n", "job": bash(f"{compile_it}; exit")})
+        # gcc exits with 1 or 2, by whether the assembler fails before the compiler has written.
+        self.checkout({"a.c": "int a;\n", "job": bash("cc -pipe -c a.c || exit 1")})
         if self.bare(f"{FILTERED} no-writes true").status != 0:
             self.skipTest("the kernel lacks Landlock")
         self.passes("./job")
