@@ -20,7 +20,7 @@ use super::{Called, NoAnswer, Tool, ToolFailure, decode};
 use crate::client::Host;
 use crate::error::EvalError;
 use crate::id::Digest;
-use crate::reply::{Reply, Status};
+use crate::reply::{Payload, Reply, Status};
 use crate::request::Class;
 use crate::stream::Event;
 
@@ -151,7 +151,13 @@ impl ForeignTool {
         }
         let end = answering(self.clone()).map(|answered| {
             let (reply, origin, question) = answered?;
-            decode(&reply, origin, question.map(|question| question.id))
+            let id = question.map(|question| question.id);
+            let bytes =
+                reply.stdout.as_ref().and_then(Payload::bytes).filter(|_| reply.status.is_ok());
+            match bytes.map(Any::decode) {
+                Some(Ok(value)) => Ok(Called { value, origin, id }),
+                _ => decode(&reply, origin, id),
+            }
         });
         stream::once(end.map(Event::End)).boxed()
     }

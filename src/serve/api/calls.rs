@@ -73,7 +73,7 @@ pub(super) struct Asked {
     #[serde(default)]
     stream: bool,
     #[serde(default)]
-    arguments: Any,
+    pub(super) arguments: Any,
 }
 
 pub(super) struct Calls {
@@ -103,7 +103,7 @@ impl Calls {
         Self { host, claims: Claims::default(), open, runs: Mutex::default() }
     }
 
-    pub(super) async fn call(self: &Arc<Self>, asked: Asked) -> Responded {
+    pub(super) async fn call(self: &Arc<Self>, asked: Asked, takes_attachments: bool) -> Responded {
         let parent = asked.parent.as_deref().map(|id| self.claims.get(id)).transpose()?;
         if let Some(parent) = &parent {
             parent.unfinished.fetch_add(1, Ordering::SeqCst);
@@ -114,9 +114,11 @@ impl Calls {
         let events =
             tool.call_encoded(arguments, with_items, parent.as_ref().map(|it| it.call.clone()));
         let stage = Stage::Waiting { has_items: false };
-        let mut open = OpenCall { tool, events, parent, granted, stage, _permit: permit };
+        let attachments = takes_attachments.then(VecDeque::new);
+        let mut open =
+            OpenCall { tool, events, parent, granted, stage, attachments, _permit: permit };
         let first = open.next().await.unwrap_or_default();
-        if open.stage == Stage::Ended {
+        if open.stage == Stage::Ended && open.attachments.as_ref().is_none_or(VecDeque::is_empty) {
             return Ok(http::whole(StatusCode::OK, http::EVENT_STREAM, first));
         }
         let rest = stream::unfold(open, |mut open| async { Some((open.next().await?, open)) });
@@ -271,6 +273,8 @@ struct OpenCall {
     parent: Option<Arc<Claim>>,
     granted: mpsc::Receiver<String>,
     stage: Stage,
+    /// What follows the last event. `None` if the client takes no attachments.
+    attachments: Option<VecDeque<Bytes>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -303,10 +307,10 @@ impl OpenCall {
                 Event::Started(_) | Event::Diagnostic(_) => {}
             }
         }
-        None
+        self.attachments.as_mut()?.pop_front()
     }
 
-    fn end(&self, result: Result<Called<Any>, ToolFailure<Any>>) -> Bytes {
+    fn end(&mut self, result: Result<Called<Any>, ToolFailure<Any>>) -> Bytes {
         let unknown = self.tool.unknown_variables();
         let is_answered = matches!(result, Ok(_) | Err(ToolFailure::Tool(_)));
         if let Some(parent) = self.parent.as_ref().filter(|_| is_answered || !unknown.is_empty()) {
@@ -315,7 +319,14 @@ impl OpenCall {
         match result {
             Ok(Called { value, origin, id }) => {
                 let (origin, id) = (origin_name(origin), id.map(|id| id.to_string()));
-                http::event("end", &End { value: value.tagged(), origin, id })
+                let Some(pending) = &mut self.attachments else {
+                    let end = End { value: value.tagged(), origin, id, attachments: Vec::new() };
+                    return http::event("end", &end);
+                };
+                let (value, attached) = value.tagged_with_attachments();
+                let attachments = attached.iter().map(Bytes::len).collect();
+                pending.extend(attached);
+                http::event("end", &End { value, origin, id, attachments })
             }
             Err(ToolFailure::Tool(error)) => {
                 http::event("end", &BTreeMap::from([("failure", error.tagged())]))
@@ -332,6 +343,9 @@ struct End {
     value: Any,
     origin: &'static str,
     id: Option<String>,
+    /// Their lengths.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    attachments: Vec<usize>,
 }
 
 pub(super) fn origin_name(origin: Origin) -> &'static str {

@@ -85,7 +85,7 @@ pub(super) struct Append {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Commit {
-    value: Any,
+    pub(super) value: Any,
 }
 
 impl Claim {

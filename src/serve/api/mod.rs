@@ -13,12 +13,14 @@ mod programs;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use hyper::body::Incoming;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use self::calls::Calls;
+use self::calls::{Asked, Calls};
+use self::claims::Commit;
 use self::error::ApiError;
 use crate::client::Host;
 use crate::serve::door::{Body, Purpose, http};
@@ -27,6 +29,9 @@ use crate::serve::door::{Body, Purpose, http};
 pub(crate) const PREFIX: &str = "/v1/";
 /// The longest body of a request.
 const MAX_BODY_BYTES: usize = 96 * 1024 * 1024;
+/// The header with the lengths of the attachments that follow the JSON of a request. It also says
+/// that the client takes attachments.
+const ATTACHMENTS: &str = "evalmesh-attachments";
 
 type Responded = Result<Response<Body>, ApiError>;
 
@@ -54,8 +59,13 @@ impl Api {
         }
         let path = head.uri.path().strip_prefix(PREFIX).unwrap_or_default();
         match (&head.method, &path.split('/').collect::<Vec<_>>()[..]) {
-            (&Method::POST, ["calls"]) => self.calls.call(parse(body).await?).await,
-            (&Method::POST, ["forget"]) => self.calls.forget(parse(body).await?).await,
+            (&Method::POST, ["calls"]) => {
+                let takes_attachments = head.headers.contains_key(ATTACHMENTS);
+                self.calls.call(parse_call(&head.headers, body).await?, takes_attachments).await
+            }
+            (&Method::POST, ["forget"]) => {
+                self.calls.forget(parse_call(&head.headers, body).await?).await
+            }
             (&Method::POST, ["claims", id, "read"]) => {
                 self.calls.claims.get(id)?.read(parse(body).await?).await
             }
@@ -64,7 +74,9 @@ impl Api {
                 self.calls.claims.get(id)?.append(items)
             }
             (&Method::POST, ["claims", id, "commit"]) => {
-                let result = parse(body).await?;
+                let (mut result, attachments) =
+                    parse_attached::<Commit>(&head.headers, body).await?;
+                result.value.attach(attachments);
                 self.calls.claims.get(id)?.commit(result)
             }
             (&Method::POST, ["programs"]) => programs::run(&self.host, parse(body).await?).await,
@@ -85,6 +97,28 @@ impl Api {
 }
 
 async fn parse<T: DeserializeOwned>(body: Incoming) -> Result<T, ApiError> {
-    let bytes = http::read_body(body, MAX_BODY_BYTES).await?;
-    serde_json::from_slice(&bytes).map_err(|error| ApiError::Invalid(error.to_string()))
+    Ok(parse_attached(&HeaderMap::new(), body).await?.0)
+}
+
+async fn parse_call(headers: &HeaderMap, body: Incoming) -> Result<Asked, ApiError> {
+    let (mut asked, attachments) = parse_attached::<Asked>(headers, body).await?;
+    asked.arguments.attach(attachments);
+    Ok(asked)
+}
+
+async fn parse_attached<T: DeserializeOwned>(
+    headers: &HeaderMap,
+    body: Incoming,
+) -> Result<(T, Vec<Bytes>), ApiError> {
+    let mut bytes = http::read_body(body, MAX_BODY_BYTES).await?;
+    let wrong = || ApiError::Invalid(format!("{ATTACHMENTS} must list lengths that the body has"));
+    let lengths = headers.get(ATTACHMENTS).map_or(Ok(""), |it| it.to_str()).map_err(|_| wrong())?;
+    let mut attachments = Vec::new();
+    for length in lengths.rsplit(',').map(str::trim).filter(|length| !length.is_empty()) {
+        let start = length.parse().ok().and_then(|length| bytes.len().checked_sub(length));
+        attachments.push(bytes.split_off(start.ok_or_else(wrong)?));
+    }
+    attachments.reverse();
+    let parsed = serde_json::from_slice(&bytes).map_err(|it| ApiError::Invalid(it.to_string()))?;
+    Ok((parsed, attachments))
 }

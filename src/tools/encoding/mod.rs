@@ -7,6 +7,8 @@
 //! depends on the features that other crates turn on in `serde_json`.
 
 mod any;
+#[cfg(feature = "cli")]
+mod attached;
 mod cbor;
 mod deserialize;
 mod json;

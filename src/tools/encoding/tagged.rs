@@ -62,19 +62,25 @@ pub(in crate::tools) fn from_exact(exact: Any) -> Result<Bytes, String> {
     }
 }
 
-fn tag(name: &str, content: Value) -> Value {
+pub(super) fn tag(name: &str, content: Value) -> Value {
     Value::Ordered(vec![(Value::Text(name.to_owned()), content)])
 }
 
-fn tag_of(value: &Value) -> Option<(&str, &Value)> {
+pub(super) fn tag_of(value: &Value) -> Option<(&str, &Value)> {
     let Value::Ordered(entries) = value else { return None };
     let [(Value::Text(name), content)] = &entries[..] else { return None };
     name.starts_with('$').then_some((name, content))
 }
 
 fn tagged(value: Value) -> Value {
+    tagged_with(value, &mut |unchanged| unchanged)
+}
+
+/// `replace` may turn bytes and texts into tags, unless they are keys.
+pub(super) fn tagged_with(value: Value, replace: &mut dyn FnMut(Value) -> Value) -> Value {
     let is_like_a_tag = tag_of(&value).is_some();
     match value {
+        text @ Value::Text(_) => replace(text),
         Value::Unsigned(number) if number > MAX_PLAIN_INTEGER => {
             tag("$int", Value::Text(number.to_string()))
         }
@@ -84,11 +90,17 @@ fn tagged(value: Value) -> Value {
         Value::Float(number) if !number.is_finite() => {
             tag("$float", Value::Text(number.to_string().to_lowercase()))
         }
-        Value::Bytes(bytes) => tag("$bytes", Value::Text(BASE64_STANDARD.encode(bytes))),
-        Value::List(items) => Value::List(items.into_iter().map(tagged).collect()),
+        bytes @ Value::Bytes(_) => match replace(bytes) {
+            Value::Bytes(bytes) => tag("$bytes", Value::Text(BASE64_STANDARD.encode(bytes))),
+            replaced => replaced,
+        },
+        Value::List(items) => {
+            Value::List(items.into_iter().map(|it| tagged_with(it, replace)).collect())
+        }
         Value::Ordered(entries) => {
             let has_text_keys = entries.iter().all(|(key, _)| matches!(key, Value::Text(_)));
-            let entries = entries.into_iter().map(|(key, value)| (tagged(key), tagged(value)));
+            let entries =
+                entries.into_iter().map(|(key, value)| (tagged(key), tagged_with(value, replace)));
             if has_text_keys && !is_like_a_tag {
                 return Value::Ordered(entries.collect());
             }
