@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 
 use super::connection::Connection;
 use super::failover::{Failover, Reconnect};
-use super::policy::{Plan, Policy, Settings, absolute};
+use super::policy::{NotTaped, Plan, Policy, Settings, absolute};
 use super::{Redaction, silence};
 use crate::error::EvalError;
 use crate::eval::Answer;
@@ -258,6 +258,20 @@ impl Host {
 
     pub(crate) fn tape_path(&self) -> Option<&Path> {
         self.settings.tape.as_deref()
+    }
+
+    /// The same node for one call. `reason` is set if that is not put on its tape.
+    #[cfg(feature = "cli")]
+    pub(crate) fn reporting_to(&self, reason: Arc<std::sync::OnceLock<NotTaped>>) -> Self {
+        let mut host = self.clone();
+        host.settings.not_taped = Some(reason);
+        host
+    }
+
+    pub(crate) fn report_not_taped(&self, reason: NotTaped) {
+        if let Some(slot) = &self.settings.not_taped {
+            slot.get_or_init(|| reason);
+        }
     }
 
     /// Applies [`Self::redaction`].

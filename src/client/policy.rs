@@ -2,7 +2,7 @@
 //! run, and records its result.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::OnceCell;
@@ -87,6 +87,23 @@ pub(crate) struct Settings {
     pub(crate) redaction: Option<Arc<Redaction>>,
     /// The absolute path of the file that tools use in place of the node.
     pub(crate) tape: Option<Arc<Path>>,
+    /// Gets the reason if the one call that has these settings is not put on its tape.
+    pub(crate) not_taped: Option<Arc<OnceLock<NotTaped>>>,
+}
+
+/// Why a call was made and not recorded.
+#[derive(Debug)]
+#[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "only the door reports it"))]
+pub(crate) struct NotTaped {
+    pub(crate) why: String,
+    /// Whether the call had a complete answer that belongs on the tape.
+    pub(crate) is_failure: bool,
+}
+
+impl NotTaped {
+    pub(crate) fn because(why: &str) -> Self {
+        Self { why: why.to_owned(), is_failure: false }
+    }
 }
 
 impl Settings {

@@ -1,6 +1,11 @@
 //! The one place that knows what a secret looks like.
 
+mod leaks;
+
 use std::ops::Range;
+
+pub(crate) use self::leaks::Joined;
+use self::leaks::Known;
 
 /// Removes secrets and personal details from text.
 ///
@@ -55,7 +60,9 @@ impl Redaction {
     /// name of this machine. The text may be JSON.
     #[must_use]
     pub fn redact(&self, text: &str) -> String {
-        let mut secrets = self.known_values(text);
+        let known = self.known(text.len());
+        let mut secrets: Vec<_> =
+            known.iter().flat_map(|it| occurrences(text, &it.value)).collect();
         secrets.extend(private_keys(text).chain(url_credentials(text)));
         for word in runs(text, is_word) {
             secrets.extend(self.value_after(text, word.clone()));
@@ -105,31 +112,25 @@ impl Redaction {
         self.is_secret_name(name) || is_cookie(name)
     }
 
-    /// Whether the text has a configured secret, or the value of a secret variable.
-    pub(crate) fn has_known_value(&self, text: &str) -> bool {
-        !self.known_values(text).is_empty()
-    }
-
     fn has_secret_prefix(&self, word: &str) -> bool {
         let mut all = SECRET_PREFIXES.into_iter().chain(self.prefixes.iter().map(String::as_str));
         all.any(|prefix| word.strip_prefix(prefix).is_some_and(|rest| rest.len() >= MIN_SECRET_LEN))
     }
 
-    /// Where the configured values and those of secret variables are, plain or escaped as in JSON.
-    fn known_values(&self, text: &str) -> Vec<Range<usize>> {
+    /// The configured secrets, and the values of secret variables that a text of this length may
+    /// contain.
+    fn known(&self, max_len: usize) -> Vec<Known> {
         let variables = std::env::vars_os().filter_map(|(name, value)| {
-            let may_occur = (MIN_SECRET_LEN..=text.len()).contains(&value.len());
-            let is_secret = may_occur && self.is_secret_name(name.to_str()?);
-            value.into_string().ok().filter(|_| is_secret)
-        });
-        let mut found = Vec::new();
-        for value in variables.chain(self.values.iter().cloned()).filter(|it| !it.is_empty()) {
-            let quoted = serde_json::Value::from(&*value).to_string();
-            for form in [&value[..], &quoted[1..quoted.len() - 1]] {
-                found.extend(text.match_indices(form).map(|(start, _)| start..start + form.len()));
+            let may_occur = (MIN_SECRET_LEN..=max_len).contains(&value.len());
+            if !may_occur || !self.is_secret_name(name.to_str()?) {
+                return None;
             }
-        }
-        found
+            Some(Known { name: name.into_string().ok()?, value: value.into_string().ok()? })
+        });
+        let configured = self.values.iter().filter(|value| !value.is_empty());
+        let configured =
+            configured.map(|value| Known { name: String::new(), value: value.clone() });
+        variables.chain(leaks::learned()).chain(configured).collect()
     }
 
     /// The secret that a word announces, as in `token=..`, `"token":".."`, `--token ..`,
@@ -159,6 +160,16 @@ impl Redaction {
         let start = text.len() - value.len();
         (!is_count).then(|| start + within.start..start + within.end)
     }
+}
+
+/// Where a value is in a text, plain or escaped as in JSON.
+fn occurrences(text: &str, value: &str) -> Vec<Range<usize>> {
+    let quoted = serde_json::Value::from(value).to_string();
+    let mut found = Vec::new();
+    for form in [value, &quoted[1..quoted.len() - 1]] {
+        found.extend(text.match_indices(form).map(|(start, _)| start..start + form.len()));
+    }
+    found
 }
 
 fn is_cookie(name: &str) -> bool {

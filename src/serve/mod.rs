@@ -12,3 +12,5 @@ pub(crate) mod door;
 pub(crate) mod proxy;
 #[cfg(feature = "cli")]
 pub(crate) mod routes;
+#[cfg(feature = "cli")]
+mod tally;

@@ -23,6 +23,7 @@ use super::api::{self, Api};
 use super::dashboard::Dashboard;
 use super::door::{self, Body, Purpose, Requests, http};
 use super::proxy::{self, Proxy};
+use super::tally::Tally;
 use crate::client::Host;
 use crate::node::streams::random_name;
 use crate::node::{Node, random};
@@ -110,9 +111,10 @@ pub(crate) struct Routes {
 
 impl Routes {
     pub(crate) fn new(host: Host, secret: [u8; 32]) -> Self {
-        let (proxy, dashboard) =
-            (Proxy::new(host.clone(), secret), Dashboard::new(host.clone(), secret));
-        Self { secret, proxy, dashboard, api: Api::new(host, secret) }
+        let tally = Tally::default();
+        let proxy = Proxy::new(host.clone(), secret, tally.clone());
+        let dashboard = Dashboard::new(host.clone(), secret);
+        Self { secret, proxy, dashboard, api: Api::new(host, secret, tally) }
     }
 
     /// Serves until the future is dropped.

@@ -11,7 +11,7 @@
 //! digest that identifies the reply, not an `Answer`.
 
 mod shared;
-mod taped;
+pub(super) mod taped;
 mod usable;
 
 use std::sync::{Arc, OnceLock};

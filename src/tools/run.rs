@@ -38,6 +38,7 @@ use super::tape::{Entry, Heading, Tape};
 use super::variants::{Began, Catalog, outer};
 use super::workspace::Workspace;
 use super::{Tool, items};
+use crate::client::policy::NotTaped;
 use crate::client::stream_reader::Source;
 use crate::client::{Host, warn_user};
 use crate::error::{EvalError, LimitHit};
@@ -108,6 +109,15 @@ enum NotRecorded {
     Uncacheable(&'static str),
 }
 
+impl NotRecorded {
+    fn reason(self) -> &'static str {
+        match self {
+            Self::ThisTime(reason) | Self::Uncacheable(reason) => reason,
+            Self::Incomplete => "a call that it made did not end, or has failed",
+        }
+    }
+}
+
 impl Run {
     pub(super) fn new<A, T, E>(
         tool: &Tool<A, T, E>,
@@ -176,10 +186,7 @@ impl Run {
                     match why {
                         NotRecorded::Uncacheable(_) if is_paid => claim.fail(UNCACHEABLE).await,
                         NotRecorded::Incomplete if is_paid => claim.fail(INCOMPLETE).await,
-                        NotRecorded::Incomplete => claim.abandon("a call did not end").await,
-                        NotRecorded::ThisTime(reason) | NotRecorded::Uncacheable(reason) => {
-                            claim.abandon(reason).await;
-                        }
+                        _ => claim.abandon(why.reason()).await,
                     }
                     Ok(Some((reply, None)))
                 }
@@ -214,7 +221,13 @@ impl Run {
             let _turn = turn;
             let (reply, mut tracked) = run.call_function().await?;
             run.add_nested_calls(&mut tracked)?;
-            let Ok(inputs) = run.classify(&reply, &mut tracked) else { return Ok((reply, None)) };
+            let inputs = match run.classify(&reply, &mut tracked) {
+                Ok(inputs) => inputs,
+                Err(why) => {
+                    run.host.report_not_taped(NotTaped::because(why.reason()));
+                    return Ok((reply, None));
+                }
+            };
             let question = run.question.extended(inputs)?.with_tools(tracked.tools);
             let host = run.host.clone();
             let add = move || {
@@ -224,6 +237,7 @@ impl Run {
                 if let Err(why) = &added {
                     let tool = question.request.kind();
                     warn_user(&format!("a call of `{tool}` is not on the tape: {why}"));
+                    host.report_not_taped(NotTaped { why: why.clone(), is_failure: true });
                 }
                 (reply, added.ok().map(|()| question))
             };

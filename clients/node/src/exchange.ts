@@ -12,6 +12,7 @@ import { Call, type Outcome, type Read, readLocally } from "./call.js";
 import type { Answer, Definition } from "./definition.js";
 import { describe, encodeArguments, policyOf } from "./definition.js";
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
+import { announce, secrets } from "./models.js";
 import { asNested, variable } from "./nested.js";
 import { type Address, type Event, type Response, post, postTo } from "./node.js";
 import { Permits } from "./permits.js";
@@ -120,7 +121,17 @@ export class Exchange {
 
   /** Makes this call the parent of the tools that `work` calls. */
   running<T>(work: () => T): T {
+    announce(this.modelHeaders());
     return current.run(this, work);
+  }
+
+  /** What makes this call's sample or refresh reach the model behind the proxy. */
+  modelHeaders(): [string, string][] {
+    const { sample } = this.#tool.options;
+    const headers: [string, string][] = [];
+    if (sample) headers.push(["x-evalmesh-key", `tool sample ${String(sample)}`]);
+    if (this.#policy === "write-only") headers.push(["x-evalmesh-refresh", "1"]);
+    return headers;
   }
 
   /** Records an item. Returns it as a hit would. */
@@ -204,7 +215,8 @@ export class Exchange {
     const parent = this.#parent && !isResumed ? this.#parent.#claim?.id : undefined;
     const nested = this.#parent && parent ? asNested(tool, this.#parent.#tool) : {};
     const own = { "=copy": tool.copy, "=resumed": isResumed ? "yes" : undefined };
-    const env = { ...Object.fromEntries(variables), ...nested, ...own };
+    const told = secrets(tool.options.tape);
+    const env = { ...Object.fromEntries(variables), ...nested, ...own, "=secrets": told };
     const rest = JSON.stringify({ env, parent });
     return `{${this.question},${rest.slice(1)}`;
   }

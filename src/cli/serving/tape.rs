@@ -14,17 +14,16 @@ use std::time::Duration;
 use super::door;
 use crate::cli::node_args::NodeArgs;
 use crate::cli::runtime::stop_signal;
-use crate::cli::{Failure, Format, exit, print_text, runtime};
+use crate::cli::{Failure, Format, exit, note, print_text, runtime};
 use crate::client::Host;
 use crate::node::Node;
 use crate::serve::door::Purpose;
-use crate::serve::proxy::{Options, Session, Upstreams};
+use crate::serve::proxy::{Options, Setup};
 use crate::serve::routes::Routes;
+use crate::tools::PLACEHOLDER_KEY;
 
 const TAPE_VARIABLE: &str = "EVALMESH_TAPE";
 const POLICY_VARIABLE: &str = "EVALMESH_TAPE_POLICY";
-/// The SDKs refuse to start without a key, even for a replay.
-const PLACEHOLDER_KEY: &str = "evalmesh-replay";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -65,9 +64,26 @@ impl Args {
         Ok(Options {
             tape: tape.map(absolute).transpose()?,
             policy: self.policy.clone().or_else(inherited),
-            upstreams: Upstreams { openai: self.openai.clone(), anthropic: self.anthropic.clone() },
+            upstreams: [("openai", &self.openai), ("anthropic", &self.anthropic)]
+                .map(|(name, url)| (name.to_owned(), url.clone()))
+                .into(),
             timeout: self.timeout.map(|timeout| timeout.as_secs_f64()),
+            env: None,
+            dirs: self.dirs(),
         })
+    }
+
+    /// Where the command may look for `.env` files: here, and beside the files that it names.
+    fn dirs(&self) -> Vec<PathBuf> {
+        let words = self.command.iter().enumerate().filter_map(|(index, word)| {
+            // As in `--env-file=config/.env`.
+            let path = Path::new(word.to_str()?.rsplit('=').next()?);
+            let is_installed_program = index == 0 && path.is_absolute();
+            (!is_installed_program && path.is_file()).then_some(path)
+        });
+        let files = words.filter_map(|path| std::path::absolute(path).ok());
+        let dirs = files.filter_map(|file| Some(file.parent()?.to_owned()));
+        dirs.chain(std::env::current_dir()).collect()
     }
 }
 
@@ -83,9 +99,13 @@ pub(crate) fn run(args: &Args) -> Result<u8, Failure> {
     result
 }
 
-fn session(options: &Options) -> Result<Session, Failure> {
-    Session::new(options.clone())
-        .map_err(|why| Failure::new(exit::USAGE, why, "see `evalmesh tape --help`"))
+fn setup(options: &Options) -> Result<Setup, Failure> {
+    let setup = Setup::new(options.clone())
+        .map_err(|why| Failure::new(exit::USAGE, why, "see `evalmesh tape --help`"))?;
+    for text in &setup.notes {
+        note!("evalmesh: {text}");
+    }
+    Ok(setup)
 }
 
 /// The variables by which tools find the tape and the policy.
@@ -113,13 +133,13 @@ fn no_proxy() -> Vec<(&'static str, String)> {
 
 async fn print_variables(args: &Args) -> Result<u8, Failure> {
     let options = args.options()?;
-    let session = session(&options)?;
+    let setup = setup(&options)?.for_shell();
     if let Some(tape) = &options.tape {
         host_for_tape(tape).await?.close().await;
     }
     let address = door::open(&args.node).await?;
     door::keep_open(&args.node.data.resolve()?)?;
-    let urls = session.variables(&address.url(), &address.secret);
+    let urls = setup.variables(&address.url(), &address.secret);
     let variables = urls.into_iter().chain(variables_for_tools(&options)).chain(no_proxy());
     print_text(&match args.format {
         Format::Json => format!("{}\n", variables.collect::<serde_json::Value>()),
@@ -144,7 +164,7 @@ async fn host_for_tape(tape: &Path) -> Result<Host, Failure> {
 async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> {
     let options = args.options()?;
     let failed = |error: io::Error| Failure::new(exit::FAILED, error.to_string(), None);
-    let session = session(&options)?.counted().map_err(failed)?;
+    let setup = setup(&options)?.counted().map_err(failed)?;
     let host = if let Some(tape) = &options.tape {
         host_for_tape(tape).await?
     } else {
@@ -152,17 +172,17 @@ async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> 
     };
     let (address, listener) = door::temporary().await?;
     command
-        .envs(session.variables(&address.url(), &address.secret))
+        .envs(setup.variables(&address.url(), &address.secret))
         .env("EVALMESH_API_URL", address.url())
         .env("EVALMESH_API_TOKEN", address.token(Purpose::Api))
         .envs(variables_for_tools(&options).chain(no_proxy()));
-    if !session.applied_to(&host).may_run().await? {
-        let keys = ["OPENAI_API_KEY", "ANTHROPIC_API_KEY"].into_iter();
-        let missing = keys.filter(|name| std::env::var_os(name).is_none_or(|key| key.is_empty()));
-        command.envs(missing.map(|name| (name, PLACEHOLDER_KEY)));
+    if !setup.session.applied_to(&host).may_run().await? {
+        let missing = setup.missing_keys(&host).await?;
+        command.envs(missing.into_iter().map(|name| (name, PLACEHOLDER_KEY)));
     }
     let mut routes = Routes::new(host.clone(), address.secret);
     routes.proxy.defaults = options;
+    let tally = routes.proxy.tally.clone();
     let result = tokio::select! {
         // The command starts first, so that it does not inherit the door's limit of open files.
         biased;
@@ -173,6 +193,9 @@ async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> 
     tokio::select! {
         () = host.close() => {}
         _ = stop_signal() => {}
+    }
+    if result.is_ok() {
+        note!("evalmesh: {}", tally.counts());
     }
     result
 }

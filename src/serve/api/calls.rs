@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +16,8 @@ use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::claims::{Claim, Claims};
-use super::{ApiError, Responded};
+use super::{ApiError, Responded, secrets};
+use crate::client::policy::NotTaped;
 use crate::client::{Host, Policy};
 use crate::error::EvalError;
 use crate::eval::Origin;
@@ -24,6 +25,7 @@ use crate::id::Digest;
 use crate::memo::dependency::NESTED_TOOL;
 use crate::request::{Accept, Class, Name};
 use crate::serve::door::http;
+use crate::serve::tally::Tally;
 use crate::stream::{Diagnostic, Event};
 use crate::tools::foreign::{Foreign, ForeignEvent, ForeignTool, Sent, Surroundings, Variant};
 use crate::tools::{Any, Called, Encoded, ToolFailure};
@@ -40,6 +42,8 @@ const VARIANT: &str = "=variant";
 const OWN_DIR: &str = "=dir";
 const RESUMED: &str = "=resumed";
 const COPY: &str = "=copy";
+const PARAMETERS: &str = "=parameters";
+const SECRETS: &str = "=secrets";
 
 /// The body of a call. Without arguments, it describes a tool.
 #[derive(Deserialize)]
@@ -78,6 +82,7 @@ pub(super) struct Asked {
 
 pub(super) struct Calls {
     host: Host,
+    tally: Tally,
     pub(super) claims: Claims,
     open: Arc<Semaphore>,
     /// The latest runs that use [`Policy::Once`].
@@ -91,6 +96,7 @@ struct Prepared {
     parent: Option<Arc<Claim>>,
     /// Gets the id of the claim if the client is to compute.
     granted: mpsc::Receiver<String>,
+    not_taped: Arc<OnceLock<NotTaped>>,
 }
 
 fn invalid(error: impl std::fmt::Display) -> ApiError {
@@ -98,9 +104,9 @@ fn invalid(error: impl std::fmt::Display) -> ApiError {
 }
 
 impl Calls {
-    pub(super) fn new(host: Host) -> Self {
+    pub(super) fn new(host: Host, tally: Tally) -> Self {
         let open = Arc::new(Semaphore::new(MAX_CALLS));
-        Self { host, claims: Claims::default(), open, runs: Mutex::default() }
+        Self { host, tally, claims: Claims::default(), open, runs: Mutex::default() }
     }
 
     pub(super) async fn call(self: &Arc<Self>, asked: Asked, takes_attachments: bool) -> Responded {
@@ -110,13 +116,23 @@ impl Calls {
         }
         let permit = Arc::clone(&self.open).try_acquire_owned().map_err(|_| ApiError::Busy)?;
         let with_items = asked.stream;
-        let Prepared { tool, arguments, parent, granted } = self.prepare(asked, parent).await?;
+        let Prepared { tool, arguments, parent, granted, not_taped } =
+            self.prepare(asked, parent).await?;
         let events =
             tool.call_encoded(arguments, with_items, parent.as_ref().map(|it| it.call.clone()));
         let stage = Stage::Waiting { has_items: false };
-        let attachments = takes_attachments.then(VecDeque::new);
-        let mut open =
-            OpenCall { tool, events, parent, granted, stage, attachments, _permit: permit };
+        let (tally, attachments) = (self.tally.clone(), takes_attachments.then(VecDeque::new));
+        let mut open = OpenCall {
+            tool,
+            events,
+            parent,
+            granted,
+            stage,
+            attachments,
+            tally,
+            not_taped,
+            _permit: permit,
+        };
         let first = open.next().await.unwrap_or_default();
         if open.stage == Stage::Ended && open.attachments.as_ref().is_none_or(VecDeque::is_empty) {
             return Ok(http::whole(StatusCode::OK, http::EVENT_STREAM, first));
@@ -145,7 +161,12 @@ impl Calls {
         let (mut variables, arguments) = (take(&mut asked.env), take(&mut asked.arguments));
         let has_own_dir = variables.remove(OWN_DIR).is_some()
             || parent.as_ref().is_some_and(|parent| parent.call.dir() != asked.dir);
-        let foreign = Foreign { has_own_dir, ..self.foreign(asked)? };
+        let mut foreign = Foreign { has_own_dir, ..self.foreign(asked)? };
+        let not_taped = Arc::default();
+        foreign.host = foreign.host.reporting_to(Arc::clone(&not_taped));
+        secrets::learn(variables.remove(SECRETS).flatten())?;
+        let parameters = variables.remove(PARAMETERS).flatten().unwrap_or_default();
+        let shown = secrets::hide_parameters(&parameters, &arguments);
         foreign.host.check_tape().await.map_err(|error| match error {
             EvalError::Failed(why) => ApiError::Tape(why),
             other => other.into(),
@@ -169,8 +190,8 @@ impl Calls {
             async move { calls.claims.grant(call, client?).await }
         };
         let tool = foreign.tool(surroundings, function)?;
-        let arguments = Encoded::from_tagged(arguments).map_err(invalid)?;
-        Ok(Prepared { tool, arguments, parent, granted })
+        let arguments = Encoded::from_tagged(arguments).map_err(invalid)?.shown_as(shown);
+        Ok(Prepared { tool, arguments, parent, granted, not_taped })
     }
 
     /// The tool that a call or a description names.
@@ -275,6 +296,8 @@ struct OpenCall {
     stage: Stage,
     /// What follows the last event. `None` if the client takes no attachments.
     attachments: Option<VecDeque<Bytes>>,
+    tally: Tally,
+    not_taped: Arc<OnceLock<NotTaped>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -310,23 +333,38 @@ impl OpenCall {
         self.attachments.as_mut()?.pop_front()
     }
 
+    fn count(&self, result: &Result<Called<Any>, ToolFailure<Any>>) {
+        match result {
+            Ok(Called { origin: Origin::Computed, .. }) | Err(ToolFailure::Missing(_)) => {
+                self.tally.add(|counts| counts.misses += 1);
+            }
+            Ok(_) => self.tally.add(|counts| counts.hits += 1),
+            Err(_) => {}
+        }
+        if let Some(call) = self.not_taped.get() {
+            self.tally.add_unrecorded(call);
+        }
+    }
+
     fn end(&mut self, result: Result<Called<Any>, ToolFailure<Any>>) -> Bytes {
         let unknown = self.tool.unknown_variables();
         let is_answered = matches!(result, Ok(_) | Err(ToolFailure::Tool(_)));
         if let Some(parent) = self.parent.as_ref().filter(|_| is_answered || !unknown.is_empty()) {
             parent.unfinished.fetch_sub(1, Ordering::SeqCst);
         }
+        self.count(&result);
         match result {
             Ok(Called { value, origin, id }) => {
                 let (origin, id) = (origin_name(origin), id.map(|id| id.to_string()));
+                let not_taped = self.not_taped.get().map(|it| it.why.clone());
                 let Some(pending) = &mut self.attachments else {
-                    let end = End { value: value.tagged(), origin, id, attachments: Vec::new() };
-                    return http::event("end", &end);
+                    let (value, attachments) = (value.tagged(), Vec::new());
+                    return http::event("end", &End { value, origin, id, attachments, not_taped });
                 };
                 let (value, attached) = value.tagged_with_attachments();
                 let attachments = attached.iter().map(Bytes::len).collect();
                 pending.extend(attached);
-                http::event("end", &End { value, origin, id, attachments })
+                http::event("end", &End { value, origin, id, attachments, not_taped })
             }
             Err(ToolFailure::Tool(error)) => {
                 http::event("end", &BTreeMap::from([("failure", error.tagged())]))
@@ -346,6 +384,8 @@ struct End {
     /// Their lengths.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     attachments: Vec<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_taped: Option<String>,
 }
 
 pub(super) fn origin_name(origin: Origin) -> &'static str {

@@ -10,6 +10,7 @@ mod calls;
 mod claims;
 mod error;
 mod programs;
+mod secrets;
 
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ use self::claims::Commit;
 use self::error::ApiError;
 use crate::client::Host;
 use crate::serve::door::{Body, Purpose, http};
+use crate::serve::tally::Tally;
 
 /// How the paths of the API begin.
 pub(crate) const PREFIX: &str = "/v1/";
@@ -43,8 +45,8 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    pub(crate) fn new(host: Host, secret: [u8; 32]) -> Self {
-        Self { calls: Arc::new(Calls::new(host.clone())), host, secret }
+    pub(crate) fn new(host: Host, secret: [u8; 32], tally: Tally) -> Self {
+        Self { calls: Arc::new(Calls::new(host.clone(), tally)), host, secret }
     }
 
     /// Answers a request whose path begins with [`PREFIX`].

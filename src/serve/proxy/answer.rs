@@ -1,8 +1,7 @@
 //! Answers a request that can be recorded: from a recording, from another caller's call, or by a
 //! call of its own.
 
-use std::future::ready;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -16,20 +15,25 @@ use hyper::{Response, StatusCode};
 use serde_json::Value;
 
 use super::completion::Tokens;
-use super::key::Key;
+use super::echo::Echo;
+use super::key::{Endpoint, Key};
 use super::outline::{first_difference, outline};
-use super::recording::{self, Ending, Outgoing, Own, Recorded, Unrecorded, break_off};
+use super::recording::{
+    self, Ending, MAX_ITEM_BYTES, Outgoing, Own, Recorded, Unrecorded, break_off,
+};
 use super::refusal::Refusal;
 use super::samples::Sample;
 use super::upstream::Download;
+use crate::client::policy::NotTaped;
 use crate::live::Events;
 use crate::node::activity::Credit;
 use crate::serve::door::{Body, http};
+use crate::serve::tally::Tally;
 use crate::stream::{Diagnostic, Event};
 use crate::tools::{Call, Called, Host, Miss, Redaction, ToolFailure};
 
 /// Recordings are found under these three.
-const TOOL_NAME: &str = "model";
+pub(super) const TOOL_NAME: &str = "model";
 const TOOL_VERSION: u32 = 1;
 const TOOL_IDENTITY: &str = "evalmesh/proxy";
 
@@ -58,15 +62,30 @@ struct Exchange {
     host: Host,
     model: String,
     sample: Sample,
+    endpoint: Endpoint,
+    echo: Option<Arc<Echo>>,
+    tally: Tally,
+    /// Why the tape has not taken the answer.
+    not_taped: Arc<OnceLock<NotTaped>>,
 }
 
 pub(super) async fn answer(
     host: Host,
+    tally: Tally,
     key: Key,
     sample: Sample,
     outgoing: Outgoing,
 ) -> Result<Response<Body>, Refusal> {
-    let exchange = Exchange { host, model: key.model(), sample };
+    let not_taped = Arc::default();
+    let exchange = Exchange {
+        host: host.reporting_to(Arc::clone(&not_taped)),
+        model: key.model(),
+        sample,
+        endpoint: outgoing.endpoint,
+        echo: outgoing.echo.clone(),
+        tally,
+        not_taped,
+    };
     let (sender, mut own) = oneshot::channel();
     let redaction = outgoing
         .credentials
@@ -90,7 +109,10 @@ pub(super) async fn answer(
             }
             Some(Event::End(outcome)) => {
                 return match (own.try_recv(), outcome) {
-                    (Ok(Some(own)), _) => exchange.own(own, events).await,
+                    (Ok(Some(own)), outcome) => {
+                        exchange.check_stored(&outcome);
+                        exchange.own(own, events).await
+                    }
                     (_, Ok(called)) => Ok(exchange.hit(called.value)),
                     (_, Err(failure)) => Err(exchange.explain(failure, outline.as_deref())),
                 };
@@ -110,13 +132,23 @@ impl Exchange {
         redaction: Redaction,
         unsent: Unsent,
     ) -> Events<String, Outcome> {
-        let (host, model) = (self.host.clone(), self.model.clone());
+        let (host, model, tally) = (self.host.clone(), self.model.clone(), self.tally.clone());
+        let calls_model = self.endpoint.calls_model();
         let function = move |call: Call, _: Value| {
-            let (host, model, unsent) = (host.clone(), model.clone(), take(&unsent));
+            let (host, model, tally) = (host.clone(), model.clone(), tally.clone());
+            let unsent = take(&unsent);
             async move {
                 let (outgoing, own) = unsent.ok_or(Unrecorded)?;
-                let spend = |tokens| count(&host, &model, tokens, false);
-                recording::record(call, outgoing, own, spend).await
+                tally.add(|counts| counts.misses += 1);
+                let report = |tokens: Option<Tokens>, unrecorded: Option<&NotTaped>| {
+                    if let Some(tokens) = tokens.filter(|_| calls_model) {
+                        count(&host, &model, tokens, false);
+                    }
+                    if let Some(call) = unrecorded.filter(|_| host.records()) {
+                        tally.add_unrecorded(call);
+                    }
+                };
+                recording::record(call, outgoing, own, report).await
             }
         };
         let tool = self.host.tool(TOOL_NAME, TOOL_VERSION, function);
@@ -127,33 +159,48 @@ impl Exchange {
         }
     }
 
+    /// Counts an answer of the own call that was complete, and yet is not stored.
+    fn check_stored(&self, outcome: &Outcome) {
+        if outcome.as_ref().is_ok_and(|called| called.id.is_none()) && self.host.records() {
+            let by_node = NotTaped::because("the node could not store the answer");
+            self.tally.add_unrecorded(self.not_taped.get().unwrap_or(&by_node));
+        }
+    }
+
+    async fn until_stored(&self, mut events: Events<String, Outcome>) {
+        while let Some(event) = events.next().await {
+            if let Event::End(outcome) = event {
+                self.check_stored(&outcome);
+            }
+        }
+    }
+
     /// The response of the caller's own call. Its end waits until the answer is recorded.
     async fn own(
         mut self,
         own: Own,
         events: Events<String, Outcome>,
     ) -> Result<Response<Body>, Refusal> {
-        let (number, recorded) = (self.sample.number, events.for_each(|_| ready(())));
+        let number = self.sample.number;
         let response = match own {
             Own::Refused(refusal) => return Err(refusal),
             Own::Passed(head, download) => passed(head, download),
             Own::Whole(head, body) => {
-                recorded.await;
+                self.until_stored(events).await;
                 self.sample.use_up();
                 let body = Full::new(body).map_err(|never| match never {}).boxed_unsync();
                 Response::from_parts(head, body)
             }
             Own::Stream(head, queue, ending) => {
-                let mut sample = self.sample;
-                sample.use_up();
+                self.sample.use_up();
                 let end = async move {
                     match ending.await {
                         Ok(Ending::Last(event)) => {
-                            recorded.await;
+                            self.until_stored(events).await;
                             stream::iter([Ok(event)]).boxed()
                         }
                         ending => {
-                            sample.give_back();
+                            self.sample.give_back();
                             match ending {
                                 Ok(Ending::Unrecorded(rest)) => rest,
                                 _ => break_off(&shared_call_failed()),
@@ -170,13 +217,23 @@ impl Exchange {
     /// A stream that is recorded, or that another caller records.
     fn shared(mut self, first: String, events: Events<String, Outcome>) -> Response<Body> {
         self.sample.use_up();
-        let number = self.sample.number;
+        let (number, content_type) = (self.sample.number, self.endpoint.stream_type());
         let text = |text: String| stream::iter([Ok(Bytes::from(text))]).boxed();
-        let rest = events.flat_map(move |event| match event {
-            Event::Chunk(item) => text(item),
+        let mut begun = String::new();
+        let events = stream::iter([Event::Chunk(first)]).chain(events);
+        let download = events.flat_map(move |event| match event {
+            Event::Chunk(item) => {
+                // A long event is several items, each cut within a character of the limit.
+                let may_go_on = item.len() + 4 > MAX_ITEM_BYTES && !item.ends_with("\n\n");
+                begun += &item;
+                if may_go_on && self.echo.is_some() {
+                    return stream::empty().boxed();
+                }
+                text(self.restored(std::mem::take(&mut begun)))
+            }
             Event::End(Ok(Called { value, .. })) if value.stream => {
                 self.avoid(value.tokens);
-                text(value.body)
+                text(self.restored(std::mem::take(&mut begun)) + &self.restored(value.body))
             }
             Event::End(_) | Event::Diagnostic(Diagnostic::Mismatch | Diagnostic::WrongItem(_)) => {
                 self.sample.give_back();
@@ -184,21 +241,39 @@ impl Exchange {
             }
             Event::Started(_) | Event::Diagnostic(_) => stream::empty().boxed(),
         });
-        let (head, _) = http::whole(StatusCode::OK, http::EVENT_STREAM, "").into_parts();
-        labelled(passed(head, text(first).chain(rest).boxed()), "hit", number)
+        let (head, _) = http::whole(StatusCode::OK, content_type, "").into_parts();
+        labelled(passed(head, download.boxed()), "hit", number)
+    }
+
+    /// A recorded body or event, with the fields that it repeats from this request.
+    fn restored(&self, text: String) -> String {
+        match &self.echo {
+            Some(echo) => echo.restored(&text),
+            None => text,
+        }
     }
 
     /// A recorded answer without items.
     fn hit(mut self, recorded: Recorded) -> Response<Body> {
         self.sample.use_up();
         self.avoid(recorded.tokens);
-        let content_type = if recorded.stream { http::EVENT_STREAM } else { "application/json" };
-        let response = http::whole(StatusCode::OK, content_type, recorded.body);
+        let content_type =
+            if recorded.stream { self.endpoint.stream_type() } else { "application/json" };
+        let status = recorded.status.and_then(|status| StatusCode::from_u16(status).ok());
+        let body = self.restored(recorded.body);
+        let response = http::whole(status.unwrap_or(StatusCode::OK), content_type, body);
         labelled(response, "hit", self.sample.number)
     }
 
     fn avoid(&self, tokens: Tokens) {
-        count(&self.host, &self.model, tokens, true);
+        self.tally.add(|counts| {
+            counts.hits += 1;
+            counts.tokens_saved =
+                counts.tokens_saved.saturating_add(tokens.input).saturating_add(tokens.output);
+        });
+        if self.endpoint.calls_model() {
+            count(&self.host, &self.model, tokens, true);
+        }
     }
 
     fn explain(&self, failure: ToolFailure<Unrecorded>, outline: Option<&str>) -> Refusal {
@@ -208,6 +283,7 @@ impl Exchange {
             ToolFailure::Node(error) => return Refusal::node(&error),
             ToolFailure::Tool(Unrecorded) => return shared_call_failed(),
         };
+        self.tally.add(|counts| counts.misses += 1);
         let why = match (&miss, outline) {
             (Miss::NeverSeen(Some(nearest)), Some(outline)) => format!(
                 "the nearest recording is {}, and the first difference is {}",

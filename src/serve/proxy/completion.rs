@@ -1,11 +1,15 @@
 //! Reads responses of models: where an event ends, whether the answer is complete, and how many
 //! tokens it took.
 
+use std::collections::BTreeMap;
+
 use bytes::{Bytes, BytesMut};
+use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::key::Endpoint;
+use crate::node::redaction::Joined;
 
 /// The tokens of a call, as its response reports them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -27,6 +31,16 @@ impl Tokens {
             self.input = self.input.max(input);
             self.output = self.output.max(sum(&["completion_tokens"]).max(sum(&["output_tokens"])));
         }
+        // Gemini and Ollama.
+        let count = |value: &Value| value.as_u64().unwrap_or(0);
+        let usage = &json["usageMetadata"];
+        let output = count(&usage["candidatesTokenCount"])
+            .saturating_add(count(&usage["thoughtsTokenCount"]));
+        self.input = self
+            .input
+            .max(count(&usage["promptTokenCount"]))
+            .max(count(&json["prompt_eval_count"]));
+        self.output = self.output.max(output).max(count(&json["eval_count"]));
     }
 }
 
@@ -34,17 +48,42 @@ impl Tokens {
 /// servers report errors with status 200.
 pub(super) fn finished(endpoint: Endpoint, body: &str) -> Option<Tokens> {
     let json: Value = serde_json::from_str(body).ok()?;
-    let answer = match endpoint {
-        Endpoint::Chat => "choices",
-        Endpoint::Responses => "output",
-        Endpoint::Embeddings => "data",
-        Endpoint::Messages => "content",
+    let has_list = |name: &str| json[name].is_array();
+    let is_answer = match endpoint {
+        Endpoint::Chat => has_list("choices"),
+        Endpoint::Responses => has_list("output"),
+        Endpoint::Embeddings => has_list("data"),
+        Endpoint::Messages => has_list("content"),
+        Endpoint::Gemini => has_list("candidates") || is_blocked(&json),
+        Endpoint::Ollama => json["done"] == true,
+        Endpoint::Vectors => has_list("embeddings") || !json["embedding"].is_null(),
+        Endpoint::TokenCount => json["input_tokens"].is_u64() || json["totalTokens"].is_u64(),
+        Endpoint::Models => json.is_object() || json.is_array(),
     };
     let is_unfinished = endpoint == Endpoint::Responses
         && json["status"].as_str().is_some_and(|it| !["completed", "incomplete"].contains(&it));
     let mut tokens = Tokens::default();
     tokens.update(&json);
-    (json[answer].is_array() && !is_error(&json) && !is_unfinished).then_some(tokens)
+    (is_answer && !is_error(&json) && !is_unfinished).then_some(tokens)
+}
+
+/// Whether an error with this status may be about the request, and so would be the same next time.
+pub(super) fn may_last(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 400 | 404 | 413 | 415 | 422)
+}
+
+/// Whether an error is about the account. Gemini reports a wrong key with status 400, and Anthropic
+/// and `OpenAI` a lack of credit.
+pub(super) fn is_about_account(body: &str) -> bool {
+    let body = body.to_ascii_lowercase();
+    ["api key", "api_key", "billing", "credit balance", "quota", "usage limit"]
+        .iter()
+        .any(|words| body.contains(words))
+}
+
+/// Whether Gemini has declined the prompt.
+fn is_blocked(json: &Value) -> bool {
+    json["promptFeedback"]["blockReason"].is_string()
 }
 
 fn is_error(json: &Value) -> bool {
@@ -61,33 +100,70 @@ pub(super) enum Meaning {
     Error,
 }
 
-/// Interprets one server-sent event, and updates `tokens` from it.
-pub(super) fn meaning(endpoint: Endpoint, event: &str, tokens: &mut Tokens) -> Meaning {
-    let field = |name: &'static str| {
-        event.split(['\r', '\n']).filter_map(move |line| Some(line.strip_prefix(name)?.trim()))
-    };
-    let data = field("data:").collect::<Vec<_>>().join("\n");
-    let json: Value = match serde_json::from_str(&data) {
-        Ok(json) => json,
-        Err(_) if data == "[DONE]" && endpoint == Endpoint::Chat => return Meaning::Last,
-        // llama.cpp has sent errors in a field of this name.
-        Err(_) if data.is_empty() && field("error:").next().is_none() => Value::Null,
-        Err(_) => return Meaning::Error,
-    };
-    tokens.update(&json);
-    let name = field("event:").next();
-    match (endpoint, json["type"].as_str().or(name).unwrap_or_default()) {
-        _ if is_error(&json) || name == Some("error") => Meaning::Error,
-        (_, "error" | "response.failed") => Meaning::Error,
-        (Endpoint::Responses, "response.completed" | "response.incomplete")
-        | (Endpoint::Messages, "message_stop") => Meaning::Last,
-        _ => Meaning::More,
+/// What the events of a stream have said so far.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) tokens: Tokens,
+    pub(super) texts: Joined,
+    /// Whether each choice has finished, by its index.
+    choices: BTreeMap<u64, bool>,
+    is_blocked: bool,
+}
+
+impl Progress {
+    /// Interprets one event.
+    pub(super) fn read(&mut self, endpoint: Endpoint, event: &str) -> Meaning {
+        let field = |name: &'static str| {
+            event.split(['\r', '\n']).filter_map(move |line| Some(line.strip_prefix(name)?.trim()))
+        };
+        let data = match endpoint {
+            Endpoint::Ollama => event.trim().to_owned(),
+            _ => field("data:").collect::<Vec<_>>().join("\n"),
+        };
+        let json: Value = match serde_json::from_str(&data) {
+            Ok(json) => json,
+            Err(_) if data == "[DONE]" && endpoint == Endpoint::Chat => return Meaning::Last,
+            // Gemini sends errors as bare JSON, and llama.cpp has sent them in a field `error`.
+            Err(_) if event.starts_with('{') || field("error:").next().is_some() => {
+                return Meaning::Error;
+            }
+            Err(_) if data.is_empty() => Value::Null,
+            Err(_) => return Meaning::Error,
+        };
+        self.tokens.update(&json);
+        self.texts.push(&json);
+        self.is_blocked |= is_blocked(&json);
+        for (list, reason) in [("choices", "finish_reason"), ("candidates", "finishReason")] {
+            for choice in json[list].as_array().into_iter().flatten() {
+                let has_finished = choice[reason].as_str().is_some_and(|it| !it.is_empty());
+                let index = choice["index"].as_u64().unwrap_or(0);
+                *self.choices.entry(index).or_default() |= has_finished;
+            }
+        }
+        let name = field("event:").next();
+        match (endpoint, json["type"].as_str().or(name).unwrap_or_default()) {
+            _ if is_error(&json) || name == Some("error") => Meaning::Error,
+            (_, "error" | "response.failed") => Meaning::Error,
+            (Endpoint::Responses, "response.completed" | "response.incomplete")
+            | (Endpoint::Messages, "message_stop") => Meaning::Last,
+            (Endpoint::Ollama, _) if json["done"] == true => Meaning::Last,
+            _ => Meaning::More,
+        }
+    }
+
+    /// Whether a stream that ends here is complete without a last event. Gemini has none, and some
+    /// servers leave out `[DONE]`.
+    pub(super) fn has_finished(&self, wanted_choices: u64) -> bool {
+        let has_all = self.choices.len() as u64 >= wanted_choices.max(1);
+        self.is_blocked || has_all && self.choices.values().all(|has_finished| *has_finished)
     }
 }
 
 /// Cuts bytes into server-sent events, each with the empty line that ends it. No byte is changed.
 #[derive(Default)]
 pub(super) struct Splitter {
+    /// Whether each line is an event.
+    is_by_line: bool,
     buffer: BytesMut,
     /// How much of the buffer is known to hold no end of an event.
     scanned: usize,
@@ -96,6 +172,10 @@ pub(super) struct Splitter {
 }
 
 impl Splitter {
+    pub(super) fn new(endpoint: Endpoint) -> Self {
+        Self { is_by_line: endpoint == Endpoint::Ollama, ..Self::default() }
+    }
+
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
@@ -109,7 +189,8 @@ impl Splitter {
                 [b'\r', b'\n', ..] => line_end + 2,
                 _ => line_end + 1,
             };
-            if std::mem::replace(&mut self.line_start, self.scanned) == line_end {
+            if std::mem::replace(&mut self.line_start, self.scanned) == line_end || self.is_by_line
+            {
                 self.line_start = 0;
                 return Some(self.buffer.split_to(std::mem::take(&mut self.scanned)).freeze());
             }
@@ -120,6 +201,7 @@ impl Splitter {
 
     /// Takes the bytes that were not returned as an event.
     pub(super) fn take_rest(&mut self) -> Bytes {
-        std::mem::take(self).buffer.freeze()
+        (self.scanned, self.line_start) = (0, 0);
+        self.buffer.split().freeze()
     }
 }

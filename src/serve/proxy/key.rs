@@ -4,12 +4,13 @@
 
 use std::fmt;
 
-use hyper::HeaderMap;
+use hyper::{HeaderMap, Method};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value, json};
 
-use super::session::Provider;
+use super::provider::Provider;
 use crate::id::Digest;
+use crate::serve::door::http::EVENT_STREAM;
 
 /// The headers that are part of the key.
 const KEYED_HEADERS: [&str; 4] =
@@ -35,18 +36,69 @@ pub(super) enum Endpoint {
     Responses,
     Embeddings,
     Messages,
+    Gemini,
+    /// Ollama's `/api/chat` and `/api/generate`, whose streams are lines of JSON.
+    Ollama,
+    /// The embeddings of Gemini and Ollama.
+    Vectors,
+    TokenCount,
+    /// Lists and descriptions of models. They depend on the account, so only tapes get them.
+    Models,
 }
 
 impl Endpoint {
-    /// The endpoint of a `POST` to this path below the upstream.
-    pub(super) fn at(provider: Provider, path: &str) -> Option<Self> {
-        match (provider, path) {
-            (Provider::OpenAi, "/chat/completions") => Some(Self::Chat),
-            (Provider::OpenAi, "/responses") => Some(Self::Responses),
-            (Provider::OpenAi, "/embeddings") => Some(Self::Embeddings),
-            (Provider::Anthropic, "/v1/messages") => Some(Self::Messages),
+    /// The endpoint of a request to this path below the upstream.
+    pub(super) fn at(provider: Provider, method: &Method, path: &str) -> Option<Self> {
+        // Azure and Ollama have the API of OpenAI below a prefix.
+        let of_openai = match provider {
+            Provider::OpenAi => Some(path),
+            Provider::Azure => {
+                let path = path.strip_prefix("/openai").unwrap_or(path);
+                let deployed = path.strip_prefix("/deployments/");
+                let deployed = deployed.and_then(|it| Some(&it[it.find('/')?..]));
+                deployed.or(path.strip_prefix("/v1")).or(Some(path))
+            }
+            Provider::Ollama => path.strip_prefix("/v1"),
+            Provider::Anthropic | Provider::Gemini => None,
+        };
+        if method == Method::GET {
+            let unversioned = of_openai.or_else(|| Some(&path[path.get(1..)?.find('/')? + 1..]));
+            let is_list = unversioned
+                .is_some_and(|it| it == "/models" || it.starts_with("/models/"))
+                || provider == Provider::Ollama && ["/api/tags", "/api/version"].contains(&path);
+            return is_list.then_some(Self::Models);
+        }
+        if method != Method::POST {
+            return None;
+        }
+        match (provider, of_openai, path) {
+            (_, Some("/chat/completions" | "/completions"), _) => Some(Self::Chat),
+            (_, Some("/responses"), _) => Some(Self::Responses),
+            (_, Some("/embeddings"), _) => Some(Self::Embeddings),
+            (_, Some("/responses/input_tokens"), _)
+            | (Provider::Anthropic, _, "/v1/messages/count_tokens") => Some(Self::TokenCount),
+            (Provider::Anthropic, _, "/v1/messages") => Some(Self::Messages),
+            (Provider::Ollama, _, "/api/chat" | "/api/generate") => Some(Self::Ollama),
+            (Provider::Ollama, _, "/api/embed" | "/api/embeddings") => Some(Self::Vectors),
+            (Provider::Ollama, _, "/api/show") => Some(Self::Models),
+            (Provider::Gemini, ..) => match path.rsplit_once(':')?.1 {
+                "generateContent" | "streamGenerateContent" => Some(Self::Gemini),
+                "embedContent" | "batchEmbedContents" => Some(Self::Vectors),
+                "countTokens" => Some(Self::TokenCount),
+                _ => None,
+            },
             _ => None,
         }
+    }
+
+    /// Whether a model works for the answer. Other requests have no samples, and save nothing.
+    pub(super) fn calls_model(self) -> bool {
+        !matches!(self, Self::TokenCount | Self::Models)
+    }
+
+    /// The content type of its streams.
+    pub(super) fn stream_type(self) -> &'static str {
+        if self == Self::Ollama { "application/x-ndjson" } else { EVENT_STREAM }
     }
 }
 
@@ -60,16 +112,22 @@ pub(super) struct Key {
 impl Key {
     /// The key of a request, or why it is not recorded. `path` includes the query.
     pub(super) fn new(
+        endpoint: Endpoint,
         upstream: &str,
         path: &str,
         headers: &HeaderMap,
         body: &[u8],
     ) -> Result<Self, String> {
-        let mut body = parse(body)?;
+        let has_no_body = endpoint == Endpoint::Models && body.is_empty();
+        let mut body = if has_no_body { Map::new() } else { parse(body)? };
         for stateful in ["background", "conversation"] {
             if body.get(stateful).is_some_and(|value| !value.is_null() && value != false) {
                 return Err(format!("with `{stateful}`, the answer is state at the provider"));
             }
+        }
+        // Ollama streams unless it is told not to.
+        if body.get("stream").is_some_and(|stream| *stream == (endpoint == Endpoint::Ollama)) {
+            body.remove("stream");
         }
         normalize(&mut body);
         let mut request = json!({
@@ -85,7 +143,16 @@ impl Key {
 
     /// The name of the model, made fit for one word of a report.
     pub(super) fn model(&self) -> String {
-        word(self.request["body"]["model"].as_str().unwrap_or("unknown"))
+        let path = self.request["path"].as_str().unwrap_or_default();
+        let in_path = ["/models/", "/deployments/"].into_iter().find_map(|it| path.split_once(it));
+        let in_path = in_path.and_then(|(_, rest)| rest.split([':', '/', '?']).next());
+        word(self.request["body"]["model"].as_str().or(in_path).unwrap_or("unknown"))
+    }
+
+    /// How many alternative answers the request asks for.
+    pub(super) fn choices(&self) -> u64 {
+        let body = &self.request["body"];
+        body["n"].as_u64().or(body["generationConfig"]["candidateCount"].as_u64()).unwrap_or(1)
     }
 }
 
@@ -95,14 +162,18 @@ pub(super) fn word(text: &str) -> String {
     text.chars().take(100).map(|c| if is_plain(c) { c } else { '_' }).collect()
 }
 
-/// The credentials in the headers of a request.
-pub(super) fn credentials(headers: &HeaderMap) -> Vec<String> {
-    let values = ["authorization", "x-api-key", "api-key"].map(|name| headers.get(name));
+/// The credentials in the headers and the query of a request.
+pub(super) fn credentials(headers: &HeaderMap, query: &str) -> Vec<String> {
+    let values =
+        ["authorization", "x-api-key", "api-key", "x-goog-api-key"].map(|name| headers.get(name));
     let words = values.into_iter().filter_map(|value| value?.to_str().ok()?.rsplit(' ').next());
+    let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+    let in_query = pairs.filter(|(name, _)| CREDENTIAL_PARAMETERS.contains(name));
+    let words = words.chain(in_query.map(|(_, value)| value));
     words.filter(|word| word.len() >= MIN_CREDENTIAL_LEN).map(str::to_owned).collect()
 }
 
-fn without_credentials(path: &str) -> String {
+pub(super) fn without_credentials(path: &str) -> String {
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
     let is_kept = |pair: &&str| {
         let name = pair.split('=').next().unwrap_or_default();
@@ -129,9 +200,6 @@ fn keyed_headers(headers: &HeaderMap) -> Map<String, Value> {
 /// Removes what does not change the answer, and hashes the credentials for MCP servers, which do.
 fn normalize(body: &mut Map<String, Value>) {
     body.retain(|name, _| !VOLATILE_FIELDS.contains(&name.as_str()));
-    if body.get("stream").is_some_and(|stream| stream == false) {
-        body.remove("stream");
-    }
     for (name, value) in body {
         // Python writes `1.0` where JavaScript writes `1`.
         let float = value.as_f64().filter(|_| value.is_f64());

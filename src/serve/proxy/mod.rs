@@ -1,24 +1,29 @@
-//! The model proxy: records calls of the `OpenAI` and Anthropic APIs, and replays them.
+//! The model proxy: records calls of the APIs of model providers, and replays them.
 //!
 //! A call is an observed tool whose items are the events of the response. So it has the sharing,
 //! policies, samples and tapes of tools. A request goes through `session` (its settings, from its
-//! URL), `key`, `samples` and `answer`, and on a miss through `recording` and `upstream`.
+//! URL), `key`, `samples` and `answer`, and on a miss through `recording` and `upstream`. `setup`
+//! makes the URLs.
 //!
 //! Invariants: credentials reach the upstream and nothing else. Only a complete answer is recorded.
 //! An error of the upstream reaches only the caller whose request caused it.
 
 mod answer;
 mod completion;
+mod dotenv;
+mod echo;
 mod key;
 mod outline;
+mod provider;
 mod recording;
 mod refusal;
 mod samples;
 mod session;
+mod setup;
 mod upstream;
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use hyper::body::Incoming;
@@ -27,15 +32,20 @@ use hyper::http::request;
 use hyper::{Method, Request, Response, StatusCode};
 use serde_json::{Value, json};
 
+use self::echo::Echo;
 use self::key::{Endpoint, Key};
+use self::provider::Provider;
 use self::recording::Outgoing;
 use self::refusal::Refusal;
 use self::samples::{Sample, Samples};
-use self::session::Provider;
-pub(crate) use self::session::{Options, Session, Upstreams};
+use self::session::{Session, UNKNOWN_UPSTREAM};
+pub(crate) use self::setup::{Options, Setup};
 use self::upstream::Upload;
-use crate::client::Host;
+use crate::client::policy::NotTaped;
+use crate::client::{Host, Policy, Redaction};
+use crate::error::EvalError;
 use crate::serve::door::{Body, Purpose, http};
+use crate::serve::tally::Tally;
 
 /// How the paths of the proxy begin.
 pub(crate) const PREFIX: &str = "/proxy/";
@@ -43,6 +53,8 @@ pub(crate) const PREFIX: &str = "/proxy/";
 const CACHE_HEADER: &str = "x-evalmesh-cache";
 /// In a request or a response: the number of the sample.
 const SAMPLE_HEADER: &str = "x-evalmesh-sample";
+/// In a request: makes the call even if it is recorded, unless the policy allows only replay.
+const REFRESH_HEADER: &str = "x-evalmesh-refresh";
 /// The longest body of a request that could be recorded.
 const MAX_BODY_BYTES: usize = 64 * 1024 * 1024;
 /// A longer body is parsed on another thread.
@@ -59,8 +71,9 @@ pub(crate) struct Proxy {
     secret: [u8; 32],
     /// The upstreams and the timeout of new sessions.
     pub(crate) defaults: Options,
-    /// By the segment of their URLs. The first was used last.
-    runs: Mutex<VecDeque<(String, Run)>>,
+    pub(crate) tally: Tally,
+    /// By their numbers, or else by the segment of their URLs. The first was used last.
+    runs: Mutex<VecDeque<(Vec<u8>, Run)>>,
 }
 
 /// The state of a session.
@@ -71,8 +84,8 @@ struct Run {
 }
 
 impl Proxy {
-    pub(crate) fn new(host: Host, secret: [u8; 32]) -> Self {
-        Self { host, secret, defaults: Options::default(), runs: Mutex::default() }
+    pub(crate) fn new(host: Host, secret: [u8; 32], tally: Tally) -> Self {
+        Self { host, secret, defaults: Options::default(), tally, runs: Mutex::default() }
     }
 
     /// Answers a request whose path begins with [`PREFIX`].
@@ -87,6 +100,12 @@ impl Proxy {
         if path == "sessions" && head.method == Method::POST {
             return self.new_session(&head.headers, body).await;
         }
+        if path == "summary" && head.method == Method::POST {
+            self.authorize(&head.headers)?;
+            http::read_body(body, MAX_OPTIONS_BYTES).await?;
+            return Ok(http::json(StatusCode::OK, &json!(self.tally.counts())));
+        }
+        self.tally.add(|counts| counts.requests += 1);
         let (segment, path) = path.split_once('/').unwrap_or((path, ""));
         let session = Session::admit(segment, &self.secret).ok_or_else(|| {
             let message = "this base URL is not valid; get a new one from `evalmesh tape`";
@@ -100,100 +119,201 @@ impl Proxy {
         if head.headers.get(header::UPGRADE).is_some_and(|it| it == "websocket") {
             return Err(Refusal::invalid("the proxy does not pass WebSockets on"));
         }
-        let (upstream, path) = (session.upstream(provider), provider.upstream_path(path));
-        let endpoint = Endpoint::at(provider, path).filter(|_| head.method == Method::POST);
+        let run = self.run(segment, &session);
+        let path = provider.upstream_path(path);
         let target = uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+        let upstream =
+            upstream_for(&run.host, provider, session.upstream(provider), &target).await?;
+        let credentials = key::credentials(&head.headers, uri.query().unwrap_or_default());
+        for credential in &credentials {
+            // The program's tools may use the key too.
+            Redaction::learn("a request's API_KEY", credential);
+        }
         let uri = format!("{upstream}{target}").parse();
         head.uri = uri.map_err(|_| Refusal::invalid("the URL is too long"))?;
-        let run = self.run(segment, &session);
-        let Some(endpoint) = endpoint else {
-            let why = format!("{} {path} is never recorded", head.method);
-            return bypass(&run, &session, head, Upload::Streamed(body), &why).await;
+        let is_taped = run.host.tape_path().is_some();
+        let endpoint = match Endpoint::at(provider, &head.method, path) {
+            Some(endpoint) if is_taped || endpoint != Endpoint::Models => endpoint,
+            other => {
+                let when =
+                    if other.is_some() { "recorded only on tapes" } else { "never recorded" };
+                let why = format!("{} {path} is {when}", head.method);
+                return self.bypass(&run, &session, head, Upload::Streamed(body), why).await;
+            }
         };
         let body = http::read_body(body, MAX_BODY_BYTES).await?;
-        let key = match key_of(upstream, target, &head.headers, &body).await {
+        let key = match key_of(endpoint, upstream, target, &head.headers, &body).await {
             Ok(key) => key,
             Err(why) => {
                 let why = format!("this request cannot be recorded ({why})");
-                return bypass(&run, &session, head, Upload::Whole(body), &why).await;
+                return self.bypass(&run, &session, head, Upload::Whole(body), why).await;
             }
         };
-        let sample = match (head.headers.get(SAMPLE_HEADER), &run.samples) {
-            (Some(number), _) => {
-                let number = number.to_str().ok().and_then(|number| number.parse().ok());
-                let invalid = || Refusal::invalid(format!("{SAMPLE_HEADER} must be a number"));
-                Sample::fixed(number.ok_or_else(invalid)?)
-            }
-            (None, Some(samples)) => samples.take(key.digest),
-            (None, None) => Sample::fixed(0),
-        };
-        let (credentials, timeout) = (key::credentials(&head.headers), session.timeout);
-        let outgoing = Outgoing { endpoint, head, body, timeout, credentials };
-        answer::answer(run.host, key, sample, outgoing).await
+        let sample = run.sample(endpoint, &key, &head.headers)?;
+        let host = run.host_for(&head.headers).await?;
+        let echo = (endpoint == Endpoint::Responses).then(|| Arc::new(Echo::of(&body)));
+        let (timeout, choices) = (session.timeout, key.choices());
+        let outgoing =
+            Outgoing { endpoint, head, body, timeout, credentials, choices, is_taped, echo };
+        answer::answer(host, self.tally.clone(), key, sample, outgoing).await
     }
 
     fn run(&self, segment: &str, session: &Session) -> Run {
+        let name = session.run.as_ref().map_or(segment.as_bytes(), |number| number);
         let mut runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = runs.iter().position(|(name, _)| name == segment);
+        let known = runs.iter().position(|(known, _)| known == name);
         let (name, run) = known.and_then(|index| runs.remove(index)).unwrap_or_else(|| {
             let host = session.applied_to(&self.host);
-            (segment.to_owned(), Run { host, samples: session.run.map(|_| Samples::default()) })
+            (name.to_owned(), Run { host, samples: session.run.map(|_| Samples::default()) })
         });
         runs.push_front((name, run.clone()));
         runs.truncate(MAX_RUNS);
         run
     }
 
-    /// `POST /proxy/sessions`.
-    async fn new_session(&self, headers: &HeaderMap, body: Incoming) -> Responded {
+    fn authorize(&self, headers: &HeaderMap) -> Result<(), Refusal> {
         if !http::bearer(headers).is_some_and(|token| Purpose::Api.admits(token, &self.secret)) {
             let message = "this needs the token that `evalmesh api` prints";
             return Err(Refusal::new(StatusCode::UNAUTHORIZED, "unauthorized", message));
         }
+        Ok(())
+    }
+
+    /// `POST /proxy/sessions`.
+    async fn new_session(&self, headers: &HeaderMap, body: Incoming) -> Responded {
+        self.authorize(headers)?;
         let address = headers.get(header::HOST).and_then(|host| host.to_str().ok());
         let address = address.ok_or_else(|| Refusal::invalid("the header Host is missing"))?;
         let body = http::read_body(body, MAX_OPTIONS_BYTES).await?;
         let options: Options =
             serde_json::from_slice(&body).map_err(|error| Refusal::invalid(error.to_string()))?;
-        let session = Session::new(options.or(self.defaults.clone())).map_err(Refusal::invalid)?;
-        let session = session.counted().map_err(|error| Refusal::node(&error))?;
-        session.applied_to(&self.host).check_tape().await.map_err(|error| Refusal::tape(&error))?;
-        let variables = session.variables(&format!("http://{address}"), &self.secret);
-        Ok(http::json(StatusCode::OK, &json!({ "env": Value::from_iter(variables) })))
+        let options = options.or(self.defaults.clone());
+        let setup = self.host.blocking(move || Setup::new(options)).await;
+        let setup = setup.map_err(|error| Refusal::node(&error))?.map_err(Refusal::invalid)?;
+        let setup = setup.counted().map_err(|error| Refusal::node(&error))?;
+        // This also checks that the tape can be read.
+        let keys = setup.missing_keys(&self.host).await.map_err(|error| Refusal::tape(&error))?;
+        let env = Value::from_iter(setup.variables(&format!("http://{address}"), &self.secret));
+        let upstreams = setup.upstreams();
+        let body = json!({ "env": env, "upstreams": upstreams, "missing_keys": keys, "notes": setup.notes });
+        Ok(http::json(StatusCode::OK, &body))
+    }
+
+    /// Passes a request on without recording it, unless the policy allows only replay.
+    async fn bypass(
+        &self,
+        run: &Run,
+        session: &Session,
+        head: request::Parts,
+        upload: Upload,
+        why: String,
+    ) -> Responded {
+        if !run.host.may_run().await.map_err(|error| Refusal::tape(&error))? {
+            if let Upload::Streamed(body) = upload {
+                // Most clients look at the response only when they have sent everything.
+                drop(http::read_body(body, 0).await);
+            }
+            self.tally.add(|counts| counts.misses += 1);
+            return Err(Refusal::missing(format!("{why}, and the policy allows only replay")));
+        }
+        self.tally.add_unrecorded(&NotTaped::because(&run.host.redact(&why)));
+        let (head, download) = upstream::send(head, upload, session.timeout).await?;
+        let mut response = answer::passed(head, download);
+        response.headers_mut().insert(CACHE_HEADER, HeaderValue::from_static("bypass"));
+        Ok(response)
     }
 }
 
+impl Run {
+    fn sample(
+        &self,
+        endpoint: Endpoint,
+        key: &Key,
+        headers: &HeaderMap,
+    ) -> Result<Sample, Refusal> {
+        Ok(match (headers.get(SAMPLE_HEADER), &self.samples) {
+            (Some(number), _) => {
+                let number = number.to_str().ok().and_then(|number| number.parse().ok());
+                let invalid = || Refusal::invalid(format!("{SAMPLE_HEADER} must be a number"));
+                Sample::fixed(number.ok_or_else(invalid)?)
+            }
+            (None, Some(samples)) if endpoint.calls_model() => samples.take(key.digest),
+            (None, _) => Sample::fixed(0),
+        })
+    }
+
+    /// The node with the policy of one request.
+    async fn host_for(&self, headers: &HeaderMap) -> Result<Host, Refusal> {
+        let is_refreshed = headers.contains_key(REFRESH_HEADER)
+            && self.host.may_run().await.map_err(|error| Refusal::tape(&error))?;
+        Ok(match (is_refreshed, self.host.records()) {
+            (false, _) => self.host.clone(),
+            (true, true) => self.host.with(Policy::WriteOnly),
+            (true, false) => self.host.with(Policy::Disabled),
+        })
+    }
+}
+
+/// Where a call on a tape was sent. Both fields are redacted.
+struct TapedRequest {
+    upstream: String,
+    path: String,
+}
+
+async fn taped_requests(host: &Host) -> Result<Vec<TapedRequest>, EvalError> {
+    let read = |arguments: &Value| {
+        let text = |name: &str| Some(arguments[name].as_str()?.to_owned());
+        Some(TapedRequest { upstream: text("upstream")?, path: text("path")? })
+    };
+    host.taped_arguments(answer::TOOL_NAME, read).await
+}
+
+/// The upstream of a request. A replay that was told of none takes that of the recording, because
+/// CI lacks the `.env` that has named it.
+async fn upstream_for(
+    host: &Host,
+    provider: Provider,
+    configured: &str,
+    target: &str,
+) -> Result<String, Refusal> {
+    let is_unknown = configured == UNKNOWN_UPSTREAM;
+    if !is_unknown && Some(configured) != provider.default_upstream() {
+        return Ok(configured.to_owned());
+    }
+    if host.may_run().await.map_err(|error| Refusal::tape(&error))? {
+        if is_unknown {
+            return Err(Refusal::invalid(format!(
+                "it is not clear which server this request is meant for; set {} in the \
+                 environment, since a `.env` file or another variable has an unclear value",
+                provider.variable()
+            )));
+        }
+        return Ok(configured.to_owned());
+    }
+    let path = host.redact(&key::without_credentials(target));
+    let mut taped = taped_requests(host).await.map_err(|error| Refusal::tape(&error))?;
+    taped.retain(|request| request.path == path);
+    Ok(match taped.first() {
+        Some(first) if taped.iter().all(|it| it.upstream == first.upstream) => {
+            provider.upstream(&first.upstream).unwrap_or_else(|| configured.to_owned())
+        }
+        _ => configured.to_owned(),
+    })
+}
+
 async fn key_of(
-    upstream: &str,
+    endpoint: Endpoint,
+    upstream: String,
     target: String,
     headers: &HeaderMap,
     body: &Bytes,
 ) -> Result<Key, String> {
     if body.len() <= MAX_INLINE_BYTES {
-        return Key::new(upstream, &target, headers, body);
+        return Key::new(endpoint, &upstream, &target, headers, body);
     }
-    let (upstream, headers, body) = (upstream.to_owned(), headers.clone(), body.clone());
-    let key = tokio::task::spawn_blocking(move || Key::new(&upstream, &target, &headers, &body));
+    let (headers, body) = (headers.clone(), body.clone());
+    let key = tokio::task::spawn_blocking(move || {
+        Key::new(endpoint, &upstream, &target, &headers, &body)
+    });
     key.await.map_err(|error| error.to_string())?
-}
-
-/// Passes a request on without recording it, unless the policy allows only replay.
-async fn bypass(
-    run: &Run,
-    session: &Session,
-    head: request::Parts,
-    upload: Upload,
-    why: &str,
-) -> Responded {
-    if !run.host.may_run().await.map_err(|error| Refusal::tape(&error))? {
-        if let Upload::Streamed(body) = upload {
-            // Most clients look at the response only when they have sent everything.
-            drop(http::read_body(body, 0).await);
-        }
-        return Err(Refusal::missing(format!("{why}, and the policy allows only replay")));
-    }
-    let (head, download) = upstream::send(head, upload, session.timeout).await?;
-    let mut response = answer::passed(head, download);
-    response.headers_mut().insert(CACHE_HEADER, HeaderValue::from_static("bypass"));
-    Ok(response)
 }

@@ -1,9 +1,12 @@
 //! The function of the proxy's tool: calls the upstream, and records a complete answer.
 //!
 //! Its own caller gets the upstream's response directly, whatever that is. Other callers and the
-//! recording get only the events of an answer, as the tool's items, and never an error.
+//! recording get only the events of an answer, as the tool's items, and never an error. The one
+//! exception is a lasting refusal, which a tape records like an answer.
 
+use std::borrow::Cow;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -14,17 +17,19 @@ use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use hyper::http::{request, response};
 use serde::{Deserialize, Serialize};
 
-use super::completion::{self, Meaning, Splitter, Tokens};
+use super::completion::{self, Meaning, Progress, Splitter, Tokens};
+use super::echo::Echo;
 use super::key::Endpoint;
 use super::refusal::Refusal;
 use super::upstream::{self, Download, Upload};
-use crate::serve::door::http::EVENT_STREAM;
+use crate::client::Redaction;
+use crate::client::policy::NotTaped;
 use crate::tools::Call;
 
 /// A longer response is passed on, and not recorded.
 const MAX_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 /// A longer event, such as an image, is several items. Escaping cannot make one exceed 1 MiB.
-const MAX_ITEM_BYTES: usize = 128 * 1024;
+pub(super) const MAX_ITEM_BYTES: usize = 128 * 1024;
 
 /// The result of the tool. Recordings depend on its form, and on the items being text.
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,6 +38,9 @@ pub(super) struct Recorded {
     /// Of a stream, the terminal event. So no caller sees that before the answer is recorded.
     pub(super) body: String,
     pub(super) tokens: Tokens,
+    /// Of a lasting refusal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) status: Option<u16>,
 }
 
 /// The error of the tool. It says nothing, since the reason concerns only the own caller.
@@ -63,83 +71,118 @@ pub(super) struct Outgoing {
     pub(super) timeout: Duration,
     /// A response that repeats one of them is not recorded.
     pub(super) credentials: Vec<String>,
+    /// How many alternative answers it asks for.
+    pub(super) choices: u64,
+    pub(super) is_taped: bool,
+    pub(super) echo: Option<Arc<Echo>>,
 }
 
-/// Makes the call. `spend` is told its tokens if the upstream accepts it.
+/// What is to be recorded, or why nothing is.
+type Outcome = Result<Recorded, NotTaped>;
+
+/// Makes the call. `report` is told its tokens if the upstream accepts it, and why it is not
+/// recorded. That happens before the own caller's response ends.
 pub(super) async fn record(
     call: Call,
     outgoing: Outgoing,
     own: oneshot::Sender<Own>,
-    spend: impl FnOnce(Tokens),
+    report: impl FnOnce(Option<Tokens>, Option<&NotTaped>),
 ) -> Result<Recorded, Unrecorded> {
-    let Outgoing { endpoint, head, body, timeout, credentials } = outgoing;
-    let mut recorder = Recorder { endpoint, credentials, tokens: Tokens::default() };
-    let (response, outcome) = match upstream::send(head, Upload::Whole(body), timeout).await {
-        Err(refusal) => (Own::Refused(refusal), Err(Unrecorded)),
-        Ok((head, download)) if head.status != StatusCode::OK || is_compressed(&head) => {
-            (Own::Passed(head, download), Err(Unrecorded))
+    let Outgoing { endpoint, head, body, timeout, credentials, choices, is_taped, echo } = outgoing;
+    let echo = echo.filter(|_| is_taped);
+    let mut recorder =
+        Recorder { endpoint, credentials, choices, echo, progress: Progress::default() };
+    let sent = upstream::send(head, Upload::Whole(body), timeout).await;
+    let is_accepted = sent.as_ref().is_ok_and(|(head, _)| head.status == StatusCode::OK);
+    let (response, outcome) = match sent {
+        Err(refusal) => (Own::Refused(refusal), because("the upstream did not respond")),
+        Ok((head, download)) if is_compressed(&head) => {
+            (Own::Passed(head, download), because("the response is compressed"))
         }
-        Ok((head, download)) if is_stream(&head) => {
+        Ok((head, download)) if is_accepted && is_stream(endpoint, &head) => {
             let ((events, queue), (ended, ending)) = (mpsc::unbounded(), oneshot::channel());
             // The call goes on if its caller has left.
             drop(own.send(Own::Stream(head, queue, ending)));
             let (ending, outcome) = recorder.stream(&call, download, &events).await;
-            spend(recorder.tokens);
+            report(Some(recorder.progress.tokens), outcome.as_ref().err());
             drop(ended.send(ending));
-            return outcome;
+            return outcome.map_err(|_| Unrecorded);
+        }
+        Ok((head, download)) if is_accepted || is_taped && completion::may_last(head.status) => {
+            recorder.whole(head, download).await
         }
         Ok((head, download)) => {
-            let result = recorder.whole(head, download).await;
-            spend(recorder.tokens);
-            result
+            let outcome = because(&with_status(head.status));
+            (Own::Passed(head, download), outcome)
         }
     };
+    report(is_accepted.then_some(recorder.progress.tokens), outcome.as_ref().err());
     drop(own.send(response));
-    outcome
+    outcome.map_err(|_| Unrecorded)
 }
 
-fn is_stream(head: &response::Parts) -> bool {
+fn because(why: &str) -> Outcome {
+    Err(NotTaped::because(why))
+}
+
+fn with_status(status: StatusCode) -> String {
+    format!("the upstream answered with status {}", status.as_u16())
+}
+
+fn is_stream(endpoint: Endpoint, head: &response::Parts) -> bool {
     head.headers
         .get(CONTENT_TYPE)
-        .is_some_and(|it| it.as_bytes().starts_with(EVENT_STREAM.as_ref()))
+        .is_some_and(|it| it.as_bytes().starts_with(endpoint.stream_type().as_ref()))
 }
 
 fn is_compressed(head: &response::Parts) -> bool {
     head.headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity")
 }
 
+const BROKE_OFF: &str = "the response broke off";
+const TOO_LARGE: &str = "the response is too large";
+const NO_ANSWER: &str = "the response is no complete answer";
+
 struct Recorder {
     endpoint: Endpoint,
     credentials: Vec<String>,
-    tokens: Tokens,
+    choices: u64,
+    /// Set if the repeated fields of the request are to be checked for secrets.
+    echo: Option<Arc<Echo>>,
+    progress: Progress,
 }
 
 impl Recorder {
-    async fn whole(
-        &mut self,
-        head: response::Parts,
-        mut download: Download,
-    ) -> (Own, Result<Recorded, Unrecorded>) {
+    async fn whole(&mut self, head: response::Parts, mut download: Download) -> (Own, Outcome) {
         let mut body = BytesMut::new();
         while let Some(piece) = download.next().await {
             match piece {
                 Ok(piece) => body.extend_from_slice(&piece),
-                Err(error) => return (Own::Refused(broken(&error)), Err(Unrecorded)),
+                Err(error) => return (Own::Refused(broken(&error)), because(BROKE_OFF)),
             }
             if body.len() > MAX_RESPONSE_BYTES {
-                return (Own::Passed(head, prepend([body.freeze()], download)), Err(Unrecorded));
+                return (Own::Passed(head, prepend([body.freeze()], download)), because(TOO_LARGE));
             }
         }
         let body = body.freeze();
-        let text = self.recordable(&body);
-        match text.and_then(|text| Some((text, completion::finished(self.endpoint, text)?))) {
-            Some((text, tokens)) => {
-                self.tokens = tokens;
-                let recorded = Recorded { stream: false, body: text.to_owned(), tokens };
-                (Own::Whole(head, body), Ok(recorded))
-            }
-            None => (Own::Passed(head, prepend([body], download)), Err(Unrecorded)),
+        match self.recorded(head.status, &body) {
+            Ok(recorded) => (Own::Whole(head, body), Ok(recorded)),
+            outcome => (Own::Passed(head, prepend([body], download)), outcome),
         }
+    }
+
+    fn recorded(&mut self, status: StatusCode, body: &[u8]) -> Outcome {
+        let body = self.recordable(body)?.into_owned();
+        if status == StatusCode::OK {
+            let Some(tokens) = completion::finished(self.endpoint, &body) else {
+                return because(NO_ANSWER);
+            };
+            self.progress.tokens = tokens;
+        } else if completion::is_about_account(&body) {
+            return because(&with_status(status));
+        }
+        let status = (status != StatusCode::OK).then_some(status.as_u16());
+        Ok(Recorded { stream: false, body, tokens: self.progress.tokens, status })
     }
 
     async fn stream(
@@ -147,25 +190,19 @@ impl Recorder {
         call: &Call,
         mut download: Download,
         own: &mpsc::UnboundedSender<Bytes>,
-    ) -> (Ending, Result<Recorded, Unrecorded>) {
-        let (mut splitter, mut total, mut has_ended) = (Splitter::default(), 0, false);
-        let unsent = loop {
+    ) -> (Ending, Outcome) {
+        let (mut splitter, mut total, mut has_ended) = (Splitter::new(self.endpoint), 0, false);
+        let (unsent, outcome) = loop {
             // Some servers leave out the empty line after the last event.
             let event = splitter.next_event().or_else(|| has_ended.then(|| splitter.take_rest()));
             if let Some(event) = event {
-                let Some(text) = self.recordable(&event) else { break event };
-                match completion::meaning(self.endpoint, text, &mut self.tokens) {
-                    Meaning::Last => {
-                        let (body, tokens) = (text.to_owned(), self.tokens);
-                        return (Ending::Last(event), Ok(Recorded { stream: true, body, tokens }));
-                    }
-                    Meaning::More if !text.is_empty() && emit(call, text) => {
-                        drop(own.unbounded_send(event));
-                    }
-                    _ => break event,
+                match self.take_event(call, &event) {
+                    Ok(None) => drop(own.unbounded_send(event)),
+                    Ok(Some(recorded)) => return (Ending::Last(event), Ok(recorded)),
+                    Err(why) => break (event, Err(why)),
                 }
             } else if total > MAX_RESPONSE_BYTES {
-                break Bytes::new();
+                break (Bytes::new(), because(TOO_LARGE));
             } else {
                 match download.next().await {
                     Some(Ok(piece)) => {
@@ -173,18 +210,56 @@ impl Recorder {
                         splitter.push(&piece);
                     }
                     Some(Err(error)) => {
-                        return (Ending::Unrecorded(break_off(&broken(&error))), Err(Unrecorded));
+                        return (
+                            Ending::Unrecorded(break_off(&broken(&error))),
+                            because(BROKE_OFF),
+                        );
                     }
                     None => has_ended = true,
                 }
             }
         };
-        (Ending::Unrecorded(prepend([unsent, splitter.take_rest()], download)), Err(Unrecorded))
+        (Ending::Unrecorded(prepend([unsent, splitter.take_rest()], download)), outcome)
     }
 
-    fn recordable<'a>(&self, bytes: &'a [u8]) -> Option<&'a str> {
-        let text = std::str::from_utf8(bytes).ok()?;
-        self.credentials.iter().all(|secret| !text.contains(secret)).then_some(text)
+    /// Returns the result after the last event. An empty event is the end of the stream.
+    fn take_event(&mut self, call: &Call, event: &[u8]) -> Result<Option<Recorded>, NotTaped> {
+        let text = self.recordable(event)?;
+        match self.progress.read(self.endpoint, &text) {
+            Meaning::Last => {}
+            Meaning::More if text.is_empty() && self.progress.has_finished(self.choices) => {}
+            Meaning::More if !text.is_empty() => {
+                return if emit(call, &text) {
+                    Ok(None)
+                } else {
+                    Err(NotTaped::because(TOO_LARGE))
+                };
+            }
+            Meaning::More | Meaning::Error => return Err(NotTaped::because(NO_ANSWER)),
+        }
+        // A model spells a key over several events.
+        self.progress.texts.texts().try_for_each(|text| self.check_credentials(text))?;
+        let (body, tokens) = (text.into_owned(), self.progress.tokens);
+        Ok(Some(Recorded { stream: true, body, tokens, status: None }))
+    }
+
+    /// A body or an event as it is recorded.
+    fn recordable<'a>(&self, bytes: &'a [u8]) -> Result<Cow<'a, str>, NotTaped> {
+        let text = std::str::from_utf8(bytes).map_err(|_| NotTaped::because(NO_ANSWER))?;
+        let text = match &self.echo {
+            Some(echo) => echo.hidden(text, &Redaction::default()),
+            None => text.into(),
+        };
+        self.check_credentials(&text)?;
+        Ok(text)
+    }
+
+    fn check_credentials(&self, text: &str) -> Result<(), NotTaped> {
+        if self.credentials.iter().any(|secret| text.contains(secret)) {
+            let why = "the response contains a secret, the API key of its request".to_owned();
+            return Err(NotTaped { why, is_failure: true });
+        }
+        Ok(())
     }
 }
 

@@ -6,126 +6,37 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use hyper::Uri;
 use serde::{Deserialize, Serialize};
 
 use super::PREFIX;
+use super::provider::Provider;
+use super::setup::Options;
 use crate::client::{Host, Policy};
 use crate::serve::door::Purpose;
 
 /// How long an upstream may be silent, as in the SDKs.
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// A family of APIs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Provider {
-    OpenAi,
-    Anthropic,
-}
+/// The upstream of a session whose requests must not be sent anywhere.
+pub(super) const UNKNOWN_UPSTREAM: &str = "";
 
-impl Provider {
-    pub(super) fn named(name: &str) -> Option<Self> {
-        match name {
-            "openai" => Some(Self::OpenAi),
-            "anthropic" => Some(Self::Anthropic),
-            _ => None,
-        }
-    }
-
-    fn variable(self) -> &'static str {
-        match self {
-            Self::OpenAi => "OPENAI_BASE_URL",
-            Self::Anthropic => "ANTHROPIC_BASE_URL",
-        }
-    }
-
-    /// The path below the upstream. Libraries disagree on whether a base URL ends with `/v1`.
-    pub(super) fn upstream_path(self, path: &str) -> &str {
-        match self {
-            Self::OpenAi => {
-                path.strip_prefix("/v1").filter(|it| it.starts_with('/')).unwrap_or(path)
-            }
-            Self::Anthropic if path == "/messages" => "/v1/messages",
-            Self::Anthropic => path,
-        }
-    }
-
-    /// The configured base URL, or else that of this process's environment or of the provider.
-    fn upstream(self, configured: Option<String>) -> Result<String, String> {
-        let inherited = || std::env::var(self.variable()).ok().filter(|url| !url.is_empty());
-        let url = match (configured.or_else(inherited), self) {
-            (Some(url), _) => url,
-            (None, Self::OpenAi) => "https://api.openai.com/v1".to_owned(),
-            (None, Self::Anthropic) => "https://api.anthropic.com".to_owned(),
-        };
-        // Two proxies in a row would both record.
-        let mut segments = url.split_once(PREFIX).unwrap_or_default().1.split('/');
-        if let Some(outer) = segments.next().and_then(|it| Session::decode(it.split_once('.')?.1))
-            && let Some(provider) = segments.next().and_then(Self::named)
-        {
-            return Ok(outer.upstream(provider).to_owned());
-        }
-        let is_valid = url.parse::<Uri>().is_ok_and(|uri| {
-            matches!(uri.scheme_str(), Some("http" | "https"))
-                && uri.host().is_some_and(|host| !host.is_empty())
-                && uri.authority().is_some_and(|it| !it.as_str().contains('@'))
-        });
-        if !is_valid || url.contains(['?', '#']) {
-            // The URL may hold a password.
-            return Err(format!(
-                "the upstream for {} must be an http:// or https:// URL without a user or a query",
-                self.variable()
-            ));
-        }
-        let url = url.trim_end_matches('/');
-        Ok(if self == Self::Anthropic { url.trim_end_matches("/v1") } else { url }.to_owned())
-    }
-}
-
-/// What a user asks of a session. The body of `POST /proxy/sessions`.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Options {
-    pub(crate) tape: Option<PathBuf>,
-    pub(crate) policy: Option<String>,
-    pub(crate) upstreams: Upstreams,
-    /// In seconds.
-    pub(crate) timeout: Option<f64>,
-}
-
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Upstreams {
-    pub(crate) openai: Option<String>,
-    pub(crate) anthropic: Option<String>,
-}
-
-impl Options {
-    /// Takes the upstreams and the timeout that are not set from `defaults`.
-    pub(super) fn or(mut self, defaults: Self) -> Self {
-        self.upstreams.openai = self.upstreams.openai.or(defaults.upstreams.openai);
-        self.upstreams.anthropic = self.upstreams.anthropic.or(defaults.upstreams.anthropic);
-        self.timeout = self.timeout.or(defaults.timeout);
-        self
-    }
-}
-
-/// Checked [`Options`]. A change of the fields needs a new text in [`secret_for`].
-#[derive(Debug, Serialize, Deserialize)]
+/// What one base URL stands for. A change of the fields needs a new text in [`secret_for`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Session {
     /// A random number if equal requests are counted as samples.
     pub(super) run: Option<[u8; 8]>,
     tape: Option<PathBuf>,
     policy: String,
-    openai: String,
+    upstream: String,
+    /// A base URL of 490660e6 serves two providers. In new ones, both upstreams are the same.
     anthropic: String,
     pub(super) timeout: Duration,
 }
 
 impl Session {
-    /// A session in which every request is sample 0.
-    pub(crate) fn new(options: Options) -> Result<Self, String> {
-        let policy = options.policy.unwrap_or_else(|| "normal".to_owned());
+    /// A session in which every request is sample 0. It has no upstream yet.
+    pub(super) fn new(options: &Options) -> Result<Self, String> {
+        let policy = options.policy.clone().unwrap_or_else(|| "normal".to_owned());
         Policy::parse(&policy)?;
         if options.tape.as_ref().is_some_and(|it| it.is_relative() || it.to_str().is_none()) {
             return Err("the path of a tape must be absolute, and UTF-8".to_owned());
@@ -139,28 +50,36 @@ impl Session {
         };
         Ok(Self {
             run: None,
-            tape: options.tape,
+            tape: options.tape.clone(),
             policy,
-            openai: Provider::OpenAi.upstream(options.upstreams.openai)?,
-            anthropic: Provider::Anthropic.upstream(options.upstreams.anthropic)?,
+            upstream: UNKNOWN_UPSTREAM.to_owned(),
+            anthropic: UNKNOWN_UPSTREAM.to_owned(),
             timeout,
         })
     }
 
-    /// The same settings for a new run, whose samples are counted from 0.
-    pub(crate) fn counted(self) -> std::io::Result<Self> {
-        Ok(Self { run: Some(crate::node::random()?), ..self })
+    /// The base URL that leads to an upstream through the door at `door`, which has this secret.
+    pub(super) fn url(
+        &self,
+        provider: Provider,
+        upstream: &str,
+        door: &str,
+        secret: &[u8; 32],
+    ) -> String {
+        let session =
+            Self { upstream: upstream.to_owned(), anthropic: upstream.to_owned(), ..self.clone() };
+        let bytes = postcard::to_stdvec(&session).expect("the path is UTF-8");
+        let encoded = URL_SAFE_NO_PAD.encode(bytes);
+        let token = Purpose::Proxy.token(&secret_for(&encoded, secret));
+        let version = if provider == Provider::OpenAi { "/v1" } else { "" };
+        format!("{door}{PREFIX}{token}.{encoded}/{}{version}", provider.name())
     }
 
-    /// The variables that lead the SDKs to the door at `url`, which has this secret.
-    pub(crate) fn variables(&self, url: &str, secret: &[u8; 32]) -> [(&'static str, String); 2] {
-        let encoded = URL_SAFE_NO_PAD.encode(postcard::to_stdvec(self).expect("the path is UTF-8"));
-        let token = Purpose::Proxy.token(&secret_for(&encoded, secret));
-        [(Provider::OpenAi, "openai/v1"), (Provider::Anthropic, "anthropic")].map(
-            |(provider, path)| {
-                (provider.variable(), format!("{url}{PREFIX}{token}.{encoded}/{path}"))
-            },
-        )
+    /// The upstream of a base URL of any proxy.
+    pub(super) fn upstream_behind(url: &str) -> Option<String> {
+        let mut segments = url.split_once(PREFIX)?.1.split('/');
+        let session = Self::decode(segments.next()?.split_once('.')?.1)?;
+        Some(session.upstream(Provider::named(segments.next()?)?).to_owned())
     }
 
     /// The session of a segment of a URL, if that was made with this secret.
@@ -180,10 +99,7 @@ impl Session {
     }
 
     pub(super) fn upstream(&self, provider: Provider) -> &str {
-        match provider {
-            Provider::OpenAi => &self.openai,
-            Provider::Anthropic => &self.anthropic,
-        }
+        if provider == Provider::Anthropic { &self.anthropic } else { &self.upstream }
     }
 }
 

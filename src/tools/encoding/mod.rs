@@ -33,6 +33,8 @@ const MAX_FORMER_BYTES: usize = 16 * 1024 * 1024;
 pub(crate) struct Encoded {
     value: Value,
     pub(super) bytes: Bytes,
+    /// What people see in its place, if it has secrets that only its sender knows of.
+    shown: Option<Box<Self>>,
 }
 
 impl Encoded {
@@ -44,12 +46,21 @@ impl Encoded {
 
     fn of(value: Value) -> Self {
         let bytes = json::write(&value, Style::Canonical).unwrap_or_else(|| cbor::write(&value));
-        Self { value, bytes: bytes.into() }
+        Self { value, bytes: bytes.into(), shown: None }
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn shown_as(self, shown: Option<Self>) -> Self {
+        Self { shown: shown.map(Box::new), ..self }
+    }
+
+    pub(super) fn shown(&self) -> &Self {
+        self.shown.as_deref().unwrap_or(self)
     }
 
     /// The start of the value as text, without its bytes.
     pub(super) fn preview(&self) -> String {
-        preview(&json::write(&self.value, Style::Preview).unwrap_or_default())
+        preview(&json::write(&self.shown().value, Style::Preview).unwrap_or_default())
     }
 
     /// How c804c23 encoded the value. `None` if it could not, or confused it with another one.

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::Asked;
-use crate::client::Host;
+use crate::client::{Host, Redaction};
 use crate::error::EvalError;
 use crate::eval::Origin;
+use crate::id::Digest;
 use crate::memo::dependency::Dependency;
+use crate::memo::fingerprint::of_variable;
 use crate::record::RootKind;
 use crate::reply::Reply;
 use crate::tools::encoding::Encoded;
@@ -22,6 +24,9 @@ use crate::tools::question::{Answered, Question};
 use crate::tools::run::Run;
 use crate::tools::tape::{Entry, Heading, Tape, nearest};
 use crate::tools::{Miss, Nearest, NoAnswer, Tool};
+
+/// The value of an API key that is missing for a replay. The SDKs refuse to start without one.
+pub(crate) const PLACEHOLDER_KEY: &str = "evalmesh-replay";
 
 /// What a tape has for a call.
 enum Found {
@@ -45,6 +50,25 @@ impl Host {
             Some(tape) => self.plan_if(self.was_tape_empty(&tape).await?).runs,
             None => self.plan().await.runs,
         })
+    }
+
+    /// Whether the policy records a call that it lets run.
+    #[cfg(feature = "cli")]
+    pub(crate) fn records(&self) -> bool {
+        self.plan_if(true).records
+    }
+
+    /// What `read` finds in the redacted arguments of a tool's calls on the tape, if there is one.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn taped_arguments<T>(
+        &self,
+        tool: &str,
+        read: impl Fn(&serde_json::Value) -> Option<T>,
+    ) -> Result<Vec<T>, EvalError> {
+        let Some(tape) = self.tape_path().map(Tape::at) else { return Ok(Vec::new()) };
+        let entries = self.blocking(move || tape.entries()).await??;
+        let headings = entries.iter().map(|entry| &entry.heading).filter(|it| it.tool == tool);
+        Ok(headings.filter_map(|heading| read(&heading.arguments)).collect())
     }
 
     /// Whether the tape had no entries when this process first read it.
@@ -81,8 +105,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         } else {
             None
         };
-        let found =
-            if reads || records { self.find_on(&tape, &asked).await? } else { Found::Miss(None) };
+        let found = if reads || records {
+            self.find_on(&tape, &asked, !plan.runs).await?
+        } else {
+            Found::Miss(None)
+        };
         let replaced = match found {
             Found::Hit(hit)
                 if reads && !(plan.runs && has_unchecked_calls(hit.1.fingerprints.keys())) =>
@@ -116,7 +143,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         asked: &Asked,
     ) -> Result<bool, EvalError> {
         let mut removed_any = false;
-        while let Found::Hit(hit) = self.find_on(&tape, asked).await? {
+        while let Found::Hit(hit) = self.find_on(&tape, asked, false).await? {
             let (tape, id) = (Arc::clone(&tape), hit.1.id);
             let remove = move |entries: &mut Vec<Arc<Entry>>| entries.retain(|it| it.id != id);
             self.host.blocking(move || tape.change(remove)).await??;
@@ -129,13 +156,20 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok(Heading::new(self.checked_identity()?, &asked.arguments))
     }
 
-    async fn find_on(&self, tape: &Arc<Tape>, asked: &Asked) -> Result<Found, EvalError> {
+    async fn find_on(
+        &self,
+        tape: &Arc<Tape>,
+        asked: &Asked,
+        is_replay: bool,
+    ) -> Result<Found, EvalError> {
         let tape = Arc::clone(tape);
         let entries = self.host.blocking(move || tape.entries()).await??;
         let mut nearest: Option<Nearest> = None;
         let mut candidates: Vec<_> = entries.iter().filter(|it| it.key == asked.first.id).collect();
         // Those whose nested calls can be checked come first.
         candidates.sort_by_key(|entry| has_unchecked_calls(entry.inputs.keys()));
+        // Entries that differ only in credentials that are missing now.
+        let mut without_keys = Vec::new();
         for entry in candidates {
             let is_answer = |dependency: &Dependency| dependency.kind == RootKind::Reply;
             let others = entry.inputs.keys().filter(|it| !is_answer(it)).cloned().collect();
@@ -147,19 +181,40 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                 let id = input.name.parse().ok();
                 !entries.iter().any(|it| Some(it.id) == id && it.reply.answer() == **then)
             });
-            let differs: Vec<_> =
-                changed.map(|(input, _)| label(input.kind, &input.name)).collect();
-            if differs.is_empty() {
+            let changed: Vec<_> = changed.map(|(input, _)| input).collect();
+            if changed.iter().all(|input| is_replay && is_missing_key(input, now.get(input))) {
                 let question = asked.first.extended(entry.inputs.clone())?.with_tools(tools);
-                // Otherwise the entry was edited.
-                if question.id == entry.id {
-                    return Ok(Found::Hit(Box::new((entry.reply.clone(), question))));
+                if question.id != entry.id {
+                    // The entry was edited.
+                    continue;
                 }
-            } else if nearest.as_ref().is_none_or(|nearest| differs.len() < nearest.differs.len()) {
+                let hit = Box::new((entry.reply.clone(), question));
+                if changed.is_empty() {
+                    return Ok(Found::Hit(hit));
+                }
+                without_keys.push(hit);
+            }
+            if nearest.as_ref().is_none_or(|nearest| changed.len() < nearest.differs.len()) {
+                let differs = changed.iter().map(|it| label(it.kind, &it.name)).collect();
                 let arguments = nearest::excerpt(&entry.heading.arguments);
                 nearest = Some(Nearest { id: entry.id, arguments, differs });
             }
         }
-        Ok(Found::Miss(nearest))
+        // If several keys have led to different answers, it cannot be told which one is meant.
+        Ok(match without_keys.pop() {
+            Some(hit) if without_keys.iter().all(|it| it.0.answer() == hit.0.answer()) => {
+                Found::Hit(hit)
+            }
+            _ => Found::Miss(nearest),
+        })
     }
+}
+
+/// Whether an input is a variable with a credential, and has no real value now, as in CI.
+fn is_missing_key(input: &Dependency, now: Option<&Digest>) -> bool {
+    let missing = [None, Some(""), Some(PLACEHOLDER_KEY)].map(of_variable);
+    input.kind == RootKind::External
+        && !input.name.starts_with('=')
+        && Redaction::is_credential(&input.name)
+        && now.is_some_and(|now| missing.contains(now))
 }

@@ -9,6 +9,7 @@ use serde_json::Value as Json;
 use crate::client::Host;
 use crate::id::ContentId;
 use crate::memo::dependency::{Dependency, Fingerprints};
+use crate::node::redaction::Joined;
 use crate::record::RootKind;
 use crate::reply::{Payload, Reply, Status};
 use crate::stream::{add_items, items_of};
@@ -28,7 +29,8 @@ pub(in crate::tools) struct Heading {
 
 impl Heading {
     pub(in crate::tools) fn new(identity: &Identity, arguments: &Encoded) -> Self {
-        let arguments = decode(&arguments.bytes).map(Any::tagged).and_then(serde_json::to_value);
+        let arguments =
+            decode(&arguments.shown().bytes).map(Any::tagged).and_then(serde_json::to_value);
         let arguments = arguments.unwrap_or_default();
         let tool = identity.name().to_owned();
         Self { tool, version: identity.version(), arguments, sample: identity.sample }
@@ -72,6 +74,23 @@ fn redacted(host: &Host, field: &str, json: Json, levels: usize) -> Json {
         }
         plain => plain,
     }
+}
+
+/// Names the secret in a result, also if it is split over the items of a stream.
+fn leak(host: &Host, arguments: &Json, items: &[Bytes], value: &Bytes) -> Option<String> {
+    let (mut encoded, mut fields) = (String::new(), Joined::default());
+    for part in items.iter().chain([value]) {
+        encoded += &String::from_utf8_lossy(part);
+        if let Ok(json) = decode(part).map(Any::tagged).and_then(serde_json::to_value) {
+            fields.push(&json);
+        }
+    }
+    // The strings of a model's response are JSON themselves.
+    let mut inner = Joined::default();
+    fields.texts().for_each(|text| inner.push_text(text));
+    let texts: Vec<_> =
+        [&*encoded].into_iter().chain(fields.texts()).chain(inner.texts()).collect();
+    host.redaction_rules().leak(arguments, &texts)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -118,9 +137,8 @@ impl Entry {
         let value = reply.stdout.as_ref().and_then(Payload::bytes).cloned().unwrap_or_default();
         let items: Vec<Bytes> = items_of(reply).into_iter().flatten().map(|it| it.data).collect();
         // A result must be replayed exactly, so nothing can be left out of it.
-        let all = items.iter().chain([&value]).map(|bytes| String::from_utf8_lossy(bytes));
-        if host.redaction_rules().has_known_value(&all.collect::<String>()) {
-            return Err("its result contains a secret".to_owned());
+        if let Some(secret) = leak(host, &heading.arguments, &items, &value) {
+            return Err(format!("its result contains {secret}"));
         }
         let inputs = question.fingerprints.iter();
         let line = Line {

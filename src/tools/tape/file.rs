@@ -123,6 +123,19 @@ impl Tape {
             let hint = "keep the lines of both sides, and delete the markers";
             return Err(self.error(&format!("has a merge conflict in line {number}"), hint));
         }
+        if text.contains(&format!("\"{FORMAT_FIELD}\"")) {
+            let is_comment = |line: &str| ["#", "//", "/*"].iter().any(|it| line.starts_with(it));
+            if let Some((number, _)) = lines.clone().find(|(_, it)| is_comment(it.trim_start())) {
+                let hint = "delete it; a tape has one JSON object in each line, and no comments";
+                return Err(self.error(&format!("has a comment in line {number}"), hint));
+            }
+            if let Some((number, _)) = lines.clone().find(|(_, it)| ["{", "["].contains(&it.trim()))
+            {
+                let hint = "put each entry back on one line, as `jq -c .` does, and exclude tapes \
+                            from your formatter";
+                return Err(self.error(&format!("was pretty-printed from line {number}"), hint));
+            }
+        }
         let format = |line: &str| {
             serde_json::from_str::<serde_json::Value>(line).ok()?.get(FORMAT_FIELD)?.as_u64()
         };

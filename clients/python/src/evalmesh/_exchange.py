@@ -10,7 +10,7 @@ import time
 import weakref
 from typing import TYPE_CHECKING, Any
 
-from . import _http, _node, _resume, _variants
+from . import _http, _models, _node, _resume, _variants
 from ._call import Call, read_locally
 from ._definition import Answer, Definition, with_environment
 from ._errors import Error, Missing, Unavailable, from_json, warn_once
@@ -109,8 +109,15 @@ class Exchange:
         elif self._parent and (claim := self._parent._claim):
             body["parent"] = claim[1]
             env |= self._as_nested(self._parent)
-        body["env"] = env | {"=copy": self.tool.copy}
+        if self._is_taped():
+            env["=secrets"] = to_json(_models.secrets(os.environ) | self._ignored_texts())
+        body["env"] = env | {"=copy": self.tool.copy, "=parameters": ",".join(self.tool.keyed)}
         return to_json(body)
+
+    def _ignored_texts(self) -> dict[str, str]:
+        """The arguments that are not in the key and may be secret, such as an ignored `api_key`."""
+        given = self.tool.signature.bind(*self._args, **self._kwargs).arguments
+        return _models.secrets({k: v for k, v in given.items() if k not in self.tool.keyed})
 
     def _variable(self, name: str) -> str | None:
         """The value of a variable, or the definitions of the tools with a name."""
@@ -219,6 +226,7 @@ class Exchange:
 
     def start(self) -> Any:
         """Calls the function."""
+        _models.announce(self)
         args, index = self._args, self.tool.call_index
         if index is not None:
             call = Call(self._track, self._context)
@@ -286,6 +294,8 @@ class Exchange:
                 end = await self._record(data)
             except (TypeError, Error) as error:
                 self._give_up(error)
+        if end and (why := end.get("not_taped")):
+            warn_once(f"a call of `{self.tool.name}` is not on the tape: {why}")
         self.answer = Answer(value, "computed", None)
         if end and end.get("origin") == "computed" and not self._is_lost:
             self.answer = Answer(value, "computed", end["id"])

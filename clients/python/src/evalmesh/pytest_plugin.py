@@ -1,19 +1,19 @@
 """Gives each test that is marked with `tape` a file of recorded tool calls and model calls."""
 
+import contextlib
 import hashlib
-import importlib.util
-import json
+import inspect
+import itertools
 import os
 import re
-import subprocess
+from collections import Counter
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from . import _http, _node
-from ._errors import Unavailable
+from ._tapes import PLACEHOLDER_KEY, Door, Tape, variables
 
 # The modes of VCR, and their policies.
 _POLICIES = {
@@ -23,20 +23,64 @@ _POLICIES = {
     "all": "write-only",
     "rewrite": "normal",
 }
-_PROVIDERS = ("openai", "anthropic")
+_OPTION, _OWN_OPTION = "--record-mode", "--evalmesh-record-mode"
+_KEYS = ("OPENAI_API_KEY", "ANTHROPIC_API_KEY", "AZURE_OPENAI_API_KEY", "GEMINI_API_KEY")
 _MAX_NAME = 120
 _TAPE = pytest.StashKey[Path]()
+_DOOR = pytest.StashKey[Door]()
+# How many calls that could not be stored have failed a test.
+_FAILURES = pytest.StashKey[int]()
+# What the nodes have counted. With xdist, each worker has one.
+_SUMMARIES = pytest.StashKey[list[dict[str, Any]]]()
 
 
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
-    # pytest-recording defines the same option with the same values, and pytest allows only one.
-    if importlib.util.find_spec("pytest_recording") and not pluginmanager.is_blocked("recording"):
-        return
     parser.getgroup("evalmesh").addoption(
-        "--record-mode",
+        _OWN_OPTION,
         choices=list(_POLICIES),
-        help="whether tests with the mark `tape` may record calls (default: none, only replay)",
+        help=f"the same as {_OPTION}, for a project that has its own option of that name",
     )
+    # If a `conftest.py` loads this plugin, the hook below is not called any more.
+    if any(name.endswith("conftest.py") for name, _ in pluginmanager.list_name_plugin()):
+        _add_option(parser)
+
+
+@pytest.hookimpl(wrapper=True, trylast=True)
+def pytest_load_initial_conftests(
+    early_config: pytest.Config, parser: pytest.Parser, args: list[str]
+) -> Generator[None]:
+    # The value of an option that is not defined yet was taken for a path.
+    paths = early_config.known_args_namespace.file_or_dir
+    for option, value in itertools.pairwise(args):
+        if option == _OPTION and value in paths:
+            paths.remove(value)
+    try:
+        yield
+    except Exception as error:
+        if not (keys := _keys_for(str(error))) or not _has_tapes(early_config):
+            raise
+        with variables(keys):
+            early_config.pytest_load_initial_conftests(early_config)
+    # pytest allows only one definition, and a later `conftest.py` may have another.
+    if any(it.partition("=")[0] in (_OPTION, "--help", "-h") for it in args):
+        _add_option(parser)
+
+
+def _add_option(parser: pytest.Parser) -> None:
+    """Defines the option, unless the project or a plugin such as pytest-recording has."""
+    groups = [*parser._groups, parser._anonymous]
+    if not any(_OPTION in option.names() for group in groups for option in group.options):
+        parser.getgroup("evalmesh").addoption(
+            _OPTION,
+            choices=list(_POLICIES),
+            help="whether tests with the mark `tape` may record calls (default: none, only replay)",
+        )
+
+
+def _mode(config: pytest.Config) -> str:
+    mode = str(config.getoption(_OWN_OPTION, None) or config.getoption(_OPTION, None))
+    # A project's own option may have other values.
+    return mode if mode in _POLICIES else "none"
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -47,33 +91,73 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(
-    item: pytest.Item,
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Imports a module again with placeholders if it makes a client, and there is no API key.
+
+    To set them beforehand would run the tests that are skipped without a key.
+    """
     report = yield
-    if report.failed and _TAPE in item.stash and _mode(item.config) in ("none", "once"):
-        hint = f"{item.stash[_TAPE]}\nTo record missing calls, use --record-mode=new_episodes."
-        report.sections.append(("evalmesh tape", hint))
-    return report
+    if not report.failed or not (keys := _keys_for(report.longreprtext)):
+        return report
+    source = collector.path.read_bytes() if collector.path.is_file() else b""
+    if not re.search(rb"mark\.tape|evalmesh_tape", source) and not _has_tapes(collector.config):
+        return report
+    with variables(keys):
+        again: pytest.CollectReport = collector.ihook.pytest_make_collect_report(collector=collector)
+    return again
 
 
-def _mode(config: pytest.Config) -> str:
-    return config.getoption("--record-mode", None) or "none"
+def _keys_for(error: str) -> dict[str, str]:
+    """The placeholders that may mend an error."""
+    if not re.search("api[ _]key", error, re.IGNORECASE):
+        return {}
+    named = [name for name in _KEYS if re.search(rf"\b{name}", error)]
+    return {name: PLACEHOLDER_KEY for name in named or _KEYS if not os.environ.get(name)}
 
 
-@pytest.fixture(scope="session")
-def _evalmesh_door() -> Iterator[dict[str, str]]:
-    """A node in memory, which exits when its standard input is closed."""
-    command = [_node.program(), "api", "--memory", "--format", "json"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as node:
-        assert node.stdout
-        try:
-            if not (line := node.stdout.readline()):
-                raise Unavailable(f"`{' '.join(command)}` failed")
-            yield json.loads(line)
-        finally:
-            # A forked child of a test may still hold the pipe.
-            node.terminate()
+def _has_tapes(config: pytest.Config) -> bool:
+    return any(any(config.rootpath.glob("*/" * depth + "tapes/*/*.jsonl")) for depth in range(4))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(
+    fixturedef: "pytest.FixtureDef[Any]", request: pytest.FixtureRequest
+) -> Generator[None, object, object]:
+    """Gives a fixture of wider scope a tape of its own, if a test with a tape uses it.
+
+    On the tape of the first such test, its calls would be missing when another test runs alone.
+    """
+    test = fixturedef.scope != "function" and _taped_user(fixturedef.argname, request)
+    if not test:
+        return (yield)
+    home = request.node.path
+    if not home.is_file():
+        home = Path(inspect.getfile(inspect.unwrap(fixturedef.func)))
+        if "site-packages" in home.parts or not home.is_relative_to(request.config.rootpath):
+            home = request.config.rootpath / "conftest.py"
+    path = home.parent / "tapes" / home.stem / f"fixture-{fixturedef.argname}.jsonl"
+    tape, teardown = _open(test, path), contextlib.ExitStack()
+    # Finalizers run in reverse order, so these two enclose the fixture's own.
+    request.addfinalizer(teardown.close)
+    try:
+        with tape.for_fixture():
+            return (yield)
+    finally:
+        request.addfinalizer(lambda: teardown.enter_context(tape.for_fixture()))
+
+
+def _taped_user(name: str, request: pytest.FixtureRequest) -> pytest.Item | None:
+    """A test with a tape that uses the fixture which is being set up."""
+    # The present test may have asked for it with `getfixturevalue`.
+    present = request._pyfuncitem
+    for test in itertools.chain([present], request.session.items):
+        names = getattr(test, "fixturenames", ())
+        is_user = test is present or (name in names and request.node in test.listchain())
+        if is_user and (test.get_closest_marker("tape") or "evalmesh_tape" in names):
+            return test
+    return None
 
 
 @pytest.fixture(autouse=True)
@@ -83,42 +167,93 @@ def _evalmesh_mark(request: pytest.FixtureRequest) -> None:
 
 
 @pytest.fixture
-def evalmesh_tape(request: pytest.FixtureRequest, _evalmesh_door: dict[str, str]) -> Iterator[Path]:
+def evalmesh_tape(request: pytest.FixtureRequest) -> Iterator[Path]:
     """The path of the test's tape. Tools and the SDKs of model providers use it meanwhile."""
-    mark = request.node.get_closest_marker("tape")
-    path, upstreams = _read_mark(*mark.args, **mark.kwargs) if mark else _read_mark()
     default = Path("tapes", request.path.stem, _file_name(request.node))
-    tape = request.node.stash[_TAPE] = request.path.parent / (path or default)
-    mode = _mode(request.config)
-    if mode == "rewrite" and tape not in _rewritten:
-        _rewritten.add(tape)
-        tape.unlink(missing_ok=True)
-    url, token, policy = _evalmesh_door["url"], _evalmesh_door["token"], _POLICIES[mode]
-    session = json.dumps({"tape": str(tape), "policy": policy, "upstreams": upstreams})
-    response = _http.finish(_http.post(_node.parse(url, token), "/proxy/sessions", session, True))
-    variables = _http.finish(response.json())["env"] | {
-        "EVALMESH_API_URL": url,
-        "EVALMESH_API_TOKEN": token,
-        "EVALMESH_TAPE": str(tape),
-        "EVALMESH_TAPE_POLICY": policy,
-    }
-    # The SDKs refuse to start without a key, although a replay needs none.
-    for name in (f"{provider.upper()}_API_KEY" for provider in _PROVIDERS):
-        variables[name] = os.environ.get(name) or "evalmesh-replay"
-    with pytest.MonkeyPatch.context() as patch:
-        for name, value in variables.items():
-            patch.setenv(name, value)
-        yield tape
+    path = request.path.parent / (_mark_of(request.node)[0] or default)
+    request.node.stash[_TAPE] = path
+    with _open(request.node, path).for_test():
+        yield path
 
 
 _rewritten: set[Path] = set()
 
 
-def _read_mark(
-    path: str | os.PathLike[str] | None = None, upstreams: dict[str, str] | None = None
-) -> tuple[str | os.PathLike[str] | None, dict[str, str]]:
-    configured = {it: os.environ.get(f"{it.upper()}_BASE_URL") for it in _PROVIDERS}
-    return path, {name: url for name, url in configured.items() if url} | (upstreams or {})
+def _open(test: pytest.Item, path: Path) -> Tape:
+    config, mode = test.config, _mode(test.config)
+    if mode == "rewrite" and path not in _rewritten:
+        _rewritten.add(path)
+        path.unlink(missing_ok=True)
+    if _DOOR not in config.stash:
+        config.stash[_DOOR] = Door()
+        config.add_cleanup(config.stash[_DOOR].close)
+    dirs = [test.path.parent, config.invocation_params.dir]
+    return Tape(config.stash[_DOOR], path, _POLICIES[mode], _mark_of(test)[1], dirs)
+
+
+def _mark_of(test: pytest.Item) -> tuple[str | os.PathLike[str] | None, dict[str, str]]:
+    def read(
+        path: str | os.PathLike[str] | None = None, upstreams: dict[str, str] | None = None
+    ) -> tuple[str | os.PathLike[str] | None, dict[str, str]]:
+        return path, upstreams or {}
+
+    mark = test.get_closest_marker("tape")
+    return read(*mark.args, **mark.kwargs) if mark else read()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item,
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if _TAPE not in item.stash or _DOOR not in item.config.stash:
+        return report
+    stash, mode = item.config.stash, _mode(item.config)
+    if report.failed and mode in ("none", "once"):
+        hint = f"{item.stash[_TAPE]}\nTo record missing calls, use --record-mode=new_episodes."
+        report.sections.append(("evalmesh tape", hint))
+    if report.when != "setup" and mode != "none":
+        counts = stash[_DOOR].post("/proxy/summary", {})
+        if report.passed and counts["failures"] > stash.get(_FAILURES, 0):
+            report.outcome = "failed"
+            report.longrepr = f"evalmesh: a call is not on the tape: {counts['last_failure']}"
+        stash[_FAILURES] = counts["failures"]
+    return report
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    if door := session.config.stash.get(_DOOR, None):
+        summary = door.post("/proxy/summary", {}) | {"notes": sorted(door.notes)}
+        session.config.stash.setdefault(_SUMMARIES, []).append(summary)
+        getattr(session.config, "workeroutput", {})["evalmesh"] = summary
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_testnodedown(node: Any) -> None:
+    """Takes the counts of a worker of xdist."""
+    if summary := getattr(node, "workeroutput", {}).get("evalmesh"):
+        node.config.stash.setdefault(_SUMMARIES, []).append(summary)
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    if summaries := config.stash.get(_SUMMARIES, None):
+        for note in sorted({note for it in summaries for note in it["notes"]}):
+            terminalreporter.write_line(f"evalmesh: {note}")
+        terminalreporter.write_line(f"evalmesh: {_summary(summaries)}")
+
+
+def _summary(summaries: list[dict[str, Any]]) -> str:
+    """The line with which `evalmesh tape` ends too."""
+    names = ("requests", "hits", "misses", "tokens_saved")
+    requests, hits, misses, tokens = (sum(it[name] for it in summaries) for name in names)
+    if not requests + hits + misses:
+        return "no request came; a program that sets its own base URL is not recorded"
+    line = f"{hits} hit{'s' * (hits != 1)}, {misses} miss{'es' * (misses != 1)}"
+    line += f", {tokens} tokens saved"
+    unrecorded = sum((Counter(it["unrecorded"]) for it in summaries), Counter[str]())
+    line += "".join(f"; {calls} not recorded: {why}" for why, calls in sorted(unrecorded.items()))
+    return line if requests else f"{line}; no request for a model came"
 
 
 def _file_name(test: Any) -> str:

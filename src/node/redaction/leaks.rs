@@ -1,0 +1,212 @@
+//! Finds secrets in results, which must replay exactly and so cannot be redacted.
+//!
+//! A finding keeps a result from being recorded. So these rules are narrower than those of
+//! [`Redaction::redact`], where a false alarm costs nothing.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, PoisonError};
+
+use serde_json::Value as Json;
+
+use super::{
+    MIN_SECRET_LEN, Redaction, SECRET_NAMES, SECRET_PREFIXES, is_word, normalized, occurrences,
+    runs, url_credentials,
+};
+
+/// The secrets of other programs that this process has been told, the newest first.
+static LEARNED: Mutex<VecDeque<Known>> = Mutex::new(VecDeque::new());
+
+/// A text that is known to be secret.
+#[derive(Clone)]
+pub(super) struct Known {
+    /// The variable or header that it is from. Empty for a [`Redaction::secret_value`].
+    pub(super) name: String,
+    pub(super) value: String,
+}
+
+pub(super) fn learned() -> Vec<Known> {
+    LEARNED.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+}
+
+impl Redaction {
+    /// Treats a variable of a client like one of this process, if it holds a credential. Programs
+    /// load keys from files, so the node has not inherited them.
+    #[cfg(feature = "cli")]
+    pub(crate) fn learn(name: &str, value: &str) {
+        const MAX_LEARNED: usize = 256;
+        // `SERPAPI_KEY` is a secret, and `SORT_KEY` is not.
+        let is_key = normalized(name).ends_with("_KEY") && value.len() >= 16 && has_digit(value);
+        if !(is_key || Self::is_credential(name)) || !is_distinctive(name, value) {
+            return;
+        }
+        let mut learned = LEARNED.lock().unwrap_or_else(PoisonError::into_inner);
+        learned.retain(|known| known.value != value);
+        learned.push_front(Known { name: name.to_owned(), value: value.to_owned() });
+        learned.truncate(MAX_LEARNED);
+    }
+
+    /// Whether a name is surely that of a credential: `api_key` and `DB_PASSWORD`, but not
+    /// `max_tokens`, `tokenizer` or `page_token`.
+    pub(crate) fn is_credential(name: &str) -> bool {
+        let name = normalized(name).replace('_', "");
+        let endings = SECRET_NAMES.into_iter().filter(|it| *it != "PRIVATE");
+        let mut endings = endings.chain(["SECRETKEY", "PRIVATEKEY"]);
+        endings.any(|ending| name.ends_with(&ending.replace('_', "")))
+            && !OTHER_TOKENS.iter().any(|ending| name.ends_with(ending))
+    }
+
+    /// Says which secret is in one of the texts of a result, without showing it.
+    pub(crate) fn leak(&self, arguments: &Json, texts: &[&str]) -> Option<String> {
+        let is_shown = |secret: &str| texts.iter().any(|it| !occurrences(it, secret).is_empty());
+        let longest = texts.iter().map(|text| text.len()).max().unwrap_or(0);
+        for Known { name, value } in self.known(longest) {
+            if name.is_empty() && is_shown(&value) {
+                return Some("a secret".to_owned());
+            }
+            if is_distinctive(&name, &value) && is_shown(&value) {
+                return Some(format!("a secret, the value of {name}"));
+            }
+        }
+        let mut given = Vec::new();
+        self.find_in("", arguments, &mut given);
+        if given.into_iter().any(|secret| is_distinctive("", secret) && is_shown(secret)) {
+            return Some("a secret from its arguments".to_owned());
+        }
+        let has_key = texts.iter().any(|text| self.api_keys(text).next().is_some());
+        has_key.then(|| "a secret in the form of an API key".to_owned())
+    }
+
+    /// Collects the secrets in the value of a field.
+    fn find_in<'a>(&self, field: &str, json: &'a Json, found: &mut Vec<&'a str>) {
+        match json {
+            Json::String(_) if field == "$bytes" => {}
+            Json::String(text) if Self::is_credential(field) => {
+                found.push(text.strip_prefix("Bearer ").unwrap_or(text));
+            }
+            Json::String(text) => {
+                for word in runs(text, is_word) {
+                    let name = &text[word.clone()];
+                    if name == "Bearer" || Self::is_credential(name) {
+                        let value = self.value_after(text, word).map(|value| &text[value]);
+                        let value = value.map(|it| it.trim_end_matches(['.', ';', ')']));
+                        // Prose and code also have "password is required" and `token = read()`.
+                        found.extend(value.filter(|it| has_digit(it) && !it.contains(['(', '['])));
+                    }
+                }
+                let passwords = url_credentials(text).filter_map(|it| text[it].split_once(':'));
+                found.extend(passwords.map(|(_, password)| password));
+                let keys = text.split("PRIVATE KEY-----").skip(1);
+                let lines = keys.filter_map(|key| key.split_whitespace().next());
+                found.extend(lines.filter(|line| line.len() >= 32));
+            }
+            Json::Array(items) => items.iter().for_each(|item| self.find_in(field, item, found)),
+            Json::Object(fields) => {
+                for (name, value) in fields {
+                    self.find_in(name, value, found);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The words that have the prefix and the looks of an API key.
+    fn api_keys<'a>(&'a self, text: &'a str) -> impl Iterator<Item = &'a str> {
+        // Any JSON in Base64 starts with `eyJ`.
+        let prefixes = SECRET_PREFIXES.into_iter().filter(|it| *it != "eyJ");
+        let prefixes = prefixes.chain(self.prefixes.iter().map(String::as_str));
+        // Long Base64 has any prefix by chance.
+        let words = runs(text, |byte| is_word(byte) || b"+/".contains(&byte));
+        words.map(|word| &text[word]).filter(move |word| {
+            (20..=256).contains(&word.len())
+                && prefixes.clone().any(|prefix| word.starts_with(prefix))
+                && has_digit(word)
+                && !word.contains("EXAMPLE")
+        })
+    }
+}
+
+fn has_digit(text: &str) -> bool {
+    text.bytes().any(|byte| byte.is_ascii_digit())
+}
+
+/// Whether a text that has this value is likely to have it from the secret, unlike one that
+/// mentions "postgres" with `POSTGRES_PASSWORD=postgres`.
+fn is_distinctive(name: &str, value: &str) -> bool {
+    value.len() >= MIN_SECRET_LEN
+        && !normalized(name).contains(&normalized(value))
+        && !DEFAULT_PASSWORDS.iter().any(|word| word.eq_ignore_ascii_case(value))
+}
+
+/// The texts that the events of a stream spell: each field's strings, joined over the events.
+#[derive(Default)]
+pub(crate) struct Joined(BTreeMap<String, String>);
+
+impl Joined {
+    pub(crate) fn push(&mut self, event: &Json) {
+        self.push_at(&mut String::new(), event);
+    }
+
+    /// Adds a JSON document, or else the JSON in server-sent events or in lines.
+    pub(crate) fn push_text(&mut self, text: &str) {
+        if let Ok(json) = serde_json::from_str(text) {
+            return self.push(&json);
+        }
+        for line in text.split(['\r', '\n']) {
+            if let Ok(json) = serde_json::from_str(line.strip_prefix("data:").unwrap_or(line)) {
+                self.push(&json);
+            }
+        }
+    }
+
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
+        self.0.values().map(String::as_str)
+    }
+
+    fn push_at(&mut self, path: &mut String, json: &Json) {
+        match json {
+            Json::String(text) => self.0.entry(path.clone()).or_default().push_str(text),
+            Json::Array(items) => items.iter().for_each(|item| self.push_at(path, item)),
+            Json::Object(fields) => {
+                // The deltas of several choices or tool calls take turns.
+                let index = fields.get("index").or_else(|| fields.get("output_index"));
+                let index = index.and_then(Json::as_u64).unwrap_or(0).to_string();
+                let outer = path.len();
+                for (name, value) in fields {
+                    path.extend([&index, ".", name]);
+                    self.push_at(path, value);
+                    path.truncate(outer);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The ends of names of tokens that are no credentials.
+const OTHER_TOKENS: [&str; 7] = [
+    "PAGETOKEN",
+    "NEXTTOKEN",
+    "CONTINUATIONTOKEN",
+    "STOPTOKEN",
+    "EOSTOKEN",
+    "BOSTOKEN",
+    "PADTOKEN",
+];
+
+/// The passwords of development set-ups, and our placeholder. They are also ordinary words.
+const DEFAULT_PASSWORDS: [&str; 14] = [
+    "changeme",
+    "clickhouse",
+    "database",
+    "development",
+    "elasticsearch",
+    "evalmesh-replay",
+    "keycloak",
+    "localhost",
+    "localstack",
+    "minioadmin",
+    "password",
+    "postgres",
+    "postgresql",
+    "rabbitmq",
+];

@@ -1,0 +1,217 @@
+//! Turns options into the variables that lead a program to the proxy.
+//!
+//! Invariant: a request goes to the server that the program would have used without the proxy. If
+//! that cannot be told, it goes nowhere.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::dotenv::{Dotenv, Found};
+use super::provider::Provider;
+use super::session::{Session, UNKNOWN_UPSTREAM};
+use crate::client::{Host, Redaction};
+use crate::error::EvalError;
+
+/// What a user asks of a session. The body of `POST /proxy/sessions`.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Options {
+    pub(crate) tape: Option<PathBuf>,
+    pub(crate) policy: Option<String>,
+    /// By the names of providers.
+    pub(crate) upstreams: BTreeMap<String, Option<String>>,
+    /// In seconds.
+    pub(crate) timeout: Option<f64>,
+    /// The variables of the program, if they are not those of this process.
+    pub(crate) env: Option<BTreeMap<String, String>>,
+    /// Where the program may look for `.env` files.
+    pub(crate) dirs: Vec<PathBuf>,
+}
+
+impl Options {
+    /// Takes the upstreams, the timeout and the directories that are not set from `defaults`.
+    pub(super) fn or(mut self, defaults: Self) -> Self {
+        for (name, default) in defaults.upstreams {
+            let upstream = self.upstreams.entry(name).or_default();
+            *upstream = upstream.take().or(default);
+        }
+        self.timeout = self.timeout.or(defaults.timeout);
+        if self.dirs.is_empty() {
+            self.dirs = defaults.dirs;
+        }
+        self
+    }
+
+    fn variable(&self, name: &str) -> Option<String> {
+        let value = match &self.env {
+            Some(env) => env.get(name).cloned(),
+            None => std::env::var(name).ok(),
+        };
+        value.filter(|value| !value.is_empty())
+    }
+}
+
+/// Checked [`Options`].
+pub(crate) struct Setup {
+    pub(crate) session: Session,
+    /// What the user should know of the upstreams that `.env` files have decided.
+    pub(crate) notes: Vec<String>,
+    redirects: Vec<Redirect>,
+    options: Options,
+    dotenv: Dotenv,
+}
+
+/// A variable that gets a URL of the proxy.
+struct Redirect {
+    variable: &'static str,
+    provider: Provider,
+    upstream: String,
+}
+
+impl Setup {
+    pub(crate) fn new(options: Options) -> Result<Self, String> {
+        if let Some(name) = options.upstreams.keys().find(|it| Provider::named(it).is_none()) {
+            return Err(format!("`{name}` is not openai, anthropic, gemini, azure or ollama"));
+        }
+        if options.dirs.iter().any(|dir| dir.is_relative()) {
+            return Err("`dirs` must be absolute paths".to_owned());
+        }
+        let session = Session::new(&options)?;
+        let dotenv = Dotenv::read(&options.dirs);
+        for assignment in &dotenv.assignments {
+            Redaction::learn(&assignment.name, &assignment.value);
+        }
+        for (name, value) in options.env.iter().flatten() {
+            Redaction::learn(name, value);
+        }
+        let mut setup = Self { session, notes: Vec::new(), redirects: Vec::new(), options, dotenv };
+        for provider in Provider::ALL {
+            setup.redirect(provider)?;
+        }
+        Ok(setup)
+    }
+
+    /// Adds the variables of a provider. An alias that is not in use stays unset, since it would
+    /// take precedence over what the program sets itself.
+    fn redirect(&mut self, provider: Provider) -> Result<(), String> {
+        let chosen = self.options.upstreams.get(provider.name()).cloned().flatten();
+        let chosen = chosen.map(|url| checked(provider, provider.variable(), &url)).transpose()?;
+        let mut of_alias = None;
+        for &variable in provider.aliases() {
+            let is_used = self.options.variable(variable).is_some()
+                || !matches!(self.dotenv.find(variable), Found::Nothing);
+            if is_used
+                && let Some(upstream) = chosen.clone().or_else(|| self.of(provider, variable))
+            {
+                of_alias.get_or_insert_with(|| upstream.clone());
+                self.redirects.push(Redirect { variable, provider, upstream });
+            }
+        }
+        let variable = provider.variable();
+        if chosen.is_none()
+            && matches!(provider, Provider::OpenAi | Provider::Anthropic)
+            && let Some(url) = self.options.variable(variable)
+        {
+            checked(provider, variable, &url)?;
+        }
+        // Some frameworks use an alias only while the SDK's variable is not set.
+        let upstream = chosen.or_else(|| self.of(provider, variable)).or(of_alias);
+        if let Some(upstream) = upstream.or_else(|| provider.default_upstream().map(str::to_owned))
+        {
+            self.redirects.push(Redirect { variable, provider, upstream });
+        }
+        Ok(())
+    }
+
+    /// The upstream that a variable names, in the environment or else in a file.
+    fn of(&mut self, provider: Provider, variable: &str) -> Option<String> {
+        let upstream = match (self.options.variable(variable), self.dotenv.find(variable)) {
+            (Some(url), _) => checked(provider, variable, &url),
+            (None, Found::Nothing) => return None,
+            (None, Found::One(found)) => {
+                self.notes.push(format!("{variable} is taken from {}", found.file.display()));
+                checked(provider, variable, &found.value)
+            }
+            (None, Found::Unclear(file)) => {
+                Err(format!("cannot tell what {} makes of {variable}", file.display()))
+            }
+        };
+        // The program may not use this provider at all, so it starts anyway.
+        Some(upstream.unwrap_or_else(|why| {
+            self.notes.push(format!("{why}; its requests are refused until you set the variable"));
+            UNKNOWN_UPSTREAM.to_owned()
+        }))
+    }
+
+    /// The same settings for a new run, whose samples are counted from 0.
+    pub(crate) fn counted(mut self) -> std::io::Result<Self> {
+        self.session.run = Some(crate::node::random()?);
+        Ok(self)
+    }
+
+    /// The same without a redirect to Ollama's default. In a shell, `ollama serve` would try to
+    /// listen at the proxy's address.
+    pub(crate) fn for_shell(mut self) -> Self {
+        let ollama = Provider::Ollama;
+        if self.options.variable(ollama.variable()).is_none() {
+            self.redirects.retain(|it| {
+                Some(&*it.upstream) != ollama.default_upstream() || it.provider != ollama
+            });
+        }
+        self
+    }
+
+    /// The variables that lead the SDKs to the door at `url`, which has this secret.
+    pub(crate) fn variables(&self, url: &str, secret: &[u8; 32]) -> Vec<(&'static str, String)> {
+        let with_url =
+            |it: &Redirect| (it.variable, self.session.url(it.provider, &it.upstream, url, secret));
+        self.redirects.iter().map(with_url).collect()
+    }
+
+    /// The provider and the upstream of each variable.
+    pub(super) fn upstreams(&self) -> Value {
+        let described = |Redirect { variable, provider, upstream }: &Redirect| {
+            let (name, default) = (provider.name(), provider.default_upstream());
+            (*variable, json!({ "provider": name, "url": upstream, "default": default }))
+        };
+        self.redirects.iter().map(described).collect()
+    }
+
+    /// The variables of API keys that need a placeholder. The SDKs refuse to start without a key,
+    /// even for a replay.
+    pub(crate) async fn missing_keys(&self, host: &Host) -> Result<Vec<&'static str>, EvalError> {
+        let host = self.session.applied_to(host);
+        let may_run = host.may_run().await?;
+        let mut keys = vec!["OPENAI_API_KEY", "ANTHROPIC_API_KEY"];
+        if !may_run && self.redirects.iter().any(|it| it.provider == Provider::Azure) {
+            keys.push("AZURE_OPENAI_API_KEY");
+        }
+        // Programs choose their provider by the keys that are set.
+        let taped = super::taped_requests(&host).await?;
+        let uses_gemini = host.tape_path().is_none()
+            || taped.iter().any(|it| it.path.contains("/models/") && it.path.contains(':'));
+        if !may_run && uses_gemini && self.options.variable("GOOGLE_API_KEY").is_none() {
+            keys.push("GEMINI_API_KEY");
+        }
+        keys.retain(|name| {
+            // A placeholder would hide the key in the file.
+            let is_in_file = may_run && !matches!(self.dotenv.find(name), Found::Nothing);
+            self.options.variable(name).is_none() && !is_in_file
+        });
+        Ok(keys)
+    }
+}
+
+fn checked(provider: Provider, variable: &str, url: &str) -> Result<String, String> {
+    // Two proxies in a row would both record.
+    Session::upstream_behind(url).or_else(|| provider.upstream(url)).ok_or_else(|| {
+        // The URL may hold a password.
+        format!(
+            "the upstream for {variable} must be an http:// or https:// URL without a user or a \
+             query"
+        )
+    })
+}
