@@ -167,8 +167,8 @@ enum Command {
     Api(api::Args),
     /// Record a program's calls of language models, and replay them.
     ///
-    /// Runs the command with `OPENAI_BASE_URL` and `ANTHROPIC_BASE_URL` set to a local proxy.
-    /// Without a command, prints these variables for the proxy of the node.
+    /// Runs the command with the base URLs of the SDKs, such as `OPENAI_BASE_URL`, set to a local
+    /// proxy. Without a command, prints these variables for the proxy of the node.
     Tape(tape::Args),
     /// Show the health, hit rate and work of the running node.
     Status(status::Args),

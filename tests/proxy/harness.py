@@ -143,17 +143,20 @@ class Case(unittest.TestCase):
 
     @contextmanager
     def run_of(self, *options: Any, **env: str) -> Iterator[Proxy]:
-        """The proxy of one `evalmesh tape -- COMMAND`, whose command waits."""
+        """The proxy of one `evalmesh tape -- COMMAND`, whose command waits. Sets `stderr`."""
         with subprocess.Popen(
             [EVALMESH, "tape", *map(str, options), "--", "sh", "-c", "env; echo; cat"],
             env=self.env | env,
             cwd=self.home,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
             text=True,
         ) as self.process:
             lines = iter(lambda: self.process.stdout.readline().strip(), "")
             yield Proxy(dict(line.split("=", 1) for line in lines))
+            self.process.stdin.close()
+            self.stderr = self.process.stderr.read()
 
     def assert_calls(self, count: int) -> None:
         self.assertEqual(len(self.upstream.seen), count)

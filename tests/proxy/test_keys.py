@@ -60,7 +60,7 @@ class Keys(Case):
                 proxy.post(None, "/files/f", method="DELETE"),
                 proxy.post(None, "/batches/b/cancel"),
                 proxy.post(iter([b"a", b"b"]), "/files"),
-                proxy.post(ask(), f"{MESSAGES}/count_tokens"),
+                proxy.post(ask(), f"{MESSAGES}/batches"),
                 proxy.post(ask(background=True), RESPONSES),
                 proxy.post(ask(conversation="c"), RESPONSES),
             ]:

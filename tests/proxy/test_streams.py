@@ -129,7 +129,8 @@ class Failures(Case):
         error = {"type": "error", "error": {"type": "overloaded_error"}}
         with self.run_of("--file", self.tape) as proxy:
             for path, behaviour in [
-                *((it, edited(lambda events: events[:-1])) for it in [CHAT, RESPONSES, MESSAGES]),
+                *((it, edited(lambda events: events[:-1])) for it in [RESPONSES, MESSAGES]),
+                (CHAT, edited(lambda events: events[:-3])),
                 (CHAT, edited(lambda events: [events[0], events[1][:20]])),
                 (CHAT, inserted(event({"error": {"message": "no"}}, False))),
                 (CHAT, inserted(b"data: {broken\n\n")),

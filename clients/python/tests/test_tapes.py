@@ -5,7 +5,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from support import PROGRAM, ROOT
+from support import PROGRAM, ROOT, evalmesh_command
+
+import evalmesh
 
 TOOLS = """
 import os, pytest, evalmesh
@@ -103,3 +105,127 @@ def test_the_example_calls_nothing_on_a_second_node(fleet, model, monkeypatch):
     assert run(fleet[0], "first", "milk") == ('answer 3: "milk"\n', 3, 2)
     assert run(fleet[1], "second", "milk") == ('answer 3: "milk"\n', 0, 0)
     assert run(fleet[1], "edited", "eggs") == ('answer 4: "eggs"\n', 1, 1)
+
+
+ASK = """
+import json, os, urllib.request
+
+def ask(text, base=None):
+    body = json.dumps({"model": "m", "messages": [{"role": "user", "content": text}]}).encode()
+    url = (base or os.environ["OPENAI_BASE_URL"]) + "/chat/completions"
+    return json.load(urllib.request.urlopen(url, body))["choices"][0]["message"]["content"]
+"""
+
+CLIENTS = """
+import functools, os, subprocess, sys, openai, pytest
+from ask import ask
+
+at_import = openai.OpenAI()
+on_first_use = functools.cache(lambda: os.environ["OPENAI_BASE_URL"])
+
+def both(text):
+    at_import.chat.completions.create(model="m", messages=[{"role": "user", "content": text}])
+    ask(text + " again", on_first_use())
+
+@pytest.fixture(scope="session")
+def index():
+    subprocess.run([sys.executable, "-c", "import ask; ask.ask('child')"], check=True)
+    yield ask("set up")
+    ask("tear down")
+
+@pytest.mark.tape
+def test_one(index):
+    both("one")
+
+@pytest.mark.tape
+def test_two(index):
+    both("two")
+
+def test_unmarked():
+    assert "/proxy/" not in os.environ["OPENAI_BASE_URL"]
+    both("live")
+"""
+
+
+def test_each_call_is_on_the_tape_of_its_test_or_fixture(pytester, monkeypatch, model):
+    pytester.makepyfile(ask=ASK, test_it=CLIENTS)
+    monkeypatch.setenv("OPENAI_BASE_URL", f"{model.url}/v1")
+    monkeypatch.setenv("OPENAI_API_KEY", "unused")
+    result = pytester.runpytest_subprocess("--record-mode", "once")
+    result.assert_outcomes(passed=3)
+    result.stdout.fnmatch_lines(["evalmesh: 0 hits, 7 misses, 0 tokens saved"])
+    calls = {it.stem: it.read_text().count("\n") - 1 for it in Path("tapes/test_it").iterdir()}
+    assert calls == {"fixture-index": 3, "test_one": 2, "test_two": 2}
+    monkeypatch.delenv("OPENAI_API_KEY")
+    pytester.runpytest_subprocess("-k", "two or unmarked").assert_outcomes(passed=2)
+    assert [it["messages"][0]["content"] for it in model.requests[9:]] == ["live", "live again"]
+
+
+def test_an_own_option_and_a_key_that_the_test_has_loaded(pytester, monkeypatch, model):
+    pytester.makeconftest('def pytest_addoption(parser): parser.addoption("--record-mode")')
+    test = """
+        import os, pytest
+        from ask import ask
+
+        @pytest.mark.tape
+        def test_it():
+            os.environ["SEARCH_API_KEY"] = "loaded-meanwhile"
+            ask("repeat loaded-meanwhile")
+    """
+    pytester.makepyfile(ask=ASK, test_it=test)
+    Path(".env").write_text(f"OPENAI_BASE_URL={model.url}/v1\n")
+    result = pytester.runpytest_subprocess("--record-mode=live", "--evalmesh-record-mode=once")
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["*not on the tape*a secret, the value of SEARCH_API_KEY"])
+    assert len(model.requests) == 1 and not Path("tapes").exists()
+
+
+def test_samples_and_a_refresh_reach_the_model(data, model, monkeypatch):
+    source = """
+import concurrent.futures, sys, evalmesh
+
+@evalmesh.tool(observed=True)
+def vote(in_thread):
+    if in_thread:
+        return concurrent.futures.ThreadPoolExecutor().submit(ask, "b").result()
+    return ask("a")
+
+tool = {"first": vote, "sample": vote.sample(1), "refresh": vote.options(policy="write-only")}
+print(tool[sys.argv[1]](False), tool[sys.argv[1]](True), sep="\\n")
+"""
+    Path("vote.py").write_text(ASK + source)
+    monkeypatch.setenv("OPENAI_BASE_URL", f"{model.url}/v1")
+    command = ["tape", "--file", "tape.jsonl", "--", sys.executable, "vote.py"]
+    answers = [evalmesh_command(*command, it) for it in ["first", "sample", "refresh"]]
+    assert len(set("".join(answers).splitlines())) == 6
+
+
+def test_secret_parameters_stay_out_of_files(data):
+    def query(sql, password, max_tokens, api_key="ignored-and-secret"):
+        return {"password": password, "api_key": api_key}.get(sql, 1)
+
+    tool = evalmesh.tool(observed=True, ignore=["api_key"])(query)
+    taped = tool.options(tape="tape.jsonl")
+    assert tool("select", "horse", 7) == taped("select", "horse", 7) == 1
+    for name in ["password", "api_key"]:
+        with pytest.warns(Warning, match=f"not on the tape.*the value of {name}"):
+            taped(name, "battery staple", 7, "ignored-and-secret")
+    for file in [Path("tape.jsonl"), Path(data, "tool-arguments")]:
+        assert b'["select","<secret>",7]' in file.read_bytes()
+    assert Path("tape.jsonl").read_text().count("\n") == 2
+
+
+def test_a_replay_needs_no_key_that_a_tool_has_read(node, monkeypatch):
+    @evalmesh.tool(observed=True, tape="tape.jsonl")
+    def settings(call: evalmesh.Call):
+        return [bool(call.env("SEARCH_API_KEY")), call.env("MAX_TOKENS")]
+
+    monkeypatch.setenv("SEARCH_API_KEY", "only-on-this-machine")
+    monkeypatch.setenv("MAX_TOKENS", "5")
+    settings()
+    monkeypatch.delenv("SEARCH_API_KEY")
+    monkeypatch.setenv("EVALMESH_TAPE_POLICY", "replay")
+    assert settings() == [True, "5"]
+    monkeypatch.delenv("MAX_TOKENS")
+    with pytest.raises(evalmesh.Missing, match="MAX_TOKENS"):
+        settings()

@@ -81,7 +81,8 @@ impl Redaction {
         match json {
             Json::String(_) if field == "$bytes" => {}
             Json::String(text) if Self::is_credential(field) => {
-                found.push(text.strip_prefix("Bearer ").unwrap_or(text));
+                let text = text.strip_prefix("Bearer ").unwrap_or(text);
+                found.extend(Some(text).filter(|text| is_distinctive(field, text)));
             }
             Json::String(text) => {
                 for word in runs(text, is_word) {
@@ -95,6 +96,9 @@ impl Redaction {
                 }
                 let passwords = url_credentials(text).filter_map(|it| text[it].split_once(':'));
                 found.extend(passwords.map(|(_, password)| password));
+                let dotted = runs(text, |byte| is_word(byte) || byte == b'.').map(|it| &text[it]);
+                let web_tokens = dotted.filter(|it| it.starts_with("eyJ") && it.contains(".eyJ"));
+                found.extend(web_tokens.map(|token| token.trim_end_matches('.')));
                 let keys = text.split("PRIVATE KEY-----").skip(1);
                 let lines = keys.filter_map(|key| key.split_whitespace().next());
                 found.extend(lines.filter(|line| line.len() >= 32));
@@ -132,7 +136,11 @@ fn has_digit(text: &str) -> bool {
 /// Whether a text that has this value is likely to have it from the secret, unlike one that
 /// mentions "postgres" with `POSTGRES_PASSWORD=postgres`.
 fn is_distinctive(name: &str, value: &str) -> bool {
+    // As in `stem(token="connection")`.
+    let is_word_of_text =
+        name.eq_ignore_ascii_case("token") && value.chars().all(char::is_alphabetic);
     value.len() >= MIN_SECRET_LEN
+        && !is_word_of_text
         && !normalized(name).contains(&normalized(value))
         && !DEFAULT_PASSWORDS.iter().any(|word| word.eq_ignore_ascii_case(value))
 }

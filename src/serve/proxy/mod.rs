@@ -137,7 +137,7 @@ impl Proxy {
             other => {
                 let when =
                     if other.is_some() { "recorded only on tapes" } else { "never recorded" };
-                let why = format!("{} {path} is {when}", head.method);
+                let why = format!("{} {} is {when}", head.method, run.host.redact(path));
                 return self.bypass(&run, &session, head, Upload::Streamed(body), why).await;
             }
         };
@@ -216,7 +216,7 @@ impl Proxy {
             self.tally.add(|counts| counts.misses += 1);
             return Err(Refusal::missing(format!("{why}, and the policy allows only replay")));
         }
-        self.tally.add_unrecorded(&NotTaped::because(&run.host.redact(&why)));
+        self.tally.add_unrecorded(&NotTaped::because(&why));
         let (head, download) = upstream::send(head, upload, session.timeout).await?;
         let mut response = answer::passed(head, download);
         response.headers_mut().insert(CACHE_HEADER, HeaderValue::from_static("bypass"));

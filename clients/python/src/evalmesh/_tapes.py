@@ -21,6 +21,7 @@ PLACEHOLDER_KEY = "evalmesh-replay"
 _MAY_BE_URL = re.compile("_(BASE_URL|API_BASE|API_URL|ENDPOINT|HOST)$")
 # How the paths of a provider's API begin. Its server may have others, such as `/health`.
 _PATHS = {"openai": "/", "anthropic": "/v1/", "gemini": "/v1", "azure": "/openai/"}
+_OWN_PATHS = {"anthropic": "/v1/messages", "gemini": r"/v1\w*/models/[^/?]+:\w+(\?|$)"}
 _OLLAMA_PATHS = ("/api/", "/v1/")
 
 
@@ -137,9 +138,9 @@ class Tape:
 
     def redirect(self, url: str) -> str:
         def fit(server: Server) -> tuple[bool, int]:
-            # One server may have the APIs of both OpenAI, at `/v1`, and Anthropic.
-            is_message = url.removeprefix(server.url).startswith("/v1/messages")
-            return is_message and server.provider == "anthropic", len(server.url)
+            # One server may have the APIs of several providers below `/v1`.
+            own = _OWN_PATHS.get(server.provider)
+            return bool(own and re.match(own, url.removeprefix(server.url))), len(server.url)
 
         server = max((it for it in self._known if it.serves(url)), key=fit, default=None)
         return self.base_url(server) + url.removeprefix(server.url) if server else url

@@ -105,7 +105,9 @@ def pytest_make_collect_report(
     if not re.search(rb"mark\.tape|evalmesh_tape", source) and not _has_tapes(collector.config):
         return report
     with variables(keys):
-        again: pytest.CollectReport = collector.ihook.pytest_make_collect_report(collector=collector)
+        again: pytest.CollectReport = collector.ihook.pytest_make_collect_report(
+            collector=collector
+        )
     return again
 
 

@@ -1,0 +1,173 @@
+"""What a replay covers: other variables and providers, refusals, and what stays off a tape."""
+
+import json
+from typing import Any
+
+from harness import CHAT, KEY, MESSAGES, RESPONSES, Case, ask, finish, send, status
+from upstream import Behaviour, Handler, event
+
+TOKEN = "ghp_" + "madeUp0123456789" * 2
+
+
+def whole(value: Any, code: int = 200) -> Behaviour:
+    return lambda handler, _: handler.send_json(code, value)
+
+
+def streamed(*events: Any) -> Behaviour:
+    return lambda handler, _: handler.send_stream([event(it, False) for it in events])
+
+
+def delta(text: str, index: int = 0, reason: str | None = None) -> Any:
+    return {"choices": [{"index": index, "delta": {"content": text}, "finish_reason": reason}]}
+
+
+def post(url: str, body: Any, **options: str) -> Any:
+    return finish(send(url, body, **options).getresponse())
+
+
+class Upstreams(Case):
+    def test_the_variables_of_frameworks_lead_to_their_own_upstreams(self) -> None:
+        aliases = {
+            "OPENAI_API_BASE": f"{self.upstream.url}/other",
+            "ANTHROPIC_API_BASE": "http://a",
+        }
+        with self.run_of("--file", self.tape, OPENAI_BASE_URL="", **aliases) as proxy:
+            post(proxy.env["OPENAI_API_BASE"] + CHAT, ask())
+            proxy.post(ask("b"))
+            self.assertNotIn("ANTHROPIC_API_URL", proxy.env)
+        self.assertEqual([it.path for it in self.upstream.seen], [f"/other{CHAT}"] * 2)
+        with self.run_of("--file", self.tape, "--policy", "replay", **aliases) as proxy:
+            for name, path in zip(aliases, [CHAT, MESSAGES], strict=True):
+                self.assertEqual(post(proxy.env[name] + path, ask()).status, 412)
+        self.assert_calls(2)
+
+    def test_a_dotenv_file_names_the_upstream_and_ci_needs_none(self) -> None:
+        del self.env["OPENAI_BASE_URL"]
+        dotenv = self.home / ".env"
+        dotenv.write_text(f'export OPENAI_BASE_URL="{self.upstream.url}/v1" # private\n')
+        (self.home / ".env.example").write_text("OPENAI_BASE_URL=http://example.test\n")
+        with self.run_of("--file", self.tape) as proxy:
+            first = proxy.post(ask()).body
+        self.assertIn(f"OPENAI_BASE_URL is taken from {dotenv}", self.stderr)
+        dotenv.rename(self.home / ".env.staging")
+        with self.run_of("--file", self.tape) as proxy:
+            self.assertIn("set OPENAI_BASE_URL", proxy.post(ask()).error)
+        (self.home / ".env.staging").unlink()
+        with self.run_of("--file", self.tape, "--policy", "replay") as proxy:
+            self.assertEqual(proxy.post(ask()).body, first)
+        self.assertEqual(self.stderr, "evalmesh: 1 hit, 0 misses, 14 tokens saved\n")
+        self.assert_calls(1)
+
+    def test_gemini_azure_and_ollama(self) -> None:
+        def lines(handler: Handler, _: bytes) -> None:
+            body = b'{"done":false}\n{"done":true,"prompt_eval_count":5,"eval_count":2}\n'
+            handler.start(200, "application/x-ndjson", content_length=str(len(body)))
+            handler.wfile.write(body)
+
+        usage = {"promptTokenCount": 20, "candidatesTokenCount": 10}
+        last = {"candidates": [{"finishReason": "STOP"}], "usageMetadata": usage}
+        gemini, azure, ollama = "GOOGLE_GEMINI_BASE_URL", "AZURE_OPENAI_ENDPOINT", "OLLAMA_HOST"
+        model = "/v1beta/models/g"
+        calls = [
+            (gemini, f"{model}:generateContent", {}, whole(last)),
+            (gemini, f"{model}:streamGenerateContent?alt=sse", {}, streamed({}, last)),
+            (azure, f"/openai/deployments/d{CHAT}?api-version=1", {}, whole({"choices": []})),
+            (ollama, "/api/chat", {}, lines),
+            (ollama, "/api/chat", {"stream": False}, whole({"done": True})),
+        ]
+        self.env |= dict.fromkeys([gemini, azure], self.upstream.url)
+        self.env[ollama] = self.upstream.url.removeprefix("http://")
+        self.upstream.script = [it[3] for it in calls]
+        runs = []
+        for policy, order in [("normal", 1), ("replay", -1)]:
+            with self.run_of("--file", self.tape, "--policy", policy) as proxy:
+                replies = [post(proxy.env[it[0]] + it[1], it[2]) for it in calls[::order]][::order]
+            runs.append([(it.body, it.headers["content-type"].split(";")[0]) for it in replies])
+        self.assertEqual(runs[0], runs[1])
+        self.assertEqual([it.path for it in self.upstream.seen], [it[1] for it in calls])
+        self.assertLessEqual({"GEMINI_API_KEY", "AZURE_OPENAI_API_KEY"}, proxy.env.keys())
+        self.assertIn("5 hits, 0 misses, 67 tokens saved", self.stderr)
+
+
+class Recordings(Case):
+    def test_lists_and_lasting_refusals_go_only_on_tapes(self) -> None:
+        def calls(proxy: Any) -> list[tuple[int, str]]:
+            self.upstream.script = [status(400), Handler.answer, whole({"input_tokens": 3})]
+            replies = [proxy.post(ask()), proxy.post(None, "/models", method="GET")]
+            replies.append(proxy.post(ask(), f"{MESSAGES}/count_tokens"))
+            return [(it.status, it.cache) for it in replies]
+
+        for options, second in [([], ["miss", "bypass"]), (["--file", self.tape], ["hit", "hit"])]:
+            proxy = self.standing(*options)
+            calls(proxy)
+            self.assertEqual(calls(proxy), list(zip([400, 200, 200], [*second, "hit"])))
+        before = self.tape.read_text()
+        wrong_key = whole({"error": {"message": "API key not valid"}}, 400)
+        with self.run_of("--file", self.tape) as proxy:
+            for behaviour in [wrong_key, *map(status, [401, 403, 408, 429, 500])]:
+                self.upstream.script = [behaviour]
+                proxy.post(ask("other"))
+        self.assertEqual(self.tape.read_text(), before)
+        self.assertIn("1 not recorded: the upstream answered with status 429", self.stderr)
+
+    def test_a_stream_without_done_is_complete_when_all_choices_are(self) -> None:
+        one, other = delta("a", 0, "stop"), delta("b", 1, "stop")
+        proxy = self.standing("--file", self.tape)
+        self.upstream.script = [streamed(one), streamed(one, delta("b", 1)), streamed(one, other)]
+        replies = [proxy.post(ask(stream=True, n=2)) for _ in range(4)]
+        self.assertEqual([it.cache for it in replies], ["miss", "miss", "miss", "hit"])
+        self.assertEqual(replies[3].body, replies[2].body)
+
+    def test_a_response_repeats_its_own_request_and_the_tape_has_no_secret(self) -> None:
+        def echo(handler: Handler, body: bytes) -> None:
+            response = {**json.loads(body), "output": []}
+            events = [{"type": f"response.{it}", "response": response} for it in ["a", "completed"]]
+            (streamed(*events) if response["stream"] else whole(response))(handler, body)
+
+        proxy = self.standing("--file", self.tape)
+        self.upstream.script = [echo, echo]
+        for stream, count in [(False, 1), (True, 2)]:
+            for user, cache in [("alice", "miss"), ("bob", "hit")]:
+                fields = {"user": user, "metadata": {"of": user}, "stream": stream}
+                body = {"instructions": f"Use {TOKEN}.", "input": "long " * 30_000, **fields}
+                reply = proxy.post(body, RESPONSES)
+                found = [reply.body.count(it.encode()) for it in [user, TOKEN]]
+                self.assertEqual((reply.cache, found), (cache, [2 * count, count]))
+        self.assertEqual(self.files_with(TOKEN), [])
+
+    def test_a_secret_in_an_answer_is_not_recorded_and_that_is_said(self) -> None:
+        def spelled(text: str) -> Behaviour:
+            pieces = [text[at : at + 3] for at in range(0, len(text), 3)]
+            deltas = [it for piece in pieces for it in [delta(piece), delta("x", 1, "stop")]]
+            return streamed(*deltas, delta("", 0, "stop"))
+
+        (self.home / ".env").write_text("SEARCH_API_KEY=loaded-by-the-program\n")
+        with self.run_of("--file", self.tape, POSTGRES_PASSWORD="postgres") as proxy:
+            for secret in [KEY, TOKEN, "loaded-by-the-program", "hunter2hunter2"]:
+                self.upstream.script = [spelled(secret)]
+                proxy.post(ask("password: hunter2hunter2", stream=True))
+            self.assertFalse(self.tape.exists())
+            self.upstream.script = [spelled("Use postgres.")]
+            proxy.post(ask(stream=True))
+            self.assertTrue(self.tape.exists())
+        self.assertEqual(self.stderr.splitlines()[-1].count("1 not recorded"), 4)
+        self.assertIn("the value of SEARCH_API_KEY", self.stderr)
+        proxy = self.standing()
+        self.upstream.script = [spelled(KEY)]
+        self.assertEqual([proxy.post(ask(stream=True)).cache for _ in range(2)], ["miss"] * 2)
+
+    def test_a_refresh_replaces_the_answer_except_in_a_replay(self) -> None:
+        proxy = self.standing("--file", self.tape)
+        first, second = proxy.post(ask()).body, proxy.post(ask(), x_evalmesh_refresh="1").body
+        replay = self.standing("--file", self.tape, "--policy", "replay")
+        self.assertNotEqual(first, second)
+        self.assertEqual(replay.post(ask(), x_evalmesh_refresh="1").body, second)
+
+    def test_a_run_without_requests_and_a_reformatted_tape_are_named(self) -> None:
+        self.assertIn("no request came", self.attempt("tape", "--file", self.tape, "true").stderr)
+        for text, cause in [
+            ('# ours\n{"evalmesh_tape":1}\n', "has a comment in line 1"),
+            ('{\n  "evalmesh_tape": 1\n}\n', "was pretty-printed"),
+        ]:
+            self.tape.write_text(text)
+            self.assertIn(cause, self.attempt("tape", "--file", self.tape, "true").stderr)
