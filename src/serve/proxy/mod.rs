@@ -194,8 +194,12 @@ impl Proxy {
         // This also checks that the tape can be read.
         let keys = setup.missing_keys(&self.host).await.map_err(|error| Refusal::tape(&error))?;
         let env = Value::from_iter(setup.variables(&format!("http://{address}"), &self.secret));
-        let upstreams = setup.upstreams();
-        let body = json!({ "env": env, "upstreams": upstreams, "missing_keys": keys, "notes": setup.notes });
+        let body = json!({
+            "env": env,
+            "upstreams": setup.upstreams(),
+            "missing_keys": keys,
+            "notes": setup.notes,
+        });
         Ok(http::json(StatusCode::OK, &body))
     }
 

@@ -158,7 +158,7 @@ class Tape:
         recording = self._session(self._chosen, policy="normal")["missing_keys"]
         in_files = {"OPENAI_API_KEY", "ANTHROPIC_API_KEY"}.difference(recording)
         keys = {name: PLACEHOLDER_KEY for name in self._missing_keys if name not in in_files}
-        start = subprocess.Popen.__init__
+        start: Any = subprocess.Popen.__init__
 
         def start_with_tape(*args: Any, env: Any = None, **kwargs: Any) -> None:
             env = dict(os.environ if env is None else env)
