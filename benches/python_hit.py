@@ -18,6 +18,7 @@ from typing import Any
 
 import evalmesh
 import joblib
+import numpy
 
 ROUNDS = 10
 KEYS = 20
@@ -42,19 +43,28 @@ def document(key: int) -> str:
     return f"{key} " + "word " * 20_000
 
 
+def array(key: int) -> Any:
+    global runs
+    runs += 1
+    return numpy.full(50_000_000 // 8, float(key))
+
+
 MESSAGES = [{"role": "user", "content": f"{turn} " + "word " * 100} for turn in range(10)]
 CASES: list[tuple[str, Callable[..., object], tuple[object, ...]]] = [
     ("a number for a number", number, ()),
     ("2 kB for ten messages of 500 bytes", chat, (MESSAGES,)),
     ("100 kB of text for a number", document, ()),
+    ("an array of 50 MB for a number", array, ()),
 ]
 
 
-def micros(function: Callable[..., object], rest: tuple[object, ...], calls: int) -> list[float]:
+def micros(
+    function: Callable[..., object], rest: tuple[object, ...], keys: int, calls: int
+) -> list[float]:
     times = []
     for call in range(calls):
         began = time.perf_counter()
-        function(call % KEYS, *rest)
+        function(call % keys, *rest)
         times.append((time.perf_counter() - began) * 1e6)
     return times
 
@@ -62,14 +72,15 @@ def micros(function: Callable[..., object], rest: tuple[object, ...], calls: int
 def compare(memory: Any, calls: int) -> None:
     print("| a hit, median | evalmesh | `joblib.Memory` |\n|---|---|---|")
     for title, function, rest in CASES:
-        caches = [evalmesh.tool(pure=True)(function), memory.cache(function)]
+        caches = [evalmesh.tool(pure=True, key=None)(function), memory.cache(function)]
+        keys, each = (2, calls // 1000) if function is array else (KEYS, calls // ROUNDS)
         for cached in caches:
-            micros(cached, rest, KEYS)
+            micros(cached, rest, keys, keys)
         misses = runs
         times: list[list[float]] = [[], []]
         for _ in range(ROUNDS):
             for cached, own in zip(caches, times, strict=True):
-                own += micros(cached, rest, max(calls // ROUNDS, 1))
+                own += micros(cached, rest, keys, max(each, 1))
         if runs != misses:
             sys.exit("a call was not a hit")
         print(f"| {title} |", *(f"{statistics.median(it):.0f} us |" for it in times))

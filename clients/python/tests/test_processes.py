@@ -1,5 +1,7 @@
 """Threads, forks, workers, and nodes that are absent or die."""
 
+import asyncio
+import json
 import multiprocessing
 import os
 import signal
@@ -201,3 +203,26 @@ def test_a_caller_that_waits_outlives_the_node(mortal):
         first = pool.submit(paid)
         has_begun.wait()
         assert paid() == first.result()
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_suspended_node_holds_a_caller_up_once(is_async, monkeypatch):
+    monkeypatch.setattr(evalmesh._http, "_SILENCE_SECONDS", 1)
+    monkeypatch.setattr(evalmesh._http, "_PROBE_SECONDS", 0.5)
+
+    async def coroutine(n: int) -> int:
+        return 2 * n
+
+    cached = tool(pure=True)(coroutine if is_async else lambda n: 2 * n)
+    double = (lambda n: asyncio.run(cached(n))) if is_async else cached
+    command = [PROGRAM, "api", "--memory", "--format", "json"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        try:
+            door = json.loads(process.stdout.readline())
+            monkeypatch.setenv("EVALMESH_API_URL", door["url"])
+            monkeypatch.setenv("EVALMESH_API_TOKEN", door["token"])
+            process.send_signal(signal.SIGSTOP)
+            with pytest.warns(evalmesh.CacheWarning, match="is it suspended"):
+                assert [double(n) for n in range(200)] == list(range(0, 400, 2))
+        finally:
+            process.kill()

@@ -115,3 +115,19 @@ def test_map_keeps_the_order():
     assert outputs == [b"%d a\n" % count for count in range(1, 20)]
     [failure] = evalmesh.map(b"not wasm", [evalmesh.Input()])
     assert isinstance(failure, evalmesh.Error)
+
+
+def test_what_is_sent_to_a_generator_arrives_and_is_not_cached():
+    @tool(pure=True)
+    def echo():
+        yield (yield "ready")
+
+    stream = echo()
+    next(stream)
+    with pytest.warns(evalmesh.CacheWarning, match="a value was sent"):
+        assert [stream.send("hi"), *stream] == ["hi"]
+    assert list(echo()) == ["ready", None]
+    stream = echo()
+    next(stream)
+    with pytest.raises(evalmesh.Error, match="nothing can be sent"):
+        stream.send("hi")

@@ -72,9 +72,15 @@ print(greet())
     ("kind", "runs"),
     [("tracked", 2), ("pure", 1), ("observed", 1), ("volatile", 2), ("effectful", 2)],
 )
+@pytest.mark.filterwarnings("ignore:.*reads nothing")
 def test_the_class_says_what_is_cached(kind, runs):
     function = tool(**{} if kind == "tracked" else {kind: True})(lambda: ran.append(1))
     assert [function(), function(), len(ran)] == [None, None, runs]
+
+
+def test_a_tool_that_can_never_be_cached_says_so():
+    with pytest.warns(evalmesh.CacheWarning, match="add `pure=True` or `observed=True`"):
+        tool(lambda: 1)()
 
 
 def test_the_time_is_never_cached():
@@ -245,9 +251,9 @@ def test_functions_without_a_source_of_their_own_differ():
         assert output(sys.executable, "-", stdin=source) == f"{value}\n"
 
 
-def test_captured_values_need_a_key():
+def test_captured_values_need_a_key_beside_a_version():
     def make(model: str, **options: object):
-        return tool(observed=True, **options)(lambda: model)
+        return tool(observed=True, version=1, **options)(lambda: model)
 
     assert [make(it, key=it)() for it in "ab"] == ["a", "b"]
     with pytest.warns(evalmesh.CacheWarning, match="captures model") as caught:

@@ -8,6 +8,7 @@ import enum
 import math
 import sys
 import uuid
+import zoneinfo
 from pathlib import Path
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
 
@@ -76,6 +77,7 @@ class Message(pydantic.BaseModel, extra="allow"):
     score: Annotated[int, pydantic.AfterValidator(lambda it: it * 2)]
 
 
+NOON = datetime.datetime(2020, 1, 2, 12)
 PARTS = [Image(body=b"\xff", source="https://example.com/a"), Text(Body=b"a")]
 VALUES = [
     (Any, [None, True, 1, 1.0, -0.0, 0.1 + 0.2, 1e300, math.inf, -math.inf, math.nan, "é\n\n😀"]),
@@ -91,6 +93,14 @@ VALUES = [
     (Row, {"day": datetime.date(2020, 1, 2)}),
     (datetime.datetime, datetime.datetime(2020, 1, 2, tzinfo=datetime.timezone.utc)),
     (collections.Counter[str], collections.Counter("bba")),
+    (Any, {"a": (1, {2}), "@b": frozenset([(3,)]), 4: [1j, range(2), bytearray(b"a")]}),
+    (Any, [{"@exact": 1}, Path("a"), decimal.Decimal("1.0"), datetime.timedelta(1)]),
+    (Any, {"@exact": 1}),
+    (Any, [collections.OrderedDict(b=1, a=2), collections.defaultdict(list, a=[1])]),
+    (datetime.datetime, NOON.replace(tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"), fold=1)),
+    (list[float], (1, 2.0)),
+    (Cat | Dog, Dog("a")),
+    (Any, "é" * 100_000),
     (Message, Message(parts=PARTS, score=1, more=[1])),
 ]
 
@@ -129,9 +139,79 @@ def test_the_responses_of_the_sdks_come_back_as_they_were():
     assert function().content[0].to_dict() == blocks[0]
 
 
-def test_a_miss_returns_what_a_hit_will():
-    function = returning(Any, {"b": (1, 2), "a": 0}, "alike")
-    assert repr(function()) == repr(function()) == "{'b': [1, 2], 'a': 0}"
+def test_a_miss_returns_the_object_itself():
+    value = {"b": (1, 2), "a": 0}
+    assert returning(Any, value, "itself")() is value
+
+
+class Costed(pydantic.BaseModel):
+    score: int = 1
+    _cost: float = pydantic.PrivateAttr(0.0)
+
+
+@dataclasses.dataclass
+class Bot:
+    model: dataclasses.InitVar[object]
+
+    def __post_init__(self, model) -> None:
+        self._model = model
+
+
+def costed(cost: float) -> Costed:
+    value = Costed()
+    value._cost = cost
+    return value
+
+
+def test_a_hit_has_the_hidden_state_of_the_result():
+    def hit(value, name):
+        function = returning(type(value), value, name)
+        function()
+        return function.options(policy="replay")()
+
+    model = hit(costed(2.5), "costed")
+    assert (model._cost, model.model_fields_set) == (2.5, set())
+    assert hit(Bot("large"), "bot")._model == "large"
+
+
+@pytest.mark.parametrize("options", [{}, {"identity": "hidden", "version": 1}])
+def test_arguments_whose_hidden_state_differs_share_no_answer(options):
+    @tool(pure=True, **options)
+    def number(value: object) -> int:
+        ran.append(1)
+        return len(ran)
+
+    def values():
+        ordered = [collections.OrderedDict.fromkeys(it) for it in ("ab", "ba")]
+        swapped = [{"a": Bot(1), "b": Bot(2)}, {"b": Bot(1), "a": Bot(2)}]
+        times = [
+            NOON.replace(tzinfo=zoneinfo.ZoneInfo(it)) for it in ("Europe/Oslo", "Africa/Lagos")
+        ]
+        return [Bot("small"), Bot("large"), costed(1), costed(2), *ordered, *swapped, *times]
+
+    for _ in range(2):
+        assert [number(it) for it in values()] == list(range(1, 11))
+    with pytest.warns(evalmesh.CacheWarning, match=r"not cached.*Bot\._model"):
+        assert number.answer(Bot(iter(()))).id is None
+
+
+class Money:
+    def __init__(self, cents: int) -> None:
+        self.cents = cents
+
+
+def test_a_registered_type_is_an_argument_and_a_result():
+    evalmesh.register_type(Money, lambda it: it.cents, Money)
+    double = tool(pure=True)(lambda money: [Money(2 * money.cents)])
+    assert [double(Money(it))[0].cents for it in (1, 2)] == [2, 4]
+    hit = double.answer(Money(1))
+    assert (hit.origin, hit.value[0].cents) == ("memory", 2)
+
+
+def test_other_languages_get_no_form_that_only_python_reads():
+    function = returning(Any, (1, 2), "shared tuple", identity="shared", version=1)
+    with pytest.warns(evalmesh.CacheWarning, match="tuple would come back as list"):
+        assert function() == (1, 2)
 
 
 @pytest.mark.parametrize("options", [{}, {"identity": "shared"}])
@@ -154,7 +234,7 @@ def test_different_arguments_have_different_keys(options):
     [
         (Any, object(), "object is not JSON"),
         (Any, Cat("a"), "Cat would come back as dict"),
-        (Cat | Dog, Dog("a"), "Dog would come back as Cat"),
+        (Cat, Dog("a"), "Dog is not Cat"),
         (Any, "\ud800", ""),
     ],
 )
@@ -165,10 +245,13 @@ def test_a_result_that_cannot_be_cached_is_still_returned(hint, value, reason):
     assert function.answer() == evalmesh.Answer(value, "computed", None)
 
 
-def test_a_cached_result_of_another_type_is_an_error():
-    returning(Cat, Cat("a"), "changed")()
-    with pytest.raises(evalmesh.Error, match="change its version"):
-        returning(Tree, None, "changed")()
+@pytest.mark.parametrize("options", [{}, {"version": 1}, {"version": 1, "identity": "changed"}])
+def test_a_cached_result_of_another_class_is_a_miss(options):
+    returning(Cat, Cat("a"), "changed", **options)()
+    edited = returning(Tree, Tree(0, []), "changed", **options)
+    with pytest.raises(evalmesh.Missing):
+        edited.options(policy="replay")()
+    assert [edited.answer().origin for _ in range(2)] == ["computed", "memory"]
 
 
 def test_annotations_may_be_strings_that_name_later_or_absent_classes():

@@ -8,6 +8,7 @@ The first call finds or starts the background node.
 """
 
 from ._call import Call
+from ._codecs import register_type
 from ._definition import Answer, Options, Policy
 from ._errors import CacheWarning, Error, Missing, Unavailable
 from ._programs import Input, Output, map, run
@@ -26,6 +27,7 @@ __all__ = [
     "Tool",
     "Unavailable",
     "map",
+    "register_type",
     "run",
     "tool",
 ]

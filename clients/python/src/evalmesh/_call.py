@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, ParamSpec, TypeVar
 
 from . import _variants
-from ._values import decode, encode
+from ._values import tag_bytes, untag
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -85,7 +85,7 @@ class Call:
                 if number
                 else OSError(failure["message"])
             )
-        return decode(outcome["value"])
+        return untag(outcome["value"])
 
 
 def read_locally(directory: str, kind: str, path: str) -> dict[str, Any]:
@@ -102,7 +102,7 @@ def read_locally(directory: str, kind: str, path: str) -> dict[str, Any]:
             with os.scandir(full) as entries:
                 return {"value": sorted(it.name + "/" * it.is_dir() for it in entries)}
         with open(full, "rb") as file:
-            return {"value": encode(file.read())}
+            return {"value": tag_bytes(file.read())}
     except OSError as error:
         return {"failure": {"errno": error.errno, "message": str(error)}}
 

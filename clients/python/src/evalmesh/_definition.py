@@ -10,12 +10,13 @@ import typing
 import weakref
 from collections import abc
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, Literal, TypedDict, TypeVar
+from typing import Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
 
-from . import _identity, _variants
+from . import _classes, _codecs, _results, _variants
 from ._call import Call
 from ._errors import Error, warn_once
-from ._values import decode, difference, encode
+from ._identity import Given, Identity
+from ._values import encode, hidden, no_note
 
 T = TypeVar("T")
 
@@ -57,6 +58,19 @@ class Answer(Generic[T]):
     """For `evalmesh explain`. `None` if the result is not recorded."""
 
 
+class Request(NamedTuple):
+    body: dict[str, Any]
+    root: str | None
+    """The path of the checkout, if the code has it. The key has not."""
+
+
+class Misfit(Error):
+    """A cached result is not of the class that the tool returns now."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, "invalid")
+
+
 class Definition:
     """Holds no connection or lock, so that cloudpickle can send it to a worker."""
 
@@ -78,15 +92,14 @@ class Definition:
             raise TypeError(f"a tool cannot be both {' and '.join(chosen)}")
         self.function, self.inner, self.name = function, inner, name or inner.__name__
         self.is_shared = identity is not None
-        identity = _identity.path(inner) if identity is None else identity
         self.is_async = inspect.iscoroutinefunction(function)
         self.is_async_stream = inspect.isasyncgenfunction(function)
         self.is_stream = self.is_async_stream or inspect.isgeneratorfunction(function)
-        self.fields = {
+        has_keys = key is not NO_KEY and key is not None
+        self.fields: dict[str, Any] = {
             "name": self.name,
             "version": version or 0,
-            "identity": identity + (f" {_identity.source_hash(inner)}" if version is None else ""),
-            "keys": [] if key is NO_KEY or key is None else [encode(key, not self.is_shared)],
+            "keys": [encode(key, not self.is_shared, no_note)] if has_keys else [],
             "class": chosen[0] if chosen else "tracked",
             "stream": self.is_stream,
         }
@@ -100,9 +113,16 @@ class Definition:
         self._derived: _variants.Variant | None = None
         self._hints: dict[str, Any] | None = None
         self._read_signature(set(ignore))
-        self.identity = _identity.Identity(str(self.fields["identity"]), self.signature, self.keyed)
-        captured = ["self"] * inspect.ismethod(function) + _identity.captured(inner)
-        if captured and key is NO_KEY and not {"volatile", "effectful"} & set(chosen):
+        given = Given(
+            identity, version, key is not NO_KEY, not {"volatile", "effectful"} & {*chosen}
+        )
+        self.identity = Identity(function, inner, given, self.signature, self.keyed)
+        self._former_keys = self.fields["keys"]
+        if has_keys:
+            noted = encode(key, not self.is_shared, lambda it: self.identity.hidden(it)[0])
+            self.fields["keys"] = [noted]
+        needs_key = version is not None and given.is_memoised and not given.has_key
+        if needs_key and (captured := self.identity.captured()):
             warn_once(
                 f"the tool `{self.name}` captures {', '.join(captured)} and has no key, so it "
                 "shares its answers with copies that captured other values; add `key=value`, or "
@@ -155,22 +175,84 @@ class Definition:
         if not {self.fields["class"], inner.fields["class"]} & {"volatile", "effectful"}:
             warn_once(f"the tool `{self.name}` asks `{inner.name}`, {warning}")
 
-    def request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
-        """The body of a call, without its directory, variables and parent."""
-        request = {**self.fields, "arguments": self._arguments(args, kwargs)}
-        return with_environment(request | self.options)
+    def as_used(self) -> tuple[str, Callable[..., Any] | None, bool]:
+        """For the key of a tool that uses this one: a label, the function unless a version stands
+        for it, and whether there is a key."""
+        given = self.identity.given
+        label = [self.name, given.identity, given.version, self.options.get("sample", 0)]
+        function = self.function if given.version is None else None
+        return to_json([*label, _in_order(self.fields["keys"])]), function, given.has_key
 
-    def _arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        if kwargs or len(args) != self._plain_count:
-            bound = self.signature.bind(*args, **kwargs)
-            bound.apply_defaults()
-            args = tuple(bound.arguments[name] for name in self.keyed)
-        encoded = [self._argument(*pair) for pair in zip(self.keyed, args, strict=True)]
+    def request(self, args: tuple[Any, ...], kwargs: dict[str, Any], is_taped: bool) -> Request:
+        """A call, without its directory, variables and parent. `is_taped` is for the caller."""
+        body = with_environment(self.fields | self.options)
+        body["identity"] = self.identity.text(is_taped or "tape" in body)
+        objects: list[Any] = []
+        values = self._keyed_values(args, kwargs)
+        body["arguments"] = self._arguments(values, objects.append)
+        receiver = args[:1] if next(iter(self.signature.parameters), "") in ("self", "cls") else ()
+        kinds = {it if isinstance(it, type) else type(it) for it in (*objects, *receiver)}
+        own = [it for it in kinds if self.identity.home.has_class(it) or it in _codecs.registered]
+        classes = [code for it in own if (code := self.identity.code(it))]
+        if classes:
+            body["keys"] = [*body["keys"], {"@classes": sorted(it.digest for it in classes)}]
+        codes = [*classes, *filter(None, [self.identity.code()])]
+        self._warn_of_unfollowed([name for code in codes for name in code.unfollowed])
+        if objects and self.identity.given.is_memoised:
+            self._add_hidden_state(body, values, objects)
+        return Request(body, self.identity.home.root if any(it.has_root for it in codes) else None)
+
+    def former_request(self, body: dict[str, Any]) -> dict[str, Any] | None:
+        """The request that finds the answer of version 0.1, if that is another one."""
+        former = {**body, "identity": self.identity.former(), "keys": self._former_keys}
+        return None if former == body else former | {"policy": "replay"}
+
+    def _warn_of_unfollowed(self, names: list[str]) -> None:
+        if names and not self.identity.given.has_key:
+            warn_once(
+                f"the tool `{self.name}` uses {', '.join(dict.fromkeys(names))}, which cannot be "
+                "part of its key, so a change is not noticed; add `key=value`, or `key=None` if "
+                "that does not affect its answers"
+            )
+
+    def _add_hidden_state(
+        self, body: dict[str, Any], values: list[Any], objects: list[Any]
+    ) -> None:
+        """It is a key and no argument, so that a tape does not show it."""
+        if not any(map(hidden, objects)):
+            return
+        unknown: list[str] = []
+
+        def note(value: Any) -> str:
+            digest, left_out = self.identity.hidden(value)
+            unknown.extend(left_out)
+            return digest
+
+        if (noted := self._arguments(values, note)) != body["arguments"]:
+            body["keys"] = [*body["keys"], noted]
+        if unknown and not self.identity.given.has_key:
+            warn_once(
+                f"the tool `{self.name}` is not cached, because its arguments hold "
+                f"{', '.join(dict.fromkeys(unknown))}; add `key=value`, or `key=None` if that does "
+                "not affect its answers, or use `evalmesh.register_type`"
+            )
+            if body.get("policy") not in ("replay", "once"):
+                body["policy"] = "disabled"
+
+    def _keyed_values(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Any]:
+        if not kwargs and len(args) == self._plain_count:
+            return list(args)
+        bound = self.signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        return [bound.arguments[name] for name in self.keyed]
+
+    def _arguments(self, values: list[Any], note: Callable[[Any], Any]) -> Any:
+        encoded = [self._argument(*pair, note) for pair in zip(self.keyed, values, strict=True)]
         return encoded if len(encoded) > 1 else encoded[0] if encoded else None
 
-    def _argument(self, name: str, value: Any) -> Any:
+    def _argument(self, name: str, value: Any, note: Callable[[Any], Any]) -> Any:
         try:
-            named = encode(value, named=True)
+            named = encode(value, True, note)
         except (TypeError, RecursionError) as error:
             raise TypeError(
                 f"the argument `{name}` of `{self.name}` cannot be part of a key: {error}; "
@@ -178,22 +260,17 @@ class Definition:
             ) from None
         # Other languages do not know the names of classes. They can be left out if the annotation
         # implies them.
-        if self.is_shared and named != (plain := encode(value)):
-            with contextlib.suppress(TypeError):
-                if not difference(value, decode(plain, self._hint(name))):
+        with contextlib.suppress(TypeError):
+            if self.is_shared and named != (plain := encode(value)):
+                implied = encode(_results.load(plain, self._hint(name)), named=True)
+                if _in_order(implied) == _in_order(named):
                     return plain
         return named
 
     def _hint(self, name: str) -> Any:
         """An annotation. They are resolved late, since they may name later classes."""
         if self._hints is None:
-            hints: dict[str, Any] = {}
-            for each, annotation in self.annotations.items():
-                holder = type("Holder", (), {"__annotations__": {each: annotation}})
-                # A name may exist only for type checkers.
-                with contextlib.suppress(Exception):
-                    hints |= typing.get_type_hints(holder, self.inner.__globals__, {})
-            self._hints = hints
+            self._hints = _classes.resolve(self.annotations, self.inner.__globals__)
         return self._hints.get(name, Any)
 
     def _result_hint(self, is_item: bool) -> Any:
@@ -207,21 +284,23 @@ class Definition:
 
     def decode(self, data: Any, is_item: bool = False) -> Any:
         try:
-            return decode(data, self._result_hint(is_item))
+            return _results.load(data, self._result_hint(is_item))
         except TypeError as error:
-            message = f"cannot use the cached result of `{self.name}`: {error}; change its version"
-            raise Error(message, "invalid") from error
+            raise Misfit(f"cannot use the cached result of `{self.name}`: {error}") from error
 
-    def encode(self, value: Any, is_item: bool = False) -> tuple[Any, Any]:
-        """The encoding of a result, and what a hit will make of it. Raises `TypeError`."""
-        try:
-            data = encode(value)
-        except RecursionError:
-            raise TypeError("it contains itself") from None
-        decoded = decode(data, self._result_hint(is_item))
-        if change := difference(value, decoded):
-            raise TypeError(f"{change}; annotate the return type")
-        return data, decoded
+    def encode(self, value: Any, is_item: bool = False) -> Any:
+        """Raises `TypeError` if a hit would not equal the value."""
+        return _results.store(value, self._result_hint(is_item), self.is_shared)
+
+
+def _in_order(data: Any) -> Any:
+    """An encoded value with its sets sorted."""
+    if type(data) is list:
+        return [_in_order(item) for item in data]
+    if type(data) is not dict:
+        return data
+    inner = {key: _in_order(item) for key, item in data.items()}
+    return {"$set": sorted(inner["$set"], key=to_json)} if inner.keys() == {"$set"} else inner
 
 
 def with_environment(request: dict[str, Any]) -> dict[str, Any]:

@@ -22,6 +22,10 @@ class Unavailable(Error):
     """No node can be reached, or the connection to it broke."""
 
 
+class Unresponsive(Unavailable):
+    """The node's process exists, and does not run."""
+
+
 class CacheWarning(UserWarning):
     """A call is not cached, or may share its answers with another function."""
 

@@ -8,12 +8,13 @@ import contextvars
 import os
 import time
 import weakref
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from . import _http, _models, _node, _resume, _variants
 from ._call import Call, read_locally
-from ._definition import Answer, Definition, with_environment
-from ._errors import Error, Missing, Unavailable, from_json, warn_once
+from ._definition import Answer, Definition, Misfit, with_environment
+from ._errors import Error, Missing, Unavailable, Unresponsive, from_json, warn_once
 from ._http import Connection, finish
 from ._values import to_json
 
@@ -27,11 +28,34 @@ _MAX_CONCURRENT = 200
 _permits: "weakref.WeakValueDictionary[object, asyncio.Semaphore]" = weakref.WeakValueDictionary()
 # Tells the node for which calls the policy "once" decides together.
 _RUN = os.urandom(8).hex()
+_OLD_ANSWERS = "EVALMESH_OLD_ANSWERS"
 _UNKNOWN = "which is defined while it runs, so its answer is not reused; define both beforehand"
 _AMBIGUOUS = (
     "and several different tools have that name, so its answers are not reused by other "
     "processes, and a switch between them is not noticed; give them different names"
 )
+
+
+def _attempts(tool: Definition, body: dict[str, Any], is_taped: bool) -> Iterator[dict[str, Any]]:
+    """The requests to make in turn, for as long as the answer is missing."""
+    wants_former = bool(os.environ.get(_OLD_ANSWERS)) and tool.identity.given.is_memoised
+    if wants_former and body.get("policy", "normal") in ("normal", "read-only"):
+        yield body | {"policy": "replay"}
+        yield from filter(None, [tool.former_request(body)])
+        yield body
+    else:
+        yield body
+        if wants_former or is_taped:
+            yield from filter(None, [tool.former_request(body)])
+
+
+def _mentions(data: Any, text: str) -> bool:
+    if isinstance(data, dict | list):
+        items = [*data, *data.values()] if isinstance(data, dict) else data
+        return any(_mentions(item, text) for item in items)
+    return (
+        text.encode() in data if isinstance(data, bytes) else isinstance(data, str) and text in data
+    )
 
 
 class Exchange:
@@ -53,7 +77,8 @@ class Exchange:
         # A task that a tool started may outlive it.
         self._parent = parent if parent and not parent.is_closed else None
         try:
-            self.request = tool.request(args, kwargs)
+            is_taped = bool(self._parent and self._parent._is_taped())
+            self.request, self._root = tool.request(args, kwargs, is_taped)
         except BaseException:
             if self._parent:
                 self._parent._is_volatile = True
@@ -72,6 +97,9 @@ class Exchange:
         # What another node must be told if this one is lost.
         self._reads: list[tuple[dict[str, Any], Any]] = []
         self._items: list[Any] = []
+        self._policy = self.request.get("policy")
+        self._attempts = _attempts(tool, self.request, self._is_taped())
+        self.request = next(self._attempts)
 
     def __enter__(self) -> "Self":
         return self
@@ -99,7 +127,7 @@ class Exchange:
         if response:
             response.close()
 
-    def _body(self, is_resumed: bool = False) -> str:
+    def _body(self, is_resumed: bool = False) -> dict[str, Any]:
         body = self.request.copy()
         if body.get("policy") == "once":
             body["run"] = _RUN
@@ -112,7 +140,7 @@ class Exchange:
         if self._is_taped():
             env["=secrets"] = to_json(_models.secrets(os.environ) | self._ignored_texts())
         body["env"] = env | {"=copy": self.tool.copy, "=parameters": ",".join(self.tool.keyed)}
-        return to_json(body)
+        return body
 
     def _ignored_texts(self) -> dict[str, str]:
         """The arguments that are not in the key and may be secret, such as an ignored `api_key`."""
@@ -124,7 +152,8 @@ class Exchange:
         if not name.startswith(_variants.TOOL_PREFIX):
             return os.environ.get(name)
         variants = _variants.visible(name.removeprefix(_variants.TOOL_PREFIX), self.tool.variant)
-        return to_json([with_environment(it) for it in _variants.descriptions(variants)])
+        described = _variants.descriptions(variants, self._is_taped())
+        return to_json([with_environment(it) for it in described])
 
     def _as_nested(self, parent: "Exchange") -> dict[str, str | None]:
         """What the lookup of the outer tool will find of this one."""
@@ -132,12 +161,18 @@ class Exchange:
         own, outer = self._variant, parent.tool
         found = _variants.visible(self.tool.name, outer.variant)
         found = [it for it in found if not it.original(parent)]
-        descriptions = [with_environment(it) for it in _variants.descriptions(found)]
+        is_taped = parent._is_taped()
+        others, described = _variants.descriptions(found, is_taped), own and own.describe(is_taped)
         # A tool that the run has defined is as good as an equal one from the same line of code.
-        if own and any((it.site, it.description) == (own.site, own.description) for it in found):
-            told["=variant"] = to_json(with_environment(own.description))
-            told[_variants.TOOL_PREFIX + self.tool.name] = to_json(descriptions)
-            if any(it.description != own.description for it in found):
+        pairs = zip(found, others, strict=False)
+        if (
+            own
+            and described
+            and any((it.site, other) == (own.site, described) for it, other in pairs)
+        ):
+            told["=variant"] = to_json(with_environment(described))
+            told[_variants.TOOL_PREFIX + self.tool.name] = to_json([*map(with_environment, others)])
+            if any(other != described for other in others):
                 outer.warn_about(self.tool, _AMBIGUOUS)
         else:
             outer.warn_about(self.tool, _UNKNOWN)
@@ -175,6 +210,30 @@ class Exchange:
 
     async def look_up(self) -> list[Any]:
         """Returns a cached item. Without one, `answer` is set, or else the function must run."""
+        missing = None
+        while True:
+            try:
+                return await self._look_up()
+            except Missing as error:
+                missing = missing or error
+                if not (request := next(self._attempts, None)):
+                    raise missing from None
+            except Misfit as error:
+                self._hang_up()
+                policy = self.request.get("policy", "normal")
+                if self._has_given_items:
+                    raise
+                if policy in ("replay", "once") and not (request := next(self._attempts, None)):
+                    raise Missing(str(error), "missing") from error
+                if policy not in ("replay", "once"):
+                    request = self.request | {
+                        "policy": "write-only" if policy == "normal" else "disabled"
+                    }
+            self.request = request or self.request
+            if self._parent:
+                self._parent._is_volatile = True
+
+    async def _look_up(self) -> list[Any]:
         for may_retry in (True, False):
             try:
                 name, data = await self._event()
@@ -183,16 +242,17 @@ class Exchange:
                 self._hang_up()
                 if self._has_given_items:
                     raise
-                if may_retry and was_connected:
+                if may_retry and was_connected and not isinstance(error, Unresponsive):
                     await self._let_payer_go_first()
                     continue
-                if self.request.get("policy") in ("replay", "once"):
+                if self._policy in ("replay", "once"):
                     raise Unavailable(f"cannot replay `{self.tool.name}`: {error}") from None
                 warn_once(f"evalmesh has no node, so tools run without a cache: {error}")
                 break
             if name == "item":
+                item = self.tool.decode(data, is_item=True)
                 self._has_given_items = True
-                return [self.tool.decode(data, is_item=True)]
+                return [item]
             if name == "claim" and self._has_given_items:
                 raise Error(f"the producer of the stream `{self.tool.name}` has failed")
             if name == "end":
@@ -256,7 +316,9 @@ class Exchange:
             return None
         try:
             path = f"/v1/claims/{claim[1]}/{what}"
-            return await (await _http.post(claim[0], path, to_json(body), blocking)).json() or {}
+            # The node takes no attachments with items.
+            sent = body if what == "commit" else to_json(body)
+            return await (await _http.post(claim[0], path, sent, blocking)).json() or {}
         except Error as error:
             self._claim = None
             if error.kind not in ("not_found", "unauthorized") and not isinstance(
@@ -272,26 +334,41 @@ class Exchange:
         self._is_lost = False
         warn_once(f"the result of `{self.tool.name}` is not cached: {reason}")
 
-    async def emit(self, item: Any) -> Any:
-        """Records an item. Returns it as a hit would."""
+    def note_input(self, given: object) -> None:
+        """The consumer of a stream has sent or thrown this, unless it is `None`."""
+        if given is not None:
+            self._is_volatile = True
+            # It may close the stream next. An exception is an ordinary way to do that.
+            if self._claim and not isinstance(given, Exception):
+                self._give_up(TypeError("a value was sent to it"))
+
+    def _encode(self, value: Any, is_item: bool = False) -> Any:
+        data = self.tool.encode(value, is_item)
+        if self._root and _mentions(data, self._root):
+            raise TypeError("it has the path of this checkout, and others share its key")
+        return data
+
+    async def emit(self, item: Any) -> None:
+        """Records an item."""
         if self._claim or self._is_lost:
             try:
-                data, item = self.tool.encode(item, is_item=True)
+                data = self._encode(item, is_item=True)
             except TypeError as error:
                 self._give_up(error)
             else:
                 self._items.append(data)
                 await self._tell("items", {"items": [data]}, self._blocking)
-        return item
 
     async def commit(self, value: Any) -> Answer[Any]:
         """Records the result. If another caller was faster, its result counts."""
         end = None
-        self._is_volatile |= bool(self._open_children)
         if self._claim or self._is_lost:
+            # A variable that the code uses may have been bound anew meanwhile.
+            is_edited = self.tool.identity.text(self._is_taped()) != self.request["identity"]
+            self._is_volatile |= is_edited or bool(self._open_children)
+            self._warn_if_never_cached()
             try:
-                data, value = self.tool.encode(value)
-                end = await self._record(data)
+                end = await self._record(self._encode(value))
             except (TypeError, Error) as error:
                 self._give_up(error)
         if end and (why := end.get("not_taped")):
@@ -303,6 +380,14 @@ class Exchange:
             with contextlib.suppress(Error):
                 self.answer = self._answer_of(end)
         return self.answer
+
+    def _warn_if_never_cached(self) -> None:
+        has_no_input = self.tool.call_index is None and not self._has_children
+        if self.request["class"] == "tracked" and has_no_input:
+            warn_once(
+                f"the tool `{self.tool.name}` is not cached, because it reads nothing through a "
+                "`Call`; add `pure=True` or `observed=True`"
+            )
 
     async def _record(self, data: Any) -> Any:
         """Returns the `end` event, if there is one. Tries a new node if the first one is lost."""
@@ -345,6 +430,13 @@ class Exchange:
 
     async def forget(self) -> bool:
         self._parent = None
+        has_forgotten = await self._forget()
+        if os.environ.get(_OLD_ANSWERS) and (former := self.tool.former_request(self.request)):
+            self.request = former
+            has_forgotten |= await self._forget()
+        return has_forgotten
+
+    async def _forget(self) -> bool:
         while True:
             outcome = await (await _node.post("/v1/forget", self._body(), self._blocking)).json()
             if "env" not in outcome:

@@ -7,19 +7,34 @@ without an event loop.
 
 import contextlib
 import json
+import mmap
 import os
 import selectors
 import socket
+import struct
+import sys
+import time
 import weakref
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, NamedTuple, TypeVar
 
-from ._errors import Error, Unavailable, from_json
+from ._errors import Error, Unavailable, Unresponsive, from_json
+from ._values import tag_bytes, to_json
 
 T = TypeVar("T")
 
 _MAX_IDLE = 8
 _READ_SIZE = 65536
+_MIN_ATTACHED_BYTES = 65536
+_HUGE_PAGE_BYTES = 2 << 20
+# A call may wait for long for another caller's run. So a silence only leads to a probe.
+_SILENCE_SECONDS = 10
+_PROBE_SECONDS = 10
+# While a node is known not to respond, only a short probe is made, and only so often.
+_SHORT_PROBE_SECONDS, _PROBE_INTERVAL_SECONDS = 0.2, 5
+
+Body = str | dict[str, Any]
+"""JSON, or an object whose long bytes may be sent as attachments."""
 
 
 class Address(NamedTuple):
@@ -45,19 +60,26 @@ class Connection:
         self._socket = socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket.setblocking(blocking)
+        if blocking and sys.platform != "win32":
+            # Unlike `settimeout`, this costs no system call for each read.
+            limit = struct.pack("ll", _SILENCE_SECONDS, 0)
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, limit)
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, limit)
         self._input = bytearray()
+        # How much of the present chunk has not been read, without its line break.
+        self._left_of_chunk = 0
         self._body = bytearray()
         self._has_chunks = False
         _open.add(self)
 
-    async def _send(self, request: bytes) -> int:
+    async def _send(self, request: list[bytes]) -> int:
         """Sends a request and returns the status. A body that is not chunked is read whole."""
         # The node may refuse a large body before it has all of it.
         with contextlib.suppress(ConnectionError):
-            if self.blocking:
-                self._socket.sendall(request)
-            else:
-                await _loop().sock_sendall(self._socket, request)
+            for data in request:
+                rest = memoryview(data)
+                while rest:
+                    rest = rest[await self._transfer(self._socket.send, rest, is_write=True) :]
         head = (await self._until(b"\r\n\r\n")).lower()
         if not head.startswith(b"http/1.1 "):
             raise ConnectionError("the response is not HTTP/1.1")
@@ -66,14 +88,39 @@ class Connection:
         self._body = await self._take(int(length or 0))
         return int(head[9:12])
 
+    async def _transfer(
+        self, action: Callable[[Any], T], argument: Any, is_write: bool = False
+    ) -> T:
+        """Reads or writes, and waits for that as long as the node is alive."""
+        while True:
+            try:
+                if done := action(argument):
+                    return done
+                raise ConnectionError("the connection was closed")
+            except BlockingIOError:
+                if self.blocking:
+                    _probe(self.address, _PROBE_SECONDS)
+                elif not await self._becomes_ready(is_write):
+                    await _loop().run_in_executor(None, _probe, self.address, _PROBE_SECONDS)
+
+    async def _becomes_ready(self, is_write: bool) -> bool:
+        loop, number = _loop(), self._socket.fileno()
+        ready = loop.create_future()
+
+        def end(is_ready: bool) -> None:
+            if not ready.done():
+                ready.set_result(is_ready)
+
+        (loop.add_writer if is_write else loop.add_reader)(number, end, True)
+        timer = loop.call_later(_SILENCE_SECONDS, end, False)
+        try:
+            return bool(await ready)
+        finally:
+            timer.cancel()
+            (loop.remove_writer if is_write else loop.remove_reader)(number)
+
     async def _receive(self) -> None:
-        if self.blocking:
-            data = self._socket.recv(_READ_SIZE)
-        else:
-            data = await _loop().sock_recv(self._socket, _READ_SIZE)
-        if not data:
-            raise ConnectionError("the connection was closed")
-        self._input += data
+        self._input += await self._transfer(self._socket.recv, _READ_SIZE)
 
     async def _until(self, separator: bytes) -> bytearray:
         while (end := self._input.find(separator)) < 0:
@@ -87,15 +134,43 @@ class Connection:
         del self._input[:length]
         return taken
 
+    async def _begin_chunk(self) -> None:
+        if not self._left_of_chunk:
+            # The line break after the previous chunk comes first.
+            while (line := await self._until(b"\r\n")) == b"\r\n":
+                pass
+            self._left_of_chunk = int(line, 16)
+            if not self._left_of_chunk:
+                await self._take(2)
+                self._has_chunks = False
+
     async def _read_chunk(self) -> None:
-        try:
-            length = int(await self._until(b"\r\n"), 16)
-            self._body += (await self._take(length + 2))[:length]
-        except OSError as error:
-            if _is_from_handler(error):
-                raise
-            raise Unavailable(f"the connection to the node broke: {error}") from error
-        self._has_chunks = length > 0
+        with _as_unavailable():
+            await self._begin_chunk()
+            self._body += await self._take(self._left_of_chunk)
+            self._left_of_chunk = 0
+
+    async def _read_attachment(self, length: int) -> Any:
+        """Reads from the socket straight into a new buffer."""
+        buffer = _allocate(length)
+        with _as_unavailable(), memoryview(buffer) as view:
+            filled = min(len(self._body), length)
+            view[:filled] = self._body[:filled]
+            del self._body[:filled]
+            while filled < length:
+                if not self._has_chunks:
+                    raise ConnectionError("an attachment is cut short")
+                await self._begin_chunk()
+                count = min(self._left_of_chunk, length - filled)
+                if self._input:
+                    count = min(count, len(self._input))
+                    view[filled : filled + count] = await self._take(count)
+                elif count:
+                    count = await self._transfer(
+                        self._socket.recv_into, view[filled : filled + count]
+                    )
+                filled, self._left_of_chunk = filled + count, self._left_of_chunk - count
+        return buffer
 
     async def event(self) -> tuple[str, Any]:
         """The name and data of the next server-sent event."""
@@ -105,11 +180,15 @@ class Connection:
                 raise Unavailable("the node ended its response early")
             searched = max(len(self._body) - 1, 0)
             await self._read_chunk()
-        name, _, data = self._body[:end].decode().partition("\ndata:")
+        name, _, text = self._body[:end].decode().partition("\ndata:")
         del self._body[: end + 2]
-        if not data:  # a comment
+        if not text:  # a comment
             return await self.event()
-        return name.removeprefix("event:").strip(), json.loads(data)
+        name, data = name.removeprefix("event:").strip(), json.loads(text)
+        if name == "end" and "attachments" in data:
+            attachments = [await self._read_attachment(it) for it in data["attachments"]]
+            data["value"] = _attach(data["value"], attachments)
+        return name, data
 
     async def json(self) -> Any:
         """Reads the rest of the response, and releases the connection."""
@@ -159,14 +238,41 @@ class Connection:
             self._socket.close()
 
 
-async def post(address: Address, path: str, body: str, blocking: bool) -> Connection:
+async def post(address: Address, path: str, body: Body, blocking: bool) -> Connection:
     """Raises `Error` unless the request succeeds. The caller closes the connection, once."""
-    data = body.encode()
-    request = (
+    if address in _silent_since:
+        _probe_again(address)
+    attachments: list[bytes] = []
+
+    def attach(data: bytes) -> dict[str, Any]:
+        if len(data) < _MIN_ATTACHED_BYTES:
+            return tag_bytes(data)
+        attachments.append(data)
+        return {"$attached": len(attachments) - 1}
+
+    text = (
+        body if isinstance(body, str) else json.dumps(body, separators=(",", ":"), default=attach)
+    )
+    try:
+        return await _post(address, path, text.encode(), attachments, blocking)
+    except Error as error:
+        if not attachments or error.kind != "invalid":
+            raise
+    # A node of version 0.1 takes no attachments.
+    return await _post(address, path, to_json(body).encode(), [], blocking)
+
+
+async def _post(
+    address: Address, path: str, data: bytes, attachments: list[bytes], blocking: bool
+) -> Connection:
+    lengths = [len(it) for it in attachments]
+    head = (
         f"POST {path} HTTP/1.1\r\nHost: {_authority(address)}\r\n"
         f"Authorization: Bearer {address.token}\r\n"
-        f"Content-Type: application/json\r\nContent-Length: {len(data)}\r\n\r\n"
-    ).encode() + data
+        f"Evalmesh-Attachments: {','.join(map(str, lengths))}\r\n"
+        f"Content-Type: application/json\r\nContent-Length: {len(data) + sum(lengths)}\r\n\r\n"
+    )
+    request = [head.encode() + data, *attachments]
     while True:
         connection = idle = _take_idle(address, blocking)
         try:
@@ -193,6 +299,63 @@ async def post(address: Address, path: str, body: str, blocking: bool) -> Connec
     except (ValueError, LookupError, TypeError):
         refusal = Error(f"{_authority(address)} answered {path} with status {status}")
     raise refusal
+
+
+def _attach(data: Any, attachments: list[Any]) -> Any:
+    """Puts attachments into tags that `untag` knows."""
+    if type(data) is list:
+        return [_attach(item, attachments) for item in data]
+    if type(data) is not dict:
+        return data
+    if data.keys() == {"$attached"}:
+        return {"$bytes": attachments[data["$attached"]]}
+    if data.keys() == {"$attached_text"}:
+        return str(attachments[data["$attached_text"]], "utf-8")
+    return {key: _attach(item, attachments) for key, item in data.items()}
+
+
+def _allocate(length: int) -> Any:
+    """A buffer. With small pages, faults would take most of the time of filling a large one."""
+    if length < _HUGE_PAGE_BYTES or not hasattr(mmap, "MADV_HUGEPAGE"):
+        return bytearray(length)
+    buffer = mmap.mmap(-1, length, mmap.MAP_PRIVATE)
+    with contextlib.suppress(OSError):
+        buffer.madvise(mmap.MADV_HUGEPAGE)
+    return buffer
+
+
+def _probe(address: Address, seconds: float) -> None:
+    """Raises `Unresponsive` unless the node responds to a new request."""
+    try:
+        with socket.create_connection(address[:2], seconds) as probe:
+            probe.sendall(f"GET /v1/ HTTP/1.1\r\nHost: {_authority(address)}\r\n\r\n".encode())
+            probe.recv(1)
+    except TimeoutError:
+        _silent_since[address] = time.monotonic()
+        raise _unresponsive(address) from None
+    except OSError:
+        pass  # the request that waits will notice that the node has ended
+    _silent_since.pop(address, None)
+
+
+def _probe_again(address: Address) -> None:
+    if time.monotonic() < _silent_since.get(address, 0) + _PROBE_INTERVAL_SECONDS:
+        raise _unresponsive(address)
+    _probe(address, _SHORT_PROBE_SECONDS)
+
+
+def _unresponsive(address: Address) -> Unresponsive:
+    return Unresponsive(f"the node at {_authority(address)} does not respond; is it suspended?")
+
+
+@contextlib.contextmanager
+def _as_unavailable() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        if _is_from_handler(error):
+            raise
+        raise Unavailable(f"the connection to the node broke: {error}") from error
 
 
 def _is_from_handler(error: OSError) -> bool:
@@ -229,6 +392,7 @@ def _after_fork() -> None:
         connections.clear()
 
 
+_silent_since: dict[Address, float] = {}
 _open: weakref.WeakSet[Connection] = weakref.WeakSet()
 _idle: dict[bool, list[Connection]] = {False: [], True: []}
 if hasattr(os, "register_at_fork"):

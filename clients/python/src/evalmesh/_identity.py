@@ -1,25 +1,67 @@
-"""What tells one function from another in cache keys."""
+"""What tells one function from another in keys, and what a key needs to know of arguments."""
 
-import ast
 import contextlib
-import hashlib
 import inspect
 import os
-import re
-import sys
 import types
-from typing import Any
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
-from ._values import encode, to_json
+from . import _classes, _former
+from ._bindings import Bindings
+from ._project import Home
+from ._values import UNSET, encode, hidden, to_json
+from ._walk import Walk, Way
+
+
+class Code(NamedTuple):
+    """The result of a walk."""
+
+    digest: str
+    unfollowed: list[str]
+    has_root: bool
+    bindings: Bindings
+
+
+class Given(NamedTuple):
+    """What the user has said of a tool."""
+
+    identity: str | None
+    version: int | None
+    has_key: bool
+    is_memoised: bool
 
 
 class Identity:
-    """What stands for a tool's function in keys."""
+    """Holds no tool, since the registry of variants holds this."""
 
-    def __init__(self, text: str, signature: inspect.Signature, keyed: list[str]) -> None:
-        self._text, self._signature, self._keyed = text, signature, keyed
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        inner: types.FunctionType,
+        given: Given,
+        signature: inspect.Signature,
+        keyed: list[str],
+    ) -> None:
+        self._function, self._inner, self.given = function, inner, given
+        self._signature, self._keyed = signature, keyed
+        self._base = _path(inner) if given.identity is None else given.identity
+        self.home = Home(inner.__globals__)
+        self._walked: dict[type | None, Code] = {}
 
-    def of_nested(self) -> str:
+    def __getstate__(self) -> dict[str, Any]:
+        return {**vars(self), "_walked": {}}
+
+    def text(self, is_taped: bool) -> str:
+        """The identity as the code is now."""
+        text = self._base
+        if not self.given.is_memoised:
+            return text
+        if self.given.identity is None and (place := self.home.name(is_taped)):
+            text += f" in {place}"
+        return f"{text} ={code.digest}" if (code := self.code()) else text
+
+    def of_nested(self, is_taped: bool) -> str:
         """With what the signature adds to the key of a call, or leaves out of it."""
         implied = []
         for name, parameter in self._signature.parameters.items():
@@ -28,11 +70,73 @@ class Identity:
             elif parameter.default is not parameter.empty:
                 # A call that uses such a default is refused.
                 with contextlib.suppress(TypeError, RecursionError):
-                    implied.append(f" {name}={to_json(encode(parameter.default, named=True))}")
-        return self._text + "".join(implied)
+                    default = encode(parameter.default, True, lambda it: self.hidden(it)[0])
+                    implied.append(f" {name}={to_json(default)}")
+        return self.text(is_taped) + "".join(implied)
+
+    def former(self) -> str:
+        """The identity in version 0.1."""
+        has_source = self.given.version is None
+        return f"{self._base} {_former.source_hash(self._inner)}" if has_source else self._base
+
+    def code(self, of: type | None = None) -> Code | None:
+        """The function and its result's class, or else the class of an argument.
+
+        A version stands for all code, but not for the fields that a result must have.
+        """
+        has_code = self.given.version is None
+        if not self.given.is_memoised or not has_code and (of or self.given.identity is not None):
+            return None
+        code = self._walked.get(of)
+        if code is None or not code.bindings.hold():
+            code = self._walked[of] = self._walk(of, has_code)
+        return code if code.digest else None
+
+    def _walk(self, of: type | None, has_code: bool) -> Code:
+        walk, name = Walk(self.home, has_code), self._inner.__name__
+        if of:
+            digest = walk.digest([(of, Way(of.__name__))])
+        else:
+            result = {"return": self._signature.return_annotation}
+            hint = _classes.resolve(result, self._inner.__globals__, True).get("return")
+            roots = [(hint, Way("its result", by_content=True, is_quiet=True))]
+            if has_code:
+                roots.append((self._function, Way(name, skips_captured=self.given.has_key)))
+            digest = walk.digest(roots, self._inner)
+        is_empty = not has_code and not walk.has_project_code
+        return Code(
+            "" if is_empty else digest, list(walk.unfollowed), walk.texts.has_root, walk.bindings
+        )
+
+    def hidden(self, value: Any) -> tuple[str, list[str]]:
+        """A hash of the hidden state of an argument, and the names of what it must leave out."""
+        state = hidden(value)
+        if self.given.identity is not None:
+            # Other languages set all fields.
+            state.pop(UNSET, None)
+        if not state:
+            return "", []
+        walk, kind = Walk(self.home, self.given.version is None), type(value).__qualname__
+        roots = [(state, Way(kind, by_content=True))]
+        return walk.digest(roots), [it for it in walk.unfollowed if it.startswith(f"{kind}.")]
+
+    def captured(self) -> list[str]:
+        """The names of the values that the function and the project's wrappers of it hold."""
+        names = ["self"] * inspect.ismethod(self._function)
+        layer: Any = getattr(self._function, "__func__", self._function)
+        while layer is not None:
+            wrapped = getattr(layer, "__wrapped__", None)
+            if (
+                layer is self._inner
+                or inspect.isfunction(layer)
+                and self.home.has(layer.__globals__)
+            ):
+                names += _captured(layer, wrapped)
+            layer = wrapped
+        return names
 
 
-def path(function: Any) -> str:
+def _path(function: Any) -> str:
     """The module and name. A script has the name under which it would be imported."""
     module = function.__module__
     if module in ("__main__", "__mp_main__"):
@@ -42,47 +146,13 @@ def path(function: Any) -> str:
     return f"python:{module}.{function.__qualname__}"
 
 
-def source_hash(function: Any) -> str:
-    """A hash of the source, or of the bytecode for lambdas and functions without a file."""
-    text = None
-    if function.__name__ != "<lambda>":
-        with contextlib.suppress(OSError, SyntaxError):
-            text = _source(function)
-    text = text or f"{sys.implementation.cache_tag} {_describe(function.__code__)}"
-    return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:32]
-
-
-def _source(function: Any) -> str | None:
-    """The source without the `tool` decorator, so that a new policy keeps the answers."""
-    # The prefix lets indented source be parsed as it is.
-    text = inspect.getsource(function)
-    text = ("if 1:\n" if text[:1].isspace() else "") + text
-    kinds = (ast.FunctionDef, ast.AsyncFunctionDef)
-    node = next((it for it in ast.walk(ast.parse(text)) if isinstance(it, kinds)), None)
-    # The file may have changed since it was loaded.
-    if node is None or node.name != function.__code__.co_name:
-        return None
-    decorators = [ast.get_source_segment(text, it) or "" for it in node.decorator_list]
-    others = [it for it in decorators if not re.match(r"(\w+\.)*tool\b", it)]
-    return "\n".join([*others, *text.split("\n")[node.lineno - 1 : node.end_lineno]])
-
-
-def _describe(value: Any) -> str:
-    if isinstance(value, types.CodeType):
-        names = (value.co_names, value.co_varnames, value.co_freevars)
-        handlers = getattr(value, "co_exceptiontable", b"")
-        return repr((value.co_code, handlers, names, [_describe(it) for it in value.co_consts]))
-    if isinstance(value, frozenset):
-        return f"frozenset({sorted(map(_describe, value))})"
-    return repr(value)
-
-
-def captured(function: Any) -> list[str]:
-    """The names of the values that a closure has captured, except for modules and itself."""
+def _captured(function: Any, wrapped: Any) -> list[str]:
+    """Except for modules, the function itself and what it wraps."""
     names = []
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with contextlib.suppress(ValueError):  # the variable is not assigned yet
-            if isinstance(cell.cell_contents, types.ModuleType):
+            value = cell.cell_contents
+            if isinstance(value, types.ModuleType) or (wrapped is not None and value is wrapped):
                 continue
         if name not in (function.__name__, "__class__"):
             names.append(name)

@@ -11,10 +11,11 @@ import time
 from urllib.parse import urlsplit
 
 from . import _http
-from ._errors import Error, Unavailable
-from ._http import Address, Connection
+from ._errors import Error, Unavailable, Unresponsive, warn_once
+from ._http import Address, Body, Connection
 
 _START_SECONDS = 60
+_QUIET_SECONDS = 20
 # After a failed start, calls run plainly for so long before the next attempt.
 _RETRY_SECONDS = 5
 
@@ -23,7 +24,7 @@ _addresses: dict[tuple[str | None, ...], Address] = {}
 _failures: dict[tuple[str | None, ...], tuple[float, str]] = {}
 
 
-async def post(path: str, body: str, blocking: bool) -> Connection:
+async def post(path: str, body: Body, blocking: bool) -> Connection:
     """Sends a request to the node. Starts it again if it has exited."""
     variable = os.environ.get
     if url := variable("EVALMESH_API_URL"):
@@ -33,6 +34,8 @@ async def post(path: str, body: str, blocking: bool) -> Connection:
     if known := _addresses.get(settings):
         try:
             return await _http.post(known, path, body, blocking)
+        except Unresponsive:
+            raise
         except Error as error:
             if not isinstance(error, Unavailable) and error.kind != "unauthorized":
                 raise
@@ -87,19 +90,26 @@ def _start(settings: tuple[str | None, ...], failed: Address | None) -> Address:
 def _ask_program() -> Address:
     command = [program(), "api", "--format", "json"]
     try:
-        done = subprocess.run(
-            command,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=_START_SECONDS,
-            check=False,
-        )
+        pipe = subprocess.PIPE
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe) as done:
+            try:
+                output, errors = _wait_for(done)
+            finally:
+                done.kill()
         if done.returncode != 0:
-            raise ValueError(done.stderr.decode(errors="replace").strip() or done.returncode)
-        door = json.loads(done.stdout)
+            raise ValueError(errors.decode(errors="replace").strip() or done.returncode)
+        door = json.loads(output)
         return parse(door["url"], door["token"])
     except (OSError, subprocess.TimeoutExpired, ValueError, LookupError, TypeError) as error:
         raise Unavailable(f"`{command[0]} api` failed: {error}") from error
+
+
+def _wait_for(process: "subprocess.Popen[bytes]") -> tuple[bytes, bytes]:
+    try:
+        return process.communicate(timeout=_QUIET_SECONDS)
+    except subprocess.TimeoutExpired:
+        warn_once("evalmesh is waiting for its node, which is slow to start or is suspended")
+        return process.communicate(timeout=_START_SECONDS - _QUIET_SECONDS)
 
 
 def _after_fork() -> None:

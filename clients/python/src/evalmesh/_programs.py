@@ -9,7 +9,7 @@ from typing import Any, Literal
 from . import _node
 from ._errors import Error, from_json
 from ._http import finish
-from ._values import decode, encode, to_json
+from ._values import encode, to_json, untag
 
 Module = str | os.PathLike[str] | bytes
 
@@ -55,7 +55,7 @@ def run(
         if name == "restart" and on_output:
             raise Error("the output so far is void, because its producer has failed")
         if name == "chunk" and on_output:
-            on_output(data["channel"], decode(data["data"]))
+            on_output(data["channel"], untag(data["data"]))
     return _output(data)
 
 
@@ -115,5 +115,5 @@ def _events(path: str, request: dict[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def _output(data: dict[str, Any]) -> Output:
-    stdout, stderr = decode(data["stdout"]), decode(data["stderr"])
+    stdout, stderr = untag(data["stdout"]), untag(data["stderr"])
     return Output(data["status"], data["trap"], stdout, stderr, data["origin"], data["id"])

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from . import _node
 from ._errors import Error
-from ._http import Connection, finish
+from ._http import Body, Connection, finish
 
 _CHECK_SECONDS = 0.1
 # How long a caller that only waits leaves the next node to the one whose function runs.
@@ -19,7 +19,7 @@ HEAD_START_SECONDS = 1
 class Watch:
     """Watches the connection of a claim on a thread, since the function may block its own."""
 
-    def __init__(self, connection: Connection, body: Callable[[], str]) -> None:
+    def __init__(self, connection: Connection, body: Callable[[], Body]) -> None:
         self._has_ended = threading.Event()
         self._lock = threading.Lock()
         self._resumed: Connection | None = None
@@ -28,7 +28,7 @@ class Watch:
         with contextlib.suppress(RuntimeError):
             threading.Thread(target=self._run, args=arguments, name="evalmesh", daemon=True).start()
 
-    def _run(self, connection: Connection, body: Callable[[], str]) -> None:
+    def _run(self, connection: Connection, body: Callable[[], Body]) -> None:
         while not connection.is_broken():
             if self._has_ended.wait(_CHECK_SECONDS):
                 return

@@ -3,11 +3,13 @@
 import contextlib
 import functools
 import threading
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
+from ._bindings import TOOL
 from ._call import Call
 from ._definition import NO_KEY, Answer, Definition, Options
+from ._errors import Error
 from ._exchange import Exchange
 from ._http import finish
 from ._values import to_json
@@ -99,9 +101,9 @@ def tool(
 
     Args:
         name: What records call the tool. The default is the function's name.
-        version: Stands for the function's source, so that an edit keeps the answers.
-        identity: Stands for the function's module and name.
-        key: The captured values that affect the result. `None` says that none does.
+        version: Stands for the function's code and all that it uses, so that an edit keeps the answers.
+        identity: Stands for the function's project, module and name.
+        key: The captured or mutable values that affect the result, or `None` if none does.
         ignore: The names of parameters that do not affect the result.
         pure: The result depends only on the arguments. Without this or `observed`, a call is
             cached only if it read something through its `Call`.
@@ -135,8 +137,16 @@ def _wrap(base: Definition, options: Options) -> Any:
     async def async_generator(*args: Any, **kwargs: Any) -> Any:
         stream: Any = _stream_async(tool, args, kwargs)
         async with contextlib.aclosing(stream):
-            async for item in stream:
-                yield item
+            advance = anext(stream)
+            while True:
+                try:
+                    item = await advance
+                except StopAsyncIteration:
+                    return
+                try:
+                    advance = stream.asend((yield item))
+                except Exception as error:  # noqa: BLE001 (it is passed on)
+                    advance = stream.athrow(error)
 
     wrapper: Any
     if tool.is_stream:
@@ -144,6 +154,7 @@ def _wrap(base: Definition, options: Options) -> Any:
     else:
         wrapper = coroutine if tool.is_async else function
     functools.update_wrapper(wrapper, tool.function)
+    setattr(wrapper, TOOL, tool)
     wrapper.__signature__ = tool.signature
     wrapper.__annotations__ = dict(tool.annotations)
     wrapper.options = lambda **options: _wrap(tool, options)
@@ -202,40 +213,60 @@ class _Producing:
             self._all.discard(self._key)
 
 
-def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[Any, None, Any]:
+def _refuse_input(tool: Definition, sent: object) -> None:
+    if sent is not None:
+        raise Error(
+            f"the items of `{tool.name}` are cached, so nothing can be sent to it", "invalid"
+        )
+
+
+def _stream(tool: Definition, args: Args, kwargs: dict[str, Any]) -> Generator[Any, Any, Any]:
     with Exchange(tool, args, kwargs, blocking=True) as exchange:
         producing = _Producing(threading.get_ident(), exchange)
         while items := finish(exchange.look_up()):
-            yield items[0]
-        if exchange.answer is None:
-            with producing, contextlib.closing(exchange.start()) as generator:
-                while exchange.answer is None:
-                    try:
-                        with exchange.running():
-                            item = next(generator)
-                    except StopIteration as stop:
-                        finish(exchange.commit(stop.value))
-                    else:
-                        yield finish(exchange.emit(item))
-        return exchange.answer.value
+            _refuse_input(tool, (yield items[0]))
+        if exchange.answer is not None:
+            return exchange.answer.value
+        with producing, contextlib.closing(exchange.start()) as generator:
+            resume, given = generator.send, None
+            while True:
+                try:
+                    with exchange.running():
+                        item = resume(given)
+                except StopIteration as stop:
+                    return finish(exchange.commit(stop.value)).value
+                finish(exchange.emit(item))
+                try:
+                    resume, given = generator.send, (yield item)
+                except Exception as error:  # noqa: BLE001 (it is passed on)
+                    resume, given = generator.throw, error
+                exchange.note_input(given)
 
 
-async def _stream_async(tool: Definition, args: Args, kwargs: dict[str, Any]) -> AsyncIterator[Any]:
+async def _stream_async(
+    tool: Definition, args: Args, kwargs: dict[str, Any]
+) -> AsyncGenerator[Any, Any]:
     import asyncio
 
     with Exchange(tool, args, kwargs, blocking=False) as exchange:
         producing = _Producing(asyncio.current_task(), exchange)
         while items := await exchange.look_up():
-            yield items[0]
+            _refuse_input(tool, (yield items[0]))
         if exchange.answer is not None:
             return
         with producing:
             async with contextlib.aclosing(exchange.start()) as generator:
-                while exchange.answer is None:
+                resume, given = generator.asend, None
+                while True:
                     try:
                         with exchange.running():
-                            item = await anext(generator)
+                            item = await resume(given)
                     except StopAsyncIteration:
                         await exchange.commit(None)
-                    else:
-                        yield await exchange.emit(item)
+                        return
+                    await exchange.emit(item)
+                    try:
+                        resume, given = generator.asend, (yield item)
+                    except Exception as error:  # noqa: BLE001 (it is passed on)
+                        resume, given = generator.athrow, error
+                    exchange.note_input(given)

@@ -130,10 +130,9 @@ class Variant:
         with _lock:
             _by_name.setdefault(self.settings["name"], weakref.WeakSet()).add(self)
 
-    @property
-    def description(self) -> dict[str, Any]:
-        """The tool as it is now."""
-        return {**self.settings, "identity": self.identity.of_nested()}
+    def describe(self, is_taped: bool) -> dict[str, Any]:
+        """The tool as it is now, for a caller with or without a tape."""
+        return {**self.settings, "identity": self.identity.of_nested(is_taped)}
 
     def defined_in(self) -> Run | None:
         """The run that has defined the tool, while that lasts."""
@@ -163,9 +162,9 @@ def visible(name: str, to: Variant | None) -> list[Variant]:
     return [it for it in variants if it.number < to.number or it.defined_in() in runs]
 
 
-def descriptions(variants: list[Variant]) -> list[dict[str, Any]]:
+def descriptions(variants: list[Variant], is_taped: bool) -> list[dict[str, Any]]:
     """What the node is told of the variants with one name."""
-    described = [it.description for it in variants]
+    described = [it.describe(is_taped) for it in variants]
     if any(it != described[0] for it in described):
         # A variable may have been bound anew to a tool like one that is not collected yet.
         newest = max(it.number for it in variants)

@@ -1,0 +1,58 @@
+"""The variables that a key was made from, so that a call notices when one is bound anew."""
+
+import types
+import weakref
+from collections.abc import Mapping
+from typing import Any
+
+ABSENT: Any = object()
+# The attribute of a tool's function that holds its definition.
+TOOL = "__evalmesh_tool__"
+
+
+class Bindings:
+    def __init__(self) -> None:
+        self._items: list[tuple[Mapping[str, Any], str, Any]] = []
+        self._attributes: list[tuple[object, str, Any]] = []
+        self._sizes: list[tuple[Mapping[str, Any], int]] = []
+
+    def item(self, names: Mapping[str, Any], name: str) -> Any:
+        value = names.get(name, ABSENT)
+        self._items.append((names, name, _held(value)))
+        return value
+
+    def attribute(self, owner: object, name: str) -> Any:
+        value = _attribute(owner, name)
+        self._attributes.append((owner, name, _held(value)))
+        return value
+
+    def names(self, names: Mapping[str, Any]) -> list[str]:
+        self._sizes.append((names, len(names)))
+        return sorted(names)
+
+    def hold(self) -> bool:
+        """Whether all are bound as they were."""
+        return (
+            all(_is(names.get(name, ABSENT), held) for names, name, held in self._items)
+            and all(_is(_attribute(owner, name), held) for owner, name, held in self._attributes)
+            and all(len(names) == size for names, size in self._sizes)
+        )
+
+
+class _WeakTool(weakref.ref[Any]):
+    """A tool must not be kept alive, or lookups would go on finding it by its name."""
+
+
+def _held(value: Any) -> Any:
+    return _WeakTool(value) if type(value) is types.FunctionType and TOOL in vars(value) else value
+
+
+def _is(value: Any, held: Any) -> bool:
+    return value is held or (type(held) is _WeakTool and value is not None and value is held())
+
+
+def _attribute(owner: object, name: str) -> Any:
+    try:
+        return getattr(owner, name)
+    except ValueError:  # a captured variable that is not assigned yet
+        return ABSENT

@@ -1,0 +1,108 @@
+"""Types that are stored as simpler values: those of the standard library, of numpy and pandas, and
+those that the user has registered.
+
+A stored value names its codec, and never a class to load.
+"""
+
+import collections
+import datetime
+import decimal
+import fractions
+import pathlib
+import uuid
+import zoneinfo
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeVar
+
+from . import _arrays
+
+T = TypeVar("T")
+
+
+class Codec(NamedTuple):
+    name: str
+    encode: Callable[[Any], Any]
+    decode: Callable[[Any], Any]
+
+
+_FACTORIES = {repr(it): it for it in (None, list, dict, set, int, float, str)}
+
+
+def _of_defaultdict(value: Any) -> Any:
+    if repr(value.default_factory) not in _FACTORIES:
+        raise TypeError("the factory of a defaultdict is not a built-in type")
+    return repr(value.default_factory), dict(value)
+
+
+def _of_time(value: Any) -> Any:
+    zone = value.tzinfo
+    if type(zone).__module__.startswith("pydantic_core"):
+        zone = datetime.timezone(value.utcoffset())
+    return value.replace(tzinfo=None).isoformat(), zone, value.fold
+
+
+def _time(kind: Any) -> Callable[[Any], Any]:
+    return lambda it: kind.fromisoformat(it[0]).replace(tzinfo=it[1], fold=it[2])
+
+
+def _spread(kind: Any) -> Callable[[Any], Any]:
+    return lambda arguments: kind(*arguments)
+
+
+_STANDARD: list[tuple[type, Callable[[Any], Any], Callable[[Any], Any]]] = [
+    (bytearray, bytes, bytearray),
+    (complex, lambda it: (it.real, it.imag), _spread(complex)),
+    (range, lambda it: (it.start, it.stop, it.step), _spread(range)),
+    (collections.Counter, dict, collections.Counter),
+    (collections.OrderedDict, lambda it: list(it.items()), collections.OrderedDict),
+    (collections.deque, lambda it: (list(it), it.maxlen), _spread(collections.deque)),
+    (
+        collections.defaultdict,
+        _of_defaultdict,
+        lambda it: collections.defaultdict(_FACTORIES[it[0]], it[1]),
+    ),
+    (datetime.date, str, datetime.date.fromisoformat),
+    (datetime.datetime, _of_time, _time(datetime.datetime)),
+    (datetime.time, _of_time, _time(datetime.time)),
+    (
+        datetime.timedelta,
+        lambda it: (it.days, it.seconds, it.microseconds),
+        _spread(datetime.timedelta),
+    ),
+    (datetime.timezone, lambda it: it.__getinitargs__(), _spread(datetime.timezone)),
+    (zoneinfo.ZoneInfo, lambda it: it.key, zoneinfo.ZoneInfo),
+    (decimal.Decimal, str, decimal.Decimal),
+    (fractions.Fraction, str, fractions.Fraction),
+    (uuid.UUID, str, uuid.UUID),
+    (type(pathlib.Path()), str, pathlib.Path),
+    (pathlib.PurePosixPath, str, pathlib.PurePosixPath),
+    (pathlib.PureWindowsPath, str, pathlib.PureWindowsPath),
+]
+_standard = {kind: Codec(kind.__name__, *functions) for kind, *functions in _STANDARD}
+_of_arrays = {name: Codec(name, *functions) for name, functions in _arrays.CODECS.items()}
+_by_name = {it.name: it for it in _standard.values()} | _of_arrays
+registered: dict[type, Codec] = {}
+
+
+def register_type(kind: type[T], encode: Callable[[T], Any], decode: Callable[[Any], T]) -> None:
+    """Lets the instances of a class be arguments and results of tools.
+
+    Args:
+        kind: The class. Its subclasses need their own registration.
+        encode: Returns all the state of an instance, as values that tools can take.
+        decode: Makes an instance from that. The value may come from another machine.
+    """
+    if not isinstance(kind, type) or not callable(encode) or not callable(decode):
+        raise TypeError("register_type takes a class and two functions")
+    codec = registered[kind] = Codec(f"user.{kind.__qualname__}", encode, decode)
+    _by_name[codec.name] = codec
+
+
+def of(kind: type) -> Codec | None:
+    return registered.get(kind) or _standard.get(kind) or _of_arrays.get(_arrays.name_of(kind))
+
+
+def named(name: str) -> Codec:
+    if name not in _by_name:
+        raise TypeError(f"the type {name.removeprefix('user.')} is not registered")
+    return _by_name[name]

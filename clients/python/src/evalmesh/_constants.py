@@ -1,0 +1,50 @@
+"""Describes constant texts without their secrets, and without the place of the checkout."""
+
+import os
+import re
+
+_SECRET_VARIABLE = re.compile(r"(^|_)(KEY|APIKEY|TOKEN|SECRET|PASSWORD|PASSWD|PASS|CREDENTIALS?)$")
+_SECRET_NAME = re.compile(
+    r"(api_?key|(access|secret|private)_key|secret|passw(or)?d|(api|access|auth|bearer)_token)$",
+    re.IGNORECASE,
+)
+_KEY_SHAPE = re.compile(r"\b(sk-|gh[opsu]_|github_pat_|xox[abp]-|hf_|AKIA|AIza)[\w-]{16,}")
+# A shorter secret is often a common word.
+_MIN_SECRET = 8
+SECRET = "\0secret"
+
+
+class Texts:
+    def __init__(self, root: str | None) -> None:
+        self._root = root and root != os.sep and re.compile(re.escape(root) + r"(?![\w.-])")
+        door = os.environ.get("EVALMESH_API_URL")
+        self._replaced = {}
+        for name, value in sorted(os.environ.items(), key=lambda it: -len(it[1])):
+            if _SECRET_VARIABLE.search(name.upper()) and len(value) >= _MIN_SECRET:
+                self._replaced[value] = SECRET
+            elif door and value.startswith(door):
+                # The address of the model proxy is another one in each run.
+                self._replaced[value] = "\0proxy"
+        self.has_root = False
+        """Whether a text had the path of the project."""
+
+    def is_secret(self, name: str, value: object) -> bool:
+        """Whether a variable holds a secret of the environment, or would if that were set."""
+        if value is None or (type(value) is str and (not value or value in self._replaced)):
+            return bool(_SECRET_VARIABLE.search(name.upper()))
+        return False
+
+    def may_be_secret(self, name: str, value: object) -> bool:
+        is_word = type(value) is str and len(value) >= _MIN_SECRET and len(value.split()) == 1
+        return is_word and bool(_SECRET_NAME.search(name))
+
+    def describe(self, text: str) -> str:
+        for value, replacement in self._replaced.items():
+            # A password such as "postgres" would hide the edits of a prompt.
+            if not value.isalpha():
+                text = text.replace(value, replacement)
+        text = _KEY_SHAPE.sub(SECRET, text)
+        if self._root:
+            text, count = self._root.subn("\0root", text)
+            self.has_root |= count > 0
+        return ascii(text)

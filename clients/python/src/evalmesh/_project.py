@@ -1,0 +1,117 @@
+"""Which project a tool belongs to, and which code is the project's and not a library's."""
+
+import functools
+import os
+import re
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Mapping
+from typing import Any
+
+_MARKS = (".git", "pyproject.toml", "setup.py")
+_MAIN = ("__main__", "__mp_main__")
+_GIT_SECONDS = 30
+
+
+class Home:
+    """Where a function was defined."""
+
+    def __init__(self, names: Mapping[str, Any]) -> None:
+        """`names` are the function's globals."""
+        module = str(names.get("__name__"))
+        self._package, self._is_script = module.partition(".")[0], module in _MAIN
+        # A notebook has no file, and Jupyter names it in a variable.
+        file = names.get("__file__") or os.path.basename(os.environ.get("JPY_SESSION_NAME", "-"))
+        self._file = os.path.realpath(file)
+        self.root = None if _is_installed(self._file) else _above(self._file, _MARKS)
+        self._name: str | None = None
+
+    def __getstate__(self) -> dict[str, Any]:
+        """A worker may not have the files."""
+        return {**vars(self), "_name": self.name(is_taped=False)}
+
+    def name(self, is_taped: bool) -> str:
+        """The same in all clones and worktrees of a project, and different in others."""
+        if is_taped:
+            # A tape belongs to one project, whose copy in CI may lack the history or be installed.
+            is_placed = self._is_script and self.root
+            return os.path.dirname(_relative(self._file, self.root or "")) if is_placed else ""
+        if self._name is None:
+            self._name = "" if _is_installed(self._file) else _name_of(self._file, self.root)
+        return self._name
+
+    def has(self, module: Mapping[str, Any]) -> bool:
+        """Whether the module with these globals belongs to the project."""
+        file = module.get("__file__") or next(iter(module.get("__path__") or ()), None)
+        if file is None and module.get("__spec__") is None:
+            return module.get("__name__") not in sys.stdlib_module_names
+        return self.has_file(str(module.get("__name__")), file)
+
+    def has_file(self, module: str, file: str | None) -> bool:
+        package = module.partition(".")[0]
+        if package in (self._package, *_MAIN):
+            return True
+        return package != __package__ and file is not None and not _is_installed(file)
+
+    def has_class(self, kind: type) -> bool:
+        module = sys.modules.get(kind.__module__)
+        return self.has(vars(module) if module else {"__name__": kind.__module__})
+
+
+@functools.cache
+def _is_installed(file: str) -> bool:
+    path = os.path.realpath(file)
+    standard = os.path.join(os.path.realpath(sysconfig.get_path("stdlib")), "")
+    return path.startswith(standard) or bool(
+        {"site-packages", "dist-packages"} & {*path.split(os.sep)}
+    )
+
+
+def _above(file: str, marks: tuple[str, ...]) -> str | None:
+    """The nearest directory around a file that has one of these entries."""
+    while (directory := os.path.dirname(file)) != file:
+        if any(os.path.exists(os.path.join(directory, mark)) for mark in marks):
+            return directory
+        file = directory
+    return None
+
+
+def _relative(file: str, directory: str) -> str:
+    return os.path.relpath(file, directory).replace(os.sep, "/")
+
+
+def _name_of(file: str, root: str | None) -> str:
+    top = _above(file, (".git",))
+    if top and (commit := _first_commit(top)):
+        return f"{commit}:{_relative(file, top)}"
+    # Unrelated containers often have their code at one path.
+    return f"{_declared_name(root)}:{file}"
+
+
+@functools.cache
+def _first_commit(top: str) -> str:
+    command = ["git", "-C", top, "rev-list", "--first-parent", "--max-parents=0", "HEAD", "--"]
+    # In a hook, git's variables name another repository.
+    variables = {name: it for name, it in os.environ.items() if not name.startswith("GIT_")}
+    try:
+        done = subprocess.run(
+            command,
+            env=variables,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=_GIT_SECONDS,
+            check=True,
+        )
+    except (OSError, subprocess.SubprocessError):
+        return ""
+    return done.stdout.decode().strip()
+
+
+def _declared_name(root: str | None) -> str:
+    try:
+        with open(os.path.join(root or os.devnull, "pyproject.toml"), encoding="utf-8") as file:
+            found = re.search(r"""^name\s*=\s*["'](.*?)["']""", file.read(), re.MULTILINE)
+    except (OSError, ValueError):
+        return ""
+    return found[1] if found else ""

@@ -1,0 +1,377 @@
+"""Hashes a function with the project's functions, classes, constants and wrappers that it uses.
+
+Each value becomes a text. A function or class of the project gets a number, and is described once,
+in the order in which it was found. One of a library counts by its name. Nothing in the texts
+depends on the version of Python, unless a function has no source.
+"""
+
+import contextlib
+import contextvars
+import dataclasses
+import enum
+import functools
+import hashlib
+import importlib.util
+import inspect
+import logging
+import os
+import re
+import sys
+import types
+import typing
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+from . import _classes, _codecs, _source
+from ._arrays import Buffer
+from ._bindings import ABSENT, TOOL, Bindings
+from ._constants import SECRET, Texts
+from ._project import Home
+from ._values import BUILT_IN, SETS, attributes, content, field_names, is_model, is_text
+
+# What these hold does not decide results.
+_HARMLESS = (logging.Logger, logging.LoggerAdapter, contextvars.ContextVar)
+_HARMLESS_MODULES = ("_thread", "threading", "asyncio.locks", "concurrent.futures.thread")
+# What these reach is known only when they run.
+_DYNAMIC = {"eval", "exec", "globals", "__import__"}
+_DYNAMIC_IN_MODULES = {
+    "os.environ",
+    "os.getenv",
+    "sys.modules",
+    "sys.argv",
+    "importlib.import_module",
+}
+_MUTABLE_CODECS = ("bytearray", "Counter", "OrderedDict", "deque", "defaultdict", "user.")
+_IMMUTABLE_OF_ARRAYS = ("numpy.scalar", "pandas.Time", "pandas.NA", "pandas.NaT")
+
+
+@dataclasses.dataclass(frozen=True)
+class Way:
+    """How a value was reached."""
+
+    name: str
+    """What warnings call it."""
+    by_content: bool = False
+    """Whether mutable values count too."""
+    is_quiet: bool = False
+    """Whether another tool warns of what cannot be followed."""
+    skips_captured: bool = False
+    """Whether a `key` stands for the values that this function has captured."""
+
+    def to(self, name: str, by_content: bool = False) -> "Way":
+        return Way(name, by_content, self.is_quiet)
+
+
+class Walk:
+    def __init__(self, home: Home, has_code: bool = True) -> None:
+        """Without `has_code`, classes count only by their names and fields."""
+        self.home, self.has_code = home, has_code
+        self.bindings, self.texts = Bindings(), Texts(home.root)
+        self.unfollowed: dict[str, None] = {}
+        self.has_project_code = False
+        self._numbers: dict[int, tuple[int, Any]] = {}
+        self._pending: deque[Callable[[], str]] = deque()
+        # The variables that the code assigns, and those that it reads.
+        self._assigned: set[tuple[int, str]] = set()
+        self._read: set[tuple[int, str]] = set()
+        self._tool: Any = None
+
+    def digest(self, roots: Iterable[tuple[Any, Way]], tool: Any = None) -> str:
+        """`tool` is the function whose defaults are arguments of the call."""
+        self._tool, roots = tool, list(roots)
+        while True:
+            known = set(self._assigned)
+            texts = [self.value(*root) for root in roots]
+            while self._pending:
+                texts.append(self._pending.popleft()())
+            self._numbers.clear()
+            if not (self._assigned - known) & self._read:
+                return hashlib.sha256(ascii(texts).encode()).hexdigest()[:32]
+            self.bindings = Bindings()
+
+    def value(self, value: Any, way: Way) -> str:
+        try:
+            return self._value(value, way)
+        except RecursionError:
+            return self._unfollowed(way)
+
+    def values(self, values: Mapping[Any, Any], way: Way) -> str:
+        """Attributes or keyword arguments."""
+        named = {name: dataclasses.replace(way, name=f"{way.name}.{name}") for name in values}
+        return str([(name, self._named(values[name], named[name])) for name in sorted(values)])
+
+    def _named(self, value: Any, way: Way) -> str:
+        name = way.name.rpartition(".")[2]
+        if self.texts.is_secret(name, value):
+            return SECRET
+        if not way.by_content and self.texts.may_be_secret(name, value):
+            self._unfollowed(way)
+            return SECRET
+        return self._value(value, way)
+
+    def _unfollowed(self, way: Way) -> str:
+        if not way.is_quiet:
+            self.unfollowed[way.name] = None
+        return "?"
+
+    def _value(self, value: Any, way: Way) -> str:
+        kind = type(value)
+        if kind is str:
+            return self.texts.describe(value)
+        if kind is int:
+            return hex(value)
+        if kind is bytes or kind is Buffer:
+            return hashlib.sha256(getattr(value, "data", value)).hexdigest()
+        if value is None or value is ... or kind in (bool, float):
+            return repr(value)
+        if value is ABSENT or kind is object:
+            return kind.__name__
+        if way.by_content and kind is dict and all(type(key) is str for key in value):
+            named = (dataclasses.replace(way, name=f"{way.name}.{key}") for key in value)
+            return str(
+                [(key, self._named(value[key], it)) for key, it in zip(value, named, strict=True)]
+            )
+        if kind in (tuple, frozenset) or (way.by_content and kind in (list, set, dict)):
+            items = value.items() if kind is dict else value
+            if kind in SETS:
+                # The numbers of functions and classes must not depend on the order of hashes.
+                items = sorted(items, key=repr)
+            return f"{kind.__name__}{[self._value(item, way) for item in items]}"
+        if issubclass(kind, types.ModuleType):
+            return self._module(value, way)
+        if issubclass(kind, type):
+            return self._class(value, way)
+        if kind.__module__ in ("typing", "typing_extensions") or kind in _classes.ALIASES:
+            return _classes.annotation(self, value, way)
+        return self._callable(value, way) or self._instance(value, way)
+
+    def _later(self, value: Any, describe: Callable[[], str]) -> str:
+        self.has_project_code = True
+        if id(value) not in self._numbers:
+            self._numbers[id(value)] = (len(self._numbers), value)
+            self._pending.append(describe)
+        return f"#{self._numbers[id(value)][0]}"
+
+    def _class(self, kind: type, way: Way) -> str:
+        codec = _codecs.registered.get(kind) if self.has_code else None
+        hooks = self._value(tuple(codec), way.to(way.name)) if codec else ""
+        if not self.home.has_class(kind):
+            return _public_name(kind) + hooks
+        return self._later(kind, lambda: _classes.describe(self, kind, way)) + hooks
+
+    def _module(self, module: types.ModuleType, way: Way) -> str:
+        """A module that is used as a whole."""
+        names = vars(module)
+        if not self.home.has(names):
+            return f"module {module.__name__}"
+        public = sorted(it for it in names if it.isidentifier() and not it.startswith("__"))
+        # Which of its submodules a package has depends on what was imported.
+        own = [
+            it for it in public if getattr(names[it], "__name__", 0) != f"{module.__name__}.{it}"
+        ]
+        chains = [(name,) for name in own]
+        return self._later(module, lambda: str([self._global(names, it, way) for it in chains]))
+
+    def _callable(self, value: Any, way: Way) -> str | None:
+        kind = type(value)
+        if kind is types.MethodType:
+            owner = dataclasses.replace(way, name="self")
+            is_skipped = way.skips_captured and not isinstance(value.__self__, type)
+            bound = type(value.__self__) if is_skipped else value.__self__
+            return f"method({self._value(value.__func__, way)}, {self._value(bound, owner)})"
+        if kind in (functools.partial, functools.partialmethod):
+            given = way.to(way.name, way.by_content)
+            arguments = self._value(value.args, given) + self.values(value.keywords, given)
+            return f"partial({self._value(value.func, way)}, {arguments})"
+        if kind in (staticmethod, classmethod):
+            return f"{kind.__name__}({self._value(value.__func__, way)})"
+        if issubclass(kind, property):
+            return f"property({self._value((value.fget, value.fset, value.fdel), way)})"
+        if kind in (functools.cached_property, functools.singledispatchmethod):
+            return self._value(getattr(value, "dispatcher", value.func), way)
+        if kind is types.FunctionType:
+            return self._function(value, way)
+        if inspect.isbuiltin(value) or isinstance(value, _classes.NATIVE):
+            bound = getattr(value, "__self__", None)
+            if isinstance(bound, (*BUILT_IN, re.Pattern)):
+                return f"{value.__name__} of {self._value(bound, way)}"
+            return _public_name(value)
+        wrapped = inspect.getattr_static(value, "__wrapped__", None)
+        if callable(wrapped) and not self.home.has_class(kind):
+            return f"{_public_name(kind)}({self._value(wrapped, way)})"
+        return "ufunc " + value.__name__ if kind.__name__ == "ufunc" else None
+
+    def _function(self, function: types.FunctionType, way: Way) -> str:
+        tool = vars(function).get(TOOL)
+        # `functools.wraps` copies the attributes of a tool to its wrapper.
+        if tool and function.__globals__.get("__package__") == __package__:
+            label, inner, has_key = tool.as_used()
+            quiet = Way(way.name, is_quiet=True, skips_captured=has_key)
+            if inner is None:
+                return str(label)
+            return f"{label}{self._later(function, lambda: self.value(inner, quiet))}"
+        if self.home.has(function.__globals__):
+            return self._later(function, lambda: self._code(function, way))
+        if not function.__closure__:
+            return _public_name(function)
+        return self._later(function, lambda: self._wrapper_of_library(function, way))
+
+    def _wrapper_of_library(self, function: types.FunctionType, way: Way) -> str:
+        """Its name, and the functions of the project that it wraps."""
+        found, pending, seen = [], [function], set()
+        while pending:
+            if id(inner := pending.pop()) in seen or not isinstance(inner, types.FunctionType):
+                continue
+            seen.add(id(inner))
+            if TOOL in vars(inner) and inner is not function or self.home.has(inner.__globals__):
+                found.append(self.value(inner, way))
+                continue
+            registry = vars(inner).get("registry")
+            pending += registry.values() if isinstance(registry, Mapping) else ()
+            pending += [
+                self.bindings.attribute(it, "cell_contents") for it in inner.__closure__ or ()
+            ]
+            pending.append(vars(inner).get("__wrapped__"))  # type: ignore[arg-type]
+        return f"{function.__globals__['__name__'].partition('.')[0]}{found}"
+
+    def _code(self, function: types.FunctionType, way: Way) -> str:
+        code, names = self.bindings.attribute(function, "__code__"), function.__globals__
+        uses = _source.uses(code)
+        cells = dict(zip(code.co_freevars, function.__closure__ or (), strict=True))
+        self._assigned |= {(id(names), name) for name in uses.assigned_globals}
+        self._assigned |= {(id(cells[name]), name) for name in uses.assigned_captured}
+        texts = [_source.text(code, names)]
+        texts += [self._global(names, chain, way) for chain in sorted(uses.globals)]
+        texts += [self._captured(cells[it[0]], it, way) for it in sorted(uses.captured)]
+        texts += [self._import(names, *it, way) for it in sorted(uses.imports)]
+        own = way.to(function.__name__)
+        if function is not self._tool:
+            parameters = code.co_varnames[: code.co_argcount]
+            defaults = self.bindings.attribute(function, "__defaults__") or ()
+            given = dict(zip(reversed(parameters), reversed(defaults), strict=False))
+            texts.append(self.values(given | (function.__kwdefaults__ or {}), own))
+        if TOOL not in vars(function):
+            held = [it for it in vars(function) if not it.startswith("__")]
+            texts.append(
+                self.values({it: self.bindings.item(vars(function), it) for it in held}, own)
+            )
+        return str([text for text in texts if text])
+
+    def _global(self, names: dict[str, Any], chain: tuple[str, ...], way: Way) -> str:
+        name, way = chain[0], way.to(chain[0])
+        self._read.add((id(names), name))
+        if (id(names), name) in self._assigned:
+            return self._unfollowed(way)
+        value = self.bindings.item(names, name)
+        if value is ABSENT and (
+            name in _DYNAMIC or "__getattr__" in names and name not in vars(sys.modules["builtins"])
+        ):
+            self._unfollowed(way)
+        # Built-in names are left out, since compilers add and remove uses of them.
+        if value is ABSENT or name == "__name__":
+            return ""
+        return f"{name}={self._attributes(value, chain[1:], way)}"
+
+    def _attributes(self, value: Any, chain: tuple[str, ...], way: Way) -> str:
+        if not chain or not issubclass(type(value), types.ModuleType):
+            if any(value is it for it in (os.environ, os.getenv)):
+                return self._unfollowed(way)
+            try:
+                return self._named(value, way)
+            except RecursionError:
+                return self._unfollowed(way)
+        if self.home.has(vars(value)):
+            return self._global(vars(value), chain, way)
+        if (name := f"{value.__name__}.{chain[0]}") in _DYNAMIC_IN_MODULES:
+            self._unfollowed(way.to(name))
+        return f"module {value.__name__}"
+
+    def _captured(self, cell: types.CellType, chain: tuple[str, ...], way: Way) -> str:
+        name = chain[0]
+        self._read.add((id(cell), name))
+        named = dataclasses.replace(way, name=name, by_content=False)
+        if (id(cell), name) in self._assigned:
+            return "" if way.skips_captured else self._unfollowed(named)
+        value = self.bindings.attribute(cell, "cell_contents")
+        is_code = inspect.isroutine(value) or inspect.isclass(value) or inspect.ismodule(value)
+        if way.skips_captured and not is_code:
+            return ""
+        return f"{name}={self._attributes(value, chain[1:], named)}"
+
+    def _import(
+        self, names: dict[str, Any], level: int, module: str, taken: tuple[str, ...], way: Way
+    ) -> str:
+        """An import inside a function. A module of the project is imported now, to be followed."""
+        try:
+            module = importlib.util.resolve_name("." * level + module, names.get("__package__"))
+            if not self._is_of_project(module.partition(".")[0]):
+                return ""
+            imported = importlib.__import__(module, fromlist=taken or ("__name__",))
+        except Exception:  # noqa: BLE001 (the function may never get there)
+            return self._unfollowed(way.to(module))
+        if taken:
+            return str([self._global(vars(imported), (name,), way) for name in taken])
+        steps = module.split(".")
+        modules = [sys.modules[".".join(steps[: end + 1])] for end in range(len(steps))]
+        return str([self.value(it, way) for it in modules])
+
+    def _is_of_project(self, package: str) -> bool:
+        if loaded := sys.modules.get(package):
+            return self.home.has(vars(loaded))
+        if not (spec := importlib.util.find_spec(package)):
+            return False
+        directories = iter(spec.submodule_search_locations or ())
+        return self.home.has_file(
+            package, spec.origin if spec.has_location else next(directories, None)
+        )
+
+    def _instance(self, value: Any, way: Way) -> str:
+        kind = type(value)
+        if issubclass(kind, _HARMLESS) or kind.__module__ in _HARMLESS_MODULES:
+            return "harmless"
+        if kind is re.Pattern:
+            return f"pattern{self._value((value.pattern, value.flags), way)}"
+        if issubclass(kind, enum.Enum):
+            return f"{self._class(kind, way)}({self._value(value.value, way.to(way.name, True))})"
+        name, codec = self._class(kind, way), _codecs.of(kind)
+        with contextlib.suppress(TypeError):
+            if codec and (way.by_content or not _is_mutable(codec.name)):
+                return f"{codec.name}{self._value(codec.encode(value), way.to(way.name, True))}"
+            if is_text(kind):
+                return name + self._value(str(value), way)
+            if way.by_content and issubclass(kind, _classes.ZONE) and " at 0x" not in repr(value):
+                return repr(value)
+            is_open = bool(field_names(kind)) or issubclass(kind, BUILT_IN)
+            if _is_frozen(kind) or (way.by_content and (is_open or self.home.has_class(kind))):
+                state = content(value) if is_open else None
+                if field_names(kind):
+                    return name + self.values({**attributes(value), **(state or {})}, way)
+                return name + self._value(state, way) + self.values(attributes(value), way)
+        if way.by_content and _classes.is_field(value):
+            return self.values(_classes.settings_of_field(value), way)
+        wrapped = inspect.getattr_static(value, "__wrapped__", None)
+        return (
+            name + (self._value(wrapped, way) if callable(wrapped) else "") + self._unfollowed(way)
+        )
+
+
+def _is_mutable(codec: str) -> bool:
+    is_of_arrays = codec.startswith(("numpy.", "pandas."))
+    return codec.startswith(_MUTABLE_CODECS) or is_of_arrays > codec.startswith(
+        _IMMUTABLE_OF_ARRAYS
+    )
+
+
+def _is_frozen(kind: Any) -> bool:
+    if dataclasses.is_dataclass(kind):
+        return bool(typing.cast(Any, kind).__dataclass_params__.frozen)
+    if is_model(kind):
+        return bool(kind.model_config.get("frozen"))
+    return issubclass(kind, (str, int, float, bytes, tuple, frozenset))
+
+
+def _public_name(value: Any) -> str:
+    """Libraries move their code between private modules."""
+    package = str(getattr(value, "__module__", None) or "").partition(".")[0].lstrip("_")
+    return f"{package}.{getattr(value, '__qualname__', '')}"

@@ -1,0 +1,78 @@
+"""Arrays of numpy and tables of pandas."""
+
+import numpy as np
+import pandas as pd
+import pytest
+from support import ran
+
+from evalmesh import tool
+
+pytestmark = pytest.mark.usefixtures("node")
+
+ARRAYS = [
+    np.arange(6).reshape(2, 3),
+    np.arange(6).reshape(3, 2),
+    np.arange(6, dtype=">u2")[::2],
+    np.asfortranarray(np.arange(6.0).reshape(2, 3)),
+    np.arange(1_000_000.0),
+    np.array(["a", "bc"]),
+    np.array([[1, "a"], [None, (2,)]], dtype=object),
+    np.array(["2020-01-02", "NaT"], dtype="datetime64[D]"),
+    np.zeros(2, dtype=[("a", "i4"), ("b", "f8", (2,))]),
+    np.zeros((0, 3)),
+    np.array(1),
+    np.float32(0.1),
+    np.float64(0.1),
+]
+DAYS = pd.date_range("2020-03-28", periods=3, tz="Europe/Berlin", name="day")
+FRAME = pd.DataFrame(
+    {
+        "number": [1.0, np.nan, 3.0],
+        "text": ["a", None, "c"],
+        "kind": pd.Categorical(["x", "y", "x"], ordered=True),
+        "count": pd.array([1, None, 3], dtype="Int64"),
+        "when": DAYS,
+        7: [(1,), "a", None],
+    }
+)
+TABLES = [
+    FRAME,
+    FRAME.set_index(DAYS),
+    FRAME.set_index(["kind", "count"]),
+    FRAME[["number", "number"]],
+    FRAME[[]],
+    FRAME.iloc[:0],
+    FRAME["text"],
+    FRAME["text"].rename("other"),
+]
+
+
+@tool(pure=True)
+def same(value):
+    ran.append(1)
+    return value
+
+
+def test_arrays_are_arguments_and_results():
+    for array in ARRAYS:
+        assert same(array) is array
+        hit = same(array.copy(order="K"))
+        np.testing.assert_array_equal(hit, array, strict=True)
+        assert (type(hit), hit.flags.writeable) == (type(array), array.flags.writeable)
+    assert len(ran) == len(ARRAYS)
+
+
+def test_tables_are_arguments_and_results():
+    for table in TABLES:
+        assert same(table) is table
+        check = pd.testing.assert_series_equal if table.ndim == 1 else pd.testing.assert_frame_equal
+        check(same(table.copy()), table, check_exact=True)
+    assert len(ran) == len(TABLES)
+
+
+def test_a_change_of_a_hit_changes_no_other():
+    zeros = tool(pure=True)(lambda: [np.zeros(1_000_000), b"a" * 100_000])
+    for _ in range(3):
+        array, data = zeros()
+        assert (array.sum(), data) == (0, b"a" * 100_000)
+        array += 1

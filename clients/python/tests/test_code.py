@@ -1,0 +1,227 @@
+"""The key of a tool has the code that runs, and the project that it belongs to."""
+
+import functools
+import importlib
+import os
+import random
+import sys
+import warnings
+from pathlib import Path
+
+import pytest
+from support import output, python
+
+import evalmesh
+from evalmesh import tool
+
+pytestmark = pytest.mark.usefixtures("node")
+
+HELPERS = """
+import dataclasses, enum, functools, re
+import pydantic
+SUFFIX = "<suffix>"
+UNUSED = "<unused>"
+def unused(): return "<unused function>"
+def imported(): return "<imported>" + SUFFIX
+def lazily(): return "<lazily>"
+def tagged(tag):
+    def decorate(function):
+        @functools.wraps(function)
+        def wrapper(*args): return tag + "<wrapper>" + function(*args)
+        return wrapper
+    return decorate
+class Tone(enum.Enum):
+    KIND = "<member>"
+class Base:
+    label = "<attribute>"
+    @property
+    def text(self): return self.label + "<property>"
+class Child(Base):
+    @staticmethod
+    def more(end="<default>"): return end
+@dataclasses.dataclass(frozen=True)
+class Settings:
+    model: str = "<field>"
+class Described(pydantic.BaseModel):
+    score: int = pydantic.Field(0, description="<description>")
+@dataclasses.dataclass
+class Agent:
+    def think(self): return "<method of an argument>"
+"""
+PROGRAM = """
+import functools, re
+import helpers
+from helpers import Child, Described, Settings, Tone, tagged
+MODEL, ALSO_UNUSED = "<constant>", "<unused here>"
+PATTERN, SETTINGS = re.compile("<pattern>"), Settings("<frozen>")
+joined = functools.partial(lambda *texts: "".join(texts), "<partial>")
+@functools.cache
+def cached(): return "<behind a library>"
+
+@tagged("<argument of a wrapper>")
+def plain(agent, value):
+    from helpers import lazily
+    return joined(
+        "<body>", MODEL, PATTERN.pattern, SETTINGS.model, Settings().model, cached(), lazily(),
+        helpers.imported(), Tone.KIND.value, Child().text, Child.more(), agent.think(),
+        Described.model_fields["score"].description, repr(value),
+    )
+"""
+
+
+def load(sources: dict[str, str]):
+    for name, source in sources.items():
+        Path(f"{name}.py").write_text(source)
+        sys.modules.pop(name, None)
+    importlib.invalidate_caches()
+    return importlib.import_module("program")
+
+
+@pytest.fixture
+def project(monkeypatch, tmp_path):
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    return {"helpers": HELPERS, "program": PROGRAM}
+
+
+def draw_value(draw: random.Random, depth: int = 0) -> object:
+    simple = [None, True, 1, 1.0, -0.0, 2**70, "a", b"a", "@exact", "$bytes", 1j, Path("a")]
+    if depth == 3 or draw.random() < 0.4:
+        return draw.choice(simple)
+    items = [draw_value(draw, depth + 1) for _ in range(draw.randrange(3))]
+    keys = [draw.choice(simple) for _ in items]
+    return draw.choice([items, tuple(items), dict(zip(keys, items, strict=True)), set(keys[:1])])
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_a_tool_returns_what_the_plain_function_does_after_any_edits(project, seed):
+    draw, seen = random.Random(seed), set()
+    places = [
+        (name, it.split(">")[0]) for name, text in project.items() for it in text.split("<")[1:]
+    ]
+    for name, place in draw.sample(places * 2, 2 * len(places)):
+        # The second edit of a place undoes the first.
+        old, new = (f"<{place}>", f"<{place}!>")[:: -1 if f"<{place}!>" in project[name] else 1]
+        project[name] = project[name].replace(old, new)
+        program = load(project)
+        agent = program.helpers.Agent()
+        plain, answer = program.plain(agent, 1), tool(pure=True)(program.plain).answer(agent, 1)
+        assert answer.value == plain, place
+        assert (answer.origin == "computed") == (plain not in seen), place
+        seen.add(plain)
+
+
+def test_a_hit_is_what_the_plain_function_returns_for_any_value():
+    for seed in range(300):
+        value = draw_value(random.Random(seed))
+        cached = tool(pure=True, name="drawn")(lambda seed: draw_value(random.Random(seed)))
+        assert repr(cached(seed)) == repr(cached.options(policy="replay")(seed)) == repr(value)
+
+
+def test_a_variable_that_is_bound_anew_is_noticed(project, monkeypatch):
+    program = load(project)
+    cached, agent = tool(pure=True)(program.plain), program.helpers.Agent()
+    for owner, name in [(program, "MODEL"), (program.helpers, "SUFFIX"), (program.Child, "label")]:
+        cached(agent, 0)
+        monkeypatch.setattr(owner, name, f"new {name}")
+        assert f"new {name}" in cached(agent, 0)
+
+
+def test_a_file_that_is_saved_after_it_was_loaded_does_not_get_the_old_result(project):
+    old = load(project)
+    Path("program.py").write_text(PROGRAM.replace("<body>", "<edit>"))
+    assert "<body>" in tool(pure=True)(old.plain)(old.helpers.Agent(), 0)
+    new = importlib.reload(old)
+    assert "<edit>" in tool(pure=True)(new.plain)(new.helpers.Agent(), 0)
+
+
+PRICES = {"a": 1}
+calls = 0
+
+
+def test_what_cannot_be_followed_is_named_once_unless_there_is_a_key():
+    def price() -> int:
+        global calls
+        calls += 1
+        return PRICES["a"] + len(os.environ.get("ABSENT", ""))
+
+    with pytest.warns(evalmesh.CacheWarning, match="uses PRICES, calls, os.environ,") as caught:
+        origins = [tool(pure=True)(price).answer().origin for _ in range(2)]
+    assert (origins, len(caught), caught[0].filename) == (["computed", "memory"], 1, __file__)
+    with warnings.catch_warnings():
+        warnings.simplefilter("error")
+        tool(pure=True, key=None, name="quiet")(price)()
+
+
+def test_wrappers_of_a_tool_with_a_version_need_a_key():
+    def with_model(model, function):
+        return functools.wraps(function)(lambda: model + function())
+
+    with pytest.warns(evalmesh.CacheWarning, match="captures model and"):
+        tool(pure=True, version=1)(with_model("small", lambda: ""))
+
+
+def git(*arguments: str) -> None:
+    output("git", "-c", "user.name=a", "-c", "user.email=a@example.invalid", *arguments)
+
+
+def test_clones_share_answers_and_other_projects_and_files_do_not():
+    source = """
+import pathlib
+ROOT = pathlib.Path(__file__).resolve().parent
+versioned = evalmesh.tool(pure=True, version=1)(lambda: 1)
+placed = evalmesh.tool(pure=True, name="placed")(lambda: ROOT.is_dir())
+rooted = evalmesh.tool(pure=True, name="rooted")(lambda: str(ROOT))
+assert rooted() == str(ROOT)
+print(versioned.answer().origin, placed.answer().origin)
+"""
+    for name in ("shop", "blog"):
+        git("init", "-q", name)
+        git("-C", name, "commit", "-q", "--allow-empty", "-m", name)
+    git("clone", "-q", "shop", "clone")
+    git("-C", "shop", "worktree", "add", "-q", "../tree")
+    Path("shop/other").mkdir()
+    for directory in ("shop", "blog", "shop/other"):
+        assert python(source, f"{directory}/main.py") == "computed computed\n"
+    for directory in ("clone", "tree"):
+        assert python(source, f"{directory}/main.py") == "memory memory\n"
+
+
+def test_a_tape_replays_without_the_secrets_and_in_another_directory(monkeypatch):
+    source = """
+import os
+TOKEN = os.environ.get("SERVICE_TOKEN")
+print(evalmesh.tool(observed=True)(lambda: bool(TOKEN))())
+"""
+    monkeypatch.setenv("EVALMESH_TAPE", "tape.jsonl")
+    monkeypatch.setenv("SERVICE_TOKEN", "made-up-0123456789")
+    assert python(source) == "True\n"
+    monkeypatch.delenv("SERVICE_TOKEN")
+    monkeypatch.setenv("EVALMESH_TAPE_POLICY", "replay")
+    Path("copy").mkdir()
+    assert python(source, "copy/script.py") == "True\n"
+
+
+def test_a_key_does_not_have_the_bytecode_of_this_python():
+    def with_assertion(value):
+        assert value
+        return value
+
+    text = evalmesh._source.text(with_assertion.__code__, globals())
+    assert text.endswith("assert value\n        return value")
+
+
+def test_answers_of_the_former_keys_are_used_on_request(monkeypatch):
+    def function() -> int:
+        return random.getrandbits(60)
+
+    def former(**options):
+        identity = f"python:{__name__}.{function.__qualname__}"
+        return tool(observed=True, version=1, identity=identity, **options)(function)()
+
+    paid, present = former(), tool(observed=True, version=1)(function)
+    with pytest.raises(evalmesh.Missing):
+        present.options(policy="replay")()
+    monkeypatch.setenv("EVALMESH_OLD_ANSWERS", "1")
+    assert present() == paid
+    assert present.forget() and present() != paid
