@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 
 use super::connection::Connection;
 use super::failover::{Failover, Reconnect};
-use super::policy::{NotTaped, Plan, Policy, Settings, absolute};
+use super::policy::{FirstReads, NotTaped, Plan, Policy, Settings, absolute};
 use super::{Redaction, silence};
 use crate::error::EvalError;
 use crate::eval::Answer;
@@ -258,6 +258,17 @@ impl Host {
 
     pub(crate) fn tape_path(&self) -> Option<&Path> {
         self.settings.tape.as_deref()
+    }
+
+    /// The same node for one run of a program, unless it is for one already.
+    #[cfg(feature = "cli")]
+    pub(crate) fn for_one_run(mut self) -> Self {
+        self.settings.tapes_of_run.get_or_insert_default();
+        self
+    }
+
+    pub(crate) fn tapes_of_run(&self) -> Option<Arc<FirstReads>> {
+        self.settings.tapes_of_run.clone()
     }
 
     /// The same node for one call. `reason` is set if that is not put on its tape.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use dashmap::DashMap;
 use tokio::sync::OnceCell;
 
 use crate::client::Redaction;
@@ -87,8 +88,20 @@ pub(crate) struct Settings {
     pub(crate) redaction: Option<Arc<Redaction>>,
     /// The absolute path of the file that tools use in place of the node.
     pub(crate) tape: Option<Arc<Path>>,
+    /// Set if the calls are those of another process, whose first read of a tape counts.
+    pub(crate) tapes_of_run: Option<Arc<FirstReads>>,
     /// Gets the reason if the one call that has these settings is not put on its tape.
     pub(crate) not_taped: Option<Arc<OnceLock<NotTaped>>>,
+}
+
+/// For [`Policy::Once`]: whether each tape was empty when a process first read it.
+#[derive(Debug, Default)]
+pub(crate) struct FirstReads(DashMap<PathBuf, bool>);
+
+impl FirstReads {
+    pub(crate) fn was_empty(&self, tape: &Path, is_empty: bool) -> bool {
+        *self.0.entry(tape.to_owned()).or_insert(is_empty)
+    }
 }
 
 /// Why a call was made and not recorded.

@@ -38,9 +38,6 @@ pub(crate) const NESTED: &str = "=nested";
 /// How the name of the dependency on the definitions of a nested tool begins.
 pub(crate) const NESTED_TOOL: &str = "=tool ";
 
-/// How the name of the dependency on one of several tools with the same name begins.
-pub(crate) const NESTED_VARIANT: &str = "=variant ";
-
 /// Something that a tool or command read, such as a file's content or a directory listing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Dependency {
@@ -74,17 +71,9 @@ impl Dependency {
         self.name.strip_prefix(NESTED_TOOL).filter(|_| self.kind == RootKind::External)
     }
 
-    /// The dependency on the existence of one definition among the tools with this name.
-    pub(crate) fn on_variant(name: &str, definition: ContentId) -> Self {
-        Self { kind: RootKind::External, name: format!("{NESTED_VARIANT}{definition} {name}") }
-    }
-
-    /// What was given to [`Self::on_variant`].
-    pub(crate) fn variant(&self) -> Option<(&str, ContentId)> {
-        let rest =
-            self.name.strip_prefix(NESTED_VARIANT).filter(|_| self.kind == RootKind::External);
-        let (definition, name) = rest?.split_once(' ')?;
-        Some((name, definition.parse().ok()?))
+    /// The dependency on the answer to a question.
+    pub(crate) fn on_answer(question: ContentId) -> Self {
+        Self { kind: RootKind::Reply, name: question.to_string() }
     }
 
     /// Encodes a dependency list as a reply. Unlike a tool's reply, it has no stdout.

@@ -8,7 +8,6 @@
 mod ask;
 pub(super) mod command;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::fs;
 use std::io;
@@ -21,7 +20,7 @@ use super::question::CallStack;
 use super::variants::{Catalog, Running};
 use super::workspace::{self, Workspace};
 use crate::client::Host;
-use crate::id::{ContentId, Digest};
+use crate::id::Digest;
 use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::memo::fingerprint;
 use crate::record::RootKind;
@@ -39,8 +38,6 @@ pub(super) struct Tracked {
     pub(super) unfinished: usize,
     /// The definitions of the tools that it has asked, directly or not.
     pub(super) tools: DefinitionsByName,
-    /// The names and definitions of those that it has asked itself.
-    pub(super) asked: BTreeSet<(String, ContentId)>,
     pub(super) used: UsedAnswers,
     /// A tool that it has asked, and whose definition a lookup cannot know.
     pub(super) unknown_tool: Option<String>,

@@ -10,8 +10,9 @@
 //! Answers are stored on a node, which `self.host` connects to. Note that `reply.answer()` is a
 //! digest that identifies the reply, not an `Answer`.
 
+mod entries;
 mod shared;
-pub(super) mod taped;
+mod taped;
 mod usable;
 
 use std::sync::{Arc, OnceLock};
@@ -20,6 +21,8 @@ use std::time::Duration;
 use serde::Serialize;
 use tracing::Instrument;
 
+#[cfg(feature = "cli")]
+pub(crate) use self::entries::PLACEHOLDER_KEY;
 use super::call::command;
 use super::encoding::Encoded;
 use super::identity::{ASKS_AGAIN, Identity};
@@ -325,11 +328,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         dependencies: Vec<Dependency>,
     ) -> Result<(Fingerprints, DefinitionsByName), EvalError> {
         let (on_tools, others): (Vec<_>, Vec<_>) =
-            dependencies.into_iter().partition(|it| it.tool().is_some() || it.variant().is_some());
-        let (mut tools, mut of_variants) = (DefinitionsByName::new(), Fingerprints::new());
-        for dependency in &on_tools {
-            let name = dependency.variant().map(|(name, _)| name).or(dependency.tool());
-            let name = name.unwrap_or_default();
+            dependencies.into_iter().partition(|it| it.tool().is_some());
+        let mut tools = DefinitionsByName::new();
+        for name in on_tools.iter().filter_map(Dependency::tool) {
             let Some(variants) = self.catalog.variants(&self.host, name) else {
                 self.workspace.ask_program_for(&Dependency::on_tool(name).name);
                 continue;
@@ -337,14 +338,9 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let may_record = self.host.tape_path().is_none() && self.host.plan_if(false).records;
             // Boxed, or the future of every call would grow.
             let definitions = Box::pin(variants::definitions(&variants, may_record)).await?;
-            if let Some((_, id)) = dependency.variant() {
-                of_variants.insert(dependency.clone(), definitions.fingerprint_of(id));
-            } else {
-                tools.insert(name.to_owned(), definitions);
-            }
+            tools.insert(name.to_owned(), definitions);
         }
         let mut fingerprints = self.current_fingerprints(others).await?;
-        fingerprints.append(&mut of_variants);
         for (name, definitions) in &tools {
             let outer =
                 outer(&self.host, &self.workspace, &self.catalog, self.checked_identity()?)?;

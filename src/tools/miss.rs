@@ -17,7 +17,7 @@ use super::workspace::elsewhere;
 use super::{Tool, Workspace};
 use crate::error::{EvalError, NotHeld};
 use crate::id::ContentId;
-use crate::memo::dependency::{Dependency, NESTED_TOOL, NESTED_VARIANT};
+use crate::memo::dependency::{Dependency, NESTED_TOOL};
 use crate::node::{ArgumentCopies, Selection};
 use crate::record::{Record, Root, RootKind};
 use crate::request::Name;
@@ -182,9 +182,6 @@ pub(super) fn label(kind: RootKind, name: &str) -> String {
         _ if command::is_inputs(kind, name) => "an input or variable of a command".to_owned(),
         RootKind::External if let Some(tool) = name.strip_prefix(NESTED_TOOL) => {
             format!("the definition of the tool {tool}")
-        }
-        RootKind::External if let Some(rest) = name.strip_prefix(NESTED_VARIANT) => {
-            format!("the definition of the tool {}", rest.split_once(' ').unwrap_or_default().1)
         }
         RootKind::External if let Some((dir, inner)) = elsewhere(kind, name) => {
             dir.join(label(inner.kind, &inner.name)).display().to_string()

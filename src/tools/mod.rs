@@ -60,7 +60,7 @@ use self::function::Function;
 use self::identity::Identity;
 use self::lookup::Hit;
 #[cfg(feature = "cli")]
-pub(crate) use self::lookup::taped::PLACEHOLDER_KEY;
+pub(crate) use self::lookup::PLACEHOLDER_KEY;
 #[cfg(feature = "cli")]
 pub(crate) use self::miss::{Compared, compare};
 pub use self::miss::{Miss, Nearest, NoAnswer};

@@ -82,17 +82,13 @@ impl Definitions {
     }
 
     /// The fingerprint of the dependency on their name. If they are ambiguous, another copy of the
-    /// outer tool may have captured another one, so it gets another fingerprint.
+    /// outer tool may have captured another one, so it gets another fingerprint. A tape is for
+    /// other processes, so it has the copy beside the key; see `Entry::recorded_by`.
     pub(super) fn fingerprint(&self, outer: &Outer<'_>) -> Digest {
         let distinct = self.distinct(outer);
-        let copy = (distinct.len() > 1).then_some(outer.copy);
+        let copy = (distinct.len() > 1 && !outer.has_tape).then_some(outer.copy);
         let bytes = postcard::to_stdvec(&(distinct, copy));
         tagged(b"definitions", &bytes.expect("plain values encode into memory"))
-    }
-
-    /// The fingerprint of the dependency on one of them.
-    pub(super) fn fingerprint_of(&self, id: ContentId) -> Digest {
-        tagged(b"variant", &[u8::from(self.0.iter().any(|definition| definition.id == id))])
     }
 }
 
@@ -160,8 +156,7 @@ impl UsedAnswers {
 
     /// The same answers as dependencies.
     pub(super) fn fingerprints(&self) -> impl Iterator<Item = (Dependency, Digest)> {
-        let dependency = |id: ContentId| Dependency { kind: RootKind::Reply, name: id.to_string() };
-        self.answers.iter().map(move |used| (dependency(used.id), used.answer))
+        self.answers.iter().map(|used| (Dependency::on_answer(used.id), used.answer))
     }
 }
 

@@ -13,6 +13,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
@@ -131,6 +132,8 @@ pub(super) struct CallStack {
     calls: Vec<(ContentId, Arc<Workspace>)>,
     /// The question of the innermost tool for which other callers may wait.
     innermost: Option<ContentId>,
+    /// Set once a tool that the last of them has asked has dropped a call, or seen one fail.
+    has_incomplete_answer: Arc<AtomicBool>,
 }
 
 impl CallStack {
@@ -145,7 +148,15 @@ impl CallStack {
         if has_claim {
             self.innermost = Some(question.id);
         }
-        self
+        Self { has_incomplete_answer: Arc::default(), ..self }
+    }
+
+    pub(super) fn report_incomplete_answer(&self) {
+        self.has_incomplete_answer.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_incomplete_answer(&self) -> bool {
+        self.has_incomplete_answer.load(Ordering::Relaxed)
     }
 
     /// Fails if a call with this first question would be recursive or nested too deeply. Otherwise

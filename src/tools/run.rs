@@ -16,6 +16,7 @@
 mod record;
 
 use std::collections::BTreeSet;
+use std::mem::take;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -208,13 +209,13 @@ impl Run {
         .await
     }
 
-    /// Runs the tool, and adds its reply to a tape, in place of the entry `replaced`. Holds `turn`
+    /// Runs the tool, and adds its reply to a tape, in place of the entries `replaced`. Holds `turn`
     /// until then.
     pub(super) async fn on_tape(
         self,
         tape: Arc<Tape>,
         heading: Heading,
-        replaced: Option<ContentId>,
+        replaced: Vec<ContentId>,
         turn: Option<OwnedMutexGuard<()>>,
     ) -> Result<Returned, EvalError> {
         self.spawn(async move |run| {
@@ -230,9 +231,12 @@ impl Run {
             };
             let question = run.question.extended(inputs)?.with_tools(tracked.tools);
             let host = run.host.clone();
+            let recorded_by =
+                run.identity.as_ref().map(|it| run.catalog.copy_of(it)).transpose()?;
             let add = move || {
                 let added = Entry::new(&host, heading, &question, &reply)
-                    .and_then(|entry| tape.add(entry, replaced).map_err(|it| it.to_string()));
+                    .map(|entry| Entry { recorded_by, ..entry })
+                    .and_then(|entry| tape.add(entry, &replaced).map_err(|it| it.to_string()));
                 // The caller gets the reply in any case, since it may have cost money.
                 if let Err(why) = &added {
                     let tool = question.request.kind();
@@ -309,7 +313,6 @@ impl Run {
     /// Adds the dependencies on the tools that were asked; see `nested`.
     fn add_nested_calls(&self, tracked: &mut Tracked) -> Result<(), EvalError> {
         let has_asked = !tracked.used.answers.is_empty();
-        let is_taped = self.host.tape_path().is_some();
         if let Some(identity) = self.identity.as_ref().filter(|_| has_asked) {
             let outer = outer(&self.host, &self.workspace, &self.catalog, identity)?;
             let warn = |inner: &str, warning| {
@@ -321,31 +324,15 @@ impl Run {
                 warn(name, UNKNOWN_TOOL);
             }
             for (name, definitions) in &tracked.tools {
-                let is_ambiguous = definitions.is_ambiguous(&outer);
-                if is_ambiguous {
+                if definitions.is_ambiguous(&outer) {
                     warn(name, AMBIGUOUS_TOOL);
                 }
-                if is_ambiguous && is_taped {
-                    // A tape is for other processes, so it cannot name this copy of the tool. A
-                    // replay can still check that the tools that were asked exist.
-                    tracked.used.is_uncheckable = true;
-                    for (_, id) in tracked.asked.iter().filter(|(asked, _)| asked == name) {
-                        let dependency = Dependency::on_variant(name, *id);
-                        tracked.all.insert(dependency, definitions.fingerprint_of(*id));
-                    }
-                } else {
-                    tracked.all.insert(Dependency::on_tool(name), definitions.fingerprint(&outer));
-                }
+                tracked.all.insert(Dependency::on_tool(name), definitions.fingerprint(&outer));
             }
         }
-        if is_taped {
-            let answers: Vec<_> = tracked.used.fingerprints().collect();
-            for (dependency, answer) in answers {
-                tracked.insert(dependency, answer);
-            }
-            if tracked.used.is_uncheckable {
-                return Ok(());
-            }
+        if tracked.used.is_uncheckable && self.host.tape_path().is_some() {
+            // A tape has only the key to tell that by.
+            return Ok(());
         }
         // Commands, too, can add up to a key that a lookup would take for one of 490660e6.
         let key: BTreeSet<_> =
@@ -367,12 +354,13 @@ impl Run {
         let began_micros = unix_micros();
         let tracked = Arc::<Mutex<Tracked>>::default();
         let began = Began::now(&self.host);
+        let stack = self.callers.clone().push(&self.question, &self.workspace, self.has_claim);
         let call = Call {
             running: began.running(),
             workspace: Arc::clone(&self.workspace),
             host: self.host.clone(),
             tracked: Arc::clone(&tracked),
-            callers: self.callers.clone().push(&self.question, &self.workspace, self.has_claim),
+            callers: stack.clone(),
             sample: self.sample,
             catalog: self.catalog.clone(),
             known_tools: Arc::clone(&self.question.tools),
@@ -390,7 +378,12 @@ impl Run {
         let mut reply = self.with_items(&tracked, running).await?;
         let took = Duration::from_micros(unix_micros().saturating_sub(began_micros));
         reply.facts = Facts { duration: took, ..Facts::default() };
-        let tracked = std::mem::take(&mut *tracked.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut tracked = take(&mut *tracked.lock().unwrap_or_else(PoisonError::into_inner));
+        tracked.unfinished += usize::from(stack.has_incomplete_answer());
+        if tracked.unfinished > 0 {
+            // Or the outer tool would seem to be uncacheable, and those who wait for it would pay.
+            self.callers.report_incomplete_answer();
+        }
         Ok((reply, tracked))
     }
 

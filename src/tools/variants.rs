@@ -196,6 +196,14 @@ impl Catalog {
         }
     }
 
+    /// See `Outer::copy`.
+    pub(super) fn copy_of(&self, outer: &Identity) -> Result<Digest, EvalError> {
+        match self {
+            Self::Registry { .. } => outer.copy(),
+            Self::Sent(sent) => Ok(sent.copy),
+        }
+    }
+
     /// The variants with a name. `None` if the other program has not sent them.
     pub(super) fn variants(&self, host: &Host, name: &str) -> Option<Vec<Arc<Variant>>> {
         let (siblings, after) = match self {
@@ -219,10 +227,7 @@ pub(super) fn outer<'a>(
     catalog: &Catalog,
     identity: &Identity,
 ) -> Result<Outer<'a>, EvalError> {
-    let copy = match catalog {
-        Catalog::Registry { .. } => identity.copy()?,
-        Catalog::Sent(sent) => sent.copy,
-    };
+    let copy = catalog.copy_of(identity)?;
     let (reads_cache, has_tape) = (host.reads_cache(), host.tape_path().is_some());
     Ok(Outer { workspace, reads_cache, has_tape, copy })
 }

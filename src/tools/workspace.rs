@@ -150,7 +150,6 @@ impl Workspace {
     pub(super) fn adopt(&self, inner: &Self, dependency: &Dependency) -> Option<Dependency> {
         let Dependency { kind, name } = dependency;
         let is_of_a_directory = match kind {
-            RootKind::Reply => false,
             RootKind::External => {
                 name == WORKSPACE_LOCATION
                     || name.starts_with(COMMAND_INPUTS)

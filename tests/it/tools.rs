@@ -6,6 +6,7 @@ mod commands;
 mod forget;
 mod identity;
 mod nested;
+mod nested_tapes;
 mod notes;
 #[cfg(unix)]
 mod owners;

@@ -166,7 +166,8 @@ async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> 
     let failed = |error: io::Error| Failure::new(exit::FAILED, error.to_string(), None);
     let setup = setup(&options)?.counted().map_err(failed)?;
     let host = if let Some(tape) = &options.tape {
-        host_for_tape(tape).await?
+        // All processes of the command record, or all replay.
+        host_for_tape(tape).await?.for_one_run()
     } else {
         args.node.open_for_tools().await?
     };

@@ -269,7 +269,7 @@ impl Calls {
         if let Some((_, host)) = runs.iter().find(|(known, _)| known == run) {
             return host.clone();
         }
-        let host = self.host.with(Policy::Once);
+        let host = self.host.with(Policy::Once).for_one_run();
         runs.truncate(MAX_RUNS - 1);
         runs.push_front((run.to_owned(), host.clone()));
         host

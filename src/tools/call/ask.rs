@@ -8,7 +8,9 @@ use serde::de::DeserializeOwned;
 use super::Call;
 use crate::error::{EvalError, Refusal};
 use crate::eval::Origin;
+use crate::id::Digest;
 use crate::memo::dependency::{Dependency, WORKSPACE_LOCATION};
+use crate::record::RootKind;
 use crate::reply::Reply;
 use crate::request::{Accept, Class};
 use crate::tools::nested::{Definitions, UsedAnswer, has_unchecked_calls};
@@ -113,7 +115,10 @@ impl Call {
             // This tool has chosen the directory, in a way that may not move with its own.
             self.depend_on_location();
         }
-        self.inherit(tool, question);
+        self.inherit(tool, question.fingerprints.iter());
+        if self.host.tape_path().is_some() {
+            self.inherit(tool, [(&Dependency::on_answer(question.id), &reply.answer())]);
+        }
         if !always_runs && !tool.is_accepted_elsewhere(question, reply, *origin).await? {
             // Each node has its own inner answer. They would replace one outer answer in turn.
             let secret = self.host.machine_secret()?;
@@ -140,13 +145,19 @@ impl Call {
     }
 
     /// Tracks the files and variables that a nested call depends on.
-    fn inherit<A, T, E>(&self, tool: &Tool<A, T, E>, question: &Question) {
-        for (dependency, fingerprint) in question.fingerprints.iter() {
+    fn inherit<'a, A, T, E>(
+        &self,
+        tool: &Tool<A, T, E>,
+        inputs: impl IntoIterator<Item = (&'a Dependency, &'a Digest)>,
+    ) {
+        for (dependency, fingerprint) in inputs {
             if *dependency == Dependency::nested() || dependency.tool().is_some() {
                 // These are added at the end of the run, as this tool sees them.
                 continue;
             }
-            if *dependency == Dependency::machine() || dependency.variant().is_some() {
+            // On a tape, the directory decides which entry answers a call.
+            let is_on_node = dependency.kind == RootKind::Reply && self.host.tape_path().is_none();
+            if *dependency == Dependency::machine() || is_on_node {
                 // These belong to no directory.
                 self.tracked().insert(dependency.clone(), *fingerprint);
                 continue;
@@ -200,10 +211,6 @@ impl Call {
             Some(earlier) => earlier,
             None => variants::definitions(&found, false).await?,
         };
-        if !definitions.0.contains(&own) {
-            return Ok(None);
-        }
-        self.tracked().asked.insert((name.to_owned(), own.id));
-        Ok(Some(definitions))
+        Ok(definitions.0.contains(&own).then_some(definitions))
     }
 }

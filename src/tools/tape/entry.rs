@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
 use crate::client::Host;
-use crate::id::ContentId;
+use crate::id::{ContentId, Digest};
 use crate::memo::dependency::{Dependency, Fingerprints};
 use crate::node::redaction::Joined;
 use crate::record::RootKind;
@@ -124,6 +124,8 @@ pub(in crate::tools) struct Entry {
     pub(in crate::tools) id: ContentId,
     pub(in crate::tools) inputs: Fingerprints,
     pub(in crate::tools) reply: Reply,
+    /// The copy of the tool that has recorded it, if this process has. It is not in the file.
+    pub(in crate::tools) recorded_by: Option<Digest>,
 }
 
 impl Entry {
@@ -175,6 +177,7 @@ impl Entry {
             id: id(line.id.as_ref().unwrap_or(&line.key))?,
             inputs: line.inputs.into_iter().map(input).collect::<Result<_, _>>()?,
             reply,
+            recorded_by: None,
         })
     }
 }

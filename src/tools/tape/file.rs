@@ -64,6 +64,10 @@ impl Tape {
         Arc::clone(lock(&ALL).entry(path.to_owned()).or_insert_with(new))
     }
 
+    pub(in crate::tools) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Waits until no other caller in this process holds the turn for the question `wanted`.
     /// Returns `None` at once if the holder is waiting for one of `callers`, the enclosing calls.
     pub(in crate::tools) async fn turn(
@@ -155,14 +159,14 @@ impl Tape {
         entries.collect()
     }
 
-    /// Adds an entry, in place of one with its id and of the one with the id `replaced`.
+    /// Adds an entry, in place of one with its id and of those with the ids `replaced`.
     pub(in crate::tools) fn add(
         &self,
         entry: Entry,
-        replaced: Option<ContentId>,
+        replaced: &[ContentId],
     ) -> Result<(), EvalError> {
         self.change(|entries| {
-            entries.retain(|old| old.id != entry.id && Some(old.id) != replaced);
+            entries.retain(|old| old.id != entry.id && !replaced.contains(&old.id));
             entries.push(Arc::new(entry));
         })
     }

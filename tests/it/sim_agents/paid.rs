@@ -390,3 +390,33 @@ fn callers_of_an_observation_that_always_drops_a_call_stop_taking_turns() {
         assert!(fleet.now() < Duration::from_secs(15), "{:?}", fleet.now());
     });
 }
+
+#[test]
+fn callers_take_turns_although_a_tool_in_between_hides_the_failures() {
+    sim::fleet(1).seeds(3).run(async |fleet| {
+        let agent = fleet.spawn(0, |node: Host| async move {
+            let runs = Arc::new(AtomicU32::new(0));
+            let model = node.tool("model", 1, move |_: Call, (): ()| {
+                let has_failed = runs.fetch_add(1, Ordering::SeqCst) < 3;
+                async move {
+                    sleep(Duration::from_secs(1)).await;
+                    if has_failed { Err(ToolError::from("429")) } else { Ok(()) }
+                }
+            });
+            let model = model.observed().key(&());
+            let tries = node.tool("tries", 1, move |call: Call, (): ()| {
+                let model = model.clone();
+                async move { Ok::<_, ToolError>(call.ask(&model, &()).await.is_ok()) }
+            });
+            let tries = tries.pure().key(&());
+            let top = node.tool("top", 1, move |call: Call, (): ()| {
+                let tries = tries.clone();
+                async move { Ok::<_, ToolError>(call.ask(&tries, &()).await?.value) }
+            });
+            let top = top.observed().key(&());
+            futures::future::join_all((0..10).map(|_| top.call(&()))).await;
+        });
+        agent.join().await;
+        assert_eq!((fleet.evaluations("top"), fleet.evaluations("model")), (4, 4));
+    });
+}

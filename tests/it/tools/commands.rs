@@ -277,3 +277,13 @@ async fn cargo_and_pytest_run_side_by_side_and_miss_once_their_code_breaks() {
     client.close().await;
     owner.close().await;
 }
+
+#[tokio::test]
+async fn a_tool_with_a_command_is_a_hit_on_its_tape() {
+    let (host, tapes) = (in_memory(), tempfile::tempdir().expect("a folder"));
+    let project = Project::new(&host.tape(tapes.path().join("tape")), &[("a", "one")]);
+    assert_eq!(project.sh("cat a").await, ran("one"));
+    assert_eq!(project.sh("cat a").await, hit("one"));
+    project.write("a", "two");
+    assert_eq!(project.sh("cat a").await, ran("two"));
+}

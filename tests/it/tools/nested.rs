@@ -10,10 +10,10 @@ use futures::FutureExt;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
-type Text = Tool<String, String, ToolError>;
+pub(super) type Text = Tool<String, String, ToolError>;
 
 /// As `total_lines` in the guide.
-fn outer(node: &Node, inner: Text) -> Text {
+pub(super) fn outer(node: &Node, inner: Text) -> Text {
     let function = move |call: Call, text: String| {
         let inner = inner.clone();
         async move { Ok(call.ask(&inner, &text).await.map_err(|it| it.to_string())?.value) }
@@ -21,12 +21,12 @@ fn outer(node: &Node, inner: Text) -> Text {
     node.tool("outer", 1, function).key(&())
 }
 
-fn model(node: &Node, version: u32, name: &'static str) -> Text {
+pub(super) fn model(node: &Node, version: u32, name: &'static str) -> Text {
     let function = move |_: Call, _: String| async move { Ok(format!("{name} {version}")) };
     node.tool("model", version, function).observed().identity("example.com/model").key(name)
 }
 
-async fn value(tool: &Text) -> String {
+pub(super) async fn value(tool: &Text) -> String {
     tool.call(&"file".to_owned()).await.expect("an answer").value
 }
 
@@ -56,7 +56,7 @@ async fn the_max_age_of_the_inner_tool_holds() {
     assert_ne!(value(&quote).await, first);
 }
 
-async fn origin(tool: &Text) -> Origin {
+pub(super) async fn origin(tool: &Text) -> Origin {
     tool.call(&"file".to_owned()).await.expect("an answer").origin
 }
 
@@ -67,7 +67,7 @@ fn counter(node: &Node) -> Text {
     node.tool("counter", 1, count).observed().key(&())
 }
 
-fn named(node: &Node, name: &str, inner: Text) -> Text {
+pub(super) fn named(node: &Node, name: &str, inner: Text) -> Text {
     let function = move |call: Call, text: String| {
         let inner = inner.clone();
         async move { Ok(call.ask(&inner, &text).await?.value) }
@@ -196,17 +196,6 @@ async fn a_replaced_inner_answer_runs_the_outer_tools_once_and_ends_notes() {
 }
 
 #[tokio::test]
-async fn a_tape_follows_the_inner_tool() {
-    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
-    let taped =
-        |version| outer(&node, model(&node, version, "small")).tape(top.path().join("tape"));
-    value(&taped(1)).await;
-    assert_eq!(value(&taped(1).with(Policy::Replay)).await, "small 1");
-    assert!(taped(2).lookup(&"file".to_owned()).await.is_err());
-    assert_eq!(value(&taped(2)).await, "small 2");
-}
-
-#[tokio::test]
 async fn a_dropped_call_is_not_cached() {
     let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
     let never = node.tool("never", 1, |_: Call, (): ()| std::future::pending::<Result<(), ()>>());
@@ -282,18 +271,6 @@ async fn handles_can_be_printed_and_text_is_an_error() {
     assert!(error.starts_with("Call {"), "{error}");
     assert!(format!("{host:?} {refuses:?}").contains(r#"Tool { name: "refuses", version: 3"#));
     assert_eq!(ToolError::from("no").0, "no");
-}
-
-#[tokio::test]
-async fn a_replay_notices_a_new_version_although_the_name_was_ambiguous() {
-    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
-    let taped = |inner| named(&node, "top", outer(&node, inner)).tape(top.path().join("tape"));
-    let other = model(&node, 1, "large");
-    value(&taped(model(&node, 1, "small"))).await;
-    drop(other);
-    assert_eq!(value(&taped(model(&node, 1, "small")).with(Policy::Replay)).await, "small 1");
-    let miss = taped(model(&node, 2, "small")).lookup(&"file".to_owned()).await.unwrap_err();
-    assert!(miss.to_string().contains("the definition of the tool model"), "{miss}");
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ from . import _classes, _codecs, _results, _variants
 from ._call import Call
 from ._errors import Error, warn_once
 from ._identity import Given, Identity
-from ._values import encode, hidden, no_note
+from ._values import encode, hidden, no_note, to_json
 
 T = TypeVar("T")
 

@@ -1,0 +1,167 @@
+//! Finds the entries of a tape that fit a call.
+//!
+//! An entry has the id of its first question and the fingerprints of all that the tool read. So a
+//! lookup needs no chain: it compares the entries of its first question with the files as they are.
+//! Several may fit, as after a merge, and then the first one answers.
+//!
+//! Invariant: an entry fits only if each of its nested calls would be answered as it was then.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use serde::Serialize;
+
+use crate::client::Redaction;
+use crate::error::EvalError;
+use crate::id::{ContentId, Digest};
+use crate::memo::dependency::Dependency;
+use crate::memo::fingerprint::of_variable;
+use crate::record::RootKind;
+use crate::tools::call::command;
+use crate::tools::miss::label;
+use crate::tools::nested::{DefinitionsByName, has_unchecked_calls};
+use crate::tools::tape::{Entry, nearest};
+use crate::tools::workspace::elsewhere;
+use crate::tools::{Nearest, Tool};
+
+/// The value of an API key that is missing for a replay. The SDKs refuse to start without one.
+pub(crate) const PLACEHOLDER_KEY: &str = "evalmesh-replay";
+
+/// An entry that fits, and the definitions of the tools that it has asked.
+pub(super) struct Match {
+    pub(super) entry: Arc<Entry>,
+    pub(super) tools: DefinitionsByName,
+}
+
+/// What a tape has for a call.
+#[derive(Default)]
+pub(super) struct Found {
+    pub(super) matches: Vec<Match>,
+    /// Of the other entries with the same arguments, the one with the fewest changed inputs.
+    pub(super) nearest: Option<Nearest>,
+}
+
+impl Found {
+    pub(super) fn ids(&self) -> Vec<ContentId> {
+        self.matches.iter().map(|it| it.entry.id).collect()
+    }
+}
+
+/// One lookup on a tape.
+pub(super) struct Search<'a> {
+    entries: Vec<&'a Arc<Entry>>,
+    is_replay: bool,
+    /// The answers of nested calls, by directory and first question. A call has none while it is
+    /// being looked up, which ends a circle.
+    answers: BTreeMap<(PathBuf, ContentId), Option<Digest>>,
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn new(entries: Vec<&'a Arc<Entry>>, is_replay: bool) -> Self {
+        Self { entries, is_replay, answers: BTreeMap::new() }
+    }
+
+    /// Compares the entries of a first question with the files and tools that `tool` sees.
+    pub(super) async fn find<A: Serialize, T, E>(
+        &mut self,
+        tool: &Tool<A, T, E>,
+        key: ContentId,
+    ) -> Result<Found, EvalError> {
+        let mut candidates: Vec<_> =
+            self.entries.iter().copied().filter(|it| it.key == key).collect();
+        // Those whose nested calls can be checked come first.
+        candidates.sort_by_key(|entry| has_unchecked_calls(entry.inputs.keys()));
+        // The second has entries that differ only in credentials that are missing now.
+        let (mut found, mut without_keys) = (Found::default(), Vec::new());
+        for entry in candidates {
+            let others = entry.inputs.keys().filter(|it| !is_answer(it)).cloned().collect();
+            let (now, tools) = tool.current_state(others).await?;
+            let mut changed = Vec::new();
+            for (input, then) in &entry.inputs {
+                let is_same = match now.get(input) {
+                    Some(now) => now == then,
+                    None => {
+                        is_answer(input) && self.answer(tool, entry, input).await? == Some(*then)
+                    }
+                };
+                changed.extend((!is_same).then_some(input));
+            }
+            let matched = Match { entry: Arc::clone(entry), tools };
+            if changed.is_empty() {
+                found.matches.push(matched);
+                continue;
+            }
+            if self.is_replay && changed.iter().all(|it| is_missing_key(it, now.get(it))) {
+                without_keys.push(matched);
+            }
+            if found.nearest.as_ref().is_none_or(|nearest| changed.len() < nearest.differs.len()) {
+                let differs = changed.iter().map(|it| label(it.kind, &it.name)).collect();
+                let arguments = nearest::excerpt(&entry.heading.arguments);
+                found.nearest = Some(Nearest { id: entry.id, arguments, differs });
+            }
+        }
+        // If several keys have led to different answers, it cannot be told which one is meant.
+        let answer = |it: &Match| it.entry.reply.answer();
+        if found.matches.is_empty()
+            && without_keys.windows(2).all(|it| answer(&it[0]) == answer(&it[1]))
+        {
+            found.matches = without_keys;
+        }
+        Ok(found)
+    }
+
+    /// What the nested call or command of `outer` that `input` names would be answered with now.
+    fn answer<'b, A: Serialize, T, E>(
+        &'b mut self,
+        tool: &'b Tool<A, T, E>,
+        outer: &'b Entry,
+        input: &'b Dependency,
+    ) -> BoxFuture<'b, Result<Option<Digest>, EvalError>> {
+        async move {
+            let located = tool.workspace.locate(input);
+            let (workspace, input) = located.map_or_else(
+                || (Arc::clone(&tool.workspace), input.clone()),
+                |(at, it)| (at.into(), it),
+            );
+            let Ok(id) = input.name.parse::<ContentId>() else { return Ok(None) };
+            let Some(&inner) = self.entries.iter().find(|it| it.id == id) else {
+                // The answers of commands are on the node.
+                let has_command =
+                    outer.inputs.keys().any(|it| command::is_inputs(it.kind, &it.name));
+                return if has_command { tool.current_answer(id).await } else { Ok(None) };
+            };
+            if self.entries.iter().all(|it| it.key != inner.key || it.id == id) {
+                // The outer entry has all inputs of this one, so they are compared anyway.
+                return Ok(Some(inner.reply.answer()));
+            }
+            let call = (workspace.root().to_owned(), inner.key);
+            if let Some(known) = self.answers.get(&call) {
+                return Ok(*known);
+            }
+            self.answers.insert(call.clone(), None);
+            let found = self.find(&Tool { workspace, ..tool.clone() }, inner.key).await?;
+            let answer = found.matches.first().map(|it| it.entry.reply.answer());
+            self.answers.insert(call, answer);
+            Ok(answer)
+        }
+        .boxed()
+    }
+}
+
+/// Whether an input is the answer of a nested call or command.
+fn is_answer(input: &Dependency) -> bool {
+    let inner = elsewhere(input.kind, &input.name).map(|(_, inner)| inner.kind);
+    inner.unwrap_or(input.kind) == RootKind::Reply
+}
+
+/// Whether an input is a variable with a credential, and has no real value now, as in CI.
+fn is_missing_key(input: &Dependency, now: Option<&Digest>) -> bool {
+    let missing = [None, Some(""), Some(PLACEHOLDER_KEY)].map(of_variable);
+    input.kind == RootKind::External
+        && !input.name.starts_with('=')
+        && Redaction::is_credential(&input.name)
+        && now.is_some_and(|now| missing.contains(now))
+}

@@ -1,0 +1,111 @@
+//! On a tape, too, a nested call gives what a direct one would.
+
+use std::fs;
+use std::path::Path;
+
+use evalmesh::{Call, Node, Origin, Policy};
+
+use super::nested::{Text, model, named, origin, outer, value};
+
+/// An observation that gives `says`, after it has read the file `reads`.
+fn agent(node: &Node, reads: &'static str, says: &'static str) -> Text {
+    let function = move |call: Call, _: String| async move {
+        call.exists(reads).await?;
+        Ok(says.to_owned())
+    };
+    node.tool("agent", 1, function).observed().identity("agent").key(&())
+}
+
+async fn miss(tool: &Text) -> String {
+    tool.lookup(&"file".to_owned()).await.expect_err("a miss").to_string()
+}
+
+fn merge(tape: &Path, parts: [&Path; 2]) {
+    let text = parts.map(|part| fs::read_to_string(part).expect("a tape")).concat();
+    fs::write(tape, text).expect("a directory");
+}
+
+#[tokio::test]
+async fn a_tape_follows_the_inner_tool() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let taped =
+        |version| outer(&node, model(&node, version, "small")).tape(top.path().join("tape"));
+    value(&taped(1)).await;
+    assert_eq!(value(&taped(1).with(Policy::Replay)).await, "small 1");
+    assert!(taped(2).lookup(&"file".to_owned()).await.is_err());
+    assert_eq!(value(&taped(2)).await, "small 2");
+}
+
+#[tokio::test]
+async fn an_ambiguous_name_is_replayed_while_all_its_tools_are_the_same() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let taped = |inner| named(&node, "top", outer(&node, inner)).tape(top.path().join("tape"));
+    let small = |version| model(&node, version, "small");
+    let _other = model(&node, 1, "large");
+    let recorder = taped(small(1));
+    value(&recorder).await;
+    assert_ne!(origin(&recorder).await, Origin::Computed, "this copy knows what it has captured");
+    drop(recorder);
+
+    assert_eq!(value(&taped(small(1)).with(Policy::Replay)).await, "small 1");
+    let edited = taped(small(2));
+    assert!(miss(&edited).await.contains("the definition of the tool model"));
+    drop(edited);
+    let moved = small(1).in_dir(top.path());
+    assert!(miss(&taped(moved)).await.contains("the definition of the tool model"));
+    let _small = small(1);
+    assert_eq!(value(&taped(model(&node, 1, "large"))).await, "large 1");
+}
+
+#[tokio::test]
+async fn after_a_merge_direct_and_nested_calls_agree() {
+    for reads in [["a", "a"], ["a", "b"]] {
+        let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+        let [tape, ours, theirs] = ["tape", "ours", "theirs"].map(|name| top.path().join(name));
+        let inner = |reads, says| agent(&node, reads, says).in_dir(top.path());
+        value(&inner(reads[0], "ours").tape(&ours)).await;
+        value(&outer(&node, inner(reads[1], "theirs")).tape(&theirs)).await;
+
+        merge(&tape, [&theirs, &ours]);
+        let asks = outer(&node, inner("a", "new")).tape(&tape);
+        assert_eq!(value(&asks.with(Policy::Replay)).await, "theirs", "{reads:?}");
+        merge(&tape, [&ours, &theirs]);
+        assert!(miss(&asks).await.contains("answer"), "{reads:?}");
+        assert_eq!(value(&asks).await, "ours", "{reads:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_refresh_replaces_all_entries_that_fit() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let [tape, one, other] = ["tape", "one", "other"].map(|name| top.path().join(name));
+    let taped = |reads, says, tape| agent(&node, reads, says).in_dir(top.path()).tape(tape);
+    value(&taped("a", "one", &one)).await;
+    value(&taped("b", "other", &other)).await;
+    merge(&tape, [&one, &other]);
+    value(&taped("c", "the new one", &tape).with(Policy::WriteOnly)).await;
+    assert_eq!(value(&taped("c", "not run", &tape)).await, "the new one");
+}
+
+#[tokio::test]
+async fn a_hit_does_not_wait_for_a_run_in_another_directory() {
+    let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
+    let (has_begun, mut begun) = tokio::sync::mpsc::unbounded_channel();
+    let function = move |call: Call, file: String| {
+        let has_begun = has_begun.clone();
+        async move {
+            if call.exists(&file).await? {
+                return Ok("found".to_owned());
+            }
+            has_begun.send(()).expect("the test waits");
+            std::future::pending().await
+        }
+    };
+    let search: Text = node.tool("search", 1, function).key(&()).tape(top.path().join("tape"));
+    fs::write(top.path().join("file"), "").unwrap();
+    let (quick, slow) = (search.in_dir(top.path()), search.in_dir(top.path().join("other")));
+    value(&quick).await;
+    tokio::spawn(async move { value(&slow).await });
+    begun.recv().await;
+    assert_eq!(origin(&quick).await, Origin::Disk);
+}
