@@ -173,11 +173,16 @@ class Since490660e6(SinceC804c23):
             wait_for("the expulsion", lambda: mesh.attempt(*expel, data="b").returncode == 0)
 
     def test_tools_and_model_calls_hit_on_the_node_and_on_tapes(self):
+        # Only the node's answers need this. Tapes replay without it.
+        self.mesh.variables["EVALMESH_OLD_ANSWERS"] = "1"
         with self.up():
             for place, outputs in self.expected["programs"].items():
                 for program, before in outputs.items():
                     with self.subTest(program=program, place=place):
                         self.assertEqual(self.mesh.program(program, place, "replay"), before)
+            # A run that may record uses the old tape too.
+            self.assertEqual(self.mesh.program("tools.py", "tape", "normal"),
+                             self.expected["programs"]["tape"]["tools.py"])
 
             # The answers still know their inputs.
             (self.mesh.project / "input").write_text("another line\n")

@@ -34,6 +34,8 @@ class Tone(enum.Enum):
     KIND = "<member>"
 class Base:
     label = "<attribute>"
+    @functools.cache
+    def __call__(self): return "<wrapped special method>"
     @property
     def text(self): return self.label + "<property>"
 class Child(Base):
@@ -50,13 +52,18 @@ class Agent:
 """
 PROGRAM = """
 import functools, re
-import helpers
+import helpers, library
 from helpers import Child, Described, Settings, Tone, tagged
 MODEL, ALSO_UNUSED = "<constant>", "<unused here>"
 PATTERN, SETTINGS = re.compile("<pattern>"), Settings("<frozen>")
 joined = functools.partial(lambda *texts: "".join(texts), "<partial>")
 @functools.cache
 def cached(): return "<behind a library>"
+@library.prompt("<model of a library's wrapper>", tone="<option of a library's wrapper>")
+def prompted(): return "<prompt>"
+@library.Signed
+def signed(): return ""
+signed.name = "<attribute of a library's wrapper>"
 
 @tagged("<argument of a wrapper>")
 def plain(agent, value):
@@ -64,8 +71,18 @@ def plain(agent, value):
     return joined(
         "<body>", MODEL, PATTERN.pattern, SETTINGS.model, Settings().model, cached(), lazily(),
         helpers.imported(), Tone.KIND.value, Child().text, Child.more(), agent.think(),
-        Described.model_fields["score"].description, repr(value),
+        Described.model_fields["score"].description, repr(value), Child()(), prompted(), signed(),
     )
+"""
+LIBRARY = """
+import functools
+def prompt(model, **options):
+    def decorate(function):
+        return functools.wraps(function)(lambda: model + options["tone"] + function())
+    return decorate
+class Signed:
+    def __init__(self, function): functools.update_wrapper(self, function)
+    def __call__(self): return self.__wrapped__() + self.name
 """
 
 
@@ -79,6 +96,9 @@ def load(sources: dict[str, str]):
 
 @pytest.fixture
 def project(monkeypatch, tmp_path):
+    Path("site-packages").mkdir()
+    Path("site-packages/library.py").write_text(LIBRARY)
+    monkeypatch.syspath_prepend(tmp_path / "site-packages")
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
     return {"helpers": HELPERS, "program": PROGRAM}
@@ -112,10 +132,24 @@ def test_a_tool_returns_what_the_plain_function_does_after_any_edits(project, se
 
 
 def test_a_hit_is_what_the_plain_function_returns_for_any_value():
+    cached = tool(pure=True, name="drawn")(lambda seed: draw_value(random.Random(seed)))
+    replayed = cached.options(policy="replay")
     for seed in range(300):
         value = draw_value(random.Random(seed))
-        cached = tool(pure=True, name="drawn")(lambda seed: draw_value(random.Random(seed)))
-        assert repr(cached(seed)) == repr(cached.options(policy="replay")(seed)) == repr(value)
+        assert repr(cached(seed)) == repr(replayed(seed)) == repr(value), seed
+
+
+def test_arguments_share_an_answer_only_where_that_is_documented():
+    def show(value: object) -> str:
+        """Without the order of dictionaries, and the difference of tuples and lists."""
+        if isinstance(value, dict):
+            return f"dict{sorted(map(show, value.items()))}"
+        return str([*map(show, value)]) if isinstance(value, list | tuple) else repr(value)
+
+    cached = tool(pure=True)(show)
+    for seed in range(300):
+        value = draw_value(random.Random(seed))
+        assert cached(value) == show(value), seed
 
 
 def test_a_variable_that_is_bound_anew_is_noticed(project, monkeypatch):
@@ -125,6 +159,27 @@ def test_a_variable_that_is_bound_anew_is_noticed(project, monkeypatch):
         cached(agent, 0)
         monkeypatch.setattr(owner, name, f"new {name}")
         assert f"new {name}" in cached(agent, 0)
+
+
+def test_a_run_that_assigns_what_it_uses_is_not_cached_and_says_so():
+    class Count:
+        value = 0
+
+    def count() -> int:
+        Count.value += 1
+        return Count.value
+
+    with pytest.warns(evalmesh.CacheWarning, match="was assigned while it ran"):
+        assert tool(pure=True)(count).answer() == evalmesh.Answer(1, "computed", None)
+
+
+def test_functions_of_a_library_with_one_name_are_told_apart():
+    from xml.dom import minidom, pulldom
+
+    def module_of(parse):
+        return tool(pure=True)(lambda: parse.__module__)()
+
+    assert module_of(minidom.parse) != module_of(pulldom.parse)
 
 
 def test_a_file_that_is_saved_after_it_was_loaded_does_not_get_the_old_result(project):
@@ -200,6 +255,22 @@ print(evalmesh.tool(observed=True)(lambda: bool(TOKEN))())
     monkeypatch.setenv("EVALMESH_TAPE_POLICY", "replay")
     Path("copy").mkdir()
     assert python(source, "copy/script.py") == "True\n"
+
+
+def test_the_key_on_a_tape_is_the_same_in_all_releases_and_versions_of_python():
+    source = """
+import collections, dataclasses, enum
+Pair = collections.namedtuple("Pair", "a b")
+Tone = enum.Enum("Tone", "KIND")
+@dataclasses.dataclass(frozen=True)
+class Settings:
+    model: str | None = None
+    def __str__(self): return super().__str__()
+@evalmesh.tool(pure=True, tape="tape.jsonl")
+def ask(): return len([Pair(it, Settings()) for it in Tone])
+print(ask.answer().id)
+"""
+    assert python(source) == "a0cba764d78c50d1086b20a4ce100f7e9a2ad385631c897c08805a233386a888\n"
 
 
 def test_a_key_does_not_have_the_bytecode_of_this_python():

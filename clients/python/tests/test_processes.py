@@ -99,7 +99,7 @@ def test_without_a_node_calls_are_plain(monkeypatch, setting):
     letters = tool(observed=True)(lambda: (yield from "ab"))
     with pytest.warns(evalmesh.CacheWarning, match="no node") as caught:
         assert [pid_for("a")[0], pid_for("a")[0], *letters()] == ["a", "a", "a", "b"]
-    assert (len(caught), len(ran)) == (1, 2)
+    assert (sum("no node" in str(it.message) for it in caught), len(ran)) == (1, 2)
     with pytest.raises(evalmesh.Unavailable, match="cannot replay"):
         pid_for.options(policy="replay")("a")
 

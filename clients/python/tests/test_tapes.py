@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support import PROGRAM, ROOT, evalmesh_command
+from support import PROGRAM, ROOT, evalmesh_command, python
 
 import evalmesh
 
@@ -68,6 +68,28 @@ def test_record_modes(pytester, monkeypatch):
     assert all('"two"' in text for text in tapes().values())
     run("rewrite", "one", True, 2)
     assert tapes() == recorded
+
+
+def test_once_decides_anew_for_each_process_of_a_background_node(data, monkeypatch):
+    source = """
+import os
+@evalmesh.tool(observed=True, policy="once", tape="tape.jsonl", key=None)
+def ask(prompt): return prompt
+for prompt in os.environ["PROMPTS"].split():
+    try:
+        print(ask.answer(prompt).origin == "computed")
+    except evalmesh.Missing:
+        print("missing")
+"""
+
+    def run(prompts: str) -> list[str]:
+        monkeypatch.setenv("PROMPTS", prompts)
+        return python(source).split()
+
+    assert run("a b") == ["True", "True"]
+    assert run("a c") == ["False", "missing"]
+    Path("tape.jsonl").unlink()
+    assert run("a c") == ["True", "True"]
 
 
 def test_model_calls_are_replayed_without_a_key(pytester, monkeypatch, model):

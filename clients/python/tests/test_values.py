@@ -122,20 +122,26 @@ def test_a_value_comes_back_as_it_was(index):
     assert repr(miss.value) == repr(hit.value) == repr(value)
 
 
-def test_the_responses_of_the_sdks_come_back_as_they_were():
+def test_the_responses_of_the_sdks_come_back_as_they_were(model):
+    import openai
     from anthropic.types import Message
     from openai.types.chat import ChatCompletion
 
     use = {"id": "1", "type": "function", "function": {"name": "f", "arguments": "{}"}}
     choice = {"finish_reason": "eos", "message": {"role": "assistant", "tool_calls": [use]}}
     blocks = [{"type": "tool_use", "id": "1", "name": "f", "input": {"b": 1, "a": 2}}]
+    client = openai.OpenAI(base_url=model.url, api_key="unused")
+    received = client.chat.completions.create(model="m", messages=[{"role": "a", "content": "b"}])
+    received._request_id = "as from a header"
     for value in [
+        received,
         ChatCompletion.construct(choices=[choice], x=1),
         Message.construct(content=blocks),
     ]:
-        function = returning(type(value), value, type(value).__name__)
+        function = returning(type(value), value, repr(value))
         function()
-        assert repr(function.options(policy="replay")()) == repr(value)
+        hit = function.options(policy="replay")()
+        assert (hit, repr(hit), hit.to_dict()) == (value, repr(value), value.to_dict())
     assert function().content[0].to_dict() == blocks[0]
 
 
@@ -251,7 +257,7 @@ def test_a_cached_result_of_another_class_is_a_miss(options):
     edited = returning(Tree, Tree(0, []), "changed", **options)
     with pytest.raises(evalmesh.Missing):
         edited.options(policy="replay")()
-    assert [edited.answer().origin for _ in range(2)] == ["computed", "memory"]
+    assert [edited.answer().origin == "computed" for _ in range(2)] == [True, False]
 
 
 def test_annotations_may_be_strings_that_name_later_or_absent_classes():

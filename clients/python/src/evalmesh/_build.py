@@ -164,7 +164,10 @@ def _build_record(value: dict[str, Any], kind: Any, arguments: tuple[Any, ...], 
 def _restore(kind: Any, fields: dict[str, Any], hidden: dict[str, Any]) -> Any:
     attributes = {name: item for name, item in hidden.items() if name != UNSET}
     if is_model(kind):
-        record = kind.model_construct(fields.keys() - hidden.get(UNSET, ()), **fields)
+        record = kind.model_construct(**fields)
+        # The SDKs of model providers override that method, and ignore its argument for this.
+        were_set = fields.keys() - hidden.get(UNSET, ())
+        object.__setattr__(record, "__pydantic_fields_set__", were_set)
         for name in attributes.keys() & kind.__private_attributes__.keys():
             record.__pydantic_private__[name] = attributes.pop(name)
     else:

@@ -24,6 +24,7 @@ ALIASES = (types.GenericAlias, types.UnionType)
 NATIVE = (types.MethodDescriptorType, types.WrapperDescriptorType, types.MethodWrapperType)
 ZONE = datetime.tzinfo
 _SLOTS = (types.MemberDescriptorType, types.GetSetDescriptorType)
+_ADDED = ("_abc_impl", "_is_protocol", "_is_runtime_protocol", "model_config")
 _OF_FIELD = ("default", "default_factory", "alias", "validation_alias", "serialization_alias")
 _OF_FIELD_FOR_MODELS = ("title", "description", "examples", "metadata", "discriminator", "exclude")
 
@@ -32,7 +33,10 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
     way = way.to(kind.__name__)
     # Definitions are lists and dictionaries too, but nobody changes them.
     whole = dataclasses.replace(way, by_content=True, is_quiet=True)
-    bases = [it for it in (*kind.__bases__, type(kind)) if walk.has_code or walk.home.has_class(it)]
+    bases = [it for it in kind.__bases__ if walk.has_code or walk.home.has_class(it)]
+    # A library's metaclass follows from the bases, and Python has renamed that of enums.
+    if walk.home.has_class(type(kind)):
+        bases.append(type(kind))
     texts = [kind.__qualname__, walk.value(tuple(bases), way), walk.values(_hints(kind), whole)]
     if issubclass(kind, enum.Enum):
         texts.append(walk.value([(it.name, it.value) for it in kind.__members__.values()], whole))
@@ -89,39 +93,30 @@ def _definitions(kind: Any) -> dict[str, Any]:
 
 def _is_written(walk: "Walk", kind: type, name: str, value: Any) -> bool:
     """Whether the user has put an attribute into a class."""
-    function = (
-        getattr(value, "__func__", value) if type(value) in (staticmethod, classmethod) else value
-    )
+    function = value.__func__ if type(value) in (staticmethod, classmethod) else value
     is_special = name.startswith("_") and name.endswith("_")
-    if isinstance(function, types.FunctionType):
-        code, names = (
-            inspect.unwrap(function).__code__
-            if hasattr(inspect.unwrap(function), "__code__")
-            else function.__code__,
-            getattr(inspect.unwrap(function), "__globals__", {}),
-        )
-        if not name.startswith("_"):
-            return True
-        is_generated = (
-            code.co_filename.startswith("<")
-            and is_special
-            and (
-                code.co_filename != names.get("__file__", code.co_filename)
-                or "__create_fn__" in getattr(code, "co_qualname", "")
-            )
-        )
-        return walk.home.has(names) and not is_generated and not name.startswith("__annotate")
-    if is_special or name in ("_abc_impl", "_is_protocol", "_is_runtime_protocol", "model_config"):
+    if isinstance(function, types.FunctionType) and not name.startswith("_"):
+        return True
+    is_wrapper = inspect.getattr_static(function, "__wrapped__", None) is not None
+    if isinstance(function, types.FunctionType) or is_wrapper and is_special:
+        inner = inspect.unwrap(function)
+        if not isinstance(inner, types.FunctionType) or name.startswith("__annotate"):
+            return False
+        return walk.home.has(inner.__globals__) and not (is_special and _is_generated(inner))
+    if is_special or name in _ADDED or isinstance(value, _SLOTS):
         return False
-    if issubclass(kind, tuple) and name in (
-        "_fields",
-        "_field_defaults",
-        *getattr(kind, "_fields", ()),
-    ):
-        return False
-    return not isinstance(value, _SLOTS) and not (
-        issubclass(kind, enum.Enum) and name in kind.__members__
-    )
+    if issubclass(kind, tuple):
+        return name not in ("_fields", "_field_defaults", *getattr(kind, "_fields", ()))
+    return not (issubclass(kind, enum.Enum) and name in kind.__members__)
+
+
+def _is_generated(function: types.FunctionType) -> bool:
+    """Whether it was compiled from a text, as the methods of a dataclass are."""
+    file = function.__code__.co_filename
+    is_of_tuple = function.__globals__.get("__name__", "").startswith("namedtuple_")
+    if is_of_tuple or "__create_fn__" in getattr(function.__code__, "co_qualname", ""):
+        return True
+    return file.startswith("<") and file != function.__globals__.get("__file__", file)
 
 
 def annotation(walk: "Walk", hint: Any, way: "Way") -> str:

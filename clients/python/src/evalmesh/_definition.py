@@ -205,7 +205,13 @@ class Definition:
     def former_request(self, body: dict[str, Any]) -> dict[str, Any] | None:
         """The request that finds the answer of version 0.1, if that is another one."""
         former = {**body, "identity": self.identity.former(), "keys": self._former_keys}
-        return None if former == body else former | {"policy": "replay"}
+        if former == body or not self.identity.given.is_memoised:
+            return None
+        # Then it is also the present key of arguments without the hidden state.
+        is_ambiguous = former["identity"] == body["identity"]
+        if is_ambiguous and body.get("policy") not in ("replay", "once"):
+            return None
+        return former | {"policy": "replay"}
 
     def _warn_of_unfollowed(self, names: list[str]) -> None:
         if names and not self.identity.given.has_key:

@@ -8,10 +8,9 @@ import contextvars
 import os
 import time
 import weakref
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from . import _http, _models, _node, _resume, _variants
+from . import _former, _http, _models, _node, _resume, _variants
 from ._call import Call, read_locally
 from ._definition import Answer, Definition, Misfit, with_environment
 from ._errors import Error, Missing, Unavailable, Unresponsive, from_json, warn_once
@@ -28,25 +27,12 @@ _MAX_CONCURRENT = 200
 _permits: "weakref.WeakValueDictionary[object, asyncio.Semaphore]" = weakref.WeakValueDictionary()
 # Tells the node for which calls the policy "once" decides together.
 _RUN = os.urandom(8).hex()
-_OLD_ANSWERS = "EVALMESH_OLD_ANSWERS"
 _UNKNOWN = "which is defined while it runs, so its answer is not reused; define both beforehand"
+_FORMER = "whose answer is one of version 0.1, so its own is not recorded; record both anew"
 _AMBIGUOUS = (
     "and several different tools have that name, so its answers are not reused by other "
     "processes, and a switch between them is not noticed; give them different names"
 )
-
-
-def _attempts(tool: Definition, body: dict[str, Any], is_taped: bool) -> Iterator[dict[str, Any]]:
-    """The requests to make in turn, for as long as the answer is missing."""
-    wants_former = bool(os.environ.get(_OLD_ANSWERS)) and tool.identity.given.is_memoised
-    if wants_former and body.get("policy", "normal") in ("normal", "read-only"):
-        yield body | {"policy": "replay"}
-        yield from filter(None, [tool.former_request(body)])
-        yield body
-    else:
-        yield body
-        if wants_former or is_taped:
-            yield from filter(None, [tool.former_request(body)])
 
 
 def _mentions(data: Any, text: str) -> bool:
@@ -65,6 +51,8 @@ class Exchange:
     _is_volatile = False
     # Whether the claim ended during the run: the node exited, or another caller was faster.
     _is_lost = False
+    # Whether the request has the key of version 0.1.
+    _is_former = False
     _watch: _resume.Watch | None = None
 
     def __init__(
@@ -98,8 +86,6 @@ class Exchange:
         self._reads: list[tuple[dict[str, Any], Any]] = []
         self._items: list[Any] = []
         self._policy = self.request.get("policy")
-        self._attempts = _attempts(tool, self.request, self._is_taped())
-        self.request = next(self._attempts)
 
     def __enter__(self) -> "Self":
         return self
@@ -137,6 +123,9 @@ class Exchange:
         elif self._parent and (claim := self._parent._claim):
             body["parent"] = claim[1]
             env |= self._as_nested(self._parent)
+        if self._is_former:
+            # Its miss is not another one of the run.
+            env["=probe"] = "yes"
         if self._is_taped():
             env["=secrets"] = to_json(_models.secrets(os.environ) | self._ignored_texts())
         body["env"] = env | {"=copy": self.tool.copy, "=parameters": ",".join(self.tool.keyed)}
@@ -210,28 +199,66 @@ class Exchange:
 
     async def look_up(self) -> list[Any]:
         """Returns a cached item. Without one, `answer` is set, or else the function must run."""
-        missing = None
-        while True:
-            try:
-                return await self._look_up()
-            except Missing as error:
-                missing = missing or error
-                if not (request := next(self._attempts, None)):
-                    raise missing from None
-            except Misfit as error:
+        try:
+            items = await self._look_up_fitting()
+        except Missing:
+            if (found := await self._look_up_former()) is None:
+                raise
+            return found
+        if self._claim and self.request.get("policy", "normal") in ("normal", "read-only"):
+            if (found := await self._look_up_former()) is not None:
+                return found
+        if self._claim and self._response and self._is_paid():
+            self._watch = _resume.Watch(self._response, lambda: self._body(is_resumed=True))
+        return items
+
+    async def _look_up_fitting(self) -> list[Any]:
+        """Takes an answer of another class for a miss."""
+        try:
+            return await self._look_up()
+        except Misfit as error:
+            self._hang_up()
+            policy = self.request.get("policy", "normal")
+            if self._has_given_items:
+                raise
+            if policy in ("replay", "once"):
+                raise Missing(str(error), "missing") from error
+        self.request = self.request | {"policy": "write-only" if policy == "normal" else "disabled"}
+        if self._parent:
+            self._parent._is_volatile = True
+        return await self._look_up()
+
+    def _former_request(self) -> dict[str, Any] | None:
+        if self._is_former or not _former.is_wanted(self.tool.name, self._tape()):
+            return None
+        return self.tool.former_request(self.request)
+
+    async def _look_up_former(self) -> list[Any] | None:
+        """Like `look_up`, with the key of version 0.1. A miss is `None`, and keeps the claim."""
+        if not (former := self._former_request()):
+            return None
+        request, response, claim, parent = self.request, self._response, self._claim, self._parent
+        # It has no parent, since a nested call that fails keeps that from being cached.
+        if tape := self._tape():
+            former["tape"] = tape
+        self.request, self._response, self._claim, self._parent = former, None, None, None
+        self._is_former, items = True, None
+        try:
+            with contextlib.suppress(Missing, Misfit):
+                items = await self._look_up()
+        finally:
+            self._parent = parent
+            if not items and not self.answer:
                 self._hang_up()
-                policy = self.request.get("policy", "normal")
-                if self._has_given_items:
-                    raise
-                if policy in ("replay", "once") and not (request := next(self._attempts, None)):
-                    raise Missing(str(error), "missing") from error
-                if policy not in ("replay", "once"):
-                    request = self.request | {
-                        "policy": "write-only" if policy == "normal" else "disabled"
-                    }
-            self.request = request or self.request
-            if self._parent:
-                self._parent._is_volatile = True
+                self.request, self._response, self._claim = request, response, claim
+                self._is_former, items = False, None
+        if items is not None and response:
+            response.close()
+        if items is not None and parent:
+            parent._is_volatile = True
+            if parent._claim:
+                parent.tool.warn_about(self.tool, _FORMER)
+        return items
 
     async def _look_up(self) -> list[Any]:
         for may_retry in (True, False):
@@ -257,8 +284,6 @@ class Exchange:
                 raise Error(f"the producer of the stream `{self.tool.name}` has failed")
             if name == "end":
                 self.answer = self._answer_of(data)
-            elif self._response and self._is_paid():
-                self._watch = _resume.Watch(self._response, lambda: self._body(is_resumed=True))
             break
         return []
 
@@ -267,7 +292,10 @@ class Exchange:
         return self.request["class"] == "observed" and not self._is_taped()
 
     def _is_taped(self) -> bool:
-        return "tape" in self.request or bool(self._parent and self._parent._is_taped())
+        return self._tape() is not None
+
+    def _tape(self) -> str | None:
+        return self.request.get("tape") or (self._parent._tape() if self._parent else None)
 
     async def _let_payer_go_first(self) -> None:
         if not self._is_paid():
@@ -363,9 +391,13 @@ class Exchange:
         """Records the result. If another caller was faster, its result counts."""
         end = None
         if self._claim or self._is_lost:
-            # A variable that the code uses may have been bound anew meanwhile.
-            is_edited = self.tool.identity.text(self._is_taped()) != self.request["identity"]
-            self._is_volatile |= is_edited or bool(self._open_children)
+            self._is_volatile |= bool(self._open_children)
+            if self.tool.identity.text(self._is_taped()) != self.request["identity"]:
+                self._is_volatile = True
+                warn_once(
+                    f"the result of `{self.tool.name}` is not cached, because a variable that it "
+                    "uses was assigned while it ran; add a `version` if that does not matter"
+                )
             self._warn_if_never_cached()
             try:
                 end = await self._record(self._encode(value))
@@ -431,7 +463,7 @@ class Exchange:
     async def forget(self) -> bool:
         self._parent = None
         has_forgotten = await self._forget()
-        if os.environ.get(_OLD_ANSWERS) and (former := self.tool.former_request(self.request)):
+        if former := self._former_request():
             self.request = former
             has_forgotten |= await self._forget()
         return has_forgotten

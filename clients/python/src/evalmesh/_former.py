@@ -2,13 +2,31 @@
 
 import ast
 import contextlib
+import functools
 import hashlib
 import inspect
+import os
 import re
 import sys
 from typing import Any
 
 from ._source import bytecode
+
+
+def is_wanted(tool: str, tape: str | None) -> bool:
+    """Whether to look for an old answer. It may be stale, so a node's are used only on request."""
+    return tool in _tools_on(tape) if tape else bool(os.environ.get("EVALMESH_OLD_ANSWERS"))
+
+
+@functools.lru_cache(maxsize=64)
+def _tools_on(tape: str) -> set[str]:
+    """It is read only once, since what is added later has the present keys."""
+    try:
+        with open(tape, encoding="utf-8", errors="replace") as lines:
+            found = (re.search(r'"tool":\s*"(.*?)"', line) for line in lines)
+            return {it[1] for it in found if it}
+    except OSError:
+        return set()
 
 
 def source_hash(function: Any) -> str:

@@ -35,8 +35,9 @@ class Home:
         """The same in all clones and worktrees of a project, and different in others."""
         if is_taped:
             # A tape belongs to one project, whose copy in CI may lack the history or be installed.
-            is_placed = self._is_script and self.root
-            return os.path.dirname(_relative(self._file, self.root or "")) if is_placed else ""
+            # The name is never empty, so that no key is also one of version 0.1.
+            file = _relative(self._file, self.root) if self._is_script and self.root else ""
+            return os.path.dirname(file) or "."
         if self._name is None:
             self._name = "" if _is_installed(self._file) else _name_of(self._file, self.root)
         return self._name

@@ -124,9 +124,13 @@ def bytecode(value: Any) -> str:
     return repr(value)
 
 
+@functools.lru_cache(maxsize=1024)
 def uses(code: types.CodeType) -> Uses:
     """What a function uses, also in the functions and classes that it defines."""
     found = Uses(set(), set(), set(), set(), set())
+    if "__class__" in code.co_freevars:
+        # Before Python 3.12, `super()` reads it without an instruction.
+        found.captured.add(("__class__",))
     for inner in _nested(code):
         steps = [it for it in dis.get_instructions(inner) if it.opname != "EXTENDED_ARG"]
         for index, step in enumerate(steps):

@@ -101,7 +101,7 @@ def tool(
 
     Args:
         name: What records call the tool. The default is the function's name.
-        version: Stands for the function's code and all that it uses, so that an edit keeps the answers.
+        version: Stands for the code and all that it uses, so that an edit keeps the answers.
         identity: Stands for the function's project, module and name.
         key: The captured or mutable values that affect the result, or `None` if none does.
         ignore: The names of parameters that do not affect the result.

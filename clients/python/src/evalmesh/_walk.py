@@ -42,6 +42,10 @@ _DYNAMIC_IN_MODULES = {
     "sys.argv",
     "importlib.import_module",
 }
+# The settings of these packages' wrappers do not change a result.
+_NEUTRAL_PACKAGES = {"tenacity", "backoff", "stamina", "cachetools", *sys.stdlib_module_names}
+# Another dictionary in a wrapper may be a cache.
+_OPTIONS = re.compile("kw|args|param|option|config|setting")
 _MUTABLE_CODECS = ("bytearray", "Counter", "OrderedDict", "deque", "defaultdict", "user.")
 _IMMUTABLE_OF_ARRAYS = ("numpy.scalar", "pandas.Time", "pandas.NA", "pandas.NaT")
 
@@ -155,10 +159,15 @@ class Walk:
 
     def _class(self, kind: type, way: Way) -> str:
         codec = _codecs.registered.get(kind) if self.has_code else None
-        hooks = self._value(tuple(codec), way.to(way.name)) if codec else ""
-        if not self.home.has_class(kind):
-            return _public_name(kind) + hooks
-        return self._later(kind, lambda: _classes.describe(self, kind, way)) + hooks
+        is_own = self.home.has_class(kind)
+        if not is_own and not codec:
+            return _public_name(kind)
+
+        def describe() -> str:
+            text = _classes.describe(self, kind, way) if is_own else _public_name(kind)
+            return text + (self.value(tuple(codec), way.to(kind.__name__)) if codec else "")
+
+        return self._later(kind, describe)
 
     def _module(self, module: types.ModuleType, way: Way) -> str:
         """A module that is used as a whole."""
@@ -176,7 +185,8 @@ class Walk:
     def _callable(self, value: Any, way: Way) -> str | None:
         kind = type(value)
         if kind is types.MethodType:
-            owner = dataclasses.replace(way, name="self")
+            is_tool = inspect.unwrap(value.__func__) is self._tool
+            owner = dataclasses.replace(way, name="self" if is_tool else f"{way.name}.__self__")
             is_skipped = way.skips_captured and not isinstance(value.__self__, type)
             bound = type(value.__self__) if is_skipped else value.__self__
             return f"method({self._value(value.__func__, way)}, {self._value(bound, owner)})"
@@ -199,7 +209,11 @@ class Walk:
             return _public_name(value)
         wrapped = inspect.getattr_static(value, "__wrapped__", None)
         if callable(wrapped) and not self.home.has_class(kind):
-            return f"{_public_name(kind)}({self._value(wrapped, way)})"
+            held = getattr(value, "__dict__", {})
+            settings = (
+                self._settings(_module_name(kind), held, way) if self._is_own(wrapped) else ""
+            )
+            return f"{_public_name(kind)}({self._value(wrapped, way)}){settings}"
         return "ufunc " + value.__name__ if kind.__name__ == "ufunc" else None
 
     def _function(self, function: types.FunctionType, way: Way) -> str:
@@ -217,9 +231,12 @@ class Walk:
             return _public_name(function)
         return self._later(function, lambda: self._wrapper_of_library(function, way))
 
+    def _is_own(self, function: Any) -> bool:
+        return self.home.has(getattr(inspect.unwrap(function), "__globals__", vars(sys)))
+
     def _wrapper_of_library(self, function: types.FunctionType, way: Way) -> str:
-        """Its name, and the functions of the project that it wraps."""
-        found, pending, seen = [], [function], set()
+        """The functions of the project that it wraps, and the values that it was given."""
+        found, layers, pending, seen = [], [], [function], set()
         while pending:
             if id(inner := pending.pop()) in seen or not isinstance(inner, types.FunctionType):
                 continue
@@ -227,13 +244,34 @@ class Walk:
             if TOOL in vars(inner) and inner is not function or self.home.has(inner.__globals__):
                 found.append(self.value(inner, way))
                 continue
+            cells = zip(inner.__code__.co_freevars, inner.__closure__ or (), strict=True)
+            held = {name: self.bindings.attribute(cell, "cell_contents") for name, cell in cells}
+            layers.append((inner, held))
             registry = vars(inner).get("registry")
             pending += registry.values() if isinstance(registry, Mapping) else ()
-            pending += [
-                self.bindings.attribute(it, "cell_contents") for it in inner.__closure__ or ()
-            ]
+            pending += held.values()
             pending.append(vars(inner).get("__wrapped__"))  # type: ignore[arg-type]
-        return f"{function.__globals__['__name__'].partition('.')[0]}{found}"
+        name = "" if self._is_own(function) else _public_name(function)
+        if not found and "<locals>" not in function.__qualname__:
+            # The library has decorated a function of its own.
+            return name
+        for layer, held in layers:
+            assigned = _source.uses(layer.__code__).assigned_captured
+            constant = {it: held[it] for it in held if it not in assigned}
+            found.append(self._settings(layer.__globals__["__name__"], constant, way))
+        return f"{name}{[text for text in found if text]}"
+
+    def _settings(self, module: str, held: Mapping[str, Any], way: Way) -> str:
+        """What a library's wrapper holds, such as the model in `@prompt(model="large")`."""
+        package = module.partition(".")[0]
+        if package in _NEUTRAL_PACKAGES:
+            return ""
+        texts = [package]
+        for name, value in sorted(held.items()):
+            if not name.startswith("__") and not isinstance(value, types.FunctionType):
+                place = way.to(f"{way.name}.{name}", bool(_OPTIONS.search(name)))
+                texts.append(f"{name}={self._named(value, place)}")
+        return str(texts)
 
     def _code(self, function: types.FunctionType, way: Way) -> str:
         code, names = self.bindings.attribute(function, "__code__"), function.__globals__
@@ -256,7 +294,8 @@ class Walk:
             texts.append(
                 self.values({it: self.bindings.item(vars(function), it) for it in held}, own)
             )
-        return str([text for text in texts if text])
+        # Compilers differ in how often they repeat a use.
+        return str(list(dict.fromkeys(filter(None, texts))))
 
     def _global(self, names: dict[str, Any], chain: tuple[str, ...], way: Way) -> str:
         name, way = chain[0], way.to(chain[0])
@@ -357,10 +396,9 @@ class Walk:
 
 
 def _is_mutable(codec: str) -> bool:
-    is_of_arrays = codec.startswith(("numpy.", "pandas."))
-    return codec.startswith(_MUTABLE_CODECS) or is_of_arrays > codec.startswith(
-        _IMMUTABLE_OF_ARRAYS
-    )
+    if codec.startswith(("numpy.", "pandas.")):
+        return not codec.startswith(_IMMUTABLE_OF_ARRAYS)
+    return codec.startswith(_MUTABLE_CODECS)
 
 
 def _is_frozen(kind: Any) -> bool:
@@ -371,7 +409,11 @@ def _is_frozen(kind: Any) -> bool:
     return issubclass(kind, (str, int, float, bytes, tuple, frozenset))
 
 
+def _module_name(value: Any) -> str:
+    return str(getattr(value, "__module__", None) or "")
+
+
 def _public_name(value: Any) -> str:
-    """Libraries move their code between private modules."""
-    package = str(getattr(value, "__module__", None) or "").partition(".")[0].lstrip("_")
-    return f"{package}.{getattr(value, '__qualname__', '')}"
+    """Without the private modules, between which libraries move their code."""
+    module = _module_name(value).lstrip("_").partition("._")[0]
+    return f"{module}.{getattr(value, '__qualname__', '')}"
