@@ -1,11 +1,13 @@
 /** A function with its options, and how its calls become requests. */
 
-import { createHash, randomUUID } from "node:crypto";
-import { isAbsolute, parse, resolve } from "node:path";
+import { randomUUID } from "node:crypto";
+import { isAbsolute, resolve } from "node:path";
 
 import type { Call } from "./call.js";
 import { messageOf, warnOnce } from "./errors.js";
-import { encode, wrap } from "./values.js";
+import { Identity } from "./identity.js";
+import { Home } from "./project.js";
+import { type Plain, encodePlain, wrap } from "./values.js";
 import { Registry, type Variant, running } from "./variants.js";
 
 export type Policy = "normal" | "read-only" | "write-only" | "disabled" | "replay" | "once";
@@ -31,11 +33,11 @@ export interface Options {
 }
 
 export interface ToolOptions extends Options {
-  /** Stands for the function's source, so that an edit keeps the answers. */
+  /** Stands for the function's code and all that it uses, so that an edit keeps the answers. */
   version?: number;
-  /** Stands for the name of the file that defines the tool. */
+  /** Stands for the project and the file that define the tool. */
   identity?: string;
-  /** The captured values that affect the result. `null` says that none does. */
+  /** The captured or mutable values that affect the result. `null` says that none does. */
   key?: unknown;
   /**
    * The result depends only on the arguments. Without this or `observed`, a call is cached only if
@@ -68,8 +70,13 @@ export interface Definition {
   /** Whether its answers may be reused. */
   isMemoised: boolean;
   isObserved: boolean;
-  /** Whether it has an explicit identity, so that other languages may read its results. */
+  /** Whether it needs `pure`, `observed` or a read to be cached. */
+  isTracked: boolean;
+  /** Whether it has an identity and a version, so that other languages may share its answers. */
   isShared: boolean;
+  /** Its option `key`. It is `null` if the user has said that none is needed. */
+  key?: Plain | null;
+  identity: Identity;
   /** The members of a request that never change, as JSON without braces. */
   fields: string;
   options: Options;
@@ -89,7 +96,7 @@ const CLASSES = ["pure", "observed", "volatile", "effectful"] as const;
 const OPTIONS = ["policy", "sample", "maxAge", "scope", "accept", "strict", "dir", "tape"];
 const FIXED_OPTIONS: string[] = ["version", "identity", "key", ...CLASSES];
 
-/** The first function of each tool without a key. */
+/** The first function of each tool with a version and without a key. */
 const keyless = new Map<string, ToolFunction>();
 
 /** @param definer The function whose caller defines the tool. */
@@ -104,45 +111,44 @@ export function define(
   }
   const classes = CLASSES.filter((it) => options[it]);
   if (classes.length > 1) throw new TypeError(`a tool cannot be both ${classes.join(" and ")}`);
-  const { version = 0, key } = options;
-  let identity = options.identity ?? `node:${callerFile(definer)}`;
-  if (options.version === undefined) identity += ` ${sourceHash(name, toolFunction)}`;
-  const isStream = /GeneratorFunction/.test(Object.prototype.toString.call(toolFunction));
-  const fixed = { name, version, identity, class: classes[0] ?? "tracked", stream: isStream };
-  const keys = key === undefined || key === null ? "" : encode(key);
-  const fields = `${JSON.stringify(fixed).slice(1, -1)},"keys":[${keys}]`;
+  const hasVersion = options.version !== undefined;
+  const hasKey = options.key !== undefined;
   const isMemoised = !options.volatile && !options.effectful;
-  if (key === undefined && isMemoised) {
-    if (!keyless.has(fields)) keyless.set(fields, toolFunction);
-    if (keyless.get(fields) !== toolFunction) {
-      warnOnce(
-        `the tool \`${name}\` is defined twice and has no key, so its copies share their answers ` +
-          "whatever they captured; add `key: value`, or `key: null` if that does not matter",
-      );
-    }
+  const given = { name, identity: options.identity, hasVersion, hasKey, isMemoised };
+  const isStream = /GeneratorFunction/.test(Object.prototype.toString.call(toolFunction));
+  const { version = 0, key } = options;
+  const fixed = { name, version, class: classes[0] ?? "tracked", stream: isStream };
+  const definition: Definition = {
+    name,
+    function: toolFunction,
+    isStream,
+    isMemoised,
+    isObserved: classes[0] === "observed",
+    isTracked: classes.length === 0,
+    isShared: hasVersion && options.identity !== undefined,
+    key: key === undefined || key === null ? key : encodePlain(key),
+    identity: new Identity(toolFunction, given, new Home(definer)),
+    fields: JSON.stringify(fixed).slice(1, -1),
+    options: {},
+    variables: new Set(),
+    copy: randomUUID(),
+  };
+  if (hasVersion && !hasKey && isMemoised) warnOfCopies(definition);
+  if (definition.key?.hidden) {
+    warnOnce(`the key of \`${name}\` has ${definition.key.hidden}, which does not count`);
   }
   const rest = Object.entries(options).filter(([option]) => !FIXED_OPTIONS.includes(option));
-  const [isShared, variables] = [options.identity !== undefined, new Set<string>()];
-  const definition = { name, function: toolFunction, isStream, isShared, fields, variables };
-  const isObserved = classes[0] === "observed";
-  const bare = { ...definition, isMemoised, isObserved, copy: randomUUID(), options: {} };
-  return withOptions(bare, Object.fromEntries(rest), true);
+  return withOptions(definition, Object.fromEntries(rest), true);
 }
 
-function sourceHash(name: string, toolFunction: ToolFunction): string {
-  const source = Function.prototype.toString.call(toolFunction).replaceAll("\r\n", "\n");
-  if (source.endsWith("{ [native code] }")) {
-    throw new TypeError(`the tool \`${name}\` has no source, so it needs a version`);
-  }
-  return createHash("sha256").update(source).digest("hex").slice(0, 32);
-}
-
-/** The name of the caller's file, without directory and extension. */
-function callerFile(callee: (...args: never[]) => unknown): string {
-  const trace: { stack?: string } = {};
-  Error.captureStackTrace(trace, callee);
-  const file = /([^/\\ (]+?)(?:\?[^/\n]*)?:\d+:\d+\)?$/m.exec(trace.stack ?? "")?.[1];
-  return parse(file ?? "").name;
+function warnOfCopies({ name, fields, identity, function: toolFunction }: Definition): void {
+  const id = fields + identity.present(true).text;
+  if (!keyless.has(id)) keyless.set(id, toolFunction);
+  if (keyless.get(id) === toolFunction) return;
+  warnOnce(
+    `the tool \`${name}\` is defined twice and has no key, so its copies share their answers ` +
+      "whatever they captured; add `key: value`, or `key: null` if that does not matter",
+  );
 }
 
 export function withOptions(definition: Definition, options: Options, isNew = false): Definition {
@@ -166,17 +172,35 @@ export function withOptions(definition: Definition, options: Options, isNew = fa
 }
 
 /** The members of a request that describe a tool, as JSON without braces. */
-export function describe({ fields, options }: Definition, dir = options.dir): string {
-  const { maxAge, tape, ...rest } = options;
-  const { EVALMESH_TAPE } = process.env;
+export function describe(
+  { fields, options }: Definition,
+  identity: string,
+  keys: string[],
+  overrides: { dir?: string; policy?: string; tape?: string } = {},
+): string {
+  const { maxAge, ...rest } = options;
   const settings = JSON.stringify({
+    identity,
     ...rest,
     max_age: maxAge,
-    dir,
     policy: policyOf(options),
-    tape: tape ?? (EVALMESH_TAPE ? resolve(EVALMESH_TAPE) : undefined),
+    tape: tapeOf(options),
+    ...overrides,
   });
-  return settings === "{}" ? fields : `${fields},${settings.slice(1, -1)}`;
+  return `${fields},"keys":[${keys.join()}],${settings.slice(1, -1)}`;
+}
+
+/** The keys of a request. The details of values are among them, except for other languages. */
+export function keysOf({ key, isShared }: Definition, args?: Plain): string[] {
+  const keys = key ? [key.json] : [];
+  const details = [key?.details ?? [], args?.details ?? []];
+  if (isShared || details.flat().length === 0) return keys;
+  return [...keys, wrap("details", JSON.stringify(details))];
+}
+
+export function tapeOf(options: Options): string | undefined {
+  const { EVALMESH_TAPE } = process.env;
+  return options.tape ?? (EVALMESH_TAPE ? resolve(EVALMESH_TAPE) : undefined);
 }
 
 export function policyOf(options: Options): string | undefined {
@@ -184,13 +208,15 @@ export function policyOf(options: Options): string | undefined {
 }
 
 /** As in Rust: `null` for no parameter, the value for one, and a list for several. */
-export function encodeArguments(definition: Definition, args: unknown[]): string {
+export function encodeArguments(definition: Definition, args: unknown[]): Plain {
   try {
     const count = args.length;
     // Or `f(1, 2)` and `f([1, 2])` would have the same key.
-    if (count !== Math.max(definition.function.length - 1, 0))
-      return wrap("arguments", encode(args));
-    return encode(count > 1 ? args : count === 1 ? args[0] : null);
+    if (count !== Math.max(definition.function.length - 1, 0)) {
+      const all = encodePlain(args);
+      return { ...all, json: wrap("arguments", all.json) };
+    }
+    return encodePlain(count > 1 ? args : count === 1 ? args[0] : null);
   } catch (error) {
     const message = `the arguments of \`${definition.name}\` cannot be a key: ${messageOf(error)}`;
     throw new TypeError(message, { cause: error });

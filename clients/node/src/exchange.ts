@@ -4,30 +4,32 @@
  * Invariant: once the function has run, its caller gets the result, whatever becomes of the node.
  */
 
-import { randomUUID } from "node:crypto";
 import { setTimeout } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 
 import { Call, type Outcome, type Read, readLocally } from "./call.js";
-import type { Answer, Definition } from "./definition.js";
-import { describe, encodeArguments, policyOf } from "./definition.js";
+import { type Answer, type Definition, tapeOf } from "./definition.js";
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
+import { Unresponsive } from "./liveness.js";
 import { announce, secrets } from "./models.js";
-import { asNested, variable } from "./nested.js";
+import { asNested, variable, warnOfFormer } from "./nested.js";
 import { type Address, type Event, type Response, post, postTo } from "./node.js";
 import { Permits } from "./permits.js";
-import { decode, encode } from "./values.js";
+import { Question } from "./question.js";
+import { decode, encodeResult } from "./values.js";
 import { current, running } from "./variants.js";
+
+/** An item of a cached stream. */
+type Found = { item: unknown } | undefined;
 
 interface End {
   value?: unknown;
   failure?: unknown;
   origin: string;
   id: string | null;
+  not_taped?: string;
 }
 
-/** Tells the node for which calls the policy `once` decides together. */
-const RUN = randomUUID();
 /** How long a caller that only waits leaves the next node to the one whose function runs. */
 const HEAD_START_MILLIS = 1000;
 const outermost = new Permits();
@@ -35,12 +37,13 @@ const outermost = new Permits();
 export class Exchange {
   answer?: Answer<unknown>;
   isClosed = false;
-  /** The members of the request that say what is asked, as JSON without braces. */
-  readonly question: string;
+  readonly question: Question;
   readonly #tool: Definition;
   readonly #args: unknown[];
   readonly #dir: string;
-  readonly #policy?: string;
+  readonly #tape?: string;
+  /** The request with the key of version 0.1, while that is the one to send. */
+  #former?: string;
   #parent?: Exchange;
   #children?: Permits;
   #response?: Response;
@@ -62,11 +65,15 @@ export class Exchange {
     [this.#tool, this.#args] = [tool, args];
     const parent = running();
     if (parent instanceof Exchange) [this.#parent, parent.#hasChildren] = [parent, true];
-    if (this.#parent) this.#parent.#openChildren.add(this);
     this.#dir = tool.options.dir ?? (this.#parent ? this.#parent.#dir : process.cwd());
-    this.#policy = policyOf(tool.options);
-    const run = this.#policy === "once" ? `"run":"${RUN}",` : "";
-    this.question = `${describe(tool, this.#dir)},${run}"arguments":${encodeArguments(tool, args)}`;
+    this.#tape = tapeOf(tool.options) ?? (this.#parent && this.#parent.#tape);
+    try {
+      this.question = new Question(tool, args, this.#dir, this.#tape);
+    } catch (error) {
+      if (this.#parent) this.#parent.#isVolatile = true;
+      throw error;
+    }
+    if (this.#parent) this.#parent.#openChildren.add(this);
   }
 
   /** Limits concurrent calls. Those of one parent have their own limit, against deadlocks. */
@@ -83,7 +90,55 @@ export class Exchange {
   }
 
   /** Returns a cached item. Without one, `answer` is set, or else the function must run. */
-  async lookUp(mayRetry = true): Promise<{ item: unknown } | undefined> {
+  async lookUp(): Promise<Found> {
+    let found: Found;
+    try {
+      found = await this.#lookUp(true);
+    } catch (error) {
+      const former = hasKind(error, "missing") ? await this.#lookUpFormer() : undefined;
+      if (!former && !this.answer) throw error;
+      return former;
+    }
+    if (this.#claim && ["normal", "read-only"].includes(this.question.policy ?? "normal")) {
+      found = await this.#lookUpFormer();
+    }
+    if (this.#claim && this.#isPaid) this.#response?.onBroken(() => this.#resume());
+    return found;
+  }
+
+  /** Like `lookUp`, with the key of version 0.1. A miss keeps the claim. */
+  async #lookUpFormer(): Promise<Found> {
+    const request = this.#former ? undefined : this.question.former();
+    if (!request) return undefined;
+    const response = this.#response;
+    const claim = this.#claim;
+    this.#former = request;
+    this.#response = this.#claim = undefined;
+
+    let found: Found;
+    try {
+      found = await this.#lookUp(true);
+    } catch (error) {
+      if (!hasKind(error, "missing")) throw error;
+    } finally {
+      if (!found && !this.answer) {
+        this.#hangUp();
+        this.#former = undefined;
+        this.#response = response;
+        this.#claim = claim;
+      }
+    }
+    if (!this.#former) return undefined;
+
+    response?.close();
+    if (this.#parent) {
+      this.#parent.#isVolatile = true;
+      if (this.#parent.#claim) warnOfFormer(this.#tool, this.#parent.#tool);
+    }
+    return found;
+  }
+
+  async #lookUp(mayRetry: boolean): Promise<Found> {
     let event: Event;
     try {
       event = await this.#event();
@@ -91,11 +146,11 @@ export class Exchange {
       const wasConnected = this.#response !== undefined;
       this.#hangUp();
       if (!hasKind(error, "unavailable") || this.#hasGivenItems) throw error;
-      if (mayRetry && wasConnected) {
+      if (mayRetry && wasConnected && !(error instanceof Unresponsive)) {
         if (this.#isPaid) await setTimeout(HEAD_START_MILLIS);
-        return this.lookUp(false);
+        return this.#lookUp(false);
       }
-      if (this.#policy === "replay" || this.#policy === "once") {
+      if (this.question.policy === "replay" || this.question.policy === "once") {
         const message = `cannot replay \`${this.#tool.name}\`: ${messageOf(error)}`;
         throw new EvalmeshError("unavailable", message);
       }
@@ -103,7 +158,6 @@ export class Exchange {
       return undefined;
     }
     if (event.name === "end") this.answer = this.#answerOf(event.data as End);
-    if (event.name === "claim" && this.#isPaid) this.#response?.onBroken(() => this.#resume());
     if (event.name !== "item") return undefined;
     this.#hasGivenItems = true;
     return { item: decode(event.data) };
@@ -111,6 +165,10 @@ export class Exchange {
 
   /** Calls the function. */
   start(): unknown {
+    this.#ifRecorded(() => {
+      this.question.checkArguments();
+      this.question.checkCode();
+    });
     const call = new Call((read) => {
       const outcome = this.#track(read);
       this.#reads.push([read, outcome]);
@@ -130,32 +188,45 @@ export class Exchange {
     const { sample } = this.#tool.options;
     const headers: [string, string][] = [];
     if (sample) headers.push(["x-evalmesh-key", `tool sample ${String(sample)}`]);
-    if (this.#policy === "write-only") headers.push(["x-evalmesh-refresh", "1"]);
+    if (this.question.policy === "write-only") headers.push(["x-evalmesh-refresh", "1"]);
     return headers;
   }
 
-  /** Records an item. Returns it as a hit would. */
-  async emit(item: unknown): Promise<unknown> {
+  /** Records an item. Returns a function that makes a copy of it as it is now. */
+  async emit(item: unknown): Promise<() => unknown> {
     const json = this.#encode(item);
-    if (json === undefined) return item;
+    if (json === undefined) return () => item;
     this.#items.push(json);
     await this.#tell("items", `{"items":[${json}]}`);
-    return decode(JSON.parse(json));
+    return () => decode(JSON.parse(json));
+  }
+
+  /** The consumer of the stream has passed a value to `next`. */
+  noteInput(): void {
+    if (this.#claim || this.#isLost) this.#giveUp("a value was sent to it");
   }
 
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     this.answer = { value, origin: "computed", id: null };
     if (this.#openChildren.size > 0) this.#isVolatile = true;
-    // Other languages have no `undefined`.
-    const json = this.#encode(this.#tool.isShared ? (value ?? null) : value);
+    this.#ifRecorded(() => this.question.checkCode());
+    // A generator without a result ends with `null` in other languages.
+    const { name, isShared, isStream, isTracked } = this.#tool;
+    const json = this.#encode(isShared && isStream ? (value ?? null) : value);
     if (json === undefined) return this.answer;
-    this.answer.value = decode(JSON.parse(json));
+    if (isTracked && this.#reads.length === 0 && !this.#hasChildren) {
+      warnOnce(
+        `the tool \`${name}\` is not cached, because it reads nothing through its \`Call\`; add ` +
+          "`pure: true` or `observed: true`",
+      );
+    }
     try {
       const end = await this.#record(json);
+      if (end?.not_taped) warnOnce(`a call of \`${name}\` is not on the tape: ${end.not_taped}`);
       if (end?.origin === "computed" && !this.#isLost) {
         this.answer.id = end.id;
-      } else if (end && !this.#tool.isStream) {
+      } else if (end && !isStream) {
         this.answer = this.#answerOf(end);
       }
     } catch (error) {
@@ -166,10 +237,16 @@ export class Exchange {
 
   async forget(): Promise<boolean> {
     this.#parent = undefined;
+    const hasForgotten = await this.#forget();
+    this.#former = this.question.former();
+    return (this.#former !== undefined && (await this.#forget())) || hasForgotten;
+  }
+
+  async #forget(): Promise<boolean> {
     const response = await post("/v1/forget", this.#body());
     const { env, forgotten } = (await response.json()) as { env?: string[]; forgotten: boolean };
     env?.forEach((name) => this.#tool.variables.add(name));
-    return env ? this.forget() : forgotten;
+    return env ? this.#forget() : forgotten;
   }
 
   /** Whether other machines may wait for this call, and would otherwise pay themselves. */
@@ -178,8 +255,7 @@ export class Exchange {
   }
 
   get #isTaped(): boolean {
-    const hasTape = Boolean(this.#tool.options.tape ?? process.env.EVALMESH_TAPE);
-    return hasTape || (this.#parent !== undefined && this.#parent.#isTaped);
+    return this.#tape !== undefined;
   }
 
   /** Claims the call from the next node, so that those who wait for it go on waiting. */
@@ -201,8 +277,17 @@ export class Exchange {
 
   /** The JSON of a result or item, if it is to be recorded. */
   #encode(value: unknown): string | undefined {
+    return this.#ifRecorded(() => {
+      const json = encodeResult(value, this.#tool.isShared);
+      this.question.checkResult(json);
+      return json;
+    });
+  }
+
+  /** Does work that only recording needs. If it throws, the call is not recorded. */
+  #ifRecorded<T>(work: () => T): T | undefined {
     try {
-      return this.#claim || this.#isLost ? encode(value) : undefined;
+      return this.#claim || this.#isLost ? work() : undefined;
     } catch (error) {
       this.#giveUp(error);
       return undefined;
@@ -211,14 +296,18 @@ export class Exchange {
 
   #body(isResumed = false): string {
     const tool = this.#tool;
-    const variables = [...tool.variables].map((it) => [it, variable(it, tool)] as const);
-    const parent = this.#parent && !isResumed ? this.#parent.#claim?.id : undefined;
-    const nested = this.#parent && parent ? asNested(tool, this.#parent.#tool) : {};
+    const isTaped = this.#isTaped;
+    const variables = [...tool.variables].map((it) => [it, variable(it, tool, isTaped)] as const);
+    // A nested call that misses under replay would keep the outer one from being cached.
+    const outer = isResumed || this.#former ? undefined : this.#parent;
+    const parent = outer && outer.#claim?.id;
+    const nested = outer && parent ? asNested(tool, outer.#tool, outer.#isTaped) : {};
     const own = { "=copy": tool.copy, "=resumed": isResumed ? "yes" : undefined };
-    const told = secrets(tool.options.tape);
-    const env = { ...Object.fromEntries(variables), ...nested, ...own, "=secrets": told };
+    // The miss of a former key is not another one of the run.
+    const told = { "=secrets": secrets(this.#tape), "=probe": this.#former && "yes" };
+    const env = { ...Object.fromEntries(variables), ...nested, ...own, ...told };
     const rest = JSON.stringify({ env, parent });
-    return `{${this.question},${rest.slice(1)}`;
+    return `{${this.#former ?? this.question.request},${rest.slice(1)}`;
   }
 
   async #open(): Promise<Response> {
@@ -285,7 +374,8 @@ export class Exchange {
       return (await (await postTo(address, `/v1/claims/${id}/${what}`, body)).json()) as Outcome;
     } catch (error) {
       this.#claim = undefined;
-      if (hasKind(error, "not_found", "unauthorized", "unavailable")) this.#isLost = true;
+      const isGone = hasKind(error, "not_found", "unauthorized", "unavailable");
+      if (isGone && !(error instanceof Unresponsive)) this.#isLost = true;
       else this.#giveUp(error);
       return undefined;
     }
@@ -298,6 +388,7 @@ export class Exchange {
     try {
       return await this.#commit(json);
     } catch (error) {
+      if (error instanceof Unresponsive) throw error;
       if (!hasKind(error, "unavailable") || this.#hasChildren) throw error;
     }
     this.#hangUp();

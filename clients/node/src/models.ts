@@ -30,7 +30,7 @@ export function announce(headers: [string, string][]): void {
 
 /** The variables that may be secret, if the call has a tape. The node keeps them off it. */
 export function secrets(tape: string | undefined): string | undefined {
-  if (!(tape ?? process.env.EVALMESH_TAPE)) return undefined;
+  if (!tape) return undefined;
   const found = Object.entries(process.env).filter(([name]) => MAY_BE_SECRET.test(name));
   return JSON.stringify(Object.fromEntries(found));
 }

@@ -1,6 +1,6 @@
 /** What the node is told about the tools that ask each other. It travels among the variables. */
 
-import { type Definition, describe, registry } from "./definition.js";
+import { type Definition, describe, keysOf, registry } from "./definition.js";
 import { warnOnce } from "./errors.js";
 import { TOOL_PREFIX, type Variant } from "./variants.js";
 
@@ -9,13 +9,16 @@ const UNKNOWN =
 const AMBIGUOUS =
   "and several different tools have that name, so its answers are not reused by other " +
   "processes, and a switch between them is not noticed; give them different names";
+const FORMER = "whose answer is one of version 0.1, so its own is not recorded; record both anew";
 
-function description({ definition }: Variant<Definition>): string {
-  return `{${describe(definition)}}`;
+/** A tool as it is now, for a caller with or without a tape. */
+function description({ definition }: Variant<Definition>, isTaped: boolean): string {
+  const identity = definition.identity.present(isTaped).text;
+  return `{${describe(definition, identity, keysOf(definition))}}`;
 }
 
-function listed(variants: Variant<Definition>[]): string {
-  const described = new Set(variants.map(description));
+function listed(variants: Variant<Definition>[], descriptions: string[]): string {
+  const described = new Set(descriptions);
   const newest = variants.at(-1);
   if (newest && described.size > 1) {
     // A variable may have been bound anew to a tool like one that is not collected yet.
@@ -26,27 +29,39 @@ function listed(variants: Variant<Definition>[]): string {
 }
 
 /** The value of a variable, or the definitions of the tools with a name. */
-export function variable(name: string, tool: Definition): string | null {
+export function variable(name: string, tool: Definition, isTaped: boolean): string | null {
   if (!name.startsWith(TOOL_PREFIX)) return process.env[name] ?? null;
-  return listed(registry.visible(name.slice(TOOL_PREFIX.length), tool.variant));
+  const found = registry.visible(name.slice(TOOL_PREFIX.length), tool.variant);
+  const descriptions = found.map((it) => description(it, isTaped));
+  return listed(found, descriptions);
 }
 
 /** What the lookup of the outer tool will find of the inner one. */
-export function asNested(inner: Definition, outer: Definition): Record<string, string> {
+export function asNested(
+  inner: Definition,
+  outer: Definition,
+  isTaped: boolean,
+): Record<string, string> {
   const told: Record<string, string> = inner.options.dir === undefined ? {} : { "=dir": "own" };
   const [own, found] = [inner.variant, registry.visible(inner.name, outer.variant)];
-  const warn = (warning: string): void => {
-    if (!inner.isMemoised || !outer.isMemoised) return;
-    warnOnce(`the tool \`${outer.name}\` asks \`${inner.name}\`, ${warning}`);
-  };
+  const all = found.map((it) => description(it, isTaped));
+  const described = own && (all[found.indexOf(own)] ?? description(own, isTaped));
   // A tool that the run has defined is as good as an equal one with the same code.
-  const isTwin = (it: Variant<Definition>): boolean =>
-    description(it) === (own && description(own)) &&
-    String(it.definition.function) === String(inner.function);
-  if (!own || !found.some(isTwin)) {
-    warn(UNKNOWN);
+  const isTwin = (it: Variant<Definition>, index: number): boolean =>
+    all[index] === described && String(it.definition.function) === String(inner.function);
+  if (!described || !found.some(isTwin)) {
+    warn(inner, outer, UNKNOWN);
     return told;
   }
-  if (found.some((it) => description(it) !== description(own))) warn(AMBIGUOUS);
-  return { ...told, "=variant": description(own), [TOOL_PREFIX + inner.name]: listed(found) };
+  if (all.some((it) => it !== described)) warn(inner, outer, AMBIGUOUS);
+  return { ...told, "=variant": described, [TOOL_PREFIX + inner.name]: listed(found, all) };
+}
+
+export function warnOfFormer(inner: Definition, outer: Definition): void {
+  warn(inner, outer, FORMER);
+}
+
+function warn(inner: Definition, outer: Definition, warning: string): void {
+  if (!inner.isMemoised || !outer.isMemoised) return;
+  warnOnce(`the tool \`${outer.name}\` asks \`${inner.name}\`, ${warning}`);
 }

@@ -6,7 +6,8 @@ import { Agent, type IncomingMessage, request } from "node:http";
 import { text } from "node:stream/consumers";
 import { fileURLToPath } from "node:url";
 
-import { EvalmeshError, errorOf, hasKind, messageOf } from "./errors.js";
+import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
+import { SILENCE_MILLIS, Unresponsive, checkNotSilent, whileAlive } from "./liveness.js";
 
 const START_MILLIS = 60_000;
 /** After a failed start, calls run plainly for so long before the next attempt. */
@@ -41,19 +42,19 @@ export class Response {
   }
 
   async json(): Promise<unknown> {
-    const body = await text(this.#message).catch(broken);
+    const body = await this.#wait(text(this.#message).catch(broken));
     return body ? (JSON.parse(body) as unknown) : {};
   }
 
   /** The next server-sent event. */
   async event(): Promise<Event> {
-    const next = await this.#events.next().catch(broken);
+    const next = await this.#wait(this.#events.next().catch(broken));
     return next.done ? broken("the response ended early") : next.value;
   }
 
   /** Reads the end of a stream after its last event, so that the connection is used again. */
   async drain(): Promise<void> {
-    await this.#events.next().catch(() => undefined);
+    await this.#wait(this.#events.next()).catch(() => undefined);
   }
 
   /** Calls a function if the connection breaks before the response is complete or closed. */
@@ -64,6 +65,13 @@ export class Response {
   close(): void {
     this.#isClosed = true;
     this.#message.destroy();
+  }
+
+  #wait<T>(awaited: Promise<T>): Promise<T> {
+    return whileAlive(this.address.url, awaited).catch((error: unknown) => {
+      this.close();
+      throw error;
+    });
   }
 
   async *#read(): AsyncGenerator<Event, void> {
@@ -96,6 +104,7 @@ export async function post(path: string, body: string): Promise<Response> {
     try {
       return await postTo(address, path, body);
     } catch (error) {
+      if (error instanceof Unresponsive) throw error;
       if (!hasKind(error, "unavailable", "unauthorized")) throw error;
     }
   }
@@ -116,7 +125,10 @@ function defaultProgram(): string {
 function start(program: string): Promise<Address> {
   return new Promise((resolve, reject) => {
     const args = ["api", "--format", "json"];
+    const message = `evalmesh is still waiting for \`${program} api\`; is the node suspended?`;
+    const slow = setTimeout(warnOnce, 2 * SILENCE_MILLIS, message).unref();
     execFile(program, args, { timeout: START_MILLIS }, (error, stdout, stderr) => {
+      clearTimeout(slow);
       let reason = stderr.trim() || (error?.message ?? "it printed no address");
       if (error?.code === "ENOENT") reason = "it is not on the PATH; install it, or set EVALMESH";
       try {
@@ -130,6 +142,7 @@ function start(program: string): Promise<Address> {
 }
 
 export async function postTo(address: Address, path: string, body: string): Promise<Response> {
+  await checkNotSilent(address.url);
   const message = await send(address, path, body);
   const response = new Response(address, message);
   if ((message.statusCode ?? 0) < 300) return response;
@@ -144,16 +157,20 @@ function send(address: Address, path: string, body: string): Promise<IncomingMes
     throw new EvalmeshError("invalid", `${url} is not from \`evalmesh api\``);
   }
   const headers = { authorization: `Bearer ${token}`, "content-type": "application/json" };
-  return new Promise((resolve, reject) => {
-    let hasResponse = false;
-    const sent = request(new URL(path, url), { method: "POST", agent, headers }, (message) => {
-      hasResponse = true;
-      resolve(message);
-    });
-    sent.end(body).on("error", (error) => {
+  const sent = request(new URL(path, url), { method: "POST", agent, headers });
+  const response = new Promise<IncomingMessage | undefined>((resolve, reject) => {
+    sent.on("response", resolve).on("error", (error) => {
       // The node may have closed a connection while it was idle.
-      if (sent.reusedSocket && !hasResponse) resolve(send(address, path, body));
+      if (sent.reusedSocket) resolve(undefined);
       else reject(new EvalmeshError("unavailable", `cannot reach ${url}: ${error.message}`));
     });
   });
+  sent.end(body);
+  return whileAlive(url, response).then(
+    (message) => message ?? send(address, path, body),
+    (error: unknown) => {
+      sent.destroy();
+      throw error;
+    },
+  );
 }

@@ -2,8 +2,9 @@
 
 import type { Call } from "./call.js";
 import type { Answer, Definition, Options, ToolFunction, ToolOptions } from "./definition.js";
-import { define, withOptions } from "./definition.js";
+import { define, keysOf, withOptions } from "./definition.js";
 import { Exchange } from "./exchange.js";
+import { labels } from "./walk.js";
 
 interface Methods<A extends unknown[]> {
   /** The same tool with other options. */
@@ -43,7 +44,14 @@ export function tool(name: string, toolFunction: ToolFunction, options: ToolOpti
   return wrap(define(name, toolFunction, options, tool));
 }
 
-function wrap(definition: Definition): unknown {
+function wrap(definition: Definition): object {
+  const made = callable(definition);
+  const { sample = 0, scope } = definition.options;
+  labels.set(made, JSON.stringify([definition.fields, keysOf(definition), sample, scope]));
+  return made;
+}
+
+function callable(definition: Definition): object {
   const methods = {
     options: (options: Options) => wrap(withOptions(definition, options)),
     sample: (sample: number) => wrap(withOptions(definition, { sample })),
@@ -67,25 +75,30 @@ function wrap(definition: Definition): unknown {
   return Object.assign(value, methods, { answer });
 }
 
+const TAKES_NO_VALUE = "a cached or shared stream takes no value; make its tool `volatile`";
+
 /** The streams that this process is producing, by their questions. */
 const producers = new Map<string, Producer>();
 
 async function* stream(definition: Definition, args: unknown[]): AsyncGenerator<unknown, unknown> {
   const exchange = new Exchange(definition, args);
+  const { request } = exchange.question;
   // A generator advances only when its consumer asks, and that may be this very caller.
-  void producers.get(exchange.question)?.runAhead();
+  void producers.get(request)?.runAhead();
   let producer: Producer | undefined;
   try {
-    for (let next; (next = await exchange.lookUp());) yield next.item;
+    for (let next; (next = await exchange.lookUp());) {
+      if ((yield next.item) !== undefined) throw new TypeError(TAKES_NO_VALUE);
+    }
     if (exchange.answer) return exchange.answer.value;
-    producers.set(exchange.question, (producer = new Producer(exchange)));
-    for (;;) {
-      const next = await producer.next();
+    producers.set(request, (producer = new Producer(exchange)));
+    for (let sent: unknown; ;) {
+      const next = await producer.next(sent);
       if (next.done) return next.value;
-      yield next.value;
+      sent = yield next.value;
     }
   } finally {
-    if (producers.get(exchange.question) === producer) producers.delete(exchange.question);
+    if (producers.get(request) === producer) producers.delete(request);
     exchange.close();
     await producer?.close();
   }
@@ -101,18 +114,24 @@ class Producer {
   readonly #ahead: Promise<Step>[] = [];
   #last: Promise<unknown> = Promise.resolve();
   #isOver = false;
+  #runsAhead = false;
 
   constructor(exchange: Exchange) {
     this.#exchange = exchange;
     this.#generator = exchange.start() as AnyGenerator;
   }
 
-  next(): Promise<Step> {
-    return this.#ahead.shift() ?? this.#step();
+  next(sent: unknown): Promise<Step> {
+    if (sent !== undefined) {
+      if (this.#ahead.length > 0) throw new TypeError(TAKES_NO_VALUE);
+      this.#exchange.noteInput();
+    }
+    return this.#ahead.shift() ?? this.#step(sent);
   }
 
   /** Runs to the end, without waiting for the consumer. */
   async runAhead(): Promise<void> {
+    this.#runsAhead = true;
     while (!this.#isOver) {
       this.#ahead.push(this.#step());
       await this.#last;
@@ -124,12 +143,16 @@ class Producer {
     await this.#generator.return(undefined);
   }
 
-  #step(): Promise<Step> {
+  #step(sent?: unknown): Promise<Step> {
     const exchange = this.#exchange;
     const step = this.#last.then(async (): Promise<Step> => {
       if (this.#isOver) return { done: true, value: undefined };
-      const { done, value } = await exchange.running(() => this.#generator.next());
-      if (!done) return { value: await exchange.emit(value) };
+      const { done, value } = await exchange.running(() => this.#generator.next(sent));
+      if (!done) {
+        const copy = await exchange.emit(value);
+        // The generator may change the item before the consumer gets it.
+        return { value: this.#runsAhead ? copy() : value };
+      }
       this.#isOver = true;
       return { done, value: (await exchange.commit(value)).value };
     });

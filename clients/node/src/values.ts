@@ -4,27 +4,156 @@
  * What the API would not give back with its type is wrapped as `{"@js": TYPE, "value": ..}`.
  */
 
+import { isDeepStrictEqual, types } from "node:util";
+
 const TYPE = "@js";
 const MAX_DEPTH = 120;
 
-/** The JSON text of a value. Throws a `TypeError` for what would not come back as it is. */
-export function encode(value: unknown, depth = 0): string {
-  if (depth > MAX_DEPTH) throw new TypeError("it contains itself, or is nested too deeply");
-  switch (typeof value) {
-    case "string":
-    case "boolean":
-      return JSON.stringify(value);
-    case "number":
-      return encodeNumber(value);
-    case "bigint":
-      return isLarge(value) ? `{"$int":"${value}"}` : wrap("bigint", `"${value}"`);
-    case "undefined":
-      return wrap("undefined", "null");
-    case "object":
-      return value === null ? "null" : encodeObject(value, depth + 1);
-    default:
-      throw new TypeError(`a ${typeof value} is not JSON or bytes`);
+/** An argument or key in the form that all languages and versions share. */
+export interface Plain {
+  json: string;
+  /** What tells it from other values with that JSON, such as where a property is `undefined`. */
+  details: string[];
+  /** A description of state that neither of them has. */
+  hidden?: string;
+}
+
+/** Throws a `TypeError` for a type that the API does not have. */
+export function encodePlain(value: unknown): Plain {
+  const encoder = new Encoder(false);
+  const json = encoder.encode(value);
+  return { json, details: encoder.details.sort(), hidden: encoder.hidden };
+}
+
+/**
+ * The JSON of a result. Throws a `TypeError` unless it comes back equal, and with the same types.
+ *
+ * @param isShared Whether other languages may read it.
+ */
+export function encodeResult(value: unknown, isShared: boolean): string {
+  const encoder = new Encoder(!isShared);
+  const json = encoder.encode(value);
+  if (encoder.hidden) throw new TypeError(`it has ${encoder.hidden}`);
+  const detail = value === undefined ? "undefined" : encoder.details[0];
+  if (isShared && detail) {
+    throw new TypeError(`other languages have no ${detail}; use null, Buffer and plain objects`);
   }
+  return json;
+}
+
+class Encoder {
+  readonly details: string[] = [];
+  hidden?: string;
+  /** Whether the JSON has the details too. */
+  readonly #isExact: boolean;
+  readonly #path: (string | number)[] = [];
+
+  constructor(isExact: boolean) {
+    this.#isExact = isExact;
+  }
+
+  encode(value: unknown): string {
+    switch (typeof value) {
+      case "string":
+      case "boolean":
+        return JSON.stringify(value);
+      case "number":
+        return encodeNumber(value);
+      case "bigint":
+        return isLarge(value) ? `{"$int":"${value}"}` : wrap("bigint", `"${value}"`);
+      case "undefined":
+        return wrap("undefined", "null");
+      case "object":
+        return value === null ? "null" : this.#object(value);
+      default:
+        throw new TypeError(`a ${typeof value} is not JSON or bytes`);
+    }
+  }
+
+  #at(step: string | number, value: unknown): string {
+    if (this.#path.push(step) > MAX_DEPTH) {
+      throw new TypeError("it contains itself, or is nested too deeply");
+    }
+    const json = this.encode(value);
+    this.#path.pop();
+    return json;
+  }
+
+  #list(items: Iterable<unknown>): string {
+    return `[${Array.from(items, (item, index) => this.#at(index, item)).join()}]`;
+  }
+
+  #note(detail: string, ...steps: string[]): void {
+    const path = [...this.#path, ...steps];
+    this.details.push(path.length > 0 ? `${detail} at ${JSON.stringify(path)}` : detail);
+  }
+
+  /** Unlike `instanceof`, these tests also work for objects from a `vm` context, as under Jest. */
+  #object(value: object): string {
+    if (types.isProxy(value)) this.hidden ??= "a proxy";
+    if (Array.isArray(value)) return this.#array(value);
+    if (types.isUint8Array(value)) return this.#bytes(value);
+    const type = Object.prototype.toString.call(value).slice(8, -1);
+    if (!["Date", "Map", "Set"].includes(type)) return this.#record(value);
+
+    this.#expect(value, type, Reflect.ownKeys(value).length > 0);
+    if (type === "Date") return wrap(type, encodeNumber((value as Date).getTime()));
+    return wrap(type, this.#list(value as Iterable<unknown>));
+  }
+
+  #expect(value: object, type: string, hasOtherProperties: boolean): void {
+    if (classOf(value) !== type) this.hidden ??= `an instance of ${classOf(value)}`;
+    if (hasOtherProperties) this.hidden ??= `properties that were added to its ${type}`;
+  }
+
+  #array(value: unknown[]): string {
+    // The indices come first.
+    const keys = Reflect.ownKeys(value);
+    this.#expect(value, "Array", keys.at(-1) !== "length");
+    if (keys.length <= value.length) this.hidden ??= "an array with holes";
+    return this.#list(value);
+  }
+
+  #bytes(value: Uint8Array): string {
+    const json = JSON.stringify(tagBytes(value));
+    const type = Buffer.isBuffer(value) ? "Buffer" : "Uint8Array";
+    // Listing the keys would take long.
+    const hasOthers = classOf(value) === type && !isDeepStrictEqual(value, value.subarray());
+    this.#expect(value, type, hasOthers);
+    if (type === "Buffer") return json;
+    this.#note(type);
+    return this.#isExact ? wrap(type, json) : json;
+  }
+
+  #record(value: object): string {
+    const prototype: unknown = Object.getPrototypeOf(value);
+    if (prototype !== null && Object.getPrototypeOf(prototype) !== null) {
+      throw new TypeError(`an instance of ${classOf(value)} is not JSON or bytes`);
+    }
+    if (prototype === null) this.#note("object without a prototype");
+    else this.#expect(value, "Object", false);
+    for (const key of Reflect.ownKeys(value)) {
+      const property = Object.getOwnPropertyDescriptor(value, key);
+      if (typeof key === "symbol" || !property?.enumerable || !("value" in property)) {
+        this.hidden ??= `the hidden or computed property ${String(key)}`;
+      } else if (property.value === undefined) {
+        this.#note("undefined", key);
+      }
+    }
+
+    const entries = Object.entries(value).filter(([, it]) => this.#isExact || it !== undefined);
+    if (this.#isExact && prototype === null) return wrap("Dictionary", this.#list(entries));
+    if (TYPE in value || (entries.length === 1 && entries[0]?.[0].startsWith("$"))) {
+      return wrap("Object", this.#list(entries));
+    }
+    const fields = entries.map(([key, item]) => `${JSON.stringify(key)}:${this.#at(key, item)}`);
+    return `{${fields.join()}}`;
+  }
+}
+
+function classOf(value: object): string {
+  const prototype = Object.getPrototypeOf(value) as { constructor?: { name: string } } | null;
+  return prototype?.constructor?.name || "a class without a name";
 }
 
 export function wrap(type: string, json: string): string {
@@ -42,34 +171,6 @@ function encodeNumber(value: number): string {
   if (Object.is(value, -0)) return "-0.0";
   // Plain digits would come back as a bigint.
   return Math.abs(value) > Number.MAX_SAFE_INTEGER ? value.toExponential() : String(value);
-}
-
-function encodeObject(value: object, depth: number): string {
-  const inner = (item: unknown) => encode(item, depth);
-  const list = (items: Iterable<unknown>) => `[${Array.from(items, inner).join()}]`;
-  if (Array.isArray(value)) return list(value);
-  // Unlike `instanceof`, this also works for objects from a `vm` context, as under Jest.
-  switch (Object.prototype.toString.call(value).slice(8, -1)) {
-    case "Uint8Array":
-      return JSON.stringify(tagBytes(value as Uint8Array));
-    case "Date":
-      return wrap("Date", encodeNumber((value as Date).getTime()));
-    case "Map":
-      return wrap("Map", list(value as Map<unknown, unknown>));
-    case "Set":
-      return wrap("Set", list(value as Set<unknown>));
-  }
-  const prototype: unknown = Object.getPrototypeOf(value);
-  if (prototype !== null && Object.getPrototypeOf(prototype) !== null) {
-    throw new TypeError(`an instance of ${value.constructor.name} is not JSON or bytes`);
-  }
-  const entries = Object.entries(value).filter(([, item]) => item !== undefined);
-  const keys = entries.map(([key]) => key);
-  if (TYPE in value || (keys.length === 1 && keys[0]?.startsWith("$"))) {
-    return wrap("Object", list(entries));
-  }
-  const fields = entries.map(([key, item]) => `${JSON.stringify(key)}:${inner(item)}`);
-  return `{${fields.join()}}`;
 }
 
 export function tagBytes(bytes: Uint8Array): { $bytes: string } {
@@ -115,6 +216,10 @@ function unwrap(object: Record<string, unknown>): unknown {
       return new Set(object.value as unknown[]);
     case "Object":
       return Object.fromEntries(object.value as Entries);
+    case "Dictionary":
+      return Object.setPrototypeOf(Object.fromEntries(object.value as Entries), null);
+    case "Uint8Array":
+      return new Uint8Array(object.value as Buffer);
     default:
       return object;
   }

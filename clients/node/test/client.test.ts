@@ -1,6 +1,8 @@
 import { deepEqual, equal, match, notEqual, ok, rejects, throws } from "node:assert/strict";
 import { spawnSync } from "node:child_process";
+import { once } from "node:events";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { type AddressInfo, createServer } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
@@ -165,11 +167,36 @@ test("the source is part of the identity, unless there is a version", () => {
   equal(edited("version: 1", 5, "other.mjs"), "5");
 });
 
-test("captured values need a key", async () => {
-  const make = (model: string, key?: string) => tool("model", () => model, { ...observed, key });
+test("with a version, captured values need a key", async () => {
+  const make = (model: string, key?: string) =>
+    tool("model", () => model, { ...observed, version: 1, key });
   deepEqual([await make("a", "a")(), await make("b", "b")(), await warnings()], ["a", "b", []]);
   ["c", "d"].forEach((model) => make(model));
   match(String(await warnings()), /has no key/);
+});
+
+test("a tool that reads nothing says that it is not cached", async () => {
+  const bare = tool("bare", () => ran.push(0));
+  deepEqual([await bare(), await bare()], [1, 2]);
+  match(String(await warnings()), /^the tool `bare` is not cached.*`observed: true`$/);
+});
+
+test("a value that is sent to a stream reaches it, or is refused", async () => {
+  function* echo(): Generator<unknown> {
+    yield yield "ready";
+  }
+  const cached = tool("sent", echo, observed);
+  const send = async () => {
+    const stream = cached() as AsyncGenerator<unknown, unknown, string>;
+    await stream.next();
+    const { value } = await stream.next("sent");
+    await stream.next();
+    return value;
+  };
+  equal(await send(), "sent");
+  match(String(await warnings()), /a value was sent/);
+  deepEqual(await collect(cached()), ["ready", undefined]);
+  await rejects(send(), /takes no value/);
 });
 
 test("a stream is cached only if it is complete", async () => {
@@ -246,6 +273,19 @@ test("without a node, calls are plain and read the same", async () => {
     (await warnings()).map((it) => /no node.*install it/.test(it)),
     [true],
   );
+});
+
+test("a node that does not respond does not block a call", async (context) => {
+  const silent = createServer((socket) => socket.resume().unref()).listen(0, "127.0.0.1");
+  await once(silent.unref(), "listening");
+  process.env.EVALMESH_API_URL = `http://127.0.0.1:${(silent.address() as AddressInfo).port}`;
+  const real = globalThis.setTimeout;
+  context.mock.method(globalThis, "setTimeout", (work: () => void, millis = 0, ...rest: []) =>
+    real(work, millis / 200, ...rest),
+  );
+  deepEqual([await ask("silent"), await ask("silent")], [1, 2]);
+  match(String(await warnings()), /is it suspended/);
+  await rejects(ask.options({ policy: "replay" })("silent"), { kind: "unavailable" });
 });
 
 for (const edited of ["a", "c"]) {

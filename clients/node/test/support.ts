@@ -11,12 +11,14 @@ import { fileURLToPath } from "node:url";
 
 export const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
 export const PROGRAM = process.env.EVALMESH ?? join(ROOT, "target/debug/evalmesh");
-/** Tools add to this when they run. */
+/** Tools add to this when they run. The warning that it is not in their keys is ignored. */
 export const ran: unknown[] = [];
 
 const warned: string[] = [];
 const cleanUps: (() => unknown)[] = [];
-process.removeAllListeners("warning").on("warning", (warning) => warned.push(warning.message));
+process.removeAllListeners("warning").on("warning", ({ message }) => {
+  if (!message.includes(" uses ran, which ")) warned.push(message);
+});
 
 /** The warnings since the last call. */
 export async function warnings(): Promise<string[]> {

@@ -1,0 +1,85 @@
+/** What tells one function from another in keys. */
+
+import { createHash } from "node:crypto";
+
+import { messageOf, warnOnce } from "./errors.js";
+import { Inspector } from "./inspector.js";
+import type { Home } from "./project.js";
+import { isNative, textOf } from "./source.js";
+import { type Code, Walk } from "./walk.js";
+
+/** What the user has said of a tool. */
+export interface Given {
+  name: string;
+  identity?: string;
+  hasVersion: boolean;
+  hasKey: boolean;
+  isMemoised: boolean;
+}
+
+/** The identity at one moment. */
+export interface Present {
+  text: string;
+  /** The path of the checkout, if the code has it. The text has not. */
+  root?: string;
+}
+
+export class Identity {
+  /** The identity in version 0.1, under which its tapes have their entries. */
+  readonly former: string;
+  readonly #function: object;
+  readonly #given: Given;
+  readonly #home: Home;
+  readonly #base: string;
+  readonly #assigned = new Set<string>();
+
+  constructor(toolFunction: object, given: Given, home: Home) {
+    this.#function = toolFunction;
+    this.#given = given;
+    this.#home = home;
+    this.#base = given.identity ?? `node:${home.stem}`;
+    if (!given.hasVersion && isNative(textOf(toolFunction))) {
+      throw new TypeError(`the tool \`${given.name}\` has no source, so it needs a version`);
+    }
+    this.former = given.hasVersion ? this.#base : `${this.#base} ${sourceHash(toolFunction)}`;
+  }
+
+  /** As the code and its variables are now. Warns of what it must leave out, unless it is quiet. */
+  present(isTaped: boolean, isQuiet = true): Present {
+    const { name, identity, hasVersion, hasKey, isMemoised } = this.#given;
+    if (!isMemoised) return { text: this.former };
+    const place = identity === undefined ? ` in ${this.#home.name(isTaped)}` : "";
+    if (hasVersion) return { text: this.#base + place };
+
+    const { digest, unfollowed, hasRoot } = this.#code();
+    if (unfollowed.length > 0 && !hasKey && !isQuiet) {
+      warnOnce(
+        `the tool \`${name}\` uses ${unfollowed.join(", ")}, which cannot be part of its key, so ` +
+          "a change is not noticed; add `key: value`, or `key: null` if that does not affect its " +
+          "answers",
+      );
+    }
+    const text = `${this.#base}${place} =${digest}`;
+    return { text, root: hasRoot ? this.#home.root : undefined };
+  }
+
+  #code(): Code {
+    const inspector = Inspector.shared();
+    if (!inspector) return this.#ownText("this runtime has no inspector");
+    const way = { name: this.#given.name, skipsCaptured: this.#given.hasKey };
+    try {
+      return new Walk(inspector, this.#home, this.#assigned).from(this.#function, way);
+    } catch (error) {
+      return this.#ownText(messageOf(error));
+    }
+  }
+
+  #ownText(reason: string): Code {
+    const unfollowed = [`outer variables, perhaps (${reason})`];
+    return { digest: sourceHash(this.#function), unfollowed, hasRoot: false };
+  }
+}
+
+function sourceHash(toolFunction: object): string {
+  return createHash("sha256").update(textOf(toolFunction)).digest("hex").slice(0, 32);
+}

@@ -1,0 +1,100 @@
+/** What a call asks the node, and whether a result still belongs to that question. */
+
+import { randomUUID } from "node:crypto";
+import { readFileSync } from "node:fs";
+
+import { withoutRoot } from "./constants.js";
+import { type Definition, describe, encodeArguments, keysOf, policyOf } from "./definition.js";
+import { warnOnce } from "./errors.js";
+import type { Present } from "./identity.js";
+import type { Plain } from "./values.js";
+
+/** Tells the node for which calls the policy `once` decides together. */
+const RUN = randomUUID();
+const toolsOnTapes = new Map<string, Set<string>>();
+
+/** Its requests are JSON without braces, and without the variables and the parent. */
+export class Question {
+  readonly policy?: string;
+  readonly request: string;
+  readonly #tool: Definition;
+  readonly #args: unknown[];
+  readonly #encoded: Plain;
+  readonly #dir: string;
+  readonly #tape?: string;
+  readonly #identity: Present;
+
+  /** @param tape The tool's own, or that of its caller. */
+  constructor(tool: Definition, args: unknown[], dir: string, tape: string | undefined) {
+    this.#tool = tool;
+    this.#args = args;
+    this.#encoded = encodeArguments(tool, args);
+    this.#dir = dir;
+    this.#tape = tape;
+    this.#identity = tool.identity.present(tape !== undefined, false);
+    this.policy = policyOf(tool.options);
+    if (this.#encoded.hidden && tool.isMemoised && tool.key === undefined) {
+      warnOnce(
+        `the tool \`${tool.name}\` is not cached, because its arguments have ` +
+          `${this.#encoded.hidden}; pass plain values, or add \`key: null\` if that does not ` +
+          "affect its answers",
+      );
+      if (this.policy !== "replay" && this.policy !== "once") this.policy = "disabled";
+    }
+    const keys = keysOf(tool, this.#encoded);
+    this.request = this.#with(this.#identity.text, keys, { policy: this.policy });
+  }
+
+  /** The request for the answer of version 0.1. It may be stale, so a node's is not the default. */
+  former(): string | undefined {
+    const { name, identity, key, isMemoised, isShared } = this.#tool;
+    const tape = this.#tape;
+    if (!isMemoised || isShared) return undefined;
+    if (!(tape ? toolsOn(tape).has(name) : process.env.EVALMESH_OLD_ANSWERS)) return undefined;
+    return this.#with(identity.former, key ? [key.json] : [], { policy: "replay", tape });
+  }
+
+  /** Throws if the caller has changed the arguments during the lookup. */
+  checkArguments(): void {
+    if (encodeArguments(this.#tool, this.#args).json !== this.#encoded.json) {
+      throw new Error("its arguments were changed before it ran");
+    }
+  }
+
+  /** Throws if the key no longer stands for the code. */
+  checkCode(): void {
+    if (this.#tool.identity.present(this.#tape !== undefined).text !== this.#identity.text) {
+      throw new Error("a variable that it uses was changed during the call");
+    }
+  }
+
+  /** Throws if a result is right only in this checkout. */
+  checkResult(json: string): void {
+    const { root } = this.#identity;
+    // An escape such as that of a line break would look like a part of the path.
+    if (root && withoutRoot(json.replace(/\\[nrt]/g, " "), root).includes("\0")) {
+      throw new Error("it has the path of this checkout, and others share its key");
+    }
+  }
+
+  #with(identity: string, keys: string[], settings: { policy?: string; tape?: string }): string {
+    const described = describe(this.#tool, identity, keys, { ...settings, dir: this.#dir });
+    const run = settings.policy === "once" ? `"run":"${RUN}",` : "";
+    return `${described},${run}"arguments":${this.#encoded.json}`;
+  }
+}
+
+/** A tape is read only once, since what is added later has the present keys. */
+function toolsOn(tape: string): Set<string> {
+  let names = toolsOnTapes.get(tape);
+  if (names) return names;
+  try {
+    const found = readFileSync(tape, "utf8").matchAll(/"tool":\s*("(?:[^"\\\n]|\\.)*")/g);
+    names = new Set(Array.from(found, ([, name = ""]) => JSON.parse(name) as string));
+  } catch {
+    // The node reports a tape that cannot be read.
+    names = new Set();
+  }
+  toolsOnTapes.set(tape, names);
+  return names;
+}

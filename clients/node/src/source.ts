@@ -1,0 +1,99 @@
+/**
+ * Finds the outer variables that the text of a function uses.
+ *
+ * V8 is the parser. The text is compiled, but not run, inside a function that declares each of its
+ * words. The words that it then captures are its free variables.
+ */
+
+import { compileFunction } from "node:vm";
+
+import type { Inspector } from "./inspector.js";
+
+/** A variable and the properties that are read from it, such as `["config", "model"]`. */
+export type Path = [string, ...string[]];
+
+export interface Use {
+  path: Path;
+  isAssigned: boolean;
+}
+
+const WORD = /[\p{ID_Start}$_][\p{ID_Continue}$]*/gu;
+const RESERVED = new Set(
+  `arguments await break case catch class const continue debugger default delete do else enum export
+  extends false finally for function if import in instanceof let new null return super switch this
+  throw true try typeof var void while with yield`.split(/\s+/),
+);
+const PROPERTIES = /(?:\s*\??\.\s*[\p{ID_Start}$_][\p{ID_Continue}$]*)*/uy;
+const ASSIGNS_NEXT = /\s*(?:\+\+|--|(?:[-+*/%&|^]|\*\*|<<|>>>?|&&|\|\||\?\?)?=(?![=>]))/y;
+const ASSIGNS_PREVIOUS = /(?:\+\+|--|\bdelete )$/;
+const DECLARES = /\b(?:const|let|var) $/;
+const IS_PROPERTY = /(?:(?<!\.)\.|#)$/;
+/** An import of a package is a library, but any other may be code of the project. */
+const DYNAMIC_IMPORT = /(?<![\w$.])(import|require)\s*\((?!\s*["'][\w@][^"']*["']\s*\))/g;
+/** The word that stands for `import(..)` and `require(..)` of what may be the project's code. */
+export const IMPORT = "import$";
+/** The word that stands for `import.meta.env`. */
+export const META_ENV = "env$";
+
+export function textOf(of: object): string {
+  return Function.prototype.toString.call(of).replaceAll("\r\n", "\n");
+}
+
+export function isNative(text: string): boolean {
+  return /\{\s*\[native code\]\s*\}$/.test(text);
+}
+
+export function isArrow(text: string): boolean {
+  return /^(?:async\s*)?(?:\(|[\w$]+\s*=>)/.test(text);
+}
+
+/** The distinct uses of outer variables and of `this`, in the order of the text. */
+export function usesOf(inspector: Inspector, source: string): Use[] {
+  // The replaced parts are valid only in their module or class.
+  const text = source
+    .replace(DYNAMIC_IMPORT, `${IMPORT}(`)
+    .replace(/\bimport\.meta\.env\b/g, META_ENV)
+    .replace(/\bimport\.meta\b/g, "Object")
+    .replace(/\bsuper(?=\s*[.[])/g, "this")
+    .replace(/#(?=[\w$])/g, "_");
+  const words = new Set(text.match(WORD)?.filter((it) => !RESERVED.has(it)));
+  const free = captured(inspector, text, [...words]).add("this");
+
+  // A word may also occur in strings and comments. So each occurrence gets a name of its own.
+  const occurrences = new Map<string, Use>();
+  const renamed = text.replace(WORD, (word, at: number) => {
+    const before = text.slice(Math.max(at - 8, 0), at);
+    if (!free.has(word) || IS_PROPERTY.test(before) || DECLARES.test(before)) return word;
+    occurrences.set(`${word}_${at}`, useAt(text, word, at, before));
+    return `${word}_${at}`;
+  });
+  const real = captured(inspector, renamed, [...occurrences.keys()]);
+  const uses = [...occurrences].filter(([name]) => real.has(name)).map(([, use]) => use);
+  return [...new Map(uses.map((it) => [JSON.stringify(it), it])).values()];
+}
+
+function useAt(text: string, word: string, at: number, before: string): Use {
+  PROPERTIES.lastIndex = at + word.length;
+  const properties = PROPERTIES.exec(text)?.[0] ?? "";
+  ASSIGNS_NEXT.lastIndex = at + word.length + properties.length;
+  return {
+    path: [word, ...(properties.match(WORD) ?? [])],
+    isAssigned: ASSIGNS_NEXT.test(text) || ASSIGNS_PREVIOUS.test(before),
+  };
+}
+
+/** Those of the names that a function or method refers to. All, if it does not compile. */
+function captured(inspector: Inspector, text: string, names: string[]): Set<string> {
+  if (names.length === 0) return new Set();
+  for (const expression of [`(${text}\n)`, `({${text}\n})`]) {
+    let outer;
+    try {
+      outer = compileFunction(`let ${names.join()}; return () => ${expression};`) as () => object;
+    } catch {
+      continue;
+    }
+    const scopes = inspector.internals(outer()).scopes.filter((it) => it.description !== "Script");
+    return new Set(scopes.flatMap((it) => Object.keys(it.object)));
+  }
+  return new Set(names);
+}

@@ -1,0 +1,171 @@
+import { deepEqual, equal, match, ok, rejects } from "node:assert/strict";
+import { execFileSync, spawnSync } from "node:child_process";
+import { createHash } from "node:crypto";
+import { cpSync, mkdirSync, writeFileSync } from "node:fs";
+import { dirname, resolve } from "node:path";
+import { test } from "node:test";
+import { pathToFileURL } from "node:url";
+
+import { type Tool, tool } from "evalmesh";
+
+import { ran, warnings } from "./support.js";
+
+const IMPORT = `import { tool } from "${import.meta.resolve("evalmesh")}";`;
+let loads = 0;
+
+function write(file: string, text: string): void {
+  mkdirSync(dirname(file), { recursive: true });
+  writeFileSync(file, text);
+}
+
+/** Loads a module anew, and returns its `f` as a tool. `LIB` is the module with the second text. */
+async function load(main: string, { lib = "", options = "", file = "app.mjs" } = {}) {
+  const query = `?${++loads}`;
+  write(resolve(dirname(file), "lib.mjs"), lib);
+  const defined = `export default tool("f", f, { pure: true, ${options} });`;
+  write(file, `${IMPORT}\n${main.replace("LIB", `"./lib.mjs${query}"`)}\n${defined}`);
+  const module = (await import(pathToFileURL(file).href + query)) as { default: Tool<[], unknown> };
+  return module.default;
+}
+
+async function isHit(made: Tool<[], unknown> | Promise<Tool<[], unknown>>): Promise<boolean> {
+  return (await (await made).answer()).origin !== "computed";
+}
+
+// `USED` and `UNUSED` are the places of edits. `f` returns `USED`.
+const PROGRAMS = [
+  `const N = USED, other = UNUSED; const f = () => N, g = () => other;`,
+  `function a() { return b(); } function b() { return USED; } const f = () => a();`,
+  `const retry = (g) => (...all) => g(...all); const f = retry(() => USED);`,
+  `const make = (n, m) => [() => n, () => m]; const [f] = make(USED, UNUSED);`,
+  `const config = { a: { n: USED, m: UNUSED } }; const f = () => config?.a.n;`,
+  `const LIST = Object.freeze([Object.freeze({ n: USED })]); const f = () => LIST[0].n;`,
+  `const N = USED; class A { #n = N; get n() { return this.#n; } } class B extends A {}
+   const f = () => new B().n;`,
+  `const N = USED; class A { static #n = N; static n() { return A.#n; } } const f = () => A.n();`,
+  `function A() {} A.prototype.n = () => USED; const f = () => new A().n();`,
+  `const g = ((n) => n).bind(null, USED); const f = () => g();`,
+  `const R = /USED/; const f = () => Number(R.source);`,
+  `const n = UNUSED, g = () => n; const f = () => { const n = USED; return n; };`,
+  "const m = UNUSED, n = USED, g = () => m; const f = () => /* m */ Number(`${n}` || 'n=m');",
+  `const o = { n() { return USED; }, m: UNUSED }; const f = () => o.n();`,
+  `import { promisify } from "node:util"; const g = promisify((done) => done(null, USED));
+   const f = () => g();`,
+  `import path from "node:path"; const f = () => Number(path.basename("/USED"));`,
+  `import { wrap } from "library"; const f = wrap(() => USED);`,
+  `import { used } from LIB; const f = () => used();`,
+  `import * as lib from LIB; const f = () => lib.used();`,
+];
+
+test("an edit of what a tool uses gives a new answer, and another keeps the old one", async () => {
+  write("node_modules/library/index.js", "exports.wrap = (g) => () => g();");
+  const lib = "const N = USED; export const used = () => N, unused = () => UNUSED;";
+  for (const [index, program] of PROGRAMS.entries()) {
+    const edited = (used: number, unused: number) => {
+      const edit = (it: string) => it.replace("UNUSED", `${unused}`).replace("USED", `${used}`);
+      return load(edit(program), { lib: edit(lib), file: `${index}.mjs` });
+    };
+    deepEqual([await (await edited(1, 1))(), await (await edited(2, 1))()], [1, 2], program);
+    ok(await isHit(edited(1, 2)), program);
+    deepEqual(await warnings(), [], program);
+  }
+});
+
+test("CommonJS is followed", () => {
+  write("lib.cjs", "exports.N = Number(process.argv[2]); exports.used = () => exports.N;");
+  const main = `const lib = require("./lib.cjs");
+    import("${import.meta.resolve("evalmesh")}").then(async ({ tool }) =>
+      console.log(await tool("f", () => (0, lib.used)(), { pure: true })()));`;
+  write("app.cjs", main);
+  for (const n of ["1", "2"]) {
+    const { stdout, stderr } = spawnSync(process.execPath, ["app.cjs", n], { encoding: "utf8" });
+    deepEqual([stdout.trim(), stderr], [n, ""]);
+  }
+});
+
+test("what cannot be followed gets one warning, which a key silences", async () => {
+  for (const [name, program] of [
+    ["list", "const list = []; const f = () => list.push(1);"],
+    ["count", "let count = 0; const f = () => ++count;"],
+    ["stats.runs", "const stats = { runs: 0 }; const f = () => (stats.runs += 1);"],
+    ["one", "class A { n = 1 } const one = new A(); const f = () => one.n;"],
+    ["o", "const o = { n: 1, m() { return this.n; } }; const f = () => o.m();"],
+    ["this.n", "const { f } = new (class { n = 1; f = () => this.n })();"],
+    ["process.env.N", "const f = () => process.env.N;"],
+    ["import()", "const f = async () => (await import(LIB)).n;"],
+    ["password", "const password = 'made-up'; const f = () => password.length;"],
+  ] as const) {
+    const made = await load(program);
+    deepEqual([await isHit(made), await isHit(made)], [false, true], program);
+    const named = (await warnings()).map((it) => / uses (.*?), which/.exec(it)?.[1]);
+    deepEqual(named, [name]);
+    await isHit(load(program, { options: "key: null" }));
+    deepEqual(await warnings(), []);
+  }
+});
+
+test("a variable counts with its value at the call", async () => {
+  let model = "small";
+  const named = tool("named", () => model, { pure: true });
+  equal(await named(), "small");
+  model = "medium";
+  const overtaken = named();
+  model = "large";
+  deepEqual([await overtaken, await named()], ["large", "large"]);
+  match(String(await warnings()), /was changed during the call/);
+  model = "medium";
+  equal(await named(), "medium");
+});
+
+test("clones share answers, and other projects and files do not", async () => {
+  for (const name of ["one", "other"]) {
+    execFileSync("git", ["init", "--quiet", name]);
+    const author = ["-c", "user.name=a", "-c", "user.email=a@example.com"];
+    execFileSync("git", ["-C", name, ...author, "commit", "--allow-empty", "-qm", name]);
+  }
+  cpSync("one", "clone", { recursive: true });
+  const files = ["one/app.mjs", "clone/app.mjs", "other/app.mjs", "one/sub/app.mjs"];
+  for (const [options, hits] of [
+    ["", [false, true, false, false]],
+    ["version: 1, key: null", [false, true, false, false]],
+    ["version: 1, key: null, identity: 'shared'", [false, true, true, true]],
+  ] as const) {
+    for (const [index, file] of files.entries()) {
+      equal(await isHit(load("const f = () => 1;", { options, file })), hits[index], file);
+    }
+  }
+  for (const file of files.slice(0, 2)) {
+    const here = await load("const HERE = import.meta.url; const f = () => HERE;", { file });
+    ok(String(await here()).includes(file));
+  }
+  match(String(await warnings()), /the path of this checkout/);
+});
+
+test("a tape replays in another place, and without the secrets", async () => {
+  const program = `const apiKey = process.env.MADE_UP_API_KEY, [HERE] = import.meta.url.split("?");
+    const f = () => [apiKey, HERE].length;`;
+  Object.assign(process.env, { EVALMESH_TAPE: "tape.jsonl", MADE_UP_API_KEY: "made-up-0123456" });
+  equal(await isHit(load(program, { file: "here/app.mjs" })), false);
+  delete process.env.MADE_UP_API_KEY;
+  process.env.EVALMESH_TAPE_POLICY = "replay";
+  ok(await isHit(load(program, { file: "there/app.mjs" })));
+});
+
+test("answers of version 0.1 are used from tapes, and from the node on request", async () => {
+  const paid = () => ran.push(0);
+  const hash = createHash("sha256").update(String(paid)).digest("hex").slice(0, 32);
+  const identity = `node:identity.test ${hash}`;
+  const former = tool("paid", paid, { observed: true, version: 0, identity, key: null });
+  const present = tool("paid", paid, { observed: true });
+
+  equal(await former.options({ tape: "old.jsonl" })(), 1);
+  for (const policy of ["replay", "once", "normal"] as const) {
+    equal(await present.options({ tape: "old.jsonl", policy })(), 1);
+  }
+
+  equal(await former(), 2);
+  await rejects(present.options({ policy: "replay" })(), { kind: "missing" });
+  process.env.EVALMESH_OLD_ANSWERS = "1";
+  deepEqual([await present(), await present.forget()], [2, true]);
+  deepEqual([await present(), await present()], [3, 3]);
+});

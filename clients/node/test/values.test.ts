@@ -1,0 +1,95 @@
+import { deepEqual, equal, match, ok } from "node:assert/strict";
+import { test } from "node:test";
+import { inspect } from "node:util";
+
+import { tool } from "evalmesh";
+
+import { warnings } from "./support.js";
+
+const SEED = 52;
+
+class Point {
+  x = 1;
+}
+class Stack extends Array<unknown> {}
+class Table extends Map<unknown, unknown> {}
+
+const LEAVES = [
+  ...[null, undefined, true, 0, -0, 1.5, NaN, 2 ** 70, 1n, 3n ** 90n, "", "é", "$bytes"],
+  ...[new Date(1), Buffer.from("a"), new Uint8Array([97]), {}, []],
+];
+/** Values that no hit could give back. */
+const INEXACT = [
+  ...[new Point(), Stack.of(1), new Table(), new Array<unknown>(2), /a/.exec("a"), /a/, "\ud800"],
+  ...[{ [Symbol("hidden")]: 1 }, Object.defineProperty({}, "hidden", { value: 1 })],
+  ...[new Float32Array(1), new Proxy({}, {}), Object.assign(new Date(1), { zone: "UTC" })],
+];
+const NAMES = ["a", "b", "0", "$int", "$map", "@js", "value", "__proto__"];
+
+function generate(random: (below: number) => number, leaves: unknown[], depth = 0): unknown {
+  const items = () => Array.from({ length: random(4) }, () => generate(random, leaves, depth + 1));
+  const named = (item: unknown) => [String(NAMES[random(NAMES.length)]), item] as const;
+  const record = () => Object.fromEntries(items().map(named));
+  const makers = [
+    () => leaves[random(leaves.length)],
+    items,
+    record,
+    () => Object.setPrototypeOf(record(), null) as unknown,
+    () => new Set(items()),
+    () => new Map(items().map((it) => [it, generate(random, leaves, depth + 1)])),
+  ];
+  return makers[depth < 2 ? random(makers.length) : 0]?.();
+}
+
+function show(value: unknown, sorted = false): string {
+  return inspect(value, { depth: null, showHidden: true, showProxy: true, sorted });
+}
+
+test("a tool returns what the plain function does", async () => {
+  let state = SEED;
+  const random = (below: number) => (state = (state * 48271) % 0x7fffffff) % below;
+  const exact = [...LEAVES, ...Array.from({ length: 25 }, () => generate(random, LEAVES))];
+  const mixed = Array.from({ length: 10 }, () => generate(random, [...LEAVES, ...INEXACT]));
+  const values = [...exact, ...INEXACT, ...mixed];
+  const pick = tool("pick", (_, index: number) => values[index], { pure: true, key: null });
+  const shown = tool("shown", (_, value: unknown) => show(value, true), { pure: true, key: null });
+
+  for (const [index, value] of values.entries()) {
+    ok(Object.is(await pick(index), value), show(value));
+    const second = await pick.answer(index);
+    equal(show(second.value), show(value));
+    if (index >= exact.length) continue;
+    equal(second.origin, "memory", show(value));
+    equal(await shown(value), show(value, true));
+  }
+  ok((await warnings()).every((it) => it.startsWith("the result of `pick` is not cached")));
+});
+
+test("arguments that differ in what JSON does not show share no answer", async () => {
+  const shown = tool("details", (_, value: unknown) => show(value), { pure: true });
+  const hidden = [1, 2].map((value) => Object.defineProperty({}, "hidden", { value }));
+  for (const value of [{}, { a: undefined }, ...hidden, [undefined], new Array(1), Stack.of()]) {
+    equal(await shown(value), show(value));
+  }
+  const warned = await warnings();
+  deepEqual(
+    warned.map((it) => /its arguments have (.*);/.exec(it)?.[1]),
+    ["the hidden or computed property hidden", "an array with holes", "an instance of Stack"],
+  );
+});
+
+test("a result is not stored under arguments that were changed meanwhile", async () => {
+  const count = tool("changed", (_, list: number[]) => list.length, { pure: true });
+  const list = [1];
+  const first = count(list);
+  list.push(2);
+  deepEqual([await first, await count([1])], [2, 1]);
+  match(String(await warnings()), /arguments were changed/);
+});
+
+test("a shared tool stores only what other languages have", async () => {
+  const options = { pure: true, version: 1, identity: "example.com/lookup" };
+  const lookUp = tool("look up", () => ({ found: undefined }), options);
+  deepEqual([await lookUp(), await lookUp()], [{ found: undefined }, { found: undefined }]);
+  match(String(await warnings()), /other languages have no undefined at \["found"\]/);
+});
