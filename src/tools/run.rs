@@ -209,8 +209,8 @@ impl Run {
         .await
     }
 
-    /// Runs the tool, and adds its reply to a tape, in place of the entries `replaced`. Holds `turn`
-    /// until then.
+    /// Runs the tool, and adds its reply to a tape, in place of the entries `replaced`. Holds
+    /// `turn` until then.
     pub(super) async fn on_tape(
         self,
         tape: Arc<Tape>,

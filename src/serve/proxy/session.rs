@@ -9,8 +9,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
 use super::PREFIX;
+use super::options::Options;
 use super::provider::Provider;
-use super::setup::Options;
 use crate::client::{Host, Policy};
 use crate::serve::door::Purpose;
 

@@ -30,6 +30,10 @@ use crate::tools::{Nearest, Tool};
 /// The value of an API key that is missing for a replay. The SDKs refuse to start without one.
 pub(crate) const PLACEHOLDER_KEY: &str = "evalmesh-replay";
 
+/// Ends a search that goes from one directory to the next for ever. An entry names all calls below
+/// it in the order of their hashes, so a chain of `n` tools is searched about `log n` levels deep.
+const MAX_DEPTH: usize = 48;
+
 /// An entry that fits, and the definitions of the tools that it has asked.
 pub(super) struct Match {
     pub(super) entry: Arc<Entry>,
@@ -57,11 +61,13 @@ pub(super) struct Search<'a> {
     /// The answers of nested calls, by directory and first question. A call has none while it is
     /// being looked up, which ends a circle.
     answers: BTreeMap<(PathBuf, ContentId), Option<Digest>>,
+    /// How many of them are being looked up.
+    depth: usize,
 }
 
 impl<'a> Search<'a> {
     pub(super) fn new(entries: Vec<&'a Arc<Entry>>, is_replay: bool) -> Self {
-        Self { entries, is_replay, answers: BTreeMap::new() }
+        Self { entries, is_replay, answers: BTreeMap::new(), depth: 0 }
     }
 
     /// Compares the entries of a first question with the files and tools that `tool` sees.
@@ -77,24 +83,26 @@ impl<'a> Search<'a> {
         // The second has entries that differ only in credentials that are missing now.
         let (mut found, mut without_keys) = (Found::default(), Vec::new());
         for entry in candidates {
-            let others = entry.inputs.keys().filter(|it| !is_answer(it)).cloned().collect();
-            let (now, tools) = tool.current_state(others).await?;
-            let mut changed = Vec::new();
-            for (input, then) in &entry.inputs {
-                let is_same = match now.get(input) {
-                    Some(now) => now == then,
-                    None => {
-                        is_answer(input) && self.answer(tool, entry, input).await? == Some(*then)
-                    }
-                };
-                changed.extend((!is_same).then_some(input));
+            let (answers, others): (Vec<_>, Vec<_>) =
+                entry.inputs.iter().partition(|(it, _)| is_answer(it));
+            let (now, tools) =
+                tool.current_state(others.iter().map(|(it, _)| (*it).clone()).collect()).await?;
+            let changed = others.into_iter().filter(|(input, then)| now.get(input) != Some(then));
+            let mut changed: Vec<_> = changed.map(|(input, _)| input).collect();
+            let lacks_only_keys =
+                |changed: &[&Dependency]| changed.iter().all(|it| is_missing_key(it, now.get(it)));
+            if lacks_only_keys(&changed) {
+                for (input, then) in answers {
+                    let is_same = self.answer(tool, entry, input).await? == Some(*then);
+                    changed.extend((!is_same).then_some(input));
+                }
             }
             let matched = Match { entry: Arc::clone(entry), tools };
             if changed.is_empty() {
                 found.matches.push(matched);
                 continue;
             }
-            if self.is_replay && changed.iter().all(|it| is_missing_key(it, now.get(it))) {
+            if self.is_replay && lacks_only_keys(&changed) {
                 without_keys.push(matched);
             }
             if found.nearest.as_ref().is_none_or(|nearest| changed.len() < nearest.differs.len()) {
@@ -141,10 +149,15 @@ impl<'a> Search<'a> {
             if let Some(known) = self.answers.get(&call) {
                 return Ok(*known);
             }
+            if self.depth == MAX_DEPTH {
+                return Ok(None);
+            }
             self.answers.insert(call.clone(), None);
+            self.depth += 1;
             let found = self.find(&Tool { workspace, ..tool.clone() }, inner.key).await?;
             let answer = found.matches.first().map(|it| it.entry.reply.answer());
             self.answers.insert(call, answer);
+            self.depth -= 1;
             Ok(answer)
         }
         .boxed()

@@ -139,7 +139,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok(found.matches.first().filter(|first| !asked.may_run || is_checked(first)))
     }
 
-    /// Removes the entries for these arguments and the current files. Returns whether there were any.
+    /// Removes the entries that fit the call. Returns whether there were any.
     pub(in crate::tools) async fn forget_on(
         &self,
         tape: Arc<Tape>,
