@@ -296,3 +296,10 @@ def test_answers_of_the_former_keys_are_used_on_request(monkeypatch):
     monkeypatch.setenv("EVALMESH_OLD_ANSWERS", "1")
     assert present() == paid
     assert present.forget() and present() != paid
+
+
+def test_a_miss_under_the_former_key_lets_the_caller_be_cached(monkeypatch):
+    monkeypatch.setenv("EVALMESH_OLD_ANSWERS", "1")
+    inner = tool(observed=True, name="new_inner")(lambda: random.getrandbits(60))
+    outer = tool(pure=True, name="new_outer")(lambda: inner())
+    assert outer() == outer.options(policy="replay")()

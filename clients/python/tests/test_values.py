@@ -218,6 +218,8 @@ def test_other_languages_get_no_form_that_only_python_reads():
     function = returning(Any, (1, 2), "shared tuple", identity="shared", version=1)
     with pytest.warns(evalmesh.CacheWarning, match="tuple would come back as list"):
         assert function() == (1, 2)
+    function = returning(Any, (1, 2), "own tuple", identity="python:own", version=1)
+    assert function() == function.options(policy="replay")() == (1, 2)
 
 
 @pytest.mark.parametrize("options", [{}, {"identity": "shared"}])

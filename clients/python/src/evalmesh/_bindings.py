@@ -32,11 +32,14 @@ class Bindings:
 
     def hold(self) -> bool:
         """Whether all are bound as they were."""
-        return (
-            all(_is(names.get(name, ABSENT), held) for names, name, held in self._items)
-            and all(_is(_attribute(owner, name), held) for owner, name, held in self._attributes)
-            and all(len(names) == size for names, size in self._sizes)
-        )
+        # Each hit runs this, so the common case makes no call of `_is`.
+        for names, name, held in self._items:
+            if (value := names.get(name, ABSENT)) is not held and not _is(value, held):
+                return False
+        for owner, name, held in self._attributes:
+            if (value := _attribute(owner, name)) is not held and not _is(value, held):
+                return False
+        return all(len(names) == size for names, size in self._sizes)
 
 
 class _WeakTool(weakref.ref[Any]):

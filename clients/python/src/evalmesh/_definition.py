@@ -15,7 +15,7 @@ from typing import Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
 from . import _classes, _codecs, _results, _variants
 from ._call import Call
 from ._errors import Error, warn_once
-from ._identity import Given, Identity
+from ._identity import Code, Given, Identity
 from ._values import encode, hidden, no_note, to_json
 
 T = TypeVar("T")
@@ -133,6 +133,7 @@ class Definition:
         signature = _signature(self.function)
         parameters = list(signature.parameters.values())
         first = int(bool(parameters) and parameters[0].name in ("self", "cls"))
+        self._has_receiver = bool(first)
         self.call_index = first if any(map(_is_call, parameters[first : first + 1])) else None
         if self.call_index is not None:
             del parameters[self.call_index]
@@ -186,21 +187,26 @@ class Definition:
     def request(self, args: tuple[Any, ...], kwargs: dict[str, Any], is_taped: bool) -> Request:
         """A call, without its directory, variables and parent. `is_taped` is for the caller."""
         body = with_environment(self.fields | self.options)
-        body["identity"] = self.identity.text(is_taped or "tape" in body)
+        code = self.identity.code()
+        body["identity"] = self.identity.text_of(code, is_taped or "tape" in body)
         objects: list[Any] = []
         values = self._keyed_values(args, kwargs)
         body["arguments"] = self._arguments(values, objects.append)
-        receiver = args[:1] if next(iter(self.signature.parameters), "") in ("self", "cls") else ()
-        kinds = {it if isinstance(it, type) else type(it) for it in (*objects, *receiver)}
-        own = [it for it in kinds if self.identity.home.has_class(it) or it in _codecs.registered]
-        classes = [code for it in own if (code := self.identity.code(it))]
-        if classes:
-            body["keys"] = [*body["keys"], {"@classes": sorted(it.digest for it in classes)}]
-        codes = [*classes, *filter(None, [self.identity.code()])]
-        self._warn_of_unfollowed([name for code in codes for name in code.unfollowed])
+        receiver = args[:1] if self._has_receiver else ()
+        codes = self._code_of_classes([*objects, *receiver]) if objects or receiver else []
+        if codes:
+            body["keys"] = [*body["keys"], {"@classes": sorted(it.digest for it in codes)}]
+        if code:
+            codes.append(code)
+        self._warn_of_unfollowed([name for it in codes for name in it.unfollowed])
         if objects and self.identity.given.is_memoised:
             self._add_hidden_state(body, values, objects)
         return Request(body, self.identity.home.root if any(it.has_root for it in codes) else None)
+
+    def _code_of_classes(self, objects: list[Any]) -> list[Code]:
+        kinds = {it if isinstance(it, type) else type(it) for it in objects}
+        own = [it for it in kinds if self.identity.home.has_class(it) or it in _codecs.registered]
+        return [code for it in own if (code := self.identity.code(it))]
 
     def former_request(self, body: dict[str, Any]) -> dict[str, Any] | None:
         """The request that finds the answer of version 0.1, if that is another one."""
@@ -296,7 +302,9 @@ class Definition:
 
     def encode(self, value: Any, is_item: bool = False) -> Any:
         """Raises `TypeError` if a hit would not equal the value."""
-        return _results.store(value, self._result_hint(is_item), self.is_shared)
+        identity = self.identity.given.identity
+        is_for_others = identity is not None and not identity.startswith("python:")
+        return _results.store(value, self._result_hint(is_item), is_for_others)
 
 
 def _in_order(data: Any) -> Any:

@@ -123,8 +123,9 @@ class Exchange:
         elif self._parent and (claim := self._parent._claim):
             body["parent"] = claim[1]
             env |= self._as_nested(self._parent)
-        if self._is_former:
-            # Its miss is not another one of the run.
+        # A call with two lookups counts as one miss at most: that of its last lookup, or its run.
+        may_run = self._policy not in ("replay", "once")
+        if self._is_former if may_run else self._former_request():
             env["=probe"] = "yes"
         if self._is_taped():
             env["=secrets"] = to_json(_models.secrets(os.environ) | self._ignored_texts())
@@ -205,9 +206,9 @@ class Exchange:
             if (found := await self._look_up_former()) is None:
                 raise
             return found
-        if self._claim and self.request.get("policy", "normal") in ("normal", "read-only"):
-            if (found := await self._look_up_former()) is not None:
-                return found
+        is_miss = self._claim and self.request.get("policy", "normal") in ("normal", "read-only")
+        if is_miss and (found := await self._look_up_former()) is not None:
+            return found
         if self._claim and self._response and self._is_paid():
             self._watch = _resume.Watch(self._response, lambda: self._body(is_resumed=True))
         return items

@@ -47,6 +47,7 @@ class Identity:
         self._signature, self._keyed = signature, keyed
         self._base = _path(inner) if given.identity is None else given.identity
         self.home = Home(inner.__globals__)
+        self._source_hash = ""
         self._walked: dict[type | None, Code] = {}
 
     def __getstate__(self) -> dict[str, Any]:
@@ -54,12 +55,15 @@ class Identity:
 
     def text(self, is_taped: bool) -> str:
         """The identity as the code is now."""
+        return self.text_of(self.code(), is_taped)
+
+    def text_of(self, code: Code | None, is_taped: bool) -> str:
         text = self._base
         if not self.given.is_memoised:
             return text
         if self.given.identity is None and (place := self.home.name(is_taped)):
             text += f" in {place}"
-        return f"{text} ={code.digest}" if (code := self.code()) else text
+        return f"{text} ={code.digest}" if code else text
 
     def of_nested(self, is_taped: bool) -> str:
         """With what the signature adds to the key of a call, or leaves out of it."""
@@ -76,8 +80,10 @@ class Identity:
 
     def former(self) -> str:
         """The identity in version 0.1."""
-        has_source = self.given.version is None
-        return f"{self._base} {_former.source_hash(self._inner)}" if has_source else self._base
+        if self.given.version is not None:
+            return self._base
+        self._source_hash = self._source_hash or _former.source_hash(self._inner)
+        return f"{self._base} {self._source_hash}"
 
     def code(self, of: type | None = None) -> Code | None:
         """The function and its result's class, or else the class of an argument.

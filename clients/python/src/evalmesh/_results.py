@@ -18,6 +18,7 @@ from ._build import How, Record, build
 from ._values import SETS, content, encode, hidden, is_model, untag
 
 _EXACT = "@exact"
+_ONLY_PYTHON = 'begin its `identity` with "python:" if no other language shares it'
 _COLLECTIONS = {"@tuple": tuple, "@set": set, "@frozenset": frozenset}
 # These are compared without their codecs, since a fixed offset may be of several classes.
 _CLOCK_TIMES = (datetime.datetime, datetime.time)
@@ -40,7 +41,7 @@ def _store(value: Any, hint: Any, is_shared: bool) -> Any:
     try:
         plain = encode(value)
     except TypeError:
-        pass
+        pass  # arrays and registered types have no other form
     else:
         try:
             change = difference(value, load(plain, hint))
@@ -49,7 +50,7 @@ def _store(value: Any, hint: Any, is_shared: bool) -> Any:
         if not change:
             return plain
         if is_shared:
-            raise TypeError(f"{change}; annotate the return type, or leave out `identity`")
+            raise TypeError(f"{change}; annotate the return type, or {_ONLY_PYTHON}")
     exact = {_EXACT: _pack(value)}
     if change := difference(value, load(exact, hint)):
         raise TypeError(f"{change}; annotate the return type, or use `evalmesh.register_type`")
