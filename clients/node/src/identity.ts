@@ -8,6 +8,9 @@ import type { Home } from "./project.js";
 import { isNative, textOf } from "./source.js";
 import { type Code, Walk } from "./walk.js";
 
+/** A walk over so many functions takes longer than many tools do. */
+const LARGE = 500;
+
 /** What the user has said of a tool. */
 export interface Given {
   name: string;
@@ -51,7 +54,13 @@ export class Identity {
     const place = identity === undefined ? ` in ${this.#home.name(isTaped)}` : "";
     if (hasVersion) return { text: this.#base + place };
 
-    const { digest, unfollowed, hasRoot } = this.#code();
+    const { digest, unfollowed, hasRoot, size } = this.#code();
+    if (size > LARGE && !isQuiet) {
+      warnOnce(
+        `the tool \`${name}\` uses more than ${LARGE} functions, perhaps of bundled libraries, ` +
+          "so its calls are slow and an edit may not be noticed; add a `version`",
+      );
+    }
     if (unfollowed.length > 0 && !hasKey && !isQuiet) {
       warnOnce(
         `the tool \`${name}\` uses ${unfollowed.join(", ")}, which cannot be part of its key, so ` +
@@ -76,7 +85,7 @@ export class Identity {
 
   #ownText(reason: string): Code {
     const unfollowed = [`outer variables, perhaps (${reason})`];
-    return { digest: sourceHash(this.#function), unfollowed, hasRoot: false };
+    return { digest: sourceHash(this.#function), unfollowed, hasRoot: false, size: 1 };
   }
 }
 

@@ -67,7 +67,8 @@ export class Inspector {
     } finally {
       delete main.evalmeshBox;
     }
-    if (!this.internals(() => main).scopes.some((it) => "main" in it.object)) {
+    const { scopes } = this.internals(() => main);
+    if (!scopes.some((it) => Object.values(it.object).includes(main))) {
       throw new Error("the inspector shows no scopes");
     }
   }

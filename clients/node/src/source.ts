@@ -17,7 +17,7 @@ export interface Use {
   isAssigned: boolean;
 }
 
-const WORD = /[\p{ID_Start}$_][\p{ID_Continue}$]*/gu;
+const WORD = /(?<![\p{ID_Continue}$])[\p{ID_Start}$_][\p{ID_Continue}$]*/gu;
 const RESERVED = new Set(
   `arguments await break case catch class const continue debugger default delete do else enum export
   extends false finally for function if import in instanceof let new null return super switch this

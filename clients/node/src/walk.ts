@@ -22,6 +22,8 @@ export interface Code {
   unfollowed: string[];
   /** Whether the code knows the path of the project. The digest has not. */
   hasRoot: boolean;
+  /** The number of functions and frozen objects. */
+  size: number;
 }
 
 /** How a value was reached. */
@@ -48,8 +50,8 @@ export const labels = new WeakMap<object, string>();
 const MAX_VALUES = 2000;
 /** How many functions of a library may lie between a wrapper and the function that it wraps. */
 const MAX_WRAPPERS = 3;
-/** The scope of an ES module, or of the function around a CommonJS module in Node or Jest. */
-const TOP_LEVEL = /^(Module|Script|Closure|Closure \(Object\.<anonymous>\))$/;
+/** The functions that Node, Jest and compilers put around a CommonJS module. */
+const AROUND_MODULE = /^(Script|Closure|Closure \(Object\.<anonymous>\))$/;
 const INPUTS_OF_PROCESS = ["env", "argv", "cwd"];
 const DYNAMIC = new Map([
   [IMPORT, "import()"],
@@ -88,7 +90,8 @@ export class Walk {
       return new Walk(this.#inspector, this.#home, this.#assigned).from(root, way);
     }
     const digest = hash.digest("hex").slice(0, 32);
-    return { digest, unfollowed: [...this.#unfollowed], hasRoot: this.#texts.hasRoot };
+    const { hasRoot } = this.#texts;
+    return { digest, unfollowed: [...this.#unfollowed], hasRoot, size: this.#numbers.size };
   }
 
   #leaveOut(name: string): string {
@@ -173,21 +176,21 @@ export class Walk {
     if (facts.captures === "nothing" || levels === 0) return [];
     const { scopes } = this.#inspector.internals(wrapper);
     // The top level has the library's own state, and the other scopes what it was given.
-    const top = scopes.slice(-1).find((it) => TOP_LEVEL.test(it.description));
+    const given = belowTopLevel(scopes);
     const isOfNode = this.#libraryOf(wrapper) === "node";
     const names = new Set(this.#uses(facts).map((it) => it.path[0]));
     const found = [...names].flatMap((name) => {
       const scope = scopes.find((it) => name in it.object);
       const value = scope?.object[name];
       if (typeof value === "function" && this.#isOwn(value)) return [this.#function(value, way)];
-      if (value === undefined || scope === top) return [];
+      if (value === undefined || !given.some((it) => it === scope)) return [];
       if (typeof value === "function" && !isNative(this.#facts(value).text)) {
         return this.#wrapped(value, way, levels - 1);
       }
       if (!isOfNode) this.#leaveOut(`the settings of ${way.name}`);
       return [];
     });
-    if (found.length === 0 && scopes.every((it) => it === top)) facts.captures = "nothing";
+    if (found.length === 0 && given.length === 0) facts.captures = "nothing";
     return found;
   }
 
@@ -317,6 +320,12 @@ function nameOf(value: object): string {
   return typeof name === "string" ? name : "";
 }
 
+function belowTopLevel(scopes: Scope[]): Scope[] {
+  const module = scopes.findIndex((it) => it.description === "Module");
+  if (module >= 0) return scopes.slice(0, module);
+  return scopes.slice(0, scopes.findLastIndex((it) => !AROUND_MODULE.test(it.description)) + 1);
+}
+
 function isPlain(value: object): boolean {
   const prototype: unknown = Object.getPrototypeOf(value);
   return prototype === null || Object.getPrototypeOf(prototype) === null;
@@ -324,20 +333,25 @@ function isPlain(value: object): boolean {
 
 /** Whether this is an ES module, or what a compiler has made of one. */
 function isModule(value: object): boolean {
-  const isTagged = Object.prototype.toString.call(value) === "[object Module]";
-  return isTagged || Object.hasOwn(value, "__esModule") || Object.hasOwn(value, "default");
+  if (Object.prototype.toString.call(value) === "[object Module]") return true;
+  if (types.isProxy(value)) return false;
+  if (Object.hasOwn(value, "__esModule")) return true;
+  // A compiler's view of a CommonJS module has a getter for each of the module's properties.
+  const isGetter = (key: string) => Object.getOwnPropertyDescriptor(value, key)?.get !== undefined;
+  const others = () => Object.keys(value).filter((it) => it !== "default");
+  return Object.hasOwn(value, "default") && others().every(isGetter);
 }
 
 /** A property of a module or plain object. Only the getters of modules are called. */
 function propertyOf(owner: unknown, key: string): { value?: unknown } | undefined {
-  if (typeof owner !== "object" || owner === null || types.isProxy(owner)) return undefined;
+  if (typeof owner !== "object" || owner === null) return undefined;
   try {
-    if (isModule(owner) && Object.hasOwn(owner, key)) return { value: Reflect.get(owner, key) };
+    if (isModule(owner) && !(key in Object.prototype)) return { value: Reflect.get(owner, key) };
   } catch {
     // The module has not initialised it yet.
     return {};
   }
-  if (!isPlain(owner)) return undefined;
+  if (types.isProxy(owner) || !isPlain(owner)) return undefined;
   const property = Object.getOwnPropertyDescriptor(owner, key);
   if (!property) return key in owner ? undefined : {};
   return "value" in property ? property : undefined;

@@ -46,6 +46,7 @@ const PROGRAMS = [
   `function A() {} A.prototype.n = () => USED; const f = () => new A().n();`,
   `const g = ((n) => n).bind(null, USED); const f = () => g();`,
   `const R = /USED/; const f = () => Number(R.source);`,
+  `const n = USED; const f = () => Number(BigInt(n) * 1n) || "n=";`,
   `const n = UNUSED, g = () => n; const f = () => { const n = USED; return n; };`,
   "const m = UNUSED, n = USED, g = () => m; const f = () => /* m */ Number(`${n}` || 'n=m');",
   `const o = { n() { return USED; }, m: UNUSED }; const f = () => o.n();`,
