@@ -267,6 +267,10 @@ impl Host {
         self
     }
 
+    pub(crate) fn has_policy_of(&self, other: &Self) -> bool {
+        self.settings.has_policy_of(&other.settings)
+    }
+
     pub(crate) fn tapes_of_run(&self) -> Option<Arc<FirstReads>> {
         self.settings.tapes_of_run.clone()
     }

@@ -124,6 +124,11 @@ impl Settings {
         Self { policy, was_empty: Arc::default(), ..self }
     }
 
+    /// Whether both have their policy from the same call of [`Self::with`], or from none.
+    pub(crate) fn has_policy_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.was_empty, &other.was_empty)
+    }
+
     /// Resolves the policy for a call, if it is known what [`Policy::Once`] has found.
     pub(crate) fn plan_if(&self, was_empty: bool) -> Plan {
         self.policy.plan(was_empty)

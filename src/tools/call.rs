@@ -147,6 +147,12 @@ impl Call {
         self.tracked().is_volatile = true;
     }
 
+    /// Says that a nested call has not given its answer.
+    #[cfg(feature = "cli")]
+    pub(crate) fn note_unfinished_call(&self) {
+        self.tracked().unfinished += 1;
+    }
+
     /// The tool's directory.
     #[cfg(feature = "cli")]
     pub(crate) fn dir(&self) -> &Path {

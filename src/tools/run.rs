@@ -353,10 +353,11 @@ impl Run {
     async fn call_function(&self) -> Result<(Reply, Tracked), EvalError> {
         let began_micros = unix_micros();
         let tracked = Arc::<Mutex<Tracked>>::default();
-        let began = Began::now(&self.host);
+        let began = self.class.is_memoised().then(|| Began::now(&self.host));
+        let running = began.as_ref().map(Began::running).unwrap_or_default();
         let stack = self.callers.clone().push(&self.question, &self.workspace, self.has_claim);
         let call = Call {
-            running: began.running(),
+            running: running.clone(),
             workspace: Arc::clone(&self.workspace),
             host: self.host.clone(),
             tracked: Arc::clone(&tracked),
@@ -365,9 +366,11 @@ impl Run {
             catalog: self.catalog.clone(),
             known_tools: Arc::clone(&self.question.tools),
         };
-        let running = AssertUnwindSafe(began.run((self.function)(call, self.arguments.clone())));
+        let running =
+            AssertUnwindSafe(running.scope((self.function)(call, self.arguments.clone())));
         let operation = Traced::begin(Operation::Run(self.name()));
         let running = running.catch_unwind().map(|result| {
+            drop(began);
             operation.end(|| match &result {
                 Ok(Ok(reply)) => Ended::computed(reply.answer(), false),
                 Ok(Err(error)) => Ended::Failed(error.clone()),

@@ -14,6 +14,9 @@
 //!   asks it. Other settings do not: they may be those of a variable that was bound anew.
 //! - A tool that it *defines* is hidden until the run has ended, except from the tools that may
 //!   have captured it: its siblings, and all that are defined later.
+//!
+//! The run of a volatile or effectful tool is never reused, and may bind variables anew. So what it
+//! makes counts as made outside any run.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -49,16 +52,16 @@ impl Began {
     pub(super) fn running(self: &Arc<Self>) -> Running {
         Running(Arc::downgrade(self))
     }
-
-    /// Polls a future as this run.
-    pub(super) async fn run<T>(self: Arc<Self>, function: impl Future<Output = T>) -> T {
-        RUNNING.scope(self.running(), function).await
-    }
 }
 
 impl Running {
     pub(super) fn current() -> Self {
         RUNNING.try_with(Clone::clone).unwrap_or_default()
+    }
+
+    /// Polls a future as this run.
+    pub(super) async fn scope<T>(self, function: impl Future<Output = T>) -> T {
+        RUNNING.scope(self, function).await
     }
 
     /// Calls a function as part of this run, on another thread.

@@ -8,7 +8,7 @@ import { messageOf, warnOnce } from "./errors.js";
 import { Identity } from "./identity.js";
 import { Home } from "./project.js";
 import { type Plain, encodePlain, wrap } from "./values.js";
-import { Registry, type Variant, running } from "./variants.js";
+import { Registry, type Variant, defining } from "./variants.js";
 
 export type Policy = "normal" | "read-only" | "write-only" | "disabled" | "replay" | "once";
 
@@ -159,7 +159,7 @@ export function withOptions(definition: Definition, options: Options, isNew = fa
     ...definition,
     options: { ...rest, dir: dir && resolve(dir), tape: tape && resolve(tape) },
   };
-  const run = running();
+  const run = defining();
   if (run && options.dir !== undefined && !isAbsolute(options.dir)) {
     // No lookup would notice if the running tool got another current directory.
     other.variant = undefined;

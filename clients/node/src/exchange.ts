@@ -12,7 +12,7 @@ import { type Answer, type Definition, tapeOf } from "./definition.js";
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
 import { Unresponsive } from "./liveness.js";
 import { announce, secrets } from "./models.js";
-import { asNested, variable, warnOfFormer } from "./nested.js";
+import { JAVASCRIPT, asNested, isDerivedToRun, variable, warnOfFormer } from "./nested.js";
 import { type Address, type Event, type Response, post, postTo } from "./node.js";
 import { Permits } from "./permits.js";
 import { Question } from "./question.js";
@@ -57,6 +57,8 @@ export class Exchange {
   #hasChildren = false;
   /** The nested calls whose results the function has not been given. */
   readonly #openChildren = new Set<Exchange>();
+  /** How many reads of files have not given the function their outcome. */
+  #openReads = 0;
   /** What another node must be told if this one is lost. */
   readonly #reads: [Read, Promise<Outcome>][] = [];
   readonly #items: string[] = [];
@@ -74,6 +76,11 @@ export class Exchange {
       throw error;
     }
     if (this.#parent) this.#parent.#openChildren.add(this);
+    if (this.#parent && isDerivedToRun(tool)) this.#parent.#isVolatile = true;
+  }
+
+  get isMemoised(): boolean {
+    return this.#tool.isMemoised;
   }
 
   /** Limits concurrent calls. Those of one parent have their own limit, against deadlocks. */
@@ -169,11 +176,7 @@ export class Exchange {
       this.question.checkArguments();
       this.question.checkCode();
     });
-    const call = new Call((read) => {
-      const outcome = this.#track(read);
-      this.#reads.push([read, outcome]);
-      return outcome;
-    });
+    const call = new Call((read) => this.#read(read));
     return this.running(() => this.#tool.function.call(undefined, call, ...this.#args));
   }
 
@@ -209,7 +212,7 @@ export class Exchange {
   /** Records the result. If another caller was faster, its result counts. */
   async commit(value: unknown): Promise<Answer<unknown>> {
     this.answer = { value, origin: "computed", id: null };
-    if (this.#openChildren.size > 0) this.#isVolatile = true;
+    if (this.#openChildren.size > 0 || this.#openReads > 0) this.#isVolatile = true;
     this.#ifRecorded(() => this.question.checkCode());
     // A generator without a result ends with `null` in other languages.
     const { name, isShared, isStream, isTracked } = this.#tool;
@@ -278,8 +281,12 @@ export class Exchange {
   /** The JSON of a result or item, if it is to be recorded. */
   #encode(value: unknown): string | undefined {
     return this.#ifRecorded(() => {
-      const json = encodeResult(value, this.#tool.isShared);
+      const { json, isPortable } = encodeResult(value);
       this.question.checkResult(json);
+      const isTracked = this.#reads.some(([read]) => read.name === JAVASCRIPT);
+      if (this.#tool.isShared && !isPortable && !isTracked) {
+        void this.#read({ kind: "env", name: JAVASCRIPT, value: "yes" });
+      }
       return json;
     });
   }
@@ -357,6 +364,15 @@ export class Exchange {
     if (failure === undefined) return { value: decode(value), origin, id };
     const message = `\`${this.#tool.name}\` has a cached error: ${JSON.stringify(failure)}`;
     throw new EvalmeshError("failure", message);
+  }
+
+  #read(read: Read): Promise<Outcome> {
+    // Nobody waits for the other kinds.
+    const count = read.path === undefined ? 0 : 1;
+    this.#openReads += count;
+    const outcome = this.#track(read).finally(() => (this.#openReads -= count));
+    this.#reads.push([read, outcome]);
+    return outcome;
   }
 
   async #track(read: Read): Promise<Outcome> {

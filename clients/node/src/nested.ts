@@ -4,6 +4,9 @@ import { type Definition, describe, keysOf, registry } from "./definition.js";
 import { warnOnce } from "./errors.js";
 import { TOOL_PREFIX, type Variant } from "./variants.js";
 
+/** A variable that other clients find unset. A result that they cannot read depends on it. */
+export const JAVASCRIPT = "the caller is JavaScript";
+
 const UNKNOWN =
   "which is defined while it runs, so its answer is not reused; define both beforehand";
 const AMBIGUOUS =
@@ -12,28 +15,28 @@ const AMBIGUOUS =
 const FORMER = "whose answer is one of version 0.1, so its own is not recorded; record both anew";
 
 /** A tool as it is now, for a caller with or without a tape. */
-function description({ definition }: Variant<Definition>, isTaped: boolean): string {
-  const identity = definition.identity.present(isTaped).text;
+function description({ definition }: Variant<Definition>, isTaped: boolean, mark = ""): string {
+  const identity = mark + definition.identity.present(isTaped).text;
   return `{${describe(definition, identity, keysOf(definition))}}`;
 }
 
-function listed(variants: Variant<Definition>[], descriptions: string[]): string {
+function listed(variants: Variant<Definition>[], descriptions: string[], isTaped: boolean): string {
   const described = new Set(descriptions);
   const newest = variants.at(-1);
   if (newest && described.size > 1) {
     // A variable may have been bound anew to a tool like one that is not collected yet.
-    const identity = `=newest ${newest.number}`;
-    described.add(JSON.stringify({ name: newest.definition.name, identity }));
+    described.add(description(newest, isTaped, "=newest "));
   }
   return `[${[...described].join(",")}]`;
 }
 
 /** The value of a variable, or the definitions of the tools with a name. */
 export function variable(name: string, tool: Definition, isTaped: boolean): string | null {
+  if (name === JAVASCRIPT) return "yes";
   if (!name.startsWith(TOOL_PREFIX)) return process.env[name] ?? null;
   const found = registry.visible(name.slice(TOOL_PREFIX.length), tool.variant);
   const descriptions = found.map((it) => description(it, isTaped));
-  return listed(found, descriptions);
+  return listed(found, descriptions, isTaped);
 }
 
 /** What the lookup of the outer tool will find of the inner one. */
@@ -54,7 +57,14 @@ export function asNested(
     return told;
   }
   if (all.some((it) => it !== described)) warn(inner, outer, AMBIGUOUS);
-  return { ...told, "=variant": described, [TOOL_PREFIX + inner.name]: listed(found, all) };
+  const list = listed(found, all, isTaped);
+  return { ...told, "=variant": described, [TOOL_PREFIX + inner.name]: list };
+}
+
+/** Whether a running tool has given it a policy that reads no cache, whatever the session's. */
+export function isDerivedToRun({ options: { policy }, variant }: Definition): boolean {
+  const isDerived = variant?.definition.options.policy !== policy;
+  return isDerived && (policy === "write-only" || policy === "disabled");
 }
 
 export function warnOfFormer(inner: Definition, outer: Definition): void {

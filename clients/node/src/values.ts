@@ -25,20 +25,18 @@ export function encodePlain(value: unknown): Plain {
   return { json, details: encoder.details.sort(), hidden: encoder.hidden };
 }
 
-/**
- * The JSON of a result. Throws a `TypeError` unless it comes back equal, and with the same types.
- *
- * @param isShared Whether other languages may read it.
- */
-export function encodeResult(value: unknown, isShared: boolean): string {
-  const encoder = new Encoder(!isShared);
+export interface Result {
+  json: string;
+  /** Whether other languages can read it. */
+  isPortable: boolean;
+}
+
+/** Throws a `TypeError` unless the result comes back equal, and with the same types. */
+export function encodeResult(value: unknown): Result {
+  const encoder = new Encoder(true);
   const json = encoder.encode(value);
   if (encoder.hidden) throw new TypeError(`it has ${encoder.hidden}`);
-  const detail = value === undefined ? "undefined" : encoder.details[0];
-  if (isShared && detail) {
-    throw new TypeError(`other languages have no ${detail}; use null, Buffer and plain objects`);
-  }
-  return json;
+  return { json, isPortable: value !== undefined && encoder.details.length === 0 };
 }
 
 class Encoder {

@@ -9,6 +9,9 @@
  * `sample` keeps the variant that it came from. One that it defines is hidden, except from the
  * tools that may have captured it: its siblings, and all that are defined later. After the run it
  * counts for the others too, but only beside another one, since nothing tells whether it is in use.
+ *
+ * The run of a volatile or effectful tool is never reused, and may bind variables anew. So what it
+ * makes counts as made outside any run.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -18,6 +21,7 @@ export const TOOL_PREFIX = "=tool ";
 /** A call whose function may be running. */
 export interface Run {
   readonly isClosed: boolean;
+  readonly isMemoised: boolean;
 }
 
 export interface Variant<D> {
@@ -39,6 +43,12 @@ export function running(): Run | undefined {
   return run?.isClosed ? undefined : run;
 }
 
+/** The run to which a tool belongs that is made now. */
+export function defining(): Run | undefined {
+  const run = running();
+  return run?.isMemoised ? run : undefined;
+}
+
 /** A variant stays registered until its tool has been collected. */
 export class Registry<D> {
   readonly #byName = new Map<string, Set<WeakRef<Variant<D>>>>();
@@ -46,7 +56,7 @@ export class Registry<D> {
   readonly #collected = new FinalizationRegistry<() => void>((forget) => forget());
 
   register(name: string, definition: D, isDerived = false): Variant<D> {
-    const variant = { definition, number: ++this.#count, definedIn: running(), isDerived };
+    const variant = { definition, number: ++this.#count, definedIn: defining(), isDerived };
     const all = this.#byName.get(name) ?? new Set<WeakRef<Variant<D>>>();
     const reference = new WeakRef(variant);
     this.#byName.set(name, all.add(reference));

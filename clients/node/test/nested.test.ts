@@ -1,6 +1,7 @@
 import { deepEqual, equal, match, notEqual } from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";
+import { resolve } from "node:path";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 
@@ -101,4 +102,25 @@ test("outer tools that a nested tool builds around samples keep them apart", asy
   const seen = await tool("session of dice", both, { volatile: true })();
   deepEqual(seen, [await dice.sample(1)(), await dice.sample(2)()]);
   await warnings();
+});
+
+test("an effectful tool may bind a variable anew", async () => {
+  const read = tool("read bound", (call) => call.readText("file"), { version: 1 });
+  let reader = read;
+  const summary = tool("summary", () => reader(), { version: 1 });
+  const enter = (_: unknown, dir: string) => void (reader = read.options({ dir: resolve(dir) }));
+  for (const dir of ["a", "b"]) {
+    mkdirSync(dir);
+    writeFileSync(`${dir}/file`, dir);
+    await tool("enter", enter, { effectful: true })(dir);
+    equal(await summary(), dir);
+  }
+  match(String(await warnings()), /several different tools have that name/);
+});
+
+test("a tool that has not waited for a read is not cached", async () => {
+  const impatient = tool("impatient", (call) =>
+    Promise.race([call.exists("file"), Promise.resolve("too slow")]),
+  );
+  deepEqual(await impatient.answer(), { value: "too slow", origin: "computed", id: null });
 });

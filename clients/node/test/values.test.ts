@@ -1,4 +1,5 @@
 import { deepEqual, equal, match, ok } from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { inspect } from "node:util";
 
@@ -87,9 +88,10 @@ test("a result is not stored under arguments that were changed meanwhile", async
   match(String(await warnings()), /arguments were changed/);
 });
 
-test("a shared tool stores only what other languages have", async () => {
-  const options = { pure: true, version: 1, identity: "example.com/lookup" };
+test("a result that other languages could not read depends on the language", async () => {
+  const options = { pure: true, version: 1, identity: "example.com/lookup", tape: "tape" };
   const lookUp = tool("look up", () => ({ found: undefined }), options);
-  deepEqual([await lookUp(), await lookUp()], [{ found: undefined }, { found: undefined }]);
-  match(String(await warnings()), /other languages have no undefined at \["found"\]/);
+  await lookUp();
+  deepEqual(await lookUp.options({ policy: "replay" })(), { found: undefined });
+  match(readFileSync("tape", "utf8"), /the caller is JavaScript/);
 });

@@ -1,6 +1,7 @@
 """A tool that another one calls behaves as if it were called directly."""
 
 import asyncio
+import contextlib
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -253,3 +254,86 @@ def test_a_default_of_the_inner_tool_counts_as_it_is_at_the_call():
     assert outer() == "small"
     settings["model"] = "large"
     assert outer() == "large"
+
+
+def test_the_class_of_a_nested_call_counts_although_the_outer_tool_has_a_version():
+    program = """
+import dataclasses
+
+@dataclasses.dataclass
+class Agent:
+    def helper(self):
+        return {!r}
+
+    @evalmesh.tool(pure=True)
+    def step(self):
+        return self.helper()
+
+@evalmesh.tool(version=1)
+def with_agent():
+    print("outer", end=" ")
+    return Agent().step()
+
+print(with_agent())
+"""
+    printed = [python(program.format(word)).strip() for word in ("old", "old", "new")]
+    assert printed == ["outer old", "old", "outer new"]
+
+
+def test_an_effectful_tool_may_bind_a_variable_anew():
+    program = """
+import os
+
+@evalmesh.tool
+def read(call):
+    return call.read_text("file")
+
+@evalmesh.tool(version=1)
+def summary():
+    return reader()
+
+@evalmesh.tool(effectful=True)
+def session(dir):
+    global reader
+    reader = read.options(dir=os.path.abspath(dir))
+    return summary()
+
+print(session({!r}))
+"""
+    for name in "ab":
+        Path(name).mkdir()
+        Path(name, "file").write_text(name)
+        assert (
+            python(
+                "import warnings; warnings.simplefilter('ignore')" + program.format(name)
+            ).strip()
+            == name
+        )
+
+
+def test_callers_take_turns_while_a_nested_call_fails():
+    @tool(observed=True, version=1, key=None)
+    def refuses() -> None:
+        ran.append("inner")
+        time.sleep(0.1)
+        if ran.count("inner") <= 3:
+            raise RuntimeError("429")
+
+    @tool(observed=True, version=1, key=None)
+    def tries(_: None) -> None:
+        with contextlib.suppress(RuntimeError):
+            refuses()
+        ran.append("outer")
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(tries, [None] * 8))
+    assert ran.count("outer") == 4
+
+
+def test_a_session_that_records_anew_does_not_cache_a_call_that_always_runs(monkeypatch):
+    @tool(version=1, key=None)
+    def always_fresh() -> int:
+        return price.options(policy="write-only")()
+
+    monkeypatch.setenv("EVALMESH_TAPE_POLICY", "write-only")
+    assert always_fresh.answer().id is None

@@ -6,6 +6,7 @@ import datetime
 import decimal
 import enum
 import math
+import os
 import sys
 import uuid
 import zoneinfo
@@ -214,12 +215,13 @@ def test_a_registered_type_is_an_argument_and_a_result():
     assert (hit.origin, hit.value[0].cents) == ("memory", 2)
 
 
-def test_other_languages_get_no_form_that_only_python_reads():
+def test_other_languages_get_no_form_that_only_python_reads(monkeypatch):
     function = returning(Any, (1, 2), "shared tuple", identity="shared", version=1)
-    with pytest.warns(evalmesh.CacheWarning, match="tuple would come back as list"):
-        assert function() == (1, 2)
-    function = returning(Any, (1, 2), "own tuple", identity="python:own", version=1)
-    assert function() == function.options(policy="replay")() == (1, 2)
+    replay = function.options(policy="replay")
+    assert function() == replay() == (1, 2)
+    monkeypatch.setattr(evalmesh._inputs, "value", os.environ.get)
+    with pytest.raises(evalmesh.Missing):
+        replay()
 
 
 @pytest.mark.parametrize("options", [{}, {"identity": "shared"}])

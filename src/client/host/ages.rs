@@ -15,6 +15,9 @@ use crate::simulated;
 /// How often the record of a fetched answer is looked for while another answer's is in its place.
 const MAX_POLLS_FOR_TIME: u32 = 20;
 
+/// By how much the clocks of members may differ, as in `evalmesh doctor`.
+const MAX_CLOCK_DIFFERENCE_MICROS: u64 = 30_000_000;
+
 impl Host {
     /// The node's wall clock.
     pub(crate) fn now(&self) -> u64 {
@@ -47,6 +50,11 @@ impl Host {
 
     fn is_recent(&self, record: &Record) -> bool {
         record.observed_at >= Terms::earliest(self.now(), self.settings.max_age)
+    }
+
+    /// Whether an answer has no known age, because a clock was ahead when it was recorded.
+    pub(crate) async fn is_from_the_future(&self, answer: &Answer) -> Result<bool, EvalError> {
+        Ok(self.time_after(answer).await? > self.now().saturating_add(MAX_CLOCK_DIFFERENCE_MICROS))
     }
 
     /// The earliest time of an answer that replaces this one. The node may have that already.

@@ -44,6 +44,7 @@ const RESUMED: &str = "=resumed";
 const COPY: &str = "=copy";
 const PARAMETERS: &str = "=parameters";
 const SECRETS: &str = "=secrets";
+const PROBE: &str = "=probe";
 
 /// The body of a call. Without arguments, it describes a tool.
 #[derive(Deserialize)]
@@ -109,13 +110,17 @@ impl Calls {
         Self { host, tally, claims: Claims::default(), open, runs: Mutex::default() }
     }
 
-    pub(super) async fn call(self: &Arc<Self>, asked: Asked, takes_attachments: bool) -> Responded {
+    pub(super) async fn call(
+        self: &Arc<Self>,
+        mut asked: Asked,
+        takes_attachments: bool,
+    ) -> Responded {
         let parent = asked.parent.as_deref().map(|id| self.claims.get(id)).transpose()?;
         if let Some(parent) = &parent {
             parent.unfinished.fetch_add(1, Ordering::SeqCst);
         }
         let permit = Arc::clone(&self.open).try_acquire_owned().map_err(|_| ApiError::Busy)?;
-        let with_items = asked.stream;
+        let (with_items, is_probe) = (asked.stream, asked.env.remove(PROBE).is_some());
         let Prepared { tool, arguments, parent, granted, not_taped } =
             self.prepare(asked, parent).await?;
         let events =
@@ -130,6 +135,7 @@ impl Calls {
             stage,
             attachments,
             tally,
+            is_probe,
             not_taped,
             _permit: permit,
         };
@@ -297,6 +303,8 @@ struct OpenCall {
     /// What follows the last event. `None` if the client takes no attachments.
     attachments: Option<VecDeque<Bytes>>,
     tally: Tally,
+    /// Whether the client has another lookup for the same call, whose miss is counted.
+    is_probe: bool,
     not_taped: Arc<OnceLock<NotTaped>>,
     _permit: OwnedSemaphorePermit,
 }
@@ -335,6 +343,7 @@ impl OpenCall {
 
     fn count(&self, result: &Result<Called<Any>, ToolFailure<Any>>) {
         match result {
+            Err(ToolFailure::Missing(_)) if self.is_probe => {}
             Ok(Called { origin: Origin::Computed, .. }) | Err(ToolFailure::Missing(_)) => {
                 self.tally.add(|counts| counts.misses += 1);
             }

@@ -134,7 +134,7 @@ impl Claim {
     pub(super) fn commit(&self, Commit { value }: Commit) -> Responded {
         let value = Encoded::from_tagged_result(value).map_err(ApiError::Invalid)?;
         if self.unfinished.load(Ordering::SeqCst) > 0 {
-            self.call.prevent_recording();
+            self.call.note_unfinished_call();
         }
         lock(&self.result).take().ok_or_else(ended)?.send(value).map_err(|_| ended())?;
         Ok(http::whole(StatusCode::NO_CONTENT, "application/json", Bytes::new()))

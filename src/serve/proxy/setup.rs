@@ -3,7 +3,6 @@
 //! Invariant: a request goes to the server that the program would have used without the proxy. If
 //! that cannot be told, it goes nowhere.
 
-
 use serde_json::{Value, json};
 
 use super::dotenv::{Dotenv, Found};

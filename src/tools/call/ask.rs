@@ -102,8 +102,12 @@ impl Call {
         let definitions = self.definitions_of(tool).await?;
         let variant = tool.variant.as_deref();
         // A session that records everything anew has one policy for both tools.
-        let is_rerecording =
-            !self.host.reads_cache() && variant.is_none_or(|variant| !variant.host.reads_cache());
+        // Another program says itself if the outer tool has chosen the inner one's policy.
+        let is_of_session = |it: &variants::Variant| {
+            self.workspace.is_foreign() || tool.host.has_policy_of(&it.host)
+        };
+        let is_rerecording = !self.host.reads_cache()
+            && variant.is_none_or(|it| !it.host.reads_cache() && is_of_session(it));
         let always_runs = !tool.class.is_memoised() || !(tool.host.reads_cache() || is_rerecording);
         let is_stored_elsewhere = tool.host.tape_path() != self.host.tape_path();
         if always_runs || is_stored_elsewhere {

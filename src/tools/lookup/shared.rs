@@ -138,7 +138,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             }
             let hit = Hit { question: question.clone(), answer };
             let verdict = if not_before > 0 {
-                self.judge_calls(&hit.answer.reply, asked).await?
+                self.judge_recent(&hit.answer, asked).await?
             } else {
                 self.judge(&hit, asked).await?
             };

@@ -6,12 +6,15 @@ use serde::Serialize;
 
 use super::{Asked, Hit};
 use crate::error::EvalError;
-use crate::eval::Origin;
+use crate::eval::{Answer, Origin};
 use crate::id::{ContentId, Digest};
 use crate::reply::Reply;
 use crate::request::{Class, Terms};
 use crate::tools::Tool;
 use crate::tools::nested::{UsedAnswer, UsedAnswers};
+
+const FROM_THE_FUTURE: &str = "runs for each call, because an answer with a `max_age` is dated in \
+    the future; `evalmesh doctor` names the members whose clocks differ";
 
 /// What a lookup finds out about a recorded reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,7 +24,7 @@ pub(super) enum Verdict {
     TooOld,
     /// A nested call would not give the answer that it was made from.
     Outdated,
-    /// It cannot be known what a nested call would give.
+    /// It cannot be known how old it is, or what a nested call would give.
     Uncheckable,
 }
 
@@ -40,20 +43,32 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         let is_fresh = answer.origin == Origin::Computed
             || self.host.age_limit().is_none()
             || self.host.is_fresh(question.id, answer.reply.answer()).await?;
-        if is_fresh { self.judge_calls(&answer.reply, asked).await } else { Ok(Verdict::TooOld) }
+        if is_fresh { self.judge_recent(answer, asked).await } else { Ok(Verdict::TooOld) }
     }
 
     /// As [`Self::judge`], for a reply that is known to be recent enough.
-    pub(super) async fn judge_calls(
+    pub(super) async fn judge_recent(
         &self,
-        reply: &Reply,
+        answer: &Answer,
         asked: &Asked,
     ) -> Result<Verdict, EvalError> {
+        if self.host.age_limit().is_some() && Box::pin(self.has_no_age(answer)).await? {
+            return Ok(Verdict::Uncheckable);
+        }
+        let reply = &answer.reply;
         if reply.files.is_empty() {
             return Ok(Verdict::Usable);
         }
         // Boxed, or the future of every call would grow.
         Box::pin(self.check_calls(reply, asked.began, asked.may_run)).await
+    }
+
+    async fn has_no_age(&self, answer: &Answer) -> Result<bool, EvalError> {
+        let has_no_age = self.host.is_from_the_future(answer).await?;
+        if has_no_age {
+            self.checked_identity()?.warn_once(FROM_THE_FUTURE);
+        }
+        Ok(has_no_age)
     }
 
     /// The digest of the answer to a question, unless it or one that it was made from has been
@@ -103,6 +118,11 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             // The outer reply may have come from a member that has replaced this answer already.
             let terms = Terms { not_before: self.host.time_after(other).await?, ..terms };
             found = self.host.answer_on_terms(used.id, used.accept, terms).await?;
+        }
+        if let Some(found) = found.as_ref().filter(|_| used.max_age.is_some() && now > 0)
+            && self.has_no_age(found).await?
+        {
+            return Ok(None);
         }
         Ok(found.map(|found| found.reply).filter(|reply| reply.answer() == used.answer))
     }

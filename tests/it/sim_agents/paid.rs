@@ -420,3 +420,24 @@ fn callers_take_turns_although_a_tool_in_between_hides_the_failures() {
         assert_eq!((fleet.evaluations("top"), fleet.evaluations("model")), (4, 4));
     });
 }
+
+#[test]
+fn an_answer_from_a_clock_that_is_ahead_is_not_taken_for_a_new_one() {
+    sim::fleet(2).seeds(2).run(async |fleet| {
+        let ask = |node| {
+            fleet.spawn(node, |node: Host| async move {
+                let model = node.tool("model", 1, model).observed().max_age(Duration::from_mins(1));
+                let step = node.tool("step", 1, move |call: Call, (): ()| {
+                    let model = model.clone();
+                    async move { call.ask(&model, &()).await.map(drop).map_err(ToolError::from) }
+                });
+                step.key(&()).call(&()).await.unwrap();
+            })
+        };
+        fleet.jump_clock(1, 3600);
+        ask(1).join().await;
+        fleet.sleep(Duration::from_mins(10)).await;
+        ask(0).join().await;
+        assert_eq!(fleet.evaluations("model"), 2);
+    });
+}

@@ -381,3 +381,39 @@ async fn an_outer_tool_whose_inputs_change_with_each_inner_answer_stays_cached()
         assert_ne!(origin(&outer).await, Origin::Computed, "round {round}");
     }
 }
+
+#[tokio::test]
+async fn an_effectful_tool_may_bind_a_variable_anew() {
+    let node = Node::builder().start().unwrap();
+    let variable = Arc::new(std::sync::Mutex::new(model(&node, 1, "small")));
+    let read = Arc::clone(&variable);
+    let asks = node.tool("asks", 1, move |call: Call, text: String| {
+        let inner = read.lock().unwrap().clone();
+        async move { Ok(call.ask(&inner, &text).await?.value) }
+    });
+    let asks: Text = asks.key(&());
+    value(&asks).await;
+    node.advance_clock(Duration::from_hours(24));
+    let session = node.tool("session", 1, move |call: Call, text: String| {
+        let (mut inner, asks) = (variable.lock().unwrap(), asks.clone());
+        *inner = inner.max_age(Duration::from_mins(1));
+        async move { Ok(format!("{:?}", call.ask(&asks, &text).await?.origin)) }
+    });
+    assert_eq!(value(&session.key(&()).effectful()).await, "Computed");
+}
+
+#[tokio::test]
+async fn recording_anew_does_not_cache_a_call_that_always_runs() {
+    let host = Node::builder().start().unwrap().with(Policy::WriteOnly);
+    let inner = host.tool("inner", 1, async |_: Call, (): ()| Ok::<_, ToolError>(())).observed();
+    let asks = host.tool("asks", 1, move |call: Call, always_runs: bool| {
+        let inner = inner.clone();
+        async move {
+            let inner = if always_runs { inner.with(Policy::WriteOnly) } else { inner };
+            call.ask(&inner, &()).await.map(drop).map_err(ToolError::from)
+        }
+    });
+    let asks = asks.key(&());
+    assert!(asks.call(&false).await.unwrap().id.is_some());
+    assert_eq!(asks.call(&true).await.unwrap().id, None);
+}

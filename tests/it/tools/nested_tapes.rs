@@ -90,14 +90,14 @@ async fn a_refresh_replaces_all_entries_that_fit() {
 #[tokio::test]
 async fn a_hit_does_not_wait_for_a_run_in_another_directory() {
     let (node, top) = (Node::builder().start().unwrap(), tempfile::tempdir().unwrap());
-    let (has_begun, mut begun) = tokio::sync::mpsc::unbounded_channel();
+    let (has_begun, mut begun) = tokio::sync::mpsc::channel(1);
     let function = move |call: Call, file: String| {
         let has_begun = has_begun.clone();
         async move {
             if call.exists(&file).await? {
                 return Ok("found".to_owned());
             }
-            has_begun.send(()).expect("the test waits");
+            has_begun.send(()).await.expect("the test waits");
             std::future::pending().await
         }
     };
@@ -105,7 +105,12 @@ async fn a_hit_does_not_wait_for_a_run_in_another_directory() {
     fs::write(top.path().join("file"), "").unwrap();
     let (quick, slow) = (search.in_dir(top.path()), search.in_dir(top.path().join("other")));
     value(&quick).await;
-    tokio::spawn(async move { value(&slow).await });
-    begun.recv().await;
-    assert_eq!(origin(&quick).await, Origin::Disk);
+    let meanwhile = async {
+        begun.recv().await;
+        origin(&quick).await
+    };
+    tokio::select! {
+        _ = value(&slow) => unreachable!("it never ends"),
+        origin = meanwhile => assert_eq!(origin, Origin::Disk),
+    }
 }

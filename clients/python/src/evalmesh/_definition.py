@@ -62,6 +62,8 @@ class Request(NamedTuple):
     body: dict[str, Any]
     root: str | None
     """The path of the checkout, if the code has it. The key has not."""
+    classes: list[type]
+    """The classes of arguments whose code is in the key."""
 
 
 class Misfit(Error):
@@ -171,6 +173,12 @@ class Definition:
             other.variant = None
         return other
 
+    def is_derived_to_run(self) -> bool:
+        """Whether a running tool has given it a policy of its own that reads no cache."""
+        policy = self.options.get("policy")
+        is_derived = not self.variant or self.variant.settings.get("policy") != policy
+        return is_derived and policy in ("write-only", "disabled")
+
     def warn_about(self, inner: "Definition", warning: str) -> None:
         """Warns of a nested call that keeps this tool's answers from being reused."""
         if not {self.fields["class"], inner.fields["class"]} & {"volatile", "effectful"}:
@@ -193,7 +201,8 @@ class Definition:
         values = self._keyed_values(args, kwargs)
         body["arguments"] = self._arguments(values, objects.append)
         receiver = args[:1] if self._has_receiver else ()
-        codes = self._code_of_classes([*objects, *receiver]) if objects or receiver else []
+        classes = self._code_of_classes([*objects, *receiver]) if objects or receiver else {}
+        codes = list(classes.values())
         if codes:
             body["keys"] = [*body["keys"], {"@classes": sorted(it.digest for it in codes)}]
         if code:
@@ -201,12 +210,13 @@ class Definition:
         self._warn_of_unfollowed([name for it in codes for name in it.unfollowed])
         if objects and self.identity.given.is_memoised:
             self._add_hidden_state(body, values, objects)
-        return Request(body, self.identity.home.root if any(it.has_root for it in codes) else None)
+        root = self.identity.home.root if any(it.has_root for it in codes) else None
+        return Request(body, root, list(classes))
 
-    def _code_of_classes(self, objects: list[Any]) -> list[Code]:
+    def _code_of_classes(self, objects: list[Any]) -> dict[type, Code]:
         kinds = {it if isinstance(it, type) else type(it) for it in objects}
         own = [it for it in kinds if self.identity.home.has_class(it) or it in _codecs.registered]
-        return [code for it in own if (code := self.identity.code(it))]
+        return {it: code for it in own if (code := self.identity.code(it))}
 
     def former_request(self, body: dict[str, Any]) -> dict[str, Any] | None:
         """The request that finds the answer of version 0.1, if that is another one."""
@@ -302,9 +312,7 @@ class Definition:
 
     def encode(self, value: Any, is_item: bool = False) -> Any:
         """Raises `TypeError` if a hit would not equal the value."""
-        identity = self.identity.given.identity
-        is_for_others = identity is not None and not identity.startswith("python:")
-        return _results.store(value, self._result_hint(is_item), is_for_others)
+        return _results.store(value, self._result_hint(is_item))
 
 
 def _in_order(data: Any) -> Any:

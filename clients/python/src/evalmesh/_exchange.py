@@ -10,7 +10,7 @@ import time
 import weakref
 from typing import TYPE_CHECKING, Any
 
-from . import _former, _http, _models, _node, _resume, _variants
+from . import _former, _http, _inputs, _models, _node, _results, _resume, _variants
 from ._call import Call, read_locally
 from ._definition import Answer, Definition, Misfit, with_environment
 from ._errors import Error, Missing, Unavailable, Unresponsive, from_json, warn_once
@@ -29,6 +29,10 @@ _permits: "weakref.WeakValueDictionary[object, asyncio.Semaphore]" = weakref.Wea
 _RUN = os.urandom(8).hex()
 _UNKNOWN = "which is defined while it runs, so its answer is not reused; define both beforehand"
 _FORMER = "whose answer is one of version 0.1, so its own is not recorded; record both anew"
+_LOCAL_CLASS = (
+    "with an instance of a class that is defined in a function, so its answer is not reused; "
+    "define the class at the top of a module"
+)
 _AMBIGUOUS = (
     "and several different tools have that name, so its answers are not reused by other "
     "processes, and a switch between them is not noticed; give them different names"
@@ -59,6 +63,7 @@ class Exchange:
         self, tool: Definition, args: tuple[Any, ...], kwargs: dict[str, Any], blocking: bool
     ) -> None:
         self.tool, self._args, self._kwargs, self._blocking = tool, args, kwargs, blocking
+        self.is_memoised = tool.identity.given.is_memoised
         # The nested calls whose results the function has not been given.
         self._open_children: set[Exchange] = set()
         parent: Exchange | None = _variants.current.get()
@@ -66,7 +71,7 @@ class Exchange:
         self._parent = parent if parent and not parent.is_closed else None
         try:
             is_taped = bool(self._parent and self._parent._is_taped())
-            self.request, self._root = tool.request(args, kwargs, is_taped)
+            self.request, self._root, self._classes = tool.request(args, kwargs, is_taped)
         except BaseException:
             if self._parent:
                 self._parent._is_volatile = True
@@ -140,7 +145,7 @@ class Exchange:
     def _variable(self, name: str) -> str | None:
         """The value of a variable, or the definitions of the tools with a name."""
         if not name.startswith(_variants.TOOL_PREFIX):
-            return os.environ.get(name)
+            return _inputs.value(name)
         variants = _variants.visible(name.removeprefix(_variants.TOOL_PREFIX), self.tool.variant)
         described = _variants.descriptions(variants, self._is_taped())
         return to_json([with_environment(it) for it in described])
@@ -200,6 +205,8 @@ class Exchange:
 
     async def look_up(self) -> list[Any]:
         """Returns a cached item. Without one, `answer` is set, or else the function must run."""
+        if self._parent:
+            await self._parent._depend_on_call(self)
         try:
             items = await self._look_up_fitting()
         except Missing:
@@ -212,6 +219,23 @@ class Exchange:
         if self._claim and self._response and self._is_paid():
             self._watch = _resume.Watch(self._response, lambda: self._body(is_resumed=True))
         return items
+
+    async def _depend_on_call(self, inner: "Exchange") -> None:
+        """Tracks what the description of a nested tool does not show."""
+        self._is_volatile |= inner.tool.is_derived_to_run()
+        for kind in inner._classes:
+            if name := _inputs.name_of(kind):
+                await self._track_variable(name, inner._blocking)
+            elif self.tool.identity.given.version is not None:
+                self._is_volatile = True
+                self.tool.warn_about(inner.tool, _LOCAL_CLASS)
+
+    async def _track_variable(self, name: str, blocking: bool) -> None:
+        read = {"kind": "env", "name": name, "value": _inputs.value(name)}
+        if (read, None) not in self._reads:
+            self.tool.variables.add(name)
+            self._reads.append((read, None))
+            await self._tell("read", read, blocking)
 
     async def _look_up_fitting(self) -> list[Any]:
         """Takes an answer of another class for a miss."""
@@ -371,8 +395,10 @@ class Exchange:
             if self._claim and not isinstance(given, Exception):
                 self._give_up(TypeError("a value was sent to it"))
 
-    def _encode(self, value: Any, is_item: bool = False) -> Any:
+    async def _encode(self, value: Any, is_item: bool = False) -> Any:
         data = self.tool.encode(value, is_item)
+        if self.tool.is_shared and _results.is_exact(data):
+            await self._track_variable(_inputs.PYTHON, self._blocking)
         if self._root and _mentions(data, self._root):
             raise TypeError("it has the path of this checkout, and others share its key")
         return data
@@ -381,7 +407,7 @@ class Exchange:
         """Records an item."""
         if self._claim or self._is_lost:
             try:
-                data = self._encode(item, is_item=True)
+                data = await self._encode(item, is_item=True)
             except TypeError as error:
                 self._give_up(error)
             else:
@@ -401,7 +427,7 @@ class Exchange:
                 )
             self._warn_if_never_cached()
             try:
-                end = await self._record(self._encode(value))
+                end = await self._record(await self._encode(value))
             except (TypeError, Error) as error:
                 self._give_up(error)
         if end and (why := end.get("not_taped")):

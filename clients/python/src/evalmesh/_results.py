@@ -7,6 +7,7 @@ Invariant: a result is stored only after its copy has been decoded and compared 
 """
 
 import base64
+import contextlib
 import dataclasses
 import datetime
 import enum
@@ -18,17 +19,16 @@ from ._build import How, Record, build
 from ._values import SETS, content, encode, hidden, is_model, untag
 
 _EXACT = "@exact"
-_ONLY_PYTHON = 'begin its `identity` with "python:" if no other language shares it'
 _COLLECTIONS = {"@tuple": tuple, "@set": set, "@frozenset": frozenset}
 # These are compared without their codecs, since a fixed offset may be of several classes.
 _CLOCK_TIMES = (datetime.datetime, datetime.time)
 _SIMPLE = (str, int, float, bool, bytes, type(None))
 
 
-def store(value: Any, hint: Any, is_shared: bool) -> Any:
-    """Raises `TypeError` if a hit would differ. Other languages may read what `is_shared`."""
+def store(value: Any, hint: Any) -> Any:
+    """Raises `TypeError` if a hit would differ."""
     try:
-        return _store(value, hint, is_shared)
+        return _store(value, hint)
     except RecursionError:
         raise TypeError("it contains itself") from None
     except TypeError:
@@ -37,30 +37,26 @@ def store(value: Any, hint: Any, is_shared: bool) -> Any:
         raise TypeError(f"it cannot be encoded: {error!r}") from error
 
 
-def _store(value: Any, hint: Any, is_shared: bool) -> Any:
-    try:
+def _store(value: Any, hint: Any) -> Any:
+    # Arrays and registered types have no plain form.
+    with contextlib.suppress(TypeError):
         plain = encode(value)
-    except TypeError:
-        pass  # arrays and registered types have no other form
-    else:
-        try:
-            change = difference(value, load(plain, hint))
-        except TypeError as error:
-            change = str(error)
-        if not change:
+        if not difference(value, load(plain, hint)):
             return plain
-        if is_shared:
-            raise TypeError(f"{change}; annotate the return type, or {_ONLY_PYTHON}")
     exact = {_EXACT: _pack(value)}
     if change := difference(value, load(exact, hint)):
         raise TypeError(f"{change}; annotate the return type, or use `evalmesh.register_type`")
     return exact
 
 
+def is_exact(data: Any) -> bool:
+    return type(data) is dict and data.keys() == {_EXACT}
+
+
 def load(data: Any, hint: Any = Any) -> Any:
     """Builds what `hint` describes. Raises `TypeError` if a class rejects the value."""
     try:
-        if type(data) is dict and data.keys() == {_EXACT}:
+        if is_exact(data):
             return build(_unpack(data[_EXACT]), hint, How(converts=False))
         return build(untag(data), hint, How(converts=True))
     except Exception as error:  # constructors and annotations may raise anything

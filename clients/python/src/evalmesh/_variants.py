@@ -9,6 +9,9 @@ What a running tool makes did not exist at its lookup. A tool that it derives wi
 ended, except from the tools that may have captured it: its siblings, and all that are defined
 later. A sample that another thread takes during a run counts as derived once the run asks it. Other
 options do not: they may be those of a variable that was bound anew.
+
+The run of a volatile or effectful tool is never reused, and may bind variables anew. So what it
+makes counts as made outside any run.
 """
 
 import contextlib
@@ -30,6 +33,7 @@ class Run(Protocol):
     """A call whose function may be running."""
 
     is_closed: bool
+    is_memoised: bool
     # What `next_number` gave before the run.
     began: int
 
@@ -58,7 +62,7 @@ def next_number() -> int:
 def running() -> Run | None:
     """The call whose function the present code is part of. A task may outlive that."""
     run: Run | None = current.get()
-    return run if run and not run.is_closed else None
+    return run if run and run.is_memoised and not run.is_closed else None
 
 
 @contextlib.contextmanager
@@ -141,7 +145,7 @@ class Variant:
 
     def original(self, run: Run) -> "Variant | None":
         """The variant that existed before a run, if this one is a later sample of it."""
-        original = self.sample_of() if self.sample_of else None
+        original = self.sample_of() if self.sample_of and run.is_memoised else None
         return original if original and original.number < run.began < self.number else None
 
     def asked_by(self, run: Run) -> "Variant":
@@ -167,6 +171,6 @@ def descriptions(variants: list[Variant], is_taped: bool) -> list[dict[str, Any]
     described = [it.describe(is_taped) for it in variants]
     if any(it != described[0] for it in described):
         # A variable may have been bound anew to a tool like one that is not collected yet.
-        newest = max(it.number for it in variants)
-        described.append({"name": described[0]["name"], "identity": f"=newest {newest}"})
+        _, newest = max(zip(variants, described, strict=True), key=lambda it: it[0].number)
+        described.append(newest | {"identity": f"=newest {newest['identity']}"})
     return described

@@ -1,0 +1,50 @@
+"""The values of a tool's variables. Besides those of the environment, the client has its own.
+
+Other clients find these unset, so they do not use an answer that depends on one.
+"""
+
+import os
+import sys
+from typing import Any
+
+from ._identity import Code
+from ._project import Home
+from ._walk import Walk, Way
+
+# A result that only Python can read depends on it.
+PYTHON = "the caller is Python"
+# Stands for the code of a class, such as that of an argument of a nested call.
+_CLASS = "the class "
+_walked: dict[type, Code] = {}
+
+
+def value(name: str) -> str | None:
+    if name == PYTHON:
+        return "yes"
+    if not name.startswith(_CLASS):
+        return os.environ.get(name)
+    kind = _class_named(name)
+    return _code(kind).digest if kind else None
+
+
+def name_of(kind: type) -> str | None:
+    """The variable for the code of a class, if a lookup can find the class by its name."""
+    name = f"{_CLASS}{kind.__module__}:{kind.__qualname__}"
+    return name if _class_named(name) is kind else None
+
+
+def _class_named(name: str) -> type | None:
+    module, _, path = name.removeprefix(_CLASS).partition(":")
+    found: Any = sys.modules.get(module)
+    for part in path.split("."):
+        found = getattr(found, "__dict__", {}).get(part)
+    return found if isinstance(found, type) and found.__module__ in sys.modules else None
+
+
+def _code(kind: type) -> Code:
+    code = _walked.get(kind)
+    if code is None or not code.bindings.hold():
+        walk = Walk(Home(vars(sys.modules[kind.__module__])), True)
+        digest = walk.digest([(kind, Way(kind.__name__))])
+        code = _walked[kind] = Code(digest, [], walk.texts.has_root, walk.bindings)
+    return code
