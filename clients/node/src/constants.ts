@@ -7,6 +7,8 @@ const SECRET_VARIABLE = /(^|_)(KEY|APIKEY|TOKEN|SECRET|PASSWORD|PASSWD|PASS|CRED
 const SECRET_NAME =
   /(API_?KEY|(ACCESS|SECRET|PRIVATE)_KEY|SECRET|PASSW(OR)?D|(API|ACCESS|AUTH|BEARER)_TOKEN)$/;
 const KEY_SHAPE = /\b(sk-|gh[opsu]_|github_pat_|xox[abp]-|hf_|AKIA|AIza)[\w-]{16,}/g;
+/** A name such as `hf_wikitext_103_train_split` only begins like a key. */
+const WORDS = /^[a-z]+(?:[_-][a-z\d]{1,15})+$/;
 /** A shorter secret is often a common word. */
 const MIN_SECRET = 8;
 export const SECRET = "\0secret";
@@ -39,7 +41,7 @@ export class Texts {
         if (!/^\p{L}+$/u.test(value)) text = text.replaceAll(value, replacement);
       }
     }
-    text = text.replace(KEY_SHAPE, SECRET);
+    text = text.replace(KEY_SHAPE, (it) => (WORDS.test(it) ? it : SECRET));
     const placeless = withoutRoot(text, this.#root);
     this.hasRoot ||= placeless !== text;
     return JSON.stringify(placeless);

@@ -74,8 +74,10 @@ export interface Definition {
   isTracked: boolean;
   /** Whether it has an identity and a version, so that other languages may share its answers. */
   isShared: boolean;
-  /** Its option `key`. It is `null` if the user has said that none is needed. */
+  /** Its option `key` at the definition. It is `null` if the user has said that none is needed. */
   key?: Plain | null;
+  /** That option itself, if it is an object, whose content may change. */
+  mutableKey?: object;
   identity: Identity;
   /** The members of a request that never change, as JSON without braces. */
   fields: string;
@@ -127,6 +129,7 @@ export function define(
     isTracked: classes.length === 0,
     isShared: hasVersion && options.identity !== undefined,
     key: key === undefined || key === null ? key : encodePlain(key),
+    mutableKey: typeof key === "object" && key !== null ? key : undefined,
     identity: new Identity(toolFunction, given, new Home(definer)),
     fields: JSON.stringify(fixed).slice(1, -1),
     options: {},
@@ -134,9 +137,6 @@ export function define(
     copy: randomUUID(),
   };
   if (hasVersion && !hasKey && isMemoised) warnOfCopies(definition);
-  if (definition.key?.hidden) {
-    warnOnce(`the key of \`${name}\` has ${definition.key.hidden}, which does not count`);
-  }
   const rest = Object.entries(options).filter(([option]) => !FIXED_OPTIONS.includes(option));
   return withOptions(definition, Object.fromEntries(rest), true);
 }
@@ -191,11 +191,35 @@ export function describe(
 }
 
 /** The keys of a request. The details of values are among them, except for other languages. */
-export function keysOf({ key, isShared }: Definition, args?: Plain): string[] {
+export function keysOf(definition: Definition, args?: Plain): string[] {
+  const key = presentKey(definition);
   const keys = key ? [key.json] : [];
   const details = [key?.details ?? [], args?.details ?? []];
-  if (isShared || details.flat().length === 0) return keys;
+  if (definition.isShared || details.flat().length === 0) return keys;
   return [...keys, wrap("details", JSON.stringify(details))];
+}
+
+function presentKey({ name, key, mutableKey, isShared }: Definition): Plain | null | undefined {
+  if (!mutableKey) return key;
+  let present: Plain;
+  try {
+    present = encodePlain(mutableKey);
+  } catch (error) {
+    const message = `the key of \`${name}\` is no longer a value: ${messageOf(error)}`;
+    throw new TypeError(message, { cause: error });
+  }
+  const { hidden } = present;
+  if (hidden) warnOnce(`the key of \`${name}\` has ${hidden}, which does not count`);
+  if (!isShared) return present;
+
+  // Tapes and other languages have its answers under the first key.
+  if (present.json !== key?.json) {
+    warnOnce(
+      `the key of \`${name}\` was changed after its definition, which is not noticed with an ` +
+        "`identity` and a `version`; define the tool when its key is complete",
+    );
+  }
+  return key;
 }
 
 export function tapeOf(options: Options): string | undefined {

@@ -20,7 +20,7 @@ export interface Internals {
   script?: string;
   /** From the innermost to the outermost, without the global object. */
   scopes: Scope[];
-  /** The private static fields of a class. */
+  /** The private static fields of a class. Some versions also list its private methods. */
   fields: [string, unknown][];
   /** What a bound function or a proxy calls, and then its receiver and arguments, or handler. */
   parts: unknown[];
@@ -88,8 +88,7 @@ export class Inspector {
         script: location?.scriptId,
         scopes: Array.from(scopes).filter((it) => it.description !== "Global"),
         fields: (found.privateProperties ?? [])
-          // Only some versions list private methods. They are in the text of the class.
-          .filter((it) => it.value && it.value.type !== "function")
+          .filter((it) => it.value)
           .map((it) => [it.name, this.#take(it.value)]),
         parts: PARTS.filter((it) => internal.has(it)).map((it) => this.#take(internal.get(it))),
       };

@@ -1,8 +1,9 @@
 /** Which project a tool belongs to, and which code is the project's and not a library's. */
 
 import { execFileSync } from "node:child_process";
-import { existsSync, readFileSync } from "node:fs";
-import { dirname, join, parse, relative, resolve, sep } from "node:path";
+import { existsSync, readFileSync, realpathSync } from "node:fs";
+import { createRequire, isBuiltin } from "node:module";
+import { dirname, isAbsolute, join, parse, relative, resolve, sep } from "node:path";
 import { fileURLToPath } from "node:url";
 
 const GIT_MILLIS = 30_000;
@@ -55,6 +56,21 @@ export class Home {
     return found === this.#package ? undefined : found;
   }
 
+  /** Whether a script imports a library by this name, and not a linked workspace or an alias. */
+  isLibrary(name: string, url: string): boolean {
+    if (isBuiltin(name) || name === "evalmesh") return true;
+    const require = createRequire(url.startsWith("file:///") || isAbsolute(url) ? url : this.#file);
+    // `require.resolve` fails for a package that can only be imported.
+    const top = name.split("/", name.startsWith("@") ? 2 : 1).join("/");
+    const found = require.resolve.paths(name)?.map((it) => join(it, top)).find(existsSync);
+    try {
+      const path = found ? realpathSync(found) + sep : require.resolve(name);
+      return this.libraryOf(path) !== undefined;
+    } catch {
+      return false;
+    }
+  }
+
   #findName(): string {
     if (this.#package) return `${this.#package}:${inside(this.root, this.#file)}`;
     const top = above(this.#file, ".git");
@@ -63,6 +79,11 @@ export class Home {
     // Unrelated containers often have their code at one path.
     return `${declaredName(this.root)}:${this.#file}`;
   }
+}
+
+/** The path of a script in its installed package, which is the same in all checkouts. */
+export function pathInPackage(url: string): string {
+  return url.replaceAll("\\", "/").replace(/^.*\/node_modules\/|\?.*$/g, "");
 }
 
 /** The installed package that has a file. Directories such as `.cache` hold the project's code. */

@@ -23,6 +23,7 @@ export class Question {
   readonly #dir: string;
   readonly #tape?: string;
   readonly #identity: Present;
+  readonly #keys: string[];
 
   /** @param tape The tool's own, or that of its caller. */
   constructor(tool: Definition, args: unknown[], dir: string, tape: string | undefined) {
@@ -41,8 +42,8 @@ export class Question {
       );
       if (this.policy !== "replay" && this.policy !== "once") this.policy = "disabled";
     }
-    const keys = keysOf(tool, this.#encoded);
-    this.request = this.#with(this.#identity.text, keys, { policy: this.policy });
+    this.#keys = keysOf(tool, this.#encoded);
+    this.request = this.#with(this.#identity.text, this.#keys, { policy: this.policy });
   }
 
   /** The request for the answer of version 0.1. It may be stale, so a node's is not the default. */
@@ -65,6 +66,9 @@ export class Question {
   checkCode(): void {
     if (this.#tool.identity.present(this.#tape !== undefined).text !== this.#identity.text) {
       throw new Error("a variable that it uses was changed during the call");
+    }
+    if (keysOf(this.#tool, this.#encoded).join() !== this.#keys.join()) {
+      throw new Error("its key was changed during the call");
     }
   }
 

@@ -24,14 +24,15 @@ const RESERVED = new Set(
   throw true try typeof var void while with yield`.split(/\s+/),
 );
 const PROPERTIES = /(?:\s*\??\.\s*[\p{ID_Start}$_][\p{ID_Continue}$]*)*/uy;
+const INDICES = /(?:\[(?:[^[\]]|\[[^[\]]*\])*\])*/y;
 const ASSIGNS_NEXT = /\s*(?:\+\+|--|(?:[-+*/%&|^]|\*\*|<<|>>>?|&&|\|\||\?\?)?=(?![=>]))/y;
 const ASSIGNS_PREVIOUS = /(?:\+\+|--|\bdelete )$/;
 const DECLARES = /\b(?:const|let|var) $/;
 const IS_PROPERTY = /(?:(?<!\.)\.|#)$/;
-/** An import of a package is a library, but any other may be code of the project. */
-const DYNAMIC_IMPORT = /(?<![\w$.])(import|require)\s*\((?!\s*["'][\w@][^"']*["']\s*\))/g;
-/** The word that stands for `import(..)` and `require(..)` of what may be the project's code. */
-export const IMPORT = "import$";
+const DYNAMIC_IMPORT =
+  /(?<![\w$.])(?:import|require)\s*\((?:\s*["']([\w@][^"'\n]*)["']\s*(?=\)))?/g;
+/** The word that stands for `import(..)` and `require(..)`. A package follows it in hexadecimal. */
+const IMPORT = "import$";
 /** The word that stands for `import.meta.env`. */
 export const META_ENV = "env$";
 
@@ -47,11 +48,17 @@ export function isArrow(text: string): boolean {
   return /^(?:async\s*)?(?:\(|[\w$]+\s*=>)/.test(text);
 }
 
+/** What a word imports: a package, or `""` for a file or an expression. */
+export function importOf(word: string): string | undefined {
+  if (!word.startsWith(IMPORT)) return undefined;
+  return Buffer.from(word.slice(IMPORT.length), "hex").toString();
+}
+
 /** The distinct uses of outer variables and of `this`, in the order of the text. */
 export function usesOf(inspector: Inspector, source: string): Use[] {
   // The replaced parts are valid only in their module or class.
   const text = source
-    .replace(DYNAMIC_IMPORT, `${IMPORT}(`)
+    .replace(DYNAMIC_IMPORT, (_, name: string = "") => `${IMPORT}${hex(name)}(`)
     .replace(/\bimport\.meta\.env\b/g, META_ENV)
     .replace(/\bimport\.meta\b/g, "Object")
     .replace(/\bsuper(?=\s*[.[])/g, "this")
@@ -64,6 +71,8 @@ export function usesOf(inspector: Inspector, source: string): Use[] {
   const renamed = text.replace(WORD, (word, at: number) => {
     const before = text.slice(Math.max(at - 8, 0), at);
     if (!free.has(word) || IS_PROPERTY.test(before) || DECLARES.test(before)) return word;
+    // This is the `${` of a template.
+    if (word.endsWith("$") && text[at + word.length] === "{") return word;
     occurrences.set(`${word}_${at}`, useAt(text, word, at, before));
     return `${word}_${at}`;
   });
@@ -72,10 +81,16 @@ export function usesOf(inspector: Inspector, source: string): Use[] {
   return [...new Map(uses.map((it) => [JSON.stringify(it), it])).values()];
 }
 
+function hex(text: string): string {
+  return Buffer.from(text).toString("hex");
+}
+
 function useAt(text: string, word: string, at: number, before: string): Use {
   PROPERTIES.lastIndex = at + word.length;
   const properties = PROPERTIES.exec(text)?.[0] ?? "";
-  ASSIGNS_NEXT.lastIndex = at + word.length + properties.length;
+  INDICES.lastIndex = at + word.length + properties.length;
+  INDICES.test(text);
+  ASSIGNS_NEXT.lastIndex = INDICES.lastIndex;
   return {
     path: [word, ...(properties.match(WORD) ?? [])],
     isAssigned: ASSIGNS_NEXT.test(text) || ASSIGNS_PREVIOUS.test(before),

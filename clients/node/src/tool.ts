@@ -47,7 +47,7 @@ export function tool(name: string, toolFunction: ToolFunction, options: ToolOpti
 function wrap(definition: Definition): object {
   const made = callable(definition);
   const { sample = 0, scope } = definition.options;
-  labels.set(made, JSON.stringify([definition.fields, keysOf(definition), sample, scope]));
+  labels.set(made, () => JSON.stringify([definition.fields, keysOf(definition), sample, scope]));
   return made;
 }
 

@@ -8,6 +8,7 @@ import { isDeepStrictEqual, types } from "node:util";
 
 const TYPE = "@js";
 const MAX_DEPTH = 120;
+const LONE_SURROGATE = /\p{Surrogate}/u;
 
 /** An argument or key in the form that all languages and versions share. */
 export interface Plain {
@@ -53,6 +54,7 @@ class Encoder {
   encode(value: unknown): string {
     switch (typeof value) {
       case "string":
+        return this.#string(value);
       case "boolean":
         return JSON.stringify(value);
       case "number":
@@ -66,6 +68,14 @@ class Encoder {
       default:
         throw new TypeError(`a ${typeof value} is not JSON or bytes`);
     }
+  }
+
+  #string(value: string): string {
+    const json = JSON.stringify(value);
+    if (!json.includes("\\ud") || !LONE_SURROGATE.test(value)) return json;
+    // The API has only Unicode, and `slice` can cut an emoji in half.
+    if (this.#isExact) this.#note("lone surrogate");
+    return wrap("String", JSON.stringify(json));
   }
 
   #at(step: string | number, value: unknown): string {
@@ -141,7 +151,8 @@ class Encoder {
 
     const entries = Object.entries(value).filter(([, it]) => this.#isExact || it !== undefined);
     if (this.#isExact && prototype === null) return wrap("Dictionary", this.#list(entries));
-    if (TYPE in value || (entries.length === 1 && entries[0]?.[0].startsWith("$"))) {
+    const looksTagged = TYPE in value || (entries.length === 1 && entries[0]?.[0].startsWith("$"));
+    if (looksTagged || entries.some(([key]) => LONE_SURROGATE.test(key))) {
       return wrap("Object", this.#list(entries));
     }
     const fields = entries.map(([key, item]) => `${JSON.stringify(key)}:${this.#at(key, item)}`);
@@ -206,6 +217,8 @@ function unwrap(object: Record<string, unknown>): unknown {
       return undefined;
     case "bigint":
       return BigInt(object.value as string);
+    case "String":
+      return JSON.parse(object.value as string);
     case "Date":
       return new Date(object.value as number);
     case "Map":

@@ -2,8 +2,10 @@
  * Hashes a function with the project's functions, classes, constants and wrappers that it uses.
  *
  * Each value becomes a text. A function of the project gets a number, and is described once, in the
- * order in which it was found. One of a library counts by its name. Variables count with their
- * present values, since the inspector does not tell `const` from `let`.
+ * order in which it was found. One of a library counts by its file and name. Variables count with
+ * their present values, since the inspector does not tell `const` from `let`.
+ *
+ * A mutable object is left out, but the code of the project that it holds is not.
  */
 
 import { createHash } from "node:crypto";
@@ -11,9 +13,11 @@ import { inspect, types } from "node:util";
 
 import { SECRET, Texts } from "./constants.js";
 import type { Inspector, Internals, Scope } from "./inspector.js";
-import type { Home } from "./project.js";
+import { addedTo, changes, classOf, entriesOf, exportedName, isCollection } from "./objects.js";
+import { isModule, isPlain, nameOf, propertyOf, staticsOf } from "./objects.js";
+import { type Home, pathInPackage } from "./project.js";
 import type { Path, Use } from "./source.js";
-import { IMPORT, META_ENV, isArrow, isNative, textOf, usesOf } from "./source.js";
+import { META_ENV, importOf, isArrow, isNative, textOf, usesOf } from "./source.js";
 
 /** The result of a walk. */
 export interface Code {
@@ -34,31 +38,51 @@ interface Way {
   skipsCaptured?: boolean;
 }
 
+/** A search for functions in one object. */
+interface Search {
+  found: string[];
+  /** How many more entries it may look at. */
+  left: number;
+  seen: Set<object>;
+}
+
 /** What never changes about a function. */
 interface Facts {
   text: string;
   script?: string;
+  /** What a bound function or a proxy calls. */
+  target?: unknown;
   uses?: Use[];
+  /** What stands for it, if it is a library's. */
+  label?: string;
+  /** Whether it is a library's, and has captured a function of the project. */
+  wrapsOwn?: boolean;
+  /** Whether each name that it imports is that of a library. */
+  imports?: Map<string, boolean>;
   /** Where the variables are that it uses. `module` is the top level of an ES module. */
   captures?: "nothing" | "module" | "more";
 }
 
 /** What stands for each tool in the keys of others. The node follows its code and inputs. */
-export const labels = new WeakMap<object, string>();
+export const labels = new WeakMap<object, () => string>();
 
 /** In a bundle, libraries look like the project's code. */
 const MAX_VALUES = 2000;
 /** How many functions of a library may lie between a wrapper and the function that it wraps. */
 const MAX_WRAPPERS = 3;
+/** How much of a mutable object is searched for functions at each call. */
+const MAX_ENTRIES = 2000;
+const MAX_LEVELS = 4;
 /** The functions that Node, Jest and compilers put around a CommonJS module. */
 const AROUND_MODULE = /^(Script|Closure|Closure \(Object\.<anonymous>\))$/;
 const INPUTS_OF_PROCESS = ["env", "argv", "cwd"];
 const DYNAMIC = new Map([
-  [IMPORT, "import()"],
   [META_ENV, "import.meta.env"],
   ["eval", "eval"],
 ]);
 const factsByFunction = new WeakMap<object, Facts>();
+/** Objects that have more than `MAX_ENTRIES` entries, and no function among the first ones. */
+const largeData = new WeakSet<object>();
 const usesByText = new Map<string, Use[]>();
 
 export class Walk {
@@ -68,6 +92,12 @@ export class Walk {
   readonly #unfollowed = new Set<string>();
   readonly #numbers = new Map<object, number>();
   readonly #pending: (() => string)[] = [];
+  /** The classes of instances inside other objects. They are numbered last; see `from`. */
+  readonly #innerClasses: object[] = [];
+  /** What `#held` has returned. */
+  readonly #searched = new Map<object, string>();
+  /** The methods whose `this` has been followed, by their objects. */
+  readonly #methods = new Map<unknown, Set<unknown>>();
   /** The variables of ES modules, by script. All their functions see the same ones. */
   readonly #modules = new Map<string | undefined, Scope>();
   /** The paths that the code assigns, each after the id of its script. */
@@ -85,7 +115,12 @@ export class Walk {
     const before = this.#assigned.size;
     const hash = createHash("sha256").update(this.#function(root, way));
     // The list grows meanwhile.
-    for (const describe of this.#pending) hash.update(describe());
+    for (const [index, describe] of this.#pending.entries()) {
+      hash.update(describe());
+      if (index < this.#pending.length - 1) continue;
+      // An instance that the code makes on first use adds nothing now, and so keeps the digest.
+      for (const it of this.#innerClasses.splice(0)) this.#function(it, { name: nameOf(it) });
+    }
     if (this.#assigned.size > before) {
       return new Walk(this.#inspector, this.#home, this.#assigned).from(root, way);
     }
@@ -115,15 +150,66 @@ export class Walk {
     if (types.isRegExp(value)) return String(value);
     if (value === console) return "console";
     if (types.isProxy(value)) return this.#leaveOut(name);
-    if (!isPlain(value) && !Array.isArray(value)) {
-      const { constructor } = Object.getPrototypeOf(value) as { constructor?: unknown };
-      const isOwn = typeof constructor === "function" && !this.#libraryOf(constructor);
-      return this.#leaveOut(name) + (isOwn ? this.#function(constructor, { name }) : "");
-    }
-    if (types.isModuleNamespaceObject(value) || !Object.isFrozen(value)) {
-      return this.#leaveOut(name);
+    const isData = Array.isArray(value) || isPlain(value);
+    if (!isData || types.isModuleNamespaceObject(value) || !Object.isFrozen(value)) {
+      return this.#leaveOut(name) + this.#held(value, name);
     }
     return this.#later(value, () => this.#properties(value, name, Reflect.ownKeys(value)));
+  }
+
+  /** The code of the project in an object whose data is not in the key: its class and functions. */
+  #held(value: unknown, name: string): string {
+    if (typeof value !== "object" || value === null || types.isProxy(value)) return "";
+    let text = this.#searched.get(value);
+    if (text !== undefined) return text;
+
+    const type = this.#ownClassOf(value);
+    text = type ? this.#function(type, { name }) : "";
+    if (!largeData.has(value)) {
+      const search: Search = { found: [], left: MAX_ENTRIES, seen: new Set() };
+      this.#search(value, name, MAX_LEVELS, search);
+      if (search.left < 0 && search.found.length === 0) largeData.add(value);
+      text += search.found.join();
+    }
+    this.#searched.set(value, text);
+    return text;
+  }
+
+  #search(owner: object, name: string, levels: number, search: Search): void {
+    if (levels === 0 || search.seen.has(owner) || types.isProxy(owner)) return;
+    search.seen.add(owner);
+    const type = this.#ownClassOf(owner);
+    if (type) this.#innerClasses.push(type);
+    // The instances of libraries hold sockets and listeners, which come and go.
+    else if (!isCollection(owner) && !isPlain(owner)) return;
+
+    for (const [key, value] of entriesOf(owner)) {
+      if (--search.left < 0) return;
+      if (typeof value !== "function" && (typeof value !== "object" || value === null)) continue;
+      const step = typeof key === "string" || typeof key === "number" ? String(key) : "";
+      const way = { name: `${name}.${step}` };
+      if (type && this.#isState(type, step, value)) continue;
+      if (typeof value === "object") {
+        this.#search(value, way.name, levels - 1, search);
+      } else if (this.#hasOwn(value)) {
+        const place = this.#texts.describe(way.name.slice(way.name.indexOf(".")));
+        search.found.push(place + this.#function(value, way));
+      }
+    }
+  }
+
+  /** Whether a field has what the class itself puts there, such as a queue of callbacks. */
+  #isState(type: object, field: string, value: object): boolean {
+    const facts = this.#facts(type);
+    if (typeof value === "function") return facts.text.includes(this.#facts(value).text);
+    const isChanged = ({ path }: Use) =>
+      path[0] === "this" && path[1] === field && path.some(changes);
+    return isCollection(value) && this.#uses(facts).some(isChanged);
+  }
+
+  #ownClassOf(value: object): object | undefined {
+    const type = classOf(value);
+    return type && !this.#libraryOf(type) ? type : undefined;
   }
 
   #properties(of: object, owner: string, keys: (string | symbol)[]): string {
@@ -147,22 +233,57 @@ export class Walk {
 
   #function(value: object, way: Way): string {
     const label = labels.get(value);
-    if (label !== undefined) return label;
+    if (label) return label();
+    if (value === process.cwd) return this.#leaveOut("process.cwd");
     if (isNative(this.#facts(value).text)) return this.#later(value, () => this.#bound(value, way));
-    const library = this.#libraryOf(value);
-    if (!library) return this.#later(value, () => this.#code(value, way));
+    if (!this.#libraryOf(value)) return this.#later(value, () => this.#code(value, way));
     const wrapped = () => this.#wrapped(value, way, MAX_WRAPPERS).join();
-    return this.#later(value, () => `${library}.${nameOf(value)}(${wrapped()})`);
+    return this.#later(value, () => `${this.#label(value)}(${wrapped()})`);
+  }
+
+  /** What stands for a function of a library. It changes with few upgrades, and not with Node's. */
+  #label(value: object): string {
+    const facts = this.#facts(value);
+    if (facts.label !== undefined) return facts.label;
+    const library = this.#libraryOf(value);
+    const name = nameOf(value);
+    if (library === "node" || library === "evalmesh") {
+      facts.label = `${library}.${this.#exportedName(value) ?? name}`;
+    } else {
+      // `exports.f = function () {}` gives no name.
+      facts.label = `${pathInPackage(this.#url(facts))} ${name || facts.text}`;
+    }
+    return facts.label;
+  }
+
+  #exportedName(value: object): string | undefined {
+    const facts = this.#facts(value);
+    if (this.#libraryOf(value) !== "node") return undefined;
+    return exportedName(value, isNative(facts.text) ? "node:util/types" : this.#url(facts));
+  }
+
+  #url({ script }: Facts): string {
+    return script === undefined ? "" : this.#inspector.url(script);
   }
 
   /** A bound function, a proxy, or a function of the runtime. */
   #bound(value: object, way: Way): string {
-    const [target, receiver, given = []] = this.#inspector.internals(value).parts;
-    if (typeof target !== "function") return `node.${nameOf(value)}()`;
+    const { target } = this.#facts(value);
+    if (typeof target !== "function") {
+      const label = this.#label(value);
+      // The `format` of `Intl` has no name, and an export of a wasm module has a number.
+      return /^node\.\d*$/.test(label) ? this.#leaveOut(way.name) : `${label}()`;
+    }
     if (types.isProxy(value)) return this.#leaveOut(way.name) + this.#function(target, way);
+    const [, receiver, given = []] = this.#inspector.internals(value).parts;
     const held = [target, receiver, ...(given as unknown[])];
-    const keyed = way.skipsCaptured ? held.filter((it) => typeof it === "function") : held;
-    return JSON.stringify(keyed.map((it) => this.#value(it, way)));
+    return JSON.stringify(held.map((it) => this.#captured(it, way)).filter(Boolean));
+  }
+
+  /** A value, or only its code if a `key` stands for the rest. */
+  #captured(value: unknown, way: Way): string {
+    if (way.skipsCaptured && typeof value !== "function") return this.#held(value, way.name);
+    return this.#value(value, way);
   }
 
   #libraryOf(value: object): string | undefined {
@@ -170,34 +291,58 @@ export class Walk {
     return script === undefined ? "node" : this.#home.libraryOf(this.#inspector.url(script));
   }
 
-  /** The functions of the project that one of a library has captured. */
+  /** Describes the functions that one of a library was given. Its other settings are left out. */
   #wrapped(wrapper: object, way: Way, levels: number): string[] {
+    if (levels === 0) return [];
     const facts = this.#facts(wrapper);
-    if (facts.captures === "nothing" || levels === 0) return [];
-    const { scopes } = this.#inspector.internals(wrapper);
+    return this.#given(wrapper).flatMap(([name, value]) => {
+      if (typeof value === "function") {
+        const isWrapper = !this.#isOwn(value) && !isNative(this.#facts(value).text);
+        if (!isWrapper) return this.#function(value, way);
+        return [this.#label(value), ...this.#wrapped(value, way, levels - 1)];
+      }
+      this.#leaveOut(`the settings of ${way.name}`);
+
+      // The steps of a pipeline are code, but the queue of a limiter is state.
+      const variable = `${facts.script} ${name}`;
+      for (const { path, isAssigned } of this.#uses(facts)) {
+        if (path[0] === name && (isAssigned || path.some(changes))) this.#assigned.add(variable);
+      }
+      return (!this.#assigned.has(variable) && this.#held(value, way.name)) || [];
+    });
+  }
+
+  /** What a function of a library uses, apart from the library's own state. */
+  #given(wrapper: object): [string, unknown][] {
+    const facts = this.#facts(wrapper);
+    if (facts.captures === "nothing") return [];
+    const scopes = this.#exportedName(wrapper) ? [] : this.#inspector.internals(wrapper).scopes;
     // The top level has the library's own state, and the other scopes what it was given.
     const given = belowTopLevel(scopes);
-    const isOfNode = this.#libraryOf(wrapper) === "node";
     const names = new Set(this.#uses(facts).map((it) => it.path[0]));
-    const found = [...names].flatMap((name) => {
+    const found = [...names].flatMap((name): [string, unknown][] => {
       const scope = scopes.find((it) => name in it.object);
       const value = scope?.object[name];
-      if (typeof value === "function" && this.#isOwn(value)) return [this.#function(value, way)];
-      if (value === undefined || !given.some((it) => it === scope)) return [];
-      if (typeof value === "function" && !isNative(this.#facts(value).text)) {
-        return this.#wrapped(value, way, levels - 1);
-      }
-      if (!isOfNode) this.#leaveOut(`the settings of ${way.name}`);
-      return [];
+      if (typeof value === "function" && this.#isOwn(value)) return [[name, value]];
+      return value !== undefined && given.some((it) => it === scope) ? [[name, value]] : [];
     });
     if (found.length === 0 && given.length === 0) facts.captures = "nothing";
     return found;
   }
 
+  /** Whether a function is the project's, or a library's wrapper around such a one. */
+  #hasOwn(value: object, levels = MAX_WRAPPERS): boolean {
+    if (this.#isOwn(value)) return true;
+    const facts = this.#facts(value);
+    if (levels === 0 || isNative(facts.text)) return false;
+    const hasOwn = (it: unknown) => typeof it === "function" && this.#hasOwn(it, levels - 1);
+    return (facts.wrapsOwn ??= this.#given(value).some(([, it]) => hasOwn(it)));
+  }
+
   #isOwn(value: object): boolean {
     if (labels.has(value)) return true;
-    if (!isNative(this.#facts(value).text)) return !this.#libraryOf(value);
-    const [target] = this.#inspector.internals(value).parts;
+    const { text, target } = this.#facts(value);
+    if (!isNative(text)) return !this.#libraryOf(value);
     return typeof target === "function" && this.#isOwn(target);
   }
 
@@ -212,12 +357,21 @@ export class Walk {
     const texts = uses.map(({ path }) => this.#variable(path, scopes, facts, way));
 
     const name = nameOf(value) || way.name;
-    texts.push(this.#properties(value, name, Object.keys(value)));
-    texts.push(...fields.map(([key, it]) => this.#value(it, { name: `${name}.${key}` })));
+    texts.push(this.#properties(value, name, staticsOf(value, facts.text)));
+    for (const [key, it] of fields) {
+      const isMethod = typeof it === "function" && facts.text.includes(textOf(it));
+      if (!isMethod) texts.push(this.#value(it, { name: `${name}.${key}` }));
+    }
+    // `Function.prototype` is plain, and a base class is not.
     const base: unknown = Object.getPrototypeOf(value);
-    if (typeof base === "function" && nameOf(base)) texts.push(this.#function(base, { name }));
+    if (typeof base === "function" && !isPlain(base)) texts.push(this.#function(base, { name }));
     const { prototype } = value as { prototype?: object };
-    if (prototype) texts.push(this.#properties(prototype, name, addedTo(prototype, facts.text)));
+    if (prototype) {
+      texts.push(this.#properties(prototype, name, addedTo(prototype, facts.text)));
+      // Without `class`, only the prototypes are linked.
+      const parent = classOf(prototype);
+      if (parent && parent !== base) texts.push(this.#function(parent, { name }));
+    }
     return JSON.stringify([facts.text, ...texts.filter(Boolean)]);
   }
 
@@ -256,6 +410,8 @@ export class Walk {
   #global([name, ...rest]: Path, facts: Facts): string {
     const dynamic = DYNAMIC.get(name);
     if (dynamic) return this.#leaveOut(dynamic);
+    const imported = importOf(name);
+    if (imported !== undefined) return this.#import(imported, facts);
     if (name === "process") return this.#follow(process, rest, facts, { name });
     if (name === "globalThis" || name === "global") {
       const [first, ...others] = rest;
@@ -272,6 +428,15 @@ export class Walk {
     return this.#follow(value, rest, facts, { name });
   }
 
+  #import(name: string, facts: Facts): string {
+    if (!name) return this.#leaveOut("import()");
+    facts.imports ??= new Map();
+    if (!facts.imports.has(name)) {
+      facts.imports.set(name, this.#home.isLibrary(name, this.#url(facts)));
+    }
+    return facts.imports.get(name) ? "" : this.#leaveOut(`import("${name}")`);
+  }
+
   /** Goes through modules and plain objects, so that only the property that is used counts. */
   #follow(value: unknown, rest: string[], facts: Facts, way: Way): string {
     const { name } = way;
@@ -283,26 +448,61 @@ export class Walk {
       if (!next) return this.#leaveOut(name);
       return INPUTS_OF_PROCESS.includes(next) ? this.#leaveOut(`${name}.${next}`) : "";
     }
-    const property = next === undefined ? undefined : propertyOf(value, next);
-    if (!property) {
-      return way.skipsCaptured && typeof value !== "function" ? "" : this.#value(value, way);
+    if (next === undefined) return this.#captured(value, way);
+    if (isCollection(value) && changes(next)) this.#assigned.add(`${facts.script} ${name}`);
+    const inner = { ...way, name: `${name}.${next}` };
+    if (typeof value === "function") {
+      const property = this.#undescribed(value, next);
+      const text = property ? this.#follow(property.value, others, facts, inner) : "";
+      return this.#function(value, way) + text;
     }
-    const text = this.#follow(property.value, others, facts, { ...way, name: `${name}.${next}` });
-    const needsOwner = !isModule(value as object) && this.#usesThis(property.value);
-    return needsOwner && !way.skipsCaptured ? text + this.#value(value, way) : text;
+
+    const property = propertyOf(value, next);
+    if (!property) return this.#captured(value, way);
+    const text = this.#follow(property.value, others, facts, inner);
+    return text + this.#receiver(value as object, property.value, facts, way);
   }
 
-  #usesThis(value: unknown): boolean {
-    if (typeof value !== "function" || labels.has(value)) return false;
-    const facts = this.#facts(value);
-    if (facts.text.startsWith("class") || this.#libraryOf(value) === "node") return false;
-    return this.#uses(facts).some((it) => it.path[0] === "this");
+  /** A property of a function that is not part of its description. */
+  #undescribed(value: object, key: string): { value?: unknown } | undefined {
+    if (labels.has(value) || types.isProxy(value) || key === "prototype") return undefined;
+    // Which properties of Node's functions are getters depends on its version.
+    const isOfPackage = (this.#libraryOf(value) ?? "node") !== "node";
+    if (key !== "name" && !isOfPackage) return undefined;
+    const property = Object.getOwnPropertyDescriptor(value, key);
+    return property && "value" in property ? property : undefined;
+  }
+
+  /** What a method of a module or plain object uses through `this`. */
+  #receiver(owner: object, method: unknown, user: Facts, way: Way): string {
+    if (typeof method !== "function" || labels.has(method)) return "";
+    const facts = this.#facts(method);
+    const library = this.#libraryOf(method);
+    if (library === "node" || /^class\b/.test(facts.text) || isArrow(facts.text)) return "";
+    let uses = this.#uses(facts).filter((it) => it.path[0] === "this");
+    if (uses.length === 0) return "";
+    if (isModule(owner)) {
+      // The `this` of a constructor function is not its module.
+      uses = uses.filter(({ path: [, key] }) => !library && key !== undefined && key in owner);
+    } else if (library) {
+      return this.#captured(owner, way);
+    }
+
+    const followed = this.#methods.get(owner) ?? new Set();
+    if (followed.has(method)) return "";
+    this.#methods.set(owner, followed.add(method));
+    const texts = uses.map(({ path: [, ...rest], isAssigned }) => {
+      if (isAssigned) this.#assigned.add(`${user.script} ${[way.name, ...rest].join(".")}`);
+      return this.#follow(owner, rest, user, way);
+    });
+    return texts.filter(Boolean).join();
   }
 
   #facts(value: object): Facts {
     let facts = factsByFunction.get(value);
     if (!facts) {
-      facts = { text: textOf(value), script: this.#inspector.internals(value).script };
+      const { script, parts } = this.#inspector.internals(value);
+      facts = { text: textOf(value), script, target: parts[0] };
       factsByFunction.set(value, facts);
     }
     return facts;
@@ -315,55 +515,8 @@ export class Walk {
   }
 }
 
-function nameOf(value: object): string {
-  const name: unknown = Object.getOwnPropertyDescriptor(value, "name")?.value;
-  return typeof name === "string" ? name : "";
-}
-
 function belowTopLevel(scopes: Scope[]): Scope[] {
   const module = scopes.findIndex((it) => it.description === "Module");
   if (module >= 0) return scopes.slice(0, module);
   return scopes.slice(0, scopes.findLastIndex((it) => !AROUND_MODULE.test(it.description)) + 1);
-}
-
-function isPlain(value: object): boolean {
-  const prototype: unknown = Object.getPrototypeOf(value);
-  return prototype === null || Object.getPrototypeOf(prototype) === null;
-}
-
-/** Whether this is an ES module, or what a compiler has made of one. */
-function isModule(value: object): boolean {
-  if (Object.prototype.toString.call(value) === "[object Module]") return true;
-  if (types.isProxy(value)) return false;
-  if (Object.hasOwn(value, "__esModule")) return true;
-  // A compiler's view of a CommonJS module has a getter for each of the module's properties.
-  const isGetter = (key: string) => Object.getOwnPropertyDescriptor(value, key)?.get !== undefined;
-  const others = () => Object.keys(value).filter((it) => it !== "default");
-  return Object.hasOwn(value, "default") && others().every(isGetter);
-}
-
-/** A property of a module or plain object. Only the getters of modules are called. */
-function propertyOf(owner: unknown, key: string): { value?: unknown } | undefined {
-  if (typeof owner !== "object" || owner === null) return undefined;
-  try {
-    if (isModule(owner) && !(key in Object.prototype)) return { value: Reflect.get(owner, key) };
-  } catch {
-    // The module has not initialised it yet.
-    return {};
-  }
-  if (types.isProxy(owner) || !isPlain(owner)) return undefined;
-  const property = Object.getOwnPropertyDescriptor(owner, key);
-  if (!property) return key in owner ? undefined : {};
-  return "value" in property ? property : undefined;
-}
-
-/** The members of a prototype that are not in the text of its class, such as decorated methods. */
-function addedTo(prototype: object, text: string): (string | symbol)[] {
-  return Reflect.ownKeys(prototype).filter((key) => {
-    const property: Record<string, unknown> = {
-      ...Object.getOwnPropertyDescriptor(prototype, key),
-    };
-    const member = property.value ?? property.get ?? property.set;
-    return typeof member !== "function" || !text.includes(textOf(member));
-  });
 }

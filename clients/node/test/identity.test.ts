@@ -1,7 +1,7 @@
 import { deepEqual, equal, match, ok, rejects } from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
-import { cpSync, mkdirSync, writeFileSync } from "node:fs";
+import { cpSync, mkdirSync, symlinkSync, writeFileSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { test } from "node:test";
 import { pathToFileURL } from "node:url";
@@ -56,18 +56,73 @@ const PROGRAMS = [
   `import { wrap } from "library"; const f = wrap(() => USED);`,
   `import { used } from LIB; const f = () => used();`,
   `import * as lib from LIB; const f = () => lib.used();`,
+  `import * as lib from "./USED.cjs"; const f = () => lib.n();`,
+  `import { pick } from "library/USED.js"; const f = () => pick();`,
+  `import library from "library"; const g = library.nUSED; const f = () => g();`,
+  `import library from "library"; const g = library.wrap(library.nUSED); const f = () => g();`,
+  `import { holding } from "library"; const g = holding(USED); const f = () => g.n;`,
+  `import { promisify } from "node:util"; import z from "node:zlib";
+   const g = promisify([z.deflate, z.gzip][USED - 1]); const f = async () => (await g("")).length
+   > 10 ? 2 : 1;`,
+  `import { types } from "node:util"; const g = [types.isMap, types.isSet][USED - 1];
+   const f = () => (g(new Map()) ? 1 : 2);`,
+  `const f = async () => (await import("library")).default.n1() * USED + (await import("os")).EOL
+   .length - 1 || "require('missing')";`,
+  "const $ = (_, n) => n, N = USED; const f = () => $`${N}`;",
+  `class A { n() { return USED; } } const mix = (B) => class extends B {};
+   class C extends mix(A) {} const f = () => new C().n();`,
+  `function A() {} A.prototype.n = () => USED; function B() {}
+   B.prototype = Object.create(A.prototype); const f = () => new B().n();`,
+  `class A { static n() {} } A.n = () => USED; const f = () => A.n();`,
+  `class A { static #g; static set(g) { A.#g = g; } static n() { return A.#g(); } }
+   A.set(() => USED); const f = () => A.n();`,
+  `const o = { k: USED, m: UNUSED, a() { return this.k ?? this.b(); }, b() { return this.a(); } };
+   const f = () => o.b();`,
+  `const aUSED = () => {}, g = aUSED; const f = () => Number(g.name[1]);`,
+  `const SET = "hf_wikitext_USED_train_split"; const f = () => Number(SET[12]);`,
 ];
 
+/** Code behind a mutable object, which counts although the tool has `key: null`. */
+const HELD = [
+  `const table = { a: () => USED, n: UNUSED }; const f = (_, name = "a") => table[name]();`,
+  `const all = [{ run: () => USED }]; const f = () => all.map((it) => it.run())[0];`,
+  `const table = new Map([["a", () => USED]]); const f = () => table.get("a")();`,
+  `const make = (all) => () => all[0](); const f = make([() => USED]);`,
+  `import { wrap } from "library"; const all = [wrap(() => USED)]; const f = () => all[0]();`,
+  `import { last } from "library"; const g = last(() => USED); const f = () => g();`,
+  `class A { n() { return USED; } } class B { constructor(a) { this.a = a; } }
+   const b = new B(new A()); const f = () => b.a.n();`,
+  `class A { constructor(g) { this.g = g; } } const a = new A(() => USED); const f = () => a.g();`,
+  // What the code itself puts there does not count.
+  `const queue = [], last = {}; const f = () => (queue.push((last[0] = () => 0)), USED);`,
+  `class A {} class B { all = []; n() { this.a ??= new A(); this.all.push(f); return USED; } }
+   const b = new B(); const f = () => b.n();`,
+  `import { queueing } from "library"; const g = queueing(); const f = () => g(() => USED);`,
+];
+
+const LIBRARY = `exports.wrap = (g) => () => g();
+  exports.n1 = () => 1;
+  exports.n2 = () => 2;
+  exports.holding = (n) => Object.assign(() => {}, { n });
+  exports.last = (...all) => () => all.at(-1)();
+  exports.queueing = (queue = []) => (g) => (queue.push(g), g());`;
+
 test("an edit of what a tool uses gives a new answer, and another keeps the old one", async () => {
-  write("node_modules/library/index.js", "exports.wrap = (g) => () => g();");
+  write("node_modules/library/index.js", LIBRARY);
+  for (const n of [1, 2]) {
+    write(`node_modules/library/${n}.js`, `const pick = () => ${n}; exports.pick = pick;`);
+    write(`${n}.cjs`, `exports.K = ${n}; exports.n = function () { return this.K; };`);
+  }
   const lib = "const N = USED; export const used = () => N, unused = () => UNUSED;";
-  for (const [index, program] of PROGRAMS.entries()) {
+  for (const [index, program] of [...PROGRAMS, ...HELD].entries()) {
+    const options = HELD.includes(program) ? "key: null" : "";
     const edited = (used: number, unused: number) => {
-      const edit = (it: string) => it.replace("UNUSED", `${unused}`).replace("USED", `${used}`);
-      return load(edit(program), { lib: edit(lib), file: `${index}.mjs` });
+      const edit = (it: string) => it.replace(/(UN)?USED/g, (_, un) => `${un ? unused : used}`);
+      return load(edit(program), { lib: edit(lib), options, file: `${index}.mjs` });
     };
-    deepEqual([await (await edited(1, 1))(), await (await edited(2, 1))()], [1, 2], program);
-    ok(await isHit(edited(1, 2)), program);
+    const first = await edited(1, 1);
+    deepEqual([await first(), await (await edited(2, 1))()], [1, 2], program);
+    ok(await isHit(/UNUSED|LIB/.test(program) ? edited(1, 2) : first), program);
     deepEqual(await warnings(), [], program);
   }
 });
@@ -85,12 +140,18 @@ test("CommonJS is followed", () => {
 });
 
 test("what cannot be followed gets one warning, which a key silences", async () => {
+  write("packages/prompts/index.js", "exports.n = 1;");
+  mkdirSync("node_modules");
+  symlinkSync("../packages/prompts", "node_modules/prompts");
   for (const [name, program] of [
     ["list", "const list = []; const f = () => list.push(1);"],
     ["count", "let count = 0; const f = () => ++count;"],
     ["stats.runs", "const stats = { runs: 0 }; const f = () => (stats.runs += 1);"],
     ["one", "class A { n = 1 } const one = new A(); const f = () => one.n;"],
-    ["o", "const o = { n: 1, m() { return this.n; } }; const f = () => o.m();"],
+    ["o.n", "const o = { n: 1, m() { return this.n++; } }; const f = () => o.m();"],
+    ["format", "const { format } = new Intl.NumberFormat(); const f = () => format(1);"],
+    ["process.cwd", "import { cwd } from 'node:process'; const f = () => cwd().length;"],
+    ['import("prompts")', "const f = async () => (await import('prompts')).n;"],
     ["this.n", "const { f } = new (class { n = 1; f = () => this.n })();"],
     ["process.env.N", "const f = () => process.env.N;"],
     ["import()", "const f = async () => (await import(LIB)).n;"],
@@ -116,6 +177,26 @@ test("a variable counts with its value at the call", async () => {
   match(String(await warnings()), /was changed during the call/);
   model = "medium";
   equal(await named(), "medium");
+});
+
+test("a key counts with its content at the call", async () => {
+  const prices = { a: 0 };
+  const options = { pure: true, version: 1, key: prices };
+  const price = tool("price", () => prices.a, options);
+  const outer = tool("around price", () => price(), { pure: true });
+  for (prices.a of [1, 2]) deepEqual([await price(), await outer()], [prices.a, prices.a]);
+
+  prices.a = 3;
+  const overtaken = price();
+  prices.a = 4;
+  await overtaken;
+  match(String(await warnings()), /its key was changed during the call/);
+
+  const shared = tool("shared price", () => prices.a, { ...options, identity: "prices" });
+  await shared();
+  prices.a = 3;
+  deepEqual([await price(), await shared()], [3, 4]);
+  match(String(await warnings()), /was changed after its definition/);
 });
 
 test("clones share answers, and other projects and files do not", async () => {

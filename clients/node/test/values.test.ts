@@ -18,10 +18,11 @@ class Table extends Map<unknown, unknown> {}
 const LEAVES = [
   ...[null, undefined, true, 0, -0, 1.5, NaN, 2 ** 70, 1n, 3n ** 90n, "", "é", "$bytes"],
   ...[new Date(1), Buffer.from("a"), new Uint8Array([97]), {}, []],
+  ...["\ud800", { "\udc00": "\\ud800" }],
 ];
 /** Values that no hit could give back. */
 const INEXACT = [
-  ...[new Point(), Stack.of(1), new Table(), new Array<unknown>(2), /a/.exec("a"), /a/, "\ud800"],
+  ...[new Point(), Stack.of(1), new Table(), new Array<unknown>(2), /a/.exec("a"), /a/],
   ...[{ [Symbol("hidden")]: 1 }, Object.defineProperty({}, "hidden", { value: 1 })],
   ...[new Float32Array(1), new Proxy({}, {}), Object.assign(new Date(1), { zone: "UTC" })],
 ];

@@ -1,0 +1,107 @@
+/** Looks into objects and functions without running the project's code. */
+
+import { createRequire, isBuiltin } from "node:module";
+import { types } from "node:util";
+
+import { textOf } from "./source.js";
+
+/** What the language gives to functions. */
+const OF_FUNCTIONS: unknown[] = ["length", "name", "prototype", "arguments", "caller"];
+const CHANGES = new Set("push pop shift unshift splice set add delete clear".split(" "));
+
+export function nameOf(value: object): string {
+  const name: unknown = Object.getOwnPropertyDescriptor(value, "name")?.value;
+  return typeof name === "string" ? name : "";
+}
+
+export function isPlain(value: object): boolean {
+  const prototype: unknown = Object.getPrototypeOf(value);
+  return prototype === null || Object.getPrototypeOf(prototype) === null;
+}
+
+/** Whether this is an ES module, or what a compiler has made of one. */
+export function isModule(value: object): boolean {
+  if (Object.prototype.toString.call(value) === "[object Module]") return true;
+  if (types.isProxy(value)) return false;
+  if (Object.hasOwn(value, "__esModule")) return true;
+  // A compiler's view of a CommonJS module has a getter for each of the module's properties.
+  const isGetter = (key: string) => Object.getOwnPropertyDescriptor(value, key)?.get !== undefined;
+  const others = () => Object.keys(value).filter((it) => it !== "default");
+  return Object.hasOwn(value, "default") && others().every(isGetter);
+}
+
+/** A property of a module or plain object. Only the getters of modules are called. */
+export function propertyOf(owner: unknown, key: string): { value?: unknown } | undefined {
+  if (typeof owner !== "object" || owner === null) return undefined;
+  try {
+    if (isModule(owner) && !(key in Object.prototype)) return { value: Reflect.get(owner, key) };
+  } catch {
+    // The module has not initialised it yet.
+    return {};
+  }
+  if (types.isProxy(owner) || !isPlain(owner)) return undefined;
+  const property = Object.getOwnPropertyDescriptor(owner, key);
+  if (!property) return key in owner ? undefined : {};
+  return "value" in property ? property : undefined;
+}
+
+/** The members of a prototype that are not in the text of its class, such as decorated methods. */
+export function addedTo(prototype: object, text: string): (string | symbol)[] {
+  return Reflect.ownKeys(prototype).filter((key) => {
+    const member = memberOf(prototype, key);
+    return typeof member !== "function" || !text.includes(textOf(member));
+  });
+}
+
+/** The static fields of a function or class, and the static methods that are not in its text. */
+export function staticsOf(value: object, text: string): (string | symbol)[] {
+  // Compilers and libraries keep their own data under hidden keys.
+  const isCode = (key: string | symbol) => typeof memberOf(value, key) === "function";
+  const added = addedTo(value, text).filter((it) => !OF_FUNCTIONS.includes(it) && isCode(it));
+  return [...new Set([...Object.keys(value), ...added])];
+}
+
+/** The value of an own property, or its accessor. */
+function memberOf(owner: object, key: string | symbol): unknown {
+  const property: Record<string, unknown> = { ...Object.getOwnPropertyDescriptor(owner, key) };
+  return property.value ?? property.get ?? property.set;
+}
+
+/** The class of an instance, or the parent of a prototype. */
+export function classOf(value: object): object | undefined {
+  if (isPlain(value)) return undefined;
+  const found = memberOf(Object.getPrototypeOf(value) as object, "constructor");
+  return typeof found === "function" ? found : undefined;
+}
+
+export function isCollection(value: unknown): boolean {
+  return Array.isArray(value) || types.isMap(value) || types.isSet(value);
+}
+
+/** Whether a method of this name changes a collection. */
+export function changes(method: string): boolean {
+  return CHANGES.has(method);
+}
+
+/** What a collection, module or other object holds. */
+export function* entriesOf(value: object): Iterable<[unknown, unknown]> {
+  if (types.isMap(value)) {
+    yield* Map.prototype.entries.call(value);
+  } else if (types.isSet(value)) {
+    yield* Set.prototype.entries.call(value);
+  } else if (Array.isArray(value)) {
+    yield* Array.prototype.entries.call(value);
+  } else {
+    const hasGetters = isModule(value);
+    for (const key of Object.getOwnPropertyNames(value)) {
+      yield [key, hasGetters ? propertyOf(value, key)?.value : memberOf(value, key)];
+    }
+  }
+}
+
+/** The name under which a module of Node exports a function. Those of `zlib` all have one name. */
+export function exportedName(value: object, module: string): string | undefined {
+  if (!isBuiltin(module)) return undefined;
+  const exports = createRequire(process.execPath)(module) as object;
+  return [nameOf(value), ...Object.keys(exports)].find((it) => memberOf(exports, it) === value);
+}
