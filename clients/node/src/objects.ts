@@ -1,12 +1,14 @@
 /** Looks into objects and functions without running the project's code. */
 
-import { createRequire, isBuiltin } from "node:module";
+import { Module, createRequire, isBuiltin } from "node:module";
 import { types } from "node:util";
 
 import { textOf } from "./source.js";
 
 /** What the language gives to functions. */
-const OF_FUNCTIONS: unknown[] = ["length", "name", "prototype", "arguments", "caller"];
+const OF_FUNCTIONS = ["length", "name", "prototype", "arguments", "caller"];
+/** Some of their functions have the names of others, as `JSON.parse` and `Date.parse` do. */
+const BUILT_IN = Object.entries({ JSON, Date, Number, Array, Reflect });
 const CHANGES = new Set("push pop shift unshift splice set add delete clear".split(" "));
 
 export function nameOf(value: object): string {
@@ -30,8 +32,12 @@ export function isModule(value: object): boolean {
   return Object.hasOwn(value, "default") && others().every(isGetter);
 }
 
-/** A property of a module or plain object. Only the getters of modules are called. */
-export function propertyOf(owner: unknown, key: string): { value?: unknown } | undefined {
+/** A property of a module or plain object. Only the getters of modules and of Node are called. */
+export function propertyOf(
+  owner: unknown,
+  key: string,
+  isOfNode?: (getter: object) => boolean,
+): { value?: unknown } | undefined {
   if (typeof owner !== "object" || owner === null) return undefined;
   try {
     if (isModule(owner) && !(key in Object.prototype)) return { value: Reflect.get(owner, key) };
@@ -39,26 +45,36 @@ export function propertyOf(owner: unknown, key: string): { value?: unknown } | u
     // The module has not initialised it yet.
     return {};
   }
-  if (types.isProxy(owner) || !isPlain(owner)) return undefined;
+  if (types.isProxy(owner)) return undefined;
+  const isExports = key === "exports" && owner instanceof Module;
+  if (!isExports && !isPlain(owner)) return undefined;
   const property = Object.getOwnPropertyDescriptor(owner, key);
   if (!property) return key in owner ? undefined : {};
-  return "value" in property ? property : undefined;
+  if ("value" in property) return property;
+  // Node loads parts such as `fs.promises` on first use.
+  const isLazy = property.get && isOfNode?.(memberOf(owner, key) as object);
+  return isLazy ? { value: Reflect.get(owner, key) } : undefined;
 }
 
 /** The members of a prototype that are not in the text of its class, such as decorated methods. */
 export function addedTo(prototype: object, text: string): (string | symbol)[] {
-  return Reflect.ownKeys(prototype).filter((key) => {
-    const member = memberOf(prototype, key);
-    return typeof member !== "function" || !text.includes(textOf(member));
-  });
+  return Reflect.ownKeys(prototype).filter((key) => !isIn(text, memberOf(prototype, key)));
+}
+
+/** Whether a value is a function that is written in this text. */
+export function isIn(text: string, value: unknown): boolean {
+  return typeof value === "function" && text.includes(textOf(value));
 }
 
 /** The static fields of a function or class, and the static methods that are not in its text. */
-export function staticsOf(value: object, text: string): (string | symbol)[] {
-  // Compilers and libraries keep their own data under hidden keys.
-  const isCode = (key: string | symbol) => typeof memberOf(value, key) === "function";
-  const added = addedTo(value, text).filter((it) => !OF_FUNCTIONS.includes(it) && isCode(it));
-  return [...new Set([...Object.keys(value), ...added])];
+export function staticsOf(value: object, text: string): [string, unknown][] {
+  const added = addedTo(value, text).filter((key) => {
+    // Compilers and libraries keep their own data under symbols.
+    if (typeof key === "symbol") return typeof memberOf(value, key) === "function";
+    return !OF_FUNCTIONS.includes(key);
+  });
+  const keys = new Set([...Object.keys(value), ...added]);
+  return Array.from(keys, (key) => [String(key), memberOf(value, key)]);
 }
 
 /** The value of an own property, or its accessor. */
@@ -97,6 +113,13 @@ export function* entriesOf(value: object): Iterable<[unknown, unknown]> {
       yield [key, hasGetters ? propertyOf(value, key)?.value : memberOf(value, key)];
     }
   }
+}
+
+/** The name of a native function. Those of `util.types` have none of their own. */
+export function nativeName(value: object): string {
+  const name = nameOf(value);
+  const [owner] = BUILT_IN.find(([, it]) => memberOf(it, name) === value) ?? [];
+  return owner ? `${owner}.${name}` : (exportedName(value, "node:util/types") ?? name);
 }
 
 /** The name under which a module of Node exports a function. Those of `zlib` all have one name. */

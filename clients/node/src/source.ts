@@ -19,7 +19,7 @@ export interface Use {
 
 const WORD = /(?<![\p{ID_Continue}$])[\p{ID_Start}$_][\p{ID_Continue}$]*/gu;
 const RESERVED = new Set(
-  `arguments await break case catch class const continue debugger default delete do else enum export
+  `await break case catch class const continue debugger default delete do else enum export
   extends false finally for function if import in instanceof let new null return super switch this
   throw true try typeof var void while with yield`.split(/\s+/),
 );
@@ -33,6 +33,8 @@ const DYNAMIC_IMPORT =
   /(?<![\w$.])(?:import|require)\s*\((?:\s*["']([\w@][^"'\n]*)["']\s*(?=\)))?/g;
 /** The word that stands for `import(..)` and `require(..)`. A package follows it in hexadecimal. */
 const IMPORT = "import$";
+/** The last step of a path such as `cache[name]`, if that is assigned. */
+export const ENTRY = "[]";
 /** The word that stands for `import.meta.env`. */
 export const META_ENV = "env$";
 
@@ -89,12 +91,12 @@ function useAt(text: string, word: string, at: number, before: string): Use {
   PROPERTIES.lastIndex = at + word.length;
   const properties = PROPERTIES.exec(text)?.[0] ?? "";
   INDICES.lastIndex = at + word.length + properties.length;
-  INDICES.test(text);
+  const hasIndex = INDICES.exec(text)?.[0] !== "";
   ASSIGNS_NEXT.lastIndex = INDICES.lastIndex;
-  return {
-    path: [word, ...(properties.match(WORD) ?? [])],
-    isAssigned: ASSIGNS_NEXT.test(text) || ASSIGNS_PREVIOUS.test(before),
-  };
+  const isAssigned = ASSIGNS_NEXT.test(text) || ASSIGNS_PREVIOUS.test(before);
+  const path: Path = [word, ...(properties.match(WORD) ?? [])];
+  if (isAssigned && hasIndex) path.push(ENTRY);
+  return { path, isAssigned };
 }
 
 /** Those of the names that a function or method refers to. All, if it does not compile. */

@@ -14,10 +14,10 @@ import { inspect, types } from "node:util";
 import { SECRET, Texts } from "./constants.js";
 import type { Inspector, Internals, Scope } from "./inspector.js";
 import { addedTo, changes, classOf, entriesOf, exportedName, isCollection } from "./objects.js";
-import { isModule, isPlain, nameOf, propertyOf, staticsOf } from "./objects.js";
+import { isIn, isModule, isPlain, nameOf, nativeName, propertyOf, staticsOf } from "./objects.js";
 import { type Home, pathInPackage } from "./project.js";
 import type { Path, Use } from "./source.js";
-import { META_ENV, importOf, isArrow, isNative, textOf, usesOf } from "./source.js";
+import { ENTRY, META_ENV, importOf, isArrow, isNative, textOf, usesOf } from "./source.js";
 
 /** The result of a walk. */
 export interface Code {
@@ -55,6 +55,8 @@ interface Facts {
   uses?: Use[];
   /** What stands for it, if it is a library's. */
   label?: string;
+  /** The variables that it has captured, if it is a library's and none has the project's code. */
+  given?: [string, unknown][];
   /** Whether it is a library's, and has captured a function of the project. */
   wrapsOwn?: boolean;
   /** Whether each name that it imports is that of a library. */
@@ -149,8 +151,7 @@ export class Walk {
   #object(value: object, name: string): string {
     if (types.isRegExp(value)) return String(value);
     if (value === console) return "console";
-    if (types.isProxy(value)) return this.#leaveOut(name);
-    const isData = Array.isArray(value) || isPlain(value);
+    const isData = !types.isProxy(value) && (Array.isArray(value) || isPlain(value));
     if (!isData || types.isModuleNamespaceObject(value) || !Object.isFrozen(value)) {
       return this.#leaveOut(name) + this.#held(value, name);
     }
@@ -159,7 +160,7 @@ export class Walk {
 
   /** The code of the project in an object whose data is not in the key: its class and functions. */
   #held(value: unknown, name: string): string {
-    if (typeof value !== "object" || value === null || types.isProxy(value)) return "";
+    if (typeof value !== "object" || value === null) return "";
     let text = this.#searched.get(value);
     if (text !== undefined) return text;
 
@@ -176,12 +177,20 @@ export class Walk {
   }
 
   #search(owner: object, name: string, levels: number, search: Search): void {
-    if (levels === 0 || search.seen.has(owner) || types.isProxy(owner)) return;
+    if (levels === 0 || search.seen.has(owner)) return;
     search.seen.add(owner);
+    if (types.isProxy(owner)) {
+      this.#search(this.#inspector.internals(owner).parts, name, levels, search);
+      return;
+    }
     const type = this.#ownClassOf(owner);
-    if (type) this.#innerClasses.push(type);
-    // The instances of libraries hold sockets and listeners, which come and go.
-    else if (!isCollection(owner) && !isPlain(owner)) return;
+    if (type) {
+      this.#innerClasses.push(type);
+    } else if (!isCollection(owner) && !isPlain(owner)) {
+      // The instances of libraries hold sockets and listeners, which come and go.
+      if (classOf(owner)) return;
+      this.#search(Object.getPrototypeOf(owner) as object, name, levels - 1, search);
+    }
 
     for (const [key, value] of entriesOf(owner)) {
       if (--search.left < 0) return;
@@ -201,14 +210,14 @@ export class Walk {
   /** Whether a field has what the class itself puts there, such as a queue of callbacks. */
   #isState(type: object, field: string, value: object): boolean {
     const facts = this.#facts(type);
-    if (typeof value === "function") return facts.text.includes(this.#facts(value).text);
+    if (typeof value === "function") return isIn(facts.text, value);
     const isChanged = ({ path }: Use) =>
       path[0] === "this" && path[1] === field && path.some(changes);
     return isCollection(value) && this.#uses(facts).some(isChanged);
   }
 
   #ownClassOf(value: object): object | undefined {
-    const type = classOf(value);
+    const type = types.isProxy(value) ? undefined : classOf(value);
     return type && !this.#libraryOf(type) ? type : undefined;
   }
 
@@ -258,8 +267,7 @@ export class Walk {
 
   #exportedName(value: object): string | undefined {
     const facts = this.#facts(value);
-    if (this.#libraryOf(value) !== "node") return undefined;
-    return exportedName(value, isNative(facts.text) ? "node:util/types" : this.#url(facts));
+    return isNative(facts.text) ? nativeName(value) : exportedName(value, this.#url(facts));
   }
 
   #url({ script }: Facts): string {
@@ -274,8 +282,11 @@ export class Walk {
       // The `format` of `Intl` has no name, and an export of a wasm module has a number.
       return /^node\.\d*$/.test(label) ? this.#leaveOut(way.name) : `${label}()`;
     }
-    if (types.isProxy(value)) return this.#leaveOut(way.name) + this.#function(target, way);
     const [, receiver, given = []] = this.#inspector.internals(value).parts;
+    if (types.isProxy(value)) {
+      const traps = this.#held(receiver, way.name);
+      return this.#leaveOut(way.name) + this.#function(target, way) + traps;
+    }
     const held = [target, receiver, ...(given as unknown[])];
     return JSON.stringify(held.map((it) => this.#captured(it, way)).filter(Boolean));
   }
@@ -315,7 +326,7 @@ export class Walk {
   /** What a function of a library uses, apart from the library's own state. */
   #given(wrapper: object): [string, unknown][] {
     const facts = this.#facts(wrapper);
-    if (facts.captures === "nothing") return [];
+    if (facts.given) return facts.given;
     const scopes = this.#exportedName(wrapper) ? [] : this.#inspector.internals(wrapper).scopes;
     // The top level has the library's own state, and the other scopes what it was given.
     const given = belowTopLevel(scopes);
@@ -326,7 +337,9 @@ export class Walk {
       if (typeof value === "function" && this.#isOwn(value)) return [[name, value]];
       return value !== undefined && given.some((it) => it === scope) ? [[name, value]] : [];
     });
-    if (found.length === 0 && given.length === 0) facts.captures = "nothing";
+    // The inspector takes long for a large library. But one may replace what it wraps.
+    const hasOwn = found.some(([, it]) => typeof it === "function" && this.#isOwn(it));
+    if (!hasOwn) facts.given = found;
     return found;
   }
 
@@ -357,10 +370,13 @@ export class Walk {
     const texts = uses.map(({ path }) => this.#variable(path, scopes, facts, way));
 
     const name = nameOf(value) || way.name;
-    texts.push(this.#properties(value, name, staticsOf(value, facts.text)));
-    for (const [key, it] of fields) {
-      const isMethod = typeof it === "function" && facts.text.includes(textOf(it));
-      if (!isMethod) texts.push(this.#value(it, { name: `${name}.${key}` }));
+    const members = fields.filter(([, it]) => !isIn(facts.text, it));
+    for (const [key, it] of [...staticsOf(value, facts.text), ...members]) {
+      const way = { name: `${name}.${key}` };
+      // A singleton is made on first use, which must not change the digest.
+      if (it === undefined || it === null) continue;
+      if (typeof it === "object" && this.#ownClassOf(it) === value) this.#leaveOut(way.name);
+      else texts.push(`${key}=${this.#value(it, way)}`);
     }
     // `Function.prototype` is plain, and a base class is not.
     const base: unknown = Object.getPrototypeOf(value);
@@ -420,7 +436,8 @@ export class Walk {
     // Those of the runtime are not enumerable, or are functions that can be deleted.
     const property = Object.getOwnPropertyDescriptor(globalThis, name);
     const value: unknown = property?.value;
-    if (!property?.enumerable || value === undefined) return "";
+    if (!property || value === undefined) return "";
+    if (!property.enumerable && Object(value) === value) return "";
     if (typeof value === "function" && property.configurable) {
       // Tests replace `fetch`.
       if (name === "fetch" || this.#libraryOf(value)) return "";
@@ -442,14 +459,19 @@ export class Walk {
     const { name } = way;
     const [next, ...others] = rest;
     if (this.#assigned.has(`${facts.script} ${name}`)) return this.#leaveOut(name);
-    if (value === process.env) return this.#leaveOut(next ? `${name}.${next}` : name);
+    if (value === process.env) {
+      return this.#leaveOut(next && next !== ENTRY ? `${name}.${next}` : name);
+    }
     if (value === process) {
       if (next === "env") return this.#follow(process.env, others, facts, { name: `${name}.env` });
       if (!next) return this.#leaveOut(name);
       return INPUTS_OF_PROCESS.includes(next) ? this.#leaveOut(`${name}.${next}`) : "";
     }
-    if (next === undefined) return this.#captured(value, way);
-    if (isCollection(value) && changes(next)) this.#assigned.add(`${facts.script} ${name}`);
+    const entries = `${facts.script} ${name}.${ENTRY}`;
+    const whole = () =>
+      this.#assigned.has(entries) ? this.#leaveOut(name) : this.#captured(value, way);
+    if (next === undefined || next === ENTRY) return whole();
+    if (isCollection(value) && changes(next)) this.#assigned.add(entries);
     const inner = { ...way, name: `${name}.${next}` };
     if (typeof value === "function") {
       const property = this.#undescribed(value, next);
@@ -457,8 +479,8 @@ export class Walk {
       return this.#function(value, way) + text;
     }
 
-    const property = propertyOf(value, next);
-    if (!property) return this.#captured(value, way);
+    const property = propertyOf(value, next, (getter) => this.#libraryOf(getter) === "node");
+    if (!property) return whole();
     const text = this.#follow(property.value, others, facts, inner);
     return text + this.#receiver(value as object, property.value, facts, way);
   }

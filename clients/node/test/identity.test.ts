@@ -79,6 +79,8 @@ const PROGRAMS = [
   `const o = { k: USED, m: UNUSED, a() { return this.k ?? this.b(); }, b() { return this.a(); } };
    const f = () => o.b();`,
   `const aUSED = () => {}, g = aUSED; const f = () => Number(g.name[1]);`,
+  `const g = [Number.isNaN, isNaN][USED - 1]; const f = () => (g("a") ? 2 : 1);`,
+  `import fs from "node:fs"; const f = () => fs.promises.stat && USED;`,
   `const SET = "hf_wikitext_USED_train_split"; const f = () => Number(SET[12]);`,
 ];
 
@@ -93,10 +95,14 @@ const HELD = [
   `class A { n() { return USED; } } class B { constructor(a) { this.a = a; } }
    const b = new B(new A()); const f = () => b.a.n();`,
   `class A { constructor(g) { this.g = g; } } const a = new A(() => USED); const f = () => a.g();`,
+  `const o = new Proxy(Object.create({ n: () => USED }), {}); const f = () => o.n();`,
+  `const o = { n: USED }; const f = (_, name = "m") => (o[name] = o.n);`,
   // What the code itself puts there does not count.
   `const queue = [], last = {}; const f = () => (queue.push((last[0] = () => 0)), USED);`,
   `class A {} class B { all = []; n() { this.a ??= new A(); this.all.push(f); return USED; } }
    const b = new B(); const f = () => b.n();`,
+  `class A { static #one; static one() { return (A.#one ??= new A()); } n() { return USED; } }
+   const f = () => A.one().n();`,
   `import { queueing } from "library"; const g = queueing(); const f = () => g(() => USED);`,
 ];
 
@@ -128,7 +134,7 @@ test("an edit of what a tool uses gives a new answer, and another keeps the old 
 });
 
 test("CommonJS is followed", () => {
-  write("lib.cjs", "exports.N = Number(process.argv[2]); exports.used = () => exports.N;");
+  write("lib.cjs", "exports.N = Number(process.argv[2]); exports.used = () => module.exports.N;");
   const main = `const lib = require("./lib.cjs");
     import("${import.meta.resolve("evalmesh")}").then(async ({ tool }) =>
       console.log(await tool("f", () => (0, lib.used)(), { pure: true })()));`;
@@ -150,6 +156,7 @@ test("what cannot be followed gets one warning, which a key silences", async () 
     ["one", "class A { n = 1 } const one = new A(); const f = () => one.n;"],
     ["o.n", "const o = { n: 1, m() { return this.n++; } }; const f = () => o.m();"],
     ["format", "const { format } = new Intl.NumberFormat(); const f = () => format(1);"],
+    ["arguments", "function make() { return () => arguments[0]; } const f = make(1);"],
     ["process.cwd", "import { cwd } from 'node:process'; const f = () => cwd().length;"],
     ['import("prompts")', "const f = async () => (await import('prompts')).n;"],
     ["this.n", "const { f } = new (class { n = 1; f = () => this.n })();"],
