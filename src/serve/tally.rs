@@ -24,6 +24,8 @@ pub(crate) struct Counts {
     pub(super) hits: u64,
     pub(super) misses: u64,
     pub(super) tokens_saved: u64,
+    /// Calls of models that are to be recorded, and whose answers have not ended.
+    pub(super) unfinished: u64,
     /// The number of calls for each reason.
     unrecorded: BTreeMap<String, u64>,
     /// How many of them had an answer that belongs on the tape.
@@ -67,6 +69,9 @@ impl fmt::Display for Counts {
         write!(f, "{hits} {hit_word}, {misses} {miss_word}, {tokens_saved} tokens saved")?;
         for (why, calls) in unrecorded {
             write!(f, "; {calls} not recorded: {why}")?;
+        }
+        if self.unfinished > 0 {
+            write!(f, "; {} not recorded: the answer had not ended", self.unfinished)?;
         }
         if *requests == 0 {
             f.write_str("; no request for a model came")?;

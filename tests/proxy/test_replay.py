@@ -36,6 +36,7 @@ class Upstreams(Case):
             proxy.post(ask("b"))
             self.assertNotIn("ANTHROPIC_API_URL", proxy.env)
         self.assertEqual([it.path for it in self.upstream.seen], [f"/other{CHAT}"] * 2)
+        self.assertIn("go to the server of OPENAI_API_BASE too", self.stderr)
         with self.run_of("--file", self.tape, "--policy", "replay", **aliases) as proxy:
             for name, path in zip(aliases, [CHAT, MESSAGES], strict=True):
                 self.assertEqual(post(proxy.env[name] + path, ask()).status, 412)
@@ -57,6 +58,33 @@ class Upstreams(Case):
             self.assertEqual(proxy.post(ask()).body, first)
         self.assertEqual(self.stderr, "evalmesh: 1 hit, 0 misses, 14 tokens saved\n")
         self.assert_calls(1)
+
+    def test_the_url_in_a_subdirectory_or_in_code_is_not_overridden(self) -> None:
+        def refusal() -> str:
+            with self.run_of("--file", self.tape) as proxy:
+                self.assertIn("set OPENAI_BASE_URL", proxy.post(ask()).error)
+            return self.stderr
+
+        url, app = self.env.pop("OPENAI_BASE_URL"), self.home / "app"
+        app.mkdir()
+        (app / "main.py").write_text(f'os.environ.setdefault("OPENAI_BASE_URL", "{url}")')
+        self.assertIn("main.py has a default for OPENAI_BASE_URL", refusal())
+        (app / ".env").write_text(f"OPENAI_BASE_URL={url}")
+        self.assertIn(f"cannot tell what {app}/.env makes", refusal())
+        for module in ["app.main", "app.main:api"]:
+            done = self.attempt("tape", "--file", self.tape, "true", module)
+            self.assertIn(f"is taken from {app}/.env", done.stderr)
+
+    def test_a_replay_without_the_variable_finds_azure_and_names_a_redacted_upstream(self) -> None:
+        azure, path = "AZURE_OPENAI_ENDPOINT", f"/openai/deployments/d{CHAT}"
+        self.upstream.script = [whole({"choices": []})] * 2
+        env = {azure: self.upstream.url, "OPENAI_BASE_URL": f"{self.upstream.url}/{'0a' * 16}"}
+        with self.run_of("--file", self.tape, **env) as proxy:
+            post(proxy.env[azure] + path, ask())
+            proxy.post(ask())
+        with self.run_of("--file", self.tape, "--policy", "replay", OPENAI_BASE_URL="") as proxy:
+            self.assertEqual(post(proxy.env[azure] + path, ask()).cache, "hit")
+            self.assertIn("redacted on the tape", proxy.post(ask()).error)
 
     def test_gemini_azure_and_ollama(self) -> None:
         def lines(handler: Handler, _: bytes) -> None:
@@ -135,6 +163,32 @@ class Recordings(Case):
                 self.assertEqual((reply.cache, found), (cache, [2 * count, count]))
         self.assertEqual(self.files_with(TOKEN), [])
 
+    def test_a_hit_keeps_what_the_provider_has_added_to_repeated_tools(self) -> None:
+        schema = {"properties": {"page_token": {"type": "string"}}}
+        tool = {"parameters": schema, "description": f"Use {TOKEN}."}
+        response = {"output": [], "tools": [{**tool, "strict": True}]}
+        self.upstream.script = [whole({**response, "prompt_cache_retention": "24h"})]
+        proxy = self.standing("--file", self.tape)
+        for retention in ["24h", "in_memory"]:
+            own = {"prompt_cache_retention": retention}
+            reply = proxy.post({"tools": [tool], **own}, RESPONSES)
+            self.assertEqual(json.loads(reply.body), response | own)
+        self.assertEqual(self.files_with(TOKEN), [])
+
+    def test_once_is_decided_for_each_session_of_a_node(self) -> None:
+        def statuses(prompts: str) -> list[int]:
+            proxy = self.standing("--file", self.tape, "--policy", "once")
+            return [proxy.post(ask(it)).status for it in prompts]
+
+        self.assertEqual([statuses("ab"), statuses("ac")], [[200, 200], [200, 412]])
+        self.tape.unlink()
+        self.assertEqual(statuses("c"), [200])
+
+    def test_a_tool_finds_the_answers_of_a_tape_that_names_no_tools(self) -> None:
+        first = self.standing("--file", self.tape).post(ask()).body
+        replay = self.standing("--file", self.tape, "--policy", "replay")
+        self.assertEqual(replay.post(ask(), x_evalmesh_call="1").body, first)
+
     def test_a_secret_in_an_answer_is_not_recorded_and_that_is_said(self) -> None:
         def spelled(text: str) -> Behaviour:
             pieces = [text[at : at + 3] for at in range(0, len(text), 3)]
@@ -153,8 +207,10 @@ class Recordings(Case):
         self.assertEqual(self.stderr.splitlines()[-1].count("1 not recorded"), 4)
         self.assertIn("the value of SEARCH_API_KEY", self.stderr)
         proxy = self.standing()
-        self.upstream.script = [spelled(KEY)]
-        self.assertEqual([proxy.post(ask(stream=True)).cache for _ in range(2)], ["miss"] * 2)
+        for key in [KEY, "short-key1"]:
+            self.upstream.script = [spelled(key)]
+            replies = [proxy.post(ask(key, stream=True), x_api_key=key) for _ in range(2)]
+            self.assertEqual([it.cache for it in replies], ["miss"] * 2)
 
     def test_a_refresh_replaces_the_answer_except_in_a_replay(self) -> None:
         proxy = self.standing("--file", self.tape)

@@ -73,15 +73,28 @@ impl Args {
         })
     }
 
-    /// Where the command may look for `.env` files: here, and beside the files that it names.
+    /// Where the command may look for `.env` files: here, and beside the files and modules that it
+    /// names.
     fn dirs(&self) -> Vec<PathBuf> {
-        let words = self.command.iter().enumerate().filter_map(|(index, word)| {
+        let mut files = Vec::new();
+        for (index, word) in self.command.iter().enumerate() {
             // As in `--env-file=config/.env`.
-            let path = Path::new(word.to_str()?.rsplit('=').next()?);
-            let is_installed_program = index == 0 && path.is_absolute();
-            (!is_installed_program && path.is_file()).then_some(path)
-        });
-        let files = words.filter_map(|path| std::path::absolute(path).ok());
+            let Some(word) = word.to_str().and_then(|it| it.rsplit('=').next()) else { continue };
+            let is_installed_program = index == 0 && Path::new(word).is_absolute();
+            if is_installed_program {
+                continue;
+            }
+            files.push(PathBuf::from(word));
+            // As in `python -m app.main` and `uvicorn app.main:api`.
+            let module = word.split(':').next().unwrap_or(word).replace('.', "/");
+            if index > 0 && !module.is_empty() && !module.starts_with('/') {
+                for root in [Path::new(""), Path::new("src")] {
+                    files.push(root.join(format!("{module}.py")));
+                    files.push(root.join(&module).join("__main__.py"));
+                }
+            }
+        }
+        let files = files.into_iter().filter(|it| it.is_file()).flat_map(std::path::absolute);
         let dirs = files.filter_map(|file| Some(file.parent()?.to_owned()));
         dirs.chain(std::env::current_dir()).collect()
     }
@@ -133,9 +146,11 @@ fn no_proxy() -> Vec<(&'static str, String)> {
 
 async fn print_variables(args: &Args) -> Result<u8, Failure> {
     let options = args.options()?;
-    let setup = setup(&options)?.for_shell();
+    let mut setup = setup(&options)?.for_shell();
     if let Some(tape) = &options.tape {
-        host_for_tape(tape).await?.close().await;
+        let host = host_for_tape(tape).await?;
+        setup = setup.with_tape_of(&host).await?;
+        host.close().await;
     }
     let address = door::open(&args.node).await?;
     door::keep_open(&args.node.data.resolve()?)?;
@@ -171,6 +186,7 @@ async fn run_command(args: &Args, command: &mut Command) -> Result<u8, Failure> 
     } else {
         args.node.open_for_tools().await?
     };
+    let setup = setup.with_tape_of(&host).await?;
     let (address, listener) = door::temporary().await?;
     command
         .envs(setup.variables(&address.url(), &address.secret))

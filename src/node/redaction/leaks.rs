@@ -3,9 +3,12 @@
 //! A finding keeps a result from being recorded. So these rules are narrower than those of
 //! [`Redaction::redact`], where a false alarm costs nothing.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::Value as Json;
 
 use super::{
@@ -55,6 +58,11 @@ impl Redaction {
             && !OTHER_TOKENS.iter().any(|ending| name.ends_with(ending))
     }
 
+    /// The text in a tagged value that is a string or bytes.
+    pub(crate) fn text_of(json: &Json) -> Option<String> {
+        String::from_utf8(bytes_of(json)?.into_owned()).ok()
+    }
+
     /// Says which secret is in one of the texts of a result, without showing it.
     pub(crate) fn leak(&self, arguments: &Json, texts: &[&str]) -> Option<String> {
         let is_shown = |secret: &str| texts.iter().any(|it| !occurrences(it, secret).is_empty());
@@ -69,7 +77,7 @@ impl Redaction {
         }
         let mut given = Vec::new();
         self.find_in("", arguments, &mut given);
-        if given.into_iter().any(|secret| is_distinctive("", secret) && is_shown(secret)) {
+        if given.iter().any(|secret| is_distinctive("", secret) && is_shown(secret)) {
             return Some("a secret from its arguments".to_owned());
         }
         let has_key = texts.iter().any(|text| self.api_keys(text).next().is_some());
@@ -77,12 +85,16 @@ impl Redaction {
     }
 
     /// Collects the secrets in the value of a field.
-    fn find_in<'a>(&self, field: &str, json: &'a Json, found: &mut Vec<&'a str>) {
+    fn find_in<'a>(&self, field: &str, json: &'a Json, found: &mut Vec<Cow<'a, str>>) {
+        if Self::is_credential(field) && json.is_object() {
+            let text = Self::text_of(json).filter(|text| is_distinctive(field, text));
+            found.extend(text.map(Cow::Owned));
+        }
         match json {
             Json::String(_) if field == "$bytes" => {}
             Json::String(text) if Self::is_credential(field) => {
                 let text = text.strip_prefix("Bearer ").unwrap_or(text);
-                found.extend(Some(text).filter(|text| is_distinctive(field, text)));
+                found.extend(Some(text).filter(|text| is_distinctive(field, text)).map(Cow::from));
             }
             Json::String(text) => {
                 for word in runs(text, is_word) {
@@ -91,17 +103,18 @@ impl Redaction {
                         let value = self.value_after(text, word).map(|value| &text[value]);
                         let value = value.map(|it| it.trim_end_matches(['.', ';', ')']));
                         // Prose and code also have "password is required" and `token = read()`.
-                        found.extend(value.filter(|it| has_digit(it) && !it.contains(['(', '['])));
+                        let value = value.filter(|it| has_digit(it) && !it.contains(['(', '[']));
+                        found.extend(value.map(Cow::from));
                     }
                 }
                 let passwords = url_credentials(text).filter_map(|it| text[it].split_once(':'));
-                found.extend(passwords.map(|(_, password)| password));
+                found.extend(passwords.map(|(_, password)| password.into()));
                 let dotted = runs(text, |byte| is_word(byte) || byte == b'.').map(|it| &text[it]);
                 let web_tokens = dotted.filter(|it| it.starts_with("eyJ") && it.contains(".eyJ"));
-                found.extend(web_tokens.map(|token| token.trim_end_matches('.')));
+                found.extend(web_tokens.map(|token| token.trim_end_matches('.').into()));
                 let keys = text.split("PRIVATE KEY-----").skip(1);
                 let lines = keys.filter_map(|key| key.split_whitespace().next());
-                found.extend(lines.filter(|line| line.len() >= 32));
+                found.extend(lines.filter(|line| line.len() >= 32).map(Cow::from));
             }
             Json::Array(items) => items.iter().for_each(|item| self.find_in(field, item, found)),
             Json::Object(fields) => {
@@ -129,6 +142,14 @@ impl Redaction {
     }
 }
 
+/// The content of a tagged value that is a string or bytes.
+fn bytes_of(json: &Json) -> Option<Cow<'_, [u8]>> {
+    match json {
+        Json::String(text) => Some(text.as_bytes().into()),
+        other => Some(STANDARD.decode(other.get("$bytes")?.as_str()?).ok()?.into()),
+    }
+}
+
 fn has_digit(text: &str) -> bool {
     text.bytes().any(|byte| byte.is_ascii_digit())
 }
@@ -145,9 +166,9 @@ fn is_distinctive(name: &str, value: &str) -> bool {
         && !DEFAULT_PASSWORDS.iter().any(|word| word.eq_ignore_ascii_case(value))
 }
 
-/// The texts that the events of a stream spell: each field's strings, joined over the events.
+/// The texts that the events of a stream spell: each field's strings or bytes, joined.
 #[derive(Default)]
-pub(crate) struct Joined(BTreeMap<String, String>);
+pub(crate) struct Joined(BTreeMap<String, Vec<u8>>);
 
 impl Joined {
     pub(crate) fn push(&mut self, event: &Json) {
@@ -166,14 +187,25 @@ impl Joined {
         }
     }
 
-    pub(crate) fn texts(&self) -> impl Iterator<Item = &str> {
-        self.0.values().map(String::as_str)
+    pub(crate) fn texts(&self) -> impl Iterator<Item = Cow<'_, str>> {
+        self.0.values().map(|bytes| String::from_utf8_lossy(bytes))
     }
 
     fn push_at(&mut self, path: &mut String, json: &Json) {
+        const TUPLE_LEN: std::ops::RangeInclusive<usize> = 2..=8;
+        if let Some(bytes) = bytes_of(json) {
+            return self.0.entry(path.clone()).or_default().extend_from_slice(&bytes);
+        }
         match json {
-            Json::String(text) => self.0.entry(path.clone()).or_default().push_str(text),
-            Json::Array(items) => items.iter().for_each(|item| self.push_at(path, item)),
+            Json::Array(items) => {
+                for (at, item) in items.iter().enumerate() {
+                    self.push_at(path, item);
+                    // The places of a tuple such as `("token", text)` are fields too.
+                    if TUPLE_LEN.contains(&items.len()) && bytes_of(item).is_some() {
+                        self.push_at(&mut format!("{path}[{at}]"), item);
+                    }
+                }
+            }
             Json::Object(fields) => {
                 // The deltas of several choices or tool calls take turns.
                 let index = fields.get("index").or_else(|| fields.get("output_index"));

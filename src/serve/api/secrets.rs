@@ -33,9 +33,9 @@ pub(super) fn hide_parameters(names: &str, arguments: &Any) -> Option<Encoded> {
         bare => std::slice::from_mut(bare),
     };
     for (name, value) in names.into_iter().zip(values) {
-        if let Some(text) = value.as_str() {
+        if let Some(text) = Redaction::text_of(value) {
             // The result may repeat it.
-            Redaction::learn(name, text);
+            Redaction::learn(name, &text);
         }
         // `max_tokens` is a number, and no secret.
         let is_plain = value.is_null()

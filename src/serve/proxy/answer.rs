@@ -6,13 +6,14 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::FusedFuture;
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
 use hyper::header::HeaderValue;
 use hyper::http::response;
 use hyper::{Response, StatusCode};
 use serde_json::Value;
+use tokio::runtime::Handle;
 
 use super::completion::Tokens;
 use super::echo::Echo;
@@ -27,6 +28,7 @@ use super::upstream::Download;
 use crate::client::policy::NotTaped;
 use crate::live::Events;
 use crate::node::activity::Credit;
+use crate::node::spawn;
 use crate::serve::door::{Body, http};
 use crate::serve::tally::Tally;
 use crate::stream::{Diagnostic, Event};
@@ -139,7 +141,11 @@ impl Exchange {
             let unsent = take(&unsent);
             async move {
                 let (outgoing, own) = unsent.ok_or(Unrecorded)?;
-                tally.add(|counts| counts.misses += 1);
+                let records = u64::from(host.records());
+                tally.add(|counts| {
+                    counts.misses += 1;
+                    counts.unfinished += records;
+                });
                 let report = |tokens: Option<Tokens>, unrecorded: Option<&NotTaped>| {
                     if let Some(tokens) = tokens.filter(|_| calls_model) {
                         count(&host, &model, tokens, false);
@@ -147,6 +153,7 @@ impl Exchange {
                     if let Some(call) = unrecorded.filter(|_| host.records()) {
                         tally.add_unrecorded(call);
                     }
+                    tally.add(|counts| counts.unfinished -= records);
                 };
                 recording::record(call, outgoing, own, report).await
             }
@@ -193,21 +200,31 @@ impl Exchange {
             }
             Own::Stream(head, queue, ending) => {
                 self.sample.use_up();
-                let end = async move {
-                    match ending.await {
-                        Ok(Ending::Last(event)) => {
-                            self.until_stored(events).await;
-                            stream::iter([Ok(event)]).boxed()
-                        }
-                        ending => {
-                            self.sample.give_back();
-                            match ending {
-                                Ok(Ending::Unrecorded(rest)) => rest,
-                                _ => break_off(&shared_call_failed()),
-                            }
+                let records = self.host.records();
+                let mut stored = async move {
+                    let ending = ending.await;
+                    if matches!(ending, Ok(Ending::Last(_))) {
+                        self.until_stored(events).await;
+                    }
+                    Some((self.sample, ending.ok()))
+                }
+                .boxed();
+                if records {
+                    // An answer that is not stored is counted even if its caller has left.
+                    stored =
+                        spawn(&Handle::current(), stored).map(Result::unwrap_or_default).boxed();
+                }
+                let end = stored.map(|stored| match stored {
+                    Some((_, Some(Ending::Last(event)))) => stream::iter([Ok(event)]).boxed(),
+                    Some((mut sample, ending)) => {
+                        sample.give_back();
+                        match ending {
+                            Some(Ending::Unrecorded(rest)) => rest,
+                            _ => break_off(&shared_call_failed()),
                         }
                     }
-                };
+                    None => break_off(&shared_call_failed()),
+                });
                 passed(head, queue.map(Ok).chain(stream::once(end).flatten()).boxed())
             }
         };

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::project;
+
 /// Files whose names contain one of these are not loaded by programs.
 const TEMPLATES: [&str; 5] = ["dist", "example", "sample", "template", "vault"];
-const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
-/// The variables in the files of some directories and their ancestors.
+/// The variables in the files of some directories, and above and below them.
 pub(super) struct Dotenv {
     dirs: Vec<PathBuf>,
     pub(super) assignments: Vec<Assignment>,
@@ -32,21 +33,22 @@ pub(super) enum Found<'a> {
 }
 
 impl Dotenv {
-    pub(super) fn read(dirs: &[PathBuf]) -> Self {
-        let searched: BTreeSet<_> = dirs.iter().flat_map(|dir| dir.ancestors()).collect();
-        let mut assignments = Vec::new();
-        for dir in searched {
-            // What this user cannot read, the program cannot either.
-            for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-                let name = entry.file_name().to_string_lossy().into_owned();
-                let is_env_file = name.starts_with(".env.")
-                    || name == ".env"
-                    || name.rsplit('.').next() == Some("env") && dirs.iter().any(|it| it == dir);
-                if is_env_file && !TEMPLATES.iter().any(|it| name.contains(it)) {
-                    assignments.extend(read_file(&entry.path()));
-                }
-            }
-        }
+    /// `below` are the files in and below `dirs`.
+    pub(super) fn read(dirs: &[PathBuf], below: &[PathBuf]) -> Self {
+        let above: BTreeSet<_> = dirs.iter().flat_map(|dir| dir.ancestors()).collect();
+        // What this user cannot read, the program cannot either.
+        let entries = above.into_iter().flat_map(fs::read_dir).flatten().flatten();
+        let is_env_file = |file: &PathBuf| {
+            let name = file.file_name().unwrap_or_default().to_string_lossy();
+            let is_below = || dirs.iter().any(|dir| file.starts_with(dir));
+            let has_name = name.starts_with(".env.")
+                || name == ".env"
+                || name.rsplit('.').next() == Some("env") && is_below();
+            has_name && !TEMPLATES.iter().any(|it| name.contains(it))
+        };
+        let files = entries.map(|entry| entry.path()).chain(below.iter().cloned());
+        let files: BTreeSet<_> = files.filter(is_env_file).collect();
+        let assignments = files.iter().flat_map(|file| read_file(file)).collect();
         Self { dirs: dirs.to_vec(), assignments }
     }
 
@@ -65,10 +67,14 @@ impl Dotenv {
         }
         let is_usual =
             |it: &Assignment| it.file.ends_with(".env") || it.file.ends_with(".env.local");
+        // A module in a subdirectory may load the file beside it.
+        let mut all = self.assignments.iter().filter(|it| it.name == name);
         let Some(first) = found.iter().find(|it| is_usual(it)).or(found.first()) else {
-            return Found::Nothing;
+            return all.next().map_or(Found::Nothing, |it| Found::Unclear(&it.file));
         };
-        match found.iter().find(|other| other.value != first.value) {
+        let below =
+            all.filter(|it| first.file.parent().is_some_and(|dir| it.file.starts_with(dir)));
+        match found.iter().copied().chain(below).find(|other| other.value != first.value) {
             Some(other) => Found::Unclear(&other.file),
             None if !is_usual(first) || first.value.contains('$') => Found::Unclear(&first.file),
             None => Found::One(first),
@@ -77,13 +83,8 @@ impl Dotenv {
 }
 
 fn read_file(file: &Path) -> Vec<Assignment> {
-    // `.env` may also be a virtual environment, or a pipe of a password manager.
-    if !fs::metadata(file).is_ok_and(|it| it.is_file() && it.len() <= MAX_FILE_BYTES) {
-        return Vec::new();
-    }
-    let bytes = fs::read(file).unwrap_or_default();
     let mut assignments: Vec<Assignment> = Vec::new();
-    for line in String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').lines() {
+    for line in project::read(file).trim_start_matches('\u{feff}').lines() {
         let Some((name, value)) = parse(line) else { continue };
         assignments.retain(|earlier| earlier.name != name);
         if !value.is_empty() {

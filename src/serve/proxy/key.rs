@@ -12,9 +12,12 @@ use super::provider::Provider;
 use crate::id::Digest;
 use crate::serve::door::http::EVENT_STREAM;
 
+/// Names the call of a cached tool that sends a request. A hit of the tool sends none, so these
+/// requests must not take the numbers of the program's other ones.
+pub(super) const CALL_HEADER: &str = "x-evalmesh-call";
 /// The headers that are part of the key.
-const KEYED_HEADERS: [&str; 4] =
-    ["anthropic-beta", "anthropic-version", "openai-beta", "x-evalmesh-key"];
+const KEYED_HEADERS: [&str; 5] =
+    ["anthropic-beta", "anthropic-version", "openai-beta", CALL_HEADER, "x-evalmesh-key"];
 /// Fields of the body that do not change what the model answers.
 const VOLATILE_FIELDS: [&str; 6] = [
     "cache_control",
@@ -27,7 +30,9 @@ const VOLATILE_FIELDS: [&str; 6] = [
 /// Query parameters that hold a credential.
 const CREDENTIAL_PARAMETERS: [&str; 5] = ["access_token", "api-key", "api_key", "key", "token"];
 /// A shorter credential is a placeholder such as `EMPTY`, which ordinary text may contain.
-const MIN_CREDENTIAL_LEN: usize = 16;
+const MIN_CREDENTIAL_LEN: usize = 8;
+/// The same for one without a digit, such as `not-needed`.
+const MIN_WORDS_LEN: usize = 16;
 
 /// An API whose calls are recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -170,7 +175,11 @@ pub(super) fn credentials(headers: &HeaderMap, query: &str) -> Vec<String> {
     let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     let in_query = pairs.filter(|(name, _)| CREDENTIAL_PARAMETERS.contains(name));
     let words = words.chain(in_query.map(|(_, value)| value));
-    words.filter(|word| word.len() >= MIN_CREDENTIAL_LEN).map(str::to_owned).collect()
+    let is_secret = |word: &&str| {
+        let has_digit = word.bytes().any(|byte| byte.is_ascii_digit());
+        word.len() >= if has_digit { MIN_CREDENTIAL_LEN } else { MIN_WORDS_LEN }
+    };
+    words.filter(is_secret).map(str::to_owned).collect()
 }
 
 pub(super) fn without_credentials(path: &str) -> String {

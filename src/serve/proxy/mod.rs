@@ -15,6 +15,7 @@ mod echo;
 mod key;
 mod options;
 mod outline;
+mod project;
 mod provider;
 mod recording;
 mod refusal;
@@ -34,7 +35,8 @@ use hyper::{Method, Request, Response, StatusCode};
 use serde_json::{Value, json};
 
 use self::echo::Echo;
-use self::key::{Endpoint, Key};
+use self::key::{CALL_HEADER, Endpoint, Key};
+use self::options::Diversion;
 pub(crate) use self::options::Options;
 use self::provider::Provider;
 use self::recording::Outgoing;
@@ -83,6 +85,8 @@ pub(crate) struct Proxy {
 struct Run {
     host: Host,
     samples: Option<Samples>,
+    /// The session whose tape, policy and numbers its requests use for the time being.
+    diverted: Arc<Mutex<Option<Session>>>,
 }
 
 impl Proxy {
@@ -101,6 +105,9 @@ impl Proxy {
         let path = uri.path().strip_prefix(PREFIX).unwrap_or_default();
         if path == "sessions" && head.method == Method::POST {
             return self.new_session(&head.headers, body).await;
+        }
+        if path == "divert" && head.method == Method::POST {
+            return self.divert(&head.headers, body).await;
         }
         if path == "summary" && head.method == Method::POST {
             self.authorize(&head.headers)?;
@@ -122,10 +129,12 @@ impl Proxy {
             return Err(Refusal::invalid("the proxy does not pass WebSockets on"));
         }
         let run = self.run(segment, &session);
+        let diverted = run.diverted.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let run = diverted.map_or(run, |other| self.run("", &other));
         let path = provider.upstream_path(path);
         let target = uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-        let upstream =
-            upstream_for(&run.host, provider, session.upstream(provider), &target).await?;
+        let upstream = upstream_for(&run.host, provider, session.upstream(provider), &target).await;
+        let upstream = upstream.inspect_err(|_| self.tally.add(|counts| counts.misses += 1))?;
         let credentials = key::credentials(&head.headers, uri.query().unwrap_or_default());
         for credential in &credentials {
             // The program's tools may use the key too.
@@ -144,6 +153,9 @@ impl Proxy {
             }
         };
         let body = http::read_body(body, MAX_BODY_BYTES).await?;
+        if head.headers.contains_key(CALL_HEADER) && !run.tells_tools_apart(endpoint).await? {
+            head.headers.remove(CALL_HEADER);
+        }
         let key = match key_of(endpoint, upstream, target, &head.headers, &body).await {
             Ok(key) => key,
             Err(why) => {
@@ -166,7 +178,8 @@ impl Proxy {
         let known = runs.iter().position(|(known, _)| known == name);
         let (name, run) = known.and_then(|index| runs.remove(index)).unwrap_or_else(|| {
             let host = session.applied_to(&self.host);
-            (name.to_owned(), Run { host, samples: session.run.map(|_| Samples::default()) })
+            let samples = session.run.map(|_| Samples::default());
+            (name.to_owned(), Run { host, samples, diverted: Arc::default() })
         });
         runs.push_front((name, run.clone()));
         runs.truncate(MAX_RUNS);
@@ -193,7 +206,7 @@ impl Proxy {
         let setup = self.host.blocking(move || Setup::new(options)).await;
         let setup = setup.map_err(|error| Refusal::node(&error))?.map_err(Refusal::invalid)?;
         let setup = setup.counted().map_err(|error| Refusal::node(&error))?;
-        // This also checks that the tape can be read.
+        let setup = setup.with_tape_of(&self.host).await.map_err(|error| Refusal::tape(&error))?;
         let keys = setup.missing_keys(&self.host).await.map_err(|error| Refusal::tape(&error))?;
         let env = Value::from_iter(setup.variables(&format!("http://{address}"), &self.secret));
         let body = json!({
@@ -203,6 +216,24 @@ impl Proxy {
             "notes": setup.notes,
         });
         Ok(http::json(StatusCode::OK, &body))
+    }
+
+    /// `POST /proxy/divert`. A server that several tests use keeps the URLs that it started with.
+    async fn divert(&self, headers: &HeaderMap, body: Incoming) -> Responded {
+        self.authorize(headers)?;
+        let body = http::read_body(body, MAX_OPTIONS_BYTES).await?;
+        let Diversion { from, to } =
+            serde_json::from_slice(&body).map_err(|error| Refusal::invalid(error.to_string()))?;
+        let session = |url: String| {
+            let session = Session::at(&url, &self.secret).filter(|it| it.run.is_some());
+            session.ok_or_else(|| Refusal::invalid("this is not the base URL of a run"))
+        };
+        let to = to.map(session).transpose()?;
+        for url in from {
+            let run = self.run("", &session(url)?);
+            run.diverted.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&to);
+        }
+        Ok(http::json(StatusCode::OK, &json!({})))
     }
 
     /// Passes a request on without recording it, unless the policy allows only replay.
@@ -231,6 +262,18 @@ impl Proxy {
 }
 
 impl Run {
+    /// Whether the tool call that sends a request is part of its key. On tapes of 0.1 it is not.
+    async fn tells_tools_apart(&self, endpoint: Endpoint) -> Result<bool, Refusal> {
+        let failed = |error| Refusal::tape(&error);
+        if !endpoint.calls_model() {
+            return Ok(false);
+        }
+        if self.host.tape_path().is_none() || self.host.may_run().await.map_err(failed)? {
+            return Ok(true);
+        }
+        Ok(taped_requests(&self.host).await.map_err(failed)?.iter().any(|it| it.is_of_tool))
+    }
+
     fn sample(
         &self,
         endpoint: Endpoint,
@@ -260,16 +303,18 @@ impl Run {
     }
 }
 
-/// Where a call on a tape was sent. Both fields are redacted.
+/// Where a call on a tape was sent. The texts are redacted.
 struct TapedRequest {
     upstream: String,
     path: String,
+    is_of_tool: bool,
 }
 
 async fn taped_requests(host: &Host) -> Result<Vec<TapedRequest>, EvalError> {
     let read = |arguments: &Value| {
         let text = |name: &str| Some(arguments[name].as_str()?.to_owned());
-        Some(TapedRequest { upstream: text("upstream")?, path: text("path")? })
+        let is_of_tool = arguments["headers"].get(CALL_HEADER).is_some();
+        Some(TapedRequest { upstream: text("upstream")?, path: text("path")?, is_of_tool })
     };
     host.taped_arguments(answer::TOOL_NAME, read).await
 }
@@ -290,7 +335,7 @@ async fn upstream_for(
         if is_unknown {
             return Err(Refusal::invalid(format!(
                 "it is not clear which server this request is meant for; set {} in the \
-                 environment, since a `.env` file or another variable has an unclear value",
+                 environment, since a file or another variable has an unclear value for it",
                 provider.variable()
             )));
         }
@@ -301,6 +346,13 @@ async fn upstream_for(
     taped.retain(|request| request.path == path);
     Ok(match taped.first() {
         Some(first) if taped.iter().all(|it| it.upstream == first.upstream) => {
+            if first.upstream.contains('<') {
+                return Err(Refusal::missing(format!(
+                    "the upstream is redacted on the tape ({}); set {} as for the recording",
+                    first.upstream,
+                    provider.variable()
+                )));
+            }
             provider.upstream(&first.upstream).unwrap_or_else(|| configured.to_owned())
         }
         _ => configured.to_owned(),

@@ -21,6 +21,14 @@ pub(crate) struct Options {
     pub(crate) dirs: Vec<PathBuf>,
 }
 
+/// The body of `POST /proxy/divert`: base URLs of runs.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Diversion {
+    pub(super) from: Vec<String>,
+    pub(super) to: Option<String>,
+}
+
 impl Options {
     /// Takes the upstreams, the timeout and the directories that are not set from `defaults`.
     pub(super) fn or(mut self, defaults: Self) -> Self {

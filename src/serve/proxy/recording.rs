@@ -238,7 +238,7 @@ impl Recorder {
             Meaning::More | Meaning::Error => return Err(NotTaped::because(NO_ANSWER)),
         }
         // A model spells a key over several events.
-        self.progress.texts.texts().try_for_each(|text| self.check_credentials(text))?;
+        self.progress.texts.texts().try_for_each(|text| self.check_credentials(&text))?;
         let (body, tokens) = (text.into_owned(), self.progress.tokens);
         Ok(Some(Recorded { stream: true, body, tokens, status: None }))
     }

@@ -58,6 +58,13 @@ impl Session {
         })
     }
 
+    /// Replaces the policy `once` with what it means now. A node may outlive many sessions.
+    pub(super) fn decide_once(&mut self, may_run: bool) {
+        if self.policy == "once" {
+            if may_run { "normal" } else { "replay" }.clone_into(&mut self.policy);
+        }
+    }
+
     /// The base URL that leads to an upstream through the door at `door`, which has this secret.
     pub(super) fn url(
         &self,
@@ -80,6 +87,11 @@ impl Session {
         let mut segments = url.split_once(PREFIX)?.1.split('/');
         let session = Self::decode(segments.next()?.split_once('.')?.1)?;
         Some(session.upstream(Provider::named(segments.next()?)?).to_owned())
+    }
+
+    /// The session of a base URL, if that was made with this secret.
+    pub(super) fn at(url: &str, secret: &[u8; 32]) -> Option<Self> {
+        Self::admit(url.split_once(PREFIX)?.1.split('/').next()?, secret)
     }
 
     /// The session of a segment of a URL, if that was made with this secret.

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::dotenv::{Dotenv, Found};
 use super::options::Options;
+use super::project::{self, Fallback};
 use super::provider::Provider;
 use super::session::{Session, UNKNOWN_UPSTREAM};
 use crate::client::{Host, Redaction};
@@ -15,11 +16,12 @@ use crate::error::EvalError;
 /// Checked [`Options`].
 pub(crate) struct Setup {
     pub(crate) session: Session,
-    /// What the user should know of the upstreams that `.env` files have decided.
+    /// What the user should know of the upstreams that were inferred.
     pub(crate) notes: Vec<String>,
     redirects: Vec<Redirect>,
     options: Options,
     dotenv: Dotenv,
+    fallbacks: Vec<Fallback>,
 }
 
 /// A variable that gets a URL of the proxy.
@@ -38,14 +40,21 @@ impl Setup {
             return Err("`dirs` must be absolute paths".to_owned());
         }
         let session = Session::new(&options)?;
-        let dotenv = Dotenv::read(&options.dirs);
+        let files = project::files(&options.dirs);
+        let dotenv = Dotenv::read(&options.dirs, &files);
+        let fallbacks = match options.policy.as_deref() {
+            // No request leaves the machine.
+            Some("replay") => Vec::new(),
+            _ => project::fallbacks(&files, &Provider::ALL.map(Provider::variable)),
+        };
         for assignment in &dotenv.assignments {
             Redaction::learn(&assignment.name, &assignment.value);
         }
         for (name, value) in options.env.iter().flatten() {
             Redaction::learn(name, value);
         }
-        let mut setup = Self { session, notes: Vec::new(), redirects: Vec::new(), options, dotenv };
+        let mut setup =
+            Self { session, notes: Vec::new(), redirects: Vec::new(), options, dotenv, fallbacks };
         for provider in Provider::ALL {
             setup.redirect(provider)?;
         }
@@ -64,7 +73,7 @@ impl Setup {
             if is_used
                 && let Some(upstream) = chosen.clone().or_else(|| self.of(provider, variable))
             {
-                of_alias.get_or_insert_with(|| upstream.clone());
+                of_alias.get_or_insert_with(|| (variable, upstream.clone()));
                 self.redirects.push(Redirect { variable, provider, upstream });
             }
         }
@@ -75,10 +84,16 @@ impl Setup {
         {
             checked(provider, variable, &url)?;
         }
-        // Some frameworks use an alias only while the SDK's variable is not set.
-        let upstream = chosen.or_else(|| self.of(provider, variable)).or(of_alias);
-        if let Some(upstream) = upstream.or_else(|| provider.default_upstream().map(str::to_owned))
-        {
+        let mut upstream = chosen.or_else(|| self.of(provider, variable));
+        if let (None, Some((alias, url))) = (&upstream, of_alias) {
+            // Some frameworks use an alias only while the SDK's variable is not set.
+            self.notes.push(format!(
+                "{variable} is not set, so its requests go to the server of {alias} too; set it if \
+                 they are meant for another"
+            ));
+            upstream = Some(url);
+        }
+        if let Some(upstream) = upstream.or_else(|| self.by_default(provider)) {
             self.redirects.push(Redirect { variable, provider, upstream });
         }
         Ok(())
@@ -98,10 +113,45 @@ impl Setup {
             }
         };
         // The program may not use this provider at all, so it starts anyway.
-        Some(upstream.unwrap_or_else(|why| {
-            self.notes.push(format!("{why}; its requests are refused until you set the variable"));
-            UNKNOWN_UPSTREAM.to_owned()
-        }))
+        Some(upstream.unwrap_or_else(|why| self.refuse(&why)))
+    }
+
+    /// The provider's own server, unless the program's code has another for an unset variable.
+    fn by_default(&mut self, provider: Provider) -> Option<String> {
+        let (default, variable) = (provider.default_upstream()?, provider.variable());
+        let is_other = |it: &&Fallback| {
+            let url = provider.upstream(&it.value.replace("localhost", "127.0.0.1"));
+            it.variable == variable && url.as_deref() != Some(default)
+        };
+        Some(match self.fallbacks.iter().find(is_other) {
+            Some(it) => self.refuse(&format!("{} has a default for {variable}", it.file.display())),
+            None => default.to_owned(),
+        })
+    }
+
+    fn refuse(&mut self, why: &str) -> String {
+        self.notes.push(format!("{why}; its requests are refused until you set the variable"));
+        UNKNOWN_UPSTREAM.to_owned()
+    }
+
+    /// Adds what depends on the tape as it is now. Fails if that cannot be read.
+    pub(crate) async fn with_tape_of(mut self, host: &Host) -> Result<Self, EvalError> {
+        let host = self.session.applied_to(host).for_one_run();
+        if host.tape_path().is_none() {
+            return Ok(self);
+        }
+        let may_run = host.may_run().await?;
+        self.session.decide_once(may_run);
+        // Azure has no default, and its SDK does not start without an endpoint.
+        let provider = Provider::Azure;
+        if !may_run
+            && self.redirects.iter().all(|it| it.provider != provider)
+            && super::taped_requests(&host).await?.iter().any(|it| it.path.starts_with("/openai/"))
+        {
+            let upstream = UNKNOWN_UPSTREAM.to_owned();
+            self.redirects.push(Redirect { variable: provider.variable(), provider, upstream });
+        }
+        Ok(self)
     }
 
     /// The same settings for a new run, whose samples are counted from 0.

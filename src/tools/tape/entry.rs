@@ -87,9 +87,9 @@ fn leak(host: &Host, arguments: &Json, items: &[Bytes], value: &Bytes) -> Option
     }
     // The strings of a model's response are JSON themselves.
     let mut inner = Joined::default();
-    fields.texts().for_each(|text| inner.push_text(text));
-    let texts: Vec<_> =
-        [&*encoded].into_iter().chain(fields.texts()).chain(inner.texts()).collect();
+    fields.texts().for_each(|text| inner.push_text(&text));
+    let joined: Vec<_> = fields.texts().chain(inner.texts()).collect();
+    let texts: Vec<_> = [&*encoded].into_iter().chain(joined.iter().map(|it| &**it)).collect();
     host.redaction_rules().leak(arguments, &texts)
 }
 

@@ -1,0 +1,123 @@
+//! Finds the files below a directory from which a program may take a base URL.
+//!
+//! It does not know which of them the program loads, so a finding is only a reason to doubt.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// These limit the time that a search takes. The nearest files come first.
+const MAX_DIRECTORIES: usize = 1000;
+const MAX_SOURCES: usize = 2000;
+const MAX_FILE_BYTES: u64 = 1024 * 1024;
+const DEPENDENCIES: [&str; 5] =
+    ["__pycache__", "node_modules", "site-packages", "target", "vendor"];
+const SOURCES: [&str; 8] = ["cjs", "js", "mjs", "mts", "py", "sh", "ts", "tsx"];
+
+/// The files in and below some directories, without dependencies and other repositories.
+pub(super) fn files(dirs: &[PathBuf]) -> Vec<PathBuf> {
+    let mut queue: VecDeque<PathBuf> = dirs.iter().cloned().collect();
+    let (mut seen, mut files) = (BTreeSet::new(), Vec::new());
+    while let Some(dir) = queue.pop_front().filter(|_| seen.len() < MAX_DIRECTORIES) {
+        let is_foreign = || [".git", "pyvenv.cfg"].iter().any(|mark| dir.join(mark).exists());
+        if !seen.insert(dir.clone()) || !dirs.contains(&dir) && is_foreign() {
+            continue;
+        }
+        // What this user cannot read, the program cannot either.
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if !entry.file_type().is_ok_and(|it| it.is_dir()) {
+                files.push(entry.path());
+            } else if !name.starts_with('.') && !DEPENDENCIES.contains(&&*name) {
+                queue.push_back(entry.path());
+            }
+        }
+    }
+    files
+}
+
+/// The text of a regular file that is not too large.
+pub(super) fn read(file: &Path) -> String {
+    // `.env` may also be a virtual environment, or a pipe of a password manager.
+    if !fs::metadata(file).is_ok_and(|it| it.is_file() && it.len() <= MAX_FILE_BYTES) {
+        return String::new();
+    }
+    String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned()
+}
+
+/// What a program's code uses if a variable is not set.
+pub(super) struct Fallback {
+    pub(super) file: PathBuf,
+    pub(super) variable: &'static str,
+    /// A literal without its quotes, or the start of an expression.
+    pub(super) value: String,
+}
+
+pub(super) fn fallbacks(files: &[PathBuf], variables: &[&'static str]) -> Vec<Fallback> {
+    let is_source =
+        |file: &&PathBuf| SOURCES.iter().any(|it| file.extension() == Some(it.as_ref()));
+    let mut found = Vec::new();
+    for file in files.iter().filter(is_source).take(MAX_SOURCES) {
+        let text = read(file);
+        for &variable in variables {
+            for (at, _) in text.match_indices(variable) {
+                if let Some(value) = fallback(&text[..at], &text[at + variable.len()..]) {
+                    found.push(Fallback { file: file.clone(), variable, value: value.to_owned() });
+                }
+            }
+        }
+    }
+    found
+}
+
+/// The fallback in the code before and after the name of a variable.
+fn fallback<'a>(before: &str, after: &'a str) -> Option<&'a str> {
+    const QUOTES: [char; 3] = ['"', '\'', '`'];
+    let line = before.rsplit('\n').next()?.trim_start();
+    let is_in_longer_name = before.ends_with(|c: char| c.is_alphanumeric() || c == '_');
+    if is_in_longer_name || line.starts_with('#') || line.starts_with("//") {
+        return None;
+    }
+    let call = before.trim_end_matches(QUOTES).trim_end();
+    let after = after.trim_start_matches(QUOTES).trim_start();
+    let is_lookup = ["setdefault(", "getenv(", "get("].iter().any(|it| call.ends_with(it));
+    let value = match after.strip_prefix(',') {
+        Some(value) if is_lookup => value.trim_start().trim_start_matches("default="),
+        _ => {
+            let after = after.trim_start_matches([')', ']', ' ', '\n']);
+            let operators = ["??=", "||=", "??", "||", "or ", ":-", ":="];
+            operators.iter().find_map(|it| after.strip_prefix(it))?.trim_start()
+        }
+    };
+    let value = value.trim_start_matches(QUOTES);
+    let value = value.split(|c: char| QUOTES.contains(&c) || "}),; \n".contains(c)).next()?;
+    // Another variable or a condition may follow too, as in `if not getenv(..) or is_ci`.
+    let is_server = value.contains(':') && !value.ends_with(':')
+        || value.contains("URL") && !value.contains("env")
+        || call.ends_with("setdefault(") && !value.is_empty();
+    is_server.then_some(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::fallback;
+
+    #[test]
+    fn fallbacks_are_found_in_code() {
+        for (code, expected) in [
+            ("os.environ.setdefault(\n  'V', settings.url)", Some("settings.url")),
+            ("os.getenv('V', 'http://a/v1')", Some("http://a/v1")),
+            ("os.environ.get('V') or DEFAULT_URL\n", Some("DEFAULT_URL")),
+            ("process.env.V ??= `http://a`;", Some("http://a")),
+            ("${V:-http://a}", Some("http://a")),
+            ("os.getenv('V', '')", None),
+            ("os.getenv('V', None)", None),
+            ("if not os.getenv('V') or is_ci:", None),
+            ("monkeypatch.setenv('V', 'http://a')", None),
+            ("# os.getenv('V', 'http://a')", None),
+        ] {
+            let (before, after) = code.split_once('V').unwrap();
+            assert_eq!(fallback(before, after), expected, "{code}");
+        }
+    }
+}
