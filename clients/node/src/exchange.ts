@@ -11,7 +11,7 @@ import { Call, type Outcome, type Read, readLocally } from "./call.js";
 import { type Answer, type Definition, tapeOf } from "./definition.js";
 import { EvalmeshError, errorOf, hasKind, messageOf, warnOnce } from "./errors.js";
 import { Unresponsive } from "./liveness.js";
-import { announce, secrets } from "./models.js";
+import { callHeader, secrets } from "./models.js";
 import { JAVASCRIPT, asNested, isDerivedToRun, variable, warnOfFormer } from "./nested.js";
 import { type Address, type Event, type Response, post, postTo } from "./node.js";
 import { Permits } from "./permits.js";
@@ -182,15 +182,18 @@ export class Exchange {
 
   /** Makes this call the parent of the tools that `work` calls. */
   running<T>(work: () => T): T {
-    announce(this.modelHeaders());
     return current.run(this, work);
   }
 
-  /** What makes this call's sample or refresh reach the model behind the proxy. */
+  /** What tells the proxy of this call, its sample and its refresh. */
   modelHeaders(): [string, string][] {
     const { sample } = this.#tool.options;
     const headers: [string, string][] = [];
-    if (sample) headers.push(["x-evalmesh-key", `tool sample ${String(sample)}`]);
+    if (sample || this.#tool.isMemoised) {
+      headers.push(callHeader(this.#tool.name, this.question.arguments, sample ?? 0));
+    } else if (this.#parent) {
+      return this.#parent.modelHeaders();
+    }
     if (this.question.policy === "write-only") headers.push(["x-evalmesh-refresh", "1"]);
     return headers;
   }

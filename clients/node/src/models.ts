@@ -1,5 +1,6 @@
 /** Tells the node what it cannot see: which tool sends a model call, and which keys were loaded. */
 
+import { createHash } from "node:crypto";
 import { subscribe } from "node:diagnostics_channel";
 
 import { running } from "./variants.js";
@@ -14,18 +15,36 @@ interface Created {
 
 const PROXY = /^\/proxy\/\w+\.[\w-]+\//;
 const MAY_BE_SECRET = /KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTHORIZATION/i;
-let isSubscribed = false;
+/** The secrets that the node was told last. */
+let told: string | undefined;
 
-/** From the first tool that has such headers on, `fetch` adds them to requests for the proxy. */
-export function announce(headers: [string, string][]): void {
-  if (isSubscribed || headers.length === 0) return;
-  isSubscribed = true;
-  subscribe("undici:request:create", (message) => {
-    const { request } = message as Created;
-    if (!PROXY.test(request.path)) return;
-    const sender = running() as Sender | undefined;
-    for (const [name, value] of sender?.modelHeaders?.() ?? []) request.addHeader(name, value);
-  });
+/** What names the call of a tool for the proxy: not its code, so that an edit keeps answers. */
+export function callHeader(name: string, json: string, sample: number): [string, string] {
+  const hash = createHash("sha256").update(JSON.stringify([name, json, sample]));
+  return ["x-evalmesh-call", hash.digest("hex").slice(0, 16)];
+}
+
+// `fetch` adds the headers of the running tool to requests for the proxy.
+subscribe("undici:request:create", (message) => {
+  const { request } = message as Created;
+  if (!PROXY.test(request.path)) return;
+  const sender = running() as Sender | undefined;
+  for (const [name, value] of sender?.modelHeaders?.() ?? []) request.addHeader(name, value);
+  tellSecrets();
+});
+
+/** Sends the keys that the program has loaded meanwhile, which the node has not inherited. */
+function tellSecrets(): void {
+  const { EVALMESH_API_URL: url, EVALMESH_API_TOKEN: token, EVALMESH_TAPE: tape } = process.env;
+  const found = secrets(tape);
+  if (!url || !token || !found || found === told) return;
+  told = found;
+  const body = `{"policy":"replay","env":${found}}`;
+  const headers = { authorization: `Bearer ${token}` };
+  // If the node is gone, the request for the model says so.
+  fetch(`${url}/proxy/sessions`, { method: "POST", headers, body })
+    .then((response) => response.arrayBuffer())
+    .catch(() => undefined);
 }
 
 /** The variables that may be secret, if the call has a tape. The node keeps them off it. */

@@ -46,6 +46,11 @@ export class Question {
     this.request = this.#with(this.#identity.text, this.#keys, { policy: this.policy });
   }
 
+  /** The arguments as JSON. */
+  get arguments(): string {
+    return this.#encoded.json;
+  }
+
   /** The request for the answer of version 0.1. It may be stale, so a node's is not the default. */
   former(): string | undefined {
     const { name, identity, key, isMemoised, isShared } = this.#tool;

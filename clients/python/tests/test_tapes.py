@@ -202,6 +202,127 @@ def test_an_own_option_and_a_key_that_the_test_has_loaded(pytester, monkeypatch,
     assert len(model.requests) == 1 and not Path("tapes").exists()
 
 
+ESCAPES = """
+import concurrent.futures, os, subprocess, sys, threading, httpx2, pytest
+from ask import ask
+
+URL = os.environ["URL"]
+at_import = httpx2.Client(base_url=URL, proxy="http://127.0.0.1:1")
+pool, has_ended = concurrent.futures.ThreadPoolExecutor(1), threading.Event()
+late = threading.Thread(target=lambda: has_ended.wait() and print(ask("late", URL)))
+SERVER = "import sys, ask\\nfor line in sys.stdin: print(ask.ask(line.strip()))"
+
+def test_unmarked_before():
+    assert "OPENAI_BASE_URL" not in os.environ
+
+@pytest.mark.tape
+def test_loader():
+    assert "/proxy/" in os.environ.setdefault("OPENAI_BASE_URL", URL.replace("local", "Local"))
+    late.start()
+    pool.submit(ask, "pool").result()
+    body = {"model": "m", "messages": [{"role": "user", "content": "at import"}]}
+    at_import.post("chat/completions", json=body).raise_for_status()
+
+@pytest.fixture
+def answer():
+    return ask("fixture")
+
+def test_order(answer, evalmesh_tape):
+    assert "ANTHROPIC_API_KEY" not in os.environ or os.environ["EVALMESH_TAPE_POLICY"] == "replay"
+
+@pytest.fixture(scope="module")
+def app():
+    os.environ["OPENAI_BASE_URL"] = URL
+    ask("wide")
+    assert os.system(f"{sys.executable} -c 'import ask; ask.ask(1)'") == 0
+    with subprocess.Popen([sys.executable, "-uc", SERVER], stdin=-1, stdout=-1, text=True) as it:
+        yield lambda text: print(text, file=it.stdin, flush=True) or it.stdout.readline()
+
+@pytest.mark.tape
+@pytest.mark.parametrize("number", [1, 2])
+def test_app(app, number):
+    assert app("app") == f"answer {5 + number}: app\\n"
+
+def test_unmarked(app):
+    has_ended.set()
+    late.join()
+    assert app("live") and pool.submit(ask, "live").result()
+"""
+
+
+def test_no_call_escapes_its_tape(pytester, monkeypatch, model):
+    pytester.makepyfile(ask=ASK, test_it=ESCAPES)
+    monkeypatch.setenv("URL", f"{model.url}/v1".replace("127.0.0.1", "localhost"))
+    pytester.runpytest_subprocess("--record-mode=once").assert_outcomes(passed=6)
+    calls = {it.stem: it.read_text().count("\n") - 1 for it in Path("tapes/test_it").iterdir()}
+    of_app = {"fixture-app": 2, "test_app[1]": 1, "test_app[2]": 1}
+    assert calls == {"test_loader": 3, "test_order": 1, **of_app}
+    model.requests.clear()
+    pytester.runpytest_subprocess("-k", "not 1").assert_outcomes(passed=5)
+    assert [it["messages"][0]["content"] for it in model.requests] == ["live", "live"]
+
+
+def test_an_answer_that_the_last_test_has_left_is_recorded(pytester, monkeypatch):
+    test = """
+        import http.server, os, threading, time, urllib.request, pytest
+
+        class Slow(http.server.BaseHTTPRequestHandler):
+            def do_POST(self):
+                self.rfile.read(2)
+                self.wfile.write(b"HTTP/1.0 200\\r\\ncontent-type: text/event-stream\\r\\n\\r\\n")
+                for data in [b"{}", b"[DONE]"]:
+                    self.wfile.write(b"data: %s\\n\\n" % data)
+                    time.sleep(0.3)
+
+        server = http.server.HTTPServer(("127.0.0.1", 0), Slow)
+        threading.Thread(target=server.handle_request, daemon=True).start()
+
+        @pytest.mark.tape("tape.jsonl", {"openai": f"http://127.0.0.1:{server.server_port}"})
+        def test_it():
+            url = os.environ["OPENAI_BASE_URL"] + "/completions"
+            with urllib.request.urlopen(url, b"{}") as it:
+                it.readline()
+    """
+    pytester.makepyfile(test)
+    monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
+    pytester.runpytest_subprocess("--record-mode=once").assert_outcomes(passed=1)
+    assert "[DONE]" in Path("tape.jsonl").read_text()
+
+
+def test_a_hit_of_a_tool_leaves_the_other_answers_as_they_were(data, model, monkeypatch):
+    source = """
+import concurrent.futures, evalmesh
+
+@evalmesh.tool(observed=True, key=None)
+def draft():
+    return ask("a"), concurrent.futures.ThreadPoolExecutor().submit(ask, "a").result()
+
+os.environ["SEARCH_API_KEY"] = "set-by-the-program"
+if os.environ["EVALMESH_TAPE_POLICY"] == "normal":
+    ask("repeat set-by-the-program")
+print(draft(), ask("a"))
+"""
+    Path("draft.py").write_text(ASK + source)
+    monkeypatch.setenv("OPENAI_BASE_URL", f"{model.url}/v1")
+    command = ["tape", "--file", "tape.jsonl", "--policy"]
+    runs = {
+        evalmesh_command(*command, it, sys.executable, "draft.py") for it in ["normal", "replay"]
+    }
+    assert [it.strip() for it in runs] == ["('answer 2: a', 'answer 3: a') answer 4: a"]
+    assert "set-by" not in Path("tape.jsonl").read_text()
+
+
+@pytest.mark.parametrize("form", [lambda it: bytes([it]), lambda it: ("token", chr(it))])
+def test_a_password_in_bytes_or_tuples_stays_off_the_tape(node, form):
+    @evalmesh.tool(observed=True, tape="tape.jsonl", key=None)
+    def spell(password):
+        yield from map(form, password)
+
+    with pytest.warns(Warning, match="not on the tape.*the value of password"):
+        list(spell(b"correct horse"))
+    assert not Path("tape.jsonl").exists()
+
+
 def test_samples_and_a_refresh_reach_the_model(data, model, monkeypatch):
     source = """
 import concurrent.futures, sys, evalmesh

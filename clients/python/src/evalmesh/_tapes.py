@@ -1,24 +1,20 @@
-"""The tapes of one pytest process, and the node that serves them.
-
-A client keeps the base URL that it was made with, which may be a provider's or an earlier test's.
-So each request is redirected as it is sent: to the tape that is in use, or else to its own server.
-"""
+"""One run of a tape under pytest: its base URLs, and the variables that lead to them."""
 
 import contextlib
 import dataclasses
 import json
 import os
 import re
-import subprocess
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from . import _http, _models, _node
-from ._errors import Unavailable
+from . import _http, _node
+from ._errors import Error
 
 PLACEHOLDER_KEY = "evalmesh-replay"
-_MAY_BE_URL = re.compile("_(BASE_URL|API_BASE|API_URL|ENDPOINT|HOST)$")
+MAY_BE_URL = re.compile("_(BASE_URL|API_BASE|API_URL|ENDPOINT|HOST)$")
 # How the paths of a provider's API begin. Its server may have others, such as `/health`.
 _PATHS = {"openai": "/", "anthropic": "/v1/", "gemini": "/v1", "azure": "/openai/"}
 _OWN_PATHS = {"anthropic": "/v1/messages", "gemini": r"/v1\w*/models/[^/?]+:\w+(\?|$)"}
@@ -30,157 +26,210 @@ class Server:
     provider: str
     url: str
 
-    def serves(self, url: str) -> bool:
-        path = url.removeprefix(self.url)
-        return path != url and path.startswith(_PATHS.get(self.provider) or _OLLAMA_PATHS)
+    def path_of(self, url: str) -> str | None:
+        """The rest of a URL that belongs to this server's API."""
+        url = _canonical(url)
+        path = url.removeprefix(_canonical(self.url))
+        is_of_api = path != url and path.startswith(_PATHS.get(self.provider) or _OLLAMA_PATHS)
+        return path if is_of_api else None
 
 
-class Door:
-    """A node in memory, which exits when its standard input is closed."""
+def _canonical(url: str) -> str:
+    """A URL as HTTP libraries write it: its origin in lower case, and without a default port."""
+    if not (parts := re.fullmatch(r"(\w+://[^/?#]*)(.*)", url)):
+        return url
+    origin = parts[1].lower()
+    return origin.removesuffix(":443" if origin.startswith("https:") else ":80") + parts[2]
 
-    def __init__(self) -> None:
-        command = [_node.program(), "api", "--memory", "--format", "json"]
-        self._node = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        assert self._node.stdout
-        if not (line := self._node.stdout.readline()):
-            self._node.communicate()
-            raise Unavailable(f"`{' '.join(command)}` failed")
-        door = json.loads(line)
-        self.url: str = door["url"]
-        self.token: str = door["token"]
-        # The last one is in use.
-        self.tapes: list[Tape] = []
-        # What the base URLs that were handed out stand for.
-        self.servers: dict[str, Server] = {}
-        self.notes: set[str] = set()
-        self._outer_redirect, _models.redirect = _models.redirect, self._redirect
 
-    def close(self) -> None:
-        _models.redirect = self._outer_redirect
-        # A forked child of a test may still hold the pipe.
-        with self._node:
-            self._node.terminate()
+@dataclasses.dataclass
+class Sessions:
+    """The proxy of a node, and what it has said of all tapes."""
+
+    url: str
+    token: str
+    # What the base URLs that were handed out stand for.
+    servers: dict[str, Server] = dataclasses.field(default_factory=dict)
+    notes: set[str] = dataclasses.field(default_factory=set)
 
     def post(self, path: str, body: dict[str, Any]) -> Any:
         address = _node.parse(self.url, self.token)
         response = _http.finish(_http.post(address, path, json.dumps(body), True))
         return _http.finish(response.json())
 
-    def _redirect(self, url: str) -> str:
-        tape = self.tapes[-1] if self.tapes else None
-        if tape:
-            tape.tell_new_secrets()
-        base = re.match(r"http://[^/]+/proxy/[^/]+/(openai/v1|\w+)", url)
-        if base and (server := self.servers.get(base[0])):
-            return (tape.base_url(server) if tape else server.url) + url[base.end() :]
-        return tape.redirect(url) if tape else url
-
 
 class Tape:
     """One run of a tape, in which equal requests are numbered from 0."""
 
     def __init__(
-        self, door: Door, path: Path, policy: str, upstreams: dict[str, str], dirs: list[Path]
+        self,
+        sessions: Sessions,
+        path: Path,
+        policy: str,
+        upstreams: dict[str, str],
+        dirs: list[Path],
+        fixture: str | None,
     ) -> None:
-        self._door, self._chosen = door, upstreams
+        # The name of the fixture of wider scope whose tape this is.
+        self.fixture = fixture
+        self._sessions, self._path, self._chosen = sessions, path, upstreams
         self._options = {"tape": str(path), "policy": policy, "dirs": list(map(str, dirs))}
-        self._secrets = _models.secrets(os.environ)
-        self._urls = {name: it for name, it in os.environ.items() if _MAY_BE_URL.search(name)}
-        self._bases: dict[Server, str] = {}
-        session = self._session(upstreams)
-        self._variables: dict[str, str] = session["env"]
-        self._missing_keys: list[str] = session["missing_keys"]
         self._for_tools = {
-            "EVALMESH_API_URL": door.url,
-            "EVALMESH_API_TOKEN": door.token,
+            "EVALMESH_API_URL": sessions.url,
+            "EVALMESH_API_TOKEN": sessions.token,
             "EVALMESH_TAPE": str(path),
             "EVALMESH_TAPE_POLICY": policy,
         }
+        self._lock = threading.RLock()
+        self._bases: dict[Server, str] = {}
         # The base URLs that a client may have got without the plugin, and their upstreams.
         self._known: dict[Server, Server] = {}
-        for name, upstream in session["upstreams"].items():
-            server = Server(upstream["provider"], upstream["url"])
-            if default := upstream["default"]:
-                own = Server(server.provider, default)
-                self._known.setdefault(own, server if server.provider in upstreams else own)
-            for url in (self._urls.get(name, "").rstrip("/"), server.url):
-                if "://" in url:
-                    self._known[Server(server.provider, url)] = server
-        if ollama := self._known.get(Server("ollama", "http://127.0.0.1:11434")):
-            self._known.setdefault(Server("ollama", "http://localhost:11434"), ollama)
+        # The program's own variables that may be base URLs, and the base URLs of this tape.
+        self._urls: dict[str, str] = {}
+        self._variables: dict[str, str] = {}
+        # Each name and value that this tape has put into `os.environ`, and the value it replaced.
+        # `monkeypatch` may bring an earlier one back.
+        self._replaced: dict[tuple[str, str | None], str | None] = {}
+        self._exported: set[str] = set()
+        self._keys: list[str] = []
 
-    def _session(self, upstreams: dict[str, str], **options: str) -> Any:
-        body = {"upstreams": upstreams, "env": self._urls | self._secrets}
-        session = self._door.post("/proxy/sessions", self._options | options | body)
-        self._door.notes.update(session["notes"])
-        for name, upstream in session["upstreams"].items():
-            server = Server(upstream["provider"], upstream["url"])
-            if not options:
-                self._door.servers[session["env"][name]] = server
+    @property
+    def run(self) -> str:
+        """A base URL that stands for the run."""
+        return self.base_urls()[0]
+
+    def base_urls(self) -> list[str]:
+        return list(self._bases.values())
+
+    def update(self) -> None:
+        """Follows the base URLs that the program has set meanwhile."""
+        with self._lock:
+            urls = {name: self._own(name) for name in filter(MAY_BE_URL.search, os.environ)}
+            own = {name: url for name, url in urls.items() if url}
+            if own == self._urls and self._variables:
+                return
+            session = self._session(self._chosen, own)
+            self._urls, self._variables = own, {}
+            for name, upstream in session["upstreams"].items():
+                server = Server(upstream["provider"], upstream["url"])
+                self._variables[name] = self._bases[server]
+                if default := upstream["default"]:
+                    public = Server(server.provider, default)
+                    is_chosen = server.provider in self._chosen
+                    self._known.setdefault(public, server if is_chosen else public)
+                for url in (own.get(name, "").rstrip("/"), server.url):
+                    if "://" in url:
+                        self._known[Server(server.provider, url)] = server
+            if ollama := self._known.get(Server("ollama", "http://127.0.0.1:11434")):
+                self._known.setdefault(Server("ollama", "http://localhost:11434"), ollama)
+            self._keys = self._placeholders(session)
+
+    def _own(self, name: str) -> str | None:
+        """The value that a variable would have without this tape."""
+        value = os.environ.get(name)
+        return self._replaced.get((name, value), value)
+
+    def _session(self, upstreams: dict[str, str], urls: dict[str, str], **options: str) -> Any:
+        keys = {name: self._own(name) for name in os.environ if name.endswith("_API_KEY")}
+        env = urls | {name: key for name, key in keys.items() if key and key.isprintable()}
+        body = self._options | options | {"upstreams": upstreams, "env": env}
+        session = self._sessions.post("/proxy/sessions", body)
+        if not options:
+            self._sessions.notes.update(session["notes"])
+            for name, upstream in session["upstreams"].items():
+                server = Server(upstream["provider"], upstream["url"])
+                self._sessions.servers[session["env"][name]] = server
                 self._bases.setdefault(server, session["env"][name])
         return session
 
-    def tell_new_secrets(self) -> None:
-        """Sends the keys that the test has loaded meanwhile."""
-        if (secrets := _models.secrets(os.environ)) != self._secrets:
-            self._secrets = secrets
-            self._door.post("/proxy/sessions", {"env": secrets})
+    def _placeholders(self, session: Any) -> list[str]:
+        """The API keys that get a placeholder, if they are not set."""
+        keys: list[str] = session["missing_keys"]
+        if self._options["policy"] != "replay":
+            # Programs choose their provider by the keys that are set. A placeholder is of use only
+            # for a server of one's own, and for what is recorded already.
+            taped = self._path.read_text(errors="replace") if self._path.exists() else ""
+            servers = {
+                key: session["upstreams"][key.replace("API_KEY", "BASE_URL")] for key in keys
+            }
+            return [
+                k for k, it in servers.items() if it["url"] != it["default"] or it["url"] in taped
+            ]
+        if self.fixture:
+            # The fixture may read settings for all later tests, so no key in a file is hidden.
+            recording = self._session(self._chosen, self._urls, policy="normal")["missing_keys"]
+            in_files = {"OPENAI_API_KEY", "ANTHROPIC_API_KEY"}.difference(recording)
+            return [name for name in keys if name not in in_files]
+        return keys
 
     def base_url(self, server: Server) -> str:
         """The base URL that leads to a server through this tape."""
-        server = self._known.get(server, server)
-        if server not in self._bases:
-            session = self._session({server.provider: server.url} if server.url else {})
-            # The node may have written the URL in another way.
-            names = (k for k, v in session["upstreams"].items() if v["provider"] == server.provider)
-            self._bases.setdefault(server, session["env"][next(names)])
-        return self._bases[server]
+        with self._lock:
+            server = self._known.get(server, server)
+            if server not in self._bases:
+                chosen = {server.provider: server.url} if server.url else {}
+                session = self._session(chosen, self._urls)
+                # The node may have written the URL in another way.
+                upstreams = session["upstreams"].items()
+                name = next(name for name, it in upstreams if it["provider"] == server.provider)
+                self._bases.setdefault(server, session["env"][name])
+            return self._bases[server]
 
     def redirect(self, url: str) -> str:
+        paths = {it: path for it in list(self._known) if (path := it.path_of(url))}
+
         def fit(server: Server) -> tuple[bool, int]:
             # One server may have the APIs of several providers below `/v1`.
             own = _OWN_PATHS.get(server.provider)
-            return bool(own and re.match(own, url.removeprefix(server.url))), len(server.url)
+            return bool(own and re.match(own, paths[server])), -len(paths[server])
 
-        server = max((it for it in self._known if it.serves(url)), key=fit, default=None)
-        return self.base_url(server) + url.removeprefix(server.url) if server else url
+        server = max(paths, key=fit, default=None)
+        return self.base_url(server) + paths[server] if server else url
 
-    @contextlib.contextmanager
-    def for_test(self) -> Iterator[None]:
-        keys = dict.fromkeys(self._missing_keys, PLACEHOLDER_KEY)
-        with self._in_use(), variables(self._for_tools | self._variables | keys):
-            yield
+    def show(self) -> None:
+        """Sets the variables. A fixture of wider scope may read settings for all later tests, so
+        only its child processes get the base URLs."""
+        self.update()
+        keys = {name: PLACEHOLDER_KEY for name in self._keys if not os.environ.get(name)}
+        shown = self._for_tools | keys | _no_proxy() | ({} if self.fixture else self._variables)
+        self._replaced |= {(name, value): os.environ.get(name) for name, value in shown.items()}
+        os.environ.update(shown)
+        self.export()
 
-    @contextlib.contextmanager
-    def for_fixture(self) -> Iterator[None]:
-        """A fixture of wider scope may load settings for all later tests. Loaders keep what is set
-        already, so only child processes get the base URLs, and no key in a file is hidden."""
-        recording = self._session(self._chosen, policy="normal")["missing_keys"]
-        in_files = {"OPENAI_API_KEY", "ANTHROPIC_API_KEY"}.difference(recording)
-        keys = {name: PLACEHOLDER_KEY for name in self._missing_keys if name not in in_files}
-        start: Any = subprocess.Popen.__init__
+    def shows(self, name: str) -> bool:
+        return (name, os.environ.get(name)) in self._replaced
 
-        def start_with_tape(*args: Any, env: Any = None, **kwargs: Any) -> None:
-            env = dict(os.environ if env is None else env)
-            env |= {k: v for k, v in self._variables.items() if env.get(k) == self._urls.get(k)}
-            start(*args, env=env, **kwargs)
+    def hide(self) -> None:
+        """Undoes `show`. A variable that the program has changed meanwhile keeps that value."""
+        for name in self._exported | {name for name, _ in self._replaced}:
+            if (own := self._own(name)) is None:
+                os.environ.pop(name, None)
+                os.unsetenv(name)
+            else:
+                os.environ[name] = own
 
-        popen: Any = subprocess.Popen
-        popen.__init__ = start_with_tape
-        try:
-            with self._in_use(), variables(self._for_tools | keys):
-                yield
-        finally:
-            popen.__init__ = start
+    def export(self) -> None:
+        """Gives the base URLs to child processes, however they are started."""
+        # A variable that is no URL fails the next request, rather than its assignment.
+        with contextlib.suppress(Error):
+            self.update()
+        for name, url in self._variables.items():
+            os.putenv(name, url)
+            self._exported.add(name)
 
-    @contextlib.contextmanager
-    def _in_use(self) -> Iterator[None]:
-        _models.install()
-        self._door.tapes.append(self)
-        try:
-            yield
-        finally:
-            self._door.tapes.remove(self)
+    def for_child(self, env: dict[str, str]) -> dict[str, str]:
+        """The environment of a child process, with this tape in place of the program's servers."""
+        return env | {k: v for k, v in self._variables.items() if env.get(k) == self._urls.get(k)}
+
+
+def _no_proxy() -> dict[str, str]:
+    """The variables that keep requests to the node away from an HTTP proxy, if one is set."""
+    if not any(map(os.environ.get, ("http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"))):
+        return {}
+    hosts = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
+    if hosts != "*":
+        hosts = f"{hosts},127.0.0.1" if hosts else "127.0.0.1"
+    return {"no_proxy": hosts, "NO_PROXY": hosts}
 
 
 @contextlib.contextmanager

@@ -1,6 +1,7 @@
 """Gives each test that is marked with `tape` a file of recorded tool calls and model calls."""
 
 import contextlib
+import functools
 import hashlib
 import inspect
 import itertools
@@ -13,7 +14,8 @@ from typing import Any
 
 import pytest
 
-from ._tapes import PLACEHOLDER_KEY, Door, Tape, variables
+from ._door import Door
+from ._tapes import PLACEHOLDER_KEY, Tape, variables
 
 # The modes of VCR, and their policies.
 _POLICIES = {
@@ -140,14 +142,17 @@ def pytest_fixture_setup(
         if "site-packages" in home.parts or not home.is_relative_to(request.config.rootpath):
             home = request.config.rootpath / "conftest.py"
     path = home.parent / "tapes" / home.stem / f"fixture-{fixturedef.argname}.jsonl"
-    tape, teardown = _open(test, path), contextlib.ExitStack()
+    tape, teardown = _open(test, path, fixturedef.argname), contextlib.ExitStack()
+    door = request.config.stash[_DOOR]
+    door.fixtures.append(tape)
+    request.addfinalizer(lambda: door.fixtures.remove(tape))
     # Finalizers run in reverse order, so these two enclose the fixture's own.
     request.addfinalizer(teardown.close)
     try:
-        with tape.for_fixture():
+        with door.using(tape):
             return (yield)
     finally:
-        request.addfinalizer(lambda: teardown.enter_context(tape.for_fixture()))
+        request.addfinalizer(lambda: teardown.enter_context(door.using(tape)))
 
 
 def _taped_user(name: str, request: pytest.FixtureRequest) -> pytest.Item | None:
@@ -157,15 +162,25 @@ def _taped_user(name: str, request: pytest.FixtureRequest) -> pytest.Item | None
     for test in itertools.chain([present], request.session.items):
         names = getattr(test, "fixturenames", ())
         is_user = test is present or (name in names and request.node in test.listchain())
-        if is_user and (test.get_closest_marker("tape") or "evalmesh_tape" in names):
+        if is_user and _has_tape(test):
             return test
     return None
 
 
+def _has_tape(test: pytest.Item) -> bool:
+    names = getattr(test, "fixturenames", ())
+    return bool(test.get_closest_marker("tape")) or "evalmesh_tape" in names
+
+
 @pytest.fixture(autouse=True)
-def _evalmesh_mark(request: pytest.FixtureRequest) -> None:
-    if request.node.get_closest_marker("tape"):
-        request.getfixturevalue("evalmesh_tape")
+def _evalmesh_mark(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Starts the tape before the test's other fixtures, whatever their order."""
+    with contextlib.ExitStack() as stack:
+        if _has_tape(request.node):
+            request.getfixturevalue("evalmesh_tape")
+        elif door := request.config.stash.get(_DOOR, None):
+            stack.enter_context(door.untaped(request.fixturenames))
+        yield
 
 
 @pytest.fixture
@@ -174,23 +189,30 @@ def evalmesh_tape(request: pytest.FixtureRequest) -> Iterator[Path]:
     default = Path("tapes", request.path.stem, _file_name(request.node))
     path = request.path.parent / (_mark_of(request.node)[0] or default)
     request.node.stash[_TAPE] = path
-    with _open(request.node, path).for_test():
+    tape = _open(request.node, path)
+    with request.config.stash[_DOOR].using(tape):
         yield path
 
 
-_rewritten: set[Path] = set()
-
-
-def _open(test: pytest.Item, path: Path) -> Tape:
-    config, mode = test.config, _mode(test.config)
-    if mode == "rewrite" and path not in _rewritten:
-        _rewritten.add(path)
+@functools.cache
+def _policy_for(_: Door, path: Path, mode: str) -> str:
+    """Prepares a tape at its first use by a node. All its calls record, or all replay."""
+    if mode == "rewrite":
         path.unlink(missing_ok=True)
+    if mode == "once":
+        has_calls = path.is_file() and b"\n" in path.read_bytes().strip()
+        return "replay" if has_calls else "normal"
+    return _POLICIES[mode]
+
+
+def _open(test: pytest.Item, path: Path, fixture: str | None = None) -> Tape:
+    config = test.config
     if _DOOR not in config.stash:
         config.stash[_DOOR] = Door()
         config.add_cleanup(config.stash[_DOOR].close)
     dirs = [test.path.parent, config.invocation_params.dir]
-    return Tape(config.stash[_DOOR], path, _POLICIES[mode], _mark_of(test)[1], dirs)
+    policy = _policy_for(config.stash[_DOOR], path, _mode(config))
+    return Tape(config.stash[_DOOR].sessions, path, policy, _mark_of(test)[1], dirs, fixture)
 
 
 def _mark_of(test: pytest.Item) -> tuple[str | os.PathLike[str] | None, dict[str, str]]:
@@ -215,7 +237,7 @@ def pytest_runtest_makereport(
         hint = f"{item.stash[_TAPE]}\nTo record missing calls, use --record-mode=new_episodes."
         report.sections.append(("evalmesh tape", hint))
     if report.when != "setup" and mode != "none":
-        counts = stash[_DOOR].post("/proxy/summary", {})
+        counts = stash[_DOOR].counts()
         if report.passed and counts["failures"] > stash.get(_FAILURES, 0):
             report.outcome = "failed"
             report.longrepr = f"evalmesh: a call is not on the tape: {counts['last_failure']}"
@@ -226,7 +248,7 @@ def pytest_runtest_makereport(
 @pytest.hookimpl(trylast=True)
 def pytest_sessionfinish(session: pytest.Session) -> None:
     if door := session.config.stash.get(_DOOR, None):
-        summary = door.post("/proxy/summary", {}) | {"notes": sorted(door.notes)}
+        summary = door.final_counts() | {"notes": sorted(door.sessions.notes)}
         session.config.stash.setdefault(_SUMMARIES, []).append(summary)
         getattr(session.config, "workeroutput", {})["evalmesh"] = summary
 
@@ -254,6 +276,7 @@ def _summary(summaries: list[dict[str, Any]]) -> str:
     line = f"{hits} hit{'s' * (hits != 1)}, {misses} miss{'es' * (misses != 1)}"
     line += f", {tokens} tokens saved"
     unrecorded = sum((Counter(it["unrecorded"]) for it in summaries), Counter[str]())
+    unrecorded += Counter({"the answer had not ended": sum(it["unfinished"] for it in summaries)})
     line += "".join(f"; {calls} not recorded: {why}" for why, calls in sorted(unrecorded.items()))
     return line if requests else f"{line}; no request for a model came"
 
