@@ -40,6 +40,11 @@ TABLES = [
     FRAME.set_index(DAYS),
     FRAME.set_index(["kind", "count"]),
     FRAME[["number", "number"]],
+    FRAME.assign(
+        bin=pd.cut(FRAME["number"], 2), month=pd.period_range("2020", periods=3, freq="M")
+    ),
+    FRAME.set_index(pd.period_range("2020", periods=3, freq="M")),
+    FRAME.set_index(pd.interval_range(0, 3)),
     FRAME[[]],
     FRAME.iloc[:0],
     FRAME["text"],
@@ -68,6 +73,14 @@ def test_tables_are_arguments_and_results():
         check = pd.testing.assert_series_equal if table.ndim == 1 else pd.testing.assert_frame_equal
         check(same(table.copy()), table, check_exact=True)
     assert len(ran) == len(TABLES)
+
+
+def test_the_values_of_columns_are_arguments_and_results():
+    columns = [FRAME["kind"].array, FRAME["text"].astype("string").unique(), FRAME["count"].array]
+    for column in columns:
+        assert same(column) is column
+        pd.testing.assert_extension_array_equal(same(column.copy()), column)
+    assert len(ran) == len(columns)
 
 
 def test_a_change_of_a_hit_changes_no_other():

@@ -22,6 +22,8 @@ def name_of(kind: type) -> str:
         return (
             f"pandas.{kind.__name__}" if kind.__name__[:5] in ("Range", "Multi") else "pandas.Index"
         )
+    if package == "pandas" and issubclass(kind, _pandas().api.extensions.ExtensionArray):
+        return "pandas.array"
     return f"{package}.{kind.__name__}"
 
 
@@ -80,8 +82,16 @@ def _column(content: Any) -> Any:
     return content[1]
 
 
+def _of_extension(array: Any) -> Any:
+    """Its class and frequency only tell it from other arrays."""
+    column = _of_column(_pandas().Series(array, dtype=array.dtype, copy=False))
+    return column, type(array).__name__, getattr(array, "freqstr", None)
+
+
 def _of_index(index: Any) -> Any:
-    frequency = getattr(index, "freqstr", None)
+    # The frequency of periods is part of their type.
+    is_of_periods = isinstance(index, _pandas().PeriodIndex)
+    frequency = None if is_of_periods else getattr(index, "freqstr", None)
     if frequency and _pandas().tseries.frequencies.to_offset(frequency) != index.freq:
         raise TypeError(f"the name of the frequency {index.freq!r} does not describe it")
     return _of_column(index), index.name, frequency
@@ -149,6 +159,15 @@ CODECS: dict[str, tuple[Callable[[Any], Any], Callable[[Any], Any]]] = {
     ),
     "pandas.Timestamp": (lambda it: (it.to_datetime64(), it.tz), _timestamp),
     "pandas.Timedelta": (lambda it: it.to_timedelta64(), lambda it: _pandas().Timedelta(it)),
+    "pandas.array": (_of_extension, lambda it: _plain_series(it[0]).array),
+    "pandas.Interval": (
+        lambda it: (it.left, it.right, it.closed),
+        lambda it: _pandas().Interval(*it),
+    ),
+    "pandas.Period": (
+        lambda it: (it.ordinal, it.freqstr),
+        lambda it: _pandas().Period(ordinal=it[0], freq=it[1]),
+    ),
     "pandas.NAType": (lambda _: None, lambda _: _pandas().NA),
     "pandas.NaTType": (lambda _: None, lambda _: _pandas().NaT),
 }
