@@ -173,6 +173,31 @@ def test_a_run_that_assigns_what_it_uses_is_not_cached_and_says_so():
         assert tool(pure=True)(count).answer() == evalmesh.Answer(1, "computed", None)
 
 
+def test_a_mutable_key_counts_as_it_is_at_the_call():
+    prices = {}
+    inner = tool(pure=True, version=1, key=prices, name="listed")(lambda: prices["a"])
+    outer = tool(pure=True, version=1, key=None, name="around listed")(lambda: inner())
+    for prices["a"] in (1, 2):
+        assert outer() == inner() == prices["a"]
+    assert outer.answer().origin == "memory"
+
+    filling = tool(pure=True, key=prices)(lambda: prices.setdefault("b", 3))
+    with pytest.warns(evalmesh.CacheWarning, match="was assigned while it ran"):
+        assert filling.answer().id is None
+
+    shared = tool(pure=True, version=1, identity="price", key=prices)(lambda: 1)
+    before, prices["a"] = shared.answer().id, 4
+    with pytest.warns(evalmesh.CacheWarning, match="keeps the value that it was defined with"):
+        assert shared.answer().id == before
+
+
+@pytest.mark.parametrize("options", [{}, {"identity": "show", "version": 1}])
+def test_an_argument_may_have_a_lone_surrogate(options):
+    show = tool(pure=True, **options)(lambda value: ascii(value))
+    for value in ["a\udc80", "a\udc81", {"\udc80": 1}, {"\udc80"}, Path("\udc80")]:
+        assert show(value) == show.options(policy="replay")(value) == ascii(value)
+
+
 def test_functions_of_a_library_with_one_name_are_told_apart():
     from xml.dom import minidom, pulldom
 
@@ -270,7 +295,7 @@ class Settings:
 def ask(): return len([Pair(it, Settings()) for it in Tone])
 print(ask.answer().id)
 """
-    assert python(source) == "a0cba764d78c50d1086b20a4ce100f7e9a2ad385631c897c08805a233386a888\n"
+    assert python(source) == "625baec34e98185622d6bf55327c581cb36f9c90fed70842c42582f194a7c65e\n"
 
 
 def test_a_key_does_not_have_the_bytecode_of_this_python():

@@ -14,7 +14,7 @@ class Bindings:
     def __init__(self) -> None:
         self._items: list[tuple[Mapping[str, Any], str, Any]] = []
         self._attributes: list[tuple[object, str, Any]] = []
-        self._sizes: list[tuple[Mapping[str, Any], int]] = []
+        self._sizes: list[tuple[Mapping[Any, Any], int]] = []
 
     def item(self, names: Mapping[str, Any], name: str) -> Any:
         value = names.get(name, ABSENT)
@@ -27,8 +27,11 @@ class Bindings:
         return value
 
     def names(self, names: Mapping[str, Any]) -> list[str]:
-        self._sizes.append((names, len(names)))
+        self.size(names)
         return sorted(names)
+
+    def size(self, table: Mapping[Any, Any]) -> None:
+        self._sizes.append((table, len(table)))
 
     def hold(self) -> bool:
         """Whether all are bound as they were."""

@@ -1,7 +1,8 @@
 """Describes the classes and annotations of a project for a walk; see `_walk`.
 
 What Python, dataclasses and pydantic add to a class differs between their versions, and follows
-from what the user wrote. So it is left out.
+from what the user wrote. So it is left out by name, and all else counts. The source of the class
+statement counts too, for the settings that a library keeps where no walk finds them.
 """
 
 import contextlib
@@ -9,13 +10,15 @@ import dataclasses
 import datetime
 import enum
 import inspect
+import re
 import sys
 import types
 import typing
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from ._values import is_model
+from . import _source
+from ._values import attributes, is_model
 
 if TYPE_CHECKING:
     from ._walk import Walk, Way
@@ -25,12 +28,21 @@ NATIVE = (types.MethodDescriptorType, types.WrapperDescriptorType, types.MethodW
 ZONE = datetime.tzinfo
 _SLOTS = (types.MemberDescriptorType, types.GetSetDescriptorType)
 _ADDED = ("_abc_impl", "_is_protocol", "_is_runtime_protocol", "model_config")
-_OF_FIELD = ("default", "default_factory", "alias", "validation_alias", "serialization_alias")
-_OF_FIELD_FOR_MODELS = ("title", "description", "examples", "metadata", "discriminator", "exclude")
+_ADDED_BY_OLD_PYDANTIC = ("model_fields", "model_computed_fields")
+_ADDED_SPECIAL = re.compile(
+    r"__(module|qualname|doc|dict|weakref|slots|slotnames|hash|annotat.*|firstlineno"
+    r"|static_attributes|classcell|classdictcell|abstractmethods|orig_bases|parameters|type_params"
+    r"|match_args|protocol_attrs|non_callable_proto_members|callable_proto_members_only"
+    r"|(readonly|mutable)_keys|closed|extra_items|signature|class_vars|private_attributes"
+    r"|(dataclass|pydantic|attrs)_.*|is_pydantic_dataclass)__"
+)
+_OF_DATACLASS = ("init", "repr", "eq", "order", "unsafe_hash", "frozen")
+_OF_FIELD = ("name", "default", "default_factory", "init", "repr", "hash", "compare", "kw_only")
+# These follow from the annotation, or from the other settings.
+_DERIVED = ("annotation", "alias_priority", "wrapped_property", "return_type")
 
 
 def describe(walk: "Walk", kind: type, way: "Way") -> str:
-    way = way.to(kind.__name__)
     # Definitions are lists and dictionaries too, but nobody changes them.
     whole = dataclasses.replace(way, by_content=True, is_quiet=True)
     bases = [it for it in kind.__bases__ if walk.has_code or walk.home.has_class(it)]
@@ -41,11 +53,32 @@ def describe(walk: "Walk", kind: type, way: "Way") -> str:
     if issubclass(kind, enum.Enum):
         texts.append(walk.value([(it.name, it.value) for it in kind.__members__.values()], whole))
     if walk.has_code:
-        texts.append(walk.values(_definitions(kind), whole))
+        source, settings = _source.outline(kind)
+        if settings:
+            walk.follow_globals(vars(sys.modules[kind.__module__]), settings)
+        texts.append(walk.texts.describe(source))
+        texts.append(walk.values(_definitions(kind), way.to(way.name, by_content=True)))
         own = vars(kind)
-        names = [it for it in walk.bindings.names(own) if _is_written(walk, kind, it, own[it])]
-        texts.append(walk.values({name: walk.bindings.item(own, name) for name in names}, way))
+        for name in walk.bindings.names(own):
+            if _is_written(walk, kind, name, own[name]):
+                # A library has derived it from the class statement, as SQLAlchemy does `__table__`.
+                is_derived = _is_special(name) and bool(source) and name not in source
+                place = dataclasses.replace(way, is_quiet=is_derived)
+                texts.append(walk.values({name: walk.bindings.item(own, name)}, place))
     return str(texts)
+
+
+def heading(walk: "Walk", function: types.FunctionType, way: "Way") -> str:
+    """The name, docstring and annotations of a function, from which schemas are made."""
+    written: dict[str, Any] = {}
+    with contextlib.suppress(NameError):
+        written = function.__annotations__
+    hints = written | resolve(written, function.__globals__, True)
+    # Python 3.13 removes the indentation.
+    words = " ".join(str(function.__doc__).split())
+    way = dataclasses.replace(way, by_content=True, is_signature=True)
+    positional = function.__code__.co_posonlyargcount
+    return walk.value((function.__name__, words, positional, list(hints.items())), way)
 
 
 def _hints(kind: Any) -> dict[str, Any]:
@@ -83,31 +116,61 @@ def _definitions(kind: Any) -> dict[str, Any]:
         }
         found |= {"fields": kind.model_fields, "config": kind.model_config, "private": private}
     elif dataclasses.is_dataclass(kind):
-        fields = dataclasses.fields(kind)
-        found["fields"] = [(it.name, it.default, it.default_factory, it.compare) for it in fields]
-        found["is frozen"] = vars(kind).get("__dataclass_params__") and "__setattr__" in vars(kind)
+        fields, options = dataclasses.fields(kind), typing.cast(Any, kind).__dataclass_params__
+        found["fields"] = {
+            field.name: [dict(field.metadata), *(getattr(field, it) for it in _OF_FIELD)]
+            for field in fields
+        }
+        found["options"] = [getattr(options, it) for it in _OF_DATACLASS]
+        found["config"] = getattr(kind, "__pydantic_config__", None)
     elif issubclass(kind, tuple):
         found["fields"] = (getattr(kind, "_fields", ()), getattr(kind, "_field_defaults", {}))
+    if issubclass(kind, enum.Enum):
+        found["members"] = {
+            name: {k: v for k, v in attributes(member).items() if not _is_special(k)}
+            for name, member in kind.__members__.items()
+        }
+    if decorators := vars(kind).get("__pydantic_decorators__"):
+        found["decorators"] = {
+            name: (group, _settings(it.info))
+            for group, methods in _settings(decorators).items()
+            for name, it in methods.items()
+        }
     return found
 
 
+def _is_special(name: str) -> bool:
+    return name.startswith("_") and name.endswith("_")
+
+
 def _is_written(walk: "Walk", kind: type, name: str, value: Any) -> bool:
-    """Whether the user has put an attribute into a class."""
+    """Whether the user may have put an attribute into a class."""
     function = value.__func__ if type(value) in (staticmethod, classmethod) else value
-    is_special = name.startswith("_") and name.endswith("_")
-    if isinstance(function, types.FunctionType) and not name.startswith("_"):
+    is_special, is_function = _is_special(name), isinstance(function, types.FunctionType)
+    if is_function and not name.startswith("_"):
         return True
     is_wrapper = inspect.getattr_static(function, "__wrapped__", None) is not None
-    if isinstance(function, types.FunctionType) or is_wrapper and is_special:
+    if is_function or is_wrapper and is_special:
         inner = inspect.unwrap(function)
-        if not isinstance(inner, types.FunctionType) or name.startswith("__annotate"):
+        if name.startswith(("__annotate", "_new_member_")):
+            return False
+        if not is_special and not issubclass(kind, tuple):
+            return True
+        if not isinstance(inner, types.FunctionType):
             return False
         return walk.home.has(inner.__globals__) and not (is_special and _is_generated(inner))
-    if is_special or name in _ADDED or isinstance(value, _SLOTS):
+    if name in _ADDED or _ADDED_SPECIAL.fullmatch(name) or isinstance(value, _SLOTS):
         return False
+    if is_special and (isinstance(function, NATIVE) or inspect.isbuiltin(function)):
+        return False
+    if is_model(kind):
+        return name not in _ADDED_BY_OLD_PYDANTIC
+    if issubclass(kind, enum.Enum):
+        is_reserved = is_special and not name.startswith("__")
+        return not is_reserved and name not in kind.__members__
     if issubclass(kind, tuple):
         return name not in ("_fields", "_field_defaults", *getattr(kind, "_fields", ()))
-    return not (issubclass(kind, enum.Enum) and name in kind.__members__)
+    return True
 
 
 def _is_generated(function: types.FunctionType) -> bool:
@@ -126,11 +189,19 @@ def annotation(walk: "Walk", hint: Any, way: "Way") -> str:
         return f"one of {walk.value(arguments, whole)}"
     if origin is typing.Annotated:
         return walk.value(arguments, whole)
+    if way.is_signature and getattr(origin, "__module__", "").startswith("numpy"):
+        # The arguments of `NDArray` differ between the versions of numpy.
+        return "numpy.ndarray"
     if origin is not None and origin is not hint:
         return walk.value((origin, arguments), whole)
     for name in ("__value__", "__supertype__", "__forward_arg__"):
-        if hasattr(hint, name):
-            return walk.value(getattr(hint, name), whole)
+        if hasattr(hint, name) and id(hint) not in walk.open_aliases:
+            walk.open_aliases.add(id(hint))
+            text = walk.value(getattr(hint, name), whole)
+            walk.open_aliases.remove(id(hint))
+            return text
+    if walk.has_code and isinstance(hint, typing.TypeVar):
+        return walk.value((hint.__name__, hint.__bound__, hint.__constraints__), whole)
     return f"typing.{getattr(hint, '__name__', '')}"
 
 
@@ -138,6 +209,38 @@ def is_field(value: Any) -> bool:
     return type(value).__name__ == "FieldInfo"
 
 
+def is_no_default(value: Any) -> bool:
+    return value is dataclasses.MISSING or type(value).__name__ == "PydanticUndefinedType"
+
+
+def is_marker(value: Any) -> bool:
+    """Whether it is a dataclass without state, such as pydantic's `SkipValidation`."""
+    return (
+        dataclasses.is_dataclass(value) and not dataclasses.fields(value) and not attributes(value)
+    )
+
+
 def settings_of_field(field: Any) -> dict[str, Any]:
-    names = (*_OF_FIELD, *_OF_FIELD_FOR_MODELS, "json_schema_extra")
-    return {name: it for name in names if (it := getattr(field, name, None)) is not None}
+    found = _settings(field)
+    if hasattr(type(found.get("default")), "get_secret_value"):
+        found["default"] = type(found["default"])
+    if "metadata" in found:
+        # Constraints such as `pattern` are the attributes of an object without fields.
+        found["metadata"] = [
+            vars(it) if type(it).__name__.endswith("GeneralMetadata") else it
+            for it in found["metadata"]
+        ]
+    return found
+
+
+def _settings(record: Any) -> dict[str, Any]:
+    """What is set in an object of pydantic. So a setting that a later version adds is left out."""
+    fields = dataclasses.fields(record) if dataclasses.is_dataclass(record) else ()
+    found = attributes(record) | {it.name: getattr(record, it.name) for it in fields}
+    return {
+        name: value
+        for name, value in found.items()
+        if not name.startswith("_") and name not in _DERIVED
+        if value is not (True if name == "repr" else None)
+        if name == "default" or not is_no_default(value)
+    }

@@ -8,7 +8,10 @@ _SECRET_NAME = re.compile(
     r"(api_?key|(access|secret|private)_key|secret|passw(or)?d|(api|access|auth|bearer)_token)$",
     re.IGNORECASE,
 )
-_KEY_SHAPE = re.compile(r"\b(sk-|gh[opsu]_|github_pat_|xox[abp]-|hf_|AKIA|AIza)[\w-]{16,}")
+# A key has a long run of letters and digits, which a name such as "hf_wikitext_103_train" has not.
+_KEY_SHAPE = re.compile(
+    r"\b((sk-|gh[opsu]_|github_pat_|xox[abp]-|hf_)(?=[\w-]*?[^\W_]{16})|AKIA|AIza)[\w-]{16,}"
+)
 # A shorter secret is often a common word.
 _MIN_SECRET = 8
 SECRET = "\0secret"

@@ -4,6 +4,7 @@ import contextlib
 import copy
 import dataclasses
 import inspect
+import json
 import os
 import sys
 import typing
@@ -101,7 +102,6 @@ class Definition:
         self.fields: dict[str, Any] = {
             "name": self.name,
             "version": version or 0,
-            "keys": [encode(key, not self.is_shared, no_note)] if has_keys else [],
             "class": chosen[0] if chosen else "tracked",
             "stream": self.is_stream,
         }
@@ -118,11 +118,10 @@ class Definition:
         given = Given(
             identity, version, key is not NO_KEY, not {"volatile", "effectful"} & {*chosen}
         )
-        self.identity = Identity(function, inner, given, self.signature, self.keyed)
-        self._former_keys = self.fields["keys"]
-        if has_keys:
-            noted = encode(key, not self.is_shared, lambda it: self.identity.hidden(it)[0])
-            self.fields["keys"] = [noted]
+        self.identity = Identity(
+            function, inner, given, self.signature, self.keyed, key if has_keys else None
+        )
+        self._former_keys = [encode(key, not self.is_shared, no_note)] if has_keys else []
         needs_key = version is not None and given.is_memoised and not given.has_key
         if needs_key and (captured := self.identity.captured()):
             warn_once(
@@ -190,11 +189,12 @@ class Definition:
         given = self.identity.given
         label = [self.name, given.identity, given.version, self.options.get("sample", 0)]
         function = self.function if given.version is None else None
-        return to_json([*label, _in_order(self.fields["keys"])]), function, given.has_key
+        return to_json([*label, _in_order(self.identity.keys)]), function, given.has_key
 
     def request(self, args: tuple[Any, ...], kwargs: dict[str, Any], is_taped: bool) -> Request:
         """A call, without its directory, variables and parent. `is_taped` is for the caller."""
         body = with_environment(self.fields | self.options)
+        body["keys"] = self.identity.keys
         code = self.identity.code()
         body["identity"] = self.identity.text_of(code, is_taped or "tape" in body)
         objects: list[Any] = []
@@ -212,6 +212,13 @@ class Definition:
             self._add_hidden_state(body, values, objects)
         root = self.identity.home.root if any(it.has_root for it in codes) else None
         return Request(body, root, list(classes))
+
+    def has_changed(self, body: dict[str, Any], is_taped: bool) -> bool:
+        """Whether the code or the `key` is no longer that of a request."""
+        keys = self.identity.keys
+        if keys != body["keys"][: len(keys)]:
+            return True
+        return bool(self.identity.text(is_taped) != body["identity"])
 
     def _code_of_classes(self, objects: list[Any]) -> dict[type, Code]:
         kinds = {it if isinstance(it, type) else type(it) for it in objects}
@@ -282,8 +289,10 @@ class Definition:
             ) from None
         # Other languages do not know the names of classes. They can be left out if the annotation
         # implies them.
-        with contextlib.suppress(TypeError):
+        with contextlib.suppress(TypeError, UnicodeEncodeError):
             if self.is_shared and named != (plain := encode(value)):
+                # A lone surrogate has no plain form.
+                json.dumps(plain, ensure_ascii=False, default=len).encode()
                 implied = encode(_results.load(plain, self._hint(name)), named=True)
                 if _in_order(implied) == _in_order(named):
                     return plain

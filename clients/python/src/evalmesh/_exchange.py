@@ -419,7 +419,7 @@ class Exchange:
         end = None
         if self._claim or self._is_lost:
             self._is_volatile |= bool(self._open_children)
-            if self.tool.identity.text(self._is_taped()) != self.request["identity"]:
+            if self.tool.has_changed(self.request, self._is_taped()):
                 self._is_volatile = True
                 warn_once(
                     f"the result of `{self.tool.name}` is not cached, because a variable that it "

@@ -9,8 +9,9 @@ from typing import Any, NamedTuple
 
 from . import _classes, _former
 from ._bindings import Bindings
+from ._errors import warn_once
 from ._project import Home
-from ._values import UNSET, encode, hidden, to_json
+from ._values import SCALARS, UNSET, encode, hidden, to_json
 from ._walk import Walk, Way
 
 
@@ -42,16 +43,42 @@ class Identity:
         given: Given,
         signature: inspect.Signature,
         keyed: list[str],
+        key: Any,
     ) -> None:
+        """`key` is `None` if the tool has none."""
         self._function, self._inner, self.given = function, inner, given
         self._signature, self._keyed = signature, keyed
         self._base = _path(inner) if given.identity is None else given.identity
         self.home = Home(inner.__globals__)
         self._source_hash = ""
         self._walked: dict[type | None, Code] = {}
+        self._key = key
+        self._keys = [] if key is None else self._encode_key()
+        self._keys_text = to_json(self._keys)
 
     def __getstate__(self) -> dict[str, Any]:
         return {**vars(self), "_walked": {}}
+
+    @property
+    def keys(self) -> list[Any]:
+        """The `key` as it is now. The list is the same object until the key changes."""
+        if self._key is None or type(self._key) in SCALARS:
+            return self._keys
+        keys = self._encode_key()
+        if (text := to_json(keys)) == self._keys_text:
+            return self._keys
+        if self.given.identity is not None and self.given.version is not None:
+            # Such a tool keeps its keys in all releases.
+            warn_once(
+                f"the `key` of `{self._inner.__name__}` has changed, but a tool with an `identity` "
+                "and a `version` keeps the value that it was defined with; define it later"
+            )
+        else:
+            self._keys, self._keys_text = keys, text
+        return self._keys
+
+    def _encode_key(self) -> list[Any]:
+        return [encode(self._key, self.given.identity is None, lambda it: self.hidden(it)[0])]
 
     def text(self, is_taped: bool) -> str:
         """The identity as the code is now."""
@@ -107,12 +134,11 @@ class Identity:
             hint = _classes.resolve(result, self._inner.__globals__, True).get("return")
             roots = [(hint, Way("its result", by_content=True, is_quiet=True))]
             if has_code:
-                roots.append((self._function, Way(name, skips_captured=self.given.has_key)))
-            digest = walk.digest(roots, self._inner)
+                roots.append((self._function, Way(name)))
+            digest = walk.digest(roots, self._inner, self.given.has_key)
         is_empty = not has_code and not walk.has_project_code
-        return Code(
-            "" if is_empty else digest, list(walk.unfollowed), walk.texts.has_root, walk.bindings
-        )
+        unfollowed = list(walk.unfollowed) if has_code else []
+        return Code("" if is_empty else digest, unfollowed, walk.texts.has_root, walk.bindings)
 
     def hidden(self, value: Any) -> tuple[str, list[str]]:
         """A hash of the hidden state of an argument, and the names of what it must leave out."""

@@ -57,6 +57,9 @@ class Home:
 
     def has_class(self, kind: type) -> bool:
         module = sys.modules.get(kind.__module__)
+        if kind.__module__ in ("types", "abc"):
+            # These modules lend their names to classes that `make_dataclass` or `type` has made.
+            return getattr(module, kind.__name__, None) is not kind
         return self.has(vars(module) if module else {"__name__": kind.__module__})
 
 

@@ -2,6 +2,7 @@
 
 Bytecode differs between versions of Python, so a key has the source. But a file may have been saved
 since it was loaded. Invariant: source is used only if it compiles to the code that was loaded.
+Python keeps no code of a class statement, so its source only adds to what the loaded class shows.
 """
 
 import ast
@@ -11,7 +12,10 @@ import functools
 import inspect
 import io
 import linecache
+import os
+import re
 import sys
+import threading
 import tokenize
 import types
 from collections.abc import Iterator, Mapping
@@ -36,6 +40,10 @@ class Uses(NamedTuple):
     assigned_captured: set[str]
     imports: set[tuple[int, str, tuple[str, ...]]]
     """The number of leading dots, the module, and the names after `import`."""
+    imported: set[tuple[str, ...]]
+    """The chains that begin at these imports, with the full names of their modules."""
+    names: set[str]
+    """Its globals and attributes, and the texts that `getattr` could take."""
 
 
 def text(code: types.CodeType, names: Mapping[str, Any]) -> str:
@@ -53,6 +61,33 @@ def text(code: types.CodeType, names: Mapping[str, Any]) -> str:
     return f"{heading} {sys.implementation.cache_tag} {bytecode(code)}"
 
 
+class Outline(NamedTuple):
+    """A class statement without its constants and the bodies of its methods."""
+
+    text: str
+    settings: list[tuple[str, ...]]
+    """The chains that it assigns or passes to calls, as in `field(converter=clean)`."""
+
+
+def outline(kind: type) -> Outline:
+    """It is empty if the class has no source."""
+    file = _file_of(getattr(sys.modules.get(kind.__module__), "__dict__", {}))
+    return file.outline_of(kind.__qualname__) if file else Outline("", [])
+
+
+def imported_by(names: Mapping[str, Any]) -> set[str]:
+    """The words in the imports that the module with these globals runs when it is loaded."""
+    file = _file_of(names)
+    return file.imported if file else set()
+
+
+def _file_of(names: Mapping[str, Any]) -> "_File | None":
+    with contextlib.suppress(OSError, SyntaxError, ValueError, RecursionError):
+        if name := names.get("__file__"):
+            return _parse(_read(name), name, None)
+    return None
+
+
 def _read(file: str) -> str:
     try:
         with tokenize.open(file) as opened:
@@ -66,7 +101,10 @@ class _File:
     def __init__(self, source: str, name: str, pytest_hook: Any) -> None:
         self._lines = [line.encode() for line in io.StringIO(source)]
         self._nodes: dict[tuple[str, int], list[_Function]] = {}
-        for node in ast.walk(ast.parse(source)):
+        self._classes: dict[str, list[ast.ClassDef]] = {}
+        self.imported: set[str] = set()
+        self._index(tree := ast.parse(source), "")
+        for node in ast.walk(tree):
             if isinstance(node, _Function):
                 place = (getattr(node, "name", "<lambda>"), _first_line(node))
                 self._nodes.setdefault(place, []).append(node)
@@ -76,6 +114,44 @@ class _File:
                 rewrite = sys.modules["_pytest.assertion.rewrite"].rewrite_asserts
                 rewrite(tree, source.encode(), name, pytest_hook.config)
         self._codes = list(_nested(compile(tree, name, "exec", dont_inherit=True)))
+
+    def _index(self, parent: ast.AST, scope: str) -> None:
+        for node in ast.iter_child_nodes(parent):
+            if isinstance(node, ast.ClassDef):
+                self._classes.setdefault(scope + node.name, []).append(node)
+                self._index(node, f"{scope}{node.name}.")
+            elif isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                self._index(node, f"{scope}{node.name}.<locals>.")
+            elif isinstance(node, ast.Import | ast.ImportFrom) and not scope:
+                for path in (getattr(node, "module", None) or "", *(it.name for it in node.names)):
+                    self.imported.update(path.split("."))
+            elif not isinstance(node, ast.expr):
+                self._index(node, scope)
+
+    def outline_of(self, qualified_name: str) -> Outline:
+        parts: list[Any] = []
+        for kind in self._classes.get(qualified_name, ()):
+            parts += [*kind.decorator_list, *kind.bases, *kind.keywords]
+            for node in kind.body:
+                if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+                    parts += [*node.decorator_list, node.name]
+                elif not isinstance(constant := getattr(node, "value", None), ast.Constant):
+                    parts.append(node)
+                else:
+                    # The loaded class shows the constant, which may be a secret.
+                    parts += [it for it in ast.iter_child_nodes(node) if it is not constant]
+        nodes = [inner for it in parts if type(it) is not str for inner in ast.walk(it)]
+        given = [it for node in nodes if isinstance(node, ast.Call) for it in node.args]
+        given += [it.value for it in nodes if isinstance(it, ast.keyword)]
+        values = [it.value for it in parts if isinstance(it, ast.Assign | ast.AnnAssign)]
+        given += [it for it in values if it and not isinstance(it, ast.Call)]
+        local = {it.arg for it in nodes if isinstance(it, ast.arg)}
+        for loop in (it for it in nodes if isinstance(it, ast.comprehension)):
+            local.update(chain[0] for chain in _chains_in(loop.target))
+        return Outline(
+            "\n".join(it if type(it) is str else self._between(it, it) for it in parts),
+            sorted({chain for it in given for chain in _chains_in(it) if chain[0] not in local}),
+        )
 
     def body_of(self, loaded: types.CodeType) -> str | None:
         wanted = bytecode(loaded)
@@ -93,13 +169,38 @@ class _File:
 
     def _body(self, node: _Function) -> str:
         first = node.body[0] if isinstance(node.body, list) else node.body
-        lines = self._lines[_first_line(first) - 1 : node.end_lineno]
-        lines[-1] = lines[-1][: node.end_col_offset]
+        return self._between(first, node)
+
+    def _between(self, first: Any, last: Any) -> str:
+        lines = self._lines[_first_line(first) - 1 : last.end_lineno]
+        lines[-1] = lines[-1][: last.end_col_offset]
         lines[0] = lines[0][first.col_offset :]
         return b"".join(lines).decode(errors="backslashreplace")
 
 
-_parse = functools.lru_cache(maxsize=16)(_File)
+def _chains_in(node: ast.AST) -> Iterator[tuple[str, ...]]:
+    path: list[str] = []
+    while isinstance(node, ast.Attribute):
+        path.insert(0, node.attr)
+        node = node.value
+    if isinstance(node, ast.Name):
+        yield (node.id, *path)
+    for child in ast.iter_child_nodes(node):
+        yield from _chains_in(child)
+
+
+def _parse(source: str, name: str, pytest_hook: Any) -> _File:
+    # In Python 3.11, `ast.parse` can fail if two threads are in it.
+    with _parsing:
+        return _cached_file(source, name, pytest_hook)
+
+
+_cached_file = functools.lru_cache(maxsize=16)(_File)
+_parsing = threading.RLock()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(
+        before=_parsing.acquire, after_in_parent=_parsing.release, after_in_child=_parsing.release
+    )
 
 
 def _first_line(node: Any) -> int:
@@ -127,17 +228,32 @@ def bytecode(value: Any) -> str:
 @functools.lru_cache(maxsize=1024)
 def uses(code: types.CodeType) -> Uses:
     """What a function uses, also in the functions and classes that it defines."""
-    found = Uses(set(), set(), set(), set(), set())
+    found = Uses(*(set() for _ in Uses._fields))
     if "__class__" in code.co_freevars:
         # Before Python 3.12, `super()` reads it without an instruction.
         found.captured.add(("__class__",))
+    modules: dict[str, tuple[str, ...]] = {}
     for inner in _nested(code):
+        if inner.co_flags & inspect.CO_OPTIMIZED:  # Python adds names to the body of a class
+            found.names.update(inner.co_names, (it for it in inner.co_consts if type(it) is str))
         steps = [it for it in dis.get_instructions(inner) if it.opname != "EXTENDED_ARG"]
         for index, step in enumerate(steps):
             name, action = step.argval, step.opname
             if action == "IMPORT_NAME":
                 level, taken = steps[index - 2].argval, steps[index - 1].argval
                 found.imports.add((level, name, taken or ()))
+                path = ("." * level + name).split(".")
+                found.imported.update((*path, it) for it in taken or ())
+                if not taken:
+                    store = next(it for it in steps[index:] if it.opname.startswith("STORE"))
+                    # `import a.b` binds `a`, and `import a.b as c` binds `a.b`.
+                    is_first = store is steps[index + 1]
+                    modules[_variables(store)[0]] = tuple(path[:1] if is_first else path)
+            elif re.search("LOAD_(FAST|DEREF)", action) and _variables(step)[-1] in modules:
+                found.imported.add(modules[_variables(step)[-1]] + _chain(steps, index)[1:])
+            elif name == "__annotations__" and type(hint := steps[index - 1].argval) is str:
+                # An annotation in the body of a class, which is evaluated later.
+                found.globals.update(tuple(it.split(".")) for it in re.findall(r"[\w.]+", hint))
             elif not isinstance(name, str) or not name.isidentifier():
                 continue
             elif action in ("STORE_GLOBAL", "DELETE_GLOBAL"):
@@ -152,6 +268,11 @@ def uses(code: types.CodeType) -> Uses:
                 else:
                     found.assigned_captured.add(name)
     return found
+
+
+def _variables(step: dis.Instruction) -> tuple[str, ...]:
+    """Since Python 3.13, one instruction may have two."""
+    return step.argval if type(step.argval) is tuple else (step.argval,)
 
 
 def _chain(steps: list[dis.Instruction], index: int) -> tuple[str, ...]:

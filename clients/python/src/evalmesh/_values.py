@@ -48,6 +48,8 @@ def encode(value: Any, named: bool = False, note: Callable[[Any], Any] | None = 
     that may hide state, and what it returns is added.
     """
     kind = type(value)
+    if kind is str and named and not _is_unicode(value):
+        return {"@str": value.encode(errors="surrogatepass")}
     if kind is str or kind is bool or kind is bytes or value is None:
         return value
     if kind is int:
@@ -60,7 +62,7 @@ def encode(value: Any, named: bool = False, note: Callable[[Any], Any] | None = 
     if kind is list or kind is tuple:
         return [encode(item, named, note) for item in value]
     if kind is dict:
-        is_object = all(type(key) is str for key in value)
+        is_object = all(type(key) is str and (not named or _is_unicode(key)) for key in value)
         if is_object and not (len(value) == 1 and next(iter(value)).startswith("$")):
             return {key: encode(item, named, note) for key, item in value.items()}
         return {"$map": encode(list(value.items()), named, note)}
@@ -83,6 +85,14 @@ def encode(value: Any, named: bool = False, note: Callable[[Any], Any] | None = 
         if codec:
             return inner
     return {"@type": kind.__qualname__, "value": inner} if named else inner
+
+
+def _is_unicode(text: str) -> bool:
+    """The name of a file may have a lone surrogate, which the node's JSON cannot."""
+    try:
+        return text.isascii() or bool(text.encode())
+    except UnicodeEncodeError:
+        return False
 
 
 def no_note(_: object) -> None:

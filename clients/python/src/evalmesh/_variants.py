@@ -136,7 +136,8 @@ class Variant:
 
     def describe(self, is_taped: bool) -> dict[str, Any]:
         """The tool as it is now, for a caller with or without a tape."""
-        return {**self.settings, "identity": self.identity.of_nested(is_taped)}
+        identity = self.identity.of_nested(is_taped)
+        return {**self.settings, "keys": self.identity.keys, "identity": identity}
 
     def defined_in(self) -> Run | None:
         """The run that has defined the tool, while that lasts."""

@@ -3,17 +3,18 @@
 Each value becomes a text. A function or class of the project gets a number, and is described once,
 in the order in which it was found. One of a library counts by its name. Nothing in the texts
 depends on the version of Python, unless a function has no source.
+
+What cannot be described is named in a warning. Last come the parts that need none: other tools,
+which warn themselves, annotations, and the code in values that were left out.
 """
 
 import contextlib
-import contextvars
 import dataclasses
 import enum
 import functools
 import hashlib
 import importlib.util
 import inspect
-import logging
 import os
 import re
 import sys
@@ -23,31 +24,43 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from . import _classes, _codecs, _source
+from . import _classes, _codecs, _held, _source
 from ._arrays import Buffer
 from ._bindings import ABSENT, TOOL, Bindings
 from ._constants import SECRET, Texts
 from ._project import Home
 from ._values import BUILT_IN, SETS, attributes, content, field_names, is_model, is_text
 
-# What these hold does not decide results.
-_HARMLESS = (logging.Logger, logging.LoggerAdapter, contextvars.ContextVar)
-_HARMLESS_MODULES = ("_thread", "threading", "asyncio.locks", "concurrent.futures.thread")
 # What these reach is known only when they run.
 _DYNAMIC = {"eval", "exec", "globals", "__import__"}
 _DYNAMIC_IN_MODULES = {
     "os.environ",
+    "os.environb",
     "os.getenv",
     "sys.modules",
     "sys.argv",
+    "sys.path",
+    "site.addsitedir",
     "importlib.import_module",
+    "importlib.util.spec_from_file_location",
+    "pkgutil.resolve_name",
+    "runpy.run_module",
+    "runpy.run_path",
 }
 # The settings of these packages' wrappers do not change a result.
 _NEUTRAL_PACKAGES = {"tenacity", "backoff", "stamina", "cachetools", *sys.stdlib_module_names}
 # Another dictionary in a wrapper may be a cache.
 _OPTIONS = re.compile("kw|args|param|option|config|setting")
+_OF_TOOL = ("options", "sample", "forget", "answer")
 _MUTABLE_CODECS = ("bytearray", "Counter", "OrderedDict", "deque", "defaultdict", "user.")
-_IMMUTABLE_OF_ARRAYS = ("numpy.scalar", "pandas.Time", "pandas.NA", "pandas.NaT")
+_IMMUTABLE_OF_ARRAYS = (
+    "numpy.scalar",
+    "pandas.Time",
+    "pandas.NA",
+    "pandas.NaT",
+    "pandas.Period",
+    "pandas.Interval",
+)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -59,9 +72,9 @@ class Way:
     by_content: bool = False
     """Whether mutable values count too."""
     is_quiet: bool = False
-    """Whether another tool warns of what cannot be followed."""
-    skips_captured: bool = False
-    """Whether a `key` stands for the values that this function has captured."""
+    """Whether what cannot be followed needs no warning. It ends at a function or class."""
+    is_signature: bool = False
+    """Whether it annotates a function."""
 
     def to(self, name: str, by_content: bool = False) -> "Way":
         return Way(name, by_content, self.is_quiet)
@@ -79,20 +92,35 @@ class Walk:
         # The variables that the code assigns, and those that it reads.
         self._assigned: set[tuple[int, str]] = set()
         self._read: set[tuple[int, str]] = set()
+        # The names that the code has, and the attributes of modules that count only if it has them.
+        self._mentioned: set[str] = set()
+        self._optional: set[str] = set()
+        self._last: deque[Callable[[], str]] = deque()
+        self._is_quiet = False
         self._tool: Any = None
+        # The functions whose captured values a `key` stands for.
+        self._keyed: list[Any] = []
+        self.open_aliases: set[int] = set()
+        """The type aliases that are being described, since one may contain itself."""
 
-    def digest(self, roots: Iterable[tuple[Any, Way]], tool: Any = None) -> str:
+    def digest(
+        self, roots: Iterable[tuple[Any, Way]], tool: Any = None, has_key: bool = False
+    ) -> str:
         """`tool` is the function whose defaults are arguments of the call."""
         self._tool, roots = tool, list(roots)
         while True:
             known = set(self._assigned)
+            self._is_quiet, self._keyed = False, [tool] if has_key else []
             texts = [self.value(*root) for root in roots]
-            while self._pending:
-                texts.append(self._pending.popleft()())
+            while self._pending or self._last:
+                self._is_quiet |= not self._pending
+                texts.append((self._pending or self._last).popleft()())
             self._numbers.clear()
-            if not (self._assigned - known) & self._read:
-                return hashlib.sha256(ascii(texts).encode()).hexdigest()[:32]
+            is_complete = not self._optional & self._mentioned
+            if is_complete and not (self._assigned - known) & self._read:
+                return hashlib.sha256(ascii([*filter(None, texts)]).encode()).hexdigest()[:32]
             self.bindings = Bindings()
+            self._optional.clear()
 
     def value(self, value: Any, way: Way) -> str:
         try:
@@ -115,9 +143,26 @@ class Walk:
         return self._value(value, way)
 
     def _unfollowed(self, way: Way) -> str:
-        if not way.is_quiet:
+        if not way.is_quiet and not self._is_quiet:
             self.unfollowed[way.name] = None
         return "?"
+
+    def follow_globals(self, names: dict[str, Any], chains: list[tuple[str, ...]]) -> None:
+        """Adds variables to the key, without warnings."""
+        self._last.append(
+            lambda: str([*filter(None, (self._global(names, it, Way("")) for it in chains))])
+        )
+
+    def _follow_code_in(self, value: Any) -> None:
+        """For a value that is left out. It adds nothing if its code is reached in another way."""
+
+        def follow() -> str:
+            for code in _held.code_in(value, self.home):
+                self.value(code, Way(""))
+            return ""
+
+        if self.has_code:
+            self._last.append(follow)
 
     def _value(self, value: Any, way: Way) -> str:
         kind = type(value)
@@ -150,23 +195,27 @@ class Walk:
             return _classes.annotation(self, value, way)
         return self._callable(value, way) or self._instance(value, way)
 
-    def _later(self, value: Any, describe: Callable[[], str]) -> str:
+    def _later(self, value: Any, describe: Callable[[], str], is_last: bool = False) -> str:
         self.has_project_code = True
         if id(value) not in self._numbers:
             self._numbers[id(value)] = (len(self._numbers), value)
-            self._pending.append(describe)
+            (self._last if is_last else self._pending).append(describe)
         return f"#{self._numbers[id(value)][0]}"
 
     def _class(self, kind: type, way: Way) -> str:
         codec = _codecs.registered.get(kind) if self.has_code else None
         is_own = self.home.has_class(kind)
         if not is_own and not codec:
+            if way.is_signature:
+                # Libraries move their classes between modules.
+                return f"{_public_name(kind).partition('.')[0]}.{kind.__name__}"
             return _public_name(kind)
 
         def describe() -> str:
-            text = _classes.describe(self, kind, way) if is_own else _public_name(kind)
-            return text + (self.value(tuple(codec), way.to(kind.__name__)) if codec else "")
+            text = _classes.describe(self, kind, own) if is_own else _public_name(kind)
+            return text + (self.value(tuple(codec), own) if codec else "")
 
+        own = Way(kind.__name__)
         return self._later(kind, describe)
 
     def _module(self, module: types.ModuleType, way: Way) -> str:
@@ -174,21 +223,29 @@ class Walk:
         names = vars(module)
         if not self.home.has(names):
             return f"module {module.__name__}"
-        public = sorted(it for it in names if it.isidentifier() and not it.startswith("__"))
-        # Which of its submodules a package has depends on what was imported.
-        own = [
-            it for it in public if getattr(names[it], "__name__", 0) != f"{module.__name__}.{it}"
-        ]
-        chains = [(name,) for name in own]
-        return self._later(module, lambda: str([self._global(names, it, way) for it in chains]))
+
+        def describe() -> str:
+            present = {it for it in names if it.isidentifier()}
+            # Which of its submodules a package has depends on what else was imported.
+            optional = {it for it in present if _is_submodule(module, it)}
+            if optional:
+                optional -= _source.imported_by(names)
+            optional |= {it for it in present if it.startswith("__")}
+            self._optional |= optional - self._mentioned
+            counted = sorted(present - (optional - self._mentioned))
+            return str([*filter(None, (self._global(names, (it,), Way("")) for it in counted))])
+
+        return self._later(module, describe)
 
     def _callable(self, value: Any, way: Way) -> str | None:
         kind = type(value)
         if kind is types.MethodType:
-            is_tool = inspect.unwrap(value.__func__) is self._tool
-            owner = dataclasses.replace(way, name="self" if is_tool else f"{way.name}.__self__")
-            is_skipped = way.skips_captured and not isinstance(value.__self__, type)
-            bound = type(value.__self__) if is_skipped else value.__self__
+            inner = inspect.unwrap(value.__func__)
+            name = "self" if inner is self._tool else f"{way.name}.__self__"
+            owner, bound = dataclasses.replace(way, name=name), value.__self__
+            if self._has_key(inner) and not isinstance(bound, type):
+                self._follow_code_in(bound)
+                bound = type(bound)
             return f"method({self._value(value.__func__, way)}, {self._value(bound, owner)})"
         if kind in (functools.partial, functools.partialmethod):
             given = way.to(way.name, way.by_content)
@@ -204,9 +261,9 @@ class Walk:
             return self._function(value, way)
         if inspect.isbuiltin(value) or isinstance(value, _classes.NATIVE):
             bound = getattr(value, "__self__", None)
-            if isinstance(bound, (*BUILT_IN, re.Pattern)):
-                return f"{value.__name__} of {self._value(bound, way)}"
-            return _public_name(value)
+            if bound is None or isinstance(bound, type | types.ModuleType):
+                return _public_name(value)
+            return f"{value.__name__} of {self._value(bound, way)}"
         wrapped = inspect.getattr_static(value, "__wrapped__", None)
         if callable(wrapped) and not self.home.has_class(kind):
             held = getattr(value, "__dict__", {})
@@ -214,22 +271,37 @@ class Walk:
                 self._settings(_module_name(kind), held, way) if self._is_own(wrapped) else ""
             )
             return f"{_public_name(kind)}({self._value(wrapped, way)}){settings}"
-        return "ufunc " + value.__name__ if kind.__name__ == "ufunc" else None
+        if kind.__name__ != "ufunc":
+            return None
+        # `numpy.frompyfunc` makes one of any function.
+        self._follow_code_in(value)
+        return f"ufunc {value.__name__}"
 
     def _function(self, function: types.FunctionType, way: Way) -> str:
-        tool = vars(function).get(TOOL)
+        tool, way = vars(function).get(TOOL), Way(way.name)
         # `functools.wraps` copies the attributes of a tool to its wrapper.
         if tool and function.__globals__.get("__package__") == __package__:
             label, inner, has_key = tool.as_used()
-            quiet = Way(way.name, is_quiet=True, skips_captured=has_key)
+            self.bindings.attribute(tool.identity, "keys")
+            if self.has_code:
+                added = vars(function).keys() - {*getattr(tool.function, "__dict__", ()), *_OF_TOOL}
+                label += self._attributes_of(function, added, way)
             if inner is None:
                 return str(label)
-            return f"{label}{self._later(function, lambda: self.value(inner, quiet))}"
+
+            def describe() -> str:
+                self._keyed += [tool.inner] if has_key else []
+                return self.value(inner, way)
+
+            return f"{label}{self._later(function, describe, is_last=True)}"
         if self.home.has(function.__globals__):
             return self._later(function, lambda: self._code(function, way))
-        if not function.__closure__:
+        if not function.__closure__ and not self._is_own(function):
             return _public_name(function)
         return self._later(function, lambda: self._wrapper_of_library(function, way))
+
+    def _has_key(self, function: Any) -> bool:
+        return any(function is it for it in self._keyed)
 
     def _is_own(self, function: Any) -> bool:
         return self.home.has(getattr(inspect.unwrap(function), "__globals__", vars(sys)))
@@ -248,9 +320,16 @@ class Walk:
             held = {name: self.bindings.attribute(cell, "cell_contents") for name, cell in cells}
             layers.append((inner, held))
             registry = vars(inner).get("registry")
-            pending += registry.values() if isinstance(registry, Mapping) else ()
+            if isinstance(registry, Mapping):
+                self.bindings.size(registry)
+                pending += registry.values()
+                found += [self.value(tuple(registry), way)] if self.has_code else []
             pending += held.values()
-            pending.append(vars(inner).get("__wrapped__"))  # type: ignore[arg-type]
+            wrapped = vars(inner).get("__wrapped__")
+            if isinstance(wrapped, types.FunctionType):
+                pending.append(wrapped)
+            elif callable(wrapped) and self.has_code:
+                found.append(self.value(wrapped, way))
         name = "" if self._is_own(function) else _public_name(function)
         if not found and "<locals>" not in function.__qualname__:
             # The library has decorated a function of its own.
@@ -258,13 +337,15 @@ class Walk:
         for layer, held in layers:
             assigned = _source.uses(layer.__code__).assigned_captured
             constant = {it: held[it] for it in held if it not in assigned}
-            found.append(self._settings(layer.__globals__["__name__"], constant, way))
+            found.append(self._settings(layer.__globals__.get("__name__", ""), constant, way))
         return f"{name}{[text for text in found if text]}"
 
     def _settings(self, module: str, held: Mapping[str, Any], way: Way) -> str:
         """What a library's wrapper holds, such as the model in `@prompt(model="large")`."""
         package = module.partition(".")[0]
         if package in _NEUTRAL_PACKAGES:
+            # They may have callbacks. A mapping is a cache.
+            self._follow_code_in([it for it in held.values() if not issubclass(type(it), Mapping)])
             return ""
         texts = [package]
         for name, value in sorted(held.items()):
@@ -279,10 +360,18 @@ class Walk:
         cells = dict(zip(code.co_freevars, function.__closure__ or (), strict=True))
         self._assigned |= {(id(names), name) for name in uses.assigned_globals}
         self._assigned |= {(id(cells[name]), name) for name in uses.assigned_captured}
+        self._mentioned |= uses.names
+        if "__subclasses__" in uses.names:
+            self._unfollowed(way.to("__subclasses__"))
+        has_key = self._has_key(function)
         texts = [_source.text(code, names)]
         texts += [self._global(names, chain, way) for chain in sorted(uses.globals)]
-        texts += [self._captured(cells[it[0]], it, way) for it in sorted(uses.captured)]
+        texts += [self._captured(cells[it[0]], it, has_key) for it in sorted(uses.captured)]
         texts += [self._import(names, *it, way) for it in sorted(uses.imports)]
+        for chain in sorted(uses.imported):
+            self._warn_of_dynamic(".".join(chain))
+        if self.has_code:
+            self._last.append(lambda: _classes.heading(self, function, way))
         own = way.to(function.__name__)
         if function is not self._tool:
             parameters = code.co_varnames[: code.co_argcount]
@@ -290,12 +379,13 @@ class Walk:
             given = dict(zip(reversed(parameters), reversed(defaults), strict=False))
             texts.append(self.values(given | (function.__kwdefaults__ or {}), own))
         if TOOL not in vars(function):
-            held = [it for it in vars(function) if not it.startswith("__")]
-            texts.append(
-                self.values({it: self.bindings.item(vars(function), it) for it in held}, own)
-            )
+            texts.append(self._attributes_of(function, vars(function), own))
         # Compilers differ in how often they repeat a use.
         return str(list(dict.fromkeys(filter(None, texts))))
+
+    def _attributes_of(self, function: types.FunctionType, names: Iterable[str], way: Way) -> str:
+        added = [it for it in names if not it.startswith("__")]
+        return self.values({it: self.bindings.item(vars(function), it) for it in added}, way)
 
     def _global(self, names: dict[str, Any], chain: tuple[str, ...], way: Way) -> str:
         name, way = chain[0], way.to(chain[0])
@@ -316,27 +406,40 @@ class Walk:
         if not chain or not issubclass(type(value), types.ModuleType):
             if any(value is it for it in (os.environ, os.getenv)):
                 return self._unfollowed(way)
+            if _is_dynamic(value):
+                self._unfollowed(way)
             try:
                 return self._named(value, way)
             except RecursionError:
                 return self._unfollowed(way)
         if self.home.has(vars(value)):
             return self._global(vars(value), chain, way)
-        if (name := f"{value.__name__}.{chain[0]}") in _DYNAMIC_IN_MODULES:
-            self._unfollowed(way.to(name))
+        package, name = value.__name__.partition(".")[0], f"{value.__name__}.{chain[0]}"
+        self._warn_of_dynamic(".".join((value.__name__, *chain)))
+        is_public = package not in sys.stdlib_module_names and not chain[0].startswith("_")
+        if self.has_code and is_public:
+            # A program may have assigned it, as with `openai.base_url`.
+            setting = vars(value).get(chain[0], ABSENT)
+            if setting is None or type(setting) in (bool, *BUILT_IN):
+                return self._named(self.bindings.item(vars(value), chain[0]), way.to(name))
         return f"module {value.__name__}"
 
-    def _captured(self, cell: types.CellType, chain: tuple[str, ...], way: Way) -> str:
+    def _warn_of_dynamic(self, path: str) -> None:
+        for name in _DYNAMIC_IN_MODULES:
+            if f"{path}.".startswith(f"{name}."):
+                self._unfollowed(Way(name))
+
+    def _captured(self, cell: types.CellType, chain: tuple[str, ...], has_key: bool) -> str:
         name = chain[0]
         self._read.add((id(cell), name))
-        named = dataclasses.replace(way, name=name, by_content=False)
         if (id(cell), name) in self._assigned:
-            return "" if way.skips_captured else self._unfollowed(named)
+            return "" if has_key else self._unfollowed(Way(name))
         value = self.bindings.attribute(cell, "cell_contents")
         is_code = inspect.isroutine(value) or inspect.isclass(value) or inspect.ismodule(value)
-        if way.skips_captured and not is_code:
+        if has_key and not is_code:
+            self._follow_code_in(value)
             return ""
-        return f"{name}={self._attributes(value, chain[1:], named)}"
+        return f"{name}={self._attributes(value, chain[1:], Way(name))}"
 
     def _import(
         self, names: dict[str, Any], level: int, module: str, taken: tuple[str, ...], way: Way
@@ -367,7 +470,9 @@ class Walk:
 
     def _instance(self, value: Any, way: Way) -> str:
         kind = type(value)
-        if issubclass(kind, _HARMLESS) or kind.__module__ in _HARMLESS_MODULES:
+        if _held.is_machinery(kind):
+            if _held.is_variable(kind) and not way.by_content:
+                self._unfollowed(way)
             return "harmless"
         if kind is re.Pattern:
             return f"pattern{self._value((value.pattern, value.flags), way)}"
@@ -389,10 +494,27 @@ class Walk:
                 return name + self._value(state, way) + self.values(attributes(value), way)
         if way.by_content and _classes.is_field(value):
             return self.values(_classes.settings_of_field(value), way)
+        if _classes.is_no_default(value) or way.by_content and _classes.is_marker(value):
+            return f"{name}?"
+        self._follow_code_in(value)
         wrapped = inspect.getattr_static(value, "__wrapped__", None)
         return (
             name + (self._value(wrapped, way) if callable(wrapped) else "") + self._unfollowed(way)
         )
+
+
+def _is_submodule(package: types.ModuleType, name: str) -> bool:
+    value = vars(package)[name]
+    is_module = issubclass(type(value), types.ModuleType)
+    return is_module and value.__name__ == f"{package.__name__}.{name}"
+
+
+def _is_dynamic(value: Any) -> bool:
+    """Whether it was imported from a module by name, or is a class that reads the environment."""
+    if issubclass(type(value), type):
+        return any(it.__name__ == "BaseSettings" for it in value.__mro__)
+    places = (name.rpartition(".") for name in _DYNAMIC_IN_MODULES)
+    return any(value is getattr(sys.modules.get(it), name, _DYNAMIC) for it, _, name in places)
 
 
 def _is_mutable(codec: str) -> bool:

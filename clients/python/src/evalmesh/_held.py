@@ -1,0 +1,75 @@
+"""Finds the project's code in a value that is not part of a key, such as a table of handlers."""
+
+import collections
+import contextvars
+import gc
+import logging
+import threading
+import types
+from typing import Any
+
+from ._bindings import TOOL
+from ._project import Home
+
+# What these hold belongs to the process, and not to one tool.
+_MACHINERY = (logging.Logger, logging.LoggerAdapter, contextvars.ContextVar)
+_MACHINERY_MODULES = ("_thread", "threading", "asyncio.locks", "concurrent.futures.thread")
+_RUNNING_PACKAGES = ("asyncio", "_asyncio", "concurrent", "multiprocessing", "_pytest")
+_RUNNING = (types.ModuleType, types.FrameType, types.GeneratorType, types.CoroutineType)
+# These add no depth. Whether the attributes of an object are in a dictionary depends on Python.
+_CONTAINERS = (dict, list, tuple, set, frozenset, types.CellType, types.MappingProxyType)
+# Enough for the functions of an agent's tools. Further down is the state of connections.
+_MAX_DEPTH = 3
+# The search must end soon in a large table of data.
+_MAX_OBJECTS = 10_000
+
+
+def code_in(value: Any, home: Home) -> list[Any]:
+    """Functions, modules, classes, and the classes of instances. No code of the value runs."""
+    found: list[Any] = []
+    seen: set[int] = set()
+    pending = collections.deque([(value, 0)])
+    while pending and len(seen) < _MAX_OBJECTS:
+        item, depth = pending.popleft()
+        if id(item) in seen:
+            continue
+        seen.add(id(item))
+        kind = type(item)
+        if kind in _CONTAINERS:
+            pending += [(it, depth) for it in _parts(item)]
+            continue
+        if kind is types.FunctionType and (TOOL in vars(item) or home.has(item.__globals__)):
+            found.append(item)
+            continue
+        if kind is types.ModuleType and home.has(vars(item)):
+            found.append(item)
+        is_class = issubclass(kind, type)
+        if home.has_class(owner := item if is_class else kind):
+            found.append(owner)
+        if depth < _MAX_DEPTH and not is_class and not _is_running(kind):
+            pending += [(it, depth + 1) for it in _parts(item)]
+    return sorted(found, key=lambda it: getattr(it, "__qualname__", it.__name__))
+
+
+def _parts(value: Any) -> list[Any]:
+    if type(value) is types.FunctionType:
+        return [value.__closure__, vars(value)]
+    if type(value).__name__ == "_lru_cache_wrapper":
+        return [value.__wrapped__]
+    parts = gc.get_referents(value)[:_MAX_OBJECTS]
+    return [it for it in parts if type(it) not in (str, int, float)]
+
+
+def _is_running(kind: type) -> bool:
+    package = str(kind.__module__).partition(".")[0]
+    return is_machinery(kind) or issubclass(kind, _RUNNING) or package in _RUNNING_PACKAGES
+
+
+def is_machinery(kind: type) -> bool:
+    """Whether it is a logger, a lock or the like."""
+    return issubclass(kind, _MACHINERY) or kind.__module__ in _MACHINERY_MODULES
+
+
+def is_variable(kind: type) -> bool:
+    """Whether it has a value for each thread or task."""
+    return issubclass(kind, (threading.local, contextvars.ContextVar))

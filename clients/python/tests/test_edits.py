@@ -1,0 +1,169 @@
+"""Each edit that changes a result changes the key, or is warned of. No node is needed."""
+
+import importlib
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+HEAD = """
+import collections, contextlib, contextvars, dataclasses, enum, functools, threading, typing
+from dataclasses import dataclass, field
+from typing import Annotated, Generic, Literal, NamedTuple, Protocol, TypedDict, TypeVar
+from evalmesh import tool
+import library
+"""
+PYDANTIC = "from pydantic import *\n"
+LIBRARY = """
+url = None
+class BaseSettings: pass
+class Agent:
+    def __init__(self, *functions): self.tools = [Step(it) for it in functions]
+class Step:
+    def __init__(self, function): self.function = function
+def table(name):
+    def decorate(kind):
+        kind.__table__ = Step(name)
+        return kind
+    return decorate
+"""
+USE = "\n@tool(pure=True)\ndef f(): return A"
+KEYED = "\n@tool(pure=True, key=None)\ndef f(): return A"
+SCALED = """
+def scaled(factor):
+    return lambda inner: functools.wraps(inner)(lambda: factor * inner())
+"""
+# «old|new» is the edit. A line such as `# pkg/text.py` begins another file. `V` is a constant that
+# only the loaded class shows.
+FOLLOWED = {
+    "fields of a validator": PYDANTIC + "V = «'a'|'b'»\nclass A(BaseModel):\n a: int\n b: int\n"
+    " @field_validator(V)\n def check(cls, it): return it" + USE,
+    "mode of a validator": PYDANTIC + "V = «'before'|'after'»\nclass A(BaseModel):\n a: int\n"
+    " @field_validator('a', mode=V)\n def check(cls, it): return it" + USE,
+    "computed field": PYDANTIC + "class A(BaseModel):\n «|@computed_field»\n @property\n"
+    " def b(self) -> int: return 1" + USE,
+    "pattern": PYDANTIC + "V = «'a'|'b'»\nclass A(BaseModel): a: str = Field(pattern=V)" + USE,
+    "other setting": PYDANTIC + "V = «True|False»\nclass A(BaseModel):\n"
+    " a: Annotated[int, Field(gt=0)] = Field(1, validate_default=V)\n"
+    " b: list[HttpUrl] = Field([], alias='c', max_length=2)\n c: SecretStr | None = None\n"
+    " d: int = Field(validation_alias=AliasChoices('e', AliasPath('f', 0)))\n"
+    " f: SkipValidation[int]\n g: SecretStr = SecretStr('')\n"
+    " _e: int = PrivateAttr(1)\n model_config = ConfigDict(extra='forbid')" + USE,
+    "generic model": PYDANTIC + "T = TypeVar('T')\nclass B(BaseModel, Generic[T]): a: T\n"
+    "A = B[«int|str»]" + USE,
+    "special attribute": "V = «1|2»\nclass A: __tablename__ = V" + USE,
+    "attribute of a member": "V = «1|2»\nclass A(enum.Enum):\n B = ('b', V)\n"
+    " def __new__(cls, name, price):\n  it = object.__new__(cls)\n"
+    "  it._value_, it.price = name, price\n  return it" + USE,
+    "enums": "class B(enum.IntFlag): C = enum.auto()\nclass C(str, enum.Enum): D = 'd'\n"
+    "class A(enum.IntEnum): B = «1|2»\nA = (A, B, C)" + USE,
+    "flag of a field": "V = «True|False»\n@dataclass\nclass A: a: int = field(repr=V)" + USE,
+    "flag of a dataclass": "V = «True|False»\n@dataclass(order=V, slots=True)\n"
+    "class A: a: list[int] = field(default_factory=list)" + USE,
+    "made dataclass": "A = dataclasses.make_dataclass('A', [('a', int, «1|2»)])" + USE,
+    "total": "V = «True|False»\nclass A(TypedDict, total=V): a: int" + USE,
+    "order of a TypedDict": "class A(TypedDict): «a: int; b: int|b: int; a: int»" + USE,
+    "other bases": "T = TypeVar('T')\nclass P(Protocol[T]):\n def a(self) -> T: ...\n"
+    "class N(NamedTuple): a: int = «1|2»\nclass E(Exception): pass\nA = (P, N, E)" + USE,
+    "library's class decorator": "@library.table(«'a'|'b'»)\nclass A: pass" + USE,
+    "setting of a library's decorator": "V = «1|2»\n@library.table(V)\nclass A: pass" + USE,
+    "class in a function": "class B: a: «int|str»\ndef A():\n class C: b: 'list[B]'" + USE,
+    "attribute of a tool": "f = tool(pure=True)(lambda: f.b)\nf.b = «1|2»",
+    "table of modules": "import pkg\nA = [pkg]" + KEYED + "\n# pkg/__init__.py\nB = «1|2»",
+    "private alias": "import json\nV = json.«load|loads»\nclass A: _parse = staticmethod(V)" + USE,
+    "submodule of a package": "import pkg as A" + USE + "\n# pkg/__init__.py\nfrom . import text\n"
+    "# pkg/text.py\nB = «1|2»",
+    "named submodule": "import pkg.text\n@tool(pure=True)\ndef f():\n import pkg\n"
+    " return pkg.text.B\n# pkg/__init__.py\n# pkg/text.py\nB = «1|2»",
+    "version of a module": "@tool(pure=True)\ndef f():\n import pkg\n return pkg.__version__\n"
+    "# pkg/__init__.py\n__version__ = «1|2»",
+    "key that is filled later": "A = {}\n@tool(pure=True, key=A)\ndef f(): return A\nA[1] = «1|2»",
+    "key of another tool": "B = {}\n@tool(pure=True, key=B)\ndef A(): return B\nB[1] = «1|2»" + USE,
+    "wrapper of a tool with a key": SCALED + "@tool(pure=True, key=None)\n@scaled(«1|2»)\n"
+    "def f(): return 1",
+    "captured partial": "def make(A): return tool(pure=True, key=None)(lambda: A())\n"
+    "f = make(functools.partial(lambda it: «1|2», 0))",
+    "table of functions": "A = {'a': [lambda: «1|2»]}" + KEYED,
+    "list of instances": "class B:\n def run(self): return «1|2»\nA = [B()]" + KEYED,
+    "library's object": "A = library.Agent(lambda: «1|2»)" + KEYED,
+    "vectorize": "import numpy\nA = numpy.vectorize(lambda it: «1|2»)" + KEYED,
+    "frompyfunc": "import numpy\nA = numpy.frompyfunc(lambda it: «1|2», 1, 1)" + USE,
+    "method of a ufunc": "import numpy\nA = numpy.«add|maximum».reduce" + USE,
+    "two wrappers": "@contextlib.contextmanager\n@functools.cache\ndef A(): yield «1|2»" + USE,
+    "annotation": "def A(a: typing.Any, b: «int|list[str]» | None, c: 'Absent'): pass" + USE,
+    "alias in an annotation": "B = Literal[«1|2»]\ndef A(a: 'B'): '''a\n  b'''" + USE,
+    "class in an annotation": "class B: a: «int|str»\ndef A(a: B): pass" + USE,
+    "name of a function": "def «b|c»(): pass\nA = («b|c»,)" + USE,
+    "assigned docstring": "def A(): pass\nA.__doc__ = «'a'|'b'»" + USE,
+    "dispatch": "A = functools.singledispatch(lambda it: 0)\n"
+    "A.register(«int|float», lambda it: 1)" + USE,
+    "setting of a library": "library.url = «'a'|'b'»\nf = tool(pure=True)(lambda: library.url)",
+    "name like a secret": "A = 'hf_wikitext_103_«train|valid»_split'" + USE,
+}
+KEPT = {
+    "secret in a class": "class A: token = 'sk-«a|b»0123456789abcdef', 1" + USE,
+    "comment in a class": "class A:\n # «a|b»\n b = 1" + USE,
+    "cached instances": "class B: pass\nA = {«|1: B()»}\n"
+    "f = tool(pure=True, key=None)(lambda: A or B())",
+    "unused submodule": "import pkg as A«|, pkg.text»" + USE + "\n# pkg/__init__.py\n# pkg/text.py",
+    "captured value": "def make(A): return tool(pure=True, key=None)(lambda: A)\nf = make(«1|2»)",
+    "absent library": "@tool(pure=True)\ndef f():\n import os, sys, absent\n"
+    " return os.path, sys.stderr",
+    "mutable behind an annotation": "B = {}\nclass C:\n def b(self): return B\n"
+    "def A(a: C): pass" + USE,
+}
+WARNED = [
+    ("B", "B = {}\nclass A:\n def b(self): return B\n@tool(pure=True)\ndef f() -> A: return A()"),
+    ("B", "B = []\n@dataclass\nclass A: a: list = field(default_factory=lambda: B)" + USE),
+    ("B", "B = {}\nb = lambda: B\nc = lambda: b()\nA = (tool(b), lambda: (lambda: c)())" + USE),
+    ("os.environ", "@tool(pure=True)\ndef f():\n import os\n return os.environ['A']"),
+    ("os.environ", "@tool(pure=True)\ndef f(a):\n import os as b; return a, lambda: b.environ"),
+    ("os.environ", "@tool(pure=True)\ndef f(a):\n import os.path; os.environ.get(a)"),
+    ("os.getenv", "@tool(pure=True)\ndef f():\n from os import getenv\n return getenv('A')"),
+    ("sys.path", "import sys\n@tool(pure=True)\ndef f():\n sys.path.insert(0, 'a')\n import b"),
+    ("A", "from importlib import import_module as A" + USE),
+    ("A", "class A(library.BaseSettings): pass" + USE),
+    ("A", "A = threading.local()" + USE),
+    ("A", "A = contextvars.ContextVar('a')" + USE),
+    ("A", "A = collections.deque().pop" + USE),
+    ("__subclasses__", "class A: pass\nf = tool(pure=True)(lambda: A.__subclasses__())"),
+]
+
+
+def key_of(source: str, side: int = 1) -> tuple[object, list[str]]:
+    """The key of the tool `f` on a tape, and the names in its warning."""
+    source = re.sub("«(.*?)[|](.*?)»", lambda it: it[side], source)
+    parts = ["edited.py", *re.split(r"^# (\S+\.py)$", HEAD + source, flags=re.MULTILINE)]
+    for name, text in zip(parts[::2], parts[1::2], strict=True):
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).write_text(text)
+    for name in ("edited", "library", "pkg", "pkg.text"):
+        sys.modules.pop(name, None)
+    importlib.invalidate_caches()
+    identity = importlib.import_module("edited").f.__evalmesh_tool__.identity
+    unfollowed = [] if identity.given.has_key else identity.code().unfollowed
+    return (identity.text(is_taped=True), identity.keys), unfollowed
+
+
+@pytest.fixture(autouse=True)
+def _project(monkeypatch, tmp_path):
+    Path("site-packages").mkdir()
+    Path("site-packages/library.py").write_text(LIBRARY)
+    monkeypatch.syspath_prepend(tmp_path / "site-packages")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    yield
+    sys.modules.pop("library", None)
+
+
+@pytest.mark.parametrize("name", [*FOLLOWED, *KEPT])
+def test_an_edit_changes_the_key_if_it_can_change_the_result(name):
+    source = (FOLLOWED | KEPT)[name]
+    (old, warned), (new, _), (again, _) = (key_of(source, side) for side in (1, 2, 1))
+    assert (old != new, again, warned) == (name in FOLLOWED, old, [])
+
+
+@pytest.mark.parametrize(("name", "source"), WARNED)
+def test_what_is_left_out_is_named(name, source):
+    assert key_of(source)[1] == [name]
