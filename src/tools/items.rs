@@ -28,23 +28,35 @@ impl Default for Emitted {
 /// The name of an evaluation that no node has named.
 const OWN_RUN: RunName = RunName { node: NodeId::from_bytes([0; 32]), number: 0 };
 
-/// Sends a tool's items to the node that has granted the claim to `id`. Never completes.
-/// `is_recorded` says whether the result could be recorded if the tool ended now.
+/// Who may read the items of a run, besides its own caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Audience {
+    /// The tool has read something that is not in its question, and may differ for other callers.
+    Nobody,
+    /// Its result could not be recorded if it ended now.
+    ThisMachine,
+    Fleet,
+}
+
+/// Sends a tool's items to the node that has granted the claim to `id`, for as long as they have an
+/// audience. Never completes.
 pub(super) async fn forward<T>(
     host: &Host,
     id: ContentId,
     live: &Live,
-    is_recorded: impl Fn() -> bool,
+    audience: impl Fn() -> Audience,
 ) -> T {
     let mut writer = None;
     let mut cursor =
         Cursor { run: Some(OWN_RUN), position: 0, credit: !0, profile: Profile::Preview };
     while let Some(Outcome::Chunks(batch)) = live.read(&cursor).await
         && !batch.pieces.is_empty()
+        && let audience = audience()
+        && audience != Audience::Nobody
     {
         let random = || crate::node::random().map_or(0, u64::from_le_bytes);
         let encoded = batch.pieces.into_iter().map(|piece| piece.data).collect();
-        let (writer, is_shared) = (*writer.get_or_insert_with(random), is_recorded());
+        let (writer, is_shared) = (*writer.get_or_insert_with(random), audience == Audience::Fleet);
         let items = Items { id, writer, first: cursor.position, encoded, is_shared };
         match host.call(calls::emit(items)).await.map_err(EvalError::from) {
             Ok(count) => cursor.position = count,

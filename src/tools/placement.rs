@@ -139,7 +139,7 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
                     }
                     // Its copy may not be written yet, and a second lookup could start the tool.
                     let is_reply = Dependency::decode_list(&answer.reply).is_none();
-                    if is_reply && self.host.is_fresh(answer.id, answer.reply.answer()).await? {
+                    if is_reply && self.is_usable_as_it_is(&answer, asked).await? {
                         return Ok((answer.reply, answer.origin, Some(asked.first.clone())));
                     }
                     Some(answer.origin)

@@ -33,6 +33,7 @@ use super::call::{Call, Tracked};
 use super::encoding::{Encoded, is_cbor};
 use super::function::Function;
 use super::identity::Identity;
+use super::items::Audience;
 use super::nested::has_unchecked_calls;
 use super::question::{CallStack, Question};
 use super::tape::{Entry, Heading, Tape};
@@ -401,18 +402,30 @@ impl Run {
         if let Some(watcher) = &self.watcher {
             watcher.send_replace(Source::Own(id, Arc::clone(&live)));
         }
-        let is_recorded = || {
-            let tracked = tracked();
-            let has_read = !tracked.all.is_empty() || !tracked.used.answers.is_empty();
-            !tracked.is_volatile && (self.records_without_dependencies || has_read)
-        };
+        let audience = || self.audience(&tracked());
         let mut reply = tokio::select! {
             biased;
             reply = running => reply,
-            never = items::forward(&self.host, id, &live, is_recorded), if self.has_claim => never,
+            never = items::forward(&self.host, id, &live, audience), if self.has_claim => never,
         }?;
         add_items(&mut reply, live.change(Spool::items));
         Ok(reply)
+    }
+
+    fn audience(&self, tracked: &Tracked) -> Audience {
+        let Question { fingerprints, tools, .. } = &self.question;
+        let is_in_question =
+            tracked.all.iter().all(|(input, it)| fingerprints.get(input) == Some(it))
+                && tracked.tools.iter().all(|(name, it)| tools.get(name) == Some(it))
+                && !tracked.used.is_uncheckable;
+        let has_read = !tracked.all.is_empty() || !tracked.used.answers.is_empty();
+        if !is_in_question {
+            Audience::Nobody
+        } else if tracked.is_volatile || !(self.records_without_dependencies || has_read) {
+            Audience::ThisMachine
+        } else {
+            Audience::Fleet
+        }
     }
 
     /// The dependencies that the question lacks, or why the reply must not be recorded.

@@ -68,7 +68,7 @@ export class Exchange {
     const parent = running();
     if (parent instanceof Exchange) [this.#parent, parent.#hasChildren] = [parent, true];
     this.#dir = tool.options.dir ?? (this.#parent ? this.#parent.#dir : process.cwd());
-    this.#tape = tapeOf(tool.options) ?? (this.#parent && this.#parent.#tape);
+    this.#tape = (this.#parent && this.#parent.#tape) ?? tapeOf(tool.options);
     try {
       this.question = new Question(tool, args, this.#dir, this.#tape);
     } catch (error) {

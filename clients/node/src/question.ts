@@ -25,7 +25,7 @@ export class Question {
   readonly #identity: Present;
   readonly #keys: string[];
 
-  /** @param tape The tool's own, or that of its caller. */
+  /** @param tape That of the tool's caller, or else its own. */
   constructor(tool: Definition, args: unknown[], dir: string, tape: string | undefined) {
     this.#tool = tool;
     this.#args = args;
@@ -43,7 +43,7 @@ export class Question {
       if (this.policy !== "replay" && this.policy !== "once") this.policy = "disabled";
     }
     this.#keys = keysOf(tool, this.#encoded);
-    this.request = this.#with(this.#identity.text, this.#keys, { policy: this.policy });
+    this.request = this.#with(this.#identity.text, this.#keys, { policy: this.policy, tape });
   }
 
   /** The arguments as JSON. */

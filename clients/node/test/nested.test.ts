@@ -124,3 +124,16 @@ test("a tool that has not waited for a read is not cached", async () => {
   );
   deepEqual(await impatient.answer(), { value: "too slow", origin: "computed", id: null });
 });
+
+test("nested calls stay on the tape of a tool that cannot be recorded", async () => {
+  const model = tool("taped model", () => Math.random(), { observed: true, version: 1 });
+  const agent = async function* () {
+    yield await model();
+    yield new URL("file:///");
+    yield await model();
+  };
+  const items: unknown[] = [];
+  for await (const item of tool("agent", agent, { version: 1, tape: "tape" })()) items.push(item);
+  equal(items[2], items[0]);
+  match(String(await warnings()), /is not cached/);
+});

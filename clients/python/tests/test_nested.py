@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -337,3 +338,54 @@ def test_a_session_that_records_anew_does_not_cache_a_call_that_always_runs(monk
 
     monkeypatch.setenv("EVALMESH_TAPE_POLICY", "write-only")
     assert always_fresh.answer().id is None
+
+
+def test_the_result_class_of_an_inner_tool_with_an_identity_counts():
+    program = """
+import dataclasses
+
+Quote = dataclasses.make_dataclass("Quote", {!r}, namespace=dict(__module__=__name__))
+
+@evalmesh.tool(observed=True, identity="example.com/quote", version=1)
+def quote() -> Quote:
+    return Quote(*range(len(dataclasses.fields(Quote))))
+
+@evalmesh.tool(version=1)
+def report():
+    return repr(quote())
+
+print(report())
+"""
+    assert python(program.format(["price"])).strip() == "Quote(price=0)"
+    assert python(program.format(["price", "tax"])).strip() == "Quote(price=0, tax=1)"
+
+
+@pytest.mark.filterwarnings("ignore:.*is not cached")
+def test_nested_calls_stay_on_the_tape_of_a_tool_that_cannot_be_recorded():
+    @tool(version=1, tape="tape")
+    def agent():
+        yield noise()
+        yield object()
+        yield noise()
+
+    first, _, second = agent()
+    assert first == second
+
+
+@tool(observed=True, version=1)
+def noise() -> bytes:
+    return os.urandom(8)
+
+
+def test_a_stream_gets_no_items_of_a_run_with_other_inputs():
+    @tool(observed=True, version=1)
+    def review(call: Call):
+        yield call.read_text("file")
+        time.sleep(0.5)
+
+    for name in "ab":
+        Path(name).mkdir()
+        Path(name, "file").write_text(name)
+    with ThreadPoolExecutor() as pool:
+        items = pool.map(lambda name: list(review.options(dir=name)()), "ab")
+        assert list(items) == [["a"], ["b"]]

@@ -80,10 +80,13 @@ impl Call {
         Box::pin(self.depend_on(&nested, has_own_dir, &answered)).await?;
         let (reply, origin, question) = answered;
         // An observation that has failed may succeed the next time.
-        if question.is_some() || reply.status.is_ok() {
+        let is_lasting = question.is_some() || reply.status.is_ok();
+        let called = decode(&reply, origin, question.map(|question| question.id));
+        // An answer of another type says nothing about the inner tool as its key names it.
+        if is_lasting && !matches!(called, Err(ToolFailure::Node(_))) {
             self.tracked().finish();
         }
-        decode(&reply, origin, question.map(|question| question.id))
+        called
     }
 
     /// Tracks the answer of a nested call, and all that it depends on. `tool` is the result of

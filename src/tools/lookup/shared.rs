@@ -145,12 +145,19 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
             let earliest = Terms::earliest(asked.began, self.host.age_limit()).max(1);
             not_before = match verdict {
                 Verdict::Usable => return Ok(Found::Hit(hit)),
-                Verdict::Uncheckable => return Ok(Found::alone(question, true)),
+                // The next answer will hardly be usable if this one was made to replace another.
+                Verdict::Uncheckable
+                    if not_before > 0 || question.request.class != Class::Observed =>
+                {
+                    return Ok(Found::alone(question, true));
+                }
                 _ if question.request.class != Class::Observed => {
                     return Box::pin(self.claim_anew(hit)).await;
                 }
                 Verdict::TooOld => earliest,
-                Verdict::Outdated => earliest.max(self.host.time_after(&hit.answer).await?),
+                Verdict::Outdated | Verdict::Uncheckable => {
+                    earliest.max(self.host.time_after(&hit.answer).await?)
+                }
             };
         }
         Ok(Found::alone(replaceable.unwrap_or_else(|| asked.first.clone()), false))

@@ -38,6 +38,15 @@ impl<A: Serialize, T, E> Tool<A, T, E> {
         Ok(self.judge(hit, asked).await? == Verdict::Usable)
     }
 
+    /// As [`Self::is_usable`], for a reply to the first question.
+    pub(in crate::tools) async fn is_usable_as_it_is(
+        &self,
+        answer: &Answer,
+        asked: &Asked,
+    ) -> Result<bool, EvalError> {
+        self.is_usable(&Hit { question: asked.first.clone(), answer: answer.clone() }, asked).await
+    }
+
     pub(super) async fn judge(&self, hit: &Hit, asked: &Asked) -> Result<Verdict, EvalError> {
         let Hit { question, answer } = hit;
         let is_fresh = answer.origin == Origin::Computed

@@ -441,3 +441,28 @@ fn an_answer_from_a_clock_that_is_ahead_is_not_taken_for_a_new_one() {
         assert_eq!(fleet.evaluations("model"), 2);
     });
 }
+
+#[test]
+fn an_answer_that_cannot_be_checked_is_replaced_once() {
+    sim::fleet(3).seeds(2).run(async |fleet| {
+        let ask = |index: usize, is_defined_late: bool| {
+            fleet.spawn(index, move |node: Host| async move {
+                let define = |node: &Host| node.tool("model", 1, model).observed();
+                let (early, host) = ((!is_defined_late).then(|| define(&node)), node.clone());
+                let step = node.tool("step", 1, move |call: Call, (): ()| {
+                    let model = early.clone().unwrap_or_else(|| define(&host));
+                    async move {
+                        sleep(Duration::from_secs(20)).await;
+                        call.ask(&model, &()).await.map(drop).map_err(ToolError::from)
+                    }
+                });
+                step.observed().identity("step").key(&()).call(&()).await.unwrap();
+            })
+        };
+        ask(0, true).join().await;
+        for agent in [0, 1, 2].map(|index| ask(index, false)) {
+            agent.join().await;
+        }
+        assert_eq!(fleet.evaluations("step"), 2);
+    });
+}

@@ -417,3 +417,16 @@ async fn recording_anew_does_not_cache_a_call_that_always_runs() {
     assert!(asks.call(&false).await.unwrap().id.is_some());
     assert_eq!(asks.call(&true).await.unwrap().id, None);
 }
+
+#[tokio::test]
+async fn an_inner_answer_of_another_type_is_not_cached_as_a_failure() {
+    let node = Node::builder().start().unwrap();
+    let number = node.tool("model", 1, async |_: Call, _: String| Ok::<_, ToolError>(12));
+    let number = number.observed().identity("example.com/model").key("small");
+    number.call(&"file".to_owned()).await.unwrap();
+    let asks = outer(&node, model(&node, 1, "small"));
+    let failure = asks.call(&"file".to_owned()).await.unwrap_err();
+    assert!(failure.to_string().contains("another type"), "{failure}");
+    let miss = asks.lookup(&"file".to_owned()).await.unwrap_err();
+    assert!(matches!(miss, evalmesh::ToolFailure::Missing(_)), "{miss}");
+}

@@ -87,9 +87,11 @@ def _hints(kind: Any) -> dict[str, Any]:
         return {name: field.annotation for name, field in kind.model_fields.items()}
     module = sys.modules.get(kind.__module__)
     try:
-        return resolve(inspect.get_annotations(kind), vars(module) if module else {}, True)
+        written = inspect.get_annotations(kind)
     except NameError:
         return {}
+    # A field counts also if its type cannot be found.
+    return dict.fromkeys(written) | resolve(written, vars(module) if module else {}, True)
 
 
 def resolve(

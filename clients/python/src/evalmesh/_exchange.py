@@ -76,6 +76,9 @@ class Exchange:
             if self._parent:
                 self._parent._is_volatile = True
             raise
+        if self._parent and is_taped:
+            # The node knows that too, but only while the enclosing call has its claim.
+            self.request["tape"] = self._parent._tape()
         self._has_own_dir = "dir" in self.request
         if not self._has_own_dir:
             self.request["dir"] = self._parent.request["dir"] if self._parent else os.getcwd()
@@ -264,8 +267,6 @@ class Exchange:
             return None
         request, response, claim, parent = self.request, self._response, self._claim, self._parent
         # It has no parent, since a nested call that fails keeps that from being cached.
-        if tape := self._tape():
-            former["tape"] = tape
         self.request, self._response, self._claim, self._parent = former, None, None, None
         self._is_former, items = True, None
         try:
@@ -320,7 +321,7 @@ class Exchange:
         return self._tape() is not None
 
     def _tape(self) -> str | None:
-        return self.request.get("tape") or (self._parent._tape() if self._parent else None)
+        return self.request.get("tape")
 
     async def _let_payer_go_first(self) -> None:
         if not self._is_paid():

@@ -95,6 +95,9 @@ class Identity:
     def of_nested(self, is_taped: bool) -> str:
         """With what the signature adds to the key of a call, or leaves out of it."""
         implied = []
+        if self.given.is_memoised and not self.code() and (result := self._cached(None)):
+            # It is not in the key, but a result that no longer fits it is a miss.
+            implied.append(f" -> {result.digest}")
         for name, parameter in self._signature.parameters.items():
             if name not in self._keyed:
                 implied.append(f" without {name}")
@@ -120,9 +123,12 @@ class Identity:
         has_code = self.given.version is None
         if not self.given.is_memoised or not has_code and (of or self.given.identity is not None):
             return None
+        return self._cached(of)
+
+    def _cached(self, of: type | None) -> Code | None:
         code = self._walked.get(of)
         if code is None or not code.bindings.hold():
-            code = self._walked[of] = self._walk(of, has_code)
+            code = self._walked[of] = self._walk(of, self.given.version is None)
         return code if code.digest else None
 
     def _walk(self, of: type | None, has_code: bool) -> Code:
